@@ -41,6 +41,12 @@ fn has_mark(text: &str) -> bool {
         || is_uuid(text)
 }
 
+/// Whether a text has a private key in PEM, or is a join token.
+#[cfg(feature = "server")]
+pub(crate) fn is_key_or_join_token(text: &str) -> bool {
+    text.contains("PRIVATE KEY-----") || text.starts_with(&format!("{JOIN_TOKEN_PREFIX}1-"))
+}
+
 fn has_password(text: &str) -> bool {
     text.contains("://") && text.contains('@') || text.contains("password=")
 }

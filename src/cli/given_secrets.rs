@@ -7,7 +7,7 @@ use std::path::Path;
 
 use clap::ArgMatches;
 
-use crate::base::secret::{self, JOIN_TOKEN_PREFIX};
+use crate::base::secret;
 use crate::base::uuid::is_uuid;
 use crate::cli::args::{
     ADDRESS_VARIABLE, CA_VARIABLE, CERT_VARIABLE, KEY_VARIABLE, SERVER_NAME_VARIABLE, TOKEN_VARIABLE,
@@ -72,8 +72,9 @@ pub(super) fn of(matches: &ArgMatches) -> Vec<String> {
 /// Names the argument.
 pub(super) fn check(matches: &ArgMatches) -> Result<(), Failure> {
     let is_secret = |value: &str| {
-        let is_marked = value.contains("PRIVATE KEY-----") || value.starts_with(&format!("{JOIN_TOKEN_PREFIX}1-"));
-        (is_marked || profile::is_content(value)) && secret::is_credential(value) && !Path::new(value).exists()
+        (secret::is_key_or_join_token(value) || profile::is_content(value))
+            && secret::is_credential(value)
+            && !Path::new(value).exists()
     };
     let wrong = arguments(matches).into_iter().find(|(id, value)| NAMES.contains(id) && is_secret(value));
     wrong.map_or(Ok(()), |(id, value)| {

@@ -121,7 +121,9 @@ impl Error {
     #[cfg(feature = "server")]
     pub(crate) fn is_plaintext_refused(&self) -> bool {
         match self {
-            Error::NotSent(cause) | Error::Broken(cause) => cause == super::transport::socket::CLOSED_PLAIN,
+            Error::NotSent(cause) | Error::Broken(cause) => {
+                crate::wire::class::client::says_plaintext_is_refused(cause)
+            }
             Error::OutcomeUnknown { cause, .. } => cause.is_plaintext_refused(),
             _ => false,
         }

@@ -69,9 +69,6 @@ pub const NO_LEADER: &str = "No cluster leader";
 /// Error text of a server whose enrolment is revoked. It ends like [`NO_LEADER`], so that callers try another server.
 #[cfg(feature = "server")]
 pub(crate) const SERVER_REVOKED: &str = "this server's enrolment is revoked: No cluster leader";
-/// Error text for a change of the members that must wait for an earlier one.
-#[cfg(feature = "server")]
-pub(crate) const CHANGE_IN_PROGRESS: &str = "another membership change is in progress";
 /// Start of the error for a key that may not have a certificate.
 pub(crate) const NOT_ENROLLED: &str = "not enrolled";
 

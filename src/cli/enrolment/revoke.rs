@@ -15,7 +15,7 @@ use crate::wire::body::health::HealthResponse;
 use crate::wire::body::operator::RaftPeerByIdRequest;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::ServerRow;
-use crate::wire::class::CHANGE_IN_PROGRESS;
+use crate::wire::class::server::says_change_is_in_progress;
 use crate::wire::enrolment::{
     ConsistentRequest, EnrolledServers, EnrolmentListResponse, EnrolmentStub, HolderRequest, JoinTokenListResponse,
     RevokeRequest,
@@ -174,7 +174,7 @@ fn revoke(context: &Context, row: &EnrolmentStub) -> Result<u64, Failure> {
         let request = RaftPeerByIdRequest { id: row.machine_id.clone(), write: context.write() };
         let remove = || context.client().call::<_, Raw>("Operator.RaftRemovePeerByID", &request);
         // The server that replaces this one may just be getting its vote.
-        let is_busy = |error: &client::Error| error.answer().is_some_and(|text| text.ends_with(CHANGE_IN_PROGRESS));
+        let is_busy = |error: &client::Error| error.answer().is_some_and(says_change_is_in_progress);
         wait_for(|| Some(remove()).filter(|result| !result.as_ref().is_err_and(is_busy))).unwrap_or_else(remove)?;
         wait_for(|| {
             admin::enrolments(context).ok().filter(|all| all.iter().all(|other| other.id != row.id || !other.is_member))

@@ -16,8 +16,8 @@ use crate::client::{Settings, Speech};
 use crate::mux::liveness::DeadReason;
 use crate::wire::first_byte::FirstByte;
 
-/// Number of times in a row that an address is dialled if its peer closes the connection when TLS begins.
-const DIALS_MAX: usize = 5;
+/// Number of times in a row that an address is dialled if its peer closes the connection when TLS begins (R3.11).
+const DIALS_MAX: usize = 3;
 /// The errors by which that shows.
 const CLOSED: [io::ErrorKind; 3] =
     [io::ErrorKind::UnexpectedEof, io::ErrorKind::ConnectionReset, io::ErrorKind::BrokenPipe];
@@ -111,7 +111,8 @@ impl Pool {
             let dial = || self.dial(address, self.settings.speech.first_byte(), born + left / others);
             // A load balancer closes the connection if the server that it has chosen is dead.
             let is_closed = |result: &io::Result<_>| result.as_ref().is_err_and(|cause| CLOSED.contains(&cause.kind()));
-            match (1..DIALS_MAX).fold(dial(), |result, _| if is_closed(&result) { dial() } else { result }) {
+            let dials = if self.settings.tls.is_some() { DIALS_MAX } else { 1 };
+            match (1..dials).fold(dial(), |result, _| if is_closed(&result) { dial() } else { result }) {
                 Ok(channel) => {
                     add(&self.counters.open);
                     lease.link = Some(match self.settings.speech {

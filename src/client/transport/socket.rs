@@ -13,6 +13,7 @@ use crate::client::tls::TlsSettings;
 use crate::client::transport::deadline::Deadline;
 use crate::client::transport::tls_failure::explained;
 use crate::mux::liveness::{ASKED_AFTER, ASKED_AGAIN, GONE_AFTER};
+use crate::wire::class::client::CLOSED_PLAIN;
 use crate::wire::first_byte::{FirstByte, stranger};
 
 /// Buffer size for one read of a liveness check.
@@ -51,9 +52,6 @@ pub(crate) struct TimedSocket {
     early_close_text: Option<&'static str>,
 }
 
-/// Error text for a server that closes a plaintext connection without sending anything.
-pub(crate) const CLOSED_PLAIN: &str =
-    "the server closed the connection without a word: it may want TLS, or have too many connections";
 /// Error text for a server that closes the connection at the start of the TLS handshake.
 const NO_TLS: &str = "the server closed the connection when TLS began: it may have no TLS on this port";
 

@@ -56,7 +56,7 @@ impl RaftReplica {
 
     fn refuse_change(&self, change: MemberChange) -> Option<String> {
         if self.changing.is_some() || self.node.raft.has_pending_conf() || !self.members.voters_outgoing.is_empty() {
-            return Some(crate::wire::class::CHANGE_IN_PROGRESS.to_owned());
+            return Some(crate::wire::class::server::CHANGE_IN_PROGRESS.to_owned());
         }
         if !self.leadership.ready {
             return Some("this leader has not yet agreed on an entry of its own".to_owned());

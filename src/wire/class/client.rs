@@ -29,6 +29,16 @@ impl ErrorKind {
     }
 }
 
+/// Error text for a server that closes a plaintext connection without sending anything.
+pub(crate) const CLOSED_PLAIN: &str =
+    "the server closed the connection without a word: it may want TLS, or have too many connections";
+
+/// Returns whether the cause of a client's error is [`CLOSED_PLAIN`].
+#[cfg(feature = "server")]
+pub(crate) fn says_plaintext_is_refused(cause: &str) -> bool {
+    cause == CLOSED_PLAIN
+}
+
 /// The reason why a client cannot use a server that accepts its TCP connection.
 #[cfg(feature = "server")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

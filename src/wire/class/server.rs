@@ -20,6 +20,14 @@ pub(crate) fn says_write_may_apply(text: &str) -> bool {
     text == LEADERSHIP_LOST || text.starts_with(OUTCOME_UNKNOWN)
 }
 
+/// Error text for a change of the members that must wait for an earlier one.
+pub(crate) const CHANGE_IN_PROGRESS: &str = "another membership change is in progress";
+
+/// Returns whether a change of the members was refused only because an earlier one is not complete.
+pub(crate) fn says_change_is_in_progress(text: &str) -> bool {
+    text.ends_with(CHANGE_IN_PROGRESS)
+}
+
 /// Start of the reason for refusing a server whose ID another process uses.
 pub(crate) const DUPLICATE: &str = "duplicate server ID";
 /// Reason that a leader sends to a server that has been removed from the cluster.

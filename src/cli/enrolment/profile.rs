@@ -49,9 +49,6 @@ pub(super) struct Profile {
     /// Those of the addresses that came from the cluster. Empty in a profile that version 0.1.1 has written.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     advertised: Vec<String>,
-    /// Whether the addresses are never replaced.
-    #[serde(default, rename = "fixed", skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_fixed: bool,
 }
 
 /// Returns the file that commands read, unless the environment has the profile's content.
@@ -84,7 +81,7 @@ impl Profile {
     pub(super) fn new(credentials: Credentials, token: String, enrolment_dir: Option<PathBuf>) -> Profile {
         let mut advertised = credentials.record.servers.clone();
         advertised.sort();
-        Profile { credentials, token, enrolment_dir, advertised, is_fixed: false }
+        Profile { credentials, token, enrolment_dir, advertised }
     }
 
     /// Reads a profile; `None` if the file does not exist.
@@ -173,7 +170,8 @@ fn create(context: &Context, name: &str, request: EnrolRequest, fixed: &[String]
     let like = Credentials { record, authorities: cluster.authorities, ..Credentials::default() };
     let mut profile = Profile::enrol(name, &like, |_| Ok(request))?;
     if !fixed.is_empty() {
-        (profile.credentials.record.servers, profile.advertised, profile.is_fixed) = (fixed.to_vec(), Vec::new(), true);
+        let record = &mut profile.credentials.record;
+        (record.servers, record.has_fixed_servers, profile.advertised) = (fixed.to_vec(), true, Vec::new());
     } else if let Some(tunnel) =
         servers.first().filter(|first| context.has_profile && !profile.servers().contains(first))
     {
@@ -225,10 +223,10 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, command: &Prof
     let expires = format_rfc3339(profile.credentials.validity().ends, 0);
     let value = json!({
         "file": source.file().map(Path::to_string_lossy), "id": id, "name": record.name, "region": record.region,
-        "servers": record.servers, "fixed": profile.is_fixed, "expires": expires,
+        "servers": record.servers, "fixed": record.has_fixed_servers, "expires": expires,
     });
     let file = source.file().map_or_else(|| format!("none; {VARIABLE} has the content"), shell_path);
-    let servers = record.servers.join(" ") + if profile.is_fixed { " (fixed)" } else { "" };
+    let servers = record.servers.join(" ") + if record.has_fixed_servers { " (fixed)" } else { "" };
     let pairs = [("File", file), ("ID", id), ("Name", record.name.clone()), ("Region", record.region.clone())];
     let pairs = pairs.into_iter().chain([("Servers", servers), ("Certificate expires", expires)]);
     context.print_pairs(out, &value, &pairs.map(|(name, text)| (name, output::clean(&text))).collect::<Vec<_>>())

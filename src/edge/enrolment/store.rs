@@ -45,7 +45,7 @@ pub(crate) struct Record {
     /// ID of the join token with which a server has enrolled.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) join_token: String,
-    /// Whether `servers` has an agent's fixed addresses, which the advertised ones never replace.
+    /// Whether `servers` has fixed addresses, which the advertised ones never replace.
     #[serde(rename = "fixed_servers", skip_serializing_if = "Not::not")]
     pub(crate) has_fixed_servers: bool,
     /// Whether a leader has refused this server's key, and none has accepted it since.

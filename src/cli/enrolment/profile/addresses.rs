@@ -10,15 +10,20 @@ impl Profile {
         &self.credentials.record.servers
     }
 
+    /// Whether the addresses are never replaced.
+    pub(in crate::cli::enrolment) fn is_fixed(&self) -> bool {
+        self.credentials.record.has_fixed_servers
+    }
+
     /// Returns the addresses that are no member's, if the profile does not tell whether they once were.
     pub(in crate::cli::enrolment) fn of_unknown_origin(&self, members: &[String]) -> Vec<String> {
-        let is_unknown = |address: &&String| !self.is_fixed && self.advertised.is_empty() && !members.contains(address);
+        let is_unknown = |address: &&String| !self.is_fixed() && self.advertised.is_empty() && !members.contains(address);
         self.servers().iter().filter(is_unknown).cloned().collect()
     }
 
     /// Takes up the members' addresses. `answering` are those that have just answered, the preferred one first.
     pub(in crate::cli::enrolment) fn learn(&mut self, members: &[String], answering: &[String]) {
-        if self.is_fixed {
+        if self.is_fixed() {
             return;
         }
         let is_users = |address| !self.advertised.is_empty() && !self.advertised.contains(address);
@@ -63,7 +68,8 @@ mod tests {
         ] {
             let mut profile = Profile::new(Credentials::default(), String::new(), None);
             (profile.credentials.record.servers, profile.advertised) = (list(servers), list(advertised));
-            let mut fixed = Profile { is_fixed: true, ..profile.clone() };
+            let mut fixed = profile.clone();
+            fixed.credentials.record.has_fixed_servers = true;
             fixed.learn(&list("a b"), &list(answering));
             assert_eq!(fixed.servers(), list(servers));
             profile.learn(&list("a b"), &list(answering));

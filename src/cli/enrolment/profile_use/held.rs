@@ -79,7 +79,7 @@ impl Held {
 
     fn with(&self, more: &[String]) -> Vec<String> {
         let mut all = self.profile.servers().to_vec();
-        for address in self.spare.iter().chain(more).filter(|_| !self.profile.is_fixed) {
+        for address in self.spare.iter().chain(more).filter(|_| !self.profile.is_fixed()) {
             if !all.contains(address) {
                 all.push(address.clone());
             }

@@ -3,6 +3,7 @@
 //! Permissions are the variable rules of the namespace `consul.namespace`, with the key as the path. Values are
 //! encrypted like the items of variables, and count towards that namespace's quotas.
 
+pub(crate) mod encoding;
 pub(super) mod read;
 pub(super) mod session;
 pub(super) mod txn;

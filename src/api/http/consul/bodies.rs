@@ -3,13 +3,12 @@
 //! Field names ignore case, and null is a missing field. An unknown field with a value is refused, because it may be a
 //! misspelt condition.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
 use crate::api::cost::SMALL_BODY_BYTES;
 use crate::api::http::query::go_duration;
 use crate::api::http::reply::{Refusal, refusal};
+use crate::api::kv::encoding::decode_value;
 use crate::api::kv::session::is_no_ttl;
 use crate::api::kv::txn::too_many_operations;
 use crate::wire::body::kv::{KvOperation, KvSessionAgent, KvSessionCreateRequest, MAX_TXN_OPS};
@@ -148,7 +147,7 @@ fn operation(item: &Value) -> Result<KvOperation, String> {
             "flags" => op.flags = number(name, value)?,
             "index" => op.index = number(name, value)?,
             "value" => {
-                let bytes = value.as_str().and_then(|text| STANDARD.decode(text).ok());
+                let bytes = value.as_str().and_then(|text| decode_value(text.as_bytes()));
                 op.value = Bytes(bytes.ok_or_else(|| format!("{name} must be a string in base64"))?);
             }
             _ => unknown(name, value)?,

@@ -3,6 +3,8 @@
 
 use std::process::{Command, Stdio};
 
+use serde_json::Value;
+
 use crate::rig::consul::{Consul, LISTEN, index_of};
 use crate::rig::{Daemon, HttpClient, Setup, eventually, json};
 
@@ -21,27 +23,84 @@ fn typed(daemon: &Daemon, line: &str) -> String {
 }
 
 #[test]
-fn a_script_gets_no_guess_and_no_warning_from_kv() {
+fn a_script_gets_no_guess_from_kv_and_a_warning_only_for_a_miss() {
     let (daemon, consul) = start("");
     let kv = |line: &str| daemon.holdfast(&["kv"].into_iter().chain(line.split(' ')).collect::<Vec<_>>());
     assert!(consul.put("app/a", "hi") && consul.put(&format!("lock?acquire={}", consul.session("")), ""));
     for key in ["/app/a", "app//a", "app"] {
         assert_eq!(kv(&format!("get {key}")).failed(1), format!("holdfast: there is no key {key:?}\n"));
     }
-    assert_eq!([kv("list /app").ok(), kv("export /app").ok()], ["", "[]\n"]);
+    assert_eq!(kv("list /app").ok(), "");
     kv("put new").failed(2);
     assert!(consul.entry("new").is_null());
     for (line, start) in [
         ("put a//b -", "Wrote a//b, "),
         ("put lock v", "Wrote lock, "),
         ("delete lock", "Deleted lock, "),
-        ("delete none", "Deleted none, "),
-        ("delete --recurse /app", "Deleted the keys under /app, "),
+        ("delete --recurse a//", "Deleted the keys under a//, "),
     ] {
         assert!(kv(line).ok().starts_with(start), "{line}");
     }
-    assert_eq!(kv("delete --json none").json().as_object().unwrap().len(), 2);
+    for (line, start, warning) in [
+        ("export /app", "[]\n", "nothing was exported"),
+        ("delete none", "Nothing was deleted\n", "there is no key \"none\""),
+        ("delete --check-index 3 none", "Nothing was deleted\n", "there is no key"),
+        ("delete app", "Nothing was deleted\n", "use --recursive"),
+        ("delete /app/a", "Nothing was deleted\n", "omit the leading slash"),
+        ("delete --recurse /app", "Saw no keys under /app, ", "omit the leading slash"),
+        ("delete --json none", "{", "there is no key"),
+        ("put /a v", "Wrote /a, ", "leading slash"),
+        (r#"import [{"key":"/b","value":""}]"#, "Imported 1 key", "leading slash"),
+        ("import []", "Imported 0 keys", "has no keys"),
+    ] {
+        let ran = kv(line);
+        assert!(ran.status == Some(0) && ran.out.starts_with(start) && ran.err.contains(warning), "{line}: {ran:?}");
+    }
+    assert_eq!(kv("list").ok(), "/a\n/b\napp/a\n");
+    assert_eq!(serde_json::from_str::<Value>(&kv("delete --json none").out).unwrap().as_object().unwrap().len(), 2);
     assert_eq!(kv("sessions --json").json()[0].get("node_id"), None);
+}
+
+#[test]
+fn no_copy_is_silent_about_keys_that_the_token_may_only_list() {
+    let daemon = Daemon::start(&format!("{LISTEN}[acl]\nenabled = true\n"));
+    let root = daemon.holdfast(&["acl", "bootstrap", "--json"]).json()["secret"].as_str().unwrap().to_owned();
+    let consul = Consul::of(&daemon).with_token(&root).ready();
+    let rules = r#"namespace "default" { variables {
+        path "*" { capabilities = ["list", "write"] }
+        path "app/open*" { capabilities = ["read"] }
+        path "blind/*" { capabilities = ["destroy"] }
+    } }"#;
+    let file = daemon.setup.folder().join("file").display().to_string();
+    std::fs::write(&file, rules).unwrap();
+    daemon.holdfast_as(&root, &["acl", "policy", "apply", "narrow", &file]).ok();
+    let made = daemon.holdfast_as(&root, &["acl", "token", "create", "--json", "--policy", "narrow"]).json();
+    let run = |line: &str| daemon.holdfast_as(made["secret"].as_str().unwrap(), &line.split(' ').collect::<Vec<_>>());
+    // The readable values fill more than one page.
+    assert!((0..10).all(|nth| consul.put(&format!("app/open{nth}"), vec![b'v'; 500_000])));
+    assert!(consul.put("app/secret", "v") && consul.put("blind/a", "v"));
+    daemon.holdfast_as(&root, &["var", "put", "app/secret", "k=v"]).ok();
+
+    for line in ["kv export app/s", "kv export", &format!("kv export --out {file} app/"), "var export"] {
+        assert!(run(line).failed(1).contains("app/secret"), "{line}");
+    }
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), rules);
+    assert_eq!(run("kv export app/open").json().as_array().unwrap().len(), 10);
+    for line in ["kv get --recurse app/s", r#"kv import --dry-run [{"key":"app/secret","value":""}]"#] {
+        let ran = run(line);
+        assert!(ran.status == Some(0) && ran.err.contains("not read") && ran.err.contains("app/secret"), "{ran:?}");
+    }
+    assert!(run("kv delete blind/a").ok().starts_with("Deleted") && consul.entry("blind/a").is_null());
+}
+
+#[test]
+fn base64_may_have_line_breaks() {
+    let (daemon, consul) = start("");
+    let written = consul.request("PUT", "txn", r#"[{"KV":{"Verb":"set","Key":"txn","Value":"aGkh\r\nIQ==\n"}}]"#);
+    assert_eq!(written.status, 200, "{}", written.text());
+    daemon.holdfast(&["kv", "import", r#"[{"key":"import","value":"aGkh\nIQ==\n"}]"#]).ok();
+    daemon.holdfast(&["kv", "put", "--base64", "put", "aGkh\nIR==\n"]).ok();
+    assert_eq!(daemon.holdfast(&["kv", "get", "--recurse"]).ok(), "import:hi!!\nput:hi!!\ntxn:hi!!\n");
 }
 
 #[test]
@@ -115,7 +174,7 @@ fn the_command_line_takes_consuls_flags_and_loses_nothing_by_mistake() {
     let (daemon, consul) = start("");
     let kv = |line: &str| daemon.holdfast(&["kv"].into_iter().chain(line.split(' ')).collect::<Vec<_>>());
     kv("put -base64 -cas -modify-index=0 app/a aGk=").ok();
-    kv("delete /app/a").ok();
+    assert_eq!(kv("delete /app/a").status, Some(0));
     assert!(typed(&daemon, "put app/a").contains("VALUE is missing"));
     assert!(typed(&daemon, "put app/empty").starts_with("Wrote app/empty"));
     kv("put app/a").failed(2);

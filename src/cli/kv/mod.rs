@@ -1,11 +1,13 @@
 //! `holdfast kv`: reads, writes, exports and imports Consul's keys, and lists their sessions.
 //!
-//! Only a person at a terminal gets questions, warnings and a guess at the key that was meant. A script acts on exactly
-//! the key that it names, since `/a` may be what is left of `$FOLDER/a`.
+//! Only a person at a terminal gets questions, hints and a guess at the key that was meant. A script acts on exactly
+//! the key that it names, since `/a` may be what is left of `$FOLDER/a`. It is warned only if a command that succeeds
+//! has probably missed its purpose.
 
 pub(super) mod flags;
 mod read;
 mod transfer;
+mod unreadable;
 mod write;
 
 use std::io::{self, IsTerminal, Write};
@@ -36,8 +38,8 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KvCommand) -
     match command {
         KvCommand::Get { detailed, base64, recurse, keys, separator, out: file, access, key, .. } => {
             let file = named_file(file.as_deref());
-            let format =
-                Format { detailed: *detailed, base64: *base64, escapes: context.is_terminal && file.is_none() };
+            let (is_saved, escapes) = (file.is_some(), context.is_terminal && file.is_none());
+            let format = Format { detailed: *detailed, base64: *base64, escapes, is_saved };
             let get = |out: &mut dyn Write| match (keys, recurse) {
                 (true, _) => read::list(context, out, &resolve_prefix(context, key)?, separator),
                 (_, true) => read::get_tree(context, out, &resolve_prefix(context, key)?, format),
@@ -100,15 +102,30 @@ fn asks(context: &Context, yes: bool) -> bool {
     !yes && is_interactive(context)
 }
 
-/// Whether a person reads standard error. Cron would mail every warning.
+/// Whether a person reads standard error. Cron would mail every hint.
 fn shows_hints(context: &Context) -> bool {
     !context.json && io::stderr().is_terminal()
 }
 
-fn warn(context: &Context, text: &str) {
+fn warn(text: &str) {
+    log_line(&format!("warning: {text}"));
+}
+
+/// Warns a person of something that a script may well intend.
+fn hint(context: &Context, text: &str) {
     if shows_hints(context) {
-        log_line(&format!("warning: {text}"));
+        warn(text);
     }
+}
+
+/// Returns the end of a message that nothing was found under a key or prefix.
+fn slash_advice(name: &str) -> &'static str {
+    if name.starts_with('/') { "; omit the leading slash" } else { "" }
+}
+
+/// Warns that a key was written under a name that Consul's own clients cannot ask for.
+fn warn_of_slash(key: &str) {
+    warn(&format!("{key:?} is stored with its leading slash, so \"consul kv get\", which drops it, will not find it"));
 }
 
 /// Asks a question on the terminal, and fails unless the answer is yes.

@@ -12,7 +12,8 @@ use crate::wire::body::kv::{KvEntry, KvListRequest, KvReadRequest, KvReadRespons
 use crate::wire::body::query::QueryOptions;
 use crate::wire::class::ErrorKind;
 
-use super::{is_interactive, shows_hints};
+use super::unreadable::UnreadableSearch;
+use super::{is_interactive, shows_hints, slash_advice, warn};
 
 /// Number of keys that one call lists.
 const PAGE_KEYS: i32 = 10_000;
@@ -24,9 +25,11 @@ pub(super) struct Format {
     pub(super) base64: bool,
     /// Whether the output is a terminal, which a value must not steer.
     pub(super) escapes: bool,
+    /// Whether the output is a file of `--out`.
+    pub(super) is_saved: bool,
 }
 
-fn read(context: &Context, key: &str) -> Result<Option<KvEntry>, Error> {
+pub(super) fn read(context: &Context, key: &str) -> Result<Option<KvEntry>, Error> {
     let request = KvReadRequest { key: key.to_owned(), redirect: None, query: context.fresh_query() };
     Ok(context.client().call::<_, KvReadResponse>("Holdfast.KVRead", &request)?.entries.pop())
 }
@@ -38,11 +41,17 @@ pub(super) fn peek(context: &Context, key: &str) -> Result<Option<KvEntry>, Erro
     })
 }
 
+/// Returns up to `count` names under a prefix that the token may list, starting at `from`.
+pub(super) fn names(context: &Context, prefix: &str, from: &str, count: usize) -> Result<KvReadResponse, Error> {
+    let (prefix, next_token) = (prefix.to_owned(), from.to_owned());
+    let per_page = i32::try_from(count).unwrap_or(PAGE_KEYS);
+    let query = QueryOptions { prefix, next_token, per_page, ..context.fresh_query() };
+    context.client().call("Holdfast.KVList", &KvListRequest { keys_only: true, query, ..KvListRequest::default() })
+}
+
 /// Whether a prefix has a key that the token may list.
-pub(super) fn has_keys(context: &Context, prefix: &str) -> Result<bool, Error> {
-    let query = QueryOptions { prefix: prefix.to_owned(), per_page: 1, ..context.fresh_query() };
-    let request = KvListRequest { keys_only: true, query, ..KvListRequest::default() };
-    Ok(!context.client().call::<_, KvReadResponse>("Holdfast.KVList", &request)?.keys.is_empty())
+fn has_keys(context: &Context, prefix: &str) -> Result<bool, Error> {
+    Ok(!names(context, prefix, "", 1)?.keys.is_empty())
 }
 
 /// At a terminal, removes a leading slash as `consul kv` does, unless the key is stored with it.
@@ -67,13 +76,13 @@ pub(super) fn resolve_prefix(context: &Context, typed: &str) -> Result<String, E
     })
 }
 
-/// Returns the message for a missing key, with a hint if it is a folder or begins with a slash.
-pub(super) fn missing(context: &Context, key: &str) -> String {
+/// Returns the message for a missing key. With `advises`, it has a hint if the key is a folder or begins with a slash.
+pub(super) fn missing(context: &Context, key: &str, advises: bool) -> String {
     let is_folder = || has_keys(context, &format!("{}/", key.trim_end_matches(['/', '*']))).unwrap_or(false);
-    let hint = match shows_hints(context) {
+    let hint = match advises {
         true if is_folder() => "; for the keys under a prefix, use --recursive",
-        true if key.starts_with('/') => "; omit the leading slash",
-        _ => "",
+        true => slash_advice(key),
+        false => "",
     };
     format!("there is no key {key:?}{hint}")
 }
@@ -83,7 +92,7 @@ pub(super) fn get(context: &Context, out: &mut dyn Write, typed: &str, format: F
     if key.contains("//") && is_interactive(context) && peek(context, &key)?.is_none() {
         key = key.split_inclusive('/').filter(|part| *part != "/").collect();
     }
-    let entry = read(context, &key)?.ok_or_else(|| Failure::Other(missing(context, &key)))?;
+    let entry = read(context, &key)?.ok_or_else(|| Failure::Other(missing(context, &key, shows_hints(context))))?;
     if context.json {
         output::json(out, &to_json(&entry))?;
     } else if format.detailed {
@@ -101,8 +110,13 @@ pub(super) fn get(context: &Context, out: &mut dyn Write, typed: &str, format: F
 }
 
 pub(super) fn get_tree(context: &Context, out: &mut dyn Write, prefix: &str, format: Format) -> Result<Exit, Failure> {
-    let mut all = Vec::new();
+    let (mut all, mut is_empty) = (Vec::new(), true);
+    let (mut search, mut unreadable) = (UnreadableSearch::new(context, prefix), None);
     pages(context, KvListRequest::default(), prefix, |page| {
+        if unreadable.is_none() {
+            unreadable = search.beside(page)?;
+        }
+        is_empty &= page.entries.is_empty();
         for entry in &page.entries {
             if context.json {
                 all.push(to_json(entry));
@@ -120,7 +134,17 @@ pub(super) fn get_tree(context: &Context, out: &mut dyn Write, prefix: &str, for
     if context.json {
         output::json(out, &Value::from(all))?;
     }
+    if let Some(key) = unreadable {
+        warn(&format!("keys that the token may list but not read are left out, such as {key:?}"));
+    } else if is_empty && format.is_saved {
+        warn(&none_under(prefix));
+    }
     Ok(Exit::Done)
+}
+
+/// Returns the message for a prefix under which nothing was found.
+pub(super) fn none_under(prefix: &str) -> String {
+    format!("no key that the token may list begins with {prefix:?}{}", slash_advice(prefix))
 }
 
 fn value_text(entry: &KvEntry, format: Format) -> String {

@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use crate::api::kv::check_key;
+use crate::api::kv::encoding::decode_value;
 use crate::cli::private_file::PrivateFile;
 use crate::cli::progress::Progress;
 use crate::cli::{Context, Exit, Failure, input_name, output, read_input};
@@ -21,8 +22,9 @@ use crate::wire::class::{split_status, without_hops};
 use crate::wire::entry::kv::KvVerb;
 use crate::wire::msgpack::Bytes;
 
-use super::read::pages;
-use super::{confirm, keys, operation, shows_hints, warn};
+use super::read::{none_under, pages};
+use super::unreadable::UnreadableSearch;
+use super::{confirm, keys, operation, warn, warn_of_slash};
 
 /// Writes one entry per line. The list is closed last, so the output of a failed export is not valid JSON.
 pub(super) fn export(
@@ -39,8 +41,14 @@ pub(super) fn export(
         Some(file) => file.write_all(bytes),
         None => Ok(out.write_all(bytes)?),
     };
-    let mut count = 0;
+    let (mut count, mut search) = (0, UnreadableSearch::new(context, prefix));
     pages(context, KvListRequest::default(), prefix, |page| {
+        if let Some(key) = search.beside(page)? {
+            return Err(Failure::Other(format!(
+                "the export would be incomplete: the token may list {key:?} but not read it; use a token that may, or \
+                 a longer prefix"
+            )));
+        }
         let mut lines = Vec::new();
         for entry in &page.entries {
             let item = json!({ "key": &*entry.key, "flags": entry.flags, "value": STANDARD.encode(&entry.value.0) });
@@ -52,8 +60,7 @@ pub(super) fn export(
     })?;
     drop(progress);
     write(if count == 0 { b"[]\n" } else { b"\n]\n" })?;
-    let hint = if shows_hints(context) && prefix.starts_with('/') { "; omit the leading slash" } else { "" };
-    let nothing = format!("nothing was exported: no key that the token may read begins with {prefix:?}{hint}");
+    let nothing = format!("nothing was exported: {}", none_under(prefix));
     match (file, count) {
         // A wrong prefix or token must not replace a backup with an empty one.
         (Some(_), 0) => return Err(Failure::Other(nothing)),
@@ -61,7 +68,7 @@ pub(super) fn export(
             file.keep()?;
             context.print(out, &json!({ "keys": count }), &format!("Exported {}", keys(count)))?;
         }
-        (None, 0) => warn(context, &nothing),
+        (None, 0) => warn(&nothing),
         (None, _) => {}
     }
     Ok(Exit::Done)
@@ -77,16 +84,29 @@ pub(super) fn import(
 ) -> Result<Exit, Failure> {
     let ops = parse(input)?;
     check_largest(context, &ops)?;
-    let replaced = if is_dry || asks { differing(context, &ops)? } else { Vec::new() };
+    let Overwritten { replaced, unreadable } =
+        if is_dry || asks { overwritten(context, &ops)? } else { Overwritten::default() };
+    if ops.is_empty() {
+        warn("the input has no keys; the token of its export may lack permissions");
+    }
+    if let Some(first) = unreadable.first() {
+        warn(&format!(
+            "the import overwrites {} that the token may not read, such as {first:?}",
+            keys(unreadable.len())
+        ));
+    }
+    let with_slash = ops.iter().find(|op| op.key.starts_with('/')).map(|op| op.key.clone());
     let (total, mut done, mut index) = (ops.len(), 0, 0);
     if is_dry {
+        with_slash.iter().for_each(|key| warn_of_slash(key));
         let lines = replaced.iter().map(|key| format!("differs  {}", output::clean(key)));
         let summary = format!("Would import {}, and replace {} that the token may read", keys(total), replaced.len());
         let text = lines.chain([summary]).collect::<Vec<_>>().join("\n");
         return context.print(out, &json!({ "keys": total, "replaced": replaced }), &text);
     }
-    if let Some(first) = replaced.first() {
-        confirm(&format!("Replace the value or flags of {}, such as {first:?}?", keys(replaced.len())))?;
+    if let Some(first) = replaced.first().or(unreadable.first()) {
+        let count = keys(replaced.len() + unreadable.len());
+        confirm(&format!("Replace the value or flags of {count}, such as {first:?}?"))?;
     }
     let progress = Progress::new(context, "Importing");
     progress.begin_keys("Importing", Some(total as u64));
@@ -109,6 +129,7 @@ pub(super) fn import(
         progress.add(request.ops.len());
     }
     drop(progress);
+    with_slash.iter().for_each(|key| warn_of_slash(key));
     context.print(out, &json!({ "keys": total, "index": index }), &format!("Imported {}", keys(total)))
 }
 
@@ -140,21 +161,36 @@ fn check_largest(context: &Context, ops: &[KvOperation]) -> Result<(), Failure> 
     })
 }
 
-/// Returns the keys that are stored with another value or other flags. Reads only the top-level folders of the input.
-fn differing(context: &Context, ops: &[KvOperation]) -> Result<Vec<String>, Failure> {
+/// The stored keys that an import may change.
+#[derive(Default)]
+struct Overwritten {
+    /// The keys that have another value or other flags.
+    replaced: Vec<String>,
+    /// The keys that the token may list but not read.
+    unreadable: Vec<String>,
+}
+
+/// Compares the input with the stored keys. Reads only the top-level folders of the input.
+fn overwritten(context: &Context, ops: &[KvOperation]) -> Result<Overwritten, Failure> {
     let by_key: BTreeMap<&str, &KvOperation> = ops.iter().map(|op| (op.key.as_str(), op)).collect();
     let folders: BTreeSet<&str> = by_key.keys().filter_map(|key| key.split_inclusive('/').next()).collect();
-    let mut found = BTreeSet::new();
+    let (mut replaced, mut unreadable) = (BTreeSet::new(), BTreeSet::new());
     for folder in folders {
+        pages(context, KvListRequest { keys_only: true, ..KvListRequest::default() }, folder, |page| {
+            unreadable.extend(page.keys.iter().filter(|key| by_key.contains_key(&***key)).map(|key| key.to_string()));
+            Ok(())
+        })?;
         pages(context, KvListRequest::default(), folder, |page| {
-            let differing = page.entries.iter().filter(|entry| {
-                by_key.get(&*entry.key).is_some_and(|op| op.value != entry.value || op.flags != entry.flags)
-            });
-            found.extend(differing.map(|entry| entry.key.to_string()));
+            for entry in &page.entries {
+                unreadable.remove(&*entry.key);
+                if by_key.get(&*entry.key).is_some_and(|op| op.value != entry.value || op.flags != entry.flags) {
+                    replaced.insert(entry.key.to_string());
+                }
+            }
             Ok(())
         })?;
     }
-    Ok(found.into_iter().collect())
+    Ok(Overwritten { replaced: replaced.into_iter().collect(), unreadable: unreadable.into_iter().collect() })
 }
 
 /// Converts an entry of an export to a write.
@@ -169,7 +205,7 @@ fn imported(item: &Value) -> Result<KvOperation, String> {
     }
     let flags = if item["flags"].is_null() { Some(0) } else { item["flags"].as_u64() };
     let flags = flags.ok_or_else(|| format!("the flags of {key:?} are not a 64-bit number"))?;
-    let value = item["value"].as_str().and_then(|text| STANDARD.decode(text).ok());
+    let value = item["value"].as_str().and_then(|text| decode_value(text.as_bytes()));
     let value = value.ok_or_else(|| format!("the value of {key:?} is missing or not in base64"))?;
     if value.len() > CONSUL_VALUE_BYTES_MAX {
         return Err(format!(

@@ -2,18 +2,19 @@
 
 use std::io::Write;
 use std::path::Path;
+use std::sync::Arc;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use serde_json::json;
 
+use crate::api::kv::encoding::decode_value;
 use crate::cli::args::NO_VALUE;
 use crate::cli::{Context, Exit, Failure, output, read_bytes};
 use crate::wire::body::kv::{KvEntry, KvListRequest, KvOperation, KvWriteRequest, KvWriteResponse};
 use crate::wire::entry::kv::KvVerb;
 use crate::wire::msgpack::Bytes;
 
-use super::read::{has_keys, missing, pages, peek, resolve_prefix};
-use super::{confirm, keys, operation, shows_hints, warn};
+use super::read::{missing, names, none_under, pages, peek, resolve_prefix};
+use super::{confirm, hint, keys, operation, shows_hints, warn, warn_of_slash};
 
 /// Returns the bytes that the argument VALUE stands for, or `None` if it was left out.
 pub(super) fn value_of(context: &Context, typed: &str, is_base64: bool) -> Result<Option<Vec<u8>>, Failure> {
@@ -29,13 +30,13 @@ pub(super) fn value_of(context: &Context, typed: &str, is_base64: bool) -> Resul
     };
     if bytes.is_empty() && !typed.is_empty() {
         // The command that should have produced the value may have failed.
-        warn(context, "the input for the value is empty");
+        hint(context, "the input for the value is empty");
     }
     if !is_base64 {
         return Ok(Some(bytes));
     }
     let text: Vec<u8> = bytes.into_iter().filter(|byte| !byte.is_ascii_whitespace()).collect();
-    STANDARD.decode(text).map(Some).map_err(|_| Failure::Usage("the value is not in base64".to_owned()))
+    decode_value(&text).map(Some).ok_or_else(|| Failure::Usage("the value is not in base64".to_owned()))
 }
 
 fn attempt(context: &Context, op: KvOperation) -> Result<KvWriteResponse, Failure> {
@@ -60,7 +61,7 @@ fn check_holder(context: &Context, stored: Option<&KvEntry>, action: &str, asks:
     if asks {
         return confirm(&format!("{text}. {action} it?"));
     }
-    warn(context, &text);
+    hint(context, &text);
     Ok(())
 }
 
@@ -87,13 +88,24 @@ pub(super) fn put(
         }
     }
     if key.contains("//") {
-        warn(context, &format!("{key:?} has a doubled slash, and differs from the key without it"));
+        hint(context, &format!("{key:?} has a doubled slash, and differs from the key without it"));
     }
     let index = apply(context, KvOperation { value: Bytes(value.unwrap_or_default()), ..op })?;
+    if key.starts_with('/') {
+        warn_of_slash(&key);
+    }
     context.done(out, "Wrote", &key, index)
 }
 
-/// Deletes one key, and tells a person if it was not there.
+/// Returns the first key under a prefix that the token may list. A refusal is left for the deletion to report.
+fn first_listed(context: &Context, prefix: &str) -> Result<Option<Arc<str>>, Failure> {
+    match names(context, prefix, "", 1) {
+        Err(error) if error.refusal().is_some() => Ok(None),
+        listed => Ok(listed?.keys.pop()),
+    }
+}
+
+/// Deletes one key, and warns if it was not there.
 pub(super) fn delete(
     context: &Context,
     out: &mut dyn Write,
@@ -102,12 +114,14 @@ pub(super) fn delete(
     asks: bool,
 ) -> Result<Exit, Failure> {
     if shows_hints(context) {
-        let stored = peek(context, key)?;
-        check_holder(context, stored.as_ref(), "Delete", asks)?;
-        // A deletion at index 0 succeeds only if the key is missing, and needs no permission to read.
-        if asks && stored.is_none() && attempt(context, operation(KvVerb::DeleteCas, key, None))?.applied {
-            writeln!(out, "Nothing was deleted: {}", missing(context, key))?;
-            return Ok(Exit::Done);
+        check_holder(context, peek(context, key)?.as_ref(), "Delete", asks)?;
+    }
+    if first_listed(context, key)?.as_deref() != Some(key) {
+        // A deletion at index 0 succeeds only if the key is missing, and needs no permission to list.
+        let reply = attempt(context, operation(KvVerb::DeleteCas, key, None))?;
+        if reply.applied {
+            warn(&missing(context, key, true));
+            return context.print(out, &json!({ "name": key, "index": reply.meta.index }), "Nothing was deleted");
         }
     }
     let verb = if check_index.is_some() { KvVerb::DeleteCas } else { KvVerb::Delete };
@@ -119,12 +133,14 @@ pub(super) fn delete_tree(context: &Context, out: &mut dyn Write, typed: &str, a
     let prefix = if asks { resolve_prefix(context, typed)? } else { typed.to_owned() };
     if asks {
         confirm(&question(context, &prefix)?)?;
-    } else if shows_hints(context) && has_keys(context, &prefix) == Ok(false) {
-        let hint = if prefix.starts_with('/') { "; omit the leading slash" } else { "" };
-        warn(context, &format!("no key that the token may list begins with {prefix:?}{hint}"));
     }
+    // The deletion is sent all the same, since the token may delete keys that it may not list.
+    let is_empty = first_listed(context, &prefix)?.is_none();
     let index = apply(context, operation(KvVerb::DeleteTree, &prefix, None))?;
-    context.done(out, "Deleted the keys under", &prefix, index)
+    if is_empty {
+        warn(&none_under(&prefix));
+    }
+    context.done(out, if is_empty { "Saw no keys under" } else { "Deleted the keys under" }, &prefix, index)
 }
 
 /// Describes the keys under a prefix, with those that are held and those beside the folder that it seems to name.

@@ -117,6 +117,15 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B free"
           description: "Below its reserve, cluster.min_free_space plus a snapshot, it refuses writes. Enlarge the disk of its data directory, remove other files or delete variables."
 
+      # The health notice memory_filling begins at the same point. A restore raises the ratio while it runs.
+      - alert: HoldfastMemoryFills
+        expr: max by (job) (holdfast_data_fill_ratio) >= 0.6
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "the data of {{ $labels.job }} takes {{ $value | humanizePercentage }} of its room in memory"
+          description: "From 72 % a restore of a snapshot may be refused, and at 100 % the data cannot grow. Give the servers more memory, or delete data: holdfast server health says how much memory."
+
       - alert: HoldfastFollowerBehind
         expr: max by (job) (holdfast_raft_applied_index) - on (job) group_right () holdfast_raft_applied_index > 10000
         for: 5m

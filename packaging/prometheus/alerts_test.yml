@@ -144,6 +144,23 @@ tests:
               summary: "hf2 has 48MiB free"
               description: "Below its reserve, cluster.min_free_space plus a snapshot, it refuses writes. Enlarge the disk of its data directory, remove other files or delete variables."
 
+  - name: a restore is quiet, and data that stays large gives one alert
+    interval: 30s
+    input_series:
+      - { series: 'holdfast_data_fill_ratio{job="holdfast", instance="hf1"}', values: '0.4x4 0.8x4 0.59x30 0.65x30' }
+      - { series: 'holdfast_data_fill_ratio{job="holdfast", instance="hf2"}', values: '0.4x4 0.8x4 0.59x30 0.64x30' }
+      - { series: 'holdfast_data_fill_ratio{job="relay", instance="web1"}', values: '0x72' }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: HoldfastMemoryFills, exp_alerts: [] }
+      - { eval_time: 20m, alertname: HoldfastMemoryFills, exp_alerts: [] }
+      - eval_time: 32m
+        alertname: HoldfastMemoryFills
+        exp_alerts:
+          - exp_labels: { severity: warning, job: holdfast }
+            exp_annotations:
+              summary: "the data of holdfast takes 65% of its room in memory"
+              description: "From 72 % a restore of a snapshot may be refused, and at 100 % the data cannot grow. Give the servers more memory, or delete data: holdfast server health says how much memory."
+
   - name: a certificate with a day left, connections refused, elections, a panic
     interval: 30s
     input_series:

@@ -162,6 +162,12 @@ metrics! {
         "Nodes marked down because no heartbeat came in time.";
     FullestNamespace: Gauge "holdfast.namespace.fullest" "holdfast_namespace_fullest_ratio" None,
         "How much of its share of variables the fullest namespace has taken, 1 for all of it.";
+    DataBytes: Gauge "holdfast.data.bytes" "holdfast_data_bytes" None,
+        "Estimated memory of the stored data, in bytes.";
+    DataRoom: Gauge "holdfast.data.room" "holdfast_data_room_bytes" None,
+        "Memory that the data may take, in bytes: 3/8 of limits.memory at the member that has least.";
+    DataFill: Gauge "holdfast.data.fill" "holdfast_data_fill_ratio" None,
+        "How much of its room in memory the data has taken, 1 for all of it.";
     LockGraces: Counter "holdfast.locks.graces" "holdfast_lock_graces_total" None,
         "Times that this server began to lead and gave all held locks their grace.";
     LocksExpired: Counter "holdfast.locks.expired" "holdfast_locks_expired_total" None,

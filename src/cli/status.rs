@@ -1,5 +1,5 @@
-//! `holdfast status`: shows the servers, the leader, the regions, the log position and the node counts, as the queried
-//! server knows them.
+//! `holdfast status`: shows the servers, the leader, the regions, the log position, the size of the data and the node
+//! counts, as the queried server knows them.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -14,7 +14,9 @@ use crate::client::Client;
 use crate::console::log_line;
 use crate::wire::body::node_drain::{ListedNodes, SilenceRequest};
 use crate::wire::body::query::GenericRequest;
-use crate::wire::body::status::{Member, RaftStatsResponse, ServerMembersResponse};
+use crate::wire::body::status::{
+    DataFill, DataFillRequest, DataFillResponse, Member, RaftStatsResponse, ServerMembersResponse,
+};
 use crate::wire::class::ErrorKind;
 use crate::wire::msgpack::Msg;
 
@@ -28,6 +30,8 @@ struct Overview {
     members: Part<ServerMembersResponse>,
     regions: Part<Vec<String>>,
     raft: Part<RaftStatsResponse>,
+    /// `None` if the server does not report it.
+    data: Option<DataFill>,
     nodes: Part<BTreeMap<String, usize>>,
 }
 
@@ -66,12 +70,16 @@ fn fetch_overview(context: &Context) -> Result<Overview, Failure> {
     let client = context.client();
     let request = GenericRequest { query: context.query() };
     let of_nodes = SilenceRequest { wants_silence: true, query: context.query() };
+    let of_data = DataFillRequest { wants_data: true, query: context.query() };
+    let leader = part(&client, "Status.Leader", &request)?;
+    let stats: Part<DataFillResponse> = part(&client, "Status.RaftStats", &of_data)?;
     Ok(Overview {
-        leader: part(&client, "Status.Leader", &request)?,
+        leader,
         peers: part(&client, "Status.Peers", &request)?,
         members: part(&client, "Status.Members", &request)?,
         regions: part(&client, "Region.List", &request)?,
-        raft: part(&client, "Status.RaftStats", &request)?,
+        data: stats.as_ref().ok().and_then(|stats| stats.data.clone()),
+        raft: stats.map(|stats| stats.raft),
         nodes: part::<ListedNodes>(&client, "Node.List", &of_nodes)?.map(|list| count(&list)),
     })
 }
@@ -130,6 +138,10 @@ impl Overview {
             "members": known(&members),
             "regions": known(&self.regions.as_ref()),
             "raft": known(&raft),
+            "data": self.data.as_ref().map(|data| json!({
+                "bytes": data.bytes, "room_bytes": data.room_bytes, "fill": data.ratio(),
+                "limit_bytes": data.limit_bytes, "server": data.server,
+            })),
             "nodes": known(&self.nodes.as_ref()),
         })
     }
@@ -154,6 +166,13 @@ fn cluster(members: &[Member]) -> String {
     let (count, voters) = (members.len(), members.iter().filter(|member| is_voter(member)).count());
     let servers = if count == 1 { "server" } else { "servers" };
     format!("{count} {servers}: {}; {voters} voting", each.join(", "))
+}
+
+/// Says how full the data is, and which limit decides that.
+fn data_text(data: &DataFill) -> String {
+    let percent = data.bytes.saturating_mul(100) / data.room_bytes.max(1);
+    let [used, room, limit] = [data.bytes, data.room_bytes, data.limit_bytes].map(output::size);
+    format!("{percent} % full: {used} of {room} (limits.memory is {limit} at {})", output::clean(&data.server))
 }
 
 fn print(out: &mut dyn Write, overview: &Overview) -> Result<(), Failure> {
@@ -193,6 +212,7 @@ fn print(out: &mut dyn Write, overview: &Overview) -> Result<(), Failure> {
             ("Peers", list(&overview.peers)),
             ("Regions", list(&overview.regions)),
             ("Raft", raft.unwrap_or_else(refused)),
+            ("Data", overview.data.as_ref().map_or_else(|| "not reported by this server".to_owned(), data_text)),
             ("Nodes", nodes.map(|text| output::clean(&text)).unwrap_or_else(refused)),
         ],
     )?;

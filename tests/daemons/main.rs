@@ -39,6 +39,7 @@ mod kill_torn_log;
 mod limits;
 mod locks;
 mod memory_budget;
+mod memory_filling;
 mod node_agent;
 mod node_host;
 mod operator;

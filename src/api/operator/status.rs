@@ -13,7 +13,8 @@ use crate::wire::body::node::{go_time, go_zero_time};
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::status::{
-    Member, NodeConnQueryResponse, RaftStatsResponse, ServerMembersResponse, ServerRow, ServersRequest, ServersResponse,
+    DataFill, DataFillRequest, DataFillResponse, Member, NodeConnQueryResponse, RaftStatsResponse,
+    ServerMembersResponse, ServerRow, ServersRequest, ServersResponse,
 };
 use crate::wire::enrolment::EnrolledServers;
 use crate::wire::entry::enrolment::EnrolledRole;
@@ -23,7 +24,9 @@ use crate::wire::patch::text_at;
 use super::raft::{full_name, members as members_of};
 use crate::api::answer::{HandlerResult, arguments, body, query_meta};
 use crate::api::auth::access::access;
+use crate::api::memory::{smallest_limit, state_bytes};
 use crate::api::outcome::{Outcome, Park, Reply};
+use crate::api::portions;
 use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
 
 /// The Nomad release whose behaviour holdfast implements; the `nomad` CLI shows it as a server's build.
@@ -121,15 +124,23 @@ fn word(status: ServerStatus) -> &'static str {
     }
 }
 
-/// Status.RaftStats.
-pub(in crate::api) fn raft_stats(request: &Request<'_>, _: &State, ctx: &Ctx) -> HandlerResult {
-    arguments::<GenericRequest>(request)?;
+/// Status.RaftStats. Like the metrics, it tells the size of the data without a token.
+pub(in crate::api) fn raft_stats(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: DataFillRequest = arguments(request)?;
     let last_contact = match ctx.last_contact {
         _ if ctx.is_leader => "0".to_owned(),
         Duration::MAX => "never".to_owned(),
         since => format_duration(since),
     };
-    Ok(body(&RaftStatsResponse { last_contact, last_term: ctx.raft.last_term, last_index: ctx.raft.last_index }))
+    let raft = RaftStatsResponse { last_contact, last_term: ctx.raft.last_term, last_index: ctx.raft.last_index };
+    Ok(if args.wants_data { body(&DataFillResponse { data: Some(data_fill(state, ctx)), raft }) } else { body(&raft) })
+}
+
+/// Returns the size of the data, and its room at the member that has least memory.
+pub(crate) fn data_fill(state: &State, ctx: &Ctx) -> DataFill {
+    let (limit, server) = smallest_limit(ctx);
+    let [bytes, room_bytes, limit_bytes] = [state_bytes(state), portions::DATA.of(limit), limit].map(|it| it as u64);
+    DataFill { bytes, room_bytes, limit_bytes, server: server.to_owned() }
 }
 
 /// Status.HasNodeConn, which other servers ask when a call for a node came to them (R1.61).

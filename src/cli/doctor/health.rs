@@ -23,7 +23,7 @@ fn check_conditions(conditions: &[HealthCondition]) -> Vec<Finding> {
     }
     let finding = |one: &HealthCondition| match one.is_unavailable() {
         true => Finding::fail(&one.name, &one.cause, &one.remedy),
-        false if one.is_notice() => Finding::ok(&one.name, &one.cause),
+        false if one.is_notice() => Finding::ok(&one.name, format!("{}; {}", one.cause, one.remedy)),
         false => Finding::warn(&one.name, &one.cause, &one.remedy),
     };
     conditions.iter().map(finding).collect()

@@ -6,6 +6,7 @@ use std::io::Write;
 use serde_json::{Value, json};
 
 use crate::cli::{Context, Exit, Failure, output, target};
+use crate::console::output::size;
 use crate::wire::body::top::{TOP, TopRequest, TopResponse, TopRow};
 
 type Measure = fn(&TopRow) -> u64;
@@ -71,13 +72,6 @@ fn cells(row: &TopRow) -> [String; 7] {
         size(row.bytes_out),
         row.refusals.to_string(),
     ]
-}
-
-fn size(bytes: u64) -> String {
-    match [(30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter().find(|(bits, _)| bytes >> bits > 0) {
-        Some((bits, unit)) => format!("{:.1} {unit}", bytes as f64 / 2_f64.powi(bits)),
-        None => format!("{bytes} B"),
-    }
 }
 
 fn to_json(row: &TopRow) -> Value {

@@ -119,6 +119,7 @@ fn status_prints_cluster_summary_and_members() {
          Peers    127.0.0.1:24647\n\
          Regions  global west\n\
          Raft     term 2, index 31\n\
+         Data     not reported by this server\n\
          Nodes    3: 1 down, 2 ready\n\
          \n\
          Name           Address          Status  Voter  Leader  Region  Datacenter  Version\n\
@@ -135,6 +136,7 @@ fn status_is_json_when_asked() {
     assert_eq!(value["members"][0]["leader"], true);
     assert_eq!(value["nodes"]["ready"], 2);
     assert_eq!(value["raft"]["last_index"], 31);
+    assert_eq!(value.get("data"), Some(&Value::Null));
 }
 
 #[test]

@@ -6,6 +6,7 @@
 //!
 //! The working memory of handlers is limited where they run, in `edge/workers/working_memory.rs`.
 
+mod fill;
 pub(super) mod grant;
 pub(super) mod pool;
 pub(super) mod replies;
@@ -22,6 +23,7 @@ use crate::base::metric::{Id, Metrics};
 use crate::base::time::Instant;
 use crate::conn::Demand;
 
+use self::fill::FillNotice;
 use self::pool::{Claim, Pool, Waiter};
 use self::replies::SharedReplies;
 use self::state::StateMemory;
@@ -90,6 +92,7 @@ pub(super) enum Paused {
 /// The budget of a server or relay.
 pub(super) struct Budget {
     pools: [Pool<Paused>; 7],
+    pub(super) fill: FillNotice,
     pub(super) replies: SharedReplies,
     pub(super) state: StateMemory,
     transfers: BTreeMap<(ConnId, StreamId), Transfer>,
@@ -104,6 +107,7 @@ impl Budget {
     pub(super) fn new(memory_bytes: usize) -> Budget {
         Budget {
             pools: Part::ALL.map(|part| Pool::new(part.share().of(memory_bytes, 0))),
+            fill: FillNotice::default(),
             replies: SharedReplies::default(),
             state: StateMemory::default(),
             transfers: BTreeMap::new(),

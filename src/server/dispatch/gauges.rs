@@ -1,6 +1,7 @@
 //! Passes process statistics to the state machines, and collects the state machines' gauges into the metrics.
 
 use crate::api::operator::autopilot;
+use crate::api::operator::status::data_fill;
 use crate::base::metric::{Id, Metrics};
 use crate::base::time::Instant;
 use crate::server::Server;
@@ -76,7 +77,13 @@ impl Server {
         }
         match &self.relay {
             Some(relay) => relay.count(&mut self.outputs.metrics),
-            None => set_service_gauges(&mut self.outputs.metrics, &state),
+            None => {
+                set_service_gauges(&mut self.outputs.metrics, &state);
+                let fill = data_fill(&state, &self.ctx);
+                self.outputs.metrics.set(Id::DataBytes, fill.bytes as f64);
+                self.outputs.metrics.set(Id::DataRoom, fill.room_bytes as f64);
+                self.outputs.metrics.set(Id::DataFill, fill.ratio());
+            }
         }
         self.outputs.metrics.set(Id::KvKeys, state.kv_usage().variables as f64);
         self.outputs.metrics.set(Id::KvBytes, state.kv_usage().bytes as f64);

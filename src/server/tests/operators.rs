@@ -45,7 +45,7 @@ impl Rig {
     }
 
     /// Saves a snapshot.
-    pub(super) fn save(&mut self) -> Vec<u8> {
+    pub(in crate::server) fn save(&mut self) -> Vec<u8> {
         let options = query_options();
         let conn = self.stream("Operator.SnapshotSave", &options);
         let bytes = self.received(conn);

@@ -288,6 +288,11 @@ impl State {
         self.vars.locks.keys().filter_map(|key| self.vars.table.row(key))
     }
 
+    /// Returns the number of fences that are kept for removed variables.
+    pub(crate) fn fence_count(&self) -> usize {
+        self.vars.fences.len()
+    }
+
     /// Returns the number of held locks.
     pub fn lock_count(&self) -> usize {
         self.vars.locks.len()

@@ -83,6 +83,32 @@ wire_structs! {
         /// The last index in the log.
         last_index: u64 = "LastIndex",
     }
+    /// Argument of Status.RaftStats that can ask for a [`DataFill`].
+    #[non_exhaustive]
+    pub struct DataFillRequest {
+        /// Whether the field is wanted. Without it, the reply is Nomad's.
+        wants_data: bool = "HoldfastData",
+        ..query: QueryOptions,
+    }
+    /// Reply of Status.RaftStats to a [`DataFillRequest`].
+    #[non_exhaustive]
+    pub struct DataFillResponse {
+        /// The size of the data; `None` from Nomad, and from holdfast up to 0.1.1.
+        data: Option<DataFill> = "HoldfastData",
+        ..raft: RaftStatsResponse,
+    }
+    /// The memory that the stored data takes, and that it may take.
+    #[non_exhaustive]
+    pub struct DataFill {
+        /// Estimated memory of the data.
+        bytes: u64 = "Bytes",
+        /// The size from which the data cannot grow.
+        room_bytes: u64 = "RoomBytes",
+        /// The smallest `limits.memory` among the members, of which the room is a part.
+        limit_bytes: u64 = "LimitBytes",
+        /// Name of the server with that limit.
+        server: String = "Server",
+    }
     /// Reply of Status.HasNodeConn.
     pub struct NodeConnQueryResponse {
         /// Whether a connection of this server leads to the node.
@@ -90,5 +116,12 @@ wire_structs! {
         /// Go's binary time: when the newest one was last bound.
         established: Bytes = "Established",
         ..meta: QueryMeta,
+    }
+}
+
+impl DataFill {
+    /// Returns the part of its room that the data takes, which is 1 for all of it.
+    pub fn ratio(&self) -> f64 {
+        self.bytes as f64 / self.room_bytes.max(1) as f64
     }
 }

@@ -69,6 +69,7 @@ export function overview({ root, signal }) {
 			number === 1 ? 'One server, no fault tolerance.' : number && `${number} servers, of which ${health.FailureTolerance || 'none'} may fail.`,
 			health === null && link.health?.Status === 'ok' && `This ${relay ? 'relay' : 'server'} reports nothing wrong with itself.`,
 			!relay && up != null && `${plural(up, 'node')} up.`,
+			...(link.health?.Conditions ?? []).filter(one => one.Severity === 'notice').map(one => `Notice: ${one.Cause}. Remedy: ${one.Remedy}.`),
 		].filter(Boolean).join(' ');
 		rows(list, found, one => one.text, one => [
 			h('div', null, mark(one.level, one.text), ' ', one.href && h('a', { href: one.href }, 'Show them')),
@@ -111,12 +112,13 @@ export function overview({ root, signal }) {
 		const value = of => count(reading.value(of));
 		// Callers wait for a lock at the leader.
 		const waiters = reading.value('raft.leader') ? value('locks.waiters') : known.waiters ? count(known.waiters.reduce((sum, one) => sum + one.Waiters, 0)) : UNKNOWN;
+		const data = `${Math.floor(100 * reading.value('data.fill'))} % of ${size(reading.value('data.room'))}`;
 		const items = relay ? [
 			['Connections', value('connections')], ['Nodes', value('relay.nodes')], ['Memory', size(reading.value('process.resident'))],
 		] : [
 			['Variables', value('variables'), '/ui/variables'], ['Locks held', value('locks'), '/ui/locks'], ['Lock waiters', waiters],
 			['Nodes', value('nodes'), '/ui/clients'], ['Connections', value('connections')], ['Event streams', value('events.subscribers'), '/ui/events'],
-			['Memory', size(reading.value('process.resident'))], ['Log index', value('raft.applied_index')], ['Term', value('raft.term')],
+			['Data', data], ['Memory', size(reading.value('process.resident'))], ['Log index', value('raft.applied_index')], ['Term', value('raft.term')],
 		];
 		fill(own, items, () => facts('facts', items.map(([title, text, href]) => [title, href ? h('a', { href}, text) : text])));
 	}

@@ -5,19 +5,50 @@ use crate::api::memory::{ROW_OVERHEAD_BYTES, state_bytes};
 use crate::state::State;
 use crate::state::snapshot::summary::Summary;
 
+/// The part of `limits.memory` that the current data and a restore may take together. The rest is for other work.
+const USABLE_SIXTEENTHS: u64 = 13;
+/// Size of a removed variable's fence in a snapshot, with the longest path, in bytes.
+const FENCE_BYTES: u64 = 144;
+
+/// Returns the part of a `limits.memory` that the current data and a restore may take together.
+pub(in crate::server) fn usable_bytes(memory_bytes: usize) -> u64 {
+    memory_bytes as u64 / 16 * USABLE_SIXTEENTHS
+}
+
+/// Returns the least `limits.memory` of which `bytes` are usable.
+pub(in crate::server) fn limit_for(bytes: u64) -> u64 {
+    bytes.div_ceil(USABLE_SIXTEENTHS) * 16
+}
+
+/// Estimates the usable memory that a state needs to restore its own snapshot: for itself, the snapshot and the restored
+/// state. That is exact for large values, and up to half too much for small ones.
+pub(in crate::server) fn own_restore_bytes(state: &State) -> u64 {
+    // Fences are the only rows that `state_bytes` omits and that can take many megabytes.
+    let fences = state.fence_count() as u64;
+    3 * state_bytes(state) as u64 + decoding_bytes(fences * FENCE_BYTES, fences)
+}
+
+/// Returns the memory of a state in both its encoded and its decoded form.
+fn decoding_bytes(encoded_bytes: u64, rows: u64) -> u64 {
+    2 * encoded_bytes + rows * ROW_OVERHEAD_BYTES
+}
+
 /// The memory that a restore may take at a server. Saves take none of it, because a restore ends them.
 pub(in crate::server) struct Room {
     bytes: u64,
+    /// The memory of the current state.
+    current_bytes: u64,
     server: String,
 }
 
 impl Room {
-    pub(super) const UNLIMITED: Room = Room { bytes: u64::MAX, server: String::new() };
+    pub(super) const UNLIMITED: Room = Room { bytes: u64::MAX, current_bytes: 0, server: String::new() };
 
-    /// Returns what the current state leaves of a server's `memory_bytes`, less 3/16 for other work.
+    /// Returns what the current state leaves of the usable part of a server's `memory_bytes`.
     pub(in crate::server) fn beside(state: &State, (memory_bytes, server): (usize, &str)) -> Room {
-        let bytes = (memory_bytes / 16 * 13).saturating_sub(state_bytes(state)) as u64;
-        Room { bytes, server: server.to_owned() }
+        let current_bytes = state_bytes(state) as u64;
+        let bytes = usable_bytes(memory_bytes).saturating_sub(current_bytes);
+        Room { bytes, current_bytes, server: server.to_owned() }
     }
 
     /// Appends to an archive or to its encoded state, of which a restore holds both at once. The buffer grows in small
@@ -27,7 +58,8 @@ impl Room {
         let is_full = buffer.capacity() - buffer.len() < bytes.len();
         let more = if is_full { bytes.len().max(buffer.len().min(STEP_BYTES)) } else { 0 };
         if 2 * (buffer.len() + bytes.len()) as u64 > self.bytes || buffer.try_reserve_exact(more).is_err() {
-            return Err(self.refusal("memory for over twice the size of the snapshot"));
+            let limit = format!("{} MiB plus three times the snapshot's size", self.advised_mib(0));
+            return Err(self.refusal("memory for over twice the size of the snapshot", &limit));
         }
         buffer.extend_from_slice(bytes);
         Ok(())
@@ -35,17 +67,24 @@ impl Room {
 
     /// Checks that a state fits in both its encoded and its decoded form, beside `other_bytes`.
     pub(super) fn check_decoding(&self, summary: &Summary, other_bytes: usize) -> Result<(), String> {
-        let bytes = 2 * summary.bytes + summary.row_count() as u64 * ROW_OVERHEAD_BYTES + other_bytes as u64;
+        let bytes = decoding_bytes(summary.bytes, summary.row_count() as u64) + other_bytes as u64;
         if bytes <= self.bytes {
             return Ok(());
         }
-        Err(self.refusal(&format!("{} MiB of memory", bytes.div_ceil(1 << 20))))
+        let need = format!("{} MiB of memory", bytes.div_ceil(1 << 20));
+        Err(self.refusal(&need, &format!("{} MiB", self.advised_mib(bytes))))
     }
 
-    fn refusal(&self, need: &str) -> String {
+    /// Returns a limit that leaves `bytes` beside the current state, even if that grows a little meanwhile.
+    fn advised_mib(&self, bytes: u64) -> u64 {
+        limit_for(self.current_bytes + self.current_bytes / 8 + bytes).div_ceil(1 << 20)
+    }
+
+    fn refusal(&self, need: &str, limit: &str) -> String {
         format!(
             "the restore needs {need}, and limits.memory at server {} leaves {} MiB beside the current data: restart \
-             the servers with more memory, or remove that one if it is gone. Nothing was changed",
+             each server with memory and limits.memory of at least {limit}, or make room by deleting current data. If \
+             that server is gone, remove it with \"holdfast operator raft remove-peer\". Nothing was changed",
             self.server,
             self.bytes >> 20
         )

@@ -1,9 +1,9 @@
 //! Large requests and replies at a server and a relay that have little memory.
 
-use std::thread;
+use std::{fs, thread};
 
 use crate::rig::consul::{Consul, LISTEN};
-use crate::rig::{Daemon, Peer, Setup};
+use crate::rig::{Daemon, Peer, Setup, eventually};
 
 #[test]
 fn writers_and_readers_beyond_the_budget_take_turns_through_a_relay() {
@@ -30,11 +30,48 @@ fn writers_and_readers_beyond_the_budget_take_turns_through_a_relay() {
 
 #[test]
 fn the_budget_follows_the_limit_of_the_process() {
-    let daemon = Setup::new("rpc.handler_threads = 2").wrapper(&["prlimit", "--data=536870912"]).start();
+    let daemon = Setup::new("rpc.handler_threads = 2").wrapper(&["prlimit", "--data=805306368"]).start();
     let _senders = [(); 20].map(|()| {
         let mut peer = Peer::dial(daemon.http);
         peer.write(b"PUT /v1/holdfast/txn HTTP/1.1\r\nHost: localhost\r\nContent-Length: 16000000\r\n\r\n");
         peer
     });
     daemon.until_metric("holdfast.budget.waiting", 19.0);
+}
+
+/// As many handler threads as a large machine has cores.
+const MANY_CORES: &str = "rpc.handler_threads = 256";
+
+#[test]
+fn server_refuses_writes_before_its_address_space_runs_out() {
+    let setup = Setup::new(&format!("{MANY_CORES}\nlimits.memory = \"4GiB\"\n{LISTEN}"));
+    let daemon = setup.filter("info").wrapper(&["prlimit", "--as=536870912"]).start().with_keys();
+    daemon.log.until("limits.memory is 4096 MiB, but RLIMIT_AS (ulimit -v) allows only");
+    let (consul, value) = (Consul::of(&daemon).ready(), vec![b'v'; 500_000]);
+    let refusal = |consul: &Consul, key: usize| {
+        let response = consul.request("PUT", &format!("kv/{key}"), &value);
+        (response.status != 200).then(|| (key, response.text()))
+    };
+    let (count, text) = (0..1000).find_map(|key| refusal(&consul, key)).unwrap();
+    assert!(count > 150 && text.contains("writes are refused"), "after {count} keys: {text}");
+    let snapshots = || fs::read_dir(daemon.setup.data_dir().join("snapshots")).unwrap().flatten();
+    eventually("a snapshot", || snapshots().find(|file| file.path().extension().is_some_and(|it| it == "snap")));
+
+    let daemon = daemon.killed_and_again();
+    let (consul, last) = (Consul::of(&daemon), format!("kv/{}?raw", count - 1));
+    eventually("the last key", || (consul.get(&last).body == value).then_some(()));
+    assert!((count..count + 10).any(|key| refusal(&consul, key).is_some()));
+}
+
+#[test]
+fn relay_serves_under_resource_limits_or_names_the_one_that_is_too_low() {
+    let server = Daemon::start("").with_keys();
+    let relay = Setup::new(&format!("role = \"relay\"\nrelay.servers = [\"{}\"]\n{MANY_CORES}", server.rpc));
+    for (option, name) in [("as", "RLIMIT_AS (ulimit -v)"), ("data", "RLIMIT_DATA (ulimit -d)")] {
+        let under = |mib: u64| relay.clone().wrapper(&["prlimit", &format!("--{option}={}", mib << 20)]);
+        under(512).start().holdfast(&["var", "put", option, "k=v"]).ok();
+        let mut refused = under(120).spawn();
+        refused.log.until(&format!("could not start: {name} is 120 MiB"));
+        assert_eq!(refused.exit().code(), Some(2));
+    }
 }

@@ -103,6 +103,10 @@ fn run_with(source: &ConfigSource, serve: impl FnOnce(LoadedConfig, Logs) -> Res
             return BAD_CONFIGURATION;
         }
     };
+    if let Err(why) = super::sys::memory_limit::check_room(handler_pool::thread_count(loaded.config.handler_threads)) {
+        report(&[format!("could not start: {why}")]);
+        return NO_START;
+    }
     let filter = logging::filter_of(loaded.config.log_filter.as_deref());
     let logs = match Logs::start(&filter, Style::detect(), std::io::stderr()) {
         Ok(logs) => logs,

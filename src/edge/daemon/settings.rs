@@ -16,6 +16,7 @@ use super::listeners::address_of;
 use crate::edge::net::listener::ListenSocket;
 use crate::edge::net::own_address::{Advertised, route_source};
 use crate::edge::sys::{entropy, memory_limit};
+use crate::edge::workers::handler_pool::thread_count;
 use crate::edge::workers::reload::LoadedConfig;
 
 const LOG_TARGET: &str = "holdfast::edge::settings";
@@ -45,7 +46,7 @@ pub(in crate::edge) fn settings(
     let http = advertised("advertise.http", &config.advertise_http, Listener::Http)?;
     Ok(Settings {
         server_id,
-        memory_bytes: memory_limit::effective(config.memory_bytes),
+        memory_bytes: memory_limit::effective(config.memory_bytes, thread_count(config.handler_threads)),
         dns_token: loaded.dns_token.clone(),
         consul_token: loaded.consul_token.clone(),
         enrolment: loaded.enrolment.clone(),

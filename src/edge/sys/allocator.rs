@@ -5,10 +5,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::address_space;
 use super::os::{malloc_trim, mallopt};
 
 const M_TRIM_THRESHOLD: c_int = -1;
 const M_MMAP_THRESHOLD: c_int = -3;
+const M_ARENA_MAX: c_int = -8;
 
 /// Free bytes at the end of a heap from which they are returned at once.
 const HEAP_END_BYTES: c_int = 4 * 1024 * 1024;
@@ -26,9 +28,15 @@ const ROUNDS: u32 = 6;
 static ROUNDS_LEFT: AtomicU32 = AtomicU32::new(0);
 
 /// Fixes the thresholds, which glibc otherwise raises until each thread's heap keeps 64 MiB that no trimming reaches.
+/// Must be called before the first thread starts.
 pub(in crate::edge) fn configure() {
     mallopt(M_TRIM_THRESHOLD, HEAP_END_BYTES);
     mallopt(M_MMAP_THRESHOLD, MAPPED_BYTES);
+    if !address_space::limits().is_empty() {
+        // Each thread's own arena would reserve 64 MiB of address space. And the gaps in an arena stay mapped, although
+        // the threads of the other arenas cannot use them.
+        mallopt(M_ARENA_MAX, 1);
+    }
 }
 
 /// Returns the free pages inside the heaps for a while, on a thread that ends once the calls stop.

@@ -5,9 +5,13 @@ use std::path::Path;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
-use rustix::process::{Resource, getrlimit};
+use super::procfs::{self, resident_bytes};
+use super::{address_space, cgroup};
 
-use super::procfs::resident_bytes;
+const LOG_TARGET: &str = "holdfast::edge::memory";
+
+/// A number of bytes, and the name of what sets it.
+type Limit = (u64, &'static str);
 
 /// The least limit that is assumed, in bytes. The budget of a smaller one would not hold ordinary traffic.
 const LIMIT_BYTES_MIN: usize = 64 * 1024 * 1024;
@@ -23,7 +27,7 @@ pub(in crate::edge) fn watch_loading(memory_bytes: usize) {
 /// Warns once if memory is short for `more_bytes` of a snapshot. Health can report only data that has been loaded.
 pub(in crate::edge) fn check_loading(more_bytes: usize) {
     if let Some(text) = loading_warning(&WATCHED_BYTES, || resident_bytes() + more_bytes as u64) {
-        log::warn!(target: "holdfast::edge::memory", "{text}");
+        log::warn!(target: LOG_TARGET, "{text}");
     }
 }
 
@@ -36,42 +40,60 @@ fn loading_warning(watched: &AtomicUsize, needed_bytes: impl FnOnce() -> u64) ->
     })
 }
 
-/// Returns the limit in bytes, given `limits.memory`.
-pub(in crate::edge) fn effective(configured: usize) -> usize {
-    if configured > 0 {
-        return configured.max(LIMIT_BYTES_MIN);
-    }
-    let machine = rustix::system::sysinfo();
-    let limits = [
-        u64::try_from(u128::from(machine.totalram) * u128::from(machine.mem_unit)).ok(),
-        of_cgroups(|path| std::fs::read_to_string(path).ok()),
-        getrlimit(Resource::Data).current,
-        // Stacks and the allocator reserve much address space that they never use.
-        getrlimit(Resource::As).current.map(|bytes| bytes / 2),
-    ];
-    let least = limits.into_iter().flatten().min().and_then(|bytes| usize::try_from(bytes).ok());
-    least.unwrap_or(usize::MAX).max(LIMIT_BYTES_MIN)
-}
-
-/// Returns the least limit of this process's cgroup and its ancestors, in either version (`cgroups(7)`).
-fn of_cgroups(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-    let mut limits = Vec::new();
-    for line in read(Path::new("/proc/self/cgroup"))?.lines() {
-        let Some((controllers, group)) = line.split_once(':').and_then(|(_, rest)| rest.split_once(":/")) else {
-            continue;
-        };
-        let (root, files): (_, &[&str]) = match controllers {
-            "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
-            _ if controllers.split(',').any(|name| name == "memory") => {
-                ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
-            }
-            _ => continue,
-        };
-        for folder in Path::new(group).ancestors().map(|group| Path::new(root).join(group)) {
-            limits.extend(files.iter().filter_map(|file| read(&folder.join(file))?.trim().parse::<u64>().ok()));
+/// Checks that the resource limits leave room for the least budget.
+///
+/// # Errors
+/// A limit is too low. The message names it.
+pub(in crate::edge) fn check_room(handler_threads: usize) -> Result<(), String> {
+    for limit in address_space::limits() {
+        let reserved_bytes = limit.reserved_bytes(handler_threads);
+        if limit.bytes < reserved_bytes + LIMIT_BYTES_MIN as u64 {
+            return Err(format!(
+                "{} is {} MiB, but the program and its threads take {} MiB, and their work at least {} MiB more: raise \
+                 that limit to 512 MiB or more",
+                limit.name,
+                limit.bytes >> 20,
+                reserved_bytes >> 20,
+                LIMIT_BYTES_MIN >> 20
+            ));
         }
     }
-    limits.into_iter().min()
+    Ok(())
+}
+
+/// Returns the limit in bytes, given `limits.memory`, and logs where it comes from.
+pub(in crate::edge) fn effective(configured: usize, handler_threads: usize) -> usize {
+    let mapped = address_space::limits().iter().map(|limit| (limit.usable_bytes(handler_threads), limit.name));
+    let ((bytes, source), lower) = choose(configured as u64, resident_limit(), mapped.min());
+    let bytes = usize::try_from(bytes).unwrap_or(usize::MAX).max(LIMIT_BYTES_MIN);
+    log::info!(target: LOG_TARGET, "planning with {} MiB of memory, set by {source}", bytes >> 20);
+    if let Some((lower_bytes, name)) = lower {
+        let [configured, mib] = [configured as u64 >> 20, lower_bytes >> 20];
+        log::warn!(target: LOG_TARGET, "limits.memory is {configured} MiB, but {name} allows only {mib} MiB: lower it");
+    }
+    bytes
+}
+
+/// Returns the limit to plan with, and the least limit if `limits.memory` exceeds it. That key overrides the limit on
+/// resident memory, which swap may extend, but not the limit on mappings.
+fn choose(configured_bytes: u64, resident: Limit, mapped: Option<Limit>) -> (Limit, Option<Limit>) {
+    let within_mapped = |limit: Limit| mapped.map_or(limit, |mapped| mapped.min(limit));
+    let least = within_mapped(resident);
+    match configured_bytes {
+        0 => (least, None),
+        bytes => (within_mapped((bytes, "limits.memory")), (bytes > least.0).then_some(least)),
+    }
+}
+
+/// Returns the lesser of the machine's memory and the cgroup's limit.
+fn resident_limit() -> Limit {
+    let info = rustix::system::sysinfo();
+    let total_bytes = u64::try_from(u128::from(info.totalram) * u128::from(info.mem_unit)).unwrap_or(u64::MAX);
+    // LXCFS shows a container's limit in this file, also when it is that of a cgroup outside the container.
+    let machine = (total_bytes.min(procfs::size_bytes("/proc/meminfo", "MemTotal").unwrap_or(u64::MAX)), "the machine");
+    // The path of any mount may be invalid UTF-8.
+    let read = |path: &Path| std::fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    cgroup::memory_limit(&read).map_or(machine, |bytes| machine.min((bytes, "the cgroup")))
 }
 
 #[cfg(test)]
@@ -85,20 +107,12 @@ mod tests {
     }
 
     #[test]
-    fn the_least_limit_of_the_cgroup_and_its_ancestors_applies() {
-        for (groups, limit) in
-            [("0::/a/b\n", Some(700)), ("5:cpu:/a\n4:memory:/docker/x\n", Some(300)), ("0::/\n", None)]
-        {
-            let files = [
-                ("/proc/self/cgroup", groups),
-                ("/sys/fs/cgroup/a/b/memory.max", "max\n"),
-                ("/sys/fs/cgroup/a/b/memory.high", "900\n"),
-                ("/sys/fs/cgroup/a/memory.max", "700\n"),
-                ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "300\n"),
-            ];
-            let read =
-                |path: &Path| files.iter().find(|(name, _)| Path::new(name) == path).map(|file| file.1.to_owned());
-            assert_eq!(of_cgroups(read), limit);
-        }
+    fn the_key_overrides_the_cgroup_but_no_resource_limit() {
+        let (cgroup, rlimit) = ((500, "cgroup"), (700, "rlimit"));
+        assert_eq!(choose(0, cgroup, Some(rlimit)), (cgroup, None));
+        assert_eq!(choose(0, (900, "machine"), Some(rlimit)), (rlimit, None));
+        assert_eq!(choose(500, cgroup, None), ((500, "limits.memory"), None));
+        assert_eq!(choose(600, cgroup, Some(rlimit)), ((600, "limits.memory"), Some(cgroup)));
+        assert_eq!(choose(800, cgroup, Some(rlimit)), (rlimit, Some(cgroup)));
     }
 }

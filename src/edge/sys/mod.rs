@@ -1,9 +1,11 @@
 //! Operating system services: clocks, randomness, signals, the process and systemd.
 
+pub(super) mod address_space;
 pub(crate) mod advice;
 #[cfg(target_env = "gnu")]
 pub(super) mod allocator;
 pub(crate) mod as_user;
+mod cgroup;
 pub(crate) mod clock;
 pub(crate) mod entropy;
 pub(crate) mod exit;

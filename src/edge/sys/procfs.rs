@@ -11,6 +11,13 @@ pub(in crate::edge) fn resident_bytes() -> u64 {
     pages.unwrap_or(0) * rustix::param::page_size() as u64
 }
 
+/// Returns a size in bytes from a file with lines such as `VmSize:  1024 kB`, or `None` if it cannot be read.
+pub(super) fn size_bytes(file: &str, field: &str) -> Option<u64> {
+    let text = fs::read_to_string(file).ok()?;
+    let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.strip_suffix("kB"))?;
+    value.trim().parse::<u64>().ok()?.checked_mul(1024)
+}
+
 /// Open descriptors.
 pub(in crate::edge) fn descriptors() -> u64 {
     const FOLDER: &str = "/proc/self/fd";
@@ -28,6 +35,7 @@ mod tests {
     #[test]
     fn resident_memory_and_descriptors_are_measured() {
         assert!(resident_bytes() > 100_000);
+        assert!(size_bytes("/proc/self/status", "VmSize") > Some(100_000));
         let before = descriptors();
         let held: Vec<_> = (0..50).map(|_| fs::File::open("/dev/null").unwrap()).collect();
         assert!(descriptors() >= before.min(3) + 50);

@@ -16,7 +16,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError};
 
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::api::portions;
-use crate::edge::sys::allocator;
+use crate::edge::sys::{address_space, allocator};
 use crate::server::calls::run::run_job;
 use crate::server::io::{Job, JobOutcome};
 use crate::state::State;
@@ -50,12 +50,14 @@ pub struct HandlerPool {
     all_ended: Receiver<()>,
 }
 
-/// Returns how many jobs of one client may run at once, given `rpc.handler_threads`. 0 means one per core.
+/// Returns how many jobs of one client may run at once, given `rpc.handler_threads`. 0 means one per core. A limit on
+/// the address space may allow fewer.
 pub fn thread_count(setting: usize) -> usize {
-    match setting {
+    let wanted = match setting {
         0 => thread::available_parallelism().map_or(1, std::num::NonZero::get),
         count => count,
-    }
+    };
+    wanted.min(address_space::handler_threads_max())
 }
 
 impl HandlerPool {

@@ -15,6 +15,8 @@ use crate::edge::sys::panics::lock;
 
 /// Maximum number of names that are being resolved, and so of threads. Each check of a node may have its own name.
 const NAMES_MAX: usize = SERVICES_PER_NODE_MAX;
+/// Stack of a thread. While DNS hangs there is one for each name, and each counts towards `RLIMIT_AS` in full.
+const STACK_BYTES: usize = 256 * 1024;
 
 /// The addresses of a name, or the reason why it has none.
 pub(in crate::edge) type Addresses = Result<Vec<SocketAddr>, String>;
@@ -61,7 +63,8 @@ impl Resolver {
                 return Err("too many names wait to be resolved".to_owned());
             }
             let (resolver, name) = (self.clone(), name.to_owned());
-            let spawned = thread::Builder::new().name("resolver".to_owned()).spawn(move || resolver.run(&name));
+            let thread = thread::Builder::new().name("resolver".to_owned()).stack_size(STACK_BYTES);
+            let spawned = thread.spawn(move || resolver.run(&name));
             spawned.map_err(|error| format!("cannot start a thread: {error}"))?;
         }
         let (requests, now) = (waiting.entry(name.to_owned()).or_default(), Instant::now());

@@ -32,6 +32,8 @@ const EXTENSION: &str = "pk8";
 const LAID_ASIDE: &str = "pk8.deleted";
 /// The remedy for a key's file that was copied in from a server with another wrapping key.
 const FOREIGN_FILE: &str = "add its wrapping key to cluster.wrapping_key_file and restart";
+/// The end of every log line about a change of the key files.
+const COPY_AGAIN: &str = "copy the key ring off this server again, as holdfast-backup(7) shows";
 
 /// Makes and loads signing keys.
 #[derive(Clone, Debug)]
@@ -73,7 +75,13 @@ impl Keyring {
     /// # Errors
     /// A file cannot be written. The message names it.
     pub(in crate::edge) fn rewrap(&self) -> Result<(), String> {
-        for (name, path, secret) in self.outdated_files()? {
+        let outdated = self.outdated_files()?;
+        // The line comes first, since a start that is interrupted leaves nothing to report for the next one.
+        if outdated.iter().any(|(name, ..)| name != secret_file::FILE) {
+            let change = "the wrapping key has changed, and does not apply to earlier copies of the key files";
+            log::warn!(target: LOG_TARGET, "{change}; {COPY_AGAIN}");
+        }
+        for (name, path, secret) in outdated {
             self.write(&name, &path, &secret)?;
             log::info!(target: LOG_TARGET, "file rewritten as the first line of the wrapping key file asks: path={path:?}");
         }
@@ -109,6 +117,13 @@ impl Keyring {
 
     fn write(&self, key_id: &str, path: &Path, key: &[u8]) -> Result<(), String> {
         write_whole(path, &self.wrapping.wrap(key_id, key)?).map_err(|error| unusable("writing", path, &error))
+    }
+
+    /// Stores a key that has no file yet.
+    fn add(&self, key_id: &str, key: &[u8]) -> Result<(), String> {
+        self.write(key_id, &self.path_of(key_id), key)?;
+        log::info!(target: LOG_TARGET, "key file added: key_id={key_id}; {COPY_AGAIN}");
+        Ok(())
     }
 
     /// Loads the key `wanted` or, if none is named, the first one on disk. Generates a key if that does not exist.
@@ -190,7 +205,9 @@ impl Keyring {
             return;
         }
         match self.rename_deleted(key_id) {
-            Ok(to) => log::info!(target: LOG_TARGET, "key deleted: key_id={key_id} moved_to={}", to.display()),
+            Ok(to) => {
+                log::info!(target: LOG_TARGET, "key deleted: key_id={key_id} moved_to={}; {COPY_AGAIN}", to.display())
+            }
             Err(error) => {
                 log::error!(target: LOG_TARGET, "deleted key is still on disk: key_id={key_id} error=\"{error}\"")
             }
@@ -207,7 +224,8 @@ impl Keyring {
         let renamed = fs::rename(&from, &to).map_err(|error| unusable("renaming", &from, &error));
         match renamed.and_then(|()| sync_folder(&self.folder)) {
             Ok(()) => {
-                log::warn!(target: LOG_TARGET, "deleted key put back, because variables need it: key_id={key_id}")
+                let change = "deleted key put back, because variables need it";
+                log::warn!(target: LOG_TARGET, "{change}: key_id={key_id}; {COPY_AGAIN}")
             }
             Err(error) => {
                 log::error!(target: LOG_TARGET, "deleted key not put back: key_id={key_id} error=\"{error}\"")
@@ -241,7 +259,7 @@ impl Keyring {
             None => {}
         }
         self.make_folder()?;
-        self.write(key_id, &path, bytes)
+        self.add(key_id, bytes)
     }
 
     fn rename_deleted(&self, key_id: &str) -> Result<PathBuf, String> {
@@ -297,7 +315,7 @@ impl Keyring {
         let key = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new())
             .map_err(|_| "the system's random number generator failed".to_owned())?;
         let signer = Signer::new(&key_id, key.as_ref())?;
-        self.write(&key_id, &self.path_of(&key_id), key.as_ref())?;
+        self.add(&key_id, key.as_ref())?;
         Ok(signer)
     }
 }

@@ -188,7 +188,7 @@ fn execute(
         Command::Join(args) => enrolment::join::run(&context, out, &args),
         Command::JoinToken(args) => enrolment::admin::join_token(&context, out, &args),
         Command::Enrolment(command) => enrolment::admin::enrolment(&mut context, out, &command),
-        Command::Ca(command) => enrolment::admin::ca(&mut context, &cli.global, out, &command),
+        Command::Ca(command) => enrolment::rotation::ca(&mut context, (&cli.global, names_region), out, &command),
         Command::Profile(command) => profile::run(&context, out, &command),
         Command::Tls(command) => tls::run(&context, out, &command),
         Command::Doctor(args) => doctor::run(&context, out, &args),

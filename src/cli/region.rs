@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use crate::cli::args::{
-    ANY_NAME, CA_VARIABLE, Command, ExportArgs, Global, OperatorCommand, ProfileCommand, SERVER_NAME_VARIABLE,
-    SecretCommand, SnapshotCommand, VarCommand,
+    ANY_NAME, CA_VARIABLE, CaCommand, Command, ExportArgs, Global, OperatorCommand, ProfileCommand,
+    SERVER_NAME_VARIABLE, SecretCommand, SnapshotCommand, VarCommand,
 };
 use crate::cli::{Context, Failure, environment, settings};
 use crate::client::{self, Client, Settings};
@@ -24,6 +24,7 @@ pub(super) fn calls_server(command: &Command) -> bool {
         Command::Tls(_)
             | Command::Init(_)
             | Command::Join(_)
+            | Command::Ca(CaCommand::Rotate { compromised: true, .. })
             | Command::Profile(ProfileCommand::Admin { .. } | ProfileCommand::Show { .. })
             | Command::Doctor(_)
             | Command::Var(VarCommand::Export(ExportArgs { snapshot: Some(_), .. }))

@@ -86,6 +86,12 @@ impl TlsSettings {
         Ok(TlsSettings { config, name, renewed: None })
     }
 
+    /// Creates the settings from a configuration with a verifier of its own.
+    #[cfg(feature = "server")]
+    pub(crate) fn from_config(config: ClientConfig, name: rustls_pki_types::ServerName<'static>) -> TlsSettings {
+        TlsSettings { config: Arc::new(config), name, renewed: None }
+    }
+
     /// Makes every connection use the settings that `renewed` returns for it.
     #[cfg(feature = "server")]
     pub(crate) fn renewed_by(self, renewed: impl Fn() -> TlsSettings + Send + Sync + 'static) -> TlsSettings {

@@ -52,7 +52,7 @@ use self::layers::Layer;
 use self::outbox::{OUTBOX_BYTES, Outbox};
 use self::report::Report;
 use self::single::STREAM;
-use self::tls::{PeerCertificate, Tls, TlsServer};
+use self::tls::{ExpiryWaiver, PeerCertificate, Tls, TlsServer};
 
 /// Bytes reserved for the head of a reply.
 const REPLY_HEAD_BYTES: usize = 256;
@@ -106,6 +106,8 @@ pub struct Security {
     pub raft_name: Option<Arc<str>>,
     /// TLS without a client certificate, for machines that enrol or renew; set on a server of a cluster with its own CA.
     pub enrolment: Option<Arc<TlsServer>>,
+    /// Makes this listener, and the dialling side that was loaded with it, accept expired certificates of servers.
+    pub expiry_waiver: ExpiryWaiver,
 }
 
 /// The protocol of a connection.

@@ -6,6 +6,7 @@
 use std::fmt;
 use std::io::{BufRead, Write};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
@@ -65,6 +66,33 @@ impl TlsServer {
 
 fn unix_time(wall: WallTime) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(wall.unix_seconds()).unwrap_or(0)))
+}
+
+/// The switch by which a server lets its verifiers overlook the expiry of other servers' certificates. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct ExpiryWaiver(Arc<AtomicBool>);
+
+impl ExpiryWaiver {
+    pub(crate) fn set(&self, is_granted: bool) {
+        self.0.store(is_granted, Ordering::Relaxed);
+    }
+
+    /// Runs `verify` for the time `now`. While the waiver is granted, an expired certificate is verified again as of
+    /// its last valid moment.
+    pub(crate) fn verify<T>(
+        &self,
+        now: UnixTime,
+        verify: impl Fn(UnixTime) -> Result<T, rustls::Error>,
+    ) -> Result<T, rustls::Error> {
+        match verify(now) {
+            Err(rustls::Error::InvalidCertificate(rustls::CertificateError::ExpiredContext { not_after, .. }))
+                if self.0.load(Ordering::Relaxed) =>
+            {
+                verify(not_after)
+            }
+            verdict => verdict,
+        }
+    }
 }
 
 /// TLS settings for dialling a server, which `edge` loads from files.

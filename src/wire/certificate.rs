@@ -93,6 +93,14 @@ pub(crate) fn inspect_first(text: &str) -> Result<(Fingerprint, Validity), Strin
     all.first().and_then(|der| inspect(der)).ok_or_else(|| "the certificate cannot be read".to_owned())
 }
 
+/// Whether a certificate of `chain` names one of the `authorities` as its issuer. Both are PEM. Verifies nothing.
+pub(crate) fn names_issuer_among(chain: &str, authorities: &str) -> bool {
+    let [chain, authorities] = [chain, authorities].map(|text| pem::certificates(text.as_bytes()).unwrap_or_default());
+    let [chain, authorities] = [&chain, &authorities]
+        .map(|all| all.iter().filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1)).collect::<Vec<_>>());
+    chain.iter().any(|one| authorities.iter().any(|authority| one.issuer().as_raw() == authority.subject().as_raw()))
+}
+
 /// Returns the fingerprint of a SubjectPublicKeyInfo.
 pub(crate) fn fingerprint(public_key: &[u8]) -> Fingerprint {
     digest(&SHA256, public_key).as_ref().try_into().unwrap_or_default()

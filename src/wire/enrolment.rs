@@ -12,6 +12,10 @@ pub(crate) const ENROL: &str = "Holdfast.Enrol";
 pub(crate) const RENEW: &str = "Holdfast.EnrolmentRenew";
 /// The status of a refusal that may end by itself, so that `holdfast join` tries again.
 pub(crate) const TOO_EARLY: u16 = 425;
+/// The remedy for servers that lack the key of the key ring that encrypts the CA's key.
+pub(crate) const RESTORE_CA_KEY: &str = "no certificate is issued without the CA's key: start a server that has the \
+    key ring, or copy its files from a backup and reload; if it is lost, run \"holdfast ca rotate --compromised \
+    --force\" as root on a server";
 
 wire_structs! {
     /// Argument of Holdfast.Enrol.
@@ -90,6 +94,10 @@ wire_structs! {
         lists_token: bool = "ListsToken",
         /// Whether the cluster has made that token, even if it has forgotten it or has been rebuilt since.
         has_made_token: bool = "MadeToken",
+        /// For a server during a handover, the CAs whose certificate it keeps instead of taking this one.
+        kept_authorities: String = "KeptAuthorities",
+        /// The time until which it keeps that certificate, unless the generation changes.
+        kept_until: i64 = "KeptUntil",
     }
     /// Argument of Holdfast.JoinTokenCreate.
     pub struct JoinTokenRequest {
@@ -115,6 +123,8 @@ wire_structs! {
     pub struct AuthorityRequest {
         /// New lifetime of certificates, in seconds; 0 keeps the present one. Only a rotation reads it.
         lifetime_secs: i64 = "Lifetime",
+        /// Whether the caller will retire the old CA, so that a rotation may do without its key.
+        is_compromised: bool = "Compromised",
         ..write: WriteRequest,
     }
     /// Reply of Holdfast.CARead.
@@ -127,6 +137,8 @@ wire_structs! {
         servers: Vec<String> = "Servers",
         /// ID of the enrolment of the cluster's first server, which identifies the cluster.
         founder: String = "Founder",
+        /// Whether the servers keep the certificates of a CA that could not sign its successor.
+        is_in_handover: bool = "Handover",
         ..meta: QueryMeta,
     }
     /// A join token, as Holdfast.JoinTokenList shows it.

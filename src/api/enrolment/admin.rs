@@ -15,13 +15,13 @@ use crate::wire::body::acl::AclPolicy;
 use crate::wire::body::query::{GenericRequest, QueryMeta, WriteRequest};
 use crate::wire::enrolment::{
     AuthorityRequest, AuthorityResponse, EnrolmentListResponse, EnrolmentStub, JoinTokenListResponse, JoinTokenRequest,
-    JoinTokenStub, RevokeRequest,
+    JoinTokenStub, RESTORE_CA_KEY, RevokeRequest,
 };
 use crate::wire::entry::Command;
 use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord};
 use crate::wire::join_token::digest_of;
 
-use super::authority::new_authority;
+use super::authority::{new_authority, unsigned_successor};
 use super::{NAME_BYTES_MAX, own_authorities, server_addresses, signing_authority};
 
 /// The longest lifetime of a join token, in seconds.
@@ -179,7 +179,8 @@ pub(in crate::api) fn read_authority(request: &Request<'_>, state: &State, ctx: 
     let (present, meta) = read(request, state, ctx)?;
     let (authorities, generation) = (present.trusted(ctx.wall.unix_seconds()), present.generation);
     let founder = state.founder().map(|row| row.id.clone()).unwrap_or_default();
-    Ok(body(&AuthorityResponse { authorities, generation, servers: server_addresses(ctx), founder, meta }))
+    let (servers, is_in_handover) = (server_addresses(ctx), present.handover(ctx.wall.unix_seconds()).is_some());
+    Ok(body(&AuthorityResponse { authorities, generation, servers, founder, is_in_handover, meta }))
 }
 
 /// Holdfast.CARotate.
@@ -190,8 +191,13 @@ pub(in crate::api) fn rotate_authority(request: &Request<'_>, state: &State, ctx
     if !LIFETIMES.contains(&lifetime) {
         return Err(coded(400, "the lifetime of certificates must be between 5 seconds and 366 days"));
     }
-    let replaced = signing_authority(state, ctx)?;
-    let new = new_authority(Some(&replaced), lifetime, ctx.wall.unix_seconds(), 0, secret_bits(ctx, 0))?;
+    let (now, random) = (ctx.wall.unix_seconds(), secret_bits(ctx, 0));
+    let new = match signing_authority(state, ctx) {
+        Ok(replaced) => new_authority(Some(&replaced), lifetime, now, 0, random)?,
+        Err(_) if args.is_compromised => unsigned_successor(present, lifetime, now, random)?,
+        // Absent machines could not follow, which only a caller who retires the old CA has accepted.
+        Err(_) => return Err(coded(409, format_args!("the leader cannot decrypt the CA's key; {RESTORE_CA_KEY}"))),
+    };
     propose(Command::AuthorityReplace(new))
 }
 

@@ -75,8 +75,11 @@ impl<'a> SigningAuthority<'a> {
             // A machine that joins knows only a CA's fingerprint, and needs its certificate from the server.
             chain.extend(is_server.then_some(oldest.certificate.as_str()));
         }
+        let handover = self.authorities.handover(order.now).filter(|_| is_server);
         let issued = IssuedCertificate {
             chain,
+            kept_authorities: handover.iter().flat_map(|it| it.from).map(|old| old.certificate.as_str()).collect(),
+            kept_until: handover.map_or(0, |handover| handover.until),
             authorities: self.authorities.trusted(order.now),
             generation: self.authorities.generation,
             node_id: if row.role == EnrolledRole::Agent { row.machine_id.clone() } else { String::new() },
@@ -117,6 +120,21 @@ pub(crate) fn new_authority(
         lifetime_secs,
         replaces: replaced.map_or(0, |old| old.authorities.generation),
     })
+}
+
+/// Makes the CA that replaces one whose key is lost, which begins a handover.
+///
+/// # Errors
+/// As [`new_authority`].
+pub(crate) fn unsigned_successor(
+    lost: &Authorities,
+    lifetime_secs: i64,
+    now: i64,
+    random: u128,
+) -> Result<NewAuthority, String> {
+    let new = new_authority(None, lifetime_secs, now, lost.all.first().map_or(0, Authority::expiry), random)?;
+    // Without a cross certificate it would count as a first CA, and a rebuild would trust the lost one again.
+    Ok(NewAuthority { cross_certificate: new.certificate.clone(), replaces: lost.generation, ..new })
 }
 
 /// Returns the subject alternative names of a certificate, the name of its role first.

@@ -11,7 +11,7 @@ use crate::base::time::format_rfc3339;
 use crate::base::uuid::is_uuid;
 use crate::state::State;
 use crate::state::enrolment::{Authorities, JoinTokenStatus};
-use crate::state::secret::copies::Holder;
+use crate::state::secret::copies::{Holder, UNENCRYPTED};
 use crate::state::secret::digest_of;
 use crate::wire::body::acl::AclToken;
 use crate::wire::body::node::go_time;
@@ -54,6 +54,13 @@ fn own_authorities<'a>(state: &'a State, ctx: &Ctx) -> Result<&'a Authorities, H
 fn signing_authority<'a>(state: &'a State, ctx: &Ctx) -> Result<SigningAuthority<'a>, HandlerError> {
     let authorities = own_authorities(state, ctx)?;
     Ok(SigningAuthority::new(authorities, &reveal(Holder::Authority, &authorities.key, state, ctx)?)?)
+}
+
+/// Whether the cluster has a CA, and this server has not loaded the key of the key ring that encrypts the CA's key.
+pub(crate) fn lacks_authority_key(state: &State, ctx: &Ctx) -> bool {
+    let copy = state.authorities().and_then(|present| state.secret_copy(Holder::Authority, &present.key));
+    let is_loaded = |key_id: &str| key_id == UNENCRYPTED || ctx.sealer.as_ref().is_some_and(|keys| keys.has(key_id));
+    copy.is_some_and(|copy| !is_loaded(&copy.sealed.key_id))
 }
 
 /// Returns the RPC addresses of the members, sorted.
@@ -219,6 +226,8 @@ pub(super) fn renew(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerR
     let (region, now, random) = (&ctx.server.region, ctx.wall.unix_seconds(), secret_bits(ctx, 0));
     let order = Order { enrolment, region, hosts: &args.hosts, now, random };
     let (issued, expires) = signing_authority(state, ctx)?.issue(&order, &key)?;
+    // A server keeps its certificate during a handover.
+    let expires = if issued.kept_until != 0 && enrolment.expires != 0 { enrolment.expires } else { expires };
 
     let is_server = enrolment.role == EnrolledRole::Server;
     // A revocation removes the member with this ID, so it must not be another server's.

@@ -52,7 +52,7 @@ pub struct InitArgs {
     /// File with the key that encrypts that key ring
     #[arg(long, value_name = "FILE", requires = "keyring")]
     pub wrapping_key: Option<PathBuf>,
-    /// Rebuild although a server of the snapshot's cluster still answers
+    /// Rebuild although a server of the snapshot's cluster still answers, or some keys of the key ring are lost
     #[arg(long, requires = "restore")]
     pub force: bool,
     /// Shut out a machine or profile that was revoked after the snapshot; can be repeated
@@ -153,7 +153,8 @@ pub enum CaCommand {
     /// Replace the CA; machines and profiles follow by themselves
     #[command(after_help = "Example: holdfast ca rotate")]
     Rotate {
-        /// Stop trusting the old CA as soon as the running machines have followed; the others must join again
+        /// Stop trusting the old CA as soon as the running machines have followed; the others must join again.
+        /// Works without the old CA's key
         #[arg(long)]
         compromised: bool,
         /// Stop trusting it although some running machines have not followed
@@ -162,6 +163,9 @@ pub enum CaCommand {
         /// Lifetime of certificates from now on [default: unchanged]
         #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
         certificate_lifetime: Option<Duration>,
+        /// Act with the key of the server that was set up in this directory, as when the profile no longer works
+        #[arg(long, value_name = "DIR", requires = "compromised")]
+        dir: Option<PathBuf>,
     },
 }
 

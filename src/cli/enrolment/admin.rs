@@ -1,11 +1,11 @@
-//! `holdfast join-token`, `holdfast enrolment` and `holdfast ca`.
+//! `holdfast join-token` and `holdfast enrolment`.
 
 use std::io::Write;
 
 use serde_json::json;
 
 use crate::base::time::format_rfc3339;
-use crate::cli::args::{CaCommand, EnrolmentCommand, Global, JoinTokenArgs, JoinTokenCommand};
+use crate::cli::args::{EnrolmentCommand, JoinTokenArgs, JoinTokenCommand};
 use crate::cli::server::yes_no;
 use crate::cli::{Context, Exit, Failure, output};
 use crate::console::log_line;
@@ -14,14 +14,14 @@ use crate::edge::sys::entropy;
 use crate::wire::body::query::{GenericRequest, GenericResponse, WriteRequest};
 use crate::wire::certificate::inspect_first;
 use crate::wire::enrolment::{
-    AuthorityRequest, AuthorityResponse, EnrolmentListResponse, EnrolmentStub, JoinTokenListResponse, JoinTokenRequest,
-    JoinTokenStub, RevokeRequest,
+    AuthorityResponse, EnrolmentListResponse, EnrolmentStub, JoinTokenListResponse, JoinTokenRequest, JoinTokenStub,
+    RevokeRequest,
 };
 use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::join_token::JoinToken;
 use crate::wire::msgpack::Msg;
 
-use super::{lifetime_secs, profile_use, revoke, wait_for};
+use super::revoke;
 
 pub(super) fn read<R: Msg>(context: &Context, method: &str) -> Result<R, Failure> {
     Ok(context.client().call(method, &GenericRequest { query: context.fresh_query() })?)
@@ -163,83 +163,4 @@ pub(in crate::cli) fn enrolment(
         let (ca, expires) = (yes_no(row.has_present_ca), expires(row).unwrap_or_default());
         [&*row.id, row.role.word(), &row.name, status(row), &row.join_token, &ca, &expires].map(output::or_dash)
     })
-}
-
-/// Runs a `ca` subcommand.
-///
-/// # Errors
-/// A call fails, or a running server does not follow the new CA.
-pub(in crate::cli) fn ca(
-    context: &mut Context,
-    global: &Global,
-    out: &mut dyn Write,
-    command: &CaCommand,
-) -> Result<Exit, Failure> {
-    let CaCommand::Rotate { compromised, force, certificate_lifetime } = command else {
-        let authorities = read_authority(context)?.authorities;
-        let lines: Vec<String> = authorities.lines().map(output::clean).collect();
-        return context.print(out, &json!({ "certificates": authorities }), &lines.join("\n"));
-    };
-    let request =
-        AuthorityRequest { lifetime_secs: lifetime_secs(*certificate_lifetime)?.unwrap_or(0), write: context.write() };
-    let mut index = write(context, "Holdfast.CARotate", &request)?;
-    // The caller's own profile must follow while it still can.
-    profile_use::apply(global, true, context)?;
-    if *compromised {
-        let behind = await_followers(context, *force)?;
-        index = write(context, "Holdfast.CARetire", &request)?;
-        // A server trusts the old CA until it has renewed again.
-        profile_use::apply(global, true, context)?;
-        let late =
-            || Failure::Other("the old CA is retired, but a running server still trusts it; see its log".to_owned());
-        await_servers(context).ok_or_else(late)?;
-        log_line("the old CA is no longer trusted, and all join tokens are revoked");
-        for row in behind {
-            let remedy = if row.role == EnrolledRole::Profile {
-                format!(
-                    "a new one; its token stays valid until \"holdfast enrolment revoke {}\"",
-                    output::clean(&row.id)
-                )
-            } else {
-                "\"holdfast join --reset\" with a new token".to_owned()
-            };
-            log_line(&format!("{} {} has not followed, and needs {remedy}", row.role.word(), output::clean(&row.name)));
-        }
-    } else if await_servers(context).is_none() {
-        log_line("warning: a running server has not followed yet, and new join tokens fail at it; see its log");
-    }
-    log_line(
-        "keep a new snapshot off these machines, since a cluster that is rebuilt from an older one has the old CA",
-    );
-    context.print(out, &json!({ "index": index }), &format!("Replaced the CA, index {index}"))
-}
-
-/// Waits until the running servers have certificates of the present CA. Returns `None` if that takes too long.
-fn await_servers(context: &Context) -> Option<()> {
-    let is_done = |row: &EnrolmentStub| row.has_present_ca || !(row.is_member && row.is_running);
-    wait_for(|| enrolments(context).ok().filter(|all| all.iter().all(is_done))).map(drop)
-}
-
-/// Waits for the running machines to follow the present CA, as long as some do. Returns all who have not.
-///
-/// # Errors
-/// No majority of the servers has followed or, without `force`, a running machine has not.
-fn await_followers(context: &Context, force: bool) -> Result<Vec<EnrolmentStub>, Failure> {
-    let is_behind = |row: &EnrolmentStub| !row.is_revoked && !row.has_present_ca;
-    let count = |all: &[EnrolmentStub]| all.iter().filter(|row| is_behind(row) && row.is_running).count();
-    let mut all = enrolments(context)?;
-    while let left @ 1.. = count(&all) {
-        let Some(newer) = wait_for(|| enrolments(context).ok().filter(|newer| count(newer) < left)) else { break };
-        all = newer;
-    }
-    let (late, followed): (Vec<_>, Vec<_>) = all.iter().filter(|row| row.is_member).partition(|row| is_behind(row));
-    let obstacle = match count(&all) {
-        _ if followed.len() <= late.len() => "no majority of the servers has followed".to_owned(),
-        left @ 1.. if !force => format!("{left} of the running machines would be shut out, which needs --force"),
-        _ => return Ok(all.into_iter().filter(is_behind).collect()),
-    };
-    Err(Failure::Other(format!(
-        "the CA is replaced, but the old one is still trusted, because {obstacle}; see \"holdfast enrolment list\" and \
-         their logs, and repeat this command"
-    )))
 }

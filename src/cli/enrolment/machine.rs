@@ -133,6 +133,11 @@ impl Machine {
         self.config.as_ref().and_then(|config| config.relay.as_ref()).map_or(&[], |relay| &relay.servers)
     }
 
+    /// Returns the RPC address that a server is configured to advertise.
+    pub(super) fn advertised(&self) -> Option<String> {
+        self.config.as_ref().map(|it| it.advertise_rpc.clone().unwrap_or_else(|| it.listen_rpc.to_string()))
+    }
+
     /// Whether the configuration is that of an enrolled process.
     pub(super) fn is_configured(&self) -> bool {
         self.config.is_some()

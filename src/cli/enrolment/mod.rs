@@ -5,11 +5,13 @@ mod config_file;
 pub(super) mod init;
 pub(super) mod join;
 mod machine;
+mod own_server;
 pub(super) mod profile;
 pub(super) mod profile_use;
 mod quorum;
 mod rebuild;
 mod revoke;
+pub(super) mod rotation;
 mod unit;
 
 use std::thread;
@@ -63,6 +65,9 @@ fn explained(error: &RenewalError, for_stranger: &str) -> Failure {
         )),
         RenewalErrorKind::Clock => {
             Failure::Other(format!("{text}; set the clock, for example with \"timedatectl set-ntp true\""))
+        }
+        RenewalErrorKind::Expired | RenewalErrorKind::MissingKey => {
+            Failure::Other(format!("{text}; {}", error.kind.remedy().unwrap_or_default()))
         }
         RenewalErrorKind::Untrusted | RenewalErrorKind::NotEnrolled => {
             Failure::Other(format!("{text}; {for_stranger}"))

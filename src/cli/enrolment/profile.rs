@@ -137,14 +137,16 @@ impl Profile {
     }
 }
 
+/// Returns the failure of a command that needs a server's key on a machine that has none.
+pub(super) fn no_server() -> Failure {
+    let text = "this machine is no server that \"holdfast init\" or \"holdfast join\" has set up; one that was set up \
+                with --dir needs it here too";
+    Failure::Other(text.to_owned())
+}
+
 /// Makes an administrator's profile with the key of a server, and stores it in `path`.
 pub(super) fn make_administrator(machine: &Machine, path: &Path) -> Result<Profile, Failure> {
-    let not_enrolled = || {
-        let text = "this machine is no server that \"holdfast init\" or \"holdfast join\" has set up; one that was set \
-                    up with --dir needs it here too";
-        Failure::Other(text.to_owned())
-    };
-    let server = machine.credentials()?.ok_or_else(not_enrolled)?;
+    let server = machine.credentials()?.ok_or_else(no_server)?;
     let authorize = |id: &str| {
         Ok(EnrolRequest {
             sponsorship: Bytes(sponsorship(&server.key, id)?),

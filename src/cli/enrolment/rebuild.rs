@@ -9,7 +9,7 @@ use crate::cli::args::InitArgs;
 use crate::cli::{Failure, output, region};
 use crate::console::log_line;
 use crate::edge::daemon::recover::stored_state;
-use crate::edge::enrolment::backup::Backup;
+use crate::edge::enrolment::backup::{Backup, lacks_keys};
 use crate::edge::enrolment::call::EnrolmentClient;
 use crate::edge::enrolment::store::{Credentials, Record};
 use crate::edge::storage::files::START_ANEW;
@@ -27,6 +27,13 @@ pub(super) fn read_backup(args: &InitArgs, region: &str) -> Result<Option<Backup
     let Some((snapshot, key_ring)) = args.restore.as_deref().zip(args.keyring.as_deref()) else { return Ok(None) };
     let wrapping = args.wrapping_key.as_deref().map(WrappingKeys::read).transpose().map_err(Failure::Usage)?;
     let mut backup = Backup::read(snapshot, key_ring, &wrapping.unwrap_or_default()).map_err(Failure::Usage)?;
+    if !backup.missing_keys.is_empty() {
+        let fault = lacks_keys(key_ring, &backup.missing_keys);
+        if !args.force {
+            return Err(Failure::Usage(format!("{fault}, or add --force if they are lost")));
+        }
+        log_line(&format!("warning: {fault}, or else what they encrypt stays unreadable"));
+    }
     if let Some(saved) = backup.region().filter(|saved| ![saved, region::DEFAULT].contains(&region)) {
         return Err(Failure::Usage(format!(
             "--region: the snapshot's machines and profiles are of the region {saved:?}"

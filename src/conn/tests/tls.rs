@@ -56,7 +56,12 @@ pub(super) fn layer_cx(verifies: bool) -> World {
     let tls = Some(Arc::new(TlsServer { config, verifier }));
     World {
         issuer,
-        security: Security { tls, require_tls: true, raft_name: Some("server.global.nomad".into()), enrolment: None },
+        security: Security {
+            tls,
+            require_tls: true,
+            raft_name: Some("server.global.nomad".into()),
+            ..Security::default()
+        },
     }
 }
 

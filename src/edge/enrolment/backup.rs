@@ -7,6 +7,7 @@ use crate::edge::storage::files::read_start;
 use crate::edge::storage::wrapping::WrappingKeys;
 use crate::edge::workers::keyring;
 use crate::state::enrolment::Authority;
+use crate::state::secret::copies::Holder;
 use crate::state::{State, snapshot};
 use crate::wire::archive;
 use crate::wire::entry::enrolment::{EnrolledRole, Enrolment};
@@ -17,6 +18,8 @@ pub(crate) struct Backup {
     /// The RPC addresses of the servers at the time of the snapshot.
     pub(crate) servers: Vec<String>,
     pub(super) keys: Vec<(String, Vec<u8>)>,
+    /// The IDs of the keys that the snapshot needs and the key ring lacks. None of them encrypts the CA's key.
+    pub(crate) missing_keys: Vec<String>,
     /// The enrolments that are in force in the snapshot, and are revoked before the cluster starts, by ID.
     pub(crate) revoked: BTreeMap<String, Enrolment>,
     /// Like `revoked`, for those that a newer enrolment of their server has replaced.
@@ -27,11 +30,17 @@ pub(crate) struct Backup {
     pub(crate) has_revoked_server: bool,
 }
 
+/// Returns the error for a copy of the key ring that does not fit the snapshot.
+pub(crate) fn lacks_keys(key_ring: &Path, missing: &[String]) -> String {
+    let (ring, missing) = (key_ring.display(), missing.join(", "));
+    format!("{ring} lacks the keys {missing}, which the snapshot needs; use a newer copy of the key ring")
+}
+
 impl Backup {
     /// Reads a snapshot, and a key ring that is a directory or a tar archive.
     ///
     /// # Errors
-    /// One of them is damaged, or the key ring lacks a key that the snapshot needs. The message names the file.
+    /// One of them is damaged, or the key ring lacks the key that encrypts the CA's key. The message names the file.
     pub(crate) fn read(snapshot_file: &Path, key_ring: &Path, wrapping: &WrappingKeys) -> Result<Backup, String> {
         let wrong = |why: &dyn std::fmt::Display| format!("{}: {why}", snapshot_file.display());
         let bytes = read_start(snapshot_file, archive::MAX_STATE_BYTES).map_err(|error| wrong(&error))?;
@@ -39,17 +48,25 @@ impl Backup {
         let state = snapshot::read(&bytes).map_err(|error| wrong(&error))?;
         let keys = keyring::read_keys(key_ring, wrapping)?;
         let used = state.signing_keys().iter().map(|key| key.key_id.as_str()).filter(|id| state.is_key_used(id));
-        let missing: Vec<&str> = used.filter(|id| keys.iter().all(|(known, _)| known != id)).collect();
-        if !missing.is_empty() {
-            let (ring, missing) = (key_ring.display(), missing.join(", "));
-            return Err(format!(
-                "{ring} lacks the keys {missing}, which the snapshot needs; use a newer copy of the key ring"
-            ));
+        let missing_keys: Vec<String> =
+            used.filter(|id| keys.iter().all(|(known, _)| known != id)).map(str::to_owned).collect();
+        let of_ca = state.authorities().and_then(|present| state.secret_copy(Holder::Authority, &present.key));
+        if of_ca.is_some_and(|copy| missing_keys.iter().any(|id| **id == *copy.sealed.key_id)) {
+            return Err(lacks_keys(key_ring, &missing_keys));
         }
         let servers = state.servers().map(|server| server.rpc_addr.clone()).collect();
         let (revoked, outdated) = Default::default();
         let cas_retired_before = state.cas_retired_before();
-        Ok(Backup { state, servers, keys, revoked, outdated, cas_retired_before, has_revoked_server: false })
+        Ok(Backup {
+            state,
+            servers,
+            keys,
+            missing_keys,
+            revoked,
+            outdated,
+            cas_retired_before,
+            has_revoked_server: false,
+        })
     }
 
     /// Whether the cluster has stopped trusting the snapshot's CA, which ends all enrolments.

@@ -1,13 +1,14 @@
 //! Calls a server's enrolment methods without a client certificate, and blocks until it has answered.
 //!
 //! **Invariant:** no request is sent before the peer has proved that it is a server, and no relay, of the region and
-//! under the trusted CA.
+//! under the trusted CA, or else that it has the key of the server on this machine.
 
 use std::io::{self, ErrorKind as IoKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rcgen::PublicKeyData;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
@@ -15,10 +16,11 @@ use rustls::{CertificateError, ClientConfig, ClientConnection, DigitallySignedSt
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::base::time::format_rfc3339;
+use crate::conn::tls::ExpiryWaiver;
 use crate::edge::tls::members::MembersOnly;
 use crate::edge::tls::trust::provider;
 use crate::server::io::{RenewalError, RenewalErrorKind as Kind};
-use crate::wire::certificate::{Fingerprint, inspect, signing_request};
+use crate::wire::certificate::{Fingerprint, fingerprint, inspect, key_pair, signing_request};
 use crate::wire::class::{ErrorKind, split_status, without_hops};
 use crate::wire::enrolment::{ENROL, EnrolRequest, EnrolResponse, IssuedCertificate, RENEW, RenewRequest, TOO_EARLY};
 use crate::wire::first_byte::{ENROLMENT, FirstByte};
@@ -35,17 +37,51 @@ const REPLY_WAIT: Duration = Duration::from_secs(15);
 const ADDRESSES_MAX: usize = 16;
 const REPLY_BYTES_MAX: usize = 256 * 1024;
 
-/// The CA under which a server must be.
+/// The CA under which a server must be, or the key that it must have.
 #[derive(Debug)]
 pub(crate) enum Anchor {
     /// The one whose key has this fingerprint. The server presents its certificate.
     Pinned(Fingerprint),
     /// One of these.
     Certificates(Vec<CertificateDer<'static>>),
+    /// No CA: the server has the key with this fingerprint, in a certificate of any issuer and age.
+    ServerKey(Fingerprint),
+}
+
+impl Anchor {
+    /// Returns the anchor that accepts only the server with this enrolment.
+    ///
+    /// # Errors
+    /// Its key is damaged.
+    pub(crate) fn of_server(server: &Credentials) -> Result<Anchor, String> {
+        Ok(Anchor::ServerKey(fingerprint(&key_pair(&server.key)?.subject_public_key_info())))
+    }
+
+    /// Returns the TLS configuration, still without a client certificate, and the name of a region's servers.
+    fn client(self, waiver: ExpiryWaiver, region: &str) -> Result<(ClientBuilder, ServerName<'static>), String> {
+        let builder =
+            ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&rustls::version::TLS13]);
+        let builder = builder.map_err(|error| error.to_string())?.dangerous();
+        let name = ServerName::try_from(format!("server.{region}.nomad")).map_err(|_| "the region is malformed")?;
+        Ok((builder.with_custom_certificate_verifier(Arc::new(UnderAnchor(self, provider(), waiver))), name))
+    }
+}
+
+type ClientBuilder = rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>;
+
+/// Returns the TLS configuration with which root calls the server on this machine, with that server's own certificate.
+///
+/// # Errors
+/// The key or the certificate is damaged.
+pub(crate) fn as_own_server(server: &Credentials) -> Result<(ClientConfig, ServerName<'static>), String> {
+    let (builder, name) = Anchor::of_server(server)?.client(ExpiryWaiver::default(), &server.record.region)?;
+    let chain = pem::certificates(server.chain.as_bytes()).map_err(|error| error.cause().to_owned())?;
+    let key = pem::private_key(server.key.as_bytes()).map_err(|error| error.cause().to_owned())?;
+    Ok((builder.with_client_auth_cert(chain, key).map_err(|error| error.to_string())?, name))
 }
 
 #[derive(Debug)]
-struct UnderAnchor(Anchor, Arc<CryptoProvider>);
+struct UnderAnchor(Anchor, Arc<CryptoProvider>, ExpiryWaiver);
 
 impl ServerCertVerifier for UnderAnchor {
     fn verify_server_cert(
@@ -58,6 +94,11 @@ impl ServerCertVerifier for UnderAnchor {
     ) -> Result<ServerCertVerified, Error> {
         let mut roots = RootCertStore::empty();
         match &self.0 {
+            // The handshake's signature proves that the peer has the key in its certificate.
+            Anchor::ServerKey(pin) if inspect(own).is_some_and(|(key, _)| key == *pin) => {
+                return Ok(ServerCertVerified::assertion());
+            }
+            Anchor::ServerKey(_) => return Err(Error::General("it lacks the key of this machine's server".into())),
             Anchor::Certificates(all) => roots.add_parsable_certificates(all.iter().cloned()),
             Anchor::Pinned(pin) => roots.add_parsable_certificates(
                 chain.iter().filter(|one| inspect(one).is_some_and(|(key, _)| key == *pin)).cloned(),
@@ -65,7 +106,8 @@ impl ServerCertVerifier for UnderAnchor {
         };
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&self.1)).build();
         let verifier = verifier.map_err(|_| Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
-        MembersOnly(verifier).verify_server_cert(own, chain, name, ocsp, now)
+        let verifier = MembersOnly(verifier);
+        self.2.verify(now, |at| verifier.verify_server_cert(own, chain, name, ocsp, at))
     }
 
     fn verify_tls12_signature(
@@ -104,13 +146,12 @@ impl EnrolmentClient {
     /// # Errors
     /// The region is no part of a host name.
     pub(crate) fn new(anchor: Anchor, region: &str, servers: &[String]) -> Result<EnrolmentClient, String> {
-        let builder =
-            ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&rustls::version::TLS13]);
-        let builder = builder.map_err(|error| error.to_string())?.dangerous();
-        let config = builder.with_custom_certificate_verifier(Arc::new(UnderAnchor(anchor, provider())));
-        let name = ServerName::try_from(format!("server.{region}.nomad")).map_err(|_| "the region is malformed")?;
+        anchor.client(ExpiryWaiver::default(), region).map(|client| EnrolmentClient::of(client, servers))
+    }
+
+    fn of((config, name): (ClientBuilder, ServerName<'static>), servers: &[String]) -> EnrolmentClient {
         let servers = servers.iter().take(ADDRESSES_MAX).cloned().collect();
-        Ok(EnrolmentClient { config: Arc::new(config.with_no_client_auth()), name, servers })
+        EnrolmentClient { config: Arc::new(config.with_no_client_auth()), name, servers }
     }
 
     /// Creates a client that trusts the CAs of an enrolment.
@@ -118,9 +159,18 @@ impl EnrolmentClient {
     /// # Errors
     /// Their certificates cannot be read.
     pub(crate) fn trusting(held: &Credentials, servers: &[String]) -> Result<EnrolmentClient, String> {
+        EnrolmentClient::waiving(held, servers, ExpiryWaiver::default())
+    }
+
+    /// Like [`EnrolmentClient::trusting`], for a server that may have to accept expired certificates.
+    pub(super) fn waiving(
+        held: &Credentials,
+        servers: &[String],
+        waiver: ExpiryWaiver,
+    ) -> Result<EnrolmentClient, String> {
         let all =
             pem::authorities(held.authorities.as_bytes()).map_err(|error| format!("the CA: {}", error.cause()))?;
-        EnrolmentClient::new(Anchor::Certificates(all), &held.record.region, servers)
+        Anchor::Certificates(all).client(waiver, &held.record.region).map(|client| EnrolmentClient::of(client, servers))
     }
 
     /// Enrols the key of `new` with the credentials in `request`, and gets its first certificate.
@@ -220,6 +270,7 @@ impl EnrolmentClient {
         let of_server = ErrorKind::of_foreign(&head.error);
         let kind = match of_server {
             ErrorKind::NotEnrolled => Kind::NotEnrolled,
+            ErrorKind::MissingKey => Kind::MissingKey,
             ErrorKind::Denied | ErrorKind::UnknownToken | ErrorKind::ExpiredToken => Kind::Refused,
             _ if status == TOO_EARLY => Kind::TooEarly,
             _ if status < 500 => Kind::Refused,
@@ -300,7 +351,7 @@ fn transport_error(error: &io::Error) -> RenewalError {
     };
     let (kind, text) = match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
         Some(Error::InvalidCertificate(CertificateError::ExpiredContext { time, not_after })) => {
-            (Kind::Clock, clock(time, "has expired at", not_after))
+            (Kind::Expired, clock(time, "has expired at", not_after))
         }
         Some(Error::InvalidCertificate(CertificateError::NotValidYetContext { time, not_before })) => {
             (Kind::Clock, clock(time, "is valid from", not_before))

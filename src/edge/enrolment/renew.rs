@@ -9,7 +9,7 @@ use crate::edge::sys::{clock, entropy};
 use crate::edge::tls::load::{TlsMaterial, load};
 use crate::edge::workers::inbox::{InboxMessage, InboxSender};
 use crate::edge::workers::keyring::Keyring;
-use crate::server::io::{RenewalError, RenewalErrorKind, RenewalOrder, Renewed};
+use crate::server::io::{HeldCertificate, RenewalError, RenewalErrorKind, RenewalOrder, Renewed};
 use crate::state::State;
 use crate::state::secret::copies::Holder;
 use crate::wire::certificate::key_pair;
@@ -50,25 +50,28 @@ fn renew(
     let mut held = Credentials::read(dir)?;
     let former = pem::authorities(held.authorities.as_bytes()).unwrap_or_default();
     let own = order.own_state.zip(keyring).map(|(state, keyring)| sign(&mut held, &order.hosts, &state, keyring));
-    let is_recorded = if own == Some(Ok(())) {
-        false
+    let (is_recorded, kept_until) = if let Some(Ok(kept_until)) = own {
+        (false, kept_until)
     } else {
         let request = RenewRequest { server_id: order.server_id, hosts: order.hosts, ..RenewRequest::default() };
-        let result = EnrolmentClient::trusting(&held, &order.servers)?.renew(&mut held, request);
+        let (client, chain) =
+            (EnrolmentClient::waiving(&held, &order.servers, order.expiry_waiver)?, held.chain.clone());
+        let result = client.fetch(&mut held, request);
         if result.as_ref().is_err_and(|error| error.kind == RenewalErrorKind::NotEnrolled) && keyring.is_some() {
             record_refusal(&mut held, dir);
         }
-        result.map_err(|error| match own {
+        let issued = result.map_err(|error| match own {
             Some(Err(why)) => RenewalError { text: format!("this server cannot sign: {why}; {}", error.text), ..error },
             _ => error,
-        })?
+        })?;
+        (issued.is_from_leader, (held.chain == chain).then_some(issued.kept_until))
     };
     held.write(dir)?;
     let material = load(tls, region, clock::wall())
         .map_err(|faults| faults.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))?;
     let trusted = pem::authorities(held.authorities.as_bytes()).unwrap_or_default();
     let renewed = Renewed {
-        held: held.record.held(&material),
+        held: HeldCertificate { kept_until, ..held.record.held(&material) },
         is_recorded,
         drops_authority: former.iter().any(|authority| !trusted.contains(authority)),
         rpc_security: material.rpc.clone(),
@@ -87,11 +90,16 @@ fn record_refusal(held: &mut Credentials, dir: &Path) {
     }
 }
 
-/// Gives an enrolment a certificate from the CA in a server's state.
+/// Gives an enrolment a certificate from the CA in a server's state. Returns as [`Credentials::adopt`].
 ///
 /// # Errors
 /// The state does not have the enrolment in force, or the key ring does not open the CA's key.
-pub(super) fn sign(held: &mut Credentials, hosts: &[String], state: &State, keyring: &Keyring) -> Result<(), String> {
+pub(super) fn sign(
+    held: &mut Credentials,
+    hosts: &[String],
+    state: &State,
+    keyring: &Keyring,
+) -> Result<Option<i64>, String> {
     let enrolment = state.enrolment_in_force(&held.id()?)?;
     let (region, now) = (&held.record.region, clock::wall().unix_seconds());
     let order = Order { enrolment, region, hosts, now, random: entropy::number()? };

@@ -1,7 +1,7 @@
 //! The directory of an enrolment, `enrolment.dir`: the key, the certificate, the CAs and a record.
 //!
 //! Each file is replaced atomically, the record last. Any mixture of older and newer files works, since the key never
-//! changes and a new CA comes with a certificate from the one before it. Without the record there is no enrolment.
+//! changes and a new CA is trusted before the one before it is dropped. Without the record there is no enrolment.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::edge::storage::files::{lock_with_retries, read_start, unusable, write_whole};
 use crate::edge::tls::load::TlsMaterial;
 use crate::server::io::HeldCertificate;
-use crate::wire::certificate::{Validity, enrolment_id, inspect_first, key_pair};
+use crate::wire::certificate::{Validity, enrolment_id, inspect_first, key_pair, names_issuer_among};
 use crate::wire::enrolment::IssuedCertificate;
 use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::pem;
@@ -83,7 +83,8 @@ impl Record {
     pub(in crate::edge) fn held(self, tls: &TlsMaterial) -> HeldCertificate {
         let own = tls.ends.first().map(|own| Validity { begins: own.begins_unix_seconds, ends: own.unix_seconds });
         let Record { generation, servers, has_fixed_servers, is_refused, .. } = self;
-        HeldCertificate { validity: own.unwrap_or_default(), generation, servers, has_fixed_servers, is_refused }
+        let validity = own.unwrap_or_default();
+        HeldCertificate { validity, generation, servers, has_fixed_servers, is_refused, kept_until: None }
     }
 }
 
@@ -138,16 +139,20 @@ impl Credentials {
         inspect_first(&self.chain).map(|(_, validity)| validity).unwrap_or_default()
     }
 
-    /// Takes a new certificate.
+    /// Takes a new certificate, or only the CAs if a handover needs the old one. Returns the end of that handover.
     ///
     /// # Errors
     /// The certificate cannot be read, or a server that is behind has issued it under a CA that has been replaced.
-    pub(crate) fn adopt(&mut self, issued: IssuedCertificate) -> Result<(), String> {
+    pub(crate) fn adopt(&mut self, issued: IssuedCertificate) -> Result<Option<i64>, String> {
         if issued.generation < self.record.generation && !issued.is_from_leader {
             return Err("the server does not know the present CA yet".to_owned());
         }
         inspect_first(&issued.chain).and(inspect_first(&issued.authorities))?;
-        (self.chain, self.authorities) = (issued.chain, issued.authorities);
+        let kept_until = names_issuer_among(&self.chain, &issued.kept_authorities).then_some(issued.kept_until);
+        if kept_until.is_none() {
+            self.chain = issued.chain;
+        }
+        self.authorities = issued.authorities;
         (self.record.generation, self.record.node_id) = (issued.generation, issued.node_id);
         if !issued.join_token.is_empty() {
             self.record.join_token = issued.join_token;
@@ -156,7 +161,7 @@ impl Credentials {
         if !issued.servers.is_empty() && !self.record.has_fixed_servers {
             self.record.servers = issued.servers;
         }
-        Ok(())
+        Ok(kept_until)
     }
 }
 

@@ -24,7 +24,7 @@ use crate::base::secret;
 use crate::base::time::{WallTime, format_rfc3339};
 use crate::config::TlsConfig;
 use crate::conn::Security;
-use crate::conn::tls::{TlsClient, TlsServer};
+use crate::conn::tls::{ExpiryWaiver, TlsClient, TlsServer};
 use crate::edge::storage::files::read_start;
 use crate::wire::pem::{self, PemError};
 
@@ -32,6 +32,7 @@ use super::expiry::{self, CertificateExpiry};
 use super::path::{self, CertificationPath, Link};
 use super::trust::{ClientAuth, ServerAuth, Trust, provider};
 use super::validate::{self, Fault, FaultKind, PresentedChain, Purpose};
+use super::waiver::WithWaiver;
 use super::{lists, policy};
 
 /// Size of each listener's session cache. The oldest session is evicted first.
@@ -113,12 +114,21 @@ impl Files<'_> {
                 true if config.dials && config.relay_cert_file.is_none() => ServerAuth::Name,
                 true => ServerAuth::Member,
             };
-            material.dial = Some(self.dials_with().client(trust.of_servers(demand)?, config.verify_server_hostname)?);
+            let (waiver, server_name) = (ExpiryWaiver::default(), format!("server.{region}.nomad"));
+            let of_servers = WithWaiver {
+                verifier: trust.of_servers(demand)?,
+                waiver: waiver.clone(),
+                server_name: server_name.clone(),
+            };
+            material.dial = Some(self.dials_with().client(Arc::new(of_servers), config.verify_server_hostname)?);
             if config.rpc {
+                let verifier = trust.of_clients(ClientAuth::Required)?;
+                let of_clients = WithWaiver { verifier, waiver: waiver.clone(), server_name: server_name.clone() };
                 material.rpc = Security {
-                    tls: Some(Arc::new(self.own.server(Some(trust.of_clients(ClientAuth::Required)?))?)),
+                    tls: Some(Arc::new(self.own.server(Some(Arc::new(of_clients)))?)),
+                    expiry_waiver: waiver,
                     require_tls: !config.rpc_upgrade_mode,
-                    raft_name: config.checks_names().then(|| format!("server.{region}.nomad").into()),
+                    raft_name: config.checks_names().then(|| server_name.into()),
                     enrolment: config
                         .enrolment_dir
                         .as_ref()

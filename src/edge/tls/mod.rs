@@ -11,3 +11,4 @@ mod policy;
 mod tests;
 pub(in crate::edge) mod trust;
 pub(crate) mod validate;
+mod waiver;

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use log::Level;
 
 use crate::api::auth::certificates::Role;
+use crate::api::enrolment::lacks_authority_key;
+use crate::base::health::Condition;
 use crate::base::id::{ConnId, StreamId};
 use crate::base::time::{Instant, format_rfc3339};
 use crate::conn::report::Cause;
@@ -20,7 +22,7 @@ use crate::server::io::{Output, RenewalError, RenewalOrder, Renewed};
 use crate::server::streams::ServedStreams;
 use crate::wire::certificate::server_hosts;
 use crate::wire::class::PERMISSION_DENIED;
-use crate::wire::enrolment::{ENROL, RENEW};
+use crate::wire::enrolment::{ENROL, RENEW, RESTORE_CA_KEY};
 use crate::wire::entry::Command;
 use crate::wire::first_byte::FirstByte;
 use crate::wire::patch::text_at;
@@ -28,6 +30,7 @@ use crate::wire::patch::text_at;
 impl Server {
     /// Starts a renewal if there is a reason for one.
     pub(super) fn drive_renewal(&mut self, now: Instant) {
+        self.update_expiry_waiver();
         let Some(mut view) = self.enrolled.is_some().then(|| self.cluster_view(now)) else { return };
         let Some(renewer) = self.enrolled.as_mut().map(|enrolled| &mut enrolled.renewer) else { return };
         let Some(source) = renewer.step(now, self.ctx.wall, &view) else { return };
@@ -41,13 +44,36 @@ impl Server {
         // A server that is cut off would give itself the same CA again.
         seen.extend(view.is_cut_off.then(|| settings.advertise_rpc.clone()));
         servers.retain(|address| seen.insert(address.clone()));
-        let mut order = RenewalOrder { servers, server_id: String::new(), hosts: Vec::new(), own_state: None };
+        let expiry_waiver = settings.rpc_security.expiry_waiver.clone();
+        let mut order =
+            RenewalOrder { servers, server_id: String::new(), hosts: Vec::new(), own_state: None, expiry_waiver };
         if self.relay.is_none() {
             order.hosts = server_hosts([&settings.advertise_rpc, &settings.advertise_http], &settings.name);
             order.server_id.clone_from(&settings.server_id);
             order.own_state = (source == Source::OwnState).then(|| self.current_state.load_full());
         }
         self.outputs.output(Output::Renew(Box::new(order)));
+    }
+
+    /// Accepts expired certificates of servers only while this one can make no new ones, or they keep their old ones.
+    pub(super) fn update_expiry_waiver(&self) {
+        if self.enrolled.is_some() && self.relay.is_none() {
+            let is_needed = lacks_authority_key(&self.current_state.load(), &self.ctx) || self.is_in_handover();
+            self.settings.rpc_security.expiry_waiver.set(is_needed);
+        }
+    }
+
+    fn is_in_handover(&self) -> bool {
+        let state = self.current_state.load();
+        state.authorities().is_some_and(|present| present.handover(self.ctx.wall.unix_seconds()).is_some())
+    }
+
+    /// Reports a handover, which only an operator can end before the servers' certificates have expired.
+    pub(super) fn handover_condition(&self) -> Option<Condition> {
+        let cause = "the CA is replaced, but the servers still use certificates of the old one, whose key is lost";
+        let remedy = "unless \"holdfast ca rotate --compromised\" is still running, repeat it with --force, as root \
+                      on a server";
+        self.is_in_handover().then(|| Condition::degraded("ca_handover", cause, remedy))
     }
 
     fn cluster_view(&mut self, now: Instant) -> ClusterView {
@@ -119,16 +145,22 @@ impl Server {
             Ok(renewed) => renewed,
             Err(error) => {
                 let level = if renewer.on_failed(now, self.ctx.wall, &error) { Level::Warn } else { Level::Debug };
-                self.outputs.log(level, format!("certificate not renewed, trying again: error={:?}", error.text));
+                let lacks_key = lacks_authority_key(&self.current_state.load(), &self.ctx) && self.ctx.sealer.is_some();
+                let remedy = lacks_key.then_some(RESTORE_CA_KEY).or(error.kind.remedy());
+                let remedy = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();
+                self.outputs
+                    .log(level, format!("certificate not renewed, trying again: error={:?}{remedy}", error.text));
                 return self.note_standing(now);
             }
         };
         let expires = format_rfc3339(renewed.held.validity.ends, 0);
-        self.outputs.log(Level::Info, format!("certificate renewed: expires={expires}"));
+        let what = if renewed.held.kept_until.is_some() { "kept until the old CA is retired" } else { "renewed" };
+        self.outputs.log(Level::Info, format!("certificate {what}: expires={expires}"));
         let has_new_authority = renewed.held.generation != renewer.held.generation;
         renewer.on_renewed(now, self.ctx.wall, renewed.held, renewed.is_recorded);
         (self.settings.rpc_security, self.settings.http_security) = (renewed.rpc_security, renewed.http_security);
         self.settings.dial_tls = renewed.dial_tls;
+        self.update_expiry_waiver();
         if renewed.drops_authority {
             self.conns.recheck(now, self.ctx.wall, &self.settings, &mut self.outputs, false);
         }

@@ -86,7 +86,7 @@ impl Server {
             if let Some(refusal) = own.take_if(|_| self.leader.standing == Standing::Revoked) {
                 symptoms.insert(0, Symptom::Certain(Condition { severity: Severity::Unavailable, ..refusal }));
             }
-            let conditions = [own, enrolled.scan.condition()];
+            let conditions = [own, enrolled.scan.condition(), self.handover_condition()];
             symptoms.extend(conditions.into_iter().flatten().map(|one| Symptom::IfLasting(one.name, one)));
         }
         self.note_lag(now);

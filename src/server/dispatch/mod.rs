@@ -334,6 +334,7 @@ impl Server {
         let proxies = reload.proxy_protocol_from.as_slice().into();
         self.ctx.server = Arc::new(ServerInfo { verify_tls_names, proxies, ..ServerInfo::clone(&self.ctx.server) });
         self.settings.dial_tls = reload.dial_tls;
+        self.update_expiry_waiver();
         self.settings.certificates = reload.certificates;
         self.with_streams(now, ServedStreams::end_revoked);
         self.settings.proxy_protocol_from = reload.proxy_protocol_from;

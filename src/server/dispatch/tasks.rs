@@ -155,6 +155,7 @@ impl Server {
         }
         self.with_keyring(now, |keys, cx| keys.on_keys(cx, signer, cipher));
         self.check_key_files(now);
+        self.update_expiry_waiver();
         self.drive_tasks(now, tasks::Input::KeysLoaded);
     }
 

@@ -103,6 +103,10 @@ impl Renewer {
             return None;
         }
         let has_new_authority = view.generation > self.held.generation;
+        if has_new_authority && self.planned[0].is_none() {
+            // The failures of the old CA must not delay a server that has to trust the new one first.
+            (self.backoff, self.retry_at) = (Backoff::default(), now);
+        }
         let has_new_servers = view.has_leader && !view.servers.is_empty() && view.servers != self.held.servers;
         let mut spread = |over| if self.is_server { Duration::ZERO } else { self.rng.jitter(over) };
         let delays = [
@@ -114,8 +118,11 @@ impl Renewer {
             *planned = delay.map(|delay| planned.unwrap_or(now + delay));
         }
         let (validity, seconds) = (self.held.validity, wall.unix_seconds());
-        let is_due = validity.is_due(seconds, self.jitter);
-        let left = if is_due { 0 } else { (validity.renewal_time(self.jitter) - seconds).unsigned_abs() };
+        let (is_due, renewal_time) = match self.held.kept_until {
+            Some(until) => (seconds > until, until + 1),
+            None => (validity.is_due(seconds, self.jitter), validity.renewal_time(self.jitter)),
+        };
+        let left = if is_due { 0 } else { (renewal_time - seconds).unsigned_abs() };
         // A server that was revoked while it was down finds no leader, and must not wait to learn why.
         let may_be_revoked = self.is_refused || (view.serves_state && !self.has_asked);
         let check_in = (may_be_revoked || (!self.is_recorded && view.has_leader)).then_some(now);
@@ -144,7 +151,8 @@ impl Renewer {
         held: HeldCertificate,
         is_recorded: bool,
     ) {
-        let error = held.validity.is_due(wall.unix_seconds(), 0).then_some(RenewalErrorKind::Clock);
+        let is_due = held.kept_until.is_none() && held.validity.is_due(wall.unix_seconds(), 0);
+        let error = is_due.then_some(RenewalErrorKind::Clock);
         (self.held, self.is_recorded, self.error) = (held, is_recorded, error);
         self.is_refused &= !is_recorded;
         self.end_attempt(now);
@@ -176,6 +184,10 @@ impl Renewer {
             RenewalErrorKind::Clock => {
                 let cause = "the servers' certificates, or new ones from them, are not valid by this machine's clock";
                 return Some(Condition::degraded("certificate_clock", cause, "set the clock here or on the servers"));
+            }
+            kind @ RenewalErrorKind::Expired => {
+                let cause = "the servers' certificates have expired by this machine's clock";
+                return Some(Condition::degraded("certificate_clock", cause, kind.remedy()?));
             }
             _ => return None,
         };
@@ -265,6 +277,26 @@ mod tests {
         let mut renewer = checked_in(1, false);
         renewer.on_renewed(at(1), wall(1), held(DAY, 5), true);
         assert_eq!(renewer.condition().unwrap().name, "certificate_clock");
+    }
+
+    #[test]
+    fn a_new_ca_ends_the_pause_after_the_failures_of_the_old_one() {
+        let (mut renewer, mut now) = (Renewer::new(held(0, 5), 0, true), 0);
+        for _ in 0..20 {
+            now = attempt(&mut renewer, now + 1, &calm()).0;
+            renewer.on_failed(at(now), wall(now), &String::new().into());
+        }
+        assert_eq!(attempt(&mut renewer, now, &ClusterView { generation: 6, ..calm() }), (now, Source::OwnState));
+    }
+
+    #[test]
+    fn a_kept_certificate_is_reported_to_the_leader_and_not_due_before_the_handover_ends() {
+        let (mut renewer, kept) = (checked_in(1, true), HeldCertificate { kept_until: Some(100 * DAY), ..held(0, 5) });
+        renewer.on_renewed(at(95 * DAY), wall(95 * DAY), kept.clone(), false);
+        assert_eq!(renewer.condition(), None);
+        assert_eq!(attempt(&mut renewer, 95 * DAY, &calm()), (95 * DAY, Source::Servers));
+        renewer.on_renewed(at(95 * DAY), wall(95 * DAY), kept, true);
+        assert_eq!(attempt(&mut renewer, 95 * DAY, &calm()), (100 * DAY + 1, Source::OwnState));
     }
 
     #[test]

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use crate::conn::Security;
-use crate::conn::tls::TlsClient;
+use crate::conn::tls::{ExpiryWaiver, TlsClient};
 use crate::state::State;
 use crate::wire::certificate::Validity;
+use crate::wire::enrolment::RESTORE_CA_KEY;
 
 /// The facts about the certificate that an enrolled process uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,6 +20,8 @@ pub struct HeldCertificate {
     pub(crate) has_fixed_servers: bool,
     /// Whether a leader has refused this server's key, and none has accepted it since.
     pub(crate) is_refused: bool,
+    /// The end of the handover for which this server keeps the certificate, in seconds since the Unix epoch.
+    pub(crate) kept_until: Option<i64>,
 }
 
 /// A request to get a new certificate and to store it.
@@ -32,6 +35,8 @@ pub struct RenewalOrder {
     pub(crate) hosts: Vec<String>,
     /// A server's state, if it is to sign the certificate itself with the CA in there, and ask only if that fails.
     pub(crate) own_state: Option<Arc<State>>,
+    /// Whether the servers that are asked may have expired certificates.
+    pub(crate) expiry_waiver: ExpiryWaiver,
 }
 
 /// A new certificate that is on disk, with the TLS settings that follow from it.
@@ -62,8 +67,12 @@ pub(crate) enum RenewalErrorKind {
     Unreachable,
     /// The peer is not a server under the trusted CA.
     Untrusted,
-    /// The server's certificate is not valid at this machine's time.
+    /// The server's certificate is not valid yet at this machine's time.
     Clock,
+    /// The server's certificate has expired at this machine's time.
+    Expired,
+    /// The server cannot decrypt the CA's key.
+    MissingKey,
     /// A server has failed, or the files cannot be written. Another attempt may succeed.
     Failed,
     /// The leader has refused the request for a reason that may pass.
@@ -72,6 +81,20 @@ pub(crate) enum RenewalErrorKind {
     Refused,
     /// The leader does not know the key, or has revoked it.
     NotEnrolled,
+}
+
+impl RenewalErrorKind {
+    /// Returns the remedy for the kinds that a lost key ring causes.
+    pub(crate) fn remedy(self) -> Option<&'static str> {
+        match self {
+            RenewalErrorKind::Expired => Some(
+                "if this machine's clock is right, the servers do not renew their certificates, and their log says \
+                 why; if the key ring is lost, run \"holdfast ca rotate --compromised --force\" as root on a server",
+            ),
+            RenewalErrorKind::MissingKey => Some(RESTORE_CA_KEY),
+            _ => None,
+        }
+    }
 }
 
 impl From<String> for RenewalError {

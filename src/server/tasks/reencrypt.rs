@@ -176,7 +176,7 @@ impl Reencryption {
             (true, 0) => (
                 "re-encryption cannot finish because some variables cannot be decrypted",
                 "see the log; put missing key files back and reload, or write those variables again or delete \
-                 them, and the tokens and locks from the time of a lost key",
+                 them; for a lost key, follow the remedy of missing_keys",
             ),
             _ => (
                 "re-encryption is paused because its work is refused",

@@ -4,6 +4,9 @@
 //! An enrolment is independent of the tables of servers and nodes, so that a machine can return after any absence. A
 //! revoked one stays as long as a certificate of it can be valid.
 //!
+//! A CA whose key is lost cannot sign its successor. A *handover* then lasts as long as it is trusted: the servers keep
+//! its certificates, so that the other machines still recognize them and can fetch the new CA.
+//!
 //! **Invariant:** the CA's key is a digest here, and its copy is encrypted under the key ring.
 
 mod admission;
@@ -66,11 +69,27 @@ impl Authority {
     }
 }
 
+/// The change to a CA that its predecessor has not signed.
+pub(crate) struct Handover<'a> {
+    /// The CAs from which no chain leads to the present one.
+    pub(crate) from: &'a [Authority],
+    /// The last time at which one of them is trusted, unless they are retired earlier.
+    pub(crate) until: i64,
+}
+
 impl Authorities {
     /// Returns the certificates of the CAs that are trusted at the time `now`, the present one first.
     pub(crate) fn trusted(&self, now: i64) -> String {
         let trusted = self.all.iter().filter(|authority| authority.trusted_until.is_none_or(|until| now <= until));
         trusted.map(|authority| authority.certificate.as_str()).collect()
+    }
+
+    /// Returns the handover that is in progress at the time `now`.
+    pub(crate) fn handover(&self, now: i64) -> Option<Handover<'_>> {
+        let unsigned = self.all.iter().position(|authority| authority.cross_certificate == authority.certificate)?;
+        let from = self.all.get(unsigned + 1..)?;
+        let until = from.first()?.trusted_until.filter(|until| now <= *until)?;
+        Some(Handover { from, until })
     }
 }
 

@@ -46,7 +46,8 @@ wire_structs! {
     pub struct NewAuthority {
         /// The self-signed certificate.
         certificate: String = "c",
-        /// The same name and key, signed by the CA that is replaced; empty for the first.
+        /// The same name and key, signed by the CA that is replaced; empty for the first. If that CA's key is lost, it
+        /// is the self-signed certificate again.
         cross_certificate: String = "x",
         /// The private key. The log has its digest instead.
         key: String = "k",

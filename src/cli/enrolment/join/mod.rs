@@ -92,13 +92,14 @@ impl Join<'_> {
 
     /// Repeats an attempt while its error may pass: a server restarts, a clock is set, or a namesake is found dead.
     fn retry<T>(&self, mut attempt: impl FnMut() -> Result<T, RenewalError>) -> Result<T, RenewalError> {
-        use RenewalErrorKind::{Clock, Failed, TooEarly, Unreachable};
+        use RenewalErrorKind::{Clock, Expired, Failed, MissingKey, TooEarly, Unreachable};
         let (began, mut pause, mut reported) = (Instant::now(), POLL_INTERVAL, None);
         loop {
             match attempt() {
-                Err(RenewalError { kind: kind @ (Unreachable | Clock | Failed | TooEarly), text })
-                    if began.elapsed() < self.wait() =>
-                {
+                Err(RenewalError {
+                    kind: kind @ (Unreachable | Clock | Expired | MissingKey | Failed | TooEarly),
+                    text,
+                }) if began.elapsed() < self.wait() => {
                     if reported.replace(kind) != Some(kind) {
                         let limit = self.wait().as_secs();
                         log_line(&format!("trying again for up to {limit} s: {}", output::clean(&text)));

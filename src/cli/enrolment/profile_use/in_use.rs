@@ -141,6 +141,11 @@ impl ProfileInUse {
         held.is_revoked.then(|| held.revocation())
     }
 
+    /// Returns the generation of the CA that has issued the certificate.
+    pub(in crate::cli::enrolment) fn generation(&self) -> u64 {
+        self.held().profile.credentials.record.generation
+    }
+
     pub(super) fn enrolment_dir(&self) -> Option<PathBuf> {
         self.held().profile.enrolment_dir.clone()
     }

@@ -4,10 +4,11 @@
 
 use std::time::Duration;
 
+use crate::api::enrolment::lacks_authority_key;
 use crate::api::quotas::used_in;
 use crate::api::{DATABASE_UNREACHABLE, ServerStatus};
 use crate::base::health::{Condition, STARTING, Severity};
-use crate::base::time::{Instant, WallTime};
+use crate::base::time::Instant;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::Forwarding;
 use crate::server::io::{ProcessStats, TlsStatus};
@@ -16,6 +17,7 @@ use crate::server::relay::role::RelayRole;
 use crate::server::tasks::liveness;
 use crate::wire::archive::MAX_STATE_BYTES;
 use crate::wire::certificate::Validity;
+use crate::wire::enrolment::RESTORE_CA_KEY;
 
 use super::GRACE;
 use super::lag::Lag;
@@ -36,9 +38,6 @@ const AUDIT_LINGER: Duration = Duration::from_secs(60);
 const EXPIRY_SLEEP_MAX: Duration = Duration::from_secs(3600);
 
 const SEE_SERVERS: &str = "run \"holdfast server health\" and read the log";
-const RESTORE_KEYS: &str = "start a server that has the keys or copy their files from a backup and reload; if they \
-                            are lost, write the variables again, replace the tokens and release the locks from \
-                            their time, and remove the keys with \"holdfast operator keyring remove\"";
 
 /// Something that is wrong at this moment.
 #[derive(Debug)]
@@ -148,7 +147,7 @@ impl Observations {
         certain.extend(cx.leader.lax.iter().map(|cause| {
             Condition::degraded("lax_rules", cause, "give all servers the same setting and restart this one")
         }));
-        certain.extend(self.expired_certificate(cx.now, cx.ctx.wall));
+        certain.extend(self.expired_certificate(cx));
         certain.extend(self.refused_certificate(cx));
         certain.extend(large_state(cx.current_state.load().bytes_about()));
         certain.extend(liveness::condition(&cx.current_state.load()));
@@ -208,7 +207,7 @@ impl Observations {
         let (leader, peers) = (cx.leader, subjects.peers);
         if leader.lacks_keys() {
             let cause = "this server leads but does not have the newest key of the key ring";
-            return Some(Condition::unavailable(MISSING_KEYS, cause, RESTORE_KEYS));
+            return Some(Condition::unavailable(MISSING_KEYS, cause, restore_keys(cx)));
         }
         if leader.known.is_self {
             let cause = "this server leads but cannot confirm that it is up to date";
@@ -326,8 +325,8 @@ impl Observations {
         self.lacks_database.then(|| Symptom::IfLasting(name, condition()))
     }
 
-    fn expired_certificate(&mut self, now: Instant, wall: WallTime) -> Option<Condition> {
-        let seconds = wall.unix_seconds();
+    fn expired_certificate(&mut self, cx: &ServerContext<'_>) -> Option<Condition> {
+        let (now, seconds) = (cx.now, cx.ctx.wall.unix_seconds());
         let events = self.certificates.iter().flat_map(|validity| [validity.warning_time(), validity.ends]);
         let next = events.map(|time| time.saturating_sub(seconds)).filter(|left| *left > 0).min();
         self.next_expiry = next.map(|left| now + Duration::from_secs(left.unsigned_abs()).min(EXPIRY_SLEEP_MAX));
@@ -336,6 +335,7 @@ impl Observations {
         let is_own = expired.or_else(expiring)? == 0;
         let whose = if is_own { "this server's certificate" } else { "the certificate of a CA" };
         let remedy = match (self.tls.is_enrolled, is_own) {
+            (true, _) if lacks_authority_key(&cx.current_state.load(), cx.ctx) => RESTORE_CA_KEY,
             (true, true) => "see the log for the reason why it is not renewed, and check this machine's clock",
             (true, false) => "run \"holdfast ca rotate\"",
             (false, true) => "renew the certificate and reload the server",
@@ -423,6 +423,22 @@ fn full_quota(cx: &ServerContext<'_>) -> Option<Condition> {
     })
 }
 
+/// Returns the remedy for missing keys.
+fn restore_keys(cx: &ServerContext<'_>) -> String {
+    let for_ca = match lacks_authority_key(&cx.current_state.load(), cx.ctx) {
+        true => {
+            "run \"holdfast ca rotate --compromised --force\" as root on a server, since no certificate is renewed \
+                 until then; next "
+        }
+        false => "",
+    };
+    format!(
+        "start a server that has the keys or copy their files from a backup and reload; if they are lost, \
+         {for_ca}write the variables again, replace the tokens and release the locks from their time, and remove the \
+         keys with \"holdfast operator keyring remove\", as holdfast-backup(7) shows"
+    )
+}
+
 /// Reports the keys that encrypt variables, or will encrypt the next one, and that this server has not loaded.
 fn missing_keys(cx: &ServerContext<'_>) -> Option<Symptom> {
     let state = cx.current_state.load();
@@ -434,7 +450,7 @@ fn missing_keys(cx: &ServerContext<'_>) -> Option<Symptom> {
         let cause = format!(
             "this server lacks {missing} of {all} keys and cannot read the variables or secrets that they encrypt"
         );
-        Symptom::IfLasting(MISSING_KEYS, Condition::degraded(MISSING_KEYS, cause, RESTORE_KEYS))
+        Symptom::IfLasting(MISSING_KEYS, Condition::degraded(MISSING_KEYS, cause, restore_keys(cx)))
     })
 }
 

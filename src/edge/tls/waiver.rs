@@ -1,0 +1,74 @@
+//! Lets the servers of a cluster whose CA has lost its key accept each other's expired certificates.
+//!
+//! They can renew none, and need a leader to replace the CA. Nothing else is overlooked: the chain must lead to a
+//! trusted CA, the peer must have the key, and a revoked enrolment is refused after the handshake. A server's key that
+//! is in force gets a new certificate at any age anyway. The certificates of agents and profiles always expire.
+
+use std::sync::Arc;
+
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{DistinguishedName, Error};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+
+use crate::conn::tls::{ExpiryWaiver, PeerCertificate};
+use crate::wire::chain_only::delegate_signatures;
+
+/// A verifier that overlooks the expiry of a server's certificate while the waiver is granted.
+#[derive(Debug)]
+pub(super) struct WithWaiver<V: ?Sized> {
+    pub(super) verifier: Arc<V>,
+    pub(super) waiver: ExpiryWaiver,
+    /// The name that only the certificates of servers have.
+    pub(super) server_name: String,
+}
+
+impl<V: ?Sized> WithWaiver<V> {
+    fn verdict<T>(
+        &self,
+        certificate: &CertificateDer<'_>,
+        now: UnixTime,
+        verify: impl Fn(UnixTime) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let is_server = || PeerCertificate::from_chain(vec![certificate.to_vec()]).names.contains(&self.server_name);
+        verify(now).or_else(|error| if is_server() { self.waiver.verify(now, &verify) } else { Err(error) })
+    }
+}
+
+impl ClientCertVerifier for WithWaiver<dyn ClientCertVerifier> {
+    fn client_auth_mandatory(&self) -> bool {
+        self.verifier.client_auth_mandatory()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.verifier.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.verdict(certificate, now, |at| self.verifier.verify_client_cert(certificate, intermediates, at))
+    }
+
+    delegate_signatures!(verifier);
+}
+
+impl ServerCertVerifier for WithWaiver<dyn ServerCertVerifier> {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.verdict(certificate, now, |at| {
+            self.verifier.verify_server_cert(certificate, intermediates, name, ocsp, at)
+        })
+    }
+
+    delegate_signatures!(verifier);
+}

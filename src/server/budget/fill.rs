@@ -6,7 +6,7 @@
 use crate::api::memory::{smallest_limit, state_bytes};
 use crate::api::{Ctx, ServerStatus, portions};
 use crate::base::health::{Condition, Severity};
-use crate::server::tasks::restore::room::{limit_for, own_restore_bytes, usable_bytes};
+use crate::server::tasks::restore::room::{OWN_COPIES, limit_for, own_restore_bytes, usable_bytes};
 use crate::state::State;
 
 const MEMORY_FILLING: &str = "memory_filling";
@@ -37,18 +37,22 @@ impl FillNotice {
 
 fn notice(state: &State, ctx: &Ctx) -> Condition {
     let (limit, server) = smallest_limit(ctx);
-    let percent = state_bytes(state) as u64 * 100 / portions::DATA.of(limit).max(1) as u64;
+    let percent_of_room = |bytes: u64| bytes * 100 / portions::DATA.of(limit).max(1) as u64;
+    let [percent, refused_percent] = [state_bytes(state) as u64, usable_bytes(limit) / OWN_COPIES].map(percent_of_room);
+    let (effect, or_delete) = if percent >= refused_percent * ENDS_PERCENT / 100 {
+        let effect = format!("from {refused_percent} % a restore may be refused, and at 100 % the data cannot grow");
+        (effect, ", or delete variables, keys or nodes")
+    } else {
+        (format!("with the fences of {} removed variables, a restore may be refused", state.fence_count()), "")
+    };
     let cause = format!(
-        "the data takes {percent} % of the room that limits.memory ({} MiB) gives it at server {server}; a restore of \
-         a snapshot may soon be refused, and at 100 % the data cannot grow",
+        "the data takes {percent} % of the room that limits.memory ({} MiB) gives it at server {server}; {effect}",
         limit >> 20
     );
     let advised_bytes = limit_for(own_restore_bytes(state) * 100 / ADVISED_PERCENT);
     let mib = advised_bytes.div_ceil(1 << 20).next_multiple_of(ADVICE_STEP_MIB);
-    let mut remedy = format!(
-        "restart the servers one at a time with at least {mib} MiB of memory and limits.memory, or delete variables, \
-         keys or nodes"
-    );
+    let mut remedy =
+        format!("restart the servers one at a time with at least {mib} MiB of memory and limits.memory{or_delete}");
     let mut smallest = ctx.servers.iter().filter(|it| it.is_member && it.memory_bytes == limit as u64);
     if smallest.any(|it| it.name == server && it.status != ServerStatus::Alive) {
         remedy += &format!("; if {server} is gone for good, remove it with \"holdfast operator raft remove-peer\"");
@@ -92,10 +96,15 @@ mod tests {
             let mut rig = filled(count, bytes);
             let (archive, state) = (rig.save(), rig.current_state.load_full());
             assert_eq!(state.var_count() + state.fence_count(), count);
-            let has_notice = |&memory_bytes: &usize| {
-                FillNotice::default().check(&state, &Ctx { memory_bytes, ..World::new().ctx }).is_some()
+            let mut ctx = World::new().ctx;
+            let mut limits = (1..400).rev().map(|step| step << 14);
+            let notice_at = |limit| {
+                ctx.memory_bytes = limit;
+                FillNotice::default().check(&state, &ctx)
             };
-            let begins_at = (1..400).rev().map(|step| step << 14).find(has_notice).unwrap();
+            let cause = limits.find_map(notice_at).unwrap().cause;
+            assert!(cause.contains(if bytes == 0 { "fences of 1000" } else { "from 72 %" }), "{cause}");
+            let begins_at = ctx.memory_bytes;
             let is_restored = |limit| unpack(&archive, None, &Room::beside(&state, (limit, "s"))).is_ok();
             assert!(is_restored(begins_at / 8 * 7) && !is_restored(begins_at / 2), "{count} of {bytes} bytes");
         }

@@ -112,7 +112,7 @@ export function overview({ root, signal }) {
 		const value = of => count(reading.value(of));
 		// Callers wait for a lock at the leader.
 		const waiters = reading.value('raft.leader') ? value('locks.waiters') : known.waiters ? count(known.waiters.reduce((sum, one) => sum + one.Waiters, 0)) : UNKNOWN;
-		const data = `${Math.floor(100 * reading.value('data.fill'))} % of ${size(reading.value('data.room'))}`;
+		const data = `${Math.floor(100 * reading.value('data.fill'))} % full`;
 		const items = relay ? [
 			['Connections', value('connections')], ['Nodes', value('relay.nodes')], ['Memory', size(reading.value('process.resident'))],
 		] : [

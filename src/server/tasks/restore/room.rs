@@ -7,6 +7,8 @@ use crate::state::snapshot::summary::Summary;
 
 /// The part of `limits.memory` that the current data and a restore may take together. The rest is for other work.
 const USABLE_SIXTEENTHS: u64 = 13;
+/// The copies of the data while a server restores its own snapshot: the current one, the snapshot and the restored one.
+pub(in crate::server) const OWN_COPIES: u64 = 3;
 /// Size of a removed variable's fence in a snapshot, with the longest path, in bytes.
 const FENCE_BYTES: u64 = 144;
 
@@ -20,12 +22,12 @@ pub(in crate::server) fn limit_for(bytes: u64) -> u64 {
     bytes.div_ceil(USABLE_SIXTEENTHS) * 16
 }
 
-/// Estimates the usable memory that a state needs to restore its own snapshot: for itself, the snapshot and the restored
-/// state. That is exact for large values, and up to half too much for small ones.
+/// Estimates the usable memory that a state needs to restore its own snapshot. That is exact for large values, and up
+/// to half too much for small ones.
 pub(in crate::server) fn own_restore_bytes(state: &State) -> u64 {
     // Fences are the only rows that `state_bytes` omits and that can take many megabytes.
     let fences = state.fence_count() as u64;
-    3 * state_bytes(state) as u64 + decoding_bytes(fences * FENCE_BYTES, fences)
+    OWN_COPIES * state_bytes(state) as u64 + decoding_bytes(fences * FENCE_BYTES, fences)
 }
 
 /// Returns the memory of a state in both its encoded and its decoded form.

@@ -92,16 +92,17 @@ exchange() {
 # ends NAME ADDRESS REQUEST-FILE SECONDS: the server closes without a byte. With nothing to say, nc only listens: its
 # own half stays open, so that it is the server who ends it.
 case $("$NC" --version 2>&1) in *Ncat*) listen_only=--recv-only ;; *) listen_only=-d ;; esac
+has_ended() { [ -e "$work/ended" ]; }
+is_connected() { has_ended || grep -Eq 'Connected|succeeded|open' "$work/said"; }
 ends() {
-    if [ -s "$3" ]; then
-        timeout "$4" "$NC" "${2%:*}" "${2##*:}" <"$3" >"$work/got" 2>/dev/null
-    else
-        timeout "$4" "$NC" $listen_only "${2%:*}" "${2##*:}" >"$work/got" 2>/dev/null
-    fi
-    [ $? != 124 ]; over=$?
-    answer=$(got)
-    if [ "$over" = 0 ] && [ -z "$answer" ]; then ok "$1"
-    else fail "$1" "the end, without a byte" "${answer:-still open}"; fi
+    rm -f "$work/ended"; : >"$work/said"
+    only=$listen_only; [ ! -s "$3" ] || only=
+    # shellcheck disable=SC2086
+    { timeout 60 "$NC" -v $only "${2%:*}" "${2##*:}" <"$3" >"$work/got" 2>"$work/said"; : >"$work/ended"; } &
+    # The server's time begins with the connection: ncat computes for a while before it dials.
+    await 30 is_connected || fail "$1" 'a connection' "$(cat "$work/said")"
+    if await "$4" has_ended && [ -z "$(got)" ]; then ok "$1"
+    else answer=$(got); fail "$1" "the end, without a byte" "${answer:-still open}"; fi
 }
 
 # serve NAME OPTIONS...: starts a server on free ports; sets $rpc and $http from its log.

@@ -3,18 +3,20 @@
 //! Rules: R1.22 to R1.24. rustls keeps a 4 KiB read buffer per connection once bytes have arrived. Output is moved out
 //! of it immediately, so it holds nothing else while idle.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{BufRead, Write};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::base::time::WallTime;
 use crate::wire::caller::{CertificateId, certificate_id};
+use crate::wire::certificate::{enrolment_id_of, inspect};
 
 /// Placeholder for an invalid server name when names are not verified.
 const UNVERIFIED_NAME: &str = "server.invalid";
@@ -68,25 +70,39 @@ fn unix_time(wall: WallTime) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(wall.unix_seconds()).unwrap_or(0)))
 }
 
-/// The switch by which a server lets its verifiers overlook the expiry of other servers' certificates. Clones share it.
+/// The servers whose certificates a server's verifiers accept although they have expired. Clones share the list.
 #[derive(Clone, Debug, Default)]
-pub struct ExpiryWaiver(Arc<AtomicBool>);
+pub struct ExpiryWaiver(Arc<ArcSwapOption<(u64, BTreeSet<String>)>>);
 
 impl ExpiryWaiver {
-    pub(crate) fn set(&self, is_granted: bool) {
-        self.0.store(is_granted, Ordering::Relaxed);
+    /// Covers the enrolments with the IDs that `list` returns, unless the list with this `version` is set already.
+    pub(crate) fn grant(&self, version: u64, list: impl FnOnce() -> BTreeSet<String>) {
+        if self.0.load().as_ref().is_none_or(|granted| granted.0 != version) {
+            self.0.store(Some(Arc::new((version, list()))));
+        }
     }
 
-    /// Runs `verify` for the time `now`. While the waiver is granted, an expired certificate is verified again as of
-    /// its last valid moment.
+    pub(crate) fn withdraw(&self) {
+        if self.0.load().is_some() {
+            self.0.store(None);
+        }
+    }
+
+    /// Runs `verify` for the time `now`. An expired certificate whose key the waiver covers is verified again as of its
+    /// last valid moment.
     pub(crate) fn verify<T>(
         &self,
+        certificate: &CertificateDer<'_>,
         now: UnixTime,
         verify: impl Fn(UnixTime) -> Result<T, rustls::Error>,
     ) -> Result<T, rustls::Error> {
+        let is_covered = || {
+            let id = inspect(certificate).map(|(key, _)| enrolment_id_of(&key));
+            self.0.load().as_ref().zip(id).is_some_and(|(granted, id)| granted.1.contains(&id))
+        };
         match verify(now) {
             Err(rustls::Error::InvalidCertificate(rustls::CertificateError::ExpiredContext { not_after, .. }))
-                if self.0.load(Ordering::Relaxed) =>
+                if is_covered() =>
             {
                 verify(not_after)
             }

@@ -108,7 +108,12 @@ pub(crate) fn fingerprint(public_key: &[u8]) -> Fingerprint {
 
 /// Returns the ID of the enrolment of a key.
 pub(crate) fn enrolment_id(key: &impl PublicKeyData) -> String {
-    hex::encode(&fingerprint(&key.subject_public_key_info())[..16])
+    enrolment_id_of(&fingerprint(&key.subject_public_key_info()))
+}
+
+/// Returns the ID of the enrolment of the key with this fingerprint.
+pub(crate) fn enrolment_id_of(key: &Fingerprint) -> String {
+    hex::encode(&key[..16])
 }
 
 /// Generates a private key, and returns it as PEM.

@@ -193,6 +193,11 @@ pub(in crate::api) fn rotate_authority(request: &Request<'_>, state: &State, ctx
     }
     let (now, random) = (ctx.wall.unix_seconds(), secret_bits(ctx, 0));
     let new = match signing_authority(state, ctx) {
+        // A command that is repeated goes on to wait for the machines, and must not shut them out before that.
+        Ok(_) if present.would_end_handover(now) && args.is_compromised => return propose(Command::Noop),
+        Ok(_) if present.would_end_handover(now) => {
+            return Err(coded(409, "the CA whose key is lost is still trusted; add --compromised to retire it"));
+        }
         Ok(replaced) => new_authority(Some(&replaced), lifetime, now, 0, random)?,
         Err(_) if args.is_compromised => unsigned_successor(present, lifetime, now, random)?,
         // Absent machines could not follow, which only a caller who retires the old CA has accepted.

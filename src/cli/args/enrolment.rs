@@ -52,9 +52,12 @@ pub struct InitArgs {
     /// File with the key that encrypts that key ring
     #[arg(long, value_name = "FILE", requires = "keyring")]
     pub wrapping_key: Option<PathBuf>,
-    /// Rebuild although a server of the snapshot's cluster still answers, or some keys of the key ring are lost
+    /// Rebuild although a server of the snapshot's cluster still answers
     #[arg(long, requires = "restore")]
     pub force: bool,
+    /// Rebuild although the key ring lacks keys other than the CA's
+    #[arg(long, requires = "restore")]
+    pub lost_keys: bool,
     /// Shut out a machine or profile that was revoked after the snapshot; can be repeated
     #[arg(long, value_name = "NAME", requires = "restore")]
     pub revoke: Vec<String>,

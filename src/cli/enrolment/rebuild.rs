@@ -29,8 +29,8 @@ pub(super) fn read_backup(args: &InitArgs, region: &str) -> Result<Option<Backup
     let mut backup = Backup::read(snapshot, key_ring, &wrapping.unwrap_or_default()).map_err(Failure::Usage)?;
     if !backup.missing_keys.is_empty() {
         let fault = lacks_keys(key_ring, &backup.missing_keys);
-        if !args.force {
-            return Err(Failure::Usage(format!("{fault}, or add --force if they are lost")));
+        if !args.lost_keys {
+            return Err(Failure::Usage(format!("{fault}, or add --lost-keys if they are lost")));
         }
         log_line(&format!("warning: {fault}, or else what they encrypt stays unreadable"));
     }

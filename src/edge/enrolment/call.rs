@@ -107,7 +107,7 @@ impl ServerCertVerifier for UnderAnchor {
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&self.1)).build();
         let verifier = verifier.map_err(|_| Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
         let verifier = MembersOnly(verifier);
-        self.2.verify(now, |at| verifier.verify_server_cert(own, chain, name, ocsp, at))
+        self.2.verify(own, now, |at| verifier.verify_server_cert(own, chain, name, ocsp, at))
     }
 
     fn verify_tls12_signature(

@@ -114,21 +114,17 @@ impl Files<'_> {
                 true if config.dials && config.relay_cert_file.is_none() => ServerAuth::Name,
                 true => ServerAuth::Member,
             };
-            let (waiver, server_name) = (ExpiryWaiver::default(), format!("server.{region}.nomad"));
-            let of_servers = WithWaiver {
-                verifier: trust.of_servers(demand)?,
-                waiver: waiver.clone(),
-                server_name: server_name.clone(),
-            };
+            let waiver = ExpiryWaiver::default();
+            let of_servers = WithWaiver { verifier: trust.of_servers(demand)?, waiver: waiver.clone() };
             material.dial = Some(self.dials_with().client(Arc::new(of_servers), config.verify_server_hostname)?);
             if config.rpc {
                 let verifier = trust.of_clients(ClientAuth::Required)?;
-                let of_clients = WithWaiver { verifier, waiver: waiver.clone(), server_name: server_name.clone() };
+                let of_clients = WithWaiver { verifier, waiver: waiver.clone() };
                 material.rpc = Security {
                     tls: Some(Arc::new(self.own.server(Some(Arc::new(of_clients)))?)),
                     expiry_waiver: waiver,
                     require_tls: !config.rpc_upgrade_mode,
-                    raft_name: config.checks_names().then(|| server_name.into()),
+                    raft_name: config.checks_names().then(|| format!("server.{region}.nomad").into()),
                     enrolment: config
                         .enrolment_dir
                         .as_ref()

@@ -1,8 +1,8 @@
 //! Lets the servers of a cluster whose CA has lost its key accept each other's expired certificates.
 //!
 //! They can renew none, and need a leader to replace the CA. Nothing else is overlooked: the chain must lead to a
-//! trusted CA, the peer must have the key, and a revoked enrolment is refused after the handshake. A server's key that
-//! is in force gets a new certificate at any age anyway. The certificates of agents and profiles always expire.
+//! trusted CA, and the peer must have the key of a server's enrolment that is in force. Such a key gets a new
+//! certificate at any age anyway. The certificates of agents and profiles always expire.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DistinguishedName, Error};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use crate::conn::tls::{ExpiryWaiver, PeerCertificate};
+use crate::conn::tls::ExpiryWaiver;
 use crate::wire::chain_only::delegate_signatures;
 
 /// A verifier that overlooks the expiry of a server's certificate while the waiver is granted.
@@ -19,20 +19,6 @@ use crate::wire::chain_only::delegate_signatures;
 pub(super) struct WithWaiver<V: ?Sized> {
     pub(super) verifier: Arc<V>,
     pub(super) waiver: ExpiryWaiver,
-    /// The name that only the certificates of servers have.
-    pub(super) server_name: String,
-}
-
-impl<V: ?Sized> WithWaiver<V> {
-    fn verdict<T>(
-        &self,
-        certificate: &CertificateDer<'_>,
-        now: UnixTime,
-        verify: impl Fn(UnixTime) -> Result<T, Error>,
-    ) -> Result<T, Error> {
-        let is_server = || PeerCertificate::from_chain(vec![certificate.to_vec()]).names.contains(&self.server_name);
-        verify(now).or_else(|error| if is_server() { self.waiver.verify(now, &verify) } else { Err(error) })
-    }
 }
 
 impl ClientCertVerifier for WithWaiver<dyn ClientCertVerifier> {
@@ -50,7 +36,7 @@ impl ClientCertVerifier for WithWaiver<dyn ClientCertVerifier> {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verdict(certificate, now, |at| self.verifier.verify_client_cert(certificate, intermediates, at))
+        self.waiver.verify(certificate, now, |at| self.verifier.verify_client_cert(certificate, intermediates, at))
     }
 
     delegate_signatures!(verifier);
@@ -65,9 +51,8 @@ impl ServerCertVerifier for WithWaiver<dyn ServerCertVerifier> {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.verdict(certificate, now, |at| {
-            self.verifier.verify_server_cert(certificate, intermediates, name, ocsp, at)
-        })
+        self.waiver
+            .verify(certificate, now, |at| self.verifier.verify_server_cert(certificate, intermediates, name, ocsp, at))
     }
 
     delegate_signatures!(verifier);

@@ -24,6 +24,7 @@ use crate::wire::certificate::server_hosts;
 use crate::wire::class::PERMISSION_DENIED;
 use crate::wire::enrolment::{ENROL, RENEW, RESTORE_CA_KEY};
 use crate::wire::entry::Command;
+use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::first_byte::FirstByte;
 use crate::wire::patch::text_at;
 
@@ -58,8 +59,12 @@ impl Server {
     /// Accepts expired certificates of servers only while this one can make no new ones, or they keep their old ones.
     pub(super) fn update_expiry_waiver(&self) {
         if self.enrolled.is_some() && self.relay.is_none() {
-            let is_needed = lacks_authority_key(&self.current_state.load(), &self.ctx) || self.is_in_handover();
-            self.settings.rpc_security.expiry_waiver.set(is_needed);
+            let (state, waiver) = (self.current_state.load(), &self.settings.rpc_security.expiry_waiver);
+            if !lacks_authority_key(&state, &self.ctx) && !self.is_in_handover() {
+                return waiver.withdraw();
+            }
+            let servers = state.enrolments().filter(|row| row.role == EnrolledRole::Server && row.revoked_at.is_none());
+            waiver.grant(state.enrolments_index().0, || servers.map(|row| row.id.clone()).collect());
         }
     }
 

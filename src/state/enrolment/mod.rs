@@ -84,6 +84,11 @@ impl Authorities {
         trusted.map(|authority| authority.certificate.as_str()).collect()
     }
 
+    /// Whether one more CA would end a handover, because its lost CA would be forgotten.
+    pub(crate) fn would_end_handover(&self, now: i64) -> bool {
+        self.all.len() > REPLACED_MAX && self.handover(now).is_some_and(|handover| handover.from.len() == 1)
+    }
+
     /// Returns the handover that is in progress at the time `now`.
     pub(crate) fn handover(&self, now: i64) -> Option<Handover<'_>> {
         let unsigned = self.all.iter().position(|authority| authority.cross_certificate == authority.certificate)?;

@@ -115,8 +115,8 @@ fn the_remedy_for_lost_keys_works_and_shuts_out_no_running_machine() {
     assert!(!fleet.ok(&["ca", "show"]).contains(old_ca.trim()));
     hf1.kill();
     let restore = ["init", "--reset", "--restore", &between[0], "--keyring", &between[1]];
-    assert!(hf1.holdfast(&fleet, &restore).failed(2).contains("add --force if they are lost"));
-    let forced = hf1.holdfast(&fleet, &[&restore[..], &["--force"]].concat());
+    assert!(hf1.holdfast(&fleet, &restore).failed(2).contains("add --lost-keys if they are lost"));
+    let forced = hf1.holdfast(&fleet, &[&restore[..], &["--lost-keys"]].concat());
     assert!(forced.status == Some(0) && forced.err.contains("stays unreadable"), "{forced:?}");
 }
 

@@ -17,7 +17,8 @@ impl Profile {
 
     /// Returns the addresses that are no member's, if the profile does not tell whether they once were.
     pub(in crate::cli::enrolment) fn of_unknown_origin(&self, members: &[String]) -> Vec<String> {
-        let is_unknown = |address: &&String| !self.is_fixed() && self.advertised.is_empty() && !members.contains(address);
+        let is_unknown =
+            |address: &&String| !self.is_fixed() && self.advertised.is_empty() && !members.contains(address);
         self.servers().iter().filter(is_unknown).cloned().collect()
     }
 

@@ -27,6 +27,7 @@ pub mod outcome;
 pub(crate) mod portions;
 pub(crate) mod quotas;
 pub(crate) mod replay;
+pub(crate) mod reserve;
 mod search;
 mod server_info;
 pub(crate) mod service;
@@ -423,10 +424,12 @@ pub struct Ctx {
     /// Time since the requested node's last heartbeat. The server sets it for Holdfast.NodeHeard if it has received one
     /// since it became leader.
     pub node_heard: Option<Duration>,
-    /// The reason why the state may not grow, if any. The server sets it for Holdfast.ServicePublish.
+    /// The reason why the disk takes no growth, if any. The server sets it for Holdfast.ServicePublish.
     pub growth_refusal: Option<Arc<str>>,
     /// The instances to which `growth_refusal` applies.
     pub refusal_scope: RefusalScope,
+    /// The room for new and larger instances, while the data is full. The server sets it for Holdfast.ServicePublish.
+    pub instance_reserve: Option<reserve::InstanceReserve>,
     /// Age of this server's state, if it hears the leader but does not keep up with it.
     pub behind_for: Option<Duration>,
     /// Time for which failed checks and silent agents may have gone unrecorded for lack of disk space, if they may.
@@ -475,6 +478,7 @@ impl Ctx {
             node_heard: None,
             growth_refusal: None,
             refusal_scope: RefusalScope::New,
+            instance_reserve: None,
             behind_for: None,
             health_unrecorded_for: None,
             connections: None,

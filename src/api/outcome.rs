@@ -18,6 +18,7 @@ use crate::wire::entry::Command;
 use crate::wire::entry::var::VarOpKind;
 
 use super::ProvenNode;
+use super::reserve::Claim;
 
 #[doc(hidden)]
 pub use crate::api::compat::outcome::*;
@@ -36,6 +37,9 @@ pub enum Outcome {
         /// The continuation that builds the reply.
         finish: Finish,
     },
+    /// Like [`Outcome::Propose`], if the reserve for nodes and instances still covers the write. If not, the handler
+    /// runs again.
+    ProposeFromReserve(Box<ReservedWrite>),
     /// Forward the request to a node over the connection that it dialled, and return the node's reply.
     ToNode(ToNode),
     /// Wait in a lock's queue, then run the handler again from the start. On timeout, run it one last time.
@@ -82,6 +86,15 @@ pub struct Queue {
     pub path: Arc<str>,
     /// The caller's maximum wait, counted from the call's arrival.
     pub wait: Duration,
+}
+
+/// A publication that its handler has fitted into the reserve.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct ReservedWrite {
+    pub(crate) command: Command,
+    pub(crate) finish: Finish,
+    pub(crate) claims: Vec<Claim>,
 }
 
 /// An answer.

@@ -40,6 +40,10 @@ impl Default for Namespaces {
 }
 
 impl Namespaces {
+    pub(in crate::state) fn len(&self) -> usize {
+        self.table.len()
+    }
+
     pub(super) fn weight(&self) -> usize {
         self.table.weight()
     }

@@ -1,15 +1,21 @@
-//! Estimates the memory of the rows whose size only the size of a request limits.
+//! Estimates the memory of rows.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use crate::state::State;
+use crate::base::id::{Index, Term};
 use crate::state::acl::{Policy, Token};
 use crate::state::node::Node;
 use crate::state::node::registration::Registration;
+use crate::state::var::usage::VarUsage;
+use crate::state::{ApplyResult, State};
 use crate::wire::body::acl::AclRole;
 use crate::wire::body::namespace::Namespace;
 use crate::wire::body::node::NodeEvent;
 use crate::wire::body::node_pool::NodePool;
+use crate::wire::entry::kv::KvSessionSpec;
+use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec};
+use crate::wire::entry::{Command, Entry};
 
 /// Memory of an entry of a map or list beyond its texts, in bytes.
 const ENTRY_BYTES: usize = 96;
@@ -22,6 +28,71 @@ const RULES_COPIES: usize = 4;
 const NODE_BYTES_MIN: usize = 4096;
 /// Memory of an enrolment or a join token, whose fields are all short, in bytes.
 const ENROLMENT_BYTES: usize = 640;
+/// Memory of any row beyond its texts, in bytes.
+const ROW_BYTES: usize = 448;
+/// Memory of a lock or of a hold on a key beyond its texts, with its entries in other tables, in bytes.
+const LOCK_BYTES: usize = 512;
+/// Memory of a service with the first tree node of its tags, and of a tag of a service, in bytes.
+pub(super) const SERVICE_BYTES: usize = 3072;
+pub(super) const TAG_BYTES: usize = 96;
+
+/// Names a row whose size can be looked up.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Row {
+    /// A variable with its lock, by namespace and path.
+    Variable(Arc<str>, Arc<str>),
+    /// A key of Consul.
+    Key(Arc<str>),
+    /// A session of Consul.
+    Session(Arc<str>),
+    Node(Arc<str>),
+    /// A service without its instances, by namespace and name.
+    Service(Arc<str>, Arc<str>),
+    /// An instance, by namespace, service and ID.
+    Instance(Arc<str>, Arc<str>, Arc<str>),
+    /// An enrolment with its token.
+    Enrolment(Arc<str>),
+    /// All node pools, namespaces, policies, roles, tokens and enrolments together.
+    Settings,
+}
+
+impl Row {
+    /// Returns the rows of an instance and of its service, each with its size if the instance is as given.
+    pub(crate) fn of_instance(spec: &InstanceSpec, details: Option<&InstanceDetails>) -> [(Row, usize); 2] {
+        let InstanceName { namespace, service, id } = spec.name.clone();
+        let tags = spec.tags.len() * (size_of::<Arc<str>>() + TAG_BYTES) + spec.tag_bytes();
+        let bytes = ROW_BYTES + tags + details.map_or(0, |details| details.meta.weight());
+        let instance = Row::Instance(Arc::clone(&namespace), Arc::clone(&service), id);
+        [(instance, bytes), (Row::Service(namespace, service), SERVICE_BYTES)]
+    }
+
+    /// Returns the estimated memory of the row, or 0 if the state does not have it.
+    pub(crate) fn bytes(&self, state: &State) -> usize {
+        let stored = |usage: VarUsage| ROW_BYTES + usize::try_from(usage.bytes).unwrap_or(0);
+        let bytes = match self {
+            Row::Variable(namespace, path) => state.var(namespace, path).map(|var| {
+                stored(VarUsage::of(var)) + var.lock.as_ref().map_or(0, |lock| LOCK_BYTES + lock.owner.len())
+            }),
+            Row::Key(key) => {
+                state.kv(key).map(|row| stored(row.usage()) + row.session.as_ref().map_or(0, |_| LOCK_BYTES))
+            }
+            Row::Session(id) => state.kv_session(id).map(|session| ROW_BYTES + session.spec.weight()),
+            Row::Node(id) => state.node(id).map(|node| ROW_BYTES + node.weight()),
+            Row::Service(namespace, name) => state.service(namespace, name).map(|_| SERVICE_BYTES),
+            Row::Instance(namespace, service, id) => {
+                let [namespace, service, id] = [namespace, service, id].map(Arc::clone);
+                let instance = state.instance(&InstanceName { namespace, service, id });
+                instance.map(|it| Row::of_instance(&it.spec, it.details.as_deref())[0].1)
+            }
+            Row::Enrolment(id) => state.enrolment(id).map(|_| ENROLMENT_BYTES + 2 * ROW_BYTES),
+            Row::Settings => {
+                let rows = state.node_pools.len() + state.namespaces.len() + state.acl.row_count();
+                Some(state.settings_weight() + rows * ROW_BYTES)
+            }
+        };
+        bytes.unwrap_or(0)
+    }
+}
 
 /// A row or a part of one that may be of any size.
 pub(crate) trait Weight {
@@ -75,6 +146,12 @@ impl Node {
     }
 }
 
+impl Weight for KvSessionSpec {
+    fn weight(&self) -> usize {
+        self.name.len() + self.node.len() + self.ttl_text.len()
+    }
+}
+
 impl Weight for NodePool {
     fn weight(&self) -> usize {
         self.name.len() + self.description.len() + self.meta.weight() + self.scheduler_configuration.0.len()
@@ -118,10 +195,21 @@ impl Weight for Token {
 }
 
 impl State {
-    /// Returns the weight of all nodes, node pools, namespaces, policies, roles, tokens and enrolments.
+    /// Returns the weight of all nodes, settings and sessions of Consul.
     pub(crate) fn weight(&self) -> usize {
+        self.node_weight() + self.settings_weight() + self.kv.session_weight
+    }
+
+    fn settings_weight(&self) -> usize {
         let settings = self.node_pools.weight() + self.namespaces.weight() + self.acl.weight();
-        self.node_weight() + settings + self.enrolments.row_count() * ENROLMENT_BYTES
+        settings + self.enrolments.row_count() * ENROLMENT_BYTES
+    }
+
+    /// Returns the state and the result that a command would give if it were the next entry.
+    pub(crate) fn trial(&self, command: Command) -> (State, ApplyResult) {
+        let (mut copy, entry) = (self.clone(), Entry { time_unix_nanos: self.time_unix_nanos, session: None, command });
+        let applied = copy.apply(Index(self.index.0 + 1), Term::default(), &entry);
+        (copy, applied.result)
     }
 
     /// Returns the weight of all nodes.

@@ -9,11 +9,13 @@ use ring::digest::{SHA256, digest};
 use crate::api::answer::{HandlerResult, arguments, body, namespace_or_default};
 use crate::api::auth::access::{AuthError, Authorization, Identity, access, identify};
 use crate::api::auth::node::{PresentedToken, prove, require_tls_name};
+use crate::api::auth::owner::Owner;
 use crate::api::node::heartbeat::{NODE_NOT_FOUND, require_proof};
 use crate::api::node::holder::require_holder;
-use crate::api::outcome::{Finish, Outcome};
+use crate::api::outcome::{Finish, Outcome, ReservedWrite};
+use crate::api::reserve::{Claim, InstanceReserve, Part, Writer};
 use crate::api::{Ctx, RefusalScope, Request};
-use crate::base::id::Index;
+use crate::base::id::{CallId, Index};
 use crate::base::service::{
     REASON_BYTES_MAX, SERVICES_PER_NODE_MAX, check_id, check_meta, check_name, check_tags, parse_address,
 };
@@ -21,6 +23,7 @@ use crate::state::State;
 use crate::state::acl::rules::JobCapability;
 use crate::state::node::Node;
 use crate::state::service::{Instance, NOT_FOUND, ServiceUsage};
+use crate::state::weight::Row;
 use crate::wire::body::node_agent::{AgentPublication, AgentPublicationReply, RegisteredService};
 use crate::wire::body::query::WriteMeta;
 use crate::wire::body::service::{PublishedService, RefusedService, ServiceDeleteRequest, ServicePublishResponse};
@@ -69,19 +72,22 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
         },
         None => (old, None),
     };
-    let mut difference = Difference::new(node, grant, state, ctx);
     let stale = BTreeSet::from_iter(stale);
-    let mut refused = Vec::new();
-    for (position, service) in (0..).zip(&args.services) {
-        if let Err(reason) = difference.add(service, None, stale.contains(&position)) {
-            refused.push(RefusedService { position, reason });
-        }
-    }
-    for (position, RegisteredService { id, meta, token, service }) in (args.services.len() as u64..).zip(registered) {
-        let service = PublishedService { namespace: ctx.server.consul_namespace.clone(), ..service };
-        let own = (InstanceDetails { id, meta }, identify(&token, state, ctx));
-        if let Err(reason) = difference.add(&service, Some(own), stale.contains(&position)) {
-            refused.push(RefusedService { position, reason });
+    let compare = |reserve| {
+        let mut difference = Difference::new(node, grant.clone(), reserve, state, ctx);
+        let refused = difference.add_all(&args.services, &registered, &stale);
+        (difference, refused)
+    };
+    let (mut difference, mut refused) = compare(None);
+    let mut claims = None;
+    if let Some(reserve) = &ctx.instance_reserve {
+        if reserve.allows_exchange && difference.is_exchange(&reserve.part) {
+            claims = Some(Vec::new());
+        } else {
+            if !difference.claims.is_empty() {
+                (difference, refused) = compare(Some(reserve.clone()));
+            }
+            claims = Some(difference.claims.iter().cloned().chain(difference.removals()).collect());
         }
     }
     let details = std::mem::take(&mut difference.details);
@@ -98,7 +104,10 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     } else {
         Command::ServicesRegister { update, details }
     };
-    Ok(Outcome::Propose { command, finish })
+    Ok(match claims {
+        Some(claims) => Outcome::ProposeFromReserve(Box::new(ReservedWrite { command, finish, claims })),
+        None => Outcome::Propose { command, finish },
+    })
 }
 
 /// Builds the reply of Holdfast.ServicePublish.
@@ -126,12 +135,40 @@ struct Difference<'a> {
     details: BTreeMap<String, InstanceDetails>,
     /// The services, by namespace, name and registered ID, that their token may not publish, each with the reason.
     denied: BTreeMap<ServiceKey, String>,
+    /// The room that is left for growth, if it is limited.
+    reserve: Option<InstanceReserve>,
+    /// The growth of the accepted instances, while memory is short.
+    claims: Vec<Claim>,
 }
 
 impl<'a> Difference<'a> {
-    fn new(node: &'a Node, grant: Grant, state: &'a State, ctx: &'a Ctx) -> Difference<'a> {
-        let (accepted, usage, put, details, denied) = Default::default();
-        Difference { node, grant, state, ctx, accepted, usage, put, details, denied }
+    fn new(node: &'a Node, grant: Grant, reserve: Option<InstanceReserve>, state: &'a State, ctx: &'a Ctx) -> Self {
+        let (accepted, usage, put, details, denied, claims) = Default::default();
+        Difference { node, grant, state, ctx, accepted, usage, put, details, denied, reserve, claims }
+    }
+
+    /// Adds the configured instances and then the registered ones. Returns those that are refused.
+    fn add_all(
+        &mut self,
+        configured: &[PublishedService],
+        registered: &[RegisteredService],
+        stale: &BTreeSet<u64>,
+    ) -> Vec<RefusedService> {
+        let mut refused = Vec::new();
+        for (position, service) in (0..).zip(configured) {
+            if let Err(reason) = self.add(service, None, stale.contains(&position)) {
+                refused.push(RefusedService { position, reason });
+            }
+        }
+        for (position, one) in (configured.len() as u64..).zip(registered) {
+            let RegisteredService { id, meta, token, service } = one.clone();
+            let service = PublishedService { namespace: self.ctx.server.consul_namespace.clone(), ..service };
+            let own = (InstanceDetails { id, meta }, identify(&token, self.state, self.ctx));
+            if let Err(reason) = self.add(&service, Some(own), stale.contains(&position)) {
+                refused.push(RefusedService { position, reason });
+            }
+        }
+        refused
     }
 
     /// Accepts an instance, or returns the reason for refusing it. A registered one has details and its own token.
@@ -147,10 +184,9 @@ impl<'a> Difference<'a> {
         let (details, grant) = own.unzip();
         let mut spec = spec_of(&self.node.id, service, details.as_ref())?;
         let InstanceName { namespace, service: name, .. } = &spec.name;
-        let denied = match grant {
-            Some(grant) => {
-                (!grant.is_ok_and(|it| it.acl.publishes_service(namespace, name))).then(|| REGISTRANT_DENIED.to_owned())
-            }
+        let denied = match &grant {
+            Some(grant) => (!grant.as_ref().is_ok_and(|it| it.acl.publishes_service(namespace, name)))
+                .then(|| REGISTRANT_DENIED.to_owned()),
             None => denial(&self.grant, namespace, name),
         };
         if let Some(reason) = denied {
@@ -172,7 +208,7 @@ impl<'a> Difference<'a> {
             }
         }
         let details = details.filter(|new| stored.and_then(|stored| stored.details.as_deref()) != Some(new));
-        if let Err(reason) = self.reserve(&spec, details.as_ref(), stored) {
+        if let Err(reason) = self.make_room(&spec, details.as_ref(), stored, grant.as_ref()) {
             // With a part of its tags, the instance could get traffic that is not meant for it.
             if let Some(stored) = stored {
                 let tags = stored.spec.tags.iter().filter(|tag| spec.tags.contains(tag)).cloned().collect();
@@ -190,11 +226,12 @@ impl<'a> Difference<'a> {
 
     /// Checks that the servers can store an instance, with its details if they have changed, and counts its growth towards
     /// the limits of its namespace.
-    fn reserve(
+    fn make_room(
         &mut self,
         spec: &InstanceSpec,
         details: Option<&InstanceDetails>,
         stored: Option<&Instance>,
+        own_grant: Option<&Grant>,
     ) -> Result<(), String> {
         let is_in_scope = |stored: &Instance| match self.ctx.refusal_scope {
             RefusalScope::New => false,
@@ -212,11 +249,11 @@ impl<'a> Difference<'a> {
         let meta_bytes = details.or_else(|| stored?.details.as_deref()).map_or(0, InstanceDetails::meta_bytes);
         let instances = usize::from(stored.is_none());
         let tag_bytes = (spec.tag_bytes() + meta_bytes).saturating_sub(stored.map_or(0, Instance::tag_bytes));
-        if instances == 0 && tag_bytes == 0 {
-            return Ok(());
-        }
         let namespace = &spec.name.namespace;
-        let usage = self.usage.entry(Arc::clone(namespace)).or_insert_with(|| self.state.service_usage(namespace));
+        if instances == 0 && tag_bytes == 0 {
+            return self.claim_memory(spec, details, stored, own_grant);
+        }
+        let usage = self.usage.get(namespace).copied().unwrap_or_else(|| self.state.service_usage(namespace));
         let after = ServiceUsage { instances: usage.instances + instances, tag_bytes: usage.tag_bytes + tag_bytes };
         if after.instances > NAMESPACE_MAX.instances || after.tag_bytes > NAMESPACE_MAX.tag_bytes {
             let ServiceUsage { instances, tag_bytes } = NAMESPACE_MAX;
@@ -225,8 +262,52 @@ impl<'a> Difference<'a> {
                  remove some or use another namespace"
             ));
         }
-        *usage = after;
+        self.claim_memory(spec, details, stored, own_grant)?;
+        self.usage.insert(Arc::clone(namespace), after);
         Ok(())
+    }
+
+    /// While memory is short, claims what an instance adds for the token that publishes it.
+    fn claim_memory(
+        &mut self,
+        spec: &InstanceSpec,
+        details: Option<&InstanceDetails>,
+        stored: Option<&Instance>,
+        own_grant: Option<&Grant>,
+    ) -> Result<(), String> {
+        if self.ctx.instance_reserve.is_none() || stored.is_some_and(|it| !it.is_smaller_than(spec, details)) {
+            return Ok(());
+        }
+        let owner = match own_grant.unwrap_or(&self.grant).as_ref().map(Writer::with) {
+            Ok(Writer::Anybody) | Err(_) => Some(Owner::Node(&self.node.id).to_string().into()),
+            Ok(writer) => writer.owner(),
+        };
+        let claim =
+            |(row, after): (Row, usize)| Claim { before: row.bytes(self.state), after, owner: owner.clone(), row };
+        let rows = Row::of_instance(spec, details.or_else(|| stored?.details.as_deref()));
+        let claims: Vec<Claim> = rows.into_iter().map(claim).filter(|claim| claim.growth() > 0).collect();
+        if let Some(InstanceReserve { refusal, part, .. }) = &mut self.reserve {
+            let taken = part.check_small(&claims).and_then(|()| part.take(&claims, part.bytes_max, CallId::default()));
+            taken.map_err(|lack| format!("{refusal}; {}", part.explain(lack)))?;
+        }
+        self.claims.extend(claims);
+        Ok(())
+    }
+
+    /// Returns the claims that record the removal of the instances which the node no longer publishes.
+    fn removals(&self) -> impl Iterator<Item = Claim> {
+        let is_denied = |it: &Instance| self.denied.contains_key(&service_key(&it.spec.name, it.details.as_deref()));
+        let stored = self.state.instances_on(&self.node.id);
+        let removed = stored.filter(move |it| !self.accepted.contains(&it.spec.name.id) && !is_denied(it));
+        let rows = removed.flat_map(|it| Row::of_instance(&it.spec, it.details.as_deref()));
+        rows.map(|(row, before)| Claim { row, owner: None, before, after: 0 })
+    }
+
+    /// Whether the instances that grow take the place of others, which the reserve has not paid for.
+    fn is_exchange(&self, part: &Part) -> bool {
+        let is_freed = |claim: &Claim| matches!(claim.row, Row::Instance(..)) && !part.is_charged(&claim.row);
+        let freed: usize = self.removals().filter(is_freed).map(|claim| claim.before).sum();
+        (1..=freed).contains(&self.claims.iter().map(Claim::growth).sum())
     }
 
     /// Keeps a stored instance, unlisted, so that operators and alerts see it. `kept` adds nothing to it.

@@ -206,6 +206,7 @@ impl World {
             Outcome::Park(park) => CallResult::Park(park),
             Outcome::ToNode(call) => CallResult::ToNode(call),
             other @ (Outcome::Propose { .. }
+            | Outcome::ProposeFromReserve(_)
             | Outcome::Queue(_)
             | Outcome::MakeKey { .. }
             | Outcome::Cluster { .. }) => CallResult::Other(other),

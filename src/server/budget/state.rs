@@ -2,11 +2,21 @@
 //!
 //! The size is estimated from the state. The resident size would not do: it rises with the load, and need not fall after
 //! a deletion.
+//!
+//! While the data is full, a write that adds nothing passes, and a small one may use a reserve of another eighth. Only
+//! the leader knows who has used the reserve, so a new leader divides what is left of it.
+
+use std::time::Duration;
 
 use crate::api::memory::{agent_bytes, smallest_limit, state_bytes};
+use crate::api::reserve::{Claim, InstanceReserve, Lack, Part, Writer};
 use crate::api::{Ctx, ServerStatus, portions};
 use crate::base::health::Condition;
+use crate::base::id::CallId;
+use crate::base::time::Instant;
 use crate::state::State;
+
+use super::growth::{Growth, Purpose, Write};
 
 const MEMORY: &str = "memory";
 const AGENTS_REMEDY: &str = "purge the nodes that you do not know and require client certificates, delete variables \
@@ -16,47 +26,48 @@ const MEASURE_AFTER_BYTES: usize = 256 * 1024;
 const WRITE_BYTES_MIN: usize = 1024;
 /// Bytes by which a known node can grow without being refused: its own events, a drain, and slightly longer attributes.
 const NODE_RESERVE_BYTES: usize = 4096;
+/// Size of a part of the reserve when nothing is left to divide, as after a restart with a lower limit, in bytes.
+const PART_BYTES_MIN: usize = 64 * 1024;
+/// Maximum size of a part, in bytes. It bounds the time for settling the part's account.
+const PART_BYTES_MAX: usize = 8 << 20;
+/// Minimum interval at which the accounts of the reserve are compared with the state.
+const SETTLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The memory that the state takes.
 #[derive(Default)]
 pub(in crate::server) struct StateMemory {
-    all: Fill,
-    /// With ACLs, the part that needs no token. It may take two thirds of what the rest leaves, so that strangers who
-    /// register nodes leave room for the other writes.
-    of_agents: Fill,
-    /// The size of that part when it last fitted its share, which other data can make smaller. It is 0 after a start
+    /// The reason why the data may not grow.
+    all: Option<String>,
+    /// With ACLs, the same for the data that needs no token. It may take two thirds of what the rest leaves, so that
+    /// strangers who register nodes leave room for the other writes.
+    of_agents: Option<String>,
+    /// The size of that data when it last fitted its share, which other data can make smaller. It is 0 after a start
     /// during a shortage, or each restart would grant more room.
     agent_bytes_before: usize,
+    /// The parts of the reserve. Each exists at the leader while the writes that it is for are short of memory.
+    locks: Option<Part>,
+    nodes: Option<Part>,
+    administration: Option<Part>,
+    /// The sizes up to which all data, and that of agents, may grow without a charge. Writes that overtake each other
+    /// or offset one row against another can cause such growth, so beyond these sizes they are judged more strictly.
+    tolerated_bytes: usize,
+    tolerated_agent_bytes: usize,
+    settled_at: Instant,
     unmeasured_bytes: usize,
 }
 
-/// The fill level of some data against its cap.
-#[derive(Default)]
-struct Fill {
-    /// The reason why a leader refuses growth.
-    cause: Option<String>,
-    /// Whether the data has grown by another eighth, so that favoured writes are refused too.
-    is_overfull: bool,
+/// Records whether some data is above `most`. `describe` explains a shortage, given the size at which it ends.
+fn measure(cause: &mut Option<String>, bytes: usize, most: usize, describe: impl FnOnce(usize) -> String) {
+    let resumes_at = most - most / 20;
+    let allowed = if cause.is_some() { resumes_at } else { most };
+    *cause = (bytes > allowed).then(|| describe(resumes_at));
 }
 
-impl Fill {
-    /// Records the size of the data, and those above which it is full and overfull. `cause` describes a shortage, given the
-    /// size at which it ends.
-    fn measure(&mut self, bytes: usize, [most, utmost]: [usize; 2], cause: impl FnOnce(usize) -> String) {
-        let resumes_at = most - most / 20;
-        let allowed = if self.cause.is_some() { resumes_at } else { most };
-        *self = Fill { cause: (bytes > allowed).then(|| cause(resumes_at)), is_overfull: bytes > utmost };
-    }
-}
-
-/// A write that may enlarge the state.
-#[derive(Clone, Copy)]
-pub(in crate::server) struct Growth {
-    pub(in crate::server) bytes: usize,
-    /// Whether it keeps a known node or instance alive.
-    pub(in crate::server) is_favoured: bool,
-    /// Whether it writes a node or an instance.
-    pub(in crate::server) is_of_agent: bool,
+/// Makes a part of the reserve exist exactly while it is needed.
+fn provide(part: &mut Option<Part>, is_needed: bool, purpose: &'static str, bytes: usize) {
+    *part = is_needed.then(|| part.take().unwrap_or_else(|| Part::new(purpose, 0)));
+    // Deletions may have left more to divide.
+    part.iter_mut().for_each(|part| part.bytes_max = part.bytes_max.max(bytes));
 }
 
 impl StateMemory {
@@ -64,12 +75,14 @@ impl StateMemory {
     pub(in crate::server) fn check(&mut self, state: &State, ctx: &Ctx) -> Option<Condition> {
         let (limit, server) = smallest_limit(ctx);
         let mut smallest = ctx.servers.iter().filter(|it| it.is_member && it.memory_bytes == limit as u64);
-        let (note, remedy) = if smallest.any(|it| it.name == server && it.status != ServerStatus::Alive) {
+        let (note, remedy) = if state.restore_under_way().is_some() {
+            (", counting the snapshot that is being restored", "wait until the restore has ended")
+        } else if smallest.any(|it| it.name == server && it.status != ServerStatus::Alive) {
             let remedy = "start that server with more memory, remove it with \"holdfast operator raft remove-peer\", \
                           or delete variables, keys or nodes";
             (", which is down", remedy)
         } else {
-            ("", "delete variables, keys or nodes, or restart the servers with more memory")
+            ("", "delete variables, keys or nodes, or restart the servers one at a time with more memory")
         };
         let cause = |what: &str, bytes: usize, part: &str, resumes_at: usize| {
             let ([mib, resumes_at], limit) =
@@ -80,41 +93,149 @@ impl StateMemory {
             )
         };
         let (bytes, most) = (state_bytes(state), portions::DATA.of(limit));
-        self.all.measure(bytes, [most, most + most / 8], |to| cause("the data", bytes, "3/8", to));
+        measure(&mut self.all, bytes, most, |to| cause("the data", bytes, "3/8", to));
         let own = if ctx.server.acl_enabled { agent_bytes(state) } else { 0 };
         let share = most.saturating_sub(bytes.saturating_sub(own)) / 3 * 2;
         let own = if own > 0 { own + state.node_count() * NODE_RESERVE_BYTES } else { 0 };
-        let base = share.max(self.agent_bytes_before);
-        // A few small instances need more than an eighth of their size to get metadata.
-        let utmost = base + (base / 8).max(most / 64);
-        self.of_agents
-            .measure(own, [share, utmost], |to| cause("the data of nodes and services", own, "its share", to));
-        if self.of_agents.cause.is_none() {
+        measure(&mut self.of_agents, own, share, |to| cause("the data of nodes and services", own, "its share", to));
+        if self.of_agents.is_none() {
             self.agent_bytes_before = own;
         }
+        let agent_excess = own.saturating_sub(share.max(self.agent_bytes_before));
+        // The slack also covers the writes that are in flight when a shortage begins.
+        let slack_bytes = most / 12;
+        if self.locks.is_none() {
+            self.tolerated_bytes = bytes + slack_bytes;
+        }
+        if self.nodes.is_none() {
+            self.tolerated_agent_bytes = agent_bytes(state) + slack_bytes;
+        }
+        self.divide_reserve(ctx.is_leader, [bytes, most], agent_excess);
         self.unmeasured_bytes = 0;
-        let (cause, effect, remedy) = match (&self.all.cause, &self.of_agents.cause) {
-            (Some(cause), _) => (cause, "; only deletions, lock renewals, heartbeats, checks and drains go on", remedy),
-            (None, Some(cause)) => (cause, "; new nodes and instances are refused", AGENTS_REMEDY),
+        let (cause, effect, remedy) = match (&self.all, &self.of_agents) {
+            (Some(cause), _) => (
+                cause,
+                "; writes that add data are refused, except small ones for locks, services and administration",
+                remedy,
+            ),
+            (None, Some(cause)) => (cause, "; nodes and instances grow only from a small reserve", AGENTS_REMEDY),
             (None, None) => return None,
         };
-        let is_overfull = self.all.is_overfull || self.of_agents.is_overfull;
-        let more = if is_overfull { ", and an instance that grows becomes unhealthy" } else { "" };
-        let cause = if ctx.is_leader { format!("{cause}{effect}{more}") } else { cause.clone() };
+        let parts = [&self.locks, &self.nodes, &self.administration].into_iter().flatten();
+        let used_up = parts.filter(|part| part.is_used_up()).map(|part| format!("; {}", part.explain(Lack::UsedUp)));
+        let cause =
+            if ctx.is_leader { format!("{cause}{effect}{}", String::from_iter(used_up)) } else { cause.clone() };
         Some(Condition::degraded(MEMORY, cause, remedy))
     }
 
-    /// Returns the error for a write, if it is refused.
-    pub(in crate::server) fn refusal(&mut self, state: &State, ctx: &Ctx, growth: Growth) -> Option<String> {
-        self.unmeasured_bytes += growth.bytes.max(WRITE_BYTES_MIN);
-        let is_short = self.all.cause.is_some() || (growth.is_of_agent && self.of_agents.cause.is_some());
+    /// Creates and drops the parts of the reserve. The data has `bytes` and may have `most`, and that of agents exceeds
+    /// its share by `agent_excess`.
+    fn divide_reserve(&mut self, is_leader: bool, [bytes, most]: [usize; 2], agent_excess: usize) {
+        let third = (most + most / 8).saturating_sub(bytes.max(most)) / 3;
+        let bounded = |part: usize| part.clamp(PART_BYTES_MIN, PART_BYTES_MAX);
+        // Each new leader may grant the least size once more. That must end before the memory does.
+        let for_tokens = |part| if bytes / 2 < most { bounded(part) } else { 0 };
+        let is_full = is_leader && self.all.is_some();
+        provide(&mut self.locks, is_full, "locks and sessions", for_tokens(third));
+        provide(&mut self.administration, is_full, "administration", bounded(third));
+        let of_nodes = if is_full { third } else { third.saturating_sub(agent_excess) };
+        let is_short = is_full || (is_leader && self.of_agents.is_some());
+        provide(&mut self.nodes, is_short, "nodes and instances", for_tokens(of_nodes));
+    }
+
+    /// Measures the state if a write of `bytes` may make a difference, and gives back to the reserve what is free again.
+    pub(in crate::server) fn update(
+        &mut self,
+        now: Instant,
+        state: &State,
+        ctx: &Ctx,
+        bytes: usize,
+        is_unresolved: impl Fn(CallId) -> bool,
+    ) {
+        self.unmeasured_bytes += bytes.max(WRITE_BYTES_MIN);
+        let is_short = self.all.is_some() || self.of_agents.is_some();
         if is_short || self.unmeasured_bytes >= MEASURE_AFTER_BYTES {
             self.check(state, ctx);
         }
-        let fills = || [Some(&self.all), growth.is_of_agent.then_some(&self.of_agents)].into_iter().flatten();
-        let cause = fills().find_map(|fill| fill.cause.as_ref())?;
-        (!growth.is_favoured || fills().any(|fill| fill.is_overfull)).then(|| format!("writes are refused: {cause}"))
+        if is_short && now >= self.settled_at + SETTLE_INTERVAL {
+            self.settled_at = now;
+            for part in [&mut self.locks, &mut self.nodes, &mut self.administration].into_iter().flatten() {
+                part.settle(state, &is_unresolved);
+            }
+        }
     }
+
+    /// Returns the room for the handler of a publication, if instances may not grow freely.
+    pub(in crate::server) fn instance_reserve(&mut self, state: &State) -> Option<InstanceReserve> {
+        let (cause, part) = self.all.as_ref().or(self.of_agents.as_ref()).zip(self.nodes.as_mut())?;
+        let allows_exchange = agent_bytes(state) <= self.tolerated_agent_bytes + part.used_bytes;
+        if !allows_exchange {
+            part.forget_removed();
+        }
+        Some(InstanceReserve { refusal: refusal(cause).into(), part: part.clone(), allows_exchange })
+    }
+
+    /// Charges a publication. Returns `false` if its handler must run again, because it counted on more room than there
+    /// is now. `claims` is `None` if it knew of no shortage.
+    pub(in crate::server) fn admit_publication(
+        &mut self,
+        call: CallId,
+        write: Write<'_>,
+        claims: Option<&[Claim]>,
+        state: &State,
+    ) -> bool {
+        self.nodes.as_mut().is_none_or(|part| match claims {
+            Some(claims) => part.take(claims, part.bytes_max, call).is_ok(),
+            None => !write.may_grow(state),
+        })
+    }
+
+    /// Charges any other write.
+    ///
+    /// # Errors
+    /// The write adds more than there is room for.
+    pub(in crate::server) fn admit(
+        &mut self,
+        call: CallId,
+        write: Write<'_>,
+        state: &State,
+        ctx: &Ctx,
+    ) -> Result<(), String> {
+        let purpose = write.purpose();
+        let cause = self.all.as_ref().or(self.of_agents.as_ref().filter(|_| purpose == Purpose::Nodes));
+        let Some(cause) = cause.filter(|_| write.may_grow(state)) else { return Ok(()) };
+        let parts = [&self.locks, &self.nodes, &self.administration].into_iter().flatten();
+        let is_wary = state_bytes(state) > self.tolerated_bytes + parts.map(|part| part.used_bytes).sum::<usize>();
+        let Growth { writer, claims } = write.growth(state, ctx, is_wary);
+        if claims.is_empty() {
+            return Ok(());
+        }
+        let own = match purpose {
+            Purpose::Locks => self.locks.as_mut(),
+            Purpose::Nodes => self.nodes.as_mut(),
+            Purpose::Data | Purpose::Settings | Purpose::Access => None,
+        };
+        // Programs with a management token leave room for people, and those leave room for getting in.
+        let quarters = match (purpose, writer) {
+            (Purpose::Access, _) => 4,
+            (Purpose::Settings, Writer::Administrator | Writer::Anybody) => 3,
+            (_, Writer::Administrator) => 2,
+            _ => 0,
+        };
+        let administration = self.administration.as_mut().filter(|_| quarters > 0).map(|part| (part, quarters));
+        let mut error = refusal(cause);
+        for (part, quarters) in own.map(|part| (part, 4)).into_iter().chain(administration) {
+            match part.check_small(&claims).and_then(|()| part.take(&claims, part.bytes_max / 4 * quarters, call)) {
+                Ok(()) => return Ok(()),
+                Err(lack) => error = format!("{}; {}", refusal(cause), part.explain(lack)),
+            }
+        }
+        Err(error)
+    }
+}
+
+fn refusal(cause: &str) -> String {
+    format!("writes are refused: {cause}")
 }
 
 #[cfg(test)]
@@ -143,9 +264,9 @@ mod tests {
         for (is_member, memory_bytes, is_refused) in [(true, 100, true), (true, 0, false), (false, 100, false)] {
             let other = ServerEntry { name: "tiny".to_owned(), is_member, memory_bytes, ..ServerEntry::default() };
             ctx.servers = Arc::from([other]);
-            let growth = Growth { bytes: MEASURE_AFTER_BYTES, is_favoured: false, is_of_agent: false };
-            let refusal = memory.refusal(&state, &ctx, growth);
-            assert_eq!(refusal.map(|text| text.contains("(0 MiB) at server tiny")), is_refused.then_some(true));
+            memory.check(&state, &ctx);
+            let cause = memory.all.as_ref();
+            assert_eq!(cause.map(|text| text.contains("(0 MiB) at server tiny")), is_refused.then_some(true));
         }
     }
 }

@@ -129,6 +129,16 @@ impl ConsensusQueue {
         self.unresolved.values().min().map(|oldest| self.applied_at.max(*oldest))
     }
 
+    /// Whether the proposal of this call is queued, or waits for its resolution.
+    pub(in crate::server) fn is_unresolved(&self, id: CallId) -> bool {
+        self.unresolved.contains_key(&id) || self.proposals.iter().any(|proposal| proposal.id == id)
+    }
+
+    /// Whether no proposal is queued or waits for its resolution.
+    pub(in crate::server) fn is_idle(&self) -> bool {
+        self.proposals.is_empty() && self.unresolved.is_empty()
+    }
+
     /// Whether a proposal waits for its resolution.
     pub(in crate::server) fn has_unresolved(&self) -> bool {
         !self.unresolved.is_empty()

@@ -24,7 +24,7 @@ use crate::wire::raft::DiskStatus;
 use crate::wire::raft::disk::Shortage;
 
 use self::admission::check_restore;
-pub(in crate::server) use self::admission::{growth_of, refused_from, refused_from_for_call};
+pub(in crate::server) use self::admission::{refused_from, refused_from_for_call};
 
 /// Minimum interval between attempts to transfer leadership for lack of space.
 const RETRY: Duration = Duration::from_secs(5);

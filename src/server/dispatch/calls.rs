@@ -274,31 +274,9 @@ impl Server {
             Outcome::Propose { command, .. } if self.tasks.conversion.is_in_flight && has_secret(&command) => {
                 self.advance_call(now, id, Next::Hold)
             }
-            Outcome::Propose { command, finish } => {
-                if let Some(next) =
-                    sessions::refuse_secret(context!(self, now), &mut self.forwarding.stamps, id, &finish)
-                {
-                    return self.advance_call(now, id, next);
-                }
-                let may_free = self.tasks.expiry.ends_locks();
-                if self.with_lock_queue(now, |locks, cx| locks.must_wait(cx, id, &finish, may_free)) {
-                    return;
-                }
-                let state = self.current_state.load();
-                if let Some(next) = self.refuse_write(id, &command, &finish, &state) {
-                    return self.advance_call(now, id, next);
-                }
-                if !self.claim_kv_reads(now, id, &state, &command) {
-                    return;
-                }
-                if let Command::RootKeyDelete { key_id } = &command {
-                    self.retire_key(&state, key_id);
-                }
-                self.exempt_held_fences(&state, &command);
-                self.start_tombstones(&state, &finish);
-                let command = self.peers.newest_form(&state, command);
-                self.lock_queue.note_write(id, &command);
-                proposing::propose(context!(self, now), id, command, finish);
+            Outcome::Propose { command, finish } => self.propose_write(now, id, command, finish, None),
+            Outcome::ProposeFromReserve(write) => {
+                self.propose_write(now, id, write.command, write.finish, Some(&write.claims))
             }
             Outcome::ToNode(to_node) => self.forward(now, id, |forwarding, cx| forwarding.call_node(cx, id, &to_node)),
             Outcome::Queue(queue) => self.with_lock_queue(now, |locks, cx| locks.queue(cx, id, queue)),

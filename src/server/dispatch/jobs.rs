@@ -68,6 +68,7 @@ impl Server {
         self.ctx.connections = None;
         self.ctx.stats_json = None;
         self.ctx.waiters_by_lock = None;
+        self.ctx.instance_reserve = None;
         match query.method.name {
             "Status.HasNodeConn" => {
                 if let Ok(request) = NodeSpecificRequest::from_bytes(&query.body) {
@@ -82,7 +83,7 @@ impl Server {
                     self.ctx.node_heard = heard.map(|heard| now.since(heard));
                 }
             }
-            "Holdfast.ServicePublish" => self.add_growth_refusals(query.body.len()),
+            "Holdfast.ServicePublish" => self.add_growth_refusals(now, query.body.len()),
             "Holdfast.LockList" => self.ctx.waiters_by_lock = Some(Arc::new(self.lock_queue.waiters_by_lock())),
             "Holdfast.LockRead" => self.ctx.lock_waiters = self.lock_queue.waiters_of(&query.body),
             "Holdfast.AgentSelf" => {

@@ -1,17 +1,19 @@
-//! Passes readings of the data disk to the space monitor and the replica, performs the monitor's actions, and refuses the
-//! writes for which there is no room.
+//! Passes readings of the data disk to the space monitor and the replica, performs the monitor's actions, and proposes
+//! the writes for which there is room.
 
 use log::Level;
 
 use crate::api::RefusalScope;
 use crate::api::outcome::Finish;
+use crate::api::reserve::Claim;
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::consensus::raft;
 use crate::server::Server;
-use crate::server::budget::state::Growth;
-use crate::server::context::{Next, space};
+use crate::server::budget::growth::Write;
+use crate::server::calls::{proposing, sessions};
+use crate::server::context::{Next, context, space};
 use crate::server::peers::Peers;
 use crate::server::tasks;
 use crate::state::State;
@@ -81,40 +83,76 @@ impl Server {
         }
     }
 
-    /// Returns the next step of a call whose write may not be proposed.
-    pub(super) fn refuse_write(
+    /// Proposes a call's write, unless it must wait or is refused.
+    pub(super) fn propose_write(
         &mut self,
+        now: Instant,
         id: CallId,
-        command: &Command,
-        finish: &Finish,
+        command: Command,
+        finish: Finish,
+        claims: Option<&[Claim]>,
+    ) {
+        if let Some(next) = sessions::refuse_secret(context!(self, now), &mut self.forwarding.stamps, id, &finish) {
+            return self.advance_call(now, id, next);
+        }
+        let may_free = self.tasks.expiry.ends_locks();
+        if self.with_lock_queue(now, |locks, cx| locks.must_wait(cx, id, &finish, may_free)) {
+            return;
+        }
+        let state = self.current_state.load();
+        if let Some(next) = self.refuse_write(now, id, (&command, &finish), claims, &state) {
+            return self.advance_call(now, id, next);
+        }
+        if !self.claim_kv_reads(now, id, &state, &command) {
+            return;
+        }
+        if let Command::RootKeyDelete { key_id } = &command {
+            self.retire_key(&state, key_id);
+        }
+        self.exempt_held_fences(&state, &command);
+        self.start_tombstones(&state, &finish);
+        let command = self.peers.newest_form(&state, command);
+        self.lock_queue.note_write(id, &command);
+        proposing::propose(context!(self, now), id, command, finish);
+    }
+
+    /// Returns the next step of a call whose write may not be proposed. `claims` are those of a publication whose handler
+    /// knew that memory is short.
+    fn refuse_write(
+        &mut self,
+        now: Instant,
+        id: CallId,
+        (command, finish): (&Command, &Finish),
+        claims: Option<&[Claim]>,
         state: &State,
     ) -> Option<Next> {
         let level = space::refused_from_for_call(command, finish, state);
-        let shortage = self.space.refusal_from(level).or_else(|| {
-            let growth = space::growth_of(command, level, self.calls.active(id)?.query.body.len(), state)?;
-            self.budget.state.refusal(state, &self.ctx, growth)
-        });
         let is_publication = matches!(finish, Finish::ServicePublish(_) | Finish::ServicePublishWithToken(..));
-        if shortage.is_some() && is_publication && self.space.takes_deletions() {
-            // The shortage began after the handler ran. Its next run refuses single instances, and keeps the results of
-            // the others' checks.
-            return Some(Next::Hold);
+        // A shortage that refuses a publication began after its handler ran. The next run refuses single instances, and
+        // keeps the results of the others' checks.
+        if let Some(text) = self.space.refusal_from(level) {
+            return Some(if is_publication && self.space.takes_deletions() { Next::Hold } else { Next::fail(text) });
         }
-        shortage.or_else(|| self.peers.check_all_support(state, command.tag()).err()).map(Next::fail)
+        if let Err(text) = self.peers.check_all_support(state, command.tag()) {
+            return Some(Next::fail(text));
+        }
+        let write = Write { command, level, body: &self.calls.active(id)?.query.body, is_alone: self.writes.is_idle() };
+        let memory = &mut self.budget.state;
+        memory.update(now, state, &self.ctx, write.body.len(), |call| self.writes.is_unresolved(call));
+        if is_publication {
+            return (!memory.admit_publication(id, write, claims, state)).then_some(Next::Hold);
+        }
+        memory.admit(id, write, state, &self.ctx).err().map(Next::fail)
     }
 
     /// Tells the handler of a publication of `bytes` which instances to refuse.
-    pub(super) fn add_growth_refusals(&mut self, bytes: usize) {
+    pub(super) fn add_growth_refusals(&mut self, now: Instant, bytes: usize) {
         let state = self.current_state.load();
-        let mut of_memory = |bytes, is_favoured| {
-            self.budget.state.refusal(&state, &self.ctx, Growth { bytes, is_favoured, is_of_agent: true })
-        };
-        let of_new = of_memory(bytes, false);
-        let of_known = of_new.as_ref().and_then(|_| of_memory(0, true));
-        let (scope, reason) = match (self.space.refusal_from(Shortage::Critical), of_known) {
-            (Some(reason), _) => (RefusalScope::Changed, Some(reason)),
-            (None, Some(reason)) => (RefusalScope::Larger, Some(reason)),
-            (None, None) => (RefusalScope::New, self.space.refusal().or(of_new)),
+        self.budget.state.update(now, &state, &self.ctx, bytes, |call| self.writes.is_unresolved(call));
+        self.ctx.instance_reserve = self.budget.state.instance_reserve(&state);
+        let (scope, reason) = match self.space.refusal_from(Shortage::Critical) {
+            Some(reason) => (RefusalScope::Changed, Some(reason)),
+            None => (RefusalScope::New, self.space.refusal()),
         };
         (self.ctx.refusal_scope, self.ctx.growth_refusal) = (scope, reason.map(Into::into));
     }

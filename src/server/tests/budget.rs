@@ -254,7 +254,7 @@ fn a_shortage_that_begins_while_a_publication_is_handled_does_not_hide_a_failed_
     }
     let held = rig.held_jobs.take();
     assert!((50..150).any(|nth| register(&mut rig, nth, 60_000).is_err()));
-    assert!((1..50).any(|nth| register(&mut rig, nth, 60_000).is_err()));
+    assert!((150..250).any(|nth| register(&mut rig, nth, 1).is_err()));
     rig.held_jobs = held;
     jobs_of(&mut rig, |_| ());
     rig.wait(SECOND);
@@ -300,9 +300,9 @@ fn large_nodes_count_and_known_ones_cannot_grow_without_limit() {
     assert!((0..50).all(|nth| register(&mut rig, nth, 1).is_ok()));
     let added = (50..150).take_while(|nth| register(&mut rig, *nth, 60_000).is_ok()).count();
     assert!((40..56).contains(&added), "{added}");
-    let grown = (0..50).take_while(|nth| register(&mut rig, *nth, 60_000).is_ok()).count();
+    let grown = (0..50).take_while(|nth| register(&mut rig, *nth, 18_000).is_ok()).count();
     assert!((1..10).contains(&grown), "{grown}");
-    assert!(register(&mut rig, 49, 60_000).unwrap_err().starts_with("writes are refused: the data takes"));
+    assert!(register(&mut rig, 49, 18_000).unwrap_err().starts_with("writes are refused: the data takes"));
 }
 
 #[test]
@@ -317,17 +317,17 @@ fn strangers_who_register_nodes_leave_room_for_the_holders_of_tokens() {
     assert!((0..50).all(|nth| register(&mut rig, nth, 1).is_ok()));
     assert_eq!(publish(&mut rig, true, 1).1, ["db", "web"]);
     let added = (50..150).take_while(|nth| register(&mut rig, *nth, 60_000).is_ok()).count();
-    let grown = (0..50).take_while(|nth| register(&mut rig, *nth, 60_000).is_ok()).count();
+    let grow = |rig: &mut Rig, from| (from..50).take_while(|nth| register(rig, *nth, 18_000).is_ok()).count();
+    let grown = grow(&mut rig, 0);
     assert!((20..40).contains(&added) && (1..10).contains(&grown), "{added} {grown}");
-    // A check's result still gets through, and an agent that restarts is not shut out.
-    assert_eq!(publish(&mut rig, false, 60), (vec![1], vec![]));
-    assert_eq!(publish(&mut rig, true, 60), (vec![1], vec!["web".to_owned()]));
-    assert!(register(&mut rig, 49, 20).is_ok() && register(&mut rig, 0, 60_000).is_ok());
-    // A restart of the server grants no more room.
+    // Strangers have one half of the reserve together, and an agent that restarts is not shut out.
+    assert_eq!(publish(&mut rig, true, 60), (vec![], vec!["db".to_owned(), "web".to_owned()]));
+    assert!(register(&mut rig, 49, 20).is_ok() && register(&mut rig, 0, 18_000).is_ok());
+    // After a restart of the server, the part has its least size.
     rig.server.budget.state = StateMemory::default();
     rig.wait(30 * SECOND);
-    assert!(register(&mut rig, 49, 60_000).is_err());
-    assert!(ask(&mut rig, "GET /v1/holdfast/health", "").1.contains("new nodes and instances are refused"));
+    assert!((1..5).contains(&grow(&mut rig, 20)));
+    assert!(ask(&mut rig, "GET /v1/holdfast/health", "").1.contains("grow only from a small reserve"));
     let conn = send(&mut rig, Listener::Http, request("PUT /v1/var/a", ROOT, r#"{"Items":{"k":"v"}}"#));
     assert_eq!(response(&mut rig, conn).0, 200);
 }

@@ -6,6 +6,7 @@ mod departed_writers;
 mod downloads;
 mod events;
 mod fences;
+mod full_memory;
 mod health;
 mod http;
 mod keys;

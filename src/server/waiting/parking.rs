@@ -202,6 +202,7 @@ impl Parking {
             }
             Outcome::Reply(reply) => self.resolve(cx.outputs, group, reply),
             Outcome::Propose { .. }
+            | Outcome::ProposeFromReserve(_)
             | Outcome::ToNode(_)
             | Outcome::Queue(_)
             | Outcome::MakeKey { .. }

@@ -44,6 +44,11 @@ impl Default for AclTables {
 }
 
 impl AclTables {
+    /// Returns the number of rows. A token has a second one, with the copy of its secret.
+    pub(in crate::state) fn row_count(&self) -> usize {
+        self.policies.len() + self.roles.len() + 2 * self.tokens.len()
+    }
+
     pub(in crate::state) fn weight(&self) -> usize {
         self.tokens.weight() + self.policies.weight() + self.roles.weight()
     }

@@ -90,6 +90,8 @@ impl KvRow {
 /// The keys, the sessions and the lock delays.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Kv {
+    /// The weight of all sessions.
+    pub(super) session_weight: usize,
     keys: Table<KvRow>,
     /// Index of the last deletion of any key.
     deleted: Index,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::base::id::Index;
 use crate::state::table::EntryPosition;
 use crate::state::watch::WatchKey;
+use crate::state::weight::Weight;
 use crate::state::{Applied, refused};
 use crate::wire::entry::kv::KvSessionSpec;
 
@@ -70,6 +71,7 @@ impl Kv {
         let id = Arc::clone(&session.spec.id);
         *self.by_owner.entry(Arc::clone(&session.spec.owner)).or_default() += 1;
         self.deadlines.put(Arc::clone(&id), session.deadline);
+        self.session_weight += session.spec.weight();
         self.sessions.put(index, id, Arc::new(session));
     }
 
@@ -140,6 +142,7 @@ impl Kv {
     /// Removes a session. The caller must free its keys.
     pub(super) fn remove_session(&mut self, index: Index, id: &str) -> Option<Arc<KvSession>> {
         let session = self.sessions.remove(index, id)?;
+        self.session_weight -= session.spec.weight();
         self.deadlines.remove(id);
         self.ties.remove(index, id);
         match self.by_owner.get_mut(&session.spec.owner) {

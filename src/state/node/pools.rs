@@ -29,6 +29,10 @@ impl Default for NodePools {
 }
 
 impl NodePools {
+    pub(in crate::state) fn len(&self) -> usize {
+        self.table.len()
+    }
+
     pub(in crate::state) fn weight(&self) -> usize {
         self.table.weight()
     }

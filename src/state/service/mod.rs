@@ -23,7 +23,7 @@ use crate::state::State;
 use crate::state::node::Node;
 use crate::state::table::Table;
 use crate::state::tombstones::Tombstones;
-use crate::state::weight::Weight;
+use crate::state::weight::{SERVICE_BYTES, TAG_BYTES, Weight};
 use crate::wire::entry::service::InstanceName;
 
 use self::instance::NodeView;
@@ -199,9 +199,6 @@ impl Services {
 impl State {
     /// Estimates the memory of services, tags and metadata beyond their size in a snapshot, in bytes.
     pub(crate) fn service_overhead_bytes(&self) -> usize {
-        /// Memory of a service with the first tree node of its tags, and of a tag of a service.
-        const SERVICE_BYTES: usize = 3072;
-        const TAG_BYTES: usize = 96;
         self.services.weight + self.services.by_name.len() * SERVICE_BYTES + self.services.service_tags * TAG_BYTES
     }
 

@@ -1,22 +1,19 @@
-//! Classifies writes by the shortage of disk space or memory from which they are refused.
+//! Classifies writes by the shortage of disk space from which they are refused.
 
 use crate::api::ServerEntry;
 use crate::api::outcome::Finish;
-use crate::server::budget::state::Growth;
+use crate::server::budget::growth::REMARK_BYTES;
 use crate::state::State;
 use crate::state::weight::Weight;
 use crate::wire::body::kv::MAX_KEY_BYTES;
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::{KvOp, KvVerb};
-use crate::wire::entry::service::{InstanceDetails, InstanceSpec};
+use crate::wire::entry::service::InstanceSpec;
 use crate::wire::entry::var::VarOpKind;
 use crate::wire::raft::DiskStatus;
 use crate::wire::raft::disk::Shortage;
 
 use super::is_any_needed;
-
-/// Weight of the metadata with which an operator explains a drain, in bytes.
-const REMARK_BYTES: usize = 1024;
 
 /// Returns the least shortage at which a command is refused. A command that is not listed may enlarge the state.
 pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
@@ -98,26 +95,6 @@ pub(in crate::server) fn refused_from_for_call(command: &Command, finish: &Finis
         }
         _ => refused_from(command),
     }
-}
-
-/// Describes a write of `bytes` that is refused from `level`, if it may enlarge the state. A write that only keeps a known
-/// node or instance alive goes on however full the state is.
-pub(in crate::server) fn growth_of(command: &Command, level: Shortage, bytes: usize, state: &State) -> Option<Growth> {
-    let is_favoured = level != Shortage::Reserve;
-    let grows = |spec: &InstanceSpec, details: Option<&InstanceDetails>| {
-        state.instance(&spec.name).is_some_and(|stored| stored.is_smaller_than(spec, details))
-    };
-    let (is_of_agent, enlarges_known) = match command {
-        Command::NodeRegister { node } => (true, is_favoured && state.would_enlarge_node(&node.0)),
-        Command::NodeUpdateStatus { event: Some(_), .. } | Command::NodeEmitEvents { .. } => (true, true),
-        Command::NodeUpdateDrain { meta, .. } if meta.weight() > REMARK_BYTES => (true, true),
-        Command::ServicesUpdate(update) => (true, update.put.iter().any(|spec| grows(spec, None))),
-        Command::ServicesRegister { update, details } => {
-            (true, update.put.iter().any(|spec| grows(spec, details.get(&*spec.name.id))))
-        }
-        _ => (false, false),
-    };
-    (!is_favoured || enlarges_known).then_some(Growth { bytes, is_favoured, is_of_agent })
 }
 
 /// Checks that the leader and a majority have space to restore a state of `bytes`: once in the log, and once more in the

@@ -1,0 +1,157 @@
+//! Finds out what a write adds to the state, by applying it to a copy, and which parts of the reserve it may use.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::api::Ctx;
+use crate::api::auth::stored::for_log;
+use crate::api::memory::state_bytes;
+use crate::api::reserve::{Claim, Writer};
+use crate::forward::patch::text_at;
+use crate::state::State;
+use crate::state::weight::{Row, Weight};
+use crate::wire::entry::Command;
+use crate::wire::entry::enrolment::EnrolledRole;
+use crate::wire::entry::kv::KvOp;
+use crate::wire::entry::var::{VarOp, VarOpKind};
+use crate::wire::raft::disk::Shortage;
+
+/// Weight of the metadata with which an operator explains a drain, in bytes.
+pub(in crate::server) const REMARK_BYTES: usize = 1024;
+
+/// What a write is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// Variables and keys, without a lock.
+    Data,
+    /// Locks, sessions, and writes under a lock.
+    Locks,
+    /// Nodes, and the enrolment of agents.
+    Nodes,
+    /// Tokens, policies and other settings.
+    Settings,
+    /// What an administrator needs in order to get in, or to add a server.
+    Access,
+}
+
+/// A write that a client has asked for.
+#[derive(Clone, Copy)]
+pub(in crate::server) struct Write<'a> {
+    pub(in crate::server) command: &'a Command,
+    /// The shortage of disk space from which the write is refused.
+    pub(in crate::server) level: Shortage,
+    /// The body of the request.
+    pub(in crate::server) body: &'a [u8],
+    /// Whether no other write is in flight.
+    pub(in crate::server) is_alone: bool,
+}
+
+/// What a write would add.
+pub(super) struct Growth {
+    pub(super) writer: Writer,
+    /// The rows that would grow. There are none if the write adds nothing in all.
+    pub(super) claims: Vec<Claim>,
+}
+
+impl Write<'_> {
+    /// Whether the write is of a kind that can enlarge the state. Renewals, heartbeats and checks cannot.
+    pub(super) fn may_grow(&self, state: &State) -> bool {
+        match self.command {
+            Command::NodeRegister { node } => state.would_enlarge_node(&node.0),
+            Command::NodeUpdateStatus { event, .. } => event.is_some(),
+            Command::NodeUpdateDrain { meta, .. } => meta.weight() > REMARK_BYTES,
+            Command::ServicesUpdate(update) => {
+                update.put.iter().any(|spec| state.instance(&spec.name).is_none_or(|it| it.is_smaller_than(spec, None)))
+            }
+            Command::ServicesRegister { update, details } => update.put.iter().any(|spec| {
+                state.instance(&spec.name).is_none_or(|it| it.is_smaller_than(spec, details.get(&*spec.name.id)))
+            }),
+            _ => self.level == Shortage::Reserve,
+        }
+    }
+
+    pub(super) fn purpose(&self) -> Purpose {
+        let of_lock = |is_of_lock| if is_of_lock { Purpose::Locks } else { Purpose::Data };
+        let names_lock = |op: &VarOp| op.kind == VarOpKind::LockAcquire || !op.lock_id.is_empty() || op.fence > 0;
+        match self.command {
+            Command::VarApply(apply) => of_lock(apply.ops.iter().any(names_lock)),
+            Command::KvApply(op) => of_lock(op.verb.takes_session()),
+            Command::KvTxn { ops } | Command::KvTransact { ops } => {
+                of_lock(ops.iter().any(|op| op.verb.takes_session()))
+            }
+            Command::KvSessionCreate(_) | Command::KvSessionOpen { .. } => Purpose::Locks,
+            Command::NodeRegister { .. }
+            | Command::NodeUpdateStatus { .. }
+            | Command::NodeUpdateDrain { .. }
+            | Command::NodeEmitEvents { .. }
+            | Command::ServicesUpdate(_)
+            | Command::ServicesRegister { .. }
+            | Command::EnrolmentTokenReplace { .. } => Purpose::Nodes,
+            Command::Enrol { enrolment, .. } | Command::EnrolReplacing { enrolment, .. } => {
+                if enrolment.role == EnrolledRole::Agent { Purpose::Nodes } else { Purpose::Access }
+            }
+            Command::JoinTokenAdd { token, .. } if token.role == EnrolledRole::Server => Purpose::Access,
+            Command::AclBootstrap { .. } => Purpose::Access,
+            _ => Purpose::Settings,
+        }
+    }
+
+    /// Returns what the write adds to `state`.
+    ///
+    /// Writes in flight can make a write add more than that, if it fails now or has several operations. With `is_wary`,
+    /// each row of such a write is taken to grow by the size of the request, and no row offsets another.
+    pub(super) fn growth(&self, state: &State, ctx: &Ctx, is_wary: bool) -> Growth {
+        let writer = self.writer(state, ctx);
+        let (after, result) = state.trial(for_log(self.command.clone(), state, ctx));
+        let (rows, operations) = self.rows();
+        let is_doubtful = is_wary && !self.is_alone && (result.is_refusal() || operations > 1);
+        let claim = |row: Row| {
+            let (before, after) = (row.bytes(state), row.bytes(&after));
+            let after = if is_doubtful { after.max(before + self.body.len()) } else { after };
+            Claim { row, owner: writer.owner(), before, after }
+        };
+        let mut claims: Vec<Claim> = rows.into_iter().map(claim).collect();
+        let is_offset = operations > 1 && !is_wary && state_bytes(&after) <= state_bytes(state);
+        claims.retain(|claim| !is_offset && claim.growth() > 0);
+        Growth { writer, claims }
+    }
+
+    fn writer(&self, state: &State, ctx: &Ctx) -> Writer {
+        match self.command {
+            Command::Enrol { enrolment, .. } | Command::EnrolReplacing { enrolment, .. }
+                if enrolment.role == EnrolledRole::Agent =>
+            {
+                Writer::Other(format!("join:{}", enrolment.join_token).into())
+            }
+            _ if self.purpose() == Purpose::Access => Writer::Administrator,
+            _ => Writer::of(text_at(self.body, &["AuthToken"]).unwrap_or_default(), state, ctx),
+        }
+    }
+
+    /// Returns the rows that the write names, and the number of its operations.
+    fn rows(&self) -> (BTreeSet<Row>, usize) {
+        let key = |op: &KvOp| Row::Key(Arc::clone(&op.key));
+        let node = |id: &str| Row::Node(id.into());
+        let rows: Vec<Row> = match self.command {
+            Command::VarApply(apply) => {
+                apply.ops.iter().map(|op| Row::Variable(Arc::clone(&op.namespace), Arc::clone(&op.path))).collect()
+            }
+            Command::KvApply(op) => vec![key(op)],
+            Command::KvTxn { ops } | Command::KvTransact { ops } => ops.iter().map(key).collect(),
+            Command::KvSessionCreate(spec) | Command::KvSessionOpen { spec, .. } => {
+                vec![Row::Session(Arc::clone(&spec.id))]
+            }
+            Command::NodeRegister { node: raw } => vec![node(text_at(&raw.0, &["ID"]).unwrap_or_default())],
+            Command::NodeUpdateStatus { node_id, .. } | Command::NodeUpdateDrain { node_id, .. } => vec![node(node_id)],
+            Command::NodeEmitEvents { events } => events.keys().map(|id| node(id)).collect(),
+            Command::Enrol { enrolment, .. } | Command::EnrolReplacing { enrolment, .. }
+                if enrolment.role == EnrolledRole::Agent =>
+            {
+                vec![Row::Enrolment(enrolment.id.as_str().into())]
+            }
+            _ => vec![Row::Settings],
+        };
+        let operations = rows.len();
+        (rows.into_iter().collect(), operations)
+    }
+}

@@ -45,6 +45,7 @@ impl World {
             left = self.check_servers(several);
         }
         self.check_space(&mut left);
+        self.check_memory(&mut left);
         self.check_keys(&mut left);
         if several && self.ground.watch.leader().is_none() {
             left.push("no server leads at the end".to_owned());
@@ -74,6 +75,7 @@ impl World {
         let relays: Vec<String> =
             (0..options.machines()).filter(|host| options.is_relay(*host)).map(|host| options.name(host)).collect();
         let (open, is_relay) = (self.ground.network.open_at_server(), self.ground.options.is_relay(host));
+        let is_full = options.has_full_memory && !is_relay;
         let Some(process) = self.process_mut(host) else {
             left.push(format!("server {host} does not run at the end"));
             return;
@@ -95,7 +97,7 @@ impl World {
         }
         // All machines with agents have been powered off together.
         let expected = f64::from(process.current_state.load().has_mass_silence());
-        if sum(process, Id::HealthCondition) != expected {
+        if sum(process, Id::HealthCondition) != expected && !is_full {
             text(format!("at rest it reports a health condition: {}", process.status));
         }
         if is_relay {

@@ -31,6 +31,7 @@ pub mod history;
 pub(crate) mod host;
 pub(crate) mod invariants;
 mod key_checks;
+pub(crate) mod memory;
 pub(crate) mod mutants;
 pub mod nemesis;
 pub mod network;

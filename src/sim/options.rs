@@ -90,6 +90,8 @@ pub struct Options {
     pub snapshot_entries: u64,
     /// The size of the servers' disks, if it is limited.
     pub small_disk: Option<SmallDisk>,
+    /// Whether a client fills the memory of the initial servers.
+    pub has_full_memory: bool,
     /// Bytes of a yamux window.
     pub window_bytes: u32,
     /// Percentage of jobs that find the handler queue full.
@@ -141,6 +143,7 @@ impl Options {
             skew_ppm: 0,
             chunk_bytes: 64 * 1024,
             small_disk: None,
+            has_full_memory: false,
             sync_delays: Vec::new(),
         }
     }
@@ -406,7 +409,7 @@ impl Options {
             true => (1, ClusterFile { cluster_id: "shared".to_owned(), ..cluster }),
             false => (self.servers as u64, cluster),
         };
-        let base = Settings::for_tests();
+        let (base, has_large_values) = (Settings::for_tests(), self.has_large_values() || self.has_full_memory);
         Settings {
             name: self.name(host),
             server_id: server_id(host),
@@ -430,7 +433,8 @@ impl Options {
                 ..base.conn
             },
             min_free_bytes: self.floor_bytes(),
-            variables_max_bytes: if self.has_large_values() { 1024 * 1024 } else { base.variables_max_bytes },
+            memory_bytes: self.memory_bytes(host).unwrap_or(base.memory_bytes),
+            variables_max_bytes: if has_large_values { 1024 * 1024 } else { base.variables_max_bytes },
             hold_timeout: HOLD_TIMEOUT,
             heartbeat_min_ttl: MIN_TTL,
             heartbeat_grace: GRACE,

@@ -66,7 +66,7 @@ impl Options {
     /// Returns the smallest buffer of a connection that this party dials.
     pub(super) fn least_buffer_bytes(&self, from: Party) -> usize {
         let is_limited = matches!(from, Party::Site(_)) && !self.uplinks.is_empty();
-        if is_limited || self.has_large_values() { BUFFER_BYTES } else { 0 }
+        if is_limited || self.has_large_values() || self.has_full_memory { BUFFER_BYTES } else { 0 }
     }
 }
 

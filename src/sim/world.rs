@@ -21,6 +21,7 @@ use super::context::{Event, Nemesis, NetEvent, SimContext};
 use super::history::{Outcome, ProcessRecord, Request};
 use super::host::process::Process;
 use super::host::site::{HostNumber, address};
+use super::memory::Hoarder;
 use super::nemesis;
 use super::network::{LinkId, Party, Side};
 use super::options::{FAILOVER_TTL, GRACE, MIN_TTL, Options};
@@ -450,6 +451,9 @@ fn clients(cx: &mut SimContext) -> Vec<Client> {
             roles.push(Role::Follower(Follower::any(cx)));
         }
         clients.push(Client::new(clients.len(), &MUX, roles));
+    }
+    if cx.options.has_full_memory {
+        clients.push(Client::new(clients.len(), &MUX, vec![Role::Hoarder(Hoarder::default())]));
     }
     for _ in 0..cx.options.lockers {
         let path = lock_path(cx);

@@ -93,6 +93,10 @@ class Scenario:
         first = next(began for began, result in self.psql.runs if began >= registered and result == port)
         return f'after_registration={first - registered:.2f}s'
 
+    def the_data_fills_the_memory(self) -> str:
+        """Both failovers that follow must work all the same."""
+        return f'variables={self.cluster.fill_memory()}'
+
     def a_primary_that_is_cut_off_stops_before_its_successor_starts(self):
         old, new = self.primary, self.replica
         before_renewal = time.monotonic()
@@ -179,6 +183,7 @@ STEPS = [
     Scenario.patronictl_switches_over,
     Scenario.dns_follows_the_switchover,
     *([Scenario.psql_follows_the_switchover] if IS_ISOLATED else []),
+    Scenario.the_data_fills_the_memory,
     Scenario.a_primary_that_is_cut_off_stops_before_its_successor_starts,
     Scenario.the_old_primary_registers_again_and_leaves_the_lock_alone,
     Scenario.there_were_never_two_primaries,

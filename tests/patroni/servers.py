@@ -69,7 +69,7 @@ class Cluster:
             self.servers[Proxy(server.rpc, self.is_cut).address] = server
         for address, server in self.servers.items():
             server.configure(f'data_dir = "{folder / server.name}"\n[advertise]\nrpc = "{address}"\n'
-                             f'[acl]\nenabled = true\n'
+                             f'[acl]\nenabled = true\n[limits]\nmemory = "64MiB"\n'
                              f'[cluster]\nbootstrap_expect = 3\njoin = {json.dumps(list(self.servers))}')
             server.start()
         self.token = ''
@@ -120,6 +120,18 @@ class Cluster:
             if error.code != 404:
                 raise
             return None
+
+    def fill_memory(self) -> int:
+        """Writes large variables until they are refused, and returns their number."""
+        port, body = self.leader().http, {'Items': {'ballast': 'x' * 60_000}}
+        for nth in range(1000):
+            try:
+                request(port, 'PUT', f'/v1/var/ballast/{nth}', body, self.token)
+            except urllib.error.HTTPError as error:
+                reason = error.read().decode()
+                assert 'writes are refused: the data takes' in reason, reason
+                return nth
+        raise AssertionError('the memory does not fill')
 
     def token_with(self, name, rules):
         """Creates a policy, and returns the secret of a token that has only this policy."""

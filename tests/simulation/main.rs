@@ -10,6 +10,7 @@ mod rig;
 mod cluster;
 mod consul;
 mod failed_syncs;
+mod full_memory;
 mod health;
 mod keys;
 mod lease;

@@ -11,6 +11,7 @@ use super::services::ServiceRole;
 use super::sessions::SessionRole;
 use crate::sim::context::SimContext;
 use crate::sim::history::{NodeNumber, Outcome, Reply, Request};
+use crate::sim::memory::Hoarder;
 use crate::sim::options::{GRACE, MIN_TTL};
 
 /// The workload of a lane.
@@ -48,6 +49,8 @@ pub enum Role {
     },
     /// Writes and reads variables.
     Keeper(Keeper),
+    /// Fills the memory.
+    Hoarder(Hoarder),
     /// Follows variables.
     Follower(Follower),
     /// Takes turns at a lock.
@@ -145,6 +148,7 @@ impl Role {
                 None => LaneAction::Sleep(cx.options.busy),
             },
             Role::Keeper(keeper) => keeper.next(cx),
+            Role::Hoarder(hoarder) => hoarder.next(cx),
             Role::Follower(follower) => follower.next(cx),
             Role::Locker(locker) => locker.next(cx),
             Role::Noise => LaneAction::Noise,
@@ -196,6 +200,7 @@ impl Role {
                 Request::Var(request) => keeper.learn(cx, request, outcome),
                 _ => Duration::ZERO,
             },
+            Role::Hoarder(hoarder) => hoarder.learn(cx, outcome),
             Role::Follower(follower) => follower.learn(cx, outcome),
             Role::Locker(locker) => match request {
                 Request::Var(request) => locker.learn(cx, request, outcome),

@@ -10,6 +10,7 @@ use crate::api::reserve::{Claim, Writer};
 use crate::forward::patch::text_at;
 use crate::state::State;
 use crate::state::weight::{Row, Weight};
+use crate::wire::body::kv::MAX_KEY_BYTES;
 use crate::wire::entry::Command;
 use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::entry::kv::KvOp;
@@ -53,7 +54,18 @@ pub(super) struct Growth {
     pub(super) claims: Vec<Claim>,
 }
 
+/// Whether the results of a transaction, which a client session stores, may be large although it writes no value.
+pub(in crate::server) fn may_store_much(ops: &[KvOp]) -> bool {
+    let key_bytes: usize = ops.iter().filter(|op| !op.verb.deletes()).map(|op| op.key.len()).sum();
+    key_bytes > MAX_KEY_BYTES || ops.iter().any(|op| op.verb.reads())
+}
+
 impl Write<'_> {
+    /// Whether the write's result may be large. No row shows that growth.
+    pub(super) fn has_large_result(&self) -> bool {
+        matches!(self.command, Command::KvTxn { ops } | Command::KvTransact { ops } if may_store_much(ops))
+    }
+
     /// Whether the write is of a kind that can enlarge the state. Renewals, heartbeats and checks cannot.
     pub(super) fn may_grow(&self, state: &State) -> bool {
         match self.command {

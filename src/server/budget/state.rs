@@ -206,6 +206,9 @@ impl StateMemory {
         let Some(cause) = cause.filter(|_| write.may_grow(state)) else { return Ok(()) };
         let parts = [&self.locks, &self.nodes, &self.administration].into_iter().flatten();
         let is_wary = state_bytes(state) > self.tolerated_bytes + parts.map(|part| part.used_bytes).sum::<usize>();
+        if is_wary && write.has_large_result() {
+            return Err(refusal(cause));
+        }
         let Growth { writer, claims } = write.growth(state, ctx, is_wary);
         if claims.is_empty() {
             return Ok(());
@@ -246,6 +249,9 @@ mod tests {
     use crate::api::ServerEntry;
     use crate::api::tests::World;
     use crate::server::tests::rig::{Rig, registration};
+    use crate::wire::entry::Command;
+    use crate::wire::entry::kv::{KvOp, KvVerb};
+    use crate::wire::raft::disk::Shortage;
 
     #[test]
     fn a_follower_reports_data_that_is_too_large_for_it() {
@@ -254,6 +260,19 @@ mod tests {
         (ctx.memory_bytes, ctx.is_leader) = (1024, false);
         let condition = StateMemory::default().check(&rig.current_state.load_full(), &ctx);
         assert_eq!(condition.map(|condition| condition.name), Some(MEMORY));
+    }
+
+    #[test]
+    fn results_that_sessions_store_stop_growing_beyond_the_tolerated_size() {
+        let (mut rig, ctx) = (Rig::new(), World::new().ctx);
+        rig.call("Node.Register", &registration(1, "node"));
+        let op = |verb| KvOp { verb, key: "a".into(), ..KvOp::default() };
+        let command = Command::KvTransact { ops: vec![op(KvVerb::GetTree), op(KvVerb::Delete)] };
+        let write = Write { command: &command, level: Shortage::Reserve, body: &[], is_alone: true };
+        for (tolerated_bytes, is_admitted) in [(1 << 20, true), (0, false)] {
+            let mut memory = StateMemory { all: Some("full".to_owned()), tolerated_bytes, ..StateMemory::default() };
+            assert_eq!(memory.admit(CallId(1), write, &rig.current_state.load(), &ctx).is_ok(), is_admitted);
+        }
     }
 
     #[test]

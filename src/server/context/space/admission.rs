@@ -2,10 +2,9 @@
 
 use crate::api::ServerEntry;
 use crate::api::outcome::Finish;
-use crate::server::budget::growth::REMARK_BYTES;
+use crate::server::budget::growth::{REMARK_BYTES, may_store_much};
 use crate::state::State;
 use crate::state::weight::Weight;
-use crate::wire::body::kv::MAX_KEY_BYTES;
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::{KvOp, KvVerb};
 use crate::wire::entry::service::InstanceSpec;
@@ -62,12 +61,6 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
         Command::CheckAndSet { write, .. } if write.is_delete() => Shortage::Exhausted,
         _ => Shortage::Reserve,
     }
-}
-
-/// Whether the results of a transaction, which a client session stores, may be large although it writes no value.
-fn may_store_much(ops: &[KvOp]) -> bool {
-    let key_bytes: usize = ops.iter().filter(|op| !op.verb.deletes()).map(|op| op.key.len()).sum();
-    key_bytes > MAX_KEY_BYTES || ops.iter().any(|op| op.verb.reads())
 }
 
 fn kv_refused_from(op: &KvOp) -> Shortage {

@@ -47,14 +47,14 @@ fn loading_warning(watched: &AtomicUsize, needed_bytes: impl FnOnce() -> u64) ->
 pub(in crate::edge) fn check_room(handler_threads: usize) -> Result<(), String> {
     for limit in address_space::limits() {
         let reserved_bytes = limit.reserved_bytes(handler_threads);
-        if limit.bytes < reserved_bytes + LIMIT_BYTES_MIN as u64 {
+        if limit.usable_bytes(handler_threads) < LIMIT_BYTES_MIN as u64 {
             return Err(format!(
                 "{} is {} MiB, but the program and its threads take {} MiB, and their work at least {} MiB more: raise \
                  that limit to 512 MiB or more",
                 limit.name,
                 limit.bytes >> 20,
                 reserved_bytes >> 20,
-                LIMIT_BYTES_MIN >> 20
+                (LIMIT_BYTES_MIN / 3 * 4).div_ceil(1 << 20)
             ));
         }
     }

@@ -89,7 +89,11 @@ pub(in crate::cli) fn ca(
     let mut caller =
         if *compromised { Caller::connect(context, options, dir.as_deref())? } else { Caller::Usual(options.0) };
     let request = AuthorityRequest { lifetime_secs, is_compromised: *compromised, write: context.write() };
+    let generation = |context: &Context| read_authority(context).ok().map(|present| present.generation);
+    let before = compromised.then(|| generation(context)).flatten();
     let mut index = write(context, "Holdfast.CARotate", &request)?;
+    // The servers make no further CA if that would end an unfinished handover.
+    let is_kept = before.is_some() && generation(context) == before;
     if *compromised {
         index = retire(context, &mut caller, &request, *force)?;
     } else {
@@ -101,7 +105,11 @@ pub(in crate::cli) fn ca(
     log_line(
         "keep a new snapshot off these machines, since a cluster that is rebuilt from an older one has the old CA",
     );
-    context.print(out, &json!({ "index": index }), &format!("Replaced the CA, index {index}"))
+    if is_kept {
+        log_line("warning: this only finished the earlier rotation; repeat the command to replace the present CA too");
+    }
+    let done = if is_kept { "Finished replacing" } else { "Replaced" };
+    context.print(out, &json!({ "index": index }), &format!("{done} the CA, index {index}"))
 }
 
 /// Stops trusting the replaced CAs once the caller and the running machines have followed. Returns the index of that.

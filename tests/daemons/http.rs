@@ -275,6 +275,8 @@ fn events_come_as_lines() {
 #[test]
 fn log_lines_come_plain_and_in_frames() {
     let daemon = Daemon::start("");
+    // This last line of a first start comes after the server is ready.
+    daemon.log.until("secrets are stored as digests");
     let mut plain = HttpClient::dial(daemon.http);
     plain.peer.write(&request("GET", "/v1/agent/monitor?log_level=info&plain=true", &[], b""));
     let head = plain.head();

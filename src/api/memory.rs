@@ -5,7 +5,7 @@ use crate::state::service::ServiceUsage;
 use crate::wire::class::{ErrorKind, with_status};
 
 use super::answer::{HandlerError, coded};
-use super::{Ctx, portions};
+use super::{Ctx, ServerStatus, portions};
 
 /// Memory that a row takes beyond its size in a snapshot, in bytes.
 pub(crate) const ROW_OVERHEAD_BYTES: u64 = 320;
@@ -32,6 +32,13 @@ pub(crate) fn smallest_limit(ctx: &Ctx) -> (usize, &str) {
     let known = ctx.servers.iter().filter(|server| server.is_member && server.memory_bytes > 0);
     let limits = known.map(|it| (usize::try_from(it.memory_bytes).unwrap_or(usize::MAX), it.name.as_str()));
     limits.min().filter(|(bytes, _)| *bytes < ctx.memory_bytes).unwrap_or((ctx.memory_bytes, ctx.server.name.as_str()))
+}
+
+/// Returns whether the server that [`smallest_limit`] names is down.
+pub(crate) fn is_smallest_down(ctx: &Ctx) -> bool {
+    let (limit, server) = smallest_limit(ctx);
+    let mut smallest = ctx.servers.iter().filter(|it| it.is_member && it.memory_bytes == limit as u64);
+    smallest.any(|it| it.name == server && it.status != ServerStatus::Alive)
 }
 
 fn list_bytes_max(memory_bytes: usize, taken_bytes: usize) -> usize {

@@ -18,7 +18,7 @@ use crate::wire::entry::Command;
 use crate::wire::entry::var::VarOpKind;
 
 use super::ProvenNode;
-use super::reserve::Claim;
+use super::reserve::ReservedWrite;
 
 #[doc(hidden)]
 pub use crate::api::compat::outcome::*;
@@ -86,15 +86,6 @@ pub struct Queue {
     pub path: Arc<str>,
     /// The caller's maximum wait, counted from the call's arrival.
     pub wait: Duration,
-}
-
-/// A publication that its handler has fitted into the reserve.
-#[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
-pub struct ReservedWrite {
-    pub(crate) command: Command,
-    pub(crate) finish: Finish,
-    pub(crate) claims: Vec<Claim>,
 }
 
 /// An answer.

@@ -10,9 +10,11 @@ use imbl::OrdMap;
 use crate::base::id::CallId;
 use crate::state::State;
 use crate::state::weight::Row;
+use crate::wire::entry::Command;
 
 use super::Ctx;
 use super::auth::access::{Authorization, Identity, identify};
+use super::outcome::Finish;
 
 /// The most that a small write adds, in bytes.
 pub(crate) const SMALL_BYTES: usize = 16 * 1024;
@@ -57,7 +59,7 @@ pub(crate) enum Lack {
 /// A part of the reserve. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Part {
-    /// What the part is for, as errors and health name it.
+    /// The part's purpose, as errors and health name it.
     pub(crate) purpose: &'static str,
     pub(crate) bytes_max: usize,
     pub(crate) used_bytes: usize,
@@ -196,6 +198,15 @@ pub struct InstanceReserve {
     pub(crate) part: Part,
     /// Whether new instances may take the place of removed ones without a charge.
     pub(crate) allows_exchange: bool,
+}
+
+/// A publication that its handler has fitted into the reserve.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct ReservedWrite {
+    pub(crate) command: Command,
+    pub(crate) finish: Finish,
+    pub(crate) claims: Vec<Claim>,
 }
 
 /// The caller of a write, as the reserve tells callers apart.

@@ -12,8 +12,8 @@ use crate::api::auth::node::{PresentedToken, prove, require_tls_name};
 use crate::api::auth::owner::Owner;
 use crate::api::node::heartbeat::{NODE_NOT_FOUND, require_proof};
 use crate::api::node::holder::require_holder;
-use crate::api::outcome::{Finish, Outcome, ReservedWrite};
-use crate::api::reserve::{Claim, InstanceReserve, Part, Writer};
+use crate::api::outcome::{Finish, Outcome};
+use crate::api::reserve::{Claim, InstanceReserve, Part, ReservedWrite, Writer};
 use crate::api::{Ctx, RefusalScope, Request};
 use crate::base::id::{CallId, Index};
 use crate::base::service::{

@@ -3,8 +3,8 @@
 //! The first thing to fail is the restore of a fresh snapshot, well before writes are refused (`state.rs`). The notice
 //! therefore follows the memory that such a restore needs.
 
-use crate::api::memory::{smallest_limit, state_bytes};
-use crate::api::{Ctx, ServerStatus, portions};
+use crate::api::memory::{is_smallest_down, smallest_limit, state_bytes};
+use crate::api::{Ctx, portions};
 use crate::base::health::{Condition, Severity};
 use crate::server::tasks::restore::room::{OWN_COPIES, limit_for, own_restore_bytes, usable_bytes};
 use crate::state::State;
@@ -53,8 +53,7 @@ fn notice(state: &State, ctx: &Ctx) -> Condition {
     let mib = advised_bytes.div_ceil(1 << 20).next_multiple_of(ADVICE_STEP_MIB);
     let mut remedy =
         format!("restart the servers one at a time with at least {mib} MiB of memory and limits.memory{or_delete}");
-    let mut smallest = ctx.servers.iter().filter(|it| it.is_member && it.memory_bytes == limit as u64);
-    if smallest.any(|it| it.name == server && it.status != ServerStatus::Alive) {
+    if is_smallest_down(ctx) {
         remedy += &format!("; if {server} is gone for good, remove it with \"holdfast operator raft remove-peer\"");
     }
     Condition { name: MEMORY_FILLING, severity: Severity::Notice, cause, remedy }
@@ -65,8 +64,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::api::ServerEntry;
     use crate::api::tests::World;
+    use crate::api::{ServerEntry, ServerStatus};
     use crate::server::tasks::restore::room::Room;
     use crate::server::tasks::restore::unpack;
     use crate::server::tests::rig::Rig;

@@ -20,7 +20,7 @@ use crate::wire::raft::disk::Shortage;
 /// Weight of the metadata with which an operator explains a drain, in bytes.
 pub(in crate::server) const REMARK_BYTES: usize = 1024;
 
-/// What a write is for.
+/// The purpose of a write, which selects its part of the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// Variables and keys, without a lock.
@@ -31,7 +31,7 @@ pub(super) enum Purpose {
     Nodes,
     /// Tokens, policies and other settings.
     Settings,
-    /// What an administrator needs in order to get in, or to add a server.
+    /// Profiles, servers, their join tokens, and the first management token.
     Access,
 }
 
@@ -47,7 +47,7 @@ pub(in crate::server) struct Write<'a> {
     pub(in crate::server) is_alone: bool,
 }
 
-/// What a write would add.
+/// The growth that a write would cause.
 pub(super) struct Growth {
     pub(super) writer: Writer,
     /// The rows that would grow. There are none if the write adds nothing in all.

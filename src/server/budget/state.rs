@@ -8,9 +8,9 @@
 
 use std::time::Duration;
 
-use crate::api::memory::{agent_bytes, smallest_limit, state_bytes};
+use crate::api::memory::{agent_bytes, is_smallest_down, smallest_limit, state_bytes};
 use crate::api::reserve::{Claim, InstanceReserve, Lack, Part, Writer};
-use crate::api::{Ctx, ServerStatus, portions};
+use crate::api::{Ctx, portions};
 use crate::base::health::Condition;
 use crate::base::id::CallId;
 use crate::base::time::Instant;
@@ -74,10 +74,9 @@ impl StateMemory {
     /// Measures the state, and returns the health condition if memory is short.
     pub(in crate::server) fn check(&mut self, state: &State, ctx: &Ctx) -> Option<Condition> {
         let (limit, server) = smallest_limit(ctx);
-        let mut smallest = ctx.servers.iter().filter(|it| it.is_member && it.memory_bytes == limit as u64);
         let (note, remedy) = if state.restore_under_way().is_some() {
             (", counting the snapshot that is being restored", "wait until the restore has ended")
-        } else if smallest.any(|it| it.name == server && it.status != ServerStatus::Alive) {
+        } else if is_smallest_down(ctx) {
             let remedy = "start that server with more memory, remove it with \"holdfast operator raft remove-peer\", \
                           or delete variables, keys or nodes";
             (", which is down", remedy)

@@ -44,6 +44,8 @@ wire_structs! {
         time: i64 = "Time",
         /// Whether an agent whose key is enrolled already asks for another ACL token.
         replaces_token: bool = "ReplaceToken",
+        /// Whether the caller wants the enrolment even if no certificate can be issued, in order to replace the CA.
+        needs_no_certificate: bool = "NoCertificate",
         ..write: WriteRequest,
     }
     /// Reply of Holdfast.Enrol.

@@ -104,6 +104,10 @@ pub(super) fn enrol(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerR
             format_args!("this machine's clock says {theirs}, and the leader's {ours}; set the clock"),
         ));
     }
+    // A caller that gets no certificate discards its key. The enrolment would stay behind, and use up the join token.
+    if !args.needs_no_certificate {
+        signing_authority(state, ctx)?;
+    }
     let role = join_token.map_or(EnrolledRole::Profile, |token| token.role);
     let join_token_id = join_token.map_or("", |token| token.id()).to_owned();
     let mut new = Enrolment { id, role, name: args.name.clone(), join_token: join_token_id, ..Enrolment::default() };

@@ -83,8 +83,13 @@ impl Found {
         let new = Credentials { record, key: new_key().map_err(Failure::Other)?, ..Credentials::default() };
         let token = entropy::secret_uuid().map_err(Failure::Other)?;
         let sponsorship = Bytes(new.id().and_then(|id| sponsorship(&self.server.key, &id)).map_err(Failure::Other)?);
-        let request =
-            EnrolRequest { sponsorship, is_management: true, token_secret: token.clone(), ..EnrolRequest::default() };
+        let request = EnrolRequest {
+            sponsorship,
+            is_management: true,
+            token_secret: token.clone(),
+            needs_no_certificate: true,
+            ..EnrolRequest::default()
+        };
         with_leader(|| self.client.enrol_key(&new, request.clone()))
             .map_err(|error| explained(&error, USE_A_MEMBER))?;
         Ok(Profile::new(new, token, Some(self.machine.enrolment_dir.clone())))

@@ -64,9 +64,11 @@ fn the_remedy_for_lost_keys_works_and_shuts_out_no_running_machine() {
     assert!(hf1.log().until("key file added").contains(COPY_AGAIN));
     let dir = hf1.dir().to_str().unwrap().to_owned();
     let admin = ["profile", "admin", "--dir", &dir];
+    let enrolled = fleet.enrolments().len();
     for line in [&["ca", "rotate"][..], &admin] {
         assert!(fleet.holdfast(line).failed(1).contains(ADVICE), "{line:?}");
     }
+    assert_eq!(fleet.enrolments().len(), enrolled, "a profile without a certificate was left behind");
 
     // The server keeps its certificate while a running agent has not followed, also across a restart and a second run.
     let old_certificate = certificate(&hf1);

@@ -36,7 +36,7 @@
 //! 2  config  wire
 //! 3  mux  state
 //! 4  conn  consensus  api
-//! 5  forward
+//! 5  forward  agent
 //! 6  server
 //! 7  edge  sim  client
 //! 8  console
@@ -147,6 +147,8 @@
 //! A number such as `R1.89` names a rule that the code implements. `tests/rules.md` lists the rules and the tests that
 //! verify them.
 
+#[cfg(feature = "server")]
+mod agent;
 #[cfg(feature = "server")]
 pub mod api;
 pub mod base;

@@ -20,6 +20,16 @@ const PIECE_CHARS: usize = 16;
 /// The start of every join token.
 pub(crate) const JOIN_TOKEN_PREFIX: &str = "hfj";
 
+/// A token's secret, which is never shown.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Token(pub String);
+
+impl std::fmt::Debug for Token {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(if self.0.is_empty() { "Token(none)" } else { "Token(hidden)" })
+    }
+}
+
 /// Whether a text may be a key, a token or an address with a password.
 pub fn may_be_secret(text: &str) -> bool {
     let text = text.trim();

@@ -1,7 +1,7 @@
 """A process of simulated node agents, which the benchmark unlisting starts.
 
 Like a real agent, each one registers, publishes an instance, sends heartbeats, watches the tables of two servers, keeps
-a node session, greets a new leader, and pings on the schedule of src/server/relay/agent/ping_schedule.rs. Every
+a node session, greets a new leader, and pings on the schedule of src/agent/ping_schedule.rs. Every
 connection is its own, with mutual TLS and yamux. These things differ:
 
 - It stays connected to all three servers. A real agent dials the third when it needs it.

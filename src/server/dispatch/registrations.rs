@@ -1,12 +1,12 @@
 //! Dispatch for node agents only: the calls with which programs register services.
 
+use crate::agent::registrar::{CallStep, Source};
 use crate::api::outcome::{Reply, ReplyResult};
 use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::calls::audit;
 use crate::server::context::{Next, context};
-use crate::server::relay::agent::registrar::{CallStep, Source};
 use crate::server::tables::calls::Step;
 use crate::wire::body::catalog::CatalogResponse;
 use crate::wire::body::registration::{AGENT_SERVICE, AgentServiceRequest, ServiceRights};

@@ -3,7 +3,6 @@
 mod cluster;
 mod enrolment;
 mod known_servers;
-mod node;
 mod settings;
 pub(super) mod work;
 
@@ -33,8 +32,9 @@ pub use self::cluster::{ClusterFile, ClusterOutput, cluster_id_of};
 pub(crate) use self::enrolment::RenewalErrorKind;
 pub use self::enrolment::{HeldCertificate, RenewalError, RenewalOrder, Renewed};
 pub use self::known_servers::KnownServers;
-pub use self::node::{NodeInput, NodeOutput, NodeSetup, Registrations};
-pub use self::settings::{ClusterSecrets, Relay, Settings, Token};
+pub use self::settings::{ClusterSecrets, Relay, Settings};
+pub use crate::agent::io::{NodeInput, NodeOutput, NodeSetup, Registrations};
+pub use crate::base::secret::Token;
 
 use self::work::{AppliedWrite, LargeRequest, ParsedRequest};
 use super::tasks::backups::{BackupReport, BackupRequest};

@@ -2,7 +2,6 @@
 //!
 //! Only [`Settings::from_config`] lists every field. The daemon, the simulation and tests state what differs from it.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use crate::api::quotas::Quotas;
 use crate::base::host::{Host, TrustedOrigin};
 use crate::base::id::ReplicaId;
 use crate::base::network::Network;
+use crate::base::secret::Token;
 use crate::config::{Config, Overrides};
 use crate::conn::tls::TlsClient;
 use crate::conn::{self, Security};
@@ -60,16 +60,6 @@ pub struct Relay {
     pub known_servers: Option<super::KnownServers>,
     /// The node that the relay registers for its own machine, if any.
     pub node: Option<Arc<super::NodeSetup>>,
-}
-
-/// A token's secret, which is never shown.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct Token(pub String);
-
-impl fmt::Debug for Token {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_empty() { "Token(none)" } else { "Token(hidden)" })
-    }
 }
 
 /// Settings of a server, as plain values. The I/O layer builds them from the configuration.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::agent::machine::Agent;
 use crate::base::service::{Maintenance, SERVICES_PER_NODE_MAX, Service};
 use crate::base::time::Instant;
 use crate::server::context::ServerContext;
@@ -16,7 +17,6 @@ use crate::wire::body::query::QueryMeta;
 use crate::wire::class::with_status;
 use crate::wire::msgpack::Msg;
 
-use super::machine::Agent;
 use super::served::ReplyTo;
 
 pub(super) const MAINTENANCE: &str = "Holdfast.ServiceMaintenance";

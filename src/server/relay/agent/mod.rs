@@ -1,30 +1,23 @@
-//! The node agent of a relay: registers the relay's machine as a node, checks its services and publishes them.
+//! Runs the node agent ([`crate::agent`]) in a relay.
 //!
-//! `machine` makes the decisions, with `checks`, `registration` and `publisher` as its parts. This module carries them
-//! out: it sends the calls over the relay's pooled connections, and keeps the node's session at a server, on which
-//! `served` answers the servers' calls. `pings` shows the leader every second that the machine is alive.
-//! `registrar` serves the programs that register services themselves.
+//! This module sends the agent's calls over the relay's pooled connections, and keeps the node's session at a server, on
+//! which `served` answers the servers' calls. `pings` shows the leader every second that the machine is alive.
 
-mod checks;
-mod machine;
 mod maintenance;
-mod ping_schedule;
 mod pings;
-mod publisher;
-pub(in crate::server) mod registrar;
-mod registration;
-mod requests;
 mod served;
-mod step;
-#[cfg(test)]
-mod tests;
-mod token;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::agent::checks::{Checks, Health};
+use crate::agent::machine::Agent;
+use crate::agent::node::not_registered;
+use crate::agent::registrar::Registrar;
+use crate::agent::requests::HostSettings;
+use crate::agent::step::{Action, Channel, Step};
 use crate::api::ProvenNode;
 use crate::base::health::Condition;
 use crate::base::id::ConnId;
@@ -41,15 +34,9 @@ use crate::wire::body::node_agent::NodeHolderRequest;
 use crate::wire::class::Class;
 use crate::wire::msgpack::Msg;
 
-use self::checks::{Checks, Health};
-use self::machine::Agent;
 use self::maintenance::{MAINTENANCE, MaintenanceCalls};
 use self::pings::Pings;
-use self::registrar::Registrar;
-use self::registration::not_registered;
-use self::requests::HostSettings;
 use self::served::{ReplyTo, STATS, StatsCalls};
-use self::step::{Action, Channel, Step};
 use super::node_sessions::{NO_PATH, NodeSessions};
 
 pub(in crate::server) use self::served::unsupported;
@@ -92,13 +79,24 @@ fn can_call(forwarding: &Forwarding) -> bool {
     (is_direct || is_indirect) && !forwarding.fronts_nomad()
 }
 
+fn host_settings(settings: &Settings) -> HostSettings {
+    let port = settings.advertise_http.rsplit(':').next().and_then(|port| port.parse().ok());
+    HostSettings {
+        region: settings.region.clone(),
+        datacenter: settings.datacenter.clone(),
+        version: settings.version.clone(),
+        http_port: port.unwrap_or(0),
+        has_https: settings.http_security.tls.is_some(),
+    }
+}
+
 impl NodeAgent {
     pub(in crate::server) fn new(now: Instant, settings: &Settings) -> NodeAgent {
         let setup = settings.relay.as_ref().and_then(|relay| relay.node.clone());
         let mut checks = Checks::default();
         checks.register(now, &settings.registrations.0, &[]);
         checks.recheck_registered(now);
-        let agent = setup.map(|setup| Agent::new(now, HostSettings::of(settings), setup, checks));
+        let agent = setup.map(|setup| Agent::new(now, host_settings(settings), setup, checks));
         NodeAgent { agent, ..NodeAgent::default() }
     }
 
@@ -320,7 +318,7 @@ impl NodeAgent {
         self.stop(cx, links, false);
         self.give_up(cx, links, Channel::Leave);
         let checks = std::mem::take(&mut self.idle_checks);
-        self.agent = Some(Agent::new(cx.now, HostSettings::of(cx.settings), setup, checks));
+        self.agent = Some(Agent::new(cx.now, host_settings(cx.settings), setup, checks));
     }
 
     /// Tells the servers that the relay is shutting down, since a drain that times out leaves no time for that.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::agent::ping_schedule::PingSchedule;
 use crate::base::time::Instant;
 use crate::forward::deadline::Deadline;
 use crate::forward::outbound::{OutboundRequest, OutboundResult, Ticket};
@@ -12,8 +13,6 @@ use crate::server::forwarding::{Forwarding, Purpose};
 use crate::wire::body::node_agent::{NodePingReply, NodePingRequest};
 use crate::wire::class::ErrorKind;
 use crate::wire::msgpack::Msg;
-
-use super::ping_schedule::PingSchedule;
 
 /// Time after which a ping is given up, which bounds the number in flight.
 const PING_LIMIT: Duration = Duration::from_secs(4);

@@ -30,20 +30,20 @@ const SLACK_FACTOR: u32 = 8;
 
 /// A round without an answer.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Round {
-    pub(super) since: Instant,
+pub(crate) struct Round {
+    pub(crate) since: Instant,
     /// Number of attempts before the present one.
-    pub(super) attempts: usize,
+    pub(crate) attempts: usize,
     /// Whether the servers are the reason for the round's length, not the link.
     is_excused: bool,
 }
 
 /// The state machine of the pings' timing.
 #[derive(Debug, Default)]
-pub(super) struct PingSchedule {
+pub(crate) struct PingSchedule {
     next_at: Instant,
     /// The interval that the leader has asked for.
-    pub(super) interval: Duration,
+    pub(crate) interval: Duration,
     round: Option<Round>,
     /// The lengths of the last rounds.
     lengths: VecDeque<Duration>,
@@ -51,17 +51,17 @@ pub(super) struct PingSchedule {
 
 impl PingSchedule {
     /// Returns the time of the next attempt.
-    pub(super) fn due(&self) -> Instant {
+    pub(crate) fn due(&self) -> Instant {
         self.next_at
     }
 
     /// Returns whether the next attempt is so late that the instances may have been unlisted.
-    pub(super) fn has_paused(&self, now: Instant) -> bool {
+    pub(crate) fn has_paused(&self, now: Instant) -> bool {
         now.since(self.next_at) >= 2 * PING_INTERVAL
     }
 
     /// Begins an attempt, and returns its round.
-    pub(super) fn attempt(&mut self, now: Instant) -> Round {
+    pub(crate) fn attempt(&mut self, now: Instant) -> Round {
         let first = Round { since: now, attempts: 0, is_excused: false };
         let round = self.round.map_or(first, |round| Round { attempts: round.attempts + 1, ..round });
         self.next_at = now + if round.attempts < QUICK_ATTEMPTS { HEDGE_AFTER } else { PING_INTERVAL };
@@ -69,17 +69,17 @@ impl PingSchedule {
     }
 
     /// Begins a new round at once, because the leader has changed or there is news for it.
-    pub(super) fn restart(&mut self, now: Instant) {
+    pub(crate) fn restart(&mut self, now: Instant) {
         (self.round, self.next_at) = (None, self.next_at.min(now));
     }
 
     /// Returns whether a round has needed more than one attempt, and is still open.
-    pub(super) fn is_late(&self) -> bool {
+    pub(crate) fn is_late(&self) -> bool {
         self.round.is_some_and(|round| round.attempts > 0)
     }
 
     /// Ends the round with the leader's answer to a ping. Returns `false` if that ping was of an earlier round.
-    pub(super) fn on_answered(&mut self, now: Instant, sent_at: Instant) -> bool {
+    pub(crate) fn on_answered(&mut self, now: Instant, sent_at: Instant) -> bool {
         let Some(round) = self.round.take_if(|round| round.since <= sent_at) else { return false };
         if !round.is_excused {
             self.lengths.truncate(ROUNDS_KEPT - 1);
@@ -91,28 +91,28 @@ impl PingSchedule {
     }
 
     /// Notes that a server has refused a ping, as it does without a leader.
-    pub(super) fn on_refused(&mut self) {
+    pub(crate) fn on_refused(&mut self) {
         if let Some(round) = &mut self.round {
             round.is_excused = true;
         }
     }
 
     /// Notes that a ping has lost its connection or got none. If it began the round, its server has probably ended.
-    pub(super) fn on_failed(&mut self, sent_at: Instant) {
+    pub(crate) fn on_failed(&mut self, sent_at: Instant) {
         if self.round.is_some_and(|round| round.since == sent_at) {
             self.on_refused();
         }
     }
 
     /// Notes that a server does not know pings. No agent is unlisted for its silence while that server is a member.
-    pub(super) fn on_unsupported(&mut self, now: Instant) {
+    pub(crate) fn on_unsupported(&mut self, now: Instant) {
         (self.round, self.next_at) = (None, now + UNSUPPORTED_PAUSE);
     }
 
     /// Returns the time that the leader should wait for this agent beyond `heartbeat.unlist_after`.
     ///
     /// The longest round is left out, since one outage says nothing about the link.
-    pub(super) fn slack(&self, now: Instant) -> Duration {
+    pub(crate) fn slack(&self, now: Instant) -> Duration {
         let Some(round_trip) = self.lengths.iter().min().copied() else { return Duration::ZERO };
         let open = self.round.filter(|round| !round.is_excused).map(|round| now.since(round.since));
         let delay = |length: Duration| length.saturating_sub(round_trip + DELAY_IGNORED).min(DELAY_MAX);

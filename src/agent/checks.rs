@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::agent::io::NodeOutput;
 use crate::base::service::{Check, Maintenance, REASON_BYTES_MAX, Service};
 use crate::base::time::Instant;
-use crate::server::io::NodeOutput;
 
 use self::registered::Registered;
 use self::schedule::Schedule;
@@ -28,7 +28,7 @@ const REASON_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The health of an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Health {
+pub(crate) enum Health {
     /// Too few probes in a row have passed or failed.
     Unknown,
     Passing,
@@ -38,13 +38,13 @@ pub(super) enum Health {
 
 /// A service with the state of its check.
 #[derive(Debug)]
-pub(super) struct Instance {
-    pub(super) service: Service,
+pub(crate) struct Instance {
+    pub(crate) service: Service,
     /// `None` for a service of the configuration.
-    pub(super) registered: Option<Registered>,
-    pub(super) health: Health,
+    pub(crate) registered: Option<Registered>,
+    pub(crate) health: Health,
     /// The reason why the check does not pass, by its last probe; empty if it passes or has had none.
-    pub(super) reason: String,
+    pub(crate) reason: String,
     /// Whether the reason has changed since it was last reported.
     has_new_reason: bool,
     /// Consecutive failed probes.
@@ -83,7 +83,7 @@ impl Instance {
     }
 
     /// Returns the reason for the instance's maintenance, which an operator's order or its program has begun.
-    pub(super) fn maintenance<'a>(&'a self, orders: &'a [Maintenance]) -> Option<&'a str> {
+    pub(crate) fn maintenance<'a>(&'a self, orders: &'a [Maintenance]) -> Option<&'a str> {
         let ordered = orders.iter().find(|order| order.covers(&self.service)).map(|order| order.reason.as_str());
         ordered.or_else(|| self.registration()?.maintenance.as_deref())
     }
@@ -130,7 +130,7 @@ impl Instance {
 }
 
 /// Returns the fields that name an instance in the log.
-pub(super) fn describe(service: &Service) -> String {
+pub(crate) fn describe(service: &Service) -> String {
     let address = service.address.map(|address| format!(" address={address}")).unwrap_or_default();
     format!("service={} namespace={}{address} port={}", service.name, service.namespace, service.port)
 }
@@ -144,7 +144,7 @@ fn bounded(reason: &str) -> String {
 
 /// The instances on this machine, in the order of the configuration and then of registration.
 #[derive(Debug, Default)]
-pub(super) struct Checks {
+pub(crate) struct Checks {
     instances: Vec<Instance>,
     last_ticket: u64,
     /// The earliest time at which an instance is due, which is asked for after every input of the relay.
@@ -158,12 +158,12 @@ pub(super) struct Checks {
 }
 
 impl Checks {
-    pub(super) fn instances(&self) -> &[Instance] {
+    pub(crate) fn instances(&self) -> &[Instance] {
         &self.instances
     }
 
     /// Returns the time at which to call [`Checks::on_due`].
-    pub(super) fn due(&self) -> Option<Instant> {
+    pub(crate) fn due(&self) -> Option<Instant> {
         self.due.into_iter().chain(self.has_new_reasons.then_some(self.reasons_at)).min()
     }
 
@@ -199,7 +199,7 @@ impl Checks {
     }
 
     /// Replaces the configured services. An instance whose check is unchanged keeps its health and its schedule.
-    pub(super) fn configure(&mut self, now: Instant, services: &[Service]) {
+    pub(crate) fn configure(&mut self, now: Instant, services: &[Service]) {
         self.absorb_stall(now);
         let (mut before, registered): (Vec<_>, Vec<_>) =
             self.instances.drain(..).partition(|one| one.registered.is_none());
@@ -221,7 +221,7 @@ impl Checks {
     }
 
     /// Starts the probes that are due, and fails those that are overdue. Returns whether to publish.
-    pub(super) fn on_due(&mut self, step: &mut Step<'_>) -> bool {
+    pub(crate) fn on_due(&mut self, step: &mut Step<'_>) -> bool {
         let now = step.now;
         self.absorb_stall(now);
         let mut has_changed = self.report_reasons(step);
@@ -242,7 +242,7 @@ impl Checks {
     }
 
     /// Records the result of a probe, unless a reload has removed its check. Returns whether a health has changed.
-    pub(super) fn on_probed(&mut self, step: &mut Step<'_>, ticket: u64, result: Result<(), &str>) -> bool {
+    pub(crate) fn on_probed(&mut self, step: &mut Step<'_>, ticket: u64, result: Result<(), &str>) -> bool {
         let instance = self.instances.iter_mut().find(|one| one.probing.is_some_and(|(its, _)| its == ticket));
         let has_changed = instance.is_some_and(|instance| instance.on_result(step, result));
         self.update_due();

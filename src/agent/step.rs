@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::agent::io::NodeOutput;
 use crate::base::backoff::{Backoff, Delays};
 use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
-use crate::server::io::NodeOutput;
 
 /// A kind of call to the servers. Each channel has at most one call in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Channel {
+pub(crate) enum Channel {
     /// Registrations, heartbeats and queries to the node's holder.
     Node,
     /// Publications of the services.
@@ -23,7 +23,7 @@ pub(super) enum Channel {
 
 /// An action that the agent asks its owner to perform.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Action {
+pub(crate) enum Action {
     /// Call the servers, and report the result within `limit`.
     Call { channel: Channel, method: &'static str, body: Arc<[u8]>, limit: Duration },
     /// Look up the machine's address towards the servers.
@@ -41,35 +41,35 @@ pub(super) enum Action {
 }
 
 /// The context of one event.
-pub(super) struct Step<'a> {
-    pub(super) now: Instant,
-    pub(super) wall: WallTime,
-    pub(super) rng: &'a mut Rng,
-    pub(super) actions: Vec<Action>,
+pub(crate) struct Step<'a> {
+    pub(crate) now: Instant,
+    pub(crate) wall: WallTime,
+    pub(crate) rng: &'a mut Rng,
+    pub(crate) actions: Vec<Action>,
 }
 
 impl Step<'_> {
-    pub(super) fn log(&mut self, level: Level, text: String) {
+    pub(crate) fn log(&mut self, level: Level, text: String) {
         self.actions.push(Action::Log(level, text));
     }
 
     /// Returns a random time in the second half of `time` from now.
-    pub(super) fn within(&mut self, time: Duration) -> Instant {
+    pub(crate) fn within(&mut self, time: Duration) -> Instant {
         self.now + time / 2 + self.rng.jitter(time / 2)
     }
 
     /// Records a failure, and returns the time of the next attempt.
-    pub(super) fn back_off(&mut self, backoff: &mut Backoff, delays: Delays) -> Instant {
+    pub(crate) fn back_off(&mut self, backoff: &mut Backoff, delays: Delays) -> Instant {
         self.now + backoff.next_delay(delays, self.rng)
     }
 }
 
 /// Delays while the servers cannot be reached or have no leader.
-pub(super) const UNAVAILABLE: Delays = Duration::from_millis(250)..=Duration::from_secs(4);
+pub(crate) const UNAVAILABLE: Delays = Duration::from_millis(250)..=Duration::from_secs(4);
 /// Delays after a refusal, which lasts until an operator acts.
-pub(super) const REFUSED: Delays = Duration::from_millis(250)..=Duration::from_secs(30);
+pub(crate) const REFUSED: Delays = Duration::from_millis(250)..=Duration::from_secs(30);
 
 /// Returns an error without its figures, such as the free bytes, which change while the cause stays the same.
-pub(super) fn wording(error: &str) -> String {
+pub(crate) fn wording(error: &str) -> String {
     error.replace(|one: char| one.is_ascii_digit(), "")
 }

@@ -6,7 +6,7 @@
 use log::Level;
 
 use crate::base::health::Condition;
-use crate::server::io::Token;
+use crate::base::secret::Token;
 use crate::wire::body::node_agent::AgentPublicationReply;
 
 use super::step::Step;

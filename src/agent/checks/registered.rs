@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::agent::step::Step;
 use crate::base::host::Host;
 use crate::base::service::{Check, HttpOptions, Probe, Service, Trust};
 use crate::base::time::Instant;
-use crate::server::relay::agent::step::Step;
 use crate::wire::body::registration::{RegisteredCheck, Registration};
 
 use super::{Checks, Health, Instance, bounded};
@@ -14,11 +14,11 @@ use super::{Checks, Health, Instance, bounded};
 const NOT_PASSED: &str = "the check has not passed yet";
 
 /// The state that only a registered instance has.
-pub(in crate::server::relay::agent) struct Registered {
+pub(crate) struct Registered {
     /// The registration as it is on disk.
-    pub(in crate::server::relay::agent) stored: Arc<Registration>,
+    pub(crate) stored: Arc<Registration>,
     /// The last output of a TTL check.
-    pub(in crate::server::relay::agent) note: String,
+    pub(crate) note: String,
     /// The last time at which the check was registered or renewed.
     renewed_at: Instant,
     /// The time from which a failure of the check counts towards the instance's removal.
@@ -81,7 +81,7 @@ impl Instance {
         new
     }
 
-    pub(in crate::server::relay::agent) fn registration(&self) -> Option<&Arc<Registration>> {
+    pub(crate) fn registration(&self) -> Option<&Arc<Registration>> {
         Some(&self.registered.as_ref()?.stored)
     }
 
@@ -138,17 +138,17 @@ impl Instance {
 }
 
 impl Checks {
-    pub(in crate::server::relay::agent) fn stored(&self) -> impl Iterator<Item = &Arc<Registration>> {
+    pub(crate) fn stored(&self) -> impl Iterator<Item = &Arc<Registration>> {
         self.instances.iter().filter_map(Instance::registration)
     }
 
     /// Returns the time from which [`Checks::to_store`] differs from [`Checks::stored`].
-    pub(in crate::server::relay::agent) fn outdated_at(&self) -> Option<Instant> {
+    pub(crate) fn outdated_at(&self) -> Option<Instant> {
         self.outdated_at
     }
 
     /// Returns the registrations with the present health of their TTL checks, without those that have failed too long.
-    pub(in crate::server::relay::agent) fn to_store(&self, now: Instant) -> Vec<Arc<Registration>> {
+    pub(crate) fn to_store(&self, now: Instant) -> Vec<Arc<Registration>> {
         let current = |instance: &Instance| {
             let mut stored = Arc::clone(instance.registration()?);
             if instance.has_unsaved_health() {
@@ -160,12 +160,7 @@ impl Checks {
     }
 
     /// Replaces the registered instances. The checks of those whose IDs are in `renewed` start anew.
-    pub(in crate::server::relay::agent) fn register(
-        &mut self,
-        now: Instant,
-        all: &[Arc<Registration>],
-        renewed: &[String],
-    ) {
+    pub(crate) fn register(&mut self, now: Instant, all: &[Arc<Registration>], renewed: &[String]) {
         self.absorb_stall(now);
         let mut before: Vec<_> = self.instances.extract_if(.., |one| one.registered.is_some()).collect();
         for stored in all {
@@ -181,7 +176,7 @@ impl Checks {
     }
 
     /// Forgets the results of the registered probes, after a start or a pause.
-    pub(in crate::server::relay::agent) fn recheck_registered(&mut self, now: Instant) {
+    pub(crate) fn recheck_registered(&mut self, now: Instant) {
         for instance in self.instances.iter_mut().filter(|one| one.registered.is_some() && one.service.check.is_some())
         {
             *instance = Instance { registered: instance.registered.take(), ..Instance::new(instance.service.clone()) };
@@ -190,13 +185,7 @@ impl Checks {
     }
 
     /// Sets the TTL check of the instance with this ID. Returns whether its health has changed.
-    pub(in crate::server::relay::agent) fn set_ttl(
-        &mut self,
-        step: &mut Step<'_>,
-        id: &str,
-        passes: bool,
-        note: &str,
-    ) -> bool {
+    pub(crate) fn set_ttl(&mut self, step: &mut Step<'_>, id: &str, passes: bool, note: &str) -> bool {
         let instance = self.instances.iter_mut().find(|one| one.has_id(id));
         let has_changed = instance.is_some_and(|one| one.set_ttl_health(step, passes, note));
         self.update_due();
@@ -204,7 +193,7 @@ impl Checks {
     }
 
     /// Restarts the time after which failing instances are removed.
-    pub(in crate::server::relay::agent) fn postpone_removals(&mut self, now: Instant) {
+    pub(crate) fn postpone_removals(&mut self, now: Instant) {
         self.instances.iter_mut().for_each(|instance| instance.postpone_removal(now));
         self.update_due();
     }

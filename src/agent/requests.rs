@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use crate::agent::io::NodeSetup;
 use crate::conn::Refusal;
-use crate::server::io::{NodeSetup, Settings};
 use crate::state::node::NodeStatus;
 use crate::wire::body::node_agent::{
     AGENT_VERSION, AgentFields, AgentHeartbeat, AgentPublication, AgentRegistration, BOOT_ID, Claimant,
@@ -60,25 +60,12 @@ pub(super) fn decode<T: Msg>(result: Result<&[u8], &Refusal>) -> Result<T, Refus
 
 /// The settings of the relay that describe its node. They change only with a restart.
 #[derive(Clone, Debug, Default)]
-pub(super) struct HostSettings {
-    pub(super) region: String,
-    pub(super) datacenter: String,
-    pub(super) version: String,
-    pub(super) http_port: u16,
-    pub(super) has_https: bool,
-}
-
-impl HostSettings {
-    pub(super) fn of(settings: &Settings) -> HostSettings {
-        let port = settings.advertise_http.rsplit(':').next().and_then(|port| port.parse().ok());
-        HostSettings {
-            region: settings.region.clone(),
-            datacenter: settings.datacenter.clone(),
-            version: settings.version.clone(),
-            http_port: port.unwrap_or(0),
-            has_https: settings.http_security.tls.is_some(),
-        }
-    }
+pub(crate) struct HostSettings {
+    pub(crate) region: String,
+    pub(crate) datacenter: String,
+    pub(crate) version: String,
+    pub(crate) http_port: u16,
+    pub(crate) has_https: bool,
 }
 
 /// All that the agent says about its machine.

@@ -5,10 +5,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::secret::Token;
 use crate::base::service::{Maintenance, Probe, Service};
 use crate::wire::body::registration::Registration;
-
-use super::Token;
 
 /// Everything that the agent needs to know about its machine. A reload passes a new value.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -374,6 +374,6 @@ impl Registration {
 }
 
 /// Returns the condition of a node that the servers do not have.
-pub(super) fn not_registered(cause: &str, remedy: &str) -> Condition {
+pub(crate) fn not_registered(cause: &str, remedy: &str) -> Condition {
     Condition::degraded(NOT_REGISTERED, cause, remedy)
 }

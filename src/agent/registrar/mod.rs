@@ -18,11 +18,11 @@ use std::time::Duration;
 use log::Level;
 use ring::digest::{SHA256, digest};
 
+use crate::agent::io::{NodeOutput, Registrations};
 use crate::base::health::Condition;
 use crate::base::id::CallId;
 use crate::base::service::{SERVICES_PER_NODE_MAX, parse_address};
 use crate::base::time::Instant;
-use crate::server::io::{NodeOutput, Registrations};
 use crate::wire::body::registration::{AgentServiceRequest, Registration, ServiceRights, action};
 use crate::wire::class::{PERMISSION_DENIED, with_status};
 
@@ -47,7 +47,7 @@ const NOT_LOCAL: &str = "Permission denied: without ACLs, services are registere
 
 /// The next step of a call, which the relay takes.
 #[derive(Debug, PartialEq)]
-pub(in crate::server) enum CallStep {
+pub(crate) enum CallStep {
     /// Forward this request in place of the call's own, and pass the answer to [`Registrar::on_rights`].
     Ask(Box<AgentServiceRequest>),
     /// Answer with this JSON, which may be empty, or this error. A call with an accessor is audited.
@@ -56,9 +56,9 @@ pub(in crate::server) enum CallStep {
 
 /// The facts about a caller that the agent has without asking the servers.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::server) struct Source {
-    pub(in crate::server) is_loopback: bool,
-    pub(in crate::server) has_acls: bool,
+pub(crate) struct Source {
+    pub(crate) is_loopback: bool,
+    pub(crate) has_acls: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +95,7 @@ struct Draft {
 
 /// The calls in order of arrival, and the work on the file of registrations.
 #[derive(Default)]
-pub(in crate::server) struct Registrar {
+pub(crate) struct Registrar {
     calls: Vec<Call>,
     steps: VecDeque<(CallId, CallStep)>,
     saving: Option<Draft>,
@@ -235,12 +235,12 @@ impl Call {
 
 impl Registrar {
     /// Returns the next step of a call. Drain the steps after every event of the agent.
-    pub(in crate::server) fn poll_step(&mut self) -> Option<(CallId, CallStep)> {
+    pub(crate) fn poll_step(&mut self) -> Option<(CallId, CallStep)> {
         self.steps.pop_front()
     }
 
     /// Returns the time at which to call [`Registrar::advance`].
-    pub(super) fn due(&self, agent: Option<&Agent>) -> Option<Instant> {
+    pub(crate) fn due(&self, agent: Option<&Agent>) -> Option<Instant> {
         self.calls.iter().map(|call| call.deadline).chain(agent.and_then(|agent| self.save_at(agent))).min()
     }
 
@@ -254,13 +254,7 @@ impl Registrar {
         at.filter(|_| self.saving.is_none())
     }
 
-    pub(in crate::server) fn on_call(
-        &mut self,
-        now: Instant,
-        id: CallId,
-        request: AgentServiceRequest,
-        source: Source,
-    ) {
+    pub(crate) fn on_call(&mut self, now: Instant, id: CallId, request: AgentServiceRequest, source: Source) {
         if self.calls.len() >= WAITING_MAX {
             return self.steps.push_back((id, CallStep::Answer(Err(BUSY.to_owned()), None)));
         }
@@ -279,25 +273,25 @@ impl Registrar {
     }
 
     /// Drops a call whose caller is gone. Returns its accessor for the audit if its change may still take effect.
-    pub(in crate::server) fn forget(&mut self, id: CallId) -> Option<String> {
+    pub(crate) fn forget(&mut self, id: CallId) -> Option<String> {
         let at = self.calls.iter().position(|call| call.id == id)?;
         let Call { accessor, stage, .. } = self.calls.remove(at);
         accessor.filter(|_| matches!(stage, Stage::Unsaved | Stage::Saving | Stage::Publishing))
     }
 
     /// Whether a call waits for the answer to its [`CallStep::Ask`].
-    pub(in crate::server) fn is_asking(&self, id: CallId) -> bool {
+    pub(crate) fn is_asking(&self, id: CallId) -> bool {
         self.calls.iter().any(|call| call.id == id && call.stage == Stage::Asking)
     }
 
-    pub(in crate::server) fn on_rights(&mut self, id: CallId, rights: ServiceRights) {
+    pub(crate) fn on_rights(&mut self, id: CallId, rights: ServiceRights) {
         if let Some(call) = self.calls.iter_mut().find(|call| call.id == id) {
             (call.rights, call.stage) = (Some(rights), Stage::Queued);
         }
     }
 
     /// Handles the address of a host name. After a failure, stored instances keep their previous address.
-    pub(super) fn on_resolved(&mut self, step: &mut Step<'_>, host: &str, result: Result<IpAddr, String>) {
+    pub(crate) fn on_resolved(&mut self, step: &mut Step<'_>, host: &str, result: Result<IpAddr, String>) {
         self.resolving.remove(host);
         let result = result.and_then(|address| parse_address(&address.to_string()));
         let result = result.map(|address| if address.is_loopback() { String::new() } else { address.to_string() });
@@ -318,7 +312,7 @@ impl Registrar {
         }
     }
 
-    pub(super) fn on_saved(&mut self, step: &mut Step<'_>, agent: &mut Agent, result: Result<(), String>) {
+    pub(crate) fn on_saved(&mut self, step: &mut Step<'_>, agent: &mut Agent, result: Result<(), String>) {
         let Some(Draft { all, renewed }) = self.saving.take() else { return };
         let (now, saved) = (step.now, self.calls.iter_mut().filter(|call| call.stage == Stage::Saving));
         if let Err(why) = result {
@@ -348,7 +342,7 @@ impl Registrar {
     }
 
     /// Does the work that is possible after an event, and answers the calls that are done or overdue.
-    pub(super) fn advance(&mut self, step: &mut Step<'_>, mut agent: Option<&mut Agent>) {
+    pub(crate) fn advance(&mut self, step: &mut Step<'_>, mut agent: Option<&mut Agent>) {
         if let Some(agent) = agent.as_deref_mut() {
             if !std::mem::replace(&mut self.has_started, true) {
                 for stored in agent.checks().stored().filter(|stored| !stored.host.is_empty()) {
@@ -425,7 +419,7 @@ impl Registrar {
     }
 
     /// Returns the condition while the file cannot be written.
-    pub(super) fn fault(&self) -> Option<Condition> {
+    pub(crate) fn fault(&self) -> Option<Condition> {
         let remedy = "see the log for the error, and check the space and permissions of node.state_dir";
         self.failed_at.map(|_| Condition::degraded("registrations_unsaved", "services cannot be registered", remedy))
     }

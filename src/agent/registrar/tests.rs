@@ -1,10 +1,10 @@
 //! Tests of the registrar with a disk and a clock that the test controls. No server takes the publications.
 
 use super::*;
+use crate::agent::checks::{Checks, Health};
+use crate::agent::tests::setup;
 use crate::base::rng::Rng;
 use crate::base::time::WallTime;
-use crate::server::relay::agent::checks::{Checks, Health};
-use crate::server::relay::agent::tests::setup;
 use crate::wire::body::registration::RegisteredCheck;
 
 struct Rig {

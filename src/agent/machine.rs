@@ -6,19 +6,19 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::agent::io::NodeSetup;
 use crate::api::service::write::instance_id;
 use crate::base::backoff::Backoff;
 use crate::base::health::Condition;
 use crate::base::service::{Maintenance, Service};
 use crate::base::time::Instant;
 use crate::conn::Refusal;
-use crate::server::io::NodeSetup;
 use crate::wire::body::node_agent::{AgentFields, AgentHeartbeatReply, Claimant, NodePingRequest};
 use crate::wire::msgpack::Msg;
 
 use super::checks::{Checks, Instance};
+use super::node::{Registration, not_registered};
 use super::publisher::Publisher;
-use super::registration::{Registration, not_registered};
 use super::requests::{HostInfo, HostSettings};
 use super::step::{Action, Channel, Step, UNAVAILABLE};
 
@@ -42,7 +42,7 @@ impl Host {
 
 /// The agent of one node.
 #[derive(Debug)]
-pub(super) struct Agent {
+pub(crate) struct Agent {
     host: Host,
     lookup_at: Option<Instant>,
     /// Counts the lookups of the address that have failed in a row.
@@ -54,7 +54,7 @@ pub(super) struct Agent {
 
 impl Agent {
     /// Creates an agent that continues the tickets of `checks`, so that it takes no late result for its own.
-    pub(super) fn new(now: Instant, settings: HostSettings, setup: Arc<NodeSetup>, mut checks: Checks) -> Agent {
+    pub(crate) fn new(now: Instant, settings: HostSettings, setup: Arc<NodeSetup>, mut checks: Checks) -> Agent {
         checks.configure(now, &setup.services);
         let publisher = Publisher::new(setup.maintenance.clone());
         Agent {
@@ -67,24 +67,24 @@ impl Agent {
         }
     }
 
-    pub(super) fn node_address(&self) -> Option<IpAddr> {
+    pub(crate) fn node_address(&self) -> Option<IpAddr> {
         self.host.address
     }
 
-    pub(super) fn setup(&self) -> &NodeSetup {
+    pub(crate) fn setup(&self) -> &NodeSetup {
         &self.host.setup
     }
 
-    pub(super) fn instances(&self) -> &[Instance] {
+    pub(crate) fn instances(&self) -> &[Instance] {
         self.checks.instances()
     }
 
-    pub(super) fn checks(&self) -> &Checks {
+    pub(crate) fn checks(&self) -> &Checks {
         &self.checks
     }
 
     /// Changes the registered instances. `change` returns whether to publish them, and so does this method.
-    pub(super) fn change_checks(&mut self, now: Instant, change: impl FnOnce(&mut Checks) -> bool) -> bool {
+    pub(crate) fn change_checks(&mut self, now: Instant, change: impl FnOnce(&mut Checks) -> bool) -> bool {
         let has_changed = change(&mut self.checks);
         if has_changed {
             self.publisher.publish_now(now, false);
@@ -93,7 +93,7 @@ impl Agent {
     }
 
     /// Returns the ID by which Consul's API shows an instance.
-    pub(super) fn consul_id(&self, instance: &Instance) -> String {
+    pub(crate) fn consul_id(&self, instance: &Instance) -> String {
         if let Some(registration) = instance.registration() {
             return registration.id.clone();
         }
@@ -103,44 +103,44 @@ impl Agent {
     }
 
     /// Whether this is the ID of an instance of the configuration.
-    pub(super) fn is_configured(&self, id: &str) -> bool {
+    pub(crate) fn is_configured(&self, id: &str) -> bool {
         let mut configured = self.instances().iter().filter(|one| one.registered.is_none());
         configured.any(|one| id.starts_with(&one.service.name) && self.consul_id(one) == id)
     }
 
     /// Whether the servers have refused this registered instance in the last publication.
-    pub(super) fn is_refused(&self, id: &str) -> bool {
+    pub(crate) fn is_refused(&self, id: &str) -> bool {
         self.publisher.refused_ids.iter().any(|refused| refused == id)
     }
 
-    pub(super) fn maintenance(&self) -> &[Maintenance] {
+    pub(crate) fn maintenance(&self) -> &[Maintenance] {
         &self.publisher.maintenance
     }
 
-    pub(super) fn set_maintenance(&mut self, orders: Vec<Maintenance>) {
+    pub(crate) fn set_maintenance(&mut self, orders: Vec<Maintenance>) {
         self.publisher.maintenance = orders;
         self.publisher.on_health_changed();
     }
 
-    pub(super) fn is_published(&self) -> bool {
+    pub(crate) fn is_published(&self) -> bool {
         self.publisher.is_current()
     }
 
-    pub(super) fn is_holder(&self) -> bool {
+    pub(crate) fn is_holder(&self) -> bool {
         self.registration.is_holder()
     }
 
-    pub(super) fn sends_pings(&self) -> bool {
+    pub(crate) fn sends_pings(&self) -> bool {
         self.registration.sends_pings()
     }
 
     /// Returns whether the servers have the present health of the instances.
-    pub(super) fn may_be_listed(&self) -> bool {
+    pub(crate) fn may_be_listed(&self) -> bool {
         self.is_holder() && self.publisher.is_current()
     }
 
     /// Returns the agent's part of a ping.
-    pub(super) fn ping(&self, leaving: bool) -> NodePingRequest {
+    pub(crate) fn ping(&self, leaving: bool) -> NodePingRequest {
         let Host { settings, setup, .. } = &self.host;
         NodePingRequest {
             node_id: setup.id.clone(),
@@ -154,19 +154,19 @@ impl Agent {
     }
 
     /// Sends the next heartbeat by this time at the latest.
-    pub(super) fn hasten_heartbeat(&mut self, latest: Instant) {
+    pub(crate) fn hasten_heartbeat(&mut self, latest: Instant) {
         self.registration.hasten_heartbeat(latest);
     }
 
     /// Returns the time at which to call [`Agent::on_due`]. `can_call` is true while a leader is known.
-    pub(super) fn due(&self, can_call: bool) -> Option<Instant> {
+    pub(crate) fn due(&self, can_call: bool) -> Option<Instant> {
         let of_services = self.publisher.due().filter(|_| self.is_holder());
         let calls = [self.lookup_at, self.registration.due(), of_services].into_iter().flatten().filter(|_| can_call);
         calls.chain(self.checks.due()).min()
     }
 
     /// Starts the probes, the lookup and the calls that are due.
-    pub(super) fn on_due(&mut self, step: &mut Step<'_>, can_call: bool) {
+    pub(crate) fn on_due(&mut self, step: &mut Step<'_>, can_call: bool) {
         if self.checks.due().is_some_and(|at| at <= step.now) && self.checks.on_due(step) {
             self.publisher.on_health_changed();
         }
@@ -186,7 +186,7 @@ impl Agent {
     }
 
     /// Adopts the setup of a reload.
-    pub(super) fn configure(&mut self, now: Instant, setup: Arc<NodeSetup>) {
+    pub(crate) fn configure(&mut self, now: Instant, setup: Arc<NodeSetup>) {
         self.lookup_at = Some(now);
         if setup != self.host.setup {
             self.checks.configure(now, &setup.services);
@@ -196,7 +196,7 @@ impl Agent {
     }
 
     /// Checks the services anew, as after a restart, because the machine has been paused.
-    pub(super) fn on_paused(&mut self, now: Instant) {
+    pub(crate) fn on_paused(&mut self, now: Instant) {
         self.checks.configure(now, &[]);
         self.checks.configure(now, &self.host.setup.services);
         self.checks.recheck_registered(now);
@@ -211,12 +211,12 @@ impl Agent {
     }
 
     /// Looks the address up again, because a new connection to a server may follow a change of the network.
-    pub(super) fn on_connected(&mut self, now: Instant) {
+    pub(crate) fn on_connected(&mut self, now: Instant) {
         self.lookup_at = Some(now);
     }
 
     /// Handles the result of a lookup. After a failure, the previous address stays in use.
-    pub(super) fn on_address(&mut self, step: &mut Step<'_>, result: Result<IpAddr, String>) {
+    pub(crate) fn on_address(&mut self, step: &mut Step<'_>, result: Result<IpAddr, String>) {
         match result.map(|address| address.to_canonical()) {
             Ok(address) => {
                 self.lookup_at = None;
@@ -237,14 +237,14 @@ impl Agent {
         }
     }
 
-    pub(super) fn on_probed(&mut self, step: &mut Step<'_>, ticket: u64, result: Result<(), &str>) {
+    pub(crate) fn on_probed(&mut self, step: &mut Step<'_>, ticket: u64, result: Result<(), &str>) {
         if self.checks.on_probed(step, ticket, result) {
             self.publisher.on_health_changed();
         }
     }
 
     /// Handles the result of the call in a channel.
-    pub(super) fn on_answer(&mut self, step: &mut Step<'_>, channel: Channel, result: Result<&[u8], &Refusal>) {
+    pub(crate) fn on_answer(&mut self, step: &mut Step<'_>, channel: Channel, result: Result<&[u8], &Refusal>) {
         let Some(info) = self.host.info() else { return };
         match channel {
             Channel::Node => {
@@ -266,14 +266,14 @@ impl Agent {
     }
 
     /// Answers a machine that asks for the holder of the node. Returns `None` if this machine is not the holder.
-    pub(super) fn on_claim(&mut self, step: &mut Step<'_>, claimant: &Claimant) -> Option<Claimant> {
+    pub(crate) fn on_claim(&mut self, step: &mut Step<'_>, claimant: &Claimant) -> Option<Claimant> {
         let info = self.host.info().filter(|_| self.registration.is_holder())?;
         self.registration.on_claim(step, info, claimant);
         Some(info.claimant())
     }
 
     /// Tells the servers that the agent is stopping.
-    pub(super) fn announce_stop(&self, step: &mut Step<'_>) {
+    pub(crate) fn announce_stop(&self, step: &mut Step<'_>) {
         if let Some(info) = self.host.info() {
             self.registration.leave(step, info);
         }
@@ -281,7 +281,7 @@ impl Agent {
 
     /// Ends the agent. If `leaves` is true, tells the servers that no other process has taken its place. Returns the
     /// checks, without instances.
-    pub(super) fn stop(mut self, step: &mut Step<'_>, leaves: bool) -> Checks {
+    pub(crate) fn stop(mut self, step: &mut Step<'_>, leaves: bool) -> Checks {
         if leaves {
             self.announce_stop(step);
         }
@@ -291,13 +291,13 @@ impl Agent {
     }
 
     /// Returns the conditions that will last until an operator acts.
-    pub(super) fn faults(&self, now: Instant) -> Vec<Condition> {
+    pub(crate) fn faults(&self, now: Instant) -> Vec<Condition> {
         let of_services = self.publisher.fault().filter(|_| self.has_services_to_publish());
         self.registration.fault(now).into_iter().chain(of_services).chain(self.publisher.token.fault()).collect()
     }
 
     /// Returns the condition that may end by itself, if any.
-    pub(super) fn delay(&self) -> Option<Condition> {
+    pub(crate) fn delay(&self) -> Option<Condition> {
         if self.host.address.is_none() && self.lookups.failures > 0 {
             return Some(not_registered("the machine's address cannot be found", "see the log for the reason"));
         }

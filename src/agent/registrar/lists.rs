@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
+use crate::agent::checks::{Health, Instance};
+use crate::agent::machine::Agent;
 use crate::api::service::catalog::filter_object;
 use crate::base::service::Probe;
-use crate::server::relay::agent::checks::{Health, Instance};
-use crate::server::relay::agent::machine::Agent;
 use crate::wire::body::registration::{AgentServiceRequest, ServiceRights, action};
 use crate::wire::class::with_status;
 

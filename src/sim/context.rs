@@ -12,6 +12,7 @@ use crate::server::io::{JobOutcome, NodeInput};
 
 use super::agents::Machines;
 use super::agents::faults::MachineFault;
+use super::agents::turns::LocalProgram;
 use super::clients::sessions::ClientSession;
 use super::database::{Database, Step};
 use super::history::History;
@@ -54,6 +55,8 @@ pub enum Event {
     Database(Step),
     /// A fault is injected into the machine with this number.
     Machine(usize, MachineFault),
+    /// A program on the host of an agent takes its turn.
+    Turn(HostNumber, LocalProgram),
 }
 
 /// A network event.

@@ -1,11 +1,13 @@
 //! A cluster whose data has filled its memory: the client that fills it, and the checks that only growth is refused.
 //!
-//! The checker of services covers the instances, since a refused one is missing from its list.
+//! The checker of services covers the instances, since a refused one is missing from its list. Programs go on
+//! deregistering and registering after the last fault, while the memory stays full.
 
 use std::time::Duration;
 
 use crate::wire::entry::var::VarOpKind;
 
+use super::agents::registrants::Mode;
 use super::clients::keepers::write;
 use super::clients::kv::KvRequest;
 use super::clients::variables::{FIRST_LOCK, VarReply, VarRequest, VarWrite};
@@ -96,11 +98,14 @@ impl World {
         if !self.ground.options.has_full_memory {
             return;
         }
-        let (mut refusals, mut locks) = (0, 0);
+        let (mut refusals, mut locks, mut full_at) = (0, 0, None);
         for operation in &self.ground.history.operations {
             let enlarges = only_write(operation).is_some_and(|write| write.padding_bytes > QUARTER_BYTES);
             match &operation.outcome {
-                Outcome::Refused(text) if text.contains("writes are refused") && enlarges => refusals += 1,
+                Outcome::Refused(text) if text.contains("writes are refused") && enlarges => {
+                    refusals += 1;
+                    full_at.get_or_insert(operation.returned);
+                }
                 Outcome::Refused(text) if text.contains("writes are refused") && !is_plain_key_write(operation) => {
                     violations.push(format!("a full memory refused a write that adds little: {operation:?}"));
                 }
@@ -118,7 +123,12 @@ impl World {
         if has_joined == Some(false) {
             violations.push(format!("the larger server has not joined: {members:?}"));
         }
+        let registrants = self.ground.history.machines.all.iter().flat_map(|machine| &machine.registrants);
+        let changes = registrants.flat_map(|one| one.phases.iter().zip(one.phases.iter().skip(1)));
+        let returns =
+            changes.filter(|((_, old), (at, _))| *old == Mode::Left && full_at.is_some_and(|full| full < *at));
         let counts = [
+            ("programs that registered again with a full memory", returns.count() as u64),
             ("writes refused for memory", refusals),
             ("locks taken with a full memory", locks),
             ("larger servers that joined", u64::from(has_joined == Some(true))),

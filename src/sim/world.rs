@@ -77,6 +77,7 @@ impl World {
         }
         nemesis::plan(&mut cx);
         agents::faults::plan(&mut cx);
+        agents::turns::plan(&mut cx);
         let processes = cx.sites.iter().map(|_| None).collect();
         let wants = vec![None; cx.sites.len()];
         World { ground: cx, processes, timer_cache: wants, clients, end, broken: false }
@@ -155,6 +156,7 @@ impl World {
             Event::Net(NetEvent::Arrive(..) | NetEvent::Fin(..)) | Event::Database(_) => return,
             Event::Net(NetEvent::Expire(_) | NetEvent::GiveUp(..)) | Event::Nemesis(..) | Event::Cluster(_) => None,
             Event::Machine(..) => None,
+            Event::Turn(host, _) => Some(*host),
             Event::Net(net) => match self.actor(net) {
                 Some(Party::Site(host)) => Some(host),
                 _ => return,
@@ -171,6 +173,11 @@ impl World {
 
     pub(super) fn process_mut(&mut self, host: HostNumber) -> Option<&mut Process> {
         self.processes.get_mut(host)?.as_mut()
+    }
+
+    /// Returns the shared state, and the process running on a host, if any.
+    pub(super) fn with_process(&mut self, host: HostNumber) -> (&mut SimContext, Option<&mut Process>) {
+        (&mut self.ground, self.processes.get_mut(host).and_then(Option::as_mut))
     }
 
     pub(super) fn feed(&mut self, host: HostNumber, input: Input<'_>) {
@@ -204,6 +211,7 @@ impl World {
             Event::Nemesis(host, nemesis) => self.nemesis(host, nemesis),
             Event::Cluster(nemesis) => self.cluster_nemesis(nemesis),
             Event::Machine(machine, fault) => self.machine_fault(machine, fault),
+            Event::Turn(host, program) => self.take_turn(host, program),
             Event::Database(step) => self.ground.database(step),
             Event::Lane(client, lane) => {
                 if let Some(client) = self.clients.get_mut(client) {

@@ -14,7 +14,12 @@ fn all_is_well_while_only_growth_is_refused() {
         |report: Report| report.injected.into_iter().for_each(|(kind, n)| *counts.entry(kind).or_default() += n);
     try_all(seeds.clone(), Options::with_full_memory, run, count);
     println!("{counts:?}");
-    for kind in ["writes refused for memory", "locks taken with a full memory", "larger servers that joined"] {
+    for kind in [
+        "writes refused for memory",
+        "locks taken with a full memory",
+        "programs that registered again with a full memory",
+        "larger servers that joined",
+    ] {
         assert!(counts[kind] > 0 || seeds.clone().count() < 3, "no {kind}");
     }
 }

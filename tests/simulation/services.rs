@@ -1,4 +1,5 @@
-//! Machines that run the agent and publish services, in clusters of both engines and under their faults.
+//! Machines that run the agent, in clusters of both engines and under their faults. Their programs are configured or
+//! register themselves, and their resolvers ask DNS.
 
 use holdfast::sim::{Mutant, Options, World};
 
@@ -25,6 +26,15 @@ fn all_is_well_in_odd_seeds() {
 #[test]
 fn a_seed_replays() {
     SERVICES.replay(1);
+}
+
+#[test]
+fn programs_use_every_request_and_dns_answers() {
+    let report = World::new(Options::with_services(1)).run();
+    assert!(report.wrongs.is_empty(), "{}", report.wrongs.join("\n"));
+    for kind in ["registrations", "deregistrations", "renewals of TTLs", "failures reported", "DNS answers"] {
+        assert!(report.injected.contains_key(kind), "no {kind}: {:?}", report.injected);
+    }
 }
 
 /// Runs seeds with a mutant until each finding has been made. A finding is a list of parts of one violation.
@@ -65,6 +75,28 @@ fn a_leader_that_unlists_healthy_machines_is_caught() {
 #[test]
 fn a_dead_machine_that_stays_listed_is_caught() {
     catch(Mutant::ServiceLateUnlisting, &[&["a dead machine is still listed"]]);
+}
+
+#[test]
+fn an_agent_that_loses_its_registrations_is_caught() {
+    let findings: &[&[&str]] =
+        &[&["a healthy instance is missing from the registry"], &["a healthy registered instance left the registry"]];
+    catch(Mutant::ServiceLoseRegistrations, findings);
+}
+
+#[test]
+fn a_ttl_that_never_runs_out_is_caught() {
+    catch(Mutant::ServiceRepeatRenewal, &[&["outlasts its bound in the registry"], &["outlasts its bound in DNS"]]);
+}
+
+#[test]
+fn a_dns_answer_without_a_healthy_instance_is_caught() {
+    catch(Mutant::DnsLoseRecord, &[&["a healthy instance is missing from DNS"]]);
+}
+
+#[test]
+fn a_dns_answer_that_goes_back_in_time_is_caught() {
+    catch(Mutant::DnsOldAnswer, &[&["a DNS answer is older than an earlier one"]]);
 }
 
 #[test]

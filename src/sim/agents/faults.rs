@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::base::time::Instant;
 use crate::server::io::{Input, NodeInput};
 use crate::sim::context::{Event, Nemesis, ProcessEvent, SimContext};
+use crate::sim::mutants::fault::Mutant;
 use crate::sim::network::{Party, Side};
 use crate::sim::partitions::HeldSegment;
 use crate::sim::world::World;
@@ -72,6 +73,9 @@ pub(in crate::sim) fn plan(cx: &mut SimContext) {
     } else {
         cx.queue.push(at, Event::Machine(0, MachineFault::MuteConnections));
     }
+    if cx.options.fault == Some(Mutant::ServiceLoseRegistrations) {
+        cx.queue.push(first + LONGEST, Event::Machine(0, MachineFault::Restart));
+    }
     if cx.options.only_loses_servers() && cx.options.spares == 0 && cx.rng.chance(1, 2) {
         let at = first + cx.rng.jitter((quiet - first) / 3);
         cx.queue.push(at, Event::Machine(0, MachineFault::PowerServers(false)));
@@ -114,6 +118,9 @@ impl World {
                     condition.boots += u64::from(is_on && !condition.is_on);
                     condition.is_on = is_on;
                 });
+                if let Some(machine) = self.ground.history.machines.on_host_mut(host).filter(|_| !is_on) {
+                    machine.registrants.iter_mut().for_each(|one| one.power_off(self.ground.now));
+                }
                 self.power(host, is_on);
             }
             MachineFault::CutOff(is_cut_off) => {

@@ -1,4 +1,4 @@
-//! The I/O layer of an agent: its settings, reloads and probes.
+//! The I/O layer of an agent: its settings, reloads, probes and file of registrations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,12 +10,19 @@ use crate::sim::host::process::Process;
 use crate::sim::host::site::HostNumber;
 use crate::sim::mutants::fault::Mutant;
 
+use super::registrants::{CheckKind, Mode};
+
+/// Maximum time that it takes to save the registrations.
+const SAVE_MAX: Duration = Duration::from_millis(200);
+
 impl SimContext {
     /// Adds the configuration of a host's agent, if it has one, to its settings.
     pub(in crate::sim) fn with_agent(&mut self, host: HostNumber, mut settings: Settings) -> Settings {
         settings.heartbeat_keep_for = super::KEEP_FOR;
         if let Some(relay) = &mut settings.relay {
             relay.node = self.node_setup(host).map(Arc::new);
+            settings.registrations =
+                self.history.machines.on_host(host).map(|it| it.stored.clone()).unwrap_or_default();
         } else if self.options.agents > 0 && self.fault(Mutant::ServiceNoFailoverTtl, 100) {
             (settings.heartbeat_unlist_after, settings.heartbeat_keep_for) =
                 (Duration::from_millis(900), Duration::ZERO);
@@ -27,9 +34,15 @@ impl SimContext {
 
     /// Returns the duration and the result of a probe that starts now.
     fn probe(&mut self, host: HostNumber, probe: &Probe, timeout: Duration) -> (Duration, Result<(), String>) {
-        let mut programs = self.history.machines.on_host(host).into_iter().flat_map(|machine| &machine.now.programs);
-        let program = programs.find(|program| program.probe.as_ref() == Some(probe));
-        let (is_running, hangs) = program.map_or((false, false), |program| (program.is_running, program.hangs));
+        let machine = self.history.machines.on_host(host);
+        let configured = machine.and_then(|it| it.now.programs.iter().find(|one| one.probe.as_ref() == Some(probe)));
+        let registered = machine.and_then(|it| it.registrants.iter().find(|one| one.is_target_of(probe)));
+        let (is_running, hangs) = match (configured, registered) {
+            (Some(one), _) => (one.is_running, one.hangs),
+            // A program that leaves serves until it has deregistered.
+            (_, Some(one)) => (matches!(one.mode(), Mode::Serving | Mode::Left), one.check == CheckKind::Http),
+            (None, None) => (false, false),
+        };
         let passes = match is_running {
             true => !self.fault(Mutant::ServiceFlakyProbes, 40),
             false => self.fault(Mutant::ServiceBlindProbes, 100),
@@ -56,8 +69,15 @@ impl Process {
             NodeOutput::SaveMaintenance(..) => {
                 (Duration::ZERO, NodeInput::MaintenanceSaved(Err("not simulated".to_owned())))
             }
-            NodeOutput::SaveRegistrations(..) | NodeOutput::Resolve(_) => {
-                return cx.wrong(format!("no program registers services, but an agent asks for {output:?}"));
+            NodeOutput::SaveRegistrations(_, all) => {
+                let is_lost = cx.fault(Mutant::ServiceLoseRegistrations, 100);
+                if let Some(machine) = cx.history.machines.on_host_mut(self.site).filter(|_| !is_lost) {
+                    machine.stored = all;
+                }
+                (cx.a_while(SAVE_MAX), NodeInput::RegistrationsSaved(Ok(())))
+            }
+            NodeOutput::Resolve(_) => {
+                return cx.wrong(format!("no program registers a host name, but an agent asks for {output:?}"));
             }
             NodeOutput::FindAddress { .. } => (Duration::ZERO, NodeInput::Address(Ok(address))),
             NodeOutput::ReadHostStats => (Duration::ZERO, NodeInput::HostStats(Err("not simulated".to_owned()))),

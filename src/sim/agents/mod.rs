@@ -1,19 +1,25 @@
-//! Machines whose relay runs the real node agent, with a model of the programs that it checks.
+//! Machines whose relay runs the real node agent, with a model of the programs that it checks. Those in this module
+//! are in its configuration, `registrants` register themselves, and `dns` looks them all up.
 //!
 //! The first program of every machine never fails or changes, and the first machine is never powered off, cut off,
 //! drained or purged. The checker relies on both: such an instance has no reason to leave the list.
 
+pub(super) mod dns;
 pub(super) mod faults;
 mod io;
 mod pings;
+pub(super) mod registrants;
+pub(super) mod turns;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::base::service::{Check, Probe, Service};
 use crate::base::time::Instant;
-use crate::server::io::{NodeSetup, Token};
+use crate::server::io::{NodeSetup, Registrations, Token};
 
+use self::dns::Lookup;
+use self::registrants::Registrant;
 use super::context::{FleetNode, SimContext};
 use super::history::NodeNumber;
 use super::host::site::HostNumber;
@@ -82,6 +88,10 @@ pub(super) struct Machine {
     pub(super) before: Vec<Condition>,
     /// Time at which the agent sent the last ping that a leader has accepted.
     heard_at: Option<Instant>,
+    /// The programs that register themselves.
+    pub(super) registrants: Vec<Registrant>,
+    /// The contents of the agent's file of registrations.
+    stored: Registrations,
 }
 
 impl Machine {
@@ -102,6 +112,8 @@ impl Machine {
             now: Condition { is_on: true, programs: (0..3).map(program).collect(), ..Condition::default() },
             before: Vec::new(),
             heard_at: None,
+            registrants: Registrant::of_machine(nth, options.seed),
+            stored: Registrations::default(),
         }
     }
 
@@ -166,6 +178,10 @@ pub(super) struct Machines {
     pub(super) converged_at: Instant,
     /// Time at which all machines are powered off. From `converged_at` until then they must write nothing.
     pub(super) off_at: Instant,
+    /// Time before which a full memory or a restore may delay a change of the lists, without a recorded fault.
+    pub(super) bounds_hold_from: Instant,
+    /// The DNS questions, in the order in which they were asked.
+    pub(super) lookups: Vec<Lookup>,
     /// Whether instances are deleted and snapshots restored.
     pub(super) has_restores: bool,
     /// Whether servers only die and come back. Otherwise faults can keep a running agent's heartbeats from the leader.
@@ -182,6 +198,12 @@ impl Machines {
             all: (0..options.agents).map(|nth| Machine::new(options, nth)).collect(),
             converged_at: options.quiet_at() + RECOVERY,
             off_at: options.quiet_at() + 2 * RECOVERY,
+            bounds_hold_from: match (options.restores, options.has_full_memory) {
+                (true, _) => options.quiet_at() + RECOVERY,
+                (false, true) => options.quiet_at() + RECOVERY / 3,
+                (false, false) => Instant::ZERO,
+            },
+            lookups: Vec::new(),
             has_restores: options.restores,
             only_loses_servers: options.only_loses_servers(),
             is_relayed: options.relays > 0,
@@ -196,6 +218,10 @@ impl Machines {
 
     pub(super) fn on_host(&self, host: HostNumber) -> Option<&Machine> {
         self.all.iter().find(|machine| machine.host == host)
+    }
+
+    fn on_host_mut(&mut self, host: HostNumber) -> Option<&mut Machine> {
+        self.all.iter_mut().find(|machine| machine.host == host)
     }
 }
 

@@ -2,10 +2,14 @@
 //!
 //! The timing of blocking queries is checked in `queries.rs`, and the order of events in `events.rs`.
 
+mod answers;
+mod listing;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::base::time::Instant;
+use crate::sim::agents::registrants::FIRST_PORT;
 use crate::sim::agents::{FAILURES, INTERVAL, Machine, PROBE_TIMEOUT, STEADY_PORT, UNLIST_AFTER};
 use crate::sim::clients::services::{Listed, ServiceReply, ServiceRequest};
 use crate::sim::history::{Outcome, Reply, Request};
@@ -43,6 +47,10 @@ impl Version<'_> {
 
 type Check = fn(&Case<'_>, &[Version<'_>]) -> Result<(), String>;
 
+/// The rules for what programs and their resolvers see.
+const OF_PROGRAMS: &[Check] =
+    &[listing::in_registry, listing::in_dns, listing::steady_registrant, listing::expired_ttls, answers::order];
+
 pub(super) fn check(case: &Case<'_>, oracle: &Oracle, violations: &mut Vec<String>) {
     if case.history.machines.all.is_empty() {
         return;
@@ -51,7 +59,7 @@ pub(super) fn check(case: &Case<'_>, oracle: &Oracle, violations: &mut Vec<Strin
         [nodes, events, replies, streams, steady_instances, deaths, dead_machines, convergence, silence];
     violations.extend(case.history.machines.early_verdict.clone());
     let versions = versions(case, oracle);
-    violations.extend(checks.iter().filter_map(|check| check(case, &versions).err()));
+    violations.extend(checks.iter().chain(OF_PROGRAMS).filter_map(|check| check(case, &versions).err()));
 }
 
 fn versions<'a>(case: &Case<'a>, oracle: &Oracle) -> Vec<Version<'a>> {
@@ -269,10 +277,12 @@ fn convergence(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> 
                 expected.insert((id, one.service, machine.address().to_string(), i64::from(one.port), &one.tags));
             }
         }
-        let found = version.listed.values();
+        // `listing` checks the registered instances while their machines are on.
+        let found = version.listed.values().filter(|one| one.port < FIRST_PORT.into() || time == case.end);
+        let count = found.clone().count();
         let found: BTreeSet<_> =
             found.map(|one| (&*one.node_id, &*one.service, one.address.clone(), one.port, &one.tags)).collect();
-        if found != expected || found.len() != version.listed.len() {
+        if found != expected || found.len() != count {
             let (missing, extra) = (&expected - &found, &found - &expected);
             return Err(format!("the lists have not converged at t={time}: missing {missing:?}, extra {extra:?}"));
         }

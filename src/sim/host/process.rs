@@ -31,6 +31,7 @@ use super::jobs::Jobs;
 use super::site::{HostNumber, replica_id, server_id};
 use super::sockets::Socket;
 use super::writer::ConsensusThread;
+use crate::sim::agents::registrants::LocalCall;
 use crate::sim::context::{Event, ProcessEvent, SimContext};
 use crate::sim::history::{OperationId, Outcome, Reply, Request, SERVER};
 use crate::sim::mutants::cluster::ClusterMutants;
@@ -59,6 +60,8 @@ pub struct Process {
     pub(in crate::sim) writer: ConsensusThread,
     pub(in crate::sim) jobs: Jobs,
     pub(in crate::sim) sockets: BTreeMap<ConnId, Socket>,
+    /// The connections of the programs on an agent's machine, which do not cross the network.
+    pub(in crate::sim) local_calls: BTreeMap<ConnId, LocalCall>,
     pub(in crate::sim) ids: Slab<()>,
     pub(super) by_link: BTreeMap<(LinkId, Side), ConnId>,
     pub(super) dirty: BTreeSet<ConnId>,
@@ -126,6 +129,7 @@ impl Process {
             writer,
             jobs: Jobs::default(),
             sockets: BTreeMap::new(),
+            local_calls: BTreeMap::new(),
             ids: Slab::default(),
             by_link: BTreeMap::new(),
             dirty: BTreeSet::new(),
@@ -256,7 +260,8 @@ impl Process {
             // A simulated server has no backup interval, so it takes no backups.
             Output::Backup(_) => {}
             Output::Node(output) => self.serve_agent(cx, output),
-            Output::RememberServers(_) | Output::Renew(_) | Output::Datagram { .. } | Output::NeedsOperator => {}
+            Output::Datagram { bytes, .. } => self.on_dns_response(cx, &bytes),
+            Output::RememberServers(_) | Output::Renew(_) | Output::NeedsOperator => {}
             Output::Audit(line) => cx.trace.bytes(line.as_bytes()),
             Output::Stop => self.follow_ups.push_back(Input::Stop),
             Output::Reload => cx.trace.step("reload", &[]),

@@ -33,6 +33,11 @@ impl Socket {
 }
 
 impl Process {
+    /// Returns whether the process still listens on its ports.
+    pub(in crate::sim) fn is_accepting(&self) -> bool {
+        self.accepting
+    }
+
     /// Accepts an incoming connection, or resets it if the server has stopped accepting.
     pub fn accept(&mut self, cx: &mut SimContext, link: LinkId) {
         let Some(from) = cx.network.link(link).map(|link| link.from) else { return };
@@ -127,6 +132,11 @@ impl Process {
     }
 
     fn write(&mut self, cx: &mut SimContext, conn: ConnId) {
+        if self.local_calls.contains_key(&conn) {
+            let bytes = self.take_tail(cx, conn);
+            self.local_calls.entry(conn).and_modify(|call| call.response.extend(bytes));
+            return self.drain_outputs(cx);
+        }
         self.report_written(cx, conn);
         let leads = self.takes_itself_for_leader(cx);
         loop {
@@ -173,6 +183,11 @@ impl Process {
     pub(in crate::sim) fn close(&mut self, cx: &mut SimContext, conn: ConnId, linger: bool, abort: bool) {
         cx.trace.step("close", &[conn.0, u64::from(linger), u64::from(abort)]);
         let tail = if linger && !abort { self.take_tail(cx, conn) } else { VecDeque::new() };
+        if let Some(mut call) = self.local_calls.remove(&conn) {
+            self.ids.remove(conn.0);
+            call.response.extend(tail);
+            return call.end(cx, self.site);
+        }
         if cx.fault(Mutant::LeakSocket, 30) {
             return;
         }

@@ -189,6 +189,14 @@ pub enum Mutant {
     ServiceNoFailoverTtl,
     /// A leader unlists a dead machine only once its heartbeat TTL has expired.
     ServiceLateUnlisting,
+    /// An agent's file of registrations is not written, so a restart loses them.
+    ServiceLoseRegistrations,
+    /// The last renewal of a dead program's TTL is delivered again and again.
+    ServiceRepeatRenewal,
+    /// Some DNS answers lack a record.
+    DnsLoseRecord,
+    /// Some DNS answers are replaced by a much earlier one.
+    DnsOldAnswer,
 }
 
 impl Mutant {

@@ -1,4 +1,4 @@
-//! The mutant of services that alters a server's proposals. The others are in `agents/io.rs`.
+//! The mutant of services that alters a server's proposals. The others are in `agents`.
 
 use crate::consensus::Proposal;
 use crate::sim::context::SimContext;

@@ -100,6 +100,11 @@ fn a_dns_answer_that_goes_back_in_time_is_caught() {
 }
 
 #[test]
+fn a_dns_answer_that_lags_behind_all_servers_is_caught() {
+    catch(Mutant::DnsCachedAnswer, &[&["which all servers had applied"]]);
+}
+
+#[test]
 fn a_watcher_that_misses_a_change_is_caught() {
     catch(Mutant::DropWakeUp, &[&["slept past a write", "Service(Read"]]);
 }

@@ -118,7 +118,13 @@ fn mutated(cx: &mut SimContext, id: usize, mut instances: BTreeSet<SocketAddr>) 
     if cx.fault(Mutant::DnsLoseRecord, 10) {
         instances.pop_last();
     }
-    let age = if cx.fault(Mutant::DnsOldAnswer, 10) { 10 } else { return instances };
+    let age = if cx.fault(Mutant::DnsOldAnswer, 10) {
+        10
+    } else if cx.fault(Mutant::DnsCachedAnswer, 90) {
+        0
+    } else {
+        return instances;
+    };
     let Some((lookup, before)) = cx.history.machines.lookups.get(..=id).and_then(<[_]>::split_last) else {
         return instances;
     };

@@ -48,8 +48,14 @@ impl Version<'_> {
 type Check = fn(&Case<'_>, &[Version<'_>]) -> Result<(), String>;
 
 /// The rules for what programs and their resolvers see.
-const OF_PROGRAMS: &[Check] =
-    &[listing::in_registry, listing::in_dns, listing::steady_registrant, listing::expired_ttls, answers::order];
+const OF_PROGRAMS: &[Check] = &[
+    listing::in_registry,
+    listing::in_dns,
+    listing::steady_registrant,
+    listing::expired_ttls,
+    answers::order,
+    answers::freshness,
+];
 
 pub(super) fn check(case: &Case<'_>, oracle: &Oracle, violations: &mut Vec<String>) {
     if case.history.machines.all.is_empty() {

@@ -197,6 +197,8 @@ pub enum Mutant {
     DnsLoseRecord,
     /// Some DNS answers are replaced by a much earlier one.
     DnsOldAnswer,
+    /// Most DNS answers are replaced by the previous one, as by a cache that ignores their TTL.
+    DnsCachedAnswer,
 }
 
 impl Mutant {

@@ -5,11 +5,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use crate::sim::agents::dns::{Answer, Lookup};
 use crate::sim::check::Case;
+use crate::sim::history::ProcessRecord;
 
 use super::Version;
+use super::listing::{before, has_sound_links, is_settled, runs};
+
+/// Time by which the read that answers a question may precede it, since questions share a read.
+const READ_LIMIT: Duration = Duration::from_millis(2500);
+/// Time after which an agent is connected to a server that has started: after a restart, and after a longer outage.
+const CONNECTED_AFTER: Duration = Duration::from_secs(5);
+const RECONNECTED_AFTER: Duration = Duration::from_secs(25);
+/// The longest time for which a server that is restarted stays away.
+const RESTART_MAX: Duration = Duration::from_millis(3100);
 
 /// Returns whether an answer has the live instances of a version, and no others unless a mass silence may keep them.
 fn shows(version: &Version<'_>, lookup: &Lookup, answer: &Answer) -> bool {
@@ -52,6 +63,53 @@ pub(super) fn order(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), Str
             });
         };
         given.insert((lookup.life, lookup.service), (position, lookup));
+    }
+    Ok(())
+}
+
+/// Returns the processes of the servers.
+fn servers<'a>(case: &Case<'a>) -> impl Iterator<Item = &'a ProcessRecord> {
+    let history = case.history;
+    history.lives.iter().filter(|life| !life.is_relay && history.machines.on_host(life.site).is_none())
+}
+
+/// Returns whether the agent of a lookup could reach a server for certain, with or without a leader.
+fn reaches_server(case: &Case<'_>, lookup: &Lookup, answer: &Answer) -> bool {
+    let (Some(machine), Some(agent)) =
+        (case.history.machines.on_host(lookup.host), case.history.lives.get(lookup.life))
+    else {
+        return false;
+    };
+    let is_connected = |server: &ProcessRecord| {
+        let mut ends = servers(case).filter(|other| other.site == server.site).filter_map(|other| other.ended);
+        let is_restart = ends.any(|end| end <= server.started && server.started <= end + RESTART_MAX);
+        let was_outage = servers(case).all(|other| !runs(other, before(server.started, RESTART_MAX), server.started));
+        let wait = if is_restart && !was_outage { CONNECTED_AFTER } else { RECONNECTED_AFTER };
+        runs(server, before(lookup.asked_at, wait), answer.at)
+    };
+    is_settled(case, machine, lookup.asked_at)
+        || (has_sound_links(case, machine)
+            && agent.started + CONNECTED_AFTER <= lookup.asked_at
+            && servers(case).any(is_connected))
+}
+
+/// Returns the highest index that every server which may have answered a lookup had applied.
+fn applied_by_all(case: &Case<'_>, lookup: &Lookup, answer: &Answer) -> u64 {
+    let from = before(lookup.asked_at, READ_LIMIT);
+    let running = servers(case).filter(|life| life.started <= answer.at && life.ended.is_none_or(|end| from <= end));
+    let applied =
+        |life: &ProcessRecord| life.applied.iter().rfind(|(_, at)| **at <= from).map_or(0, |(index, _)| *index);
+    running.map(applied).min().unwrap_or(0)
+}
+
+/// Checks that an agent which reaches a server gives no answer that is older than what all servers had applied.
+pub(super) fn freshness(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
+    for (lookup, answer) in answered(case) {
+        let index = applied_by_all(case, lookup, answer);
+        let first = versions.partition_point(|version| version.step.index <= index).saturating_sub(1);
+        if oldest_shown(versions, first, lookup, answer).is_none() && reaches_server(case, lookup, answer) {
+            return Err(format!("a DNS answer is older than index {index}, which all servers had applied: {lookup:?}"));
+        }
     }
     Ok(())
 }

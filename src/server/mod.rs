@@ -18,6 +18,7 @@
 //! | `waiting` | calls that wait for a leader, a change or a lock |
 //! | `streams` | event streams, log monitors, uploads and bridges |
 //! | `dns` | the questions and connections of the DNS port |
+//! | `lookups` | the results that lookups of services get while the leader does not answer |
 //! | `forwarding` | calls that another server or a node must answer |
 //! | `moves` | counting and logging the moves of streams, queries and node sessions between servers |
 //! | `peers` | links to the other servers, membership, keys and snapshot transfer |
@@ -37,6 +38,7 @@ mod dns;
 mod enrolment;
 mod forwarding;
 pub(crate) mod io;
+mod lookups;
 pub mod machine;
 mod moves;
 mod outputs;
@@ -78,10 +80,10 @@ use self::dns::Dns;
 use self::enrolment::Enrolled;
 use self::forwarding::Forwarding;
 use self::io::Settings;
+use self::lookups::last::ServerResults;
 use self::outputs::Outputs;
 use self::peers::Peers;
 use self::peers::keyring::KeyManager;
-use self::relay::lookups::last::ServerResults;
 use self::relay::role::RelayRole;
 use self::report::health::HealthMonitor;
 use self::report::old_policies::OldPolicies;

@@ -9,10 +9,10 @@ use crate::forward::outbound::{OutboundResult, Ticket};
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::io::Settings;
+use crate::server::lookups::{Lookups, Reach};
 
 use super::agent::{Links, NodeAgent};
 use super::discovery::Discovery;
-use super::lookups::{Lookups, Reach};
 use super::node_methods::NodeMethods;
 use super::node_sessions::NodeSessions;
 use super::server_rules::ServerRules;

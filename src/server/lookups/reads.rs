@@ -13,7 +13,6 @@ use crate::forward::outbound::{OutboundResult, Ticket};
 use crate::forward::retry::told;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
-use crate::server::relay::authorization::WHO_AM_I;
 use crate::wire::body::query::{GenericRequest, QueryOptions, TOKEN_INDEX};
 use crate::wire::class::ErrorCode;
 use crate::wire::msgpack::Msg;
@@ -100,7 +99,7 @@ impl Reads {
             None => forwarding.servers.toward_leader(cx.rng),
             Some(_) => forwarding.servers.alive_drawn(cx.rng).pop(),
         };
-        if let Some(ticket) = to.and_then(|to| self.send(cx, forwarding, &to, request, (WHO_AM_I, &body))) {
+        if let Some(ticket) = to.and_then(|to| self.send(cx, forwarding, &to, request, ("ACL.WhoAmI", &body))) {
             self.calls.insert(ticket, Call::Expiry(Arc::clone(request)));
             self.verifying.insert(credentials, ticket);
         }

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{Shutdown, TcpListener, TcpStream, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -12,37 +12,12 @@ use rustix::process::{Pid, Signal};
 use crate::node_agent::{Successor, start_agent};
 use crate::rig::consul::{Consul, index_of};
 use crate::rig::daemon::{Log, program};
+use crate::rig::dns::{dig, dns_of, question, until_dig};
 use crate::rig::{Daemon, HttpClient, Setup, TIMEOUT, Value, eventually, json};
 
 const PORTS: &str = "listen.consul = '127.0.0.1:0'\nlisten.dns = '127.0.0.1:0'\n";
 const SERVFAIL: Result<Vec<u8>, u8> = Err(2);
 const NXDOMAIN: Result<Vec<u8>, u8> = Err(3);
-
-fn dns_of(daemon: &Daemon) -> SocketAddr {
-    daemon.log.until(" dns=").rsplit('=').next().unwrap().trim().parse().unwrap()
-}
-
-fn question(name: &str) -> Vec<u8> {
-    let labels = name.split('.').chain(["service", "consul", ""]);
-    let labels = labels.flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
-    [0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0].into_iter().chain(labels).chain([0, 1, 0, 1]).collect()
-}
-
-/// Returns the last byte of each address of `NAME.service.consul`, or the response code.
-fn dig(daemon: &Daemon, name: &str) -> Result<Vec<u8>, u8> {
-    let (socket, asked, mut response) = (UdpSocket::bind("127.0.0.1:0").unwrap(), question(name), [0; 512]);
-    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-    socket.send_to(&asked, dns_of(daemon)).unwrap();
-    let length = socket.recv(&mut response).unwrap();
-    let mut found: Vec<u8> = response[asked.len()..length].chunks_exact(16).map(|record| record[15]).collect();
-    found.sort_unstable();
-    if response[3] == 0 { Ok(found) } else { Err(response[3]) }
-}
-
-#[track_caller]
-fn until_dig(daemon: &Daemon, name: &str, wanted: Result<Vec<u8>, u8>) {
-    eventually(&format!("{name} is {wanted:?}"), || (dig(daemon, name) == wanted).then_some(()));
-}
 
 #[track_caller]
 fn put(consul: &Consul, path: &str, body: Value, status: u16) -> String {

@@ -12,6 +12,7 @@ pub mod cli;
 pub mod cluster;
 pub mod consul;
 pub mod daemon;
+pub mod dns;
 pub mod hostile;
 pub mod http;
 pub mod msgpack;

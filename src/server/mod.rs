@@ -80,7 +80,7 @@ use self::dns::Dns;
 use self::enrolment::Enrolled;
 use self::forwarding::Forwarding;
 use self::io::Settings;
-use self::lookups::last::ServerResults;
+use self::lookups::Lookups;
 use self::outputs::Outputs;
 use self::peers::Peers;
 use self::peers::keyring::KeyManager;
@@ -126,9 +126,9 @@ pub struct Server {
     // Streams.
     streams: ServedStreams,
     stalls: StallDetector,
-    // DNS.
+    // Services.
     dns: Dns,
-    dns_results: ServerResults,
+    lookups: Lookups,
     // The fleet.
     leader: Leader,
     tasks: LeaderTasks,
@@ -204,7 +204,7 @@ impl Server {
             streams: ServedStreams::new(events),
             stalls: StallDetector::default(),
             dns: Dns::default(),
-            dns_results: ServerResults::default(),
+            lookups: Lookups::default(),
             leader: Leader::new(settings.shares_log),
             tasks: leader_tasks(&settings),
             quotas: QuotaMonitor::default(),

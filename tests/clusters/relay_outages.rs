@@ -2,9 +2,11 @@
 
 use std::fs;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::rig::cluster::{Cluster, Shape};
+use crate::rig::consul::Consul;
+use crate::rig::dns::{dig, until_dig};
 use crate::rig::{Daemon, HttpClient, Setup, eventually};
 
 /// Returns the configuration of an agent that knows only this server, and publishes the service `db`.
@@ -46,6 +48,41 @@ fn lookups_outlive_the_quorum_and_the_last_server() {
     agent.setup.clone().config(&off);
     agent.reload();
     assert_eq!(get("/v1/service/db").status, 500);
+}
+
+#[test]
+fn dns_gives_the_address_of_the_newest_follower_when_the_leader_is_killed() {
+    let dns = "listen.dns = '127.0.0.1:0'";
+    let mut cluster = Cluster::start(Shape { top: format!("{dns}\nrpc.hold_timeout = '1s'"), ..Shape::of(3) });
+    let leader = cluster.until_leader();
+    let [lagging, newest] = cluster.running_but(leader)[..] else { panic!("three servers run") };
+    let agent =
+        Setup::new(&agent_config(cluster.daemon(leader), &format!("{dns}\nlisten.consul = '127.0.0.1:0'"))).start();
+    let register = |address: &str| {
+        let body = json!({ "Name": "web", "Port": 80, "Address": address }).to_string();
+        assert_eq!(Consul::of(&agent).request("PUT", "agent/service/register", body).status, 200);
+    };
+    register("192.0.2.1");
+    until_dig(&agent, "web", Ok(vec![1]));
+    until_dig(cluster.daemon(lagging), "web", Ok(vec![1]));
+
+    cluster.net.mute(leader, lagging);
+    register("192.0.2.2");
+    let stale = || HttpClient::dial(cluster.http(newest)).get("/v1/service/web?stale").json();
+    eventually("the new address", || (stale()[0]["Address"] == "192.0.2.2").then_some(()));
+    // The followers still hear each other, but the agent and the lagging server ask before an election can end.
+    cluster.kill(leader);
+    let dig_both = |server: &Daemon| {
+        std::thread::scope(|scope| {
+            [&agent, server].map(|daemon| scope.spawn(move || dig(daemon, "web"))).map(|asked| asked.join().unwrap())
+        })
+    };
+    assert_eq!(dig_both(cluster.daemon(lagging)), [Ok(vec![2]), Ok(vec![2])]);
+
+    cluster.kill(newest);
+    assert_eq!(dig_both(cluster.daemon(lagging)), [Ok(vec![2]), Ok(vec![2])]);
+    let plain = HttpClient::dial(cluster.http(lagging)).get("/v1/service/web");
+    assert_eq!(plain.status, 500, "a server gives HTTP no old result: {}", plain.text());
 }
 
 #[test]

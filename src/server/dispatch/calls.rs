@@ -31,6 +31,7 @@ use crate::server::context::{Next, context};
 use crate::server::forwarding::{SessionOpenResult, count_node_session, node_proof};
 use crate::server::io::Output;
 use crate::server::io::work::AppliedWrite;
+use crate::server::lookups;
 use crate::server::report::top;
 use crate::server::tables::calls::{ExpiredWait, Origin, Phase, Step};
 use crate::server::tables::parked::Query;
@@ -139,7 +140,7 @@ impl Server {
                 if self.intercept_registration(now, id) {
                     return;
                 }
-                self.watch_lookup(now, id);
+                self.watch_lookup(now, id, lookups::END_AFTER);
                 self.route_call(now, id);
             }
             Some(HttpWork::Stream(call)) => self.with_streams(now, |streams, cx| streams.begin_http(cx, conn, call)),
@@ -360,9 +361,7 @@ impl Server {
             self.health.outages.on_abandoned(now, active, &self.settings.region);
         }
         audit::abandoned(context!(self, now), id);
-        if let Some(relay) = &mut self.relay {
-            relay.lookups.forget(id);
-        }
+        self.lookups.forget(id);
         self.abandon_registration(now, id);
         self.parking.unpark(context!(self, now), id);
         accounting::abandoned(context!(self, now), id);
@@ -394,7 +393,10 @@ impl Server {
         if self.relay.is_some() && self.intercept_relay_answer(now, id, (result, code.kind)) {
             return;
         }
-        if self.intercept_lookup_answer(now, id, (result, code)) || self.intercept_service_rights(now, id, result) {
+        if let Some(next) = self.lookups.on_answer(context!(self, now), &mut self.forwarding, id, (result, code)) {
+            return self.advance_call(now, id, next);
+        }
+        if self.intercept_service_rights(now, id, result) {
             return;
         }
         let shared = match result {

@@ -1,14 +1,11 @@
-//! Drives the DNS port: passes it its messages, routes its reads, and finds old results for those that fail.
+//! Drives the DNS port: passes it its messages, and routes its reads.
 
-use std::sync::Arc;
-
-use crate::api::outcome::{Outcome, Reply, ReplyResult};
+use crate::api::outcome::ReplyResult;
 use crate::base::id::{CallId, ConnId};
 use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::context::context;
-use crate::server::context::leader::Standing;
-use crate::server::dns::{Client, NewToken};
+use crate::server::dns::{Client, NewToken, OLD_AFTER};
 use crate::server::io::Token;
 use crate::wire::class::ErrorKind;
 
@@ -36,7 +33,7 @@ impl Server {
     pub(super) fn on_dns_message(&mut self, now: Instant, client: Client, bytes: &[u8]) {
         self.check_dns_token(now);
         if let Some(id) = self.dns.on_message(context!(self, now), client, bytes) {
-            self.watch_lookup(now, id);
+            self.watch_lookup(now, id, OLD_AFTER);
             self.route_call(now, id);
         }
     }
@@ -60,58 +57,20 @@ impl Server {
             self.dns.new_token = None;
             return;
         }
-        // A relay has kept or dropped the result already.
-        let query = self.dns.query_of(id).filter(|_| self.relay.is_none());
-        let body = match result {
-            ReplyResult::Body(body) => {
-                if let Some(query) = &query {
-                    self.dns_results.store(context!(self, now), query, body);
-                }
-                Some(Arc::clone(body))
-            }
-            _ if kind.rejects_token() => {
-                query.iter().for_each(|query| self.dns_results.refuse(query));
-                // A token that has ended finds nothing, so any valid one is better.
-                if kind != ErrorKind::Denied {
-                    self.dns.found.clear();
-                }
-                return self.dns.finish(context!(self, now), id, None, true);
-            }
-            _ => self.old_dns_result(now, id),
-        };
-        self.dns.finish(context!(self, now), id, body.as_deref(), false);
+        // A token that has ended finds nothing, so any valid one is better.
+        if kind.rejects_token() && kind != ErrorKind::Denied {
+            self.dns.found.clear();
+        }
+        let body = if let ReplyResult::Body(body) = result { Some(&**body) } else { None };
+        self.dns.finish(context!(self, now), id, body, kind.rejects_token());
     }
 
     pub(super) fn on_dns_due(&mut self, now: Instant, read_until: Instant) {
         self.check_dns_token(now);
         self.dns.streams.close_idle(context!(self, now));
-        while let Some((id, is_over)) = self.dns.pop_due(read_until) {
-            let old = self.old_dns_result(now, id);
-            if is_over {
-                self.abandon(now, id);
-                self.dns.finish(context!(self, now), id, old.as_deref(), false);
-            } else {
-                self.dns.on_late(context!(self, now), id, old);
-            }
+        while let Some(id) = self.dns.pop_due(read_until) {
+            self.abandon(now, id);
+            self.dns.finish(context!(self, now), id, None, false);
         }
-    }
-
-    /// Returns the last result of a read. A server takes that of its own replica if it is newer.
-    fn old_dns_result(&mut self, now: Instant, id: CallId) -> Option<Arc<[u8]>> {
-        let query = self.dns.query_of(id)?;
-        if let Some(relay) = &self.relay {
-            return relay.lookups.last_result(context!(self, now), &query);
-        }
-        if self.leader.standing != Standing::Member {
-            return None;
-        }
-        // The handler also checks that the token is still valid.
-        let Outcome::Reply(Reply { result: ReplyResult::Body(body), .. }) = self.run_light(now, &query, true) else {
-            return None;
-        };
-        if !self.leader.diverged && !self.forwarding.known_leader(context!(self, now)).is_barred {
-            self.dns_results.store(context!(self, now), &query, &body);
-        }
-        self.dns_results.get(context!(self, now), &query)
     }
 }

@@ -76,7 +76,10 @@ impl Server {
             self.outputs.metrics.set(id, value as f64);
         }
         match &self.relay {
-            Some(relay) => relay.count(&mut self.outputs.metrics),
+            Some(relay) => {
+                relay.count(&mut self.outputs.metrics);
+                self.lookups.count(&mut self.outputs.metrics);
+            }
             None => {
                 set_service_gauges(&mut self.outputs.metrics, &state);
                 let fill = data_fill(&state, &self.ctx);

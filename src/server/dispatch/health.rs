@@ -74,6 +74,7 @@ impl Server {
             peers: &self.peers,
             forwarding: &self.forwarding,
             relay: self.relay.as_ref(),
+            lookups: &self.lookups,
             backups_fail: self.tasks.backups.is_failing(),
             keys: [self.tasks.reencryption.condition(), self.keys.files.condition()],
         };

@@ -50,6 +50,7 @@ use super::conns::rechecks;
 use super::context::context;
 use super::dns::Client;
 use super::io::{ClusterOutput, Input, Listener, Output, Reload, Work};
+use super::lookups::Lookups;
 use super::peers::Peers;
 use super::relay::role::RelayRole;
 use super::report::stats;
@@ -173,7 +174,6 @@ impl Server {
         let goes_on = self.parking.has_work() || self.streams.has_pending_notifications();
         let [heartbeats, ends, sessions, reencryption, backups, purge] = self.tasks.deadlines();
         let [links, servers, members, other_keys, snapshots] = self.peers.deadlines();
-        let lookups = self.relay.as_ref().and_then(|relay| relay.lookups.next());
         let renewal = self.enrolled.as_ref().and_then(|enrolled| enrolled.renewer.next());
         let [draining, handing_over] = self.shutdown.deadlines();
         let [discovery, node_sessions, server_rules, agent] =
@@ -182,7 +182,7 @@ impl Server {
             ("listening", self.stalls.next()),
             ("wake-ups", goes_on.then_some(Instant::ZERO)),
             ("connections", self.conns.table.poll_timeout().into_iter().chain(self.budget.next()).min()),
-            ("calls", self.calls.next().into_iter().chain(lookups).chain(self.dns.next()).min()),
+            ("calls", self.calls.next().into_iter().chain(self.lookups.next()).chain(self.dns.next()).min()),
             ("sources", self.streams.next()),
             heartbeats,
             ends,
@@ -315,7 +315,7 @@ impl Server {
         self.with_peers(now, |peers, cx| peers.on_due(cx, read_until));
         self.drain_after_handover(now);
         self.on_forwarding_due(now);
-        self.on_lookups_due(now);
+        self.on_lookups_due(now, read_until);
         self.on_dns_due(now, read_until);
         self.with_relay(now, RelayRole::on_due);
         self.on_budget_due(now);
@@ -341,6 +341,9 @@ impl Server {
         if let Some((old, new)) = self.settings.relay.as_mut().zip(reload.relay) {
             if old.token != new.token && self.forwarding.accepted_token.is_none() {
                 self.forwarding.stamps.token_changed();
+            }
+            if !new.stale_lookups {
+                self.lookups = Lookups::default();
             }
             *old = new;
             self.with_relay(now, RelayRole::reload);

@@ -125,12 +125,14 @@ impl Server {
                 let next = self.top_calls.on_answer(context!(self, now), id, to, how);
                 self.advance_call(now, id, next);
             }
+            (Purpose::Lookup, how) => {
+                self.lookups.on_result(context!(self, now), &mut self.forwarding, (ticket, to), how)
+            }
             (Purpose::Probe, how) => self.health.outages.on_probed(now, how.answer().is_ok()),
             (
                 purpose @ (Purpose::Table(_)
                 | Purpose::Liveness
                 | Purpose::Rules
-                | Purpose::Lookup
                 | Purpose::Search
                 | Purpose::NodeSession(..)
                 | Purpose::Agent),

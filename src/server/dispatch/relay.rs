@@ -43,6 +43,7 @@ impl Server {
                     }
                 }
                 RelayEvent::TableChecked => {}
+                RelayEvent::ClusterChanged => self.lookups.clear(),
             }
             self.health.check_soon();
         }

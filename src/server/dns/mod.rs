@@ -1,6 +1,6 @@
 //! The DNS questions that wait for a read of their service. [`crate::api::dns`] has the zone and the wire format.
 //!
-//! Concurrent questions share one read, which is a call like any other.
+//! Concurrent questions share one read, which is a lookup like any other. [`super::lookups`] finds its old results.
 //!
 //! **Invariant:** only the leader's reply causes NXDOMAIN. An old result answers the questions for which it has
 //! instances, and the others end in SERVFAIL.
@@ -32,8 +32,9 @@ use super::tables::calls::Origin;
 use super::tables::parked::Query;
 use super::usage::Usage;
 
-/// Time after which an old result stands in for a read, and after which the read is given up.
-const OLD_AFTER: Duration = Duration::from_millis(300);
+/// The time limit of a lookup, after which an old result stands in for the leader's.
+pub(super) const OLD_AFTER: Duration = Duration::from_millis(300);
+/// Time after which a read is given up.
 const READ_LIMIT: Duration = Duration::from_secs(2);
 /// Maximum number of questions that wait, and of reads.
 const WAITING_MAX: usize = 1024;
@@ -55,7 +56,6 @@ pub(super) enum Client {
 
 struct Read {
     service: String,
-    query: Query,
     started_at: Instant,
     /// The old result, once the read is late.
     old: Option<Arc<[u8]>>,
@@ -116,10 +116,6 @@ impl Dns {
         self.waiting == 0
     }
 
-    pub(super) fn query_of(&self, id: CallId) -> Option<Query> {
-        Some(self.reads.get(&id)?.query.clone())
-    }
-
     /// Handles a message. Returns a new call, which must be routed.
     pub(super) fn on_message(&mut self, cx: &mut ServerContext<'_>, client: Client, bytes: &[u8]) -> Option<CallId> {
         let transport = match client {
@@ -157,32 +153,29 @@ impl Dns {
         }
         let query = query(cx.settings, &cx.settings.dns_token, service.clone());
         let fields = RouteFields { region: cx.settings.region.clone(), ..RouteFields::default() };
-        let id = cx.calls.begin(cx.now, Origin::Dns, query.clone(), fields, None);
-        self.timers.set(cx.now + OLD_AFTER, id);
+        let id = cx.calls.begin(cx.now, Origin::Dns, query, fields, None);
+        self.timers.set(cx.now + READ_LIMIT, id);
         self.by_service.insert(service.clone(), id);
-        self.reads.insert(id, Read { service, query, started_at: cx.now, old: None, waiting: vec![asked] });
+        self.reads.insert(id, Read { service, started_at: cx.now, old: None, waiting: vec![asked] });
         Some(id)
     }
 
-    /// Returns a read that is late, and whether its time is up. It needs [`Dns::on_late`] or [`Dns::finish`].
-    pub(super) fn pop_due(&mut self, now: Instant) -> Option<(CallId, bool)> {
-        let (_, id) = self.timers.pop_due(now)?;
-        Some((id, now >= self.reads.get(&id)?.started_at + READ_LIMIT))
+    /// Returns a read whose time is up. It needs [`Dns::finish`].
+    pub(super) fn pop_due(&mut self, now: Instant) -> Option<CallId> {
+        self.timers.pop_due(now).map(|(_, id)| id)
     }
 
-    /// Answers from an old result, if there is one, until the read ends.
-    pub(super) fn on_late(&mut self, cx: &mut ServerContext<'_>, id: CallId, old: Option<Arc<[u8]>>) {
+    /// Answers from an old result until the read ends, or a newer one takes its place.
+    pub(super) fn on_old_result(&mut self, cx: &mut ServerContext<'_>, id: CallId, old: Arc<[u8]>) {
         let Some(mut read) = self.reads.remove(&id) else { return };
-        self.answer_from(cx, &mut read, old.as_deref());
-        self.timers.set(read.started_at + READ_LIMIT, id);
-        self.reads.insert(id, Read { old, ..read });
+        self.answer_from(cx, &mut read, Some(&old));
+        self.reads.insert(id, Read { old: Some(old), ..read });
     }
 
     /// Ends a read with its result or an old one, if any.
     pub(super) fn finish(&mut self, cx: &mut ServerContext<'_>, id: CallId, result: Option<&[u8]>, is_denied: bool) {
         let Some(mut read) = self.reads.remove(&id) else { return };
         self.by_service.remove(&read.service);
-        self.timers.cancel(read.started_at + OLD_AFTER, id);
         self.timers.cancel(read.started_at + READ_LIMIT, id);
         self.answer_from(cx, &mut read, result);
         self.waiting -= read.waiting.len();

@@ -72,7 +72,7 @@ impl ActiveCall {
 }
 
 impl Forwarding {
-    /// Returns a request that a relay makes for a caller, and that any server judges as that caller's own. Returns
+    /// Returns a request that this process makes for a caller, and that any server judges as that caller's own. Returns
     /// `None` if the caller's certificate rules it out.
     pub(in crate::server) fn request_as(
         &self,

@@ -88,7 +88,7 @@ pub(super) enum Purpose {
     NodeSession(Arc<str>, ConnId),
     /// This relay's inquiry about the rules of its servers.
     Rules,
-    /// This relay's stale read for a lookup of services, or its query about the lookup's token.
+    /// A stale read for a lookup of services, or a relay's query about the lookup's token.
     Lookup,
     /// A ping that shows whether the server that blocking queries have moved to answers.
     MovePing,

@@ -208,11 +208,6 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Whether this is a relay with `relay.stale_lookups`.
-    pub(crate) fn answers_stale_lookups(&self) -> bool {
-        self.relay.as_ref().is_some_and(|relay| relay.stale_lookups)
-    }
-
     /// Returns the settings that follow from the configuration alone.
     ///
     /// Fields that need the host, a file or a bound socket are left empty for the caller: the server's identity and

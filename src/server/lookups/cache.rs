@@ -72,7 +72,8 @@ impl Cache {
     /// Stores a result. Returns `false` instead if it is older than the stored one.
     ///
     /// `current_at` is a time at which the leader's state was no newer than the result. It lets the index fall, as
-    /// after a restore at Nomad.
+    /// after a restore at Nomad. In case the leader never answers in time, any server that has a leader may lower the
+    /// index of an expired result.
     pub(super) fn store(
         &mut self,
         now: Instant,
@@ -83,7 +84,11 @@ impl Cache {
     ) -> bool {
         let most_bytes = BYTES_MAX.min(portions::LOOKUPS.of(memory_bytes));
         let (key, index) = (request.key, listing.meta.index);
-        let is_newer = |old: &Entry| old.index > index && current_at.is_none_or(|at| at <= old.stored_at);
+        let has_fallen = |old: &Entry| {
+            current_at.is_some_and(|at| at > old.stored_at)
+                || (listing.meta.known_leader && now.since(old.stored_at) >= AGE_MAX)
+        };
+        let is_newer = |old: &Entry| old.index > index && !has_fallen(old);
         if self.entries.get(&key).is_some_and(is_newer) {
             return false;
         }

@@ -1,17 +1,20 @@
 //! The calls that keep the cache usable: stale reads, and queries for the expiry of tokens.
 //!
 //! Equal lookups share a stale read, and it outlives them. On a link that is too slow for any answer to arrive in time,
-//! it is what refreshes the cache.
+//! it is what refreshes the cache. A server also reads its own replica, which shows whether the token is still valid.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::base::time::Instant;
 use crate::forward::deadline::Deadline;
 use crate::forward::outbound::{OutboundResult, Ticket};
 use crate::forward::retry::told;
+use crate::server::calls::handlers;
 use crate::server::context::ServerContext;
+use crate::server::context::leader::Standing;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::wire::body::query::{GenericRequest, QueryOptions, TOKEN_INDEX};
 use crate::wire::class::ErrorCode;
@@ -56,37 +59,51 @@ impl Reads {
         self.reading.range((key, Arc::default())..).next().is_some_and(|((other, _), _)| *other == key)
     }
 
-    /// Whether no server that has a stale read for this key has sent a byte since.
-    pub(super) fn are_all_silent(&self, cx: &ServerContext<'_>, key: Key) -> bool {
-        let mut reads = self.reading.range((key, Arc::default())..).take_while(|((other, _), _)| *other == key);
-        reads.all(|((_, to), sent_at)| cx.conns.received_at(to) <= *sent_at)
-    }
-
-    /// Sends a stale read to the server `to`, unless it has that one already.
+    /// Sends a stale read to the server `to`, unless it has that one already. Returns the time at which it was sent.
     pub(super) fn read(
         &mut self,
         cx: &mut ServerContext<'_>,
         forwarding: &mut Forwarding,
         request: &Arc<Request>,
-        to: Arc<str>,
-    ) {
+        to: &Arc<str>,
+    ) -> Option<Instant> {
+        let row = (request.key, Arc::clone(to));
+        if let Some(sent_at) = self.reading.get(&row) {
+            return Some(*sent_at);
+        }
         let with_index =
             |index: u64| replace_fields(&request.stale.body, &[TOKEN_INDEX], &[(TOKEN_INDEX, index.to_bytes())]);
         let body = self.cache.token_index(request.key.credentials).and_then(with_index);
-        let (row, call) =
-            ((request.key, to), (request.stale.method.name, body.as_deref().unwrap_or(&request.stale.body)));
-        if !self.reading.contains_key(&row)
-            && let Some(ticket) = self.send(cx, forwarding, &row.1, request, call)
-        {
-            self.calls.insert(ticket, Call::Read(Arc::clone(request)));
-            self.reading.insert(row, cx.now);
-        }
+        let call = (request.stale.method.name, body.as_deref().unwrap_or(&request.stale.body));
+        let ticket = self.send(cx, forwarding, to, request, call)?;
+        self.calls.insert(ticket, Call::Read(Arc::clone(request)));
+        self.reading.insert(row, cx.now);
+        Some(cx.now)
     }
 
-    /// Finds out when the request's token expires, if the cache needs to know.
+    /// Stores the result of a server's own replica. Returns whether the replica accepts the token, which a server must
+    /// know each time that it shows an old result.
+    pub(super) fn read_replica(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        forwarding: &Forwarding,
+        request: &Request,
+    ) -> bool {
+        let outcome = (cx.leader.standing == Standing::Member).then(|| handlers::run_light(cx, &request.stale, true));
+        let Some(Outcome::Reply(Reply { result: ReplyResult::Body(body), .. })) = outcome else { return false };
+        let is_trusted = !cx.leader.diverged && !forwarding.known_leader(cx).is_barred;
+        if let Some(listing) = Listing::parse(body).filter(|listing| is_trusted && !listing.is_uninformed()) {
+            self.cache.store(cx.now, request, &listing, None, cx.settings.memory_bytes);
+        }
+        self.cache.set_expiry(request.key.credentials, Expiry::Never, cx.notified_api_index);
+        true
+    }
+
+    /// Finds out when the request's token expires, if a relay's cache needs to know.
     pub(super) fn verify(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding, request: &Arc<Request>) {
         let credentials = request.key.credentials;
-        if !self.cache.needs_expiry(credentials) || self.verifying.contains_key(&credentials) {
+        if !cx.settings.is_relay() || !self.cache.needs_expiry(credentials) || self.verifying.contains_key(&credentials)
+        {
             return;
         }
         if request.options.auth_token.is_empty() && request.stale.caller.tls_names.is_none() {
@@ -124,7 +141,7 @@ impl Reads {
         request: &Request,
         call: (&str, &[u8]),
     ) -> Option<Ticket> {
-        if self.calls.len() >= CALLS_MAX {
+        if self.calls.len() >= CALLS_MAX || cx.leader.awaits_admission {
             return None;
         }
         let outgoing = forwarding.request_as(cx, &request.stale.caller, &request.options.region, call)?;

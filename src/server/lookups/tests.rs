@@ -49,6 +49,17 @@ fn results_need_a_known_token_and_end_by_size_and_age() {
 }
 
 #[test]
+fn a_stale_read_lowers_the_index_only_of_an_expired_result_and_only_with_a_leader() {
+    let (mut cache, request) = (Cache::default(), request(0, None));
+    let mut store = |seconds, index, known_leader| {
+        let listing = Listing::parse(QueryMeta { index, known_leader, ..QueryMeta::default() }.to_shared()).unwrap();
+        cache.store(at(seconds), &request, &listing, None, usize::MAX)
+    };
+    assert!(store(0, 12, true));
+    assert_eq!([store(3599, 8, true), store(3600, 8, false), store(3600, 8, true)], [false, false, true]);
+}
+
+#[test]
 fn a_signed_identity_expires_even_if_the_calendar_is_behind() {
     let reply = WhoAmIResponse { identity: Some(AuthenticatedIdentity::default()), ..Default::default() }.to_bytes();
     let expiry = |claims: &str| Expiry::of(&format!("a.{}.c", base64url(claims.as_bytes())), &reply, at(0), WALL);

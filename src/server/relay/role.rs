@@ -9,7 +9,7 @@ use crate::forward::outbound::{OutboundResult, Ticket};
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::io::Settings;
-use crate::server::lookups::{Lookups, Reach};
+use crate::server::lookups::Reach;
 
 use super::agent::{Links, NodeAgent};
 use super::discovery::Discovery;
@@ -26,6 +26,8 @@ pub(in crate::server) enum RelayEvent {
     RulesChecked,
     /// A query for the table of servers has ended, which may change the relay's health.
     TableChecked,
+    /// The servers belong to another cluster than before.
+    ClusterChanged,
 }
 
 /// The state that a relay has and a server lacks.
@@ -33,7 +35,6 @@ pub(in crate::server) enum RelayEvent {
 pub(in crate::server) struct RelayRole {
     pub(in crate::server) discovery: Discovery,
     pub(in crate::server) server_rules: ServerRules,
-    pub(in crate::server) lookups: Lookups,
     pub(in crate::server) node_sessions: NodeSessions,
     pub(in crate::server) node_methods: NodeMethods,
     pub(in crate::server) agent: NodeAgent,
@@ -46,7 +47,6 @@ impl RelayRole {
         settings.relay.as_ref().map(|relay| RelayRole {
             discovery: Discovery::starting(now, &relay.servers, relay.known_servers.clone()),
             server_rules: ServerRules::default(),
-            lookups: Lookups::default(),
             node_sessions: NodeSessions::default(),
             node_methods: NodeMethods::default(),
             agent: NodeAgent::new(now, settings),
@@ -116,7 +116,7 @@ impl RelayRole {
                     self.events.push_back(RelayEvent::TableChecked);
                 }
                 if std::mem::take(&mut self.discovery.has_changed_cluster) {
-                    self.lookups.clear();
+                    self.events.push_front(RelayEvent::ClusterChanged);
                 }
             }
             Purpose::Search => {
@@ -129,7 +129,6 @@ impl RelayRole {
                 let has_changed = self.discovery.on_probed(cx, forwarding, to, how);
                 self.events.extend(has_changed.then_some(RelayEvent::ServersChanged));
             }
-            Purpose::Lookup => self.lookups.on_result(cx, forwarding, (ticket, to), how),
             Purpose::Rules => {
                 self.server_rules.on_answer(cx, forwarding, how.answer());
                 self.events.push_back(RelayEvent::RulesChecked);
@@ -144,9 +143,6 @@ impl RelayRole {
 
     /// Adopts the reloaded settings.
     pub(in crate::server) fn reload(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) {
-        if !cx.settings.answers_stale_lookups() {
-            self.lookups = Lookups::default();
-        }
         self.discovery.set_configured(cx.settings.relay_servers());
         self.discovery.begin_search(cx.now);
         self.discovery.remember(cx, forwarding.fronts_nomad());
@@ -157,7 +153,6 @@ impl RelayRole {
     /// Sets the relay's gauges.
     pub(in crate::server) fn count(&self, metrics: &mut Metrics) {
         metrics.set(Id::RelayNodes, self.node_sessions.len() as f64);
-        self.lookups.count(metrics);
         self.agent.count(metrics);
     }
 }

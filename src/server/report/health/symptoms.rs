@@ -12,6 +12,7 @@ use crate::base::time::Instant;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::Forwarding;
 use crate::server::io::{ProcessStats, TlsStatus};
+use crate::server::lookups::Lookups;
 use crate::server::peers::Peers;
 use crate::server::relay::role::RelayRole;
 use crate::server::tasks::liveness;
@@ -53,6 +54,7 @@ pub(in crate::server) struct Subjects<'a> {
     pub(in crate::server) peers: &'a Peers,
     pub(in crate::server) forwarding: &'a Forwarding,
     pub(in crate::server) relay: Option<&'a RelayRole>,
+    pub(in crate::server) lookups: &'a Lookups,
     pub(in crate::server) backups_fail: bool,
     /// The conditions of re-encryption and of the key files.
     pub(in crate::server) keys: [Option<Condition>; 2],
@@ -168,7 +170,7 @@ impl Observations {
         symptoms.extend(subjects.peers.clock_condition().map(|clocks| Symptom::IfLasting(clocks.name, clocks)));
         symptoms.extend(self.database(cx));
         if let Some(relay) = subjects.relay {
-            symptoms.extend(relay.lookups.condition(cx.now).map(Symptom::Certain));
+            symptoms.extend(subjects.lookups.condition(cx.now).map(Symptom::Certain));
             symptoms.extend(relay.node_sessions.condition().map(|nodes| Symptom::IfLasting(nodes.name, nodes)));
             symptoms.extend(relay.agent.delay(subjects.forwarding).map(|delay| Symptom::IfLasting("agent", delay)));
         }

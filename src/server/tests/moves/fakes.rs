@@ -71,6 +71,8 @@ pub(super) struct Fakes {
     /// Everything that the relay has written to its state directory.
     pub(super) remembered: Vec<KnownServers>,
     pub(super) dials: usize,
+    /// The responses of the DNS port.
+    pub(super) datagrams: Vec<Vec<u8>>,
     conns: u64,
     received: BTreeMap<ConnId, Vec<u8>>,
     inputs: Vec<Input<'static>>,
@@ -109,6 +111,7 @@ impl Fakes {
             padding: 0,
             catalog: Catalog::default(),
             dials: 0,
+            datagrams: Vec::new(),
             conns: 0,
             received: BTreeMap::new(),
             inputs: Vec::new(),
@@ -211,6 +214,7 @@ impl Fakes {
             match output {
                 Output::Cluster(ClusterOutput::Dial { ticket, address, .. }) => self.on_dial(ticket, &address),
                 Output::RememberServers(known) => self.remembered.push(*known),
+                Output::Datagram { bytes, .. } => self.datagrams.push(bytes),
                 Output::Flush(conn) | Output::Close { conn, linger: true, .. } => {
                     while !self.relay.to_send(conn).is_empty() {
                         let bytes = self.relay.to_send(conn).to_vec();

@@ -4,12 +4,17 @@ use std::cell::Cell;
 
 use super::*;
 use crate::conn::RpcCall;
-use crate::server::io::Listener;
+use crate::server::io::{Listener, Token};
 use crate::server::tests::rig::START;
 use crate::wire::body::acl::{AclToken, AuthenticatedIdentity, WhoAmIResponse};
+use crate::wire::body::catalog::{CATALOG, Endpoints};
 use crate::wire::body::node::go_time;
 use crate::wire::body::query::QueryMeta;
 use crate::wire::body::service::ServiceByNameResponse;
+use crate::wire::msgpack::{Encoder, Fields};
+
+const MILLI: Duration = Duration::from_millis(1);
+const SERVFAIL: Option<Result<u8, u8>> = Some(Err(2));
 
 /// The state from which the scripted servers answer lookups.
 #[derive(Default)]
@@ -21,6 +26,8 @@ pub(super) struct Catalog {
     /// The token or namespace that is refused.
     refused: Option<&'static str>,
     reads: Cell<usize>,
+    /// The index of the leader's next reply, which has been on its way since then.
+    delayed_index: Cell<Option<u64>>,
 }
 
 impl Catalog {
@@ -40,10 +47,27 @@ impl Catalog {
             let identity = Some(AuthenticatedIdentity { acl_token, ..AuthenticatedIdentity::default() });
             return Some(Ok(WhoAmIResponse { identity, ..WhoAmIResponse::default() }.to_bytes()));
         }
-        let meta = QueryMeta { index: self.indexes[server], known_leader: !self.is_leaderless, ..QueryMeta::default() };
+        let index = (!query.allow_stale).then(|| self.delayed_index.take()).flatten().unwrap_or(self.indexes[server]);
+        let meta = QueryMeta { index, known_leader: !self.is_leaderless, ..QueryMeta::default() };
+        if call.method == CATALOG {
+            return Some(Ok(endpoints(&meta)));
+        }
         (meta.index > query.min_query_index)
             .then(|| Ok(ServiceByNameResponse { services: Vec::new(), meta }.to_bytes()))
     }
+}
+
+/// Returns a reply for DNS with one instance, whose address ends in the index.
+fn endpoints(meta: &QueryMeta) -> Vec<u8> {
+    let mut e = Encoder::new();
+    e.map(1 + QueryMeta::COUNT);
+    e.str(Endpoints::FIELD);
+    e.array(Endpoints::VALUES);
+    e.str(&format!("192.0.2.{}", meta.index));
+    80u16.encode(&mut e);
+    e.array(0);
+    meta.encode_fields(&mut e);
+    e.out
 }
 
 /// The response to a lookup, with its index or status.
@@ -86,6 +110,39 @@ impl Fakes {
     fn look_up(&mut self, token: &str, target: &str) -> Got {
         let conn = self.ask(token, target);
         self.got_after(conn, 2)
+    }
+
+    /// Returns a relay whose DNS port has looked up `web` with the token `dns`, at index 10.
+    fn warm_dns() -> Fakes {
+        let mut fakes = Fakes::new(false);
+        fakes.catalog.indexes = [10; 3];
+        fakes.relay.settings.dns_token = Token("dns".to_owned());
+        assert_eq!(fakes.dig("web"), Some(Ok(10)));
+        fakes
+    }
+
+    fn ask_dns(&mut self, name: &str) {
+        let mut bytes = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+        for label in name.split('.').chain(["service", "consul", ""]) {
+            bytes.push(label.len() as u8);
+            bytes.extend(label.bytes());
+        }
+        bytes.extend([0, 1, 0, 1]);
+        self.feed(Input::Datagram { peer: "127.0.0.1:4000".parse().unwrap(), bytes: &bytes });
+    }
+
+    /// Returns the last byte of the address in the DNS response that arrives within this time, or its response code.
+    fn resolved_after(&mut self, time: Duration) -> Option<Result<u8, u8>> {
+        self.wait(time);
+        let response = self.datagrams.pop()?;
+        assert!(self.datagrams.is_empty(), "one question got several responses");
+        Some(if response[3] == 0 { Ok(response[response.len() - 1]) } else { Err(response[3]) })
+    }
+
+    /// Asks a question, and waits until its read has ended.
+    fn dig(&mut self, name: &str) -> Option<Result<u8, u8>> {
+        self.ask_dns(name);
+        self.resolved_after(2 * SECOND)
     }
 }
 
@@ -146,7 +203,7 @@ fn a_blocking_query_waits_through_an_outage() {
         (fakes.catalog.is_leaderless, fakes.catalog.indexes) = (false, [11; 3]);
         fakes.script_all(Script::Works);
         assert!(matches!(fakes.got_after(conn, 10), Got::Fresh(11) | Got::Old(11)), "{script:?}");
-        assert_eq!(fakes.relay.relay.as_ref().unwrap().lookups.next(), None);
+        assert_eq!(fakes.relay.lookups.next(), None);
     }
 }
 
@@ -158,7 +215,7 @@ fn working_servers_get_one_call_for_each_lookup() {
     let conn = fakes.ask("one", "web?index=10");
     assert_eq!((fakes.got_after(conn, 200), fakes.catalog.reads.get()), (Got::Nothing, 2));
     fakes.feed(Input::Failed { conn, error: "connection reset by peer".to_owned() });
-    assert_eq!(fakes.relay.relay.as_ref().unwrap().lookups.next(), None);
+    assert_eq!(fakes.relay.lookups.next(), None);
 }
 
 #[test]
@@ -198,4 +255,91 @@ fn results_end_when_the_cluster_is_rebuilt() {
         }
         assert_eq!(fakes.look_up("one", "web"), expected);
     }
+}
+
+#[test]
+fn without_the_leader_a_lookup_gets_the_newest_result_of_any_follower() {
+    for script in [Script::Down, Script::Stalls] {
+        for indexes in [[12, 12, 12], [12, 10, 12], [12, 12, 10], [12, 11, 12], [12, 12, 11], [12, 8, 12], [12, 12, 8]]
+        {
+            for (is_dns, mut fakes) in [(true, Fakes::warm_dns()), (false, Fakes::warm(false))] {
+                (fakes.catalog.is_leaderless, fakes.catalog.indexes) = (true, indexes);
+                fakes.script(0, script);
+                if is_dns {
+                    fakes.ask_dns("web");
+                    assert_eq!(fakes.resolved_after(300 * MILLI), Some(Ok(12)), "{script:?} {indexes:?}");
+                } else {
+                    assert_eq!(fakes.look_up("one", "web"), Got::Old(12), "{script:?} {indexes:?}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn only_the_leader_takes_dns_back_in_time() {
+    let mut fakes = Fakes::warm_dns();
+    (fakes.catalog.is_leaderless, fakes.catalog.indexes) = (true, [8, 12, 9]);
+    assert_eq!(fakes.dig("web"), Some(Ok(12)));
+    fakes.catalog.indexes = [8; 3];
+    assert_eq!(fakes.dig("web"), Some(Ok(12)));
+    // A restore has lowered the index.
+    fakes.catalog.is_leaderless = false;
+    assert_eq!(fakes.dig("web"), Some(Ok(8)));
+    fakes.script_all(Script::Down);
+    assert_eq!(fakes.dig("web"), Some(Ok(8)));
+}
+
+#[test]
+fn a_reply_that_a_stale_read_has_overtaken_is_not_passed_on() {
+    let mut fakes = Fakes::warm(false);
+    fakes.script(0, Script::Stalls);
+    fakes.catalog.indexes = [12; 3];
+    let conn = fakes.ask("one", "web");
+    fakes.wait(600 * MILLI);
+    fakes.catalog.delayed_index.set(Some(10));
+    fakes.script(0, Script::Works);
+    assert_eq!((fakes.got_after(conn, 0), fakes.catalog.delayed_index.get()), (Got::Fresh(12), None));
+}
+
+#[test]
+fn a_question_that_no_old_result_answers_waits_for_the_leader() {
+    let mut fakes = Fakes::warm_dns();
+    fakes.script(0, Script::Stalls);
+    fakes.ask_dns("primary.web");
+    assert_eq!(fakes.resolved_after(600 * MILLI), None);
+    fakes.script(0, Script::Works);
+    assert_eq!(fakes.resolved_after(MILLI), Some(Err(3)));
+    fakes.script_all(Script::Down);
+    assert_eq!(fakes.dig("primary.web"), SERVFAIL);
+}
+
+#[test]
+fn a_stalled_agent_gives_stale_reads_their_time() {
+    let mut fakes = Fakes::warm_dns();
+    (fakes.catalog.is_leaderless, fakes.catalog.indexes) = (true, [12; 3]);
+    fakes.ask_dns("web");
+    fakes.now += 400 * MILLI;
+    assert_eq!(fakes.resolved_after(200 * MILLI), Some(Ok(12)));
+}
+
+#[test]
+fn dns_gets_no_result_of_another_token_or_after_a_refusal() {
+    let mut fakes = Fakes::warm_dns();
+    fakes.script_all(Script::Down);
+    assert_eq!(fakes.dig("web"), Some(Ok(10)));
+    fakes.relay.settings.dns_token = Token("other".to_owned());
+    assert_eq!(fakes.dig("web"), SERVFAIL);
+
+    let mut fakes = Fakes::warm_dns();
+    (fakes.catalog.refused, fakes.catalog.is_leaderless) = (Some("dns"), true);
+    assert_eq!(fakes.dig("web"), SERVFAIL);
+}
+
+#[test]
+fn dns_gets_no_old_result_without_stale_lookups() {
+    let mut fakes = Fakes::warm_dns();
+    fakes.relay.settings.relay.as_mut().unwrap().stale_lookups = false;
+    fakes.catalog.is_leaderless = true;
+    assert_eq!(fakes.dig("web"), SERVFAIL);
 }

@@ -3,7 +3,7 @@
 
 use holdfast::sim::{Mutant, Options, World};
 
-use crate::rig::Worlds;
+use crate::rig::{Worlds, run, try_all};
 
 const SERVICES: Worlds = Worlds { seeds: 7, of: Options::with_services, with_mutant };
 
@@ -35,6 +35,12 @@ fn programs_use_every_request_and_dns_answers() {
     for kind in ["registrations", "deregistrations", "renewals of TTLs", "failures reported", "DNS answers"] {
         assert!(report.injected.contains_key(kind), "no {kind}: {:?}", report.injected);
     }
+}
+
+// These worlds kill their leaders again and again. In the first, DNS preferred its last result to a stale read.
+#[test]
+fn dns_keeps_up_with_the_servers_that_outlive_their_leader() {
+    try_all([8, 29, 71].into_iter(), Options::with_services, run, drop);
 }
 
 /// Runs seeds with a mutant until each finding has been made. A finding is a list of parts of one violation.

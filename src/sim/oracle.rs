@@ -224,8 +224,13 @@ fn changed_vars(before: &State, after: &State) -> Vec<String> {
     paths.into_iter().filter(|path| before.get(*path) != after.get(*path)).cloned().collect()
 }
 
-/// Returns the listed instances by ID.
+/// Returns the results of the plain lookups by ID: the listed instances, or else a service's unconfirmed ones.
 pub(super) fn listed(state: &State) -> BTreeMap<String, Listed> {
+    let has_live = |one: &Instance| state.instances_beside(&one.spec.name).any(|other| other.is_listed());
+    instances_where(state, |one| one.is_listed() || (one.is_unconfirmed() && !has_live(one)))
+}
+
+fn instances_where(state: &State, is_wanted: impl Fn(&Instance) -> bool) -> BTreeMap<String, Listed> {
     let seen = |Instance { spec, node, modify_index, .. }: &Instance| Listed {
         service: spec.name.service.to_string(),
         node_id: node.id.to_string(),
@@ -234,15 +239,11 @@ pub(super) fn listed(state: &State) -> BTreeMap<String, Listed> {
         tags: spec.tags.iter().map(ToString::to_string).collect(),
         modify_index: *modify_index,
     };
-    state
-        .instances_from("")
-        .filter(|one| one.is_listed())
-        .map(|one| (one.spec.name.id.to_string(), seen(one)))
-        .collect()
+    state.instances_from("").filter(|one| is_wanted(one)).map(|one| (one.spec.name.id.to_string(), seen(one))).collect()
 }
 
 fn changed_services(before: &State, after: &State) -> Vec<String> {
-    let (before, after) = (listed(before), listed(after));
+    let [before, after] = [before, after].map(|state| instances_where(state, Instance::may_be_returned));
     let changed = before.iter().chain(&after).filter(|(id, _)| before.get(*id) != after.get(*id));
     changed.map(|(_, one)| one.service.clone()).collect()
 }

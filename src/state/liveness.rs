@@ -28,14 +28,14 @@ wire_structs! {
         contact: Contact = "t",
         /// Time that a new leader must wait longer for the agent.
         slack_secs: u64 = "s",
-        /// Date at which `contact` last changed, in nanoseconds since the Unix epoch.
+        /// Date at which the agent was heard again, fell silent or stopped, in nanoseconds since the Unix epoch.
         since: i64 = "b",
     }
 
     /// A row of the snapshot section.
     pub struct LivenessRow {
-        /// [`Instance::kept_from`](crate::state::service::Instance) of the node's instances in key order; empty if none
-        /// is kept.
+        /// For the node's instances in key order, the index in [`Kept::Listed`](crate::state::service::Kept); empty if
+        /// none has one.
         kept_from: Vec<Option<u64>> = "k",
         ..agent: AgentLiveness,
     }
@@ -100,12 +100,32 @@ impl State {
         updates: &[LivenessUpdate],
         admits: fn(&Node) -> bool,
     ) -> Applied {
+        let accepted = self.put_agents(at, updates, admits, |old, new| old == new);
+        self.follow_liveness(at, &accepted)
+    }
+
+    /// Applies `LivenessSetUnconfirmed`. A silence keeps its date when it joins or leaves a mass silence.
+    pub(super) fn set_liveness_unconfirmed(&mut self, at: EntryPosition, updates: &[LivenessUpdate]) -> Applied {
+        let is_silent = |contact| matches!(contact, Contact::Silent | Contact::MassSilent);
+        let accepted =
+            self.put_agents(at, updates, |_| true, |old, new| old == new || is_silent(old) && is_silent(new));
+        self.follow_unconfirmed(at, &accepted)
+    }
+
+    /// Writes the rows of the admitted nodes, and returns those nodes with their updates.
+    fn put_agents<'a>(
+        &mut self,
+        at: EntryPosition,
+        updates: &'a [LivenessUpdate],
+        admits: fn(&Node) -> bool,
+        keeps_date: impl Fn(Contact, Contact) -> bool,
+    ) -> Vec<(Arc<Node>, &'a LivenessUpdate)> {
         let mut accepted = Vec::new();
         for update in updates {
             let node = self.node(&update.node_id).filter(|node| node.create_index == update.node_index);
             let Some(node) = node.filter(|node| admits(node)).cloned() else { continue };
             let LivenessUpdate { contact, slack_secs, .. } = *update;
-            let unchanged = self.agent(&node.id).filter(|old| old.contact == contact);
+            let unchanged = self.agent(&node.id).filter(|old| keeps_date(old.contact, contact));
             let since = unchanged.map_or(at.date_unix_nanos, |old| old.since);
             self.liveness.put(
                 at.index,
@@ -114,7 +134,7 @@ impl State {
             );
             accepted.push((node, update));
         }
-        self.follow_liveness(at, &accepted)
+        accepted
     }
 
     /// Returns the liveness of a node's agent, if it sends pings or has published instances.
@@ -159,7 +179,8 @@ pub(super) const SECTION: Section = Section {
 };
 
 fn row_of(state: &State, agent: &AgentLiveness) -> LivenessRow {
-    let mut kept_from: Vec<_> = state.instances_on(&agent.node_id).map(|instance| instance.kept_from).collect();
+    let mut kept_from: Vec<_> =
+        state.instances_on(&agent.node_id).map(|instance| instance.kept.listed_from()).collect();
     if kept_from.iter().all(Option::is_none) {
         kept_from.clear();
     }

@@ -349,6 +349,7 @@ impl State {
             Command::ServiceDelete(name) => self.delete_instance(at, name),
             Command::LivenessSet { updates } => self.set_liveness(at, updates, Node::sends_pings),
             Command::LivenessSetAny { updates } => self.set_liveness(at, updates, |_| true),
+            Command::LivenessSetUnconfirmed { updates } => self.set_liveness_unconfirmed(at, updates),
 
             Command::AuthorityReplace(new) => self.enrolments.replace_authority(at, new),
             Command::AuthoritiesRetire => self.enrolments.retire_authorities(at),

@@ -35,6 +35,8 @@ const LOCK_BYTES: usize = 512;
 /// Memory of a service with the first tree node of its tags, and of a tag of a service, in bytes.
 pub(super) const SERVICE_BYTES: usize = 3072;
 pub(super) const TAG_BYTES: usize = 96;
+/// Memory of an unconfirmed instance's entry in the index by address, in bytes.
+pub(super) const UNCONFIRMED_BYTES: usize = 64;
 
 /// Names a row whose size can be looked up.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -474,9 +474,25 @@ commands! {
         /// The new ACL token.
         token: Box<AclToken> as boxed,
     },
+    /// Like `LivenessSetAny`, but a kept instance is unconfirmed: a lookup returns it only if it has no live one.
+    83 "NodeLivenessRequestType" LivenessSetUnconfirmed {
+        /// The agents whose liveness has changed.
+        updates: Vec<liveness::LivenessUpdate>,
+    },
 }
 
 impl Command {
+    /// Returns the updates of a command that records the liveness of node agents.
+    #[cfg(feature = "server")]
+    pub(crate) fn liveness_updates(&self) -> Option<&[liveness::LivenessUpdate]> {
+        match self {
+            Command::LivenessSet { updates }
+            | Command::LivenessSetAny { updates }
+            | Command::LivenessSetUnconfirmed { updates } => Some(updates),
+            _ => None,
+        }
+    }
+
     /// Returns the newest command that raises the API index among those up to the tag `newest`, if there is one.
     pub(crate) fn raise_index(min_index: u64, newest: u64) -> Option<Command> {
         [Command::IndexSkip { min_index }, Command::IndexRaise { min_index }]

@@ -140,6 +140,35 @@ fn registered_instances_are_checked_and_read() {
 }
 
 #[test]
+fn dead_machines_answer_only_lookups_without_a_live_instance_and_are_purged_after_keep_for() {
+    let times = "[heartbeat]\nkeep_for = '10s'\nmin_ttl = '1s'\ngrace = '2s'\npurge_after = '200ms'";
+    let server = Daemon::start(&format!("{PORTS}{times}"));
+    let start = |host: u8, service: &str, tag: &str| {
+        let (rpc, state) = (server.rpc, server.setup.folder().join(format!("state-{host}")));
+        let relay = format!("role = 'relay'\nname = 'n{host}'\nrelay.servers = ['{rpc}']\n{PORTS}");
+        let instance = format!("{{ name = '{service}', address = '192.0.2.{host}', port = 80, tags = ['{tag}'] }}");
+        Setup::new(&format!("{relay}[node]\nenabled = true\nstate_dir = {state:?}\nservice = [{instance}]")).start()
+    };
+    let mut dying = [start(1, "web", "blue"), start(2, "mail", "v1"), start(3, "billing", "v1")];
+    let green = start(4, "web", "green");
+    until_dig(&green, "web", Ok(vec![1, 4]));
+    until_dig(&green, "billing", Ok(vec![3]));
+    until_dig(&green, "mail", Ok(vec![2]));
+    server.until_metric("holdfast.heartbeat.agents", 4.0);
+
+    dying.iter_mut().for_each(Daemon::kill);
+    until_dig(&green, "web", Ok(vec![4]));
+    assert_eq!([dig(&green, "blue.web"), dig(&green, "billing")], [Ok(vec![1]), Ok(vec![3])]);
+    register(&Consul::of(&green), ("shop", 3), json!({}), 200);
+    until_dig(&green, "billing", NXDOMAIN);
+    assert_eq!(dig(&green, "blue.web"), Ok(vec![1]));
+
+    server.log.until("health condition ended: name=agents_silent");
+    assert_eq!(dig(&green, "blue.web"), NXDOMAIN);
+    server.log.until_count("node purged after heartbeat.purge_after", 3);
+}
+
+#[test]
 fn registrations_survive_a_kill_an_upgrade_and_a_restore() {
     let server = Daemon::start("").with_keys();
     let agent = start_agent(&server, PORTS);

@@ -29,6 +29,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-73", 73),
     ("4222412", 80),
     ("command-82", 82),
+    ("command-83", 83),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

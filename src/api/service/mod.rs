@@ -2,6 +2,7 @@
 
 pub(crate) mod catalog;
 mod choose;
+mod fallback;
 mod freshness;
 pub(super) mod read;
 pub(crate) mod write;

@@ -23,6 +23,7 @@ use crate::wire::body::service::{
 use crate::wire::msgpack::{Encoder, Fields, Msg, owned, shared};
 
 use super::choose::Choice;
+use super::fallback::{Fallbacks, Matches};
 use super::freshness::dated;
 
 /// An authorized query.
@@ -121,12 +122,12 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let reader = Reader::new(&args.query, state, ctx)?;
     let stub = |service: &Service| ServiceStub {
         service_name: copy(&service.name),
-        tags: service.tags.iter().filter(|(_, counts)| counts.listed > 0).map(|(tag, _)| copy(tag)).collect(),
+        tags: service.tags.iter().filter(|(_, counts)| counts.healthy() > 0).map(|(tag, _)| copy(tag)).collect(),
     };
     reader.blocking(request, ctx, &Scope::listed(reader.namespace, ""), |meta| {
         let all = reader.namespaces().into_iter().map(|namespace| NamespaceServices {
             namespace: namespace.to_owned(),
-            services: reader.services(namespace, "").filter(|service| service.counts.listed > 0).map(stub).collect(),
+            services: reader.services(namespace, "").filter(|service| service.counts.healthy() > 0).map(stub).collect(),
         });
         Ok(body(&ServiceListResponse { services: all.filter(|one| !one.services.is_empty()).collect(), meta }))
     })
@@ -143,8 +144,10 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
         let (first_namespace, first_id) = token.split_once('.').unwrap_or((token, ""));
         let from = [first_namespace, name, first_id].join("\0");
         let rows = reader.namespaces().into_iter().flat_map(|namespace| reader.instances(namespace, Some(name), &from));
-        let (mut rows, next) = page::page(&args.query, rows.filter(|instance| instance.is_listed()), |instance| {
-            page::passes(filter.as_ref(), || owned(|e| instance.encode_registration(e)))
+        let matches = |it: &Instance| page::passes(filter.as_ref(), || owned(|e| it.encode_registration(e)));
+        let mut fallbacks = Fallbacks::new(state, filter.is_some().then_some::<Matches<'_>>(&matches));
+        let (mut rows, next) = page::page(&args.query, rows, |&instance| {
+            Ok((instance.is_listed() || fallbacks.takes(instance)?) && matches(instance)?)
         })?;
         if let Some(next) = next {
             meta.next_token = format!("{}.{}", next.spec.name.namespace, next.spec.name.id);
@@ -152,7 +155,7 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
         if let Some(choice) = choice {
             choice.apply(&mut rows, |instance| &instance.spec);
         }
-        instances_reply("Services", &rows, Instance::encode_registration, &meta, (state, ctx))
+        instances_reply("Services", &rows, |row, e| row.encode_registration(e), &meta, (state, ctx))
     })
 }
 
@@ -177,10 +180,28 @@ pub(in crate::api) fn instances(request: &Request<'_>, state: &State, ctx: &Ctx)
         };
         let rows = rows.filter(|instance| instance.spec.name.service.starts_with(&query.prefix));
         let rows = page::in_order(&query, rows, |instance| instance_key(&instance.spec.name) > first);
-        let (rows, next) =
-            page::page(&query, rows, |row| page::passes(filter.as_ref(), || owned(|e| row.encode_with_health(e))))?;
+        let passes =
+            |it: &Instance, stands_in| page::passes(filter.as_ref(), || owned(|e| it.encode_with_health(stands_in, e)));
+        let matches = |it: &Instance| passes(it, it.is_unconfirmed());
+        // A node's list is no lookup of its services, so it shows what their plain lookups return.
+        let is_narrowed = filter.is_some() && node_id.is_empty();
+        let mut fallbacks = Fallbacks::new(state, is_narrowed.then_some::<Matches<'_>>(&matches));
+        let mut shown = Vec::new();
+        let (rows, next) = page::page(&query, rows, |&row| {
+            let stands_in = fallbacks.takes(row)?;
+            let is_wanted = passes(row, stands_in)?;
+            shown.extend(is_wanted.then_some((row, stands_in)));
+            Ok(is_wanted)
+        })?;
+        shown.truncate(rows.len());
         meta.next_token = next.map_or_else(String::new, |next| token_of(&instance_key(&next.spec.name)));
-        instances_reply("Instances", &rows, Instance::encode_with_health, &meta, (state, ctx))
+        instances_reply(
+            "Instances",
+            &shown,
+            |(row, stands_in), e| row.encode_with_health(*stands_in, e),
+            &meta,
+            (state, ctx),
+        )
     })
 }
 
@@ -204,17 +225,17 @@ fn summary(service: &Service) -> ServiceSummary {
     ServiceSummary {
         namespace: copy(&service.namespace),
         service_name: copy(&service.name),
-        listed: service.counts.listed as u64,
-        unlisted: service.counts.unlisted as u64,
+        listed: service.counts.healthy() as u64,
+        unlisted: service.counts.unhealthy() as u64,
         tags: service.tags.keys().map(|tag| copy(tag)).collect(),
     }
 }
 
 /// Builds a reply with a list of instances in `field`, without copying them first.
-fn instances_reply(
+fn instances_reply<T>(
     field: &str,
-    rows: &[&Arc<Instance>],
-    encode: fn(&Instance, &mut Encoder),
+    rows: &[T],
+    encode: impl Fn(&T, &mut Encoder),
     meta: &QueryMeta,
     (state, ctx): (&State, &Ctx),
 ) -> HandlerResult {

@@ -22,7 +22,7 @@ use crate::base::service::{
 use crate::state::State;
 use crate::state::acl::rules::JobCapability;
 use crate::state::node::Node;
-use crate::state::service::{Instance, NOT_FOUND, ServiceUsage};
+use crate::state::service::{Instance, Kept, NOT_FOUND, ServiceUsage};
 use crate::state::weight::Row;
 use crate::wire::body::node_agent::{AgentPublication, AgentPublicationReply, RegisteredService};
 use crate::wire::body::query::WriteMeta;
@@ -370,10 +370,10 @@ fn quoted(namespace: &str) -> String {
 }
 
 /// Returns whether an instance whose check has no result keeps its stored health. `is_stale` is true if the agent says
-/// that this health is from before an outage or a reboot. Only an instance that has stayed listed meanwhile needs no new
+/// that this health is from before an outage or a reboot. Only an instance that was kept meanwhile needs no new
 /// result.
 fn keeps_health(stored: &Instance, is_stale: bool) -> bool {
-    stored.kept_from.is_some() || (!is_stale && stored.node.contact == Contact::Heard)
+    stored.kept != Kept::No || (!is_stale && stored.node.contact == Contact::Heard)
 }
 
 /// Validates a published instance, and derives its ID.

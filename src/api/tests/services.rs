@@ -1,5 +1,7 @@
 //! Tests of the handlers of services.
 
+mod unconfirmed;
+
 use super::acl_world::*;
 use super::outcome::StreamOutcome;
 use super::*;

@@ -23,8 +23,8 @@ fn set_service_gauges(metrics: &mut Metrics, state: &State) {
     metrics.clear_labelled(Id::ServiceListed);
     for service in state.impaired_services().take(SERVICE_SERIES_MAX) {
         let labels = format!("{},{}", service.namespace, service.name);
-        metrics.set_labelled(Id::ServiceUnlisted, &labels, service.counts.unlisted as f64);
-        metrics.set_labelled(Id::ServiceListed, &labels, service.counts.listed as f64);
+        metrics.set_labelled(Id::ServiceUnlisted, &labels, service.counts.unhealthy() as f64);
+        metrics.set_labelled(Id::ServiceListed, &labels, service.counts.healthy() as f64);
     }
 }
 

@@ -31,6 +31,12 @@ impl Server {
         let state = self.current_state.load_full();
         let newest_key = state.signing_keys().last().map(|key| key.key_id.as_str());
         let active_key = self.ctx.sealer.as_ref().map(|cipher| &**cipher.active_id());
+        let supports = |tag: CommandTag| self.peers.check_all_support(&state, tag as u64).is_ok();
+        let watches_agents = matches!(input, tasks::Input::Due { .. })
+            && self.leader.leads_with_lease(now)
+            && self.space.takes_deletions()
+            && !self.shutdown.is_stopping()
+            && supports(CommandTag::LivenessSet);
         let moment = TaskContext {
             now,
             wall: self.ctx.wall,
@@ -39,11 +45,8 @@ impl Server {
             is_leader: self.leader.known.is_self,
             // Nothing may expire while its renewal would be refused.
             is_ready: self.leader.known.ready && self.space.takes_renewals(),
-            watches_agents: matches!(input, tasks::Input::Due { .. })
-                && self.leader.leads_with_lease(now)
-                && self.space.takes_deletions()
-                && !self.shutdown.is_stopping()
-                && self.peers.check_all_support(&state, CommandTag::LivenessSet as u64).is_ok(),
+            watches_agents,
+            supports_unconfirmed: watches_agents && supports(CommandTag::LivenessSetUnconfirmed),
             has_acl: self.settings.acl_enabled,
             may_reencrypt: self.ctx.is_leader && active_key == newest_key,
             conversion: (self.leader.known.is_self && !state.stores_digests())

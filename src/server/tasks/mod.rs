@@ -55,6 +55,8 @@ pub(super) struct TaskContext<'a> {
     pub(super) is_ready: bool,
     /// Whether this server answers the pings of agents, and may write what follows from them.
     pub(super) watches_agents: bool,
+    /// Whether every member supports unconfirmed instances. Set only together with `watches_agents`.
+    pub(super) supports_unconfirmed: bool,
     /// Whether ACLs are enabled.
     pub(super) has_acl: bool,
     /// Whether this server serves as the leader and encrypts with the newest key.

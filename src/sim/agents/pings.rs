@@ -18,7 +18,7 @@ impl Process {
 
     /// Checks a command that this process proposes.
     pub(in crate::sim) fn check_unlisting(&self, cx: &mut SimContext, command: &Command) {
-        let (Command::LivenessSet { updates } | Command::LivenessSetAny { updates }) = command else { return };
+        let Some(updates) = command.liveness_updates() else { return };
         for update in updates.iter().filter(|update| update.contact != Contact::Heard) {
             let was_heard =
                 self.current_state.load().agent(&update.node_id).is_some_and(|row| row.contact == Contact::Heard);

@@ -98,8 +98,8 @@ fn nodes(_: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
         for instance in state.instances_from("") {
             let why = match state.node(&instance.node.id) {
                 None => "is missing",
-                Some(_) if !instance.is_listed() => continue,
-                Some(_) if instance.kept_from.is_some() && !state.has_mass_silence() => "is kept without a reason",
+                Some(_) if !instance.may_be_returned() => continue,
+                Some(_) if !instance.is_live() && !state.has_mass_silence() => "is kept without a reason",
                 Some(node) if node.status != NodeStatus::Ready && instance.is_live() => "is not ready",
                 Some(node) if node.drain.is_some() || drained.contains(&*node.id) => "is drained",
                 Some(_) => continue,
@@ -147,6 +147,12 @@ fn replies(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
                 let mut expected: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
                 for (_, one) in listed(*index) {
                     expected.entry(one.service.clone()).or_default().extend(one.tags.iter().cloned());
+                }
+                // A lookup by the tag of an unconfirmed instance finds that instance or a live one.
+                let stored = at_index(versions, *index).into_iter().flat_map(|then| then.state.instances_from(""));
+                for one in stored.filter(|one| one.is_unconfirmed()) {
+                    let tags = one.spec.tags.iter().map(ToString::to_string);
+                    expected.entry(one.spec.name.service.to_string()).or_default().extend(tags);
                 }
                 expected == *services
             }
@@ -286,7 +292,7 @@ fn silence(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
     let writes = |version: &&Version<'_>| {
         let Step { command, touched, .. } = version.step;
         matches!(command, Command::ServicesUpdate(_))
-            || matches!(command, Command::LivenessSet { updates } | Command::LivenessSetAny { updates } if updates.iter().any(|one| one.contact == Contact::MassSilent))
+            || command.liveness_updates().is_some_and(|all| all.iter().any(|one| one.contact == Contact::MassSilent))
             || machines(case).any(|(_, id)| touched.iter().any(|one| one == id))
     };
     match versions.iter().filter(|version| period.contains(&version.at)).find(writes) {

@@ -123,7 +123,7 @@ impl State {
         if is_restored || had_mass_silence != self.has_mass_silence() {
             let end = now.saturating_add(if is_restored { RESTORE_GRACE } else { 0 });
             self.kv.ties.by_node.clone().keys().for_each(|node_id| self.review_node(node_id, end));
-        } else if let Command::LivenessSet { updates } | Command::LivenessSetAny { updates } = command {
+        } else if let Some(updates) = command.liveness_updates() {
             updates.iter().for_each(|update| self.review_node(&update.node_id, now));
         } else {
             for event in &applied.events {

@@ -34,6 +34,39 @@ impl Status {
     }
 }
 
+/// The way in which an instance outlasts a mass silence, with the index at which its agent was last heard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Kept {
+    #[default]
+    No,
+    /// The instance stays listed. Only the commands that a leader writes beside older servers do this.
+    Listed(u64),
+    /// The instance is not listed, but a lookup without a live instance returns it.
+    Unconfirmed(u64),
+}
+
+impl Kept {
+    pub(super) fn heard_index(self) -> Option<u64> {
+        match self {
+            Kept::No => None,
+            Kept::Listed(index) | Kept::Unconfirmed(index) => Some(index),
+        }
+    }
+
+    pub(in crate::state) fn listed_from(self) -> Option<u64> {
+        self.heard_index().filter(|_| matches!(self, Kept::Listed(_)))
+    }
+
+    /// Returns this value with another index.
+    pub(super) fn with_index(self, index: u64) -> Kept {
+        match self {
+            Kept::No => Kept::No,
+            Kept::Listed(_) => Kept::Listed(index),
+            Kept::Unconfirmed(_) => Kept::Unconfirmed(index),
+        }
+    }
+}
+
 /// The properties of a node that its instances depend on.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct NodeView {
@@ -48,6 +81,11 @@ pub(crate) struct NodeView {
 }
 
 impl NodeView {
+    /// Returns whether the node is ready and its agent is heard.
+    pub(super) fn is_live(&self) -> bool {
+        self.is_ready && self.contact == Contact::Heard
+    }
+
     /// Returns this view with another contact.
     pub(super) fn with(self, contact: Contact) -> NodeView {
         NodeView { contact, ..self }
@@ -84,8 +122,7 @@ pub struct Instance {
     pub(crate) since: i64,
     /// Date at which `spec` was written, in nanoseconds since the Unix epoch.
     pub(crate) reported_at: i64,
-    /// If the instance stays listed during a mass silence: the index at which its agent was last heard.
-    pub(crate) kept_from: Option<u64>,
+    pub(crate) kept: Kept,
     pub(crate) create_index: u64,
     pub(crate) modify_index: u64,
 }
@@ -130,7 +167,7 @@ impl Instance {
 
     /// Returns the status. The node's condition takes precedence over the check.
     pub(crate) fn status(&self) -> Status {
-        if (!self.node.is_ready || self.node.contact != Contact::Heard) && self.kept_from.is_none() {
+        if !self.node.is_live() && self.kept.listed_from().is_none() {
             Status::NodeDown
         } else if self.node.is_drained {
             Status::Draining
@@ -141,20 +178,34 @@ impl Instance {
         }
     }
 
-    /// Returns whether Nomad's methods show the instance.
+    /// Returns whether every lookup that selects the instance returns it.
     pub(crate) fn is_listed(&self) -> bool {
         self.status() == Status::Passing
     }
 
-    /// Returns the reason why the instance is not listed or is kept, or an empty string.
-    pub(crate) fn reason(&self) -> &str {
-        match self.status() {
-            Status::Passing if self.kept_from.is_some() => "unconfirmed: kept while many node agents are silent",
+    /// Returns whether a lookup returns the instance only if it has no live one.
+    pub(crate) fn is_unconfirmed(&self) -> bool {
+        matches!(self.kept, Kept::Unconfirmed(_))
+    }
+
+    /// Returns whether the instance is listed or unconfirmed.
+    pub(crate) fn may_be_returned(&self) -> bool {
+        self.is_listed() || self.is_unconfirmed()
+    }
+
+    /// Returns the status that a lookup shows, and the reason why the instance is not live or an empty string.
+    /// `stands_in` is true if the instance is unconfirmed and the lookup has no live one.
+    pub(crate) fn health(&self, stands_in: bool) -> (Status, &str) {
+        let status = if stands_in { Status::Passing } else { self.status() };
+        let reason = match status {
+            Status::Passing if self.kept != Kept::No => "unconfirmed: kept while many node agents are silent",
+            Status::NodeDown if self.is_unconfirmed() => "unconfirmed: only for lookups that find no live instance",
             Status::NodeDown if self.node.contact == Contact::Stopped => "the node agent has stopped",
             Status::NodeDown => "the node sends no heartbeats",
             Status::Draining => "the node was drained and has not been made eligible again",
             Status::Passing | Status::Failing => self.spec.failure.as_deref().unwrap_or_default(),
-        }
+        };
+        (status, reason)
     }
 
     /// Writes the instance as a [`ServiceRegistration`].
@@ -163,10 +214,11 @@ impl Instance {
         self.encode_registration_fields(e);
     }
 
-    /// Writes the instance as a [`ServiceInstance`].
-    pub(crate) fn encode_with_health(&self, e: &mut Encoder) {
+    /// Writes the instance as a [`ServiceInstance`], with its [`Instance::health`].
+    pub(crate) fn encode_with_health(&self, stands_in: bool, e: &mut Encoder) {
         e.map(ServiceInstance::COUNT);
-        let texts = [("NodeName", &*self.node.name), ("Status", self.status().as_str()), ("Reason", self.reason())];
+        let (status, reason) = self.health(stands_in);
+        let texts = [("NodeName", &*self.node.name), ("Status", status.as_str()), ("Reason", reason)];
         encode_texts(&texts, e);
         e.str("Since");
         e.i64(self.since);

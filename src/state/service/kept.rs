@@ -1,4 +1,5 @@
-//! Decides when a *kept* instance, which stays listed although its agent is silent, must yield to another.
+//! Decides when an instance that is [`Kept::Listed`] must yield to another. These rules belong to `LivenessSet` and
+//! `LivenessSetAny`, and must not change; `unconfirmed` has those of their successor.
 //!
 //! A tag may name a role that only one instance can have, such as `primary`. So an instance is never kept beside one
 //! that has taken one of its tags. A tag that a third, live instance has had all along is no such role.
@@ -9,12 +10,12 @@ use std::sync::Arc;
 use crate::wire::entry::liveness::LivenessUpdate;
 use crate::wire::entry::service::InstanceName;
 
-use super::{Instance, Services, instance_key, service_key};
+use super::{Instance, Kept, Services, instance_key, service_key};
 
 impl Instance {
     /// Returns whether the instance is listed without being kept.
     pub(crate) fn is_live(&self) -> bool {
-        self.is_listed() && self.kept_from.is_none()
+        self.is_listed() && self.kept == Kept::No
     }
 }
 
@@ -61,12 +62,11 @@ impl Services {
         let is_gained = |tag: &Arc<str>| old.is_some_and(|old| !old.spec.tags.contains(tag));
         let can_serve = new.spec.failure.is_none() && !new.node.is_drained;
         let begins = can_serve && old.is_none_or(|old| old.spec.failure.is_some());
-        let service = self.by_name.get(service_key(&name.namespace, &name.service).as_str());
-        if service.is_none_or(|service| service.kept == 0) || !(begins || tags.iter().any(is_gained)) {
+        if self.service_of(name).is_none_or(|service| service.kept == 0) || !(begins || tags.iter().any(is_gained)) {
             return Vec::new();
         }
         let others = self.siblings(name).filter(|other| other.node.id != new.node.id);
-        let (kept, mut live): (Vec<_>, Vec<_>) = others.partition(|other| other.kept_from.is_some());
+        let (kept, mut live): (Vec<_>, Vec<_>) = others.partition(|other| other.kept.listed_from().is_some());
         live.retain(|other| other.is_listed());
         let holders =
             |all: &[&Arc<Instance>], tag| all.iter().filter(|one| one.spec.tags.contains(tag)).take(2).count();
@@ -75,7 +75,7 @@ impl Services {
         let claims: BTreeMap<_, _> =
             unshared.map(|tag| (tag, is_gained(tag) || (begins && holders(&kept, tag) == 1))).collect();
         let yields = |one: &&Arc<Instance>| {
-            let is_successor = begins && old.is_none_or(|old| Some(old.create_index) > one.kept_from);
+            let is_successor = begins && old.is_none_or(|old| Some(old.create_index) > one.kept.listed_from());
             let is_taken = |tag| claims.get(tag).is_some_and(|is_claimed| *is_claimed || is_successor);
             one.spec.tags.iter().any(is_taken) || (one.spec.tags.is_empty() && is_successor && live.is_empty())
         };

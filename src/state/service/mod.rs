@@ -1,7 +1,8 @@
 //! The instances of services, which nodes publish.
 //!
-//! An instance is *listed* while its check passes and its node is ready, heard and not drained; `kept` has the
-//! exception. Only listed instances appear in Nomad's methods and in events.
+//! An instance is *listed* while its check passes and its node is ready, heard and not drained. Nomad's methods
+//! return only listed instances; `unconfirmed` and `kept` have the exceptions for a mass silence. Events follow the
+//! *plain* lookup of a service, which has no tag and no filter.
 //!
 //! **Invariants:** an instance's node and namespace exist; its view of the node is current; every [`Publisher`] has
 //! exactly the keys of its node's instances, and at least one; all counts match the instances.
@@ -11,6 +12,7 @@ mod instance;
 mod kept;
 pub(super) mod rows;
 mod scope;
+pub(super) mod unconfirmed;
 mod writes;
 
 use std::ops::Bound;
@@ -23,29 +25,61 @@ use crate::state::State;
 use crate::state::node::Node;
 use crate::state::table::Table;
 use crate::state::tombstones::Tombstones;
-use crate::state::weight::{SERVICE_BYTES, TAG_BYTES, Weight};
-use crate::wire::entry::service::InstanceName;
+use crate::state::weight::{SERVICE_BYTES, TAG_BYTES, UNCONFIRMED_BYTES, Weight};
+use crate::wire::entry::service::{InstanceName, InstanceSpec};
 
 use self::instance::NodeView;
-pub(crate) use self::instance::{Instance, Status};
+pub(crate) use self::instance::{Instance, Kept, Status};
 pub(crate) use self::scope::Scope;
+use self::unconfirmed::Unconfirmed;
 pub(crate) use self::writes::NOT_FOUND;
 
-/// Numbers of instances.
+/// Numbers of instances. They are narrow because each tag of each service has its own.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
-    pub(crate) listed: usize,
-    pub(crate) unlisted: usize,
+    listed: u32,
+    unconfirmed: u32,
+    others: u32,
 }
 
 impl Counts {
     /// Returns the number of all instances.
     pub(crate) fn all(self) -> usize {
-        self.listed + self.unlisted
+        self.listed as usize + self.unconfirmed as usize + self.others as usize
     }
 
-    fn of(&mut self, instance: &Instance) -> &mut usize {
-        if instance.is_listed() { &mut self.listed } else { &mut self.unlisted }
+    /// Returns the number of instances that a lookup of these instances returns.
+    pub(crate) fn healthy(self) -> usize {
+        self.listed as usize + self.stand_ins()
+    }
+
+    /// Returns the number of instances that a lookup of these instances leaves out.
+    pub(crate) fn unhealthy(self) -> usize {
+        self.all() - self.healthy()
+    }
+
+    /// Returns whether some of the instances are unconfirmed.
+    pub(crate) fn has_unconfirmed(self) -> bool {
+        self.unconfirmed > 0
+    }
+
+    /// Returns whether a lookup of these instances returns unconfirmed ones.
+    fn has_only_unconfirmed(self) -> bool {
+        self.stand_ins() > 0
+    }
+
+    fn stand_ins(self) -> usize {
+        if self.listed == 0 { self.unconfirmed as usize } else { 0 }
+    }
+
+    fn of(&mut self, instance: &Instance) -> &mut u32 {
+        if instance.is_listed() {
+            &mut self.listed
+        } else if instance.is_unconfirmed() {
+            &mut self.unconfirmed
+        } else {
+            &mut self.others
+        }
     }
 }
 
@@ -55,7 +89,7 @@ pub(crate) struct Service {
     pub(crate) namespace: Arc<str>,
     pub(crate) name: Arc<str>,
     pub(crate) counts: Counts,
-    /// Number of instances that are kept during a mass silence.
+    /// Number of instances that are [`Kept::Listed`].
     kept: usize,
     /// The occurrences of each tag, so that a list of services need not visit their instances.
     pub(crate) tags: OrdMap<Arc<str>, Counts>,
@@ -87,12 +121,15 @@ pub(super) struct Services {
     publishers: Table<Publisher>,
     /// The services by [`service_key`].
     by_name: OrdMap<Arc<str>, Service>,
-    /// For each service with an unlisted instance: whether it has a listed one, and its key.
+    /// For each service with an unhealthy instance: whether it has a healthy one, and its key.
     impaired: OrdSet<(bool, Arc<str>)>,
     /// For each service: its name in lower case, and its key.
     by_lower_name: OrdSet<(String, Arc<str>)>,
     /// Index at which the details of an instance were last set.
     details_index: Index,
+    unconfirmed: Unconfirmed,
+    /// Number of unconfirmed instances whose service has no live one. `by_status` has them as down.
+    stand_ins: usize,
     by_namespace: OrdMap<Arc<str>, ServiceUsage>,
     by_status: [usize; Status::ALL.len()],
     /// The weight of the instances, and the number of tags that the services have together.
@@ -120,7 +157,7 @@ impl Services {
             instance.spec.name.namespace = Arc::clone(&service.namespace);
             instance.spec.name.service = Arc::clone(&service.name);
             *service.counts.of(&instance) += 1;
-            service.kept += usize::from(instance.kept_from.is_some());
+            service.kept += usize::from(instance.kept.listed_from().is_some());
             for tag in &mut instance.spec.tags {
                 if let Some((shared, _)) = service.tags.get_key_value(&**tag) {
                     *tag = Arc::clone(shared);
@@ -135,6 +172,10 @@ impl Services {
         usage.tag_bytes += instance.tag_bytes();
         self.weight += instance.weight();
         self.by_status[instance.status() as usize] += 1;
+        if instance.is_unconfirmed() {
+            let InstanceSpec { port, address, .. } = &instance.spec;
+            self.unconfirmed.by_endpoint.insert((*port, Arc::clone(address), Arc::clone(&key)));
+        }
         let instance = Arc::new(instance);
         self.instances.put(index, key, Arc::clone(&instance));
         instance
@@ -144,10 +185,14 @@ impl Services {
     fn remove(&mut self, index: Index, key: &str) -> Option<Arc<Instance>> {
         let instance = self.instances.remove(index, key)?;
         self.weight -= instance.weight();
+        if instance.is_unconfirmed() {
+            let InstanceSpec { port, address, .. } = &instance.spec;
+            self.unconfirmed.by_endpoint.remove(&(*port, Arc::clone(address), Arc::<str>::from(key)));
+        }
         let name = &instance.spec.name;
         self.change_service(name, |service| {
             *service.counts.of(&instance) -= 1;
-            service.kept -= usize::from(instance.kept_from.is_some());
+            service.kept -= usize::from(instance.kept.listed_from().is_some());
             for tag in &instance.spec.tags {
                 let Some(counts) = service.tags.get_mut(tag) else { continue };
                 *counts.of(&instance) -= 1;
@@ -185,21 +230,29 @@ impl Services {
         } else if before.all() == 0 {
             self.by_lower_name.insert(lower());
         }
-        if before.unlisted > 0 {
-            self.impaired.remove(&(before.listed > 0, Arc::clone(&key)));
+        self.stand_ins = self.stand_ins + after.stand_ins() - before.stand_ins();
+        if before.unhealthy() > 0 {
+            self.impaired.remove(&(before.healthy() > 0, Arc::clone(&key)));
         }
-        if after.unlisted > 0 {
-            self.impaired.insert((after.listed > 0, key));
-        } else if after.listed == 0 {
+        if after.unhealthy() > 0 {
+            self.impaired.insert((after.healthy() > 0, key));
+        } else if after.all() == 0 {
             self.by_name.remove(&key);
         }
+    }
+
+    /// Returns the service of an instance.
+    fn service_of(&self, name: &InstanceName) -> Option<&Service> {
+        self.by_name.get(service_key(&name.namespace, &name.service).as_str())
     }
 }
 
 impl State {
     /// Estimates the memory of services, tags and metadata beyond their size in a snapshot, in bytes.
     pub(crate) fn service_overhead_bytes(&self) -> usize {
-        self.services.weight + self.services.by_name.len() * SERVICE_BYTES + self.services.service_tags * TAG_BYTES
+        let Services { weight, by_name, service_tags, unconfirmed, .. } = &self.services;
+        let index_bytes = unconfirmed.by_endpoint.len() * UNCONFIRMED_BYTES;
+        weight + by_name.len() * SERVICE_BYTES + service_tags * TAG_BYTES + index_bytes
     }
 
     /// Returns the index of the last change to any instance, or 0 if there was none.
@@ -270,7 +323,7 @@ impl State {
         self.services.by_name.range::<_, Arc<str>>(range).map(|(_, service)| service)
     }
 
-    /// Returns the services that have an unlisted instance, first those without a listed one.
+    /// Returns the services that have an unhealthy instance, first those without a healthy one.
     pub(crate) fn impaired_services(&self) -> impl Iterator<Item = &Service> {
         self.services.impaired.iter().filter_map(|(_, key)| self.services.by_name.get(key))
     }
@@ -285,9 +338,14 @@ impl State {
         self.services.by_namespace.get(namespace).copied().unwrap_or_default()
     }
 
-    /// Returns the number of instances with this status.
+    /// Returns the number of instances that have this status in plain lookups.
     pub(crate) fn instance_count(&self, status: Status) -> usize {
-        self.services.by_status[status as usize]
+        let count = self.services.by_status[status as usize];
+        match status {
+            Status::Passing => count + self.services.stand_ins,
+            Status::NodeDown => count.saturating_sub(self.services.stand_ins),
+            Status::Failing | Status::Draining => count,
+        }
     }
 }
 
@@ -295,6 +353,8 @@ impl State {
 impl State {
     /// Panics unless all data that derives from the instances and their nodes matches them.
     pub(crate) fn check_service_invariants(&self) {
+        use crate::wire::entry::liveness::Contact;
+
         let services = &self.services;
         let mut rebuilt = Services::default();
         for publisher in services.publishers.rows() {
@@ -310,6 +370,8 @@ impl State {
                 assert!(self.namespace(&instance.spec.name.namespace).is_some());
                 assert!(instance.create_index <= instance.modify_index);
                 assert!(instance.modify_index <= services.instances.index().0);
+                let can_serve = instance.spec.failure.is_none() && !instance.node.is_drained;
+                assert!(!instance.is_unconfirmed() || (can_serve && instance.node.contact == Contact::MassSilent));
                 rebuilt.insert(Index(1), Arc::clone(key), Instance::clone(instance));
             }
         }
@@ -317,5 +379,7 @@ impl State {
         assert_eq!((&services.by_name, &services.impaired), (&rebuilt.by_name, &rebuilt.impaired));
         assert_eq!(services.by_lower_name, rebuilt.by_lower_name);
         assert_eq!(services.by_namespace, rebuilt.by_namespace);
+        assert_eq!(services.unconfirmed.by_endpoint, rebuilt.unconfirmed.by_endpoint);
+        assert_eq!(services.stand_ins, self.instances_from("").filter(|instance| self.stands_in(instance)).count());
     }
 }

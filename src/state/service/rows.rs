@@ -12,7 +12,7 @@ use crate::wire::entry::service::InstanceSpec;
 use crate::wire::msgpack::{Decoder, Msg, Result as Decoded};
 use crate::wire_structs;
 
-use super::{Instance, NodeView, Publisher, Services, instance_key};
+use super::{Instance, Kept, NodeView, Publisher, Services, instance_key};
 
 wire_structs! {
     /// A node's instances.
@@ -98,7 +98,7 @@ fn restore_row(state: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {
             spec,
             node: Arc::clone(&node),
             details: None,
-            kept_from: None,
+            kept: Kept::No,
             since,
             reported_at,
             create_index,
@@ -120,8 +120,8 @@ impl Services {
         let index = self.instances.index();
         for (nth, key) in publisher.keys.clone().into_iter().enumerate() {
             let Some(old) = self.remove(index, &key) else { continue };
-            let (node, kept_from) = (Arc::clone(&node), kept_from.get(nth).copied().flatten());
-            self.insert(index, key, Instance { node, kept_from, ..Instance::clone(&old) });
+            let kept = kept_from.get(nth).copied().flatten().map_or(Kept::No, Kept::Listed);
+            self.insert(index, key, Instance { node: Arc::clone(&node), kept, ..Instance::clone(&old) });
         }
     }
 
@@ -129,8 +129,8 @@ impl Services {
     /// changed at that index.
     fn lower_indexes(&mut self, most: Index) {
         self.instances.lower_indexes(most, |row| [&mut row.create_index, &mut row.modify_index]);
-        let lowered = |row: &Instance| Instance { kept_from: Some(most.0), ..row.clone() };
-        self.instances.lower(most, |row| (row.kept_from > Some(most.0)).then(|| lowered(row)));
+        let lowered = |row: &Instance| Instance { kept: row.kept.with_index(most.0), ..row.clone() };
+        self.instances.lower(most, |row| (row.kept.heard_index() > Some(most.0)).then(|| lowered(row)));
         self.publishers.lower(most, |publisher| Some(Publisher { revision: most.0, ..publisher.clone() }));
         self.changes = Tombstones::after(most);
     }

@@ -9,7 +9,7 @@ use super::Instance;
 pub(crate) struct Scope(String);
 
 impl Scope {
-    /// Returns the scope of the listed instances of a service.
+    /// Returns the scope of the listed and the unconfirmed instances of a service.
     pub(crate) fn listed(namespace: &str, service: &str) -> Scope {
         Scope(["listed", namespace, service].join("\0"))
     }
@@ -40,7 +40,7 @@ impl Scope {
     pub(super) fn containing(instance: &Instance) -> impl Iterator<Item = Scope> {
         let (namespace, service) = (&*instance.spec.name.namespace, &*instance.spec.name.service);
         let names = [(namespace, service), (namespace, ""), ("*", service), ("*", "")];
-        let listed = names.into_iter().filter(|_| instance.is_listed());
+        let listed = names.into_iter().filter(|_| instance.may_be_returned());
         let all = names.into_iter().map(|(namespace, service)| Scope::all(namespace, service));
         listed
             .map(|(namespace, service)| Scope::listed(namespace, service))

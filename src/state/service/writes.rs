@@ -11,7 +11,7 @@ use crate::state::{Applied, State, refused};
 use crate::wire::entry::liveness::{Contact, LivenessUpdate};
 use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, ServicesUpdate};
 
-use super::{Instance, NodeView, Publisher, Scope, Services, instance_key, service_key};
+use super::{Instance, Kept, NodeView, Publisher, Scope, Services, instance_key, service_key};
 
 /// Nomad's error for an unknown instance.
 pub(crate) const NOT_FOUND: &str = "service registration not found";
@@ -24,16 +24,31 @@ struct Change<'a> {
     at: EntryPosition,
     scopes: BTreeSet<Scope>,
     events: Vec<Event>,
+    /// Keys of the instances that were written as unconfirmed. Their events depend on the end of the entry.
+    unconfirmed: BTreeSet<Arc<str>>,
+    /// For the changed services that had unconfirmed instances, by key: whether those stood in before the entry.
+    stood_in: BTreeMap<String, bool>,
 }
 
 impl<'a> Change<'a> {
     fn new(services: &'a mut Services, at: EntryPosition) -> Change<'a> {
-        Change { services, at, scopes: BTreeSet::new(), events: Vec::new() }
+        Change {
+            services,
+            at,
+            scopes: BTreeSet::new(),
+            events: Vec::new(),
+            unconfirmed: BTreeSet::new(),
+            stood_in: BTreeMap::new(),
+        }
     }
 
     /// Adds or replaces an instance, and sets its indexes and the start of its status.
     fn put(&mut self, key: &Arc<str>, mut instance: Instance) {
         let at = self.at;
+        if instance.is_unconfirmed() && (instance.spec.failure.is_some() || instance.node.is_drained) {
+            instance.kept = Kept::No;
+        }
+        self.note_service(&instance.spec.name);
         let old = self.services.remove(at.index, key);
         self.note_names(old.as_ref().map(|old| &old.spec), Some(&instance.spec));
         instance.create_index = old.as_ref().map_or(at.index.0, |old| old.create_index);
@@ -44,23 +59,53 @@ impl<'a> Change<'a> {
         self.scopes.extend(Scope::containing(&new));
         if new.is_listed() {
             self.events.push(Event::of_instance(events::SERVICE_REGISTRATION, &new));
-        } else if let Some(old) = old.filter(|old| old.is_listed()) {
+        } else if new.is_unconfirmed() {
+            self.unconfirmed.insert(Arc::clone(key));
+        } else if let Some(old) = old.filter(|old| old.may_be_returned()) {
             self.record_end(&old);
         }
     }
 
-    /// Stores an instance as its node reports it, after unlisting the kept ones that it supersedes.
+    /// Stores an instance as its node reports it, after dropping the kept ones that it supersedes.
     fn publish(&mut self, key: &Arc<str>, mut instance: Instance) {
         let old = self.services.instances.row(key).map(Arc::as_ref);
-        instance.kept_from = old.and_then(|old| old.kept_from);
+        instance.kept = old.map_or(Kept::No, |old| old.kept);
         instance.details = instance.details.take().or_else(|| old?.details.clone());
+        let mut outdated = self.services.replaced_by(old, &instance);
+        outdated.extend(self.services.displaced_by(&instance));
         for kept in self.services.superseded(old, &instance) {
-            self.put(&instance_key(&kept.spec.name).into(), Instance { kept_from: None, ..Instance::clone(&kept) });
+            self.put(&instance_key(&kept.spec.name).into(), Instance { kept: Kept::No, ..Instance::clone(&kept) });
         }
+        self.drop_unconfirmed(&outdated);
         self.put(key, instance);
     }
 
+    /// Takes these instances out of all lookups until their agents are heard again, if they are unconfirmed.
+    fn drop_unconfirmed(&mut self, keys: &[Arc<str>]) {
+        for key in keys {
+            let (Some(key), Some(old)) = (self.services.instances.key(key), self.services.instances.row(key)) else {
+                continue;
+            };
+            if old.is_unconfirmed() {
+                self.put(&Arc::clone(key), Instance { kept: Kept::No, ..Instance::clone(old) });
+            }
+        }
+    }
+
+    /// Records whether the unconfirmed instances of a service stand in, before the service changes.
+    fn note_service(&mut self, name: &InstanceName) {
+        if !self.services.unconfirmed.by_endpoint.is_empty()
+            && let Some(service) = self.services.service_of(name).filter(|service| service.counts.has_unconfirmed())
+        {
+            let key = service_key(&name.namespace, &name.service);
+            self.stood_in.entry(key).or_insert(service.counts.has_only_unconfirmed());
+        }
+    }
+
     fn remove(&mut self, key: &str) {
+        if let Some(old) = self.services.instances.row(key).cloned() {
+            self.note_service(&old.spec.name);
+        }
         if let Some(old) = self.services.remove(self.at.index, key) {
             self.note_names(Some(&old.spec), None);
             self.record_end(&old);
@@ -71,7 +116,7 @@ impl<'a> Change<'a> {
     fn note_names(&mut self, old: Option<&InstanceSpec>, new: Option<&InstanceSpec>) {
         let differ = old.map(|spec| &spec.tags) != new.map(|spec| &spec.tags);
         let Some(InstanceSpec { name, .. }) = old.or(new).filter(|_| differ) else { return };
-        let others = self.services.by_name.get(service_key(&name.namespace, &name.service).as_str());
+        let others = self.services.service_of(name);
         let [before, after] = [old, new].map(|spec| {
             let tags = spec.into_iter().flat_map(|spec| &spec.tags);
             let own: BTreeSet<_> = tags.filter(|tag| others.is_none_or(|it| !it.tags.contains_key(*tag))).collect();
@@ -82,10 +127,10 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Records that an instance has been removed or is no longer listed.
+    /// Records that an instance has been removed, or that no lookup returns it any more.
     fn record_end(&mut self, old: &Arc<Instance>) {
         self.scopes.extend(Scope::containing(old));
-        if old.is_listed() {
+        if old.may_be_returned() {
             self.events.push(Event::of_instance(events::SERVICE_DEREGISTRATION, old));
         }
     }
@@ -100,8 +145,8 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Brings the instances of a node up to date with it and its agent. `kept_from` returns that field of an instance.
-    fn follow(&mut self, node: &Node, contact: Contact, kept_from: impl Fn(&str, &Instance) -> Option<u64>) {
+    /// Brings the instances of a node up to date with it and its agent. `kept` returns that field of an instance.
+    fn follow(&mut self, node: &Node, contact: Contact, kept: impl Fn(&str, &Instance) -> Kept) {
         let Some(mut publisher) = self.services.publishers.row(&node.id).cloned() else { return };
         let view = NodeView::of(node, publisher.node.is_drained).with(contact);
         if view != *publisher.node {
@@ -112,9 +157,9 @@ impl<'a> Change<'a> {
         }
         for key in &publisher.keys {
             let Some(old) = self.services.instances.row(key) else { continue };
-            let kept_from = kept_from(key, old).filter(|_| contact == Contact::MassSilent);
-            if old.node != publisher.node || old.kept_from != kept_from {
-                self.put(key, Instance { node: Arc::clone(&publisher.node), kept_from, ..Instance::clone(old) });
+            let kept = if contact == Contact::MassSilent { kept(key, old) } else { Kept::No };
+            if old.node != publisher.node || old.kept != kept {
+                self.put(key, Instance { node: Arc::clone(&publisher.node), kept, ..Instance::clone(old) });
             }
         }
     }
@@ -125,8 +170,29 @@ impl<'a> Change<'a> {
         }
     }
 
+    /// Reports the unconfirmed instances that were written, and those whose service has lost its last live instance or
+    /// has one again. The rows of the latter do not change.
+    fn report_unconfirmed(&mut self) {
+        let services = &*self.services;
+        let stands_in = |key: &str| services.by_name.get(key).is_some_and(|it| it.counts.has_only_unconfirmed());
+        let turned = self.stood_in.iter().filter(|(key, before)| stands_in(key) != **before).map(|(key, _)| key);
+        let unwritten = turned.flat_map(|key| {
+            let prefix = [key, "\0"].concat();
+            services.instances.rows_under(&prefix, &prefix).filter(|one| one.modify_index != self.at.index.0)
+        });
+        let written = self.unconfirmed.iter().filter_map(|key| services.instances.row(key));
+        for instance in written.chain(unwritten).filter(|instance| instance.is_unconfirmed()) {
+            let is_returned =
+                services.service_of(&instance.spec.name).is_some_and(|it| it.counts.has_only_unconfirmed());
+            let kind = if is_returned { events::SERVICE_REGISTRATION } else { events::SERVICE_DEREGISTRATION };
+            self.events.push(Event::of_instance(kind, instance));
+            self.scopes.insert(Scope::node(&instance.node.id));
+        }
+    }
+
     /// Adds the changes to the other effects of the entry.
-    fn finish(self, mut applied: Applied) -> Applied {
+    fn finish(mut self, mut applied: Applied) -> Applied {
+        self.report_unconfirmed();
         for scope in &self.scopes {
             applied.touched.keys.push(scope.watch_key());
             self.services.changes.add(scope.as_str().into(), self.at.index);
@@ -201,8 +267,32 @@ impl State {
         let kept = self.services.keepable(&updates.iter().map(|(_, update)| *update).collect::<Vec<_>>());
         let mut change = Change::new(&mut self.services, at);
         for (node, update) in updates {
-            change.follow(node, update.contact, |key, _| kept.contains(key).then_some(update.heard_index));
+            let listed = Kept::Listed(update.heard_index);
+            change.follow(node, update.contact, |key, _| if kept.contains(key) { listed } else { Kept::No });
         }
+        change.finish(Applied::default())
+    }
+
+    /// Updates the instances of the nodes whose liveness `LivenessSetUnconfirmed` has set.
+    pub(in crate::state) fn follow_unconfirmed(
+        &mut self,
+        at: EntryPosition,
+        updates: &[(Arc<Node>, &LivenessUpdate)],
+    ) -> Applied {
+        self.services.unconfirmed.index = at.index;
+        let kept = self.services.still_plausible(&updates.iter().map(|(_, update)| *update).collect::<Vec<_>>());
+        let mut change = Change::new(&mut self.services, at);
+        for (node, update) in updates {
+            let unconfirmed = Kept::Unconfirmed(update.heard_index);
+            change.follow(node, update.contact, |key, _| if kept.contains(key) { unconfirmed } else { Kept::No });
+        }
+        // An address may have passed to another node before the verdict, or to one that is heard again only now.
+        let services = &*change.services;
+        let mut displaced = services.displaced_among(&kept);
+        let publishers = updates.iter().filter_map(|(node, _)| services.publishers.row(&node.id));
+        let keys = publishers.filter(|publisher| publisher.node.is_live()).flat_map(|publisher| &publisher.keys);
+        displaced.extend(keys.filter_map(|key| services.instances.row(key)).flat_map(|it| services.displaced_by(it)));
+        change.drop_unconfirmed(&displaced);
         change.finish(Applied::default())
     }
 
@@ -215,7 +305,7 @@ impl State {
         for event in &applied.events {
             match &event.payload {
                 Payload::Node(node) if event.kind == events::NODE_DEREGISTRATION => change.remove_node(&node.id),
-                Payload::Node(node) => change.follow(node, self.liveness.contact(&node.id), |_, old| old.kept_from),
+                Payload::Node(node) => change.follow(node, self.liveness.contact(&node.id), |_, old| old.kept),
                 _ => {}
             }
         }

@@ -16,6 +16,7 @@ pub(super) enum Kind {
     KvSession,
     Instance,
     InstanceDetails,
+    UnconfirmedInstance,
 }
 
 /// The names that one pass has seen.

@@ -14,6 +14,7 @@ use crate::state::section::{Section, fields, tag};
 use crate::state::service::details::DetailsRow;
 use crate::state::service::instance_key;
 use crate::state::service::rows::PublisherRow;
+use crate::state::service::unconfirmed::UnconfirmedRow;
 use crate::state::var::table::key_of;
 use crate::state::{State, namespaces};
 use crate::wire::body::acl::AclRole;
@@ -78,6 +79,12 @@ impl RowChecker {
                 let is_valid =
                     !self.references.lacks(Kind::Instance, &key) && self.references.define(Kind::InstanceDetails, &key);
                 (is_valid, "a row of the services' details is repeated, or of an unknown instance")
+            }
+            tag::UNCONFIRMED => {
+                let key = instance_key(&UnconfirmedRow::decode(d)?.name);
+                let is_valid = !self.references.lacks(Kind::Instance, &key)
+                    && self.references.define(Kind::UnconfirmedInstance, &key);
+                (is_valid, "a row of the unconfirmed instances is repeated, or of an unknown instance")
             }
             tag::LIVENESS => {
                 let id = LivenessRow::decode(d)?.agent.node_id;

@@ -63,6 +63,7 @@ sections! {
     service::details::SECTION,
     var::floor::SECTION,
     enrolment::rows::SECTION => enrolments,
+    service::unconfirmed::SECTION,
 }
 
 // Checks the list at compile time.

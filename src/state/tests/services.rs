@@ -5,8 +5,10 @@ use proptest::prelude::*;
 use super::acl::{namespace, remove_namespaces};
 use super::operators::bytes;
 use super::*;
+use crate::state::section::tag;
 use crate::state::service::{Scope, Status};
 use crate::state::snapshot::read;
+use crate::wire::entry::liveness::{Contact, LivenessUpdate};
 use crate::wire::entry::service::{InstanceName, InstanceSpec, ServicesUpdate};
 
 const UP: &str = "ServiceRegistration";
@@ -183,6 +185,26 @@ fn a_restore_raises_the_index_and_changes_every_scope() {
     assert_eq!((world.state.services_index(), world.state.instances_from("").count()), (Index(2000), 0));
     let scope = Scope::listed("default", "web");
     assert!(world.state.services_changed(&scope, Index(1999)) && !world.state.services_changed(&scope, Index(2000)));
+}
+
+#[test]
+fn unconfirmed_instance_survives_a_restore_and_still_yields_its_address() {
+    let mut world = World::with_two_nodes();
+    world.publish("a", vec![spec("1", None), InstanceSpec { port: 81, ..spec("2", None) }]);
+    let (node_index, keep) = (world.state.node("a").unwrap().create_index, vec![name("1"), name("2")]);
+    let (node_id, contact) = ("a".into(), Contact::MassSilent);
+    let update = LivenessUpdate { node_id, node_index, contact, slack_secs: 0, keep, heard_index: 3 };
+    world.apply(Command::LivenessSetUnconfirmed { updates: vec![update] });
+    for tag in [tag::UNCONFIRMED, tag::SERVICES] {
+        assert!(world.state.check_verdicts(tag).iter().any(|error| error.contains("unconfirmed")), "{tag}");
+    }
+    let saved = world.state.clone();
+    world.apply(deregister(&["a"]));
+    world.restore(&saved, 1000);
+    let unconfirmed = |world: &World| ["1", "2"].map(|id| world.state.instance(&name(id)).unwrap().is_unconfirmed());
+    assert_eq!((unconfirmed(&world), world.state.instance_count(Status::Passing)), ([true, true], 2));
+    let applied = world.publish("b", vec![spec("3", Some("no result yet"))]);
+    assert_eq!((unconfirmed(&world), service_events(&applied)), ([false, true], vec![(GONE, "1")]));
 }
 
 proptest! {

@@ -18,7 +18,7 @@ pub(crate) mod view {
     pub(crate) const SERVICE_HEALTH: &str = "health/service";
     pub(crate) const NODE_HEALTH: &str = "health/node";
     pub(crate) const CHECKS: &str = "health/state";
-    /// The listed instances of a service, as [`Endpoints`](super::Endpoints).
+    /// The instances of a service that DNS answers with, as [`Endpoints`](super::Endpoints).
     pub(crate) const ENDPOINTS: &str = "endpoints";
 }
 
@@ -65,11 +65,14 @@ impl CatalogRequest {
 }
 
 /// The reply of [`view::ENDPOINTS`]: query metadata, and in `Endpoints` the address, port and tags of each instance in
-/// one flat list.
+/// one flat list. `Unconfirmed`, if present, is the number of unconfirmed instances at the end of that list.
+/// An older agent answers with them beside the live ones, so the list has only those that some question needs.
 #[derive(Default)]
 pub(crate) struct Endpoints<'a> {
-    /// The instances with their encoded tags, sorted.
-    all: Vec<(SocketAddr, &'a [u8])>,
+    /// The live instances with their encoded tags, sorted.
+    live: Vec<(SocketAddr, &'a [u8])>,
+    /// The unconfirmed instances in the same form.
+    unconfirmed: Vec<(SocketAddr, &'a [u8])>,
     /// False if a relay has replaced the leader's reply.
     pub(crate) known_leader: bool,
     /// Size of the reply.
@@ -78,6 +81,7 @@ pub(crate) struct Endpoints<'a> {
 
 impl<'a> Endpoints<'a> {
     pub(crate) const FIELD: &'static str = "Endpoints";
+    pub(crate) const UNCONFIRMED_FIELD: &'static str = "Unconfirmed";
     /// Number of values for each instance.
     pub(crate) const VALUES: usize = 3;
 
@@ -89,29 +93,38 @@ impl<'a> Endpoints<'a> {
 
     pub(crate) fn parse(body: &'a [u8]) -> Result<Endpoints<'a>> {
         let (mut d, mut found) = (Decoder::new(body), Endpoints { bytes: body.len(), ..Endpoints::default() });
+        let mut unconfirmed = 0;
         for _ in 0..d.map()?.unwrap_or(0) {
             match d.str()? {
                 Endpoints::FIELD => {
                     for _ in 0..d.array()?.unwrap_or(0) / Endpoints::VALUES {
                         let address: IpAddr = d.str()?.parse().map_err(|_| d.error("not an IP address"))?;
-                        found.all.push(((address, u16::decode(&mut d)?).into(), d.raw()?));
+                        found.live.push(((address, u16::decode(&mut d)?).into(), d.raw()?));
                     }
                 }
+                Endpoints::UNCONFIRMED_FIELD => unconfirmed = usize::try_from(d.u64()?).unwrap_or(usize::MAX),
                 "KnownLeader" => found.known_leader = d.bool()?,
                 _ => d.skip()?,
             }
         }
-        found.all.sort_unstable();
+        found.unconfirmed = found.live.split_off(found.live.len().saturating_sub(unconfirmed));
+        found.live.sort_unstable();
+        found.unconfirmed.sort_unstable();
         Ok(found)
     }
 
-    /// Returns the instances that have a tag in any letter case, or all for `None`, in order.
+    /// Returns the instances that have a tag in any letter case, or all for `None`, in order. They are the unconfirmed
+    /// ones if no live one qualifies.
     pub(crate) fn with_tag(&self, tag: Option<&[u8]>) -> Vec<SocketAddr> {
         let has = |tags: &[u8], wanted: &[u8]| {
             let mut d = Decoder::new(tags);
             (0..d.array().ok().flatten().unwrap_or(0))
                 .any(|_| d.bytes().is_ok_and(|it| it.eq_ignore_ascii_case(wanted)))
         };
-        self.all.iter().filter(|(_, tags)| tag.is_none_or(|tag| has(tags, tag))).map(|(at, _)| *at).collect()
+        let select = |from: &[(SocketAddr, &[u8])]| -> Vec<SocketAddr> {
+            from.iter().filter(|(_, tags)| tag.is_none_or(|tag| has(tags, tag))).map(|(at, _)| *at).collect()
+        };
+        let live = select(&self.live);
+        if live.is_empty() { select(&self.unconfirmed) } else { live }
     }
 }

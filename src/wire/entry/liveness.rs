@@ -49,7 +49,7 @@ wire_structs! {
         contact: Contact = "t",
         /// Time that a new leader must wait longer for the agent, because its link is slow or lossy.
         slack_secs: u64 = "s",
-        /// The instances that stay listed although the agent is silent.
+        /// The instances that are kept although the agent is silent.
         keep: Vec<InstanceName> = "k",
         /// Index at which the agent was last heard. A tag that another instance has taken since then is not kept.
         heard_index: u64 = "h",

@@ -153,6 +153,7 @@ pub fn entries() -> Vec<Entry> {
     registered_services(&mut log);
     enrolments(&mut log);
     unique_names(&mut log);
+    unconfirmed_instances(&mut log);
     log.entries
 }
 
@@ -859,4 +860,37 @@ fn unique_names(log: &mut Log) {
         let (id, join_token) = (id.into(), join_token.into());
         log.push(Command::EnrolmentTokenReplace { id, join_token, token: acl_token("renewed") });
     }
+}
+
+/// Unconfirmed instances: one loses its tag and one its address, each before the verdict and after it. One stays.
+fn unconfirmed_instances(log: &mut Log) {
+    let name = |id: &str| InstanceName { namespace: "default".into(), service: "pay".into(), id: id.into() };
+    let publish = |log: &mut Log, id: &str, tag: &str, port: u16| {
+        let (node_index, tags) = (log.state.node(id).map_or(0, |node| node.create_index), vec![tag.into()]);
+        let put = vec![InstanceSpec { name: name(id), address: "192.0.2.83".into(), port, tags, failure: None }];
+        log.push(Command::ServicesUpdate(ServicesUpdate { node_id: id.into(), node_index, put, ..Default::default() }));
+    };
+    let start = |log: &mut Log, id: &str, tag: &str, port: u16| {
+        log.push(register_with(id, ("holdfast.pings", "true")));
+        let (node_id, node_index) = (std::sync::Arc::<str>::from(id), log.state.api_index().0);
+        log.push(Command::NodeUpdateStatus {
+            node_id: id.into(),
+            status: "ready".into(),
+            event: None,
+            updated_at: 0,
+            identity_signing_key_id: String::new(),
+            expected_modify_index: None,
+        });
+        publish(log, id, tag, port);
+        let (contact, heard_index) = (Contact::MassSilent, log.state.api_index().0);
+        LivenessUpdate { node_id, node_index, contact, slack_secs: 0, keep: vec![name(id)], heard_index }
+    };
+    let ids = ["u1", "u2", "u3", "u4", "u5", "u6"];
+    let updates: Vec<_> = ids.into_iter().zip(1..).map(|(id, port)| start(log, id, id, port)).collect();
+    let mut ended = vec![start(log, "early", "u1", 2), updates[5].clone()];
+    log.push(Command::LivenessSetUnconfirmed { updates });
+    ended.push(start(log, "late", "u3", 4));
+    let updates =
+        ended.into_iter().map(|update| LivenessUpdate { contact: Contact::Silent, keep: Vec::new(), ..update });
+    log.push(Command::LivenessSetUnconfirmed { updates: updates.collect() });
 }

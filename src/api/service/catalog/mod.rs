@@ -27,6 +27,7 @@ use crate::wire::msgpack::{Encoder, Fields, Msg, shared};
 
 pub(crate) use self::rows::filter_object;
 use self::rows::{Row, push_joined};
+use super::fallback::Fallback;
 use super::freshness::dated;
 
 /// Maximum length of the datacenter's name, which every row repeats.
@@ -112,11 +113,14 @@ impl<'a> Catalog<'a> {
         all.take_while(|it| *it.namespace == *self.namespace).filter(|it| self.is_visible(&it.namespace, &it.name))
     }
 
+    fn named_services(&self) -> impl Iterator<Item = &'a Service> {
+        self.state.services_named(&self.args.name).filter(|it| self.is_visible(&it.namespace, &it.name))
+    }
+
     fn named_instances(&self) -> impl Iterator<Item = &'a Instance> {
-        let services = self.state.services_named(&self.args.name).filter(|it| self.is_visible(&it.namespace, &it.name));
-        services.flat_map(|service| self.state.instances_of(service)).filter(|instance| {
+        self.named_services().flat_map(|service| self.state.instances_of(service)).filter(|instance| {
             let has = |wanted: &String| instance.spec.tags.iter().any(|tag| tag.eq_ignore_ascii_case(wanted));
-            (!self.args.passing || instance.is_listed()) && self.args.tags.iter().all(has)
+            (!self.args.passing || instance.may_be_returned()) && self.args.tags.iter().all(has)
         })
     }
 
@@ -132,7 +136,8 @@ impl<'a> Catalog<'a> {
         let is_heard = self.state.agent(&node.id).is_none_or(|agent| agent.contact == Contact::Heard);
         let instances = self.state.instances_on(&node.id).map(Arc::as_ref);
         let visible = instances.filter(|it| self.is_visible(&it.spec.name.namespace, &it.spec.name.service));
-        [Row::NodeCheck(node, is_heard && node.status == NodeStatus::Ready)].into_iter().chain(visible.map(Row::Check))
+        let checks = visible.map(|it| Row::Check(it, self.state.stands_in(it)));
+        [Row::NodeCheck(node, is_heard && node.status == NodeStatus::Ready)].into_iter().chain(checks)
     }
 
     fn passes(&self, row: Row<'_>) -> Result<bool, HandlerError> {
@@ -144,13 +149,17 @@ impl<'a> Catalog<'a> {
             view::ENDPOINTS => self.endpoints(meta),
             view::SERVICES => self.names(meta),
             view::SERVICE => self.list(self.named_instances().map(Row::Service), meta),
-            view::SERVICE_HEALTH => self.list(self.named_instances().map(Row::Health), meta),
+            view::SERVICE_HEALTH => self.health(meta),
             view::NODES => self.list(self.nodes().map(Row::Node), meta),
             view::NODE_HEALTH => self.list(self.named_nodes().flat_map(|node| self.checks_on(node)), meta),
             view::CHECKS => {
                 let all = self.services().flat_map(|service| self.state.instances_of(service));
-                let wanted = all.filter(|it| ["any", rows::status(it.is_listed())].contains(&&*self.args.name));
-                self.list(wanted.map(Row::Check), meta)
+                let wanted = all.filter_map(|it| {
+                    let stands_in = self.state.stands_in(it);
+                    let status = rows::status(it.is_listed() || stands_in);
+                    ["any", status].contains(&&*self.args.name).then_some(Row::Check(it, stands_in))
+                });
+                self.list(wanted, meta)
             }
             _ => Err(coded(400, "the catalog has no such view")),
         }
@@ -162,6 +171,23 @@ impl<'a> Catalog<'a> {
             kept.extend(self.passes(row)?.then_some(row));
         }
         self.json_reply(meta, ["[", "]"], kept, |row, out| row.push(&self.args.datacenter, out))
+    }
+
+    fn health(&self, meta: &QueryMeta) -> HandlerResult {
+        let matches = |it: &Instance| self.passes(Row::Health(it, it.is_unconfirmed()));
+        let fallback = if self.named_services().any(|service| service.counts.has_unconfirmed()) {
+            Fallback::among(self.named_instances(), &matches)?
+        } else {
+            Fallback::Unused
+        };
+        let mut rows = Vec::new();
+        for instance in self.named_instances() {
+            let stands_in = fallback.takes(instance, &matches)?;
+            if !self.args.passing || instance.is_listed() || stands_in {
+                rows.push(Row::Health(instance, stands_in));
+            }
+        }
+        self.list(rows.into_iter(), meta)
     }
 
     fn names(&self, meta: &QueryMeta) -> HandlerResult {
@@ -198,30 +224,46 @@ impl<'a> Catalog<'a> {
                 fits = limit.check(out.size(), self.state, self.ctx);
             }
         };
-        let outcome =
-            reply("JSON", meta, |e| JsonBuffer::write_into(e, |out| push_joined(out, brackets, items, push_if_fits)));
+        let outcome = reply(1, meta, |e| {
+            e.str("JSON");
+            JsonBuffer::write_into(e, |out| push_joined(out, brackets, items, push_if_fits));
+        });
         fits.map(|()| outcome)
     }
 
+    /// Replies with the instances that some question for the service gets, since the asker selects by tag.
     fn endpoints(&self, meta: &QueryMeta) -> HandlerResult {
-        let listed: Vec<_> = self.named_instances().filter(|instance| instance.is_listed()).collect();
-        let bytes = listed.iter().map(|it| it.spec.address.len() + it.spec.tag_bytes()).sum();
+        let (mut all, mut unconfirmed): (Vec<_>, Vec<_>) =
+            self.named_instances().filter(|it| it.may_be_returned()).partition(|it| it.is_listed());
+        if !all.is_empty() && !unconfirmed.is_empty() {
+            let tags: BTreeSet<&str> = all.iter().flat_map(|it| &it.spec.tags).map(|tag| &**tag).collect();
+            let lower: BTreeSet<_> = tags.iter().map(|tag| tag.to_ascii_lowercase()).collect();
+            let is_live = |tag: &Arc<str>| tags.contains(&**tag) || lower.contains(&tag.to_ascii_lowercase());
+            unconfirmed.retain(|it| !it.spec.tags.iter().all(is_live));
+        }
+        all.extend(&unconfirmed);
+        let bytes = all.iter().map(|it| it.spec.address.len() + it.spec.tag_bytes()).sum();
         ListLimit::new().check(bytes, self.state, self.ctx)?;
-        Ok(reply(Endpoints::FIELD, meta, |e| {
-            e.array(listed.len() * Endpoints::VALUES);
-            for Instance { spec, .. } in listed {
+        Ok(reply(1 + usize::from(!unconfirmed.is_empty()), meta, |e| {
+            e.str(Endpoints::FIELD);
+            e.array(all.len() * Endpoints::VALUES);
+            for Instance { spec, .. } in all {
                 e.str(&spec.address);
                 spec.port.encode(e);
                 spec.tags.encode(e);
+            }
+            if !unconfirmed.is_empty() {
+                e.str(Endpoints::UNCONFIRMED_FIELD);
+                e.u64(unconfirmed.len() as u64);
             }
         }))
     }
 }
 
-fn reply(field: &str, meta: &QueryMeta, write: impl FnOnce(&mut Encoder)) -> Outcome {
+/// Returns a reply with the metadata and this number of other fields, which `write` encodes.
+fn reply(fields: usize, meta: &QueryMeta, write: impl FnOnce(&mut Encoder)) -> Outcome {
     Outcome::Reply(Reply::of(ReplyResult::Body(shared(|e| {
-        e.map(1 + QueryMeta::COUNT);
-        e.str(field);
+        e.map(fields + QueryMeta::COUNT);
         write(e);
         meta.encode_fields(e);
     }))))

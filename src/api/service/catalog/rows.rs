@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 use crate::api::list::filter::Filter;
 use crate::state::node::Node;
-use crate::state::service::Instance;
+use crate::state::service::{Instance, Status};
 use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::msgpack::{Encoder, owned};
 
@@ -14,8 +14,10 @@ use crate::wire::msgpack::{Encoder, owned};
 #[derive(Clone, Copy)]
 pub(super) enum Row<'a> {
     Service(&'a Instance),
-    Health(&'a Instance),
-    Check(&'a Instance),
+    /// An instance with its check, and whether it is unconfirmed and stands in for live ones.
+    Health(&'a Instance, bool),
+    /// The check of an instance, and the same flag.
+    Check(&'a Instance, bool),
     Node(&'a Node),
     /// The check of a node, and whether it passes.
     NodeCheck(&'a Node, bool),
@@ -37,7 +39,7 @@ impl Row<'_> {
                 out.raw(",\"ServiceAddress\":").text(spec.address.as_bytes());
                 push_meta(out.raw(",\"ServicePort\":").unsigned(spec.port.into()).raw(",\"ServiceMeta\":"), instance);
             }
-            Row::Health(instance @ Instance { spec, node, .. }) => {
+            Row::Health(instance @ Instance { spec, node, .. }, stands_in) => {
                 open_node(out.raw("{\"Node\":"), [&node.id, &node.name, &spec.address, datacenter]);
                 out.raw("},\"Service\":{\"ID\":").text(instance.consul_id().as_bytes());
                 out.raw(",\"Service\":").text(spec.name.service.as_bytes());
@@ -45,13 +47,14 @@ impl Row<'_> {
                 out.raw(",\"Address\":").text(spec.address.as_bytes());
                 push_meta(out.raw(",\"Port\":").unsigned(spec.port.into()).raw(",\"Meta\":"), instance);
                 out.raw(",\"Weights\":{\"Passing\":1,\"Warning\":1}},\"Checks\":[");
-                Row::Check(instance).push(datacenter, out);
+                Row::Check(instance, stands_in).push(datacenter, out);
                 out.raw("]");
             }
-            Row::Check(instance @ Instance { spec, node, .. }) => {
+            Row::Check(instance @ Instance { spec, node, .. }, stands_in) => {
                 let (id, service) = (instance.consul_id(), &*spec.name.service);
                 let (check, name) = (["service:", id].concat(), ["Service '", service, "' check"].concat());
-                let texts = [&*node.name, &check, &name, status(instance.is_listed()), instance.reason(), id, service];
+                let (health, reason) = instance.health(stands_in);
+                let texts = [&*node.name, &check, &name, status(health == Status::Passing), reason, id, service];
                 open_check(out, texts, instance.modify_index);
             }
             Row::Node(node) => {

@@ -1,5 +1,5 @@
 //! Mass silence: when many agents fall silent together, the cause is more likely a firewall or a certificate than their
-//! machines. A service or tag that would have no instance left then keeps those that it had.
+//! machines. Their instances are then kept as unconfirmed, for `heartbeat.keep_for` at most.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use crate::wire::entry::service::InstanceName;
 
 use super::{Agent, LivenessWatch};
 
-/// Time for which an agent that has been unlisted counts towards a third of the fleet, as a rollout takes a while.
+/// Time within which agents must fall silent to count as one mass. A rollout of a firewall takes a while.
 const TOGETHER_WITHIN: Duration = Duration::from_secs(30);
 /// Time without a return after which the few agents that remain of a mass silence count as silent on their own.
 const REMNANT_WAIT: Duration = Duration::from_secs(60);
-/// The least such time for many agents, if at least as many others are heard.
-const MINORITY_WAIT: Duration = Duration::from_secs(3600);
+/// The longest time for which the first agents of a mass silence wait for the others. It covers the phases of pings.
+const GATHER_MAX: Duration = Duration::from_secs(1);
 /// The least silence that is more than the pause between two pings.
 const MISSING_AFTER_MIN: Duration = Duration::from_millis(1100);
 /// Number of heard agents that stand for those whose next heartbeat is not due yet.
@@ -81,8 +81,7 @@ impl LivenessWatch {
             };
             let is_recent = match row.contact {
                 Contact::Heard => true,
-                Contact::Silent => unlisted_for < TOGETHER_WITHIN,
-                Contact::MassSilent => unlisted_for < self.keep_for.max(TOGETHER_WITHIN),
+                Contact::Silent | Contact::MassSilent => unlisted_for < TOGETHER_WITHIN,
                 Contact::Stopped => false,
             };
             match self.is_missing(at, agent) {
@@ -105,42 +104,45 @@ impl LivenessWatch {
             return Verdict::Few;
         }
         self.remnant = None;
-        self.mark(&silent, true);
+        for node_id in &silent {
+            if let Some(agent) = self.agents.get_mut(node_id) {
+                agent.is_among_many = true;
+            }
+        }
         Verdict::Mass
     }
 
-    fn mark(&mut self, nodes: &[Arc<str>], is_among_many: bool) {
-        for node_id in nodes {
-            if let Some(agent) = self.agents.get_mut(node_id) {
-                agent.is_among_many = is_among_many;
-            }
+    /// Holds back the start of a mass silence while more of its agents are about to be overdue. Otherwise lookups would
+    /// return only the last of them for a moment.
+    pub(super) fn gather(&mut self, at: &TaskContext<'_>, changes: &mut Vec<(Arc<str>, Contact)>) {
+        if !at.supports_unconfirmed || changes.iter().all(|(_, contact)| *contact != Contact::MassSilent) {
+            self.gathering_since = None;
+            return;
+        }
+        let may_wait = at.now.since(*self.gathering_since.get_or_insert(at.now)) < GATHER_MAX;
+        let mut heard = self.rows(at).filter(|(row, _)| row.contact == Contact::Heard);
+        if may_wait && heard.any(|(_, agent)| agent.is_among_many && !self.is_overdue(at, agent)) {
+            changes.retain(|(_, contact)| *contact != Contact::MassSilent);
         }
     }
 
-    /// Returns whether no more agents are coming back from a mass silence that has shrunk below its threshold, or
-    /// that has left most of the fleet alone for long.
-    pub(super) fn is_mass_over(&mut self, at: &TaskContext<'_>) -> bool {
+    /// Returns whether no more agents are coming back from a mass silence that has shrunk below its threshold.
+    pub(super) fn is_remnant_over(&mut self, at: &TaskContext<'_>) -> bool {
         let [silent, heard] = [Contact::MassSilent, Contact::Heard].map(|contact| at.state.agent_count(contact));
-        let are_many = is_a_third(silent, heard) || are_all(silent, heard);
-        if silent == 0 || (are_many && silent > heard) {
+        if silent == 0 || is_a_third(silent, heard) || are_all(silent, heard) {
             self.remnant = None;
             return false;
         }
-        let wait = if are_many { self.keep_for.max(MINORITY_WAIT) } else { REMNANT_WAIT };
         self.remnant.take_if(|(count, _)| *count != silent);
-        let is_over = at.now.since(self.remnant.get_or_insert((silent, at.now)).1) >= wait;
-        if is_over {
-            let remnant = at.state.agents().filter(|row| row.contact == Contact::MassSilent);
-            self.mark(&remnant.map(|row| Arc::clone(&row.node_id)).collect::<Vec<_>>(), false);
-        }
-        is_over
+        at.now.since(self.remnant.get_or_insert((silent, at.now)).1) >= REMNANT_WAIT
     }
 }
 
 /// The tags of a service's instances that outlast a mass silence; `None` if no instance does.
 type SurvivingTags<'a> = Option<BTreeSet<&'a str>>;
 
-/// The services and tags that outlast a mass silence, as far as they have been looked up.
+/// The services and tags that outlast a mass silence, as far as they have been looked up. While a member does not
+/// support unconfirmed instances, the leader must decide in advance which instances stay listed.
 #[derive(Default)]
 pub(super) struct Survivors<'a> {
     by_service: BTreeMap<(&'a str, &'a str), SurvivingTags<'a>>,

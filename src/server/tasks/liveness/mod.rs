@@ -74,7 +74,7 @@ struct Agent {
     is_expired: bool,
     /// Whether the agent's present silence began together with that of many others.
     is_among_many: bool,
-    /// Time at which the kept instances go.
+    /// Time at which the agent's part in a mass silence ends.
     keep_until: Option<Instant>,
 }
 
@@ -94,6 +94,8 @@ pub(in crate::server) struct LivenessWatch {
     missed_from: Instant,
     /// Time since which silent agents wait for a verdict.
     open_since: Option<Instant>,
+    /// Time since which the first agents of a mass silence wait for the others.
+    gathering_since: Option<Instant>,
     sweep_at: Option<Instant>,
     /// The changes of contact in the entry in flight.
     in_flight: Option<Vec<(Arc<Node>, Contact)>>,
@@ -110,6 +112,7 @@ impl LivenessWatch {
             remnant: None,
             missed_from: Instant::ZERO,
             open_since: None,
+            gathering_since: None,
             sweep_at: None,
             in_flight: None,
         }
@@ -133,7 +136,7 @@ impl LivenessWatch {
                 agent.is_expired = row.contact != Contact::Heard
                     || at.state.node(&row.node_id).is_none_or(|node| node.status != NodeStatus::Ready);
             }
-            if is_among_many && has_kept(at, row) {
+            if is_among_many {
                 let lasted = u64::try_from(at.wall.unix_nanos().saturating_sub(row.since)).unwrap_or(0);
                 agent.keep_until = Some(at.now + self.keep_for.saturating_sub(Duration::from_nanos(lasted)));
             }
@@ -148,6 +151,7 @@ impl LivenessWatch {
 
     fn stop(&mut self) {
         (self.agents, self.newcomers, self.remnant, self.open_since, self.sweep_at) = Default::default();
+        self.gathering_since = None;
     }
 
     /// Records a ping.
@@ -251,17 +255,21 @@ impl LivenessWatch {
         if self.in_flight.is_some() {
             return;
         }
-        let is_mass_over = self.is_mass_over(at);
-        let mut changes = self.changes(at, is_mass_over);
-        if changes.iter().any(|(_, contact)| *contact == Contact::Silent) {
+        let is_remnant_over = self.is_remnant_over(at);
+        let mut changes = self.changes(at, is_remnant_over);
+        let falls_silent = |(node_id, contact): &(Arc<str>, Contact)| {
+            *contact == Contact::Silent && at.state.agent(node_id).is_some_and(|row| row.contact == Contact::Heard)
+        };
+        if !self.keep_for.is_zero() && changes.iter().any(falls_silent) {
             match self.detect_mass(at) {
                 Verdict::Mass => changes = self.changes(at, false),
-                Verdict::Open => changes.retain(|(_, contact)| *contact != Contact::Silent),
+                Verdict::Open => changes.retain(|change| !falls_silent(change)),
                 Verdict::Few => {}
             }
         } else {
             self.open_since = None;
         }
+        self.gather(at, &mut changes);
         changes.extend(self.arrivals(at));
         if !changes.is_empty() {
             self.propose(at, changes, actions);
@@ -271,7 +279,7 @@ impl LivenessWatch {
     }
 
     /// Returns the nodes whose row is outdated, each with its present contact.
-    fn changes(&self, at: &TaskContext<'_>, is_mass_over: bool) -> Vec<(Arc<str>, Contact)> {
+    fn changes(&self, at: &TaskContext<'_>, is_remnant_over: bool) -> Vec<(Arc<str>, Contact)> {
         let change = |(row, agent): (&AgentLiveness, &Agent)| {
             let is_overdue = self.is_overdue(at, agent);
             let contact = match row.contact {
@@ -281,15 +289,11 @@ impl LivenessWatch {
                 _ if agent.left_at.is_some() && is_overdue => Contact::Stopped,
                 Contact::Heard | Contact::Silent if agent.is_among_many => Contact::MassSilent,
                 Contact::Heard => Contact::Silent,
-                Contact::MassSilent if is_mass_over => Contact::Silent,
+                Contact::MassSilent if is_remnant_over || agent.keep_until <= Some(at.now) => Contact::Silent,
                 unchanged => unchanged,
             };
-            let is_outdated = match contact {
-                _ if contact != row.contact => true,
-                Contact::Heard => row.slack_secs != agent.recorded_slack.0,
-                Contact::MassSilent => agent.keep_until.is_some_and(|until| until <= at.now) && has_kept(at, row),
-                Contact::Silent | Contact::Stopped => false,
-            };
+            let is_outdated =
+                contact != row.contact || (contact == Contact::Heard && row.slack_secs != agent.recorded_slack.0);
             is_outdated.then(|| (Arc::clone(&row.node_id), contact))
         };
         self.rows(at).filter_map(change).collect()
@@ -316,14 +320,24 @@ impl LivenessWatch {
         let (mut updates, mut news, mut size) = (Vec::new(), Vec::new(), 0);
         let mut survivors = mass::Survivors::default();
         let mut do_all_ping = true;
+        // Until its first mass silence, the state stays readable for older servers.
+        let mut concerns_mass = at.state.has_mass_silence();
         for (node_id, contact) in changes {
             let before = at.state.agent(&node_id).map_or(Contact::Heard, |row| row.contact);
-            let keeps = (before, contact) == (Contact::Heard, Contact::MassSilent) && !self.keep_for.is_zero();
-            let keep = if keeps { survivors.irreplaceable(self, at, &node_id) } else { Vec::new() };
+            let keep = match (before, contact) {
+                (Contact::Heard, Contact::MassSilent) if at.supports_unconfirmed => {
+                    let listed = at.state.instances_on(&node_id).filter(|instance| instance.is_listed());
+                    listed.map(|instance| instance.spec.name.clone()).collect()
+                }
+                (Contact::Heard, Contact::MassSilent) => survivors.irreplaceable(self, at, &node_id),
+                _ => Vec::new(),
+            };
             let (Some(node), Some(agent)) = (at.state.node(&node_id), self.agents.get_mut(&node_id)) else { continue };
             do_all_ping &= agent.heartbeat_ttl.is_none();
-            if keeps {
-                agent.keep_until = Some(at.now + self.keep_for);
+            if contact == Contact::MassSilent {
+                (agent.keep_until, concerns_mass) = (Some(at.now + self.keep_for), true);
+            } else if before == Contact::MassSilent {
+                agent.is_among_many = false;
             }
             if (before == Contact::Heard) != (contact == Contact::Heard) {
                 news.push((Arc::clone(node), contact));
@@ -336,7 +350,13 @@ impl LivenessWatch {
             }
         }
         self.in_flight = Some(news);
-        let command = if do_all_ping { Command::LivenessSet { updates } } else { Command::LivenessSetAny { updates } };
+        let command = if concerns_mass && at.supports_unconfirmed {
+            Command::LivenessSetUnconfirmed { updates }
+        } else if do_all_ping {
+            Command::LivenessSet { updates }
+        } else {
+            Command::LivenessSetAny { updates }
+        };
         actions.push_back(TaskAction::Propose(command, WritePurpose::Liveness));
     }
 
@@ -369,8 +389,4 @@ impl LivenessWatch {
 /// Returns whether an agent's last ping is recent enough to show that it is there now.
 fn is_recent(now: Instant, agent: &Agent) -> bool {
     agent.heard.is_some_and(|heard| now.since(heard) < 2 * PING_INTERVAL)
-}
-
-fn has_kept(at: &TaskContext<'_>, row: &AgentLiveness) -> bool {
-    at.state.instances_on(&row.node_id).any(|instance| instance.kept_from.is_some())
 }

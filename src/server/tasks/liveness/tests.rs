@@ -1,5 +1,7 @@
 //! Tests of the leader's verdicts on silent agents, together with the state that they change.
 
+mod mass;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -9,8 +11,9 @@ use crate::base::id::{Index, Term};
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::Resolution;
 use crate::server::tasks::{TaskAction, TaskActions, TaskContext};
-use crate::state::events::SERVICE_DEREGISTRATION;
+use crate::state::events::{Payload, SERVICE_DEREGISTRATION};
 use crate::state::node::NodeStatus;
+use crate::state::service::{Instance, instance_key};
 use crate::state::{ApplyResult, State, snapshot};
 use crate::wire::body::node_agent::PINGS;
 use crate::wire::body::node_call::NodeHead;
@@ -30,10 +33,13 @@ struct Fleet {
     /// The fields that all pings share.
     ping: Ping,
     serves: bool,
+    has_older_server: bool,
     /// The agents that send only heartbeats, each with the tenth of its last one.
     pingless: BTreeMap<char, u64>,
     /// The agents whose instance has left the list, in order.
     unlisted: String,
+    /// The ModifyIndex of each instance that a subscriber knows from the events, by key.
+    subscribed: BTreeMap<String, u64>,
 }
 
 impl Fleet {
@@ -46,8 +52,10 @@ impl Fleet {
             heard: BTreeSet::new(),
             ping: Ping { may_list: true, ..Ping::default() },
             serves: true,
+            has_older_server: false,
             pingless: BTreeMap::new(),
             unlisted: String::new(),
+            subscribed: BTreeMap::new(),
         };
         fleet.with_watch(LivenessWatch::begin);
         for (agent, instance) in ('a'..).zip(instances) {
@@ -75,6 +83,7 @@ impl Fleet {
             is_leader: true,
             is_ready: true,
             watches_agents: self.serves,
+            supports_unconfirmed: !self.has_older_server,
             has_acl: false,
             may_reencrypt: false,
             conversion: None,
@@ -82,18 +91,33 @@ impl Fleet {
         work(&mut self.watch, &at)
     }
 
-    /// Applies a command, and checks that a server which has just read a snapshot does the same.
+    /// Applies a command, and checks that a server which has just read a snapshot does the same, and that the events
+    /// lead to the results of the plain lookups.
     fn apply(&mut self, command: Command) {
         let entry = Entry { time_unix_nanos: self.date(), session: None, command };
         let index = Index(self.state.index().0 + 1);
         let mut restarted = snapshot::read(&snapshot::write(&self.state).flatten().collect::<Vec<u8>>()).unwrap();
         let applied = self.state.apply(index, Term(1), &entry);
-        assert_eq!(applied.result, ApplyResult::Done);
+        assert!(!applied.result.is_refusal(), "{applied:?}");
         assert_eq!(restarted.apply(index, Term(1), &entry), applied);
         assert_eq!(restarted, self.state);
         self.state.check_service_invariants();
         let ends = applied.events.iter().filter(|event| event.kind == SERVICE_DEREGISTRATION);
         self.unlisted.extend(ends.map(|event| &*event.key));
+        for event in &applied.events {
+            let Payload::Service(instance) = &event.payload else { continue };
+            if event.kind == SERVICE_DEREGISTRATION {
+                self.subscribed.remove(&instance_key(&instance.spec.name));
+            } else {
+                self.subscribed.insert(instance_key(&instance.spec.name), instance.modify_index);
+            }
+        }
+        let results = self.plain_results().map(|instance| (instance_key(&instance.spec.name), instance.modify_index));
+        assert_eq!(self.subscribed, results.collect::<BTreeMap<_, _>>());
+    }
+
+    fn plain_results(&self) -> impl Iterator<Item = &Instance> {
+        self.state.instances_from("").map(|it| &**it).filter(|it| it.is_listed() || self.state.stands_in(it))
     }
 
     fn register(&mut self, agent: char, attribute: &str) {
@@ -112,6 +136,11 @@ impl Fleet {
     }
 
     fn publish(&mut self, agent: char, instance: &str, failure: Option<&str>) {
+        self.publish_at(agent, (agent, 80), instance, failure);
+    }
+
+    /// Publishes an instance at the address of the machine `host`.
+    fn publish_at(&mut self, agent: char, (host, port): (char, u16), instance: &str, failure: Option<&str>) {
         let node = self.state.node(&agent.to_string()).unwrap();
         let mut words = instance.split(' ').map(Into::into);
         let name = InstanceName { namespace: "default".into(), service: words.next().unwrap(), id: node.id.clone() };
@@ -123,7 +152,8 @@ impl Fleet {
                 name,
                 tags: words.collect(),
                 failure: failure.map(Into::into),
-                ..Default::default()
+                address: format!("192.0.2.{}", u32::from(host)).into(),
+                port,
             }],
             remove: Vec::new(),
         }));
@@ -169,7 +199,7 @@ impl Fleet {
         }
     }
 
-    /// Lets time pass, and returns the agents whose instance is listed then.
+    /// Lets time pass, and returns the agents whose instance is listed or unconfirmed then.
     fn run(&mut self, seconds: f64) -> String {
         for _ in 0..(seconds * 10.0).round() as u64 {
             self.tenths += 1;
@@ -187,7 +217,7 @@ impl Fleet {
                 self.watch.on_settled(&resolution, &mut actions);
             }
         }
-        let listed = self.state.instances_from("").filter(|instance| instance.is_listed());
+        let listed = self.state.instances_from("").filter(|instance| instance.may_be_returned());
         listed.map(|instance| &*instance.node.id).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
@@ -264,43 +294,6 @@ fn a_slow_link_gets_its_slack_from_the_next_leader_too() {
 }
 
 #[test]
-fn lists_neither_empty_nor_dip_when_all_agents_are_cut_off_and_come_back() {
-    let mut fleet = Fleet::of(&["web v1"; 6]);
-    assert_eq!((fleet.hear("", 30.0), fleet.is_degraded()), ("abcdef".into(), true));
-    fleet.set_status('b', NodeStatus::Down);
-    fleet.elect(true);
-    fleet.hear("a", 80.0);
-    fleet.set_status('b', NodeStatus::Ready);
-    fleet.hear("abcde", 40.0);
-    fleet.hear("abcdef", 2.0);
-    assert_eq!((fleet.unlisted.as_str(), fleet.is_degraded()), ("", false));
-}
-
-#[test]
-fn a_dead_rack_keeps_only_the_services_and_tags_that_run_nowhere_else() {
-    let mut fleet = Fleet::of(&["web", "db replica", "web", "db primary", "mail", "db replica"]);
-    assert_eq!((fleet.hear("ab", 4.5), fleet.is_degraded()), ("abde".into(), true));
-    fleet.run(100.0);
-    fleet.elect(true);
-    assert_eq!([fleet.run(95.0), fleet.run(6.0)], ["abde", "ab"]);
-    let index = fleet.state.index();
-    fleet.run(10.0);
-    assert_eq!((fleet.state.index(), fleet.is_degraded()), (index, true));
-    fleet.hear("abc", 3500.0);
-    assert!(fleet.is_degraded());
-    fleet.run(110.0);
-    assert!(!fleet.is_degraded(), "half of the fleet is heard, so the rest is gone for good");
-}
-
-#[test]
-fn the_few_agents_that_do_not_return_from_a_mass_silence_are_unlisted() {
-    let mut fleet = Fleet::of(&["web", "web", "db"]);
-    fleet.hear("", 10.0);
-    assert_eq!([fleet.hear("ab", 59.0), fleet.run(4.0)], ["abc", "ab"]);
-    assert!(!fleet.is_degraded());
-}
-
-#[test]
 fn stops_failed_checks_and_separate_deaths_always_count() {
     let mut fleet = Fleet::of(&["web"; 4]);
     fleet.publish('a', "web", Some("refused"));
@@ -312,28 +305,6 @@ fn stops_failed_checks_and_separate_deaths_always_count() {
     let mut fleet = Fleet::of(&["web"; 2]);
     assert_eq!([fleet.hear("a", 5.0), fleet.hear("", 5.0)], ["a", ""]);
     assert!(!fleet.is_degraded());
-}
-
-#[test]
-fn a_kept_instance_goes_in_the_entry_in_which_another_takes_its_tag() {
-    let mut fleet = Fleet::of(&["db prod primary", "db prod replica", "db prod replica"]);
-    fleet.hear("", 10.0);
-    assert_eq!(fleet.hear("b", 2.0), "abc");
-    fleet.publish('b', "db prod primary", None);
-    assert_eq!(fleet.run(0.0), "bc");
-    fleet.register('d', PINGS);
-    fleet.publish('d', "db prod replica", Some("no result yet"));
-    assert_eq!(fleet.run(2.0), "bc");
-    fleet.publish('d', "db prod replica", None);
-    assert_eq!([fleet.run(0.0), fleet.run(20.0)], ["bd", "bd"]);
-}
-
-#[test]
-fn an_instance_is_not_kept_if_its_tag_was_taken_before_the_verdict() {
-    let mut fleet = Fleet::of(&["db primary rack-1", "web", "web", "db replica"]);
-    fleet.hear("d", 1.0);
-    fleet.publish('d', "db primary", None);
-    assert_eq!(fleet.run(4.0), "bcd");
 }
 
 #[test]
@@ -355,44 +326,11 @@ fn a_downgraded_agent_is_listed_without_pings() {
 }
 
 #[test]
-fn a_check_that_begins_to_pass_takes_a_role_but_no_common_tag() {
-    let mut fleet = Fleet::of(&["db primary", "db primary", "web v1", "web v1", "web v1"]);
-    for failure in [Some("status 503"), None] {
-        fleet.publish('b', "db primary", failure);
-        fleet.publish('c', "web v1", failure);
-        fleet.hear("", 10.0);
-    }
-    assert_eq!(fleet.hear("bc", 2.0), "bcde");
-}
-
-#[test]
-fn the_last_agent_of_a_slow_rollout_joins_the_mass_silence() {
-    let mut fleet = Fleet::of(&["web"; 6]);
-    assert_eq!([fleet.hear("a", 120.0), fleet.hear("", 10.0)], ["a", "a"]);
-    assert_eq!([fleet.hear("a", 120.0), fleet.hear("", 5.0)], ["a", ""], "a much later death is its own");
-}
-
-#[test]
 fn pings_do_not_keep_up_the_node_of_an_agent_that_never_publishes() {
     let mut fleet = Fleet::of(&["web"]);
     fleet.ping.may_list = false;
     fleet.run(121.0);
     assert!(!fleet.with_watch(|watch, at| watch.delays_down(at, "a")));
-}
-
-#[test]
-fn agents_without_pings_outlast_a_firewall() {
-    for (all, old) in [("ab", "ab"), ("abcde", "abcde"), ("abcde", "cde"), ("ab", "b"), ("abcde", "bcde")] {
-        for start in 0..20 {
-            let mut fleet = Fleet::of(&["one", "two", "web", "web", "web"][..all.len()]);
-            fleet.downgrade(old);
-            fleet.run(f64::from(start));
-            assert_eq!((&*fleet.hear("", 60.0), fleet.is_degraded()), (all, true), "{old} {start}");
-            fleet.elect(true);
-            assert_eq!([fleet.run(30.0), fleet.hear(all, 5.0)], [all, all]);
-            assert_eq!((&*fleet.unlisted, fleet.is_degraded()), ("", false));
-        }
-    }
 }
 
 #[test]

@@ -113,6 +113,7 @@ fn time_counts_at_a_follower_but_not_in_a_pause_or_a_stall() {
                 is_leader: *minute >= following,
                 is_ready: true,
                 watches_agents: false,
+                supports_unconfirmed: false,
                 has_acl: false,
                 may_reencrypt: false,
                 conversion: None,

@@ -1,0 +1,261 @@
+//! Tests of mass silences. Those that loop over [`Fleet::of_both_kinds`] also hold beside an older server.
+
+use super::*;
+use crate::wire::entry::CommandTag;
+
+impl Fleet {
+    /// Returns a fleet whose servers all support unconfirmed instances, and one with an older server.
+    fn of_both_kinds(instances: &[&str]) -> [Fleet; 2] {
+        [Fleet::of(instances), Fleet::beside_older_server(instances)]
+    }
+
+    fn beside_older_server(instances: &[&str]) -> Fleet {
+        Fleet { has_older_server: true, ..Fleet::of(instances) }
+    }
+
+    /// Returns the agents that the plain lookup of a service finds.
+    fn lookup(&self, service: &str) -> String {
+        let found = self.plain_results().filter(|instance| *instance.spec.name.service == *service);
+        found.map(|instance| &*instance.node.id).collect()
+    }
+}
+
+#[test]
+fn dead_blue_instances_leave_the_plain_lookup_while_green_ones_serve() {
+    let mut fleet = Fleet::of(&["web blue", "web blue", "web blue", "web green", "web green", "web green"]);
+    assert_eq!((&*fleet.hear("def", 4.5), fleet.is_degraded()), ("abcdef", true));
+    assert_eq!(fleet.lookup("web"), "def");
+    for green in "def".chars() {
+        fleet.publish(green, "web green", Some("refused"));
+    }
+    assert_eq!(fleet.lookup("web"), "abc");
+    fleet.publish('e', "web green", None);
+    assert_eq!(fleet.lookup("web"), "e");
+}
+
+#[test]
+fn primary_that_dies_70_seconds_after_three_idle_workers_is_unlisted() {
+    for has_election in [false, true] {
+        let instances = ["db primary", "web", "web", "web", "web", "web", "idle", "idle", "idle"];
+        for mut fleet in Fleet::of_both_kinds(&instances) {
+            assert_eq!((&*fleet.hear("abcdef", 60.0), fleet.is_degraded()), ("abcdefghi", true));
+            if has_election {
+                fleet.elect(true);
+            }
+            fleet.run(10.0);
+            assert_eq!(fleet.hear("bcdef", 4.5), "bcdefghi");
+        }
+    }
+}
+
+#[test]
+fn silence_of_three_agents_of_five_ends_after_keep_for() {
+    for mut fleet in Fleet::of_both_kinds(&["web", "web", "db", "db", "db"]) {
+        fleet.hear("ab", 100.0);
+        fleet.elect(true);
+        assert_eq!((&*fleet.run(103.0), fleet.is_degraded()), ("abcde", true));
+        assert_eq!((&*fleet.run(2.0), fleet.is_degraded()), ("ab", false));
+        let index = fleet.state.index();
+        fleet.run(300.0);
+        assert_eq!(fleet.state.index(), index);
+    }
+}
+
+#[test]
+fn end_of_a_mass_silence_does_not_count_towards_the_next() {
+    let mut fleet = Fleet::of(&["db primary", "web", "idle", "idle", "idle"]);
+    fleet.hear("ab", 100.0);
+    fleet.elect(true);
+    assert_eq!(fleet.run(106.0), "ab");
+    assert_eq!((&*fleet.hear("b", 4.5), fleet.is_degraded()), ("b", false));
+}
+
+#[test]
+fn keep_for_of_zero_allows_no_mass_silence() {
+    let mut fleet = Fleet::of(&["web"; 3]);
+    fleet.watch.keep_for = Duration::ZERO;
+    assert_eq!((&*fleet.hear("", 4.5), fleet.is_degraded()), ("", false));
+}
+
+#[test]
+fn agent_joins_a_mass_silence_only_within_30_seconds() {
+    for (seconds, is_kept) in [(28.0, true), (32.0, false)] {
+        for mut fleet in Fleet::of_both_kinds(&["db", "web", "web", "web", "web", "web"]) {
+            fleet.hear("a", seconds);
+            assert_eq!(fleet.hear("", 10.0).contains('a'), is_kept, "{seconds}");
+        }
+    }
+}
+
+#[test]
+fn billing_is_dropped_for_good_once_shop_has_its_address() {
+    for seconds_before in [1.0, 10.0] {
+        let mut fleet = Fleet::of(&["billing", "mail", "mail", "web"]);
+        fleet.hear("d", seconds_before);
+        fleet.register('e', PINGS);
+        fleet.publish_at('e', ('a', 80), "shop", None);
+        fleet.publish_at('e', ('b', 81), "admin", None);
+        assert_eq!(fleet.run(5.0), "bcde", "{seconds_before}");
+        fleet.apply(Command::NodeDeregister { node_ids: vec!["e".into()] });
+        assert_eq!([fleet.hear("d", 5.0), fleet.hear("ad", 2.0)], ["bcd", "abcd"]);
+    }
+}
+
+#[test]
+fn address_of_a_silent_node_displaces_only_when_that_node_is_heard_again() {
+    let mut fleet = Fleet::of(&["billing", "mail", "mail", "shop"]);
+    fleet.publish_at('d', ('a', 80), "shop", None);
+    assert_eq!([fleet.hear("abc", 40.0), fleet.hear("", 5.0), fleet.hear("d", 2.0)], ["abc", "abc", "bcd"]);
+}
+
+#[test]
+fn node_does_not_displace_its_own_instance() {
+    let mut fleet = Fleet::of(&["billing", "mail"]);
+    fleet.hear("", 5.0);
+    fleet.publish('a', "alias", None);
+    assert_eq!(fleet.lookup("billing"), "a");
+}
+
+#[test]
+fn old_primary_does_not_return_when_its_successor_fails() {
+    for mut fleet in Fleet::of_both_kinds(&["db primary", "web", "web", "db replica"]) {
+        assert_eq!(fleet.hear("d", 10.0), "abcd");
+        fleet.publish('d', "db primary", None);
+        fleet.publish('d', "db primary", Some("refused"));
+        assert_eq!(fleet.run(10.0), "bc");
+    }
+}
+
+#[test]
+fn old_primary_is_not_kept_beside_a_successor_that_falls_silent_with_it() {
+    let mut fleet = Fleet::of(&["db primary", "db replica", "web"]);
+    fleet.publish('b', "db primary", None);
+    assert_eq!(fleet.hear("", 10.0), "bc");
+}
+
+#[test]
+fn drained_instance_is_no_longer_unconfirmed() {
+    let mut fleet = Fleet::of(&["web"; 2]);
+    fleet.hear("", 5.0);
+    let (strategy, meta, accessor_id) = (Some(Default::default()), Default::default(), String::new());
+    fleet.apply(Command::NodeUpdateDrain { node_id: "a".into(), strategy, mark_eligible: false, meta, accessor_id });
+    assert_eq!(fleet.run(0.0), "b");
+}
+
+#[test]
+fn firewall_unlists_nothing_and_the_first_agent_to_return_is_preferred() {
+    let mut fleet = Fleet::of(&["web v1"; 6]);
+    assert_eq!((&*fleet.hear("", 30.0), fleet.is_degraded()), ("abcdef", true));
+    fleet.set_status('b', NodeStatus::Down);
+    fleet.elect(true);
+    assert_eq!((&*fleet.lookup("web"), &*fleet.unlisted), ("abcdef", ""));
+    assert_eq!([fleet.hear("a", 80.0), fleet.lookup("web")], ["abcdef", "a"]);
+    fleet.set_status('b', NodeStatus::Ready);
+    fleet.hear("abcdef", 2.0);
+    assert_eq!((&*fleet.lookup("web"), fleet.is_degraded()), ("abcdef", false));
+}
+
+#[test]
+fn state_needs_the_new_command_only_after_a_mass_silence_among_upgraded_servers() {
+    let needs_it = |fleet: &Fleet| fleet.state.newest_command() >= CommandTag::LivenessSetUnconfirmed as u64;
+    let mut fleet = Fleet::beside_older_server(&["web"; 4]);
+    assert_eq!([fleet.hear("", 10.0), fleet.hear("abcd", 2.0)], ["abcd", "abcd"]);
+    fleet.has_older_server = false;
+    assert_eq!((&*fleet.hear("abc", 10.0), needs_it(&fleet)), ("abc", false));
+    assert_eq!((&*fleet.hear("", 10.0), needs_it(&fleet)), ("abc", true));
+}
+
+#[test]
+fn mass_silence_outlasts_the_upgrade_of_the_last_server() {
+    let mut fleet = Fleet::beside_older_server(&["web"; 4]);
+    fleet.hear("", 10.0);
+    fleet.has_older_server = false;
+    fleet.elect(true);
+    assert_eq!([fleet.hear("a", 190.0), fleet.run(6.0)], ["abcd", "a"]);
+}
+
+#[test]
+fn beside_an_older_server_lists_do_not_dip_when_all_agents_are_cut_off_and_come_back() {
+    let mut fleet = Fleet::beside_older_server(&["web v1"; 6]);
+    assert_eq!((fleet.hear("", 30.0), fleet.is_degraded()), ("abcdef".into(), true));
+    fleet.set_status('b', NodeStatus::Down);
+    fleet.elect(true);
+    fleet.hear("a", 80.0);
+    fleet.set_status('b', NodeStatus::Ready);
+    fleet.hear("abcde", 40.0);
+    fleet.hear("abcdef", 2.0);
+    assert_eq!((fleet.unlisted.as_str(), fleet.is_degraded()), ("", false));
+}
+
+#[test]
+fn beside_an_older_server_a_dead_rack_keeps_only_the_services_and_tags_that_run_nowhere_else() {
+    let mut fleet = Fleet::beside_older_server(&["web", "db replica", "web", "db primary", "mail", "db replica"]);
+    assert_eq!((fleet.hear("ab", 4.5), fleet.is_degraded()), ("abde".into(), true));
+    fleet.run(100.0);
+    fleet.elect(true);
+    assert_eq!([fleet.run(95.0), fleet.run(6.0)], ["abde", "ab"]);
+}
+
+#[test]
+fn the_few_agents_that_do_not_return_from_a_mass_silence_are_unlisted() {
+    for mut fleet in Fleet::of_both_kinds(&["web", "web", "db"]) {
+        fleet.hear("", 10.0);
+        assert_eq!([fleet.hear("ab", 59.0), fleet.run(4.0)], ["abc", "ab"]);
+        assert!(!fleet.is_degraded());
+    }
+}
+
+#[test]
+fn a_kept_instance_goes_in_the_entry_in_which_another_takes_its_tag() {
+    for mut fleet in Fleet::of_both_kinds(&["db prod primary", "db prod replica", "db prod replica"]) {
+        fleet.hear("", 10.0);
+        assert_eq!(fleet.hear("b", 2.0), "abc");
+        fleet.publish('b', "db prod primary", None);
+        assert_eq!(fleet.run(0.0), "bc");
+        fleet.register('d', PINGS);
+        fleet.publish('d', "db prod replica", Some("no result yet"));
+        assert_eq!(fleet.run(2.0), "bc");
+        fleet.publish('d', "db prod replica", None);
+        assert_eq!([fleet.run(0.0), fleet.run(20.0)], ["bd", "bd"]);
+    }
+}
+
+#[test]
+fn an_instance_is_not_kept_if_its_tag_was_taken_before_the_verdict() {
+    for mut fleet in Fleet::of_both_kinds(&["db primary rack-1", "web", "web", "db replica"]) {
+        fleet.hear("d", 1.0);
+        fleet.publish('d', "db primary", None);
+        assert_eq!(fleet.run(4.0), "bcd");
+    }
+}
+
+#[test]
+fn a_check_that_begins_to_pass_takes_a_role_but_no_common_tag() {
+    for mut fleet in Fleet::of_both_kinds(&["db primary", "db primary", "web v1", "web v1", "web v1"]) {
+        for failure in [Some("status 503"), None] {
+            fleet.publish('b', "db primary", failure);
+            fleet.publish('c', "web v1", failure);
+            fleet.hear("", 10.0);
+        }
+        assert_eq!(fleet.hear("bc", 2.0), "bcde");
+    }
+}
+
+#[test]
+fn agents_without_pings_outlast_a_firewall() {
+    for (all, old) in [("ab", "ab"), ("abcde", "abcde"), ("abcde", "cde"), ("ab", "b"), ("abcde", "bcde")] {
+        for start in 0..20 {
+            for mut fleet in Fleet::of_both_kinds(&["one", "two", "web", "web", "web"][..all.len()]) {
+                fleet.downgrade(old);
+                fleet.run(f64::from(start));
+                assert_eq!((&*fleet.hear("", 60.0), fleet.is_degraded()), (all, true), "{old} {start}");
+                fleet.elect(true);
+                assert_eq!([fleet.run(30.0), fleet.hear(all, 5.0)], [all, all]);
+                assert!(!fleet.is_degraded());
+                // An unconfirmed instance of `web` yields to a live one.
+                let may_yield = |agent| agent >= 'c' && !fleet.has_older_server;
+                assert!(fleet.unlisted.chars().all(may_yield), "{}", fleet.unlisted);
+            }
+        }
+    }
+}

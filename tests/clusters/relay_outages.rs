@@ -53,9 +53,9 @@ fn lookups_outlive_the_quorum_and_the_last_server() {
 #[test]
 fn dns_gives_the_address_of_the_newest_follower_when_the_leader_is_killed() {
     let dns = "listen.dns = '127.0.0.1:0'";
-    let mut cluster = Cluster::start(Shape { top: format!("{dns}\nrpc.hold_timeout = '1s'"), ..Shape::of(3) });
+    let mut cluster = Cluster::start(Shape { top: format!("{dns}\nrpc.hold_timeout = '1s'"), ..Shape::of(4) });
     let leader = cluster.until_leader();
-    let [lagging, newest] = cluster.running_but(leader)[..] else { panic!("three servers run") };
+    let [lagging, newest, fourth] = cluster.running_but(leader)[..] else { panic!("four servers run") };
     let agent =
         Setup::new(&agent_config(cluster.daemon(leader), &format!("{dns}\nlisten.consul = '127.0.0.1:0'"))).start();
     let register = |address: &str| {
@@ -70,17 +70,15 @@ fn dns_gives_the_address_of_the_newest_follower_when_the_leader_is_killed() {
     register("192.0.2.2");
     let stale = || HttpClient::dial(cluster.http(newest)).get("/v1/service/web?stale").json();
     eventually("the new address", || (stale()[0]["Address"] == "192.0.2.2").then_some(()));
-    // The followers still hear each other, but the agent and the lagging server ask before an election can end.
+    // Two of four servers elect no leader, so only a stale read can bring the new address. The simulation checks that
+    // the first answer has it, which here depends on how soon the proxies pass a new connection.
+    cluster.kill(fourth);
     cluster.kill(leader);
-    let dig_both = |server: &Daemon| {
-        std::thread::scope(|scope| {
-            [&agent, server].map(|daemon| scope.spawn(move || dig(daemon, "web"))).map(|asked| asked.join().unwrap())
-        })
-    };
-    assert_eq!(dig_both(cluster.daemon(lagging)), [Ok(vec![2]), Ok(vec![2])]);
+    until_dig(&agent, "web", Ok(vec![2]));
+    until_dig(cluster.daemon(lagging), "web", Ok(vec![2]));
 
     cluster.kill(newest);
-    assert_eq!(dig_both(cluster.daemon(lagging)), [Ok(vec![2]), Ok(vec![2])]);
+    assert_eq!([&agent, cluster.daemon(lagging)].map(|daemon| dig(daemon, "web")), [Ok(vec![2]), Ok(vec![2])]);
     let plain = HttpClient::dial(cluster.http(lagging)).get("/v1/service/web");
     assert_eq!(plain.status, 500, "a server gives HTTP no old result: {}", plain.text());
 }

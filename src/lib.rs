@@ -89,6 +89,23 @@
 //! HTTP requests differ only at the two ends: [`api::http`] turns a request into the same kind of call, and the result
 //! into an HTTP response. For speed, the handler of a list of variables writes the JSON itself (`src/wire/json/var.rs`).
 //!
+//! # The path of a service
+//!
+//! An instance begins as a `Definition` (`src/base/service/definition.rs`) with a source. The configuration produces it
+//! in `src/config/reader/node.rs`. A program's request goes through `src/api/http/consul/registration.rs` to the layer
+//! `agent`, which is the handler of that method. There it waits in one queue with the operators' maintenances
+//! (`src/agent/changes/mod.rs`) until it is authorized and saved.
+//!
+//! `src/agent/checks.rs` runs the checks of the instances and of the node, and `src/edge/node/probe` performs their
+//! probes. Each result is a record (`src/wire/entry/check.rs`). When a status changes, `src/agent/publisher.rs` sends
+//! all instances with their records to the leader. Its handler (`src/api/service/write.rs`) proposes the difference
+//! from the state, which every server applies in `src/state/service/writes.rs`. Meanwhile the agent's pings tell
+//! `src/server/tasks/liveness` that the machine is alive.
+//!
+//! `Instance::status` (`src/state/service/instance.rs`) alone derives an instance's status from its node, its drain and
+//! its checks. A DNS question (`src/server/dns`) becomes a read of the catalog (`src/api/service/catalog`), which returns
+//! the instances that get traffic. `src/api/dns/answer.rs` turns them into records.
+//!
 //! # Adding to the server
 //!
 //! A replicated resource takes four new files, each with a `mod` line in its parent:

@@ -1,251 +1,326 @@
-//! Schedules the probes of the services' checks, and derives each instance's health from their results.
+//! The instances of this machine and the checks of these and of the node: runs the checks, and collects their results.
 
-mod registered;
 mod schedule;
+mod state;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use log::Level;
 
-use crate::agent::io::NodeOutput;
-use crate::base::service::{Check, Maintenance, REASON_BYTES_MAX, Service};
-use crate::base::time::Instant;
+use crate::base::service::{CheckDefinition, CheckStatus, Definition, Maintenance};
+use crate::base::time::{Instant, WallTime};
+use crate::wire::entry::check::{CheckList, CheckRecord, kind};
 
-use self::registered::Registered;
-use self::schedule::Schedule;
+use self::state::CheckState;
+pub(super) use self::state::{NOT_PASSED, unix_millis};
+use super::formats::definition_of;
+use super::io::{NodeOutput, Registrations};
 use super::step::{Action, Step};
 
-/// Time beyond its timeout after which a probe that the I/O layer has not answered counts as failed.
-const ANSWER_MARGIN: Duration = Duration::from_secs(10);
-/// Lateness of a timer beyond which the process counts as having stalled.
+/// Lateness of a timer beyond which the probes are postponed.
 const STALL_MIN: Duration = Duration::from_millis(100);
+/// Pause between two publications of a node that change only outputs.
+const OUTPUT_PAUSE: Duration = Duration::from_secs(60);
 
-/// Bounds of the pause between two reports of a node that change only reasons. It doubles while they keep changing.
-const REASON_PAUSE_MIN: Duration = Duration::from_secs(1);
-const REASON_PAUSE_MAX: Duration = Duration::from_secs(60);
-
-/// The health of an instance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Health {
-    /// Too few probes in a row have passed or failed.
-    Unknown,
-    Passing,
-    /// The check fails, or has not yet passed often enough since.
-    Failing,
-}
-
-/// A service with the state of its check.
+/// An instance with the states of its checks.
 #[derive(Debug)]
 pub(crate) struct Instance {
-    pub(crate) service: Service,
-    /// `None` for a service of the configuration.
-    pub(crate) registered: Option<Registered>,
-    pub(crate) health: Health,
-    /// The reason why the check does not pass, by its last probe; empty if it passes or has had none.
-    pub(crate) reason: String,
-    /// Whether the reason has changed since it was last reported.
-    has_new_reason: bool,
-    /// Consecutive failed probes.
-    failures: u32,
-    /// Consecutive passed probes.
-    successes: u32,
-    /// Ticket and deadline of the probe in progress.
-    probing: Option<(u64, Instant)>,
-    /// Unused without a check.
-    schedule: Schedule,
+    pub(crate) definition: Arc<Definition>,
+    /// In the order of the definition's checks.
+    pub(super) checks: Vec<CheckState>,
 }
 
 impl Instance {
-    fn new(service: Service) -> Instance {
-        let health = if service.check.is_some() { Health::Unknown } else { Health::Passing };
-        let schedule = Schedule::new(service.check.as_ref().map_or(Duration::ZERO, |check| check.interval));
-        Instance {
-            service,
-            registered: None,
-            health,
-            reason: String::new(),
-            has_new_reason: false,
-            failures: 0,
-            successes: 0,
-            probing: None,
-            schedule,
-        }
+    /// Whether a check is critical, apart from a maintenance.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.checks.iter().any(|check| check.is_critical() && !check.definition.is_maintenance())
     }
 
-    fn due(&self) -> Option<Instant> {
-        self.service
-            .check
-            .as_ref()
-            .map(|_| self.probing.map_or(self.schedule.next_at(), |(_, deadline)| deadline))
-            .or_else(|| self.expires_at())
+    /// Whether `other` is a later definition of this instance.
+    fn continues_as(&self, other: &Definition) -> bool {
+        let own = &self.definition;
+        own.registered_id() == other.registered_id() && (own.program().is_some() || own.identity() == other.identity())
     }
+}
 
-    /// Returns the reason for the instance's maintenance, which an operator's order or its program has begun.
-    pub(crate) fn maintenance<'a>(&'a self, orders: &'a [Maintenance]) -> Option<&'a str> {
-        let ordered = orders.iter().find(|order| order.covers(&self.service)).map(|order| order.reason.as_str());
-        ordered.or_else(|| self.registration()?.maintenance.as_deref())
-    }
-
-    /// Whether `other` is this instance with the same check, so that the results so far apply to it.
-    fn continues_as(&self, other: &Service) -> bool {
-        self.service.identity() == other.identity() && self.service.check == other.check
-    }
-
-    /// Records the result of the probe in progress. Returns whether the health has changed.
-    fn on_result(&mut self, step: &mut Step<'_>, result: Result<(), &str>) -> bool {
-        self.probing = None;
-        self.schedule.on_ended(step.now);
-        step.actions.push(Action::CountProbe { passed: result.is_ok() });
-        self.failures = if result.is_ok() { 0 } else { self.failures.saturating_add(1) };
-        self.successes = if result.is_ok() { self.successes.saturating_add(1) } else { 0 };
-        let Some(Check { failures, successes, .. }) = self.service.check else { return false };
-        let (health, reason) = match result {
-            Err(reason) if self.failures >= failures => (Health::Failing, bounded(reason)),
-            _ if self.successes >= successes || self.health == Health::Passing => (Health::Passing, String::new()),
-            Err(reason) => (self.health, bounded(reason)),
-            Ok(()) => (self.health, format!("the check has not yet passed {successes} times in a row")),
-        };
-        let has_changed = health != self.health;
-        self.has_new_reason |= reason != self.reason;
-        (self.health, self.reason) = (health, reason);
-        if has_changed {
-            self.postpone_removal(step.now);
-            self.report(step);
-        }
-        has_changed
-    }
-
-    /// Logs the health and the reason, which are about to be published.
-    fn report(&mut self, step: &mut Step<'_>) {
-        self.has_new_reason = false;
-        let name = describe(&self.service);
-        match self.health {
-            Health::Passing => step.log(Level::Info, format!("check passes: {name}")),
-            Health::Failing => step.log(Level::Warn, format!("check fails: {name} reason={:?}", self.reason)),
-            Health::Unknown => {}
-        }
-    }
+/// Returns the states of checks. One that is unchanged keeps its results and its schedule, and the others stay in `old`.
+fn carry_over(now: Instant, definitions: &[CheckDefinition], old: &mut Vec<CheckState>) -> Vec<CheckState> {
+    let state_of = |definition: &CheckDefinition| match old.iter().position(|one| one.continues_as(definition)) {
+        Some(at) => old.remove(at).redefined(definition.clone()),
+        None => CheckState::new(now, definition.clone()),
+    };
+    definitions.iter().map(state_of).collect()
 }
 
 /// Returns the fields that name an instance in the log.
-pub(crate) fn describe(service: &Service) -> String {
-    let address = service.address.map(|address| format!(" address={address}")).unwrap_or_default();
-    format!("service={} namespace={}{address} port={}", service.name, service.namespace, service.port)
+pub(super) fn describe(instance: &Definition) -> String {
+    let address = instance.address.map(|address| format!(" address={address}")).unwrap_or_default();
+    format!("service={} namespace={}{address} port={}", instance.name, instance.namespace, instance.port)
 }
 
-/// Returns a reason as the servers accept it: short, and without control characters.
-fn bounded(reason: &str) -> String {
-    let mut text = reason.replace(char::is_control, " ");
-    text.truncate(text.floor_char_boundary(REASON_BYTES_MAX));
-    text
+/// Logs the result of a check, which the next publication then has. `owner` is `None` for the node.
+fn report(step: &mut Step<'_>, owner: Option<&Definition>, check: &mut CheckState) {
+    check.release_output();
+    let record = check.record(true);
+    let label = if record.name.is_empty() { record.target } else { record.name };
+    let subject = match owner {
+        None => format!("node_check={label:?}"),
+        Some(owner) if owner.checks.len() > 1 => format!("{} check={label:?}", describe(owner)),
+        Some(owner) => describe(owner),
+    };
+    let reason = record.summary();
+    match record.status {
+        Some(CheckStatus::Passing) => step.log(Level::Info, format!("check passes: {subject}")),
+        Some(CheckStatus::Warning) => step.log(Level::Warn, format!("check warns: {subject} reason={reason:?}")),
+        Some(CheckStatus::Critical) => step.log(Level::Warn, format!("check fails: {subject} reason={reason:?}")),
+        None => {}
+    }
 }
 
-/// The instances on this machine, in the order of the configuration and then of registration.
+/// The instances on this machine, in the order of the configuration and then of registration, and all checks.
 #[derive(Debug, Default)]
 pub(crate) struct Checks {
     instances: Vec<Instance>,
+    of_node: Vec<CheckState>,
+    /// The maintenances that operators have begun. One may outlast its instance.
+    pub(super) orders: Vec<Maintenance>,
     last_ticket: u64,
-    /// The earliest time at which an instance is due, which is asked for after every input of the relay.
+    /// The earliest time at which a check is due, which is asked for after every input of the relay.
     due: Option<Instant>,
-    /// The earliest time at which new reasons are reported, and the pause that ends then.
-    reasons_at: Instant,
-    reason_pause: Duration,
-    has_new_reasons: bool,
+    /// The earliest time at which new outputs are reported.
+    outputs_at: Instant,
+    has_new_outputs: bool,
     /// See [`Checks::outdated_at`].
     outdated_at: Option<Instant>,
 }
 
 impl Checks {
+    /// Returns the instances that programs have registered with an earlier process.
+    pub(crate) fn resume(now: Instant, wall: WallTime, stored: &Registrations) -> Checks {
+        let mut checks = Checks::default();
+        checks.replace(now, stored.0.iter().map(|one| Arc::new(definition_of(one))).collect());
+        checks.all_mut().for_each(|(_, check)| check.resume_ttl(now, wall));
+        checks.recheck(now);
+        checks
+    }
+
     pub(crate) fn instances(&self) -> &[Instance] {
         &self.instances
     }
 
+    fn all(&self) -> impl Iterator<Item = &CheckState> {
+        self.instances.iter().flat_map(|instance| &instance.checks).chain(&self.of_node)
+    }
+
+    /// Returns each check with its instance, or with `None` if it is the node's.
+    fn all_mut(&mut self) -> impl Iterator<Item = (Option<&Definition>, &mut CheckState)> {
+        let of_instances = self.instances.iter_mut().flat_map(|Instance { definition, checks }| {
+            let owner = Some(&**definition);
+            checks.iter_mut().map(move |check| (owner, check))
+        });
+        of_instances.chain(self.of_node.iter_mut().map(|check| (None, check)))
+    }
+
+    /// Returns the checks of an instance with their last outputs, or with those to publish. An operator's maintenance
+    /// takes the place of a program's.
+    pub(super) fn records(&self, instance: &Instance, is_published: bool) -> CheckList {
+        let order = self.orders.iter().find(|order| order.covers(&instance.definition)).map(|order| CheckRecord {
+            kind: kind::MAINTENANCE,
+            target: "operator",
+            status: Some(CheckStatus::Critical),
+            output: &order.reason,
+            ..CheckRecord::default()
+        });
+        let registered_id = instance.definition.registered_id();
+        let are_numbered = registered_id.is_none() && instance.checks.len() > 1;
+        let own = (1..).zip(&instance.checks).map(|(nth, check)| {
+            let id = check.definition.id.as_str();
+            let id = if id.strip_prefix("service:") == registered_id && registered_id.is_some() { "" } else { id };
+            CheckRecord { id, number: if are_numbered { nth } else { 0 }, ..check.record(is_published) }
+        });
+        CheckList::of(own.filter(|record| !record.is_maintenance() || order.is_none()).chain(order))
+    }
+
+    /// Like [`Checks::records`], for the node.
+    pub(super) fn node_records(&self, is_published: bool) -> CheckList {
+        CheckList::of(self.of_node.iter().map(|check| check.record(is_published)))
+    }
+
     /// Returns the time at which to call [`Checks::on_due`].
     pub(crate) fn due(&self) -> Option<Instant> {
-        self.due.into_iter().chain(self.has_new_reasons.then_some(self.reasons_at)).min()
+        self.due.into_iter().chain(self.has_new_outputs.then_some(self.outputs_at)).min()
     }
 
     fn update_due(&mut self) {
-        self.due = self.instances.iter().filter_map(Instance::due).min();
-        self.outdated_at = self.instances.iter().filter_map(Instance::outdated_at).min();
-        self.has_new_reasons = self.instances.iter().any(|instance| instance.has_new_reason);
+        let outdated_at = |check: &CheckState| check.unsaved().map(|_| Instant::ZERO).or_else(|| check.removal_at());
+        self.due = self.all().filter_map(CheckState::due).min();
+        self.outdated_at = self.all().filter_map(outdated_at).min();
+        let has_new_outputs = self.all().any(CheckState::has_new_output);
+        self.has_new_outputs = has_new_outputs;
     }
 
-    /// Reports the reasons that have changed, unless the pause lasts. Returns whether it did.
-    fn report_reasons(&mut self, step: &mut Step<'_>) -> bool {
-        if !self.has_new_reasons || step.now < self.reasons_at {
-            return false;
-        }
-        let was_quiet = step.now - self.reasons_at >= REASON_PAUSE_MAX;
-        let longest = if was_quiet { REASON_PAUSE_MIN } else { REASON_PAUSE_MAX };
-        self.reason_pause = (self.reason_pause * 2).clamp(REASON_PAUSE_MIN, longest);
-        self.reasons_at = step.now + self.reason_pause;
-        self.instances.iter_mut().filter(|one| one.has_new_reason).for_each(|one| one.report(step));
-        true
-    }
-
-    /// Makes up for a stall of the process, so that the missed probes do not start together, and those in progress get
-    /// time to report.
-    fn absorb_stall(&mut self, now: Instant) {
+    /// Makes up for a stall of the process, so that the missed probes do not start together.
+    pub(super) fn absorb_stall(&mut self, now: Instant) {
         let Some(stall) = self.due.map(|due| now - due).filter(|late| *late > STALL_MIN) else { return };
-        for instance in &mut self.instances {
-            instance.schedule.postpone(now, stall);
-            if let Some((_, deadline)) = &mut instance.probing {
-                *deadline = (*deadline).max(now + ANSWER_MARGIN);
-            }
-        }
+        self.all_mut().for_each(|(_, check)| check.postpone(now, stall));
+        self.update_due();
     }
 
-    /// Replaces the configured services. An instance whose check is unchanged keeps its health and its schedule.
-    pub(crate) fn configure(&mut self, now: Instant, services: &[Service]) {
-        self.absorb_stall(now);
-        let (mut before, registered): (Vec<_>, Vec<_>) =
-            self.instances.drain(..).partition(|one| one.registered.is_none());
-        for service in services.iter().cloned() {
-            self.instances.push(match before.iter().position(|old| old.continues_as(&service)) {
-                Some(at) => Instance { service, ..before.swap_remove(at) },
-                None => Instance::new(service),
-            });
+    /// Replaces the configured instances and the node's checks.
+    pub(super) fn configure(&mut self, now: Instant, configured: Vec<Arc<Definition>>, of_node: &[CheckDefinition]) {
+        self.of_node = carry_over(now, of_node, &mut self.of_node);
+        let all = configured.into_iter().chain(self.registered().cloned()).collect();
+        self.replace(now, all);
+    }
+
+    /// Replaces the registered instances. The checks of those whose IDs are in `renewed` start anew.
+    pub(super) fn register(&mut self, step: &mut Step<'_>, registered: &[Arc<Definition>], renewed: &[String]) {
+        let configured = self.instances.iter().map(|one| &one.definition).filter(|one| one.program().is_none());
+        let all = configured.chain(registered).cloned().collect();
+        self.replace(step.now, all);
+        let is_renewed = |owner: &Definition| renewed.iter().any(|id| owner.registered_id() == Some(id));
+        let mut has_ttl = false;
+        for (_, check) in self.all_mut().filter(|(owner, _)| owner.is_some_and(is_renewed)) {
+            check.renew(step);
+            check.critical_since = step.now;
+            has_ttl |= check.definition.ttl().is_some();
         }
-        self.instances.extend(registered);
+        if has_ttl {
+            self.save_renewals(step);
+        }
+        self.update_due();
+    }
+
+    fn replace(&mut self, now: Instant, all: Vec<Arc<Definition>>) {
+        let mut before = std::mem::take(&mut self.instances);
+        for definition in all {
+            let old = before.iter().position(|old| old.continues_as(&definition)).map(|at| before.swap_remove(at));
+            let mut old = old.map(|old| old.checks).unwrap_or_default();
+            let mut checks = carry_over(now, &definition.checks, &mut old);
+            let replaced =
+                old.into_iter().find(|one| definition.program().is_some() && !one.definition.is_maintenance());
+            if let Some((new, old)) = checks.iter_mut().find(|one| !one.definition.is_maintenance()).zip(replaced) {
+                new.succeed(old);
+            }
+            self.instances.push(Instance { definition, checks });
+        }
         self.place(now);
     }
 
-    /// Schedules the new checks.
+    /// Removes all instances and checks. The tickets continue.
+    pub(super) fn clear(&mut self) {
+        *self = Checks { last_ticket: self.last_ticket, ..Checks::default() };
+    }
+
+    /// Forgets the results of all probes, after a start or a pause.
+    pub(super) fn recheck(&mut self, now: Instant) {
+        self.all_mut().for_each(|(_, check)| check.recheck(now));
+        self.place(now);
+    }
+
+    /// Schedules the new probes.
     fn place(&mut self, now: Instant) {
-        let checked = self.instances.iter_mut().filter(|instance| instance.service.check.is_some());
-        schedule::place(now, checked.map(|instance| &mut instance.schedule));
+        let probes = self.all_mut().filter(|(_, check)| check.definition.probe().is_some());
+        schedule::place(now, probes.map(|(_, check)| &mut check.schedule));
         self.update_due();
     }
 
-    /// Starts the probes that are due, and fails those that are overdue. Returns whether to publish.
-    pub(crate) fn on_due(&mut self, step: &mut Step<'_>) -> bool {
-        let now = step.now;
-        self.absorb_stall(now);
-        let mut has_changed = self.report_reasons(step);
-        for instance in self.instances.iter_mut().filter(|instance| instance.due().is_some_and(|at| at <= now)) {
-            if instance.probing.is_some() {
-                has_changed |= instance.on_result(step, Err("the probe did not end in time"));
-            } else if let Some(Check { probe, timeout, .. }) = instance.service.check.clone() {
-                self.last_ticket += 1;
-                instance.probing = Some((self.last_ticket, now + timeout + ANSWER_MARGIN));
-                instance.schedule.on_started(now);
-                step.actions.push(Action::Io(NodeOutput::Probe { ticket: self.last_ticket, probe, timeout }));
-            } else {
-                has_changed |= instance.set_ttl_health(step, false, "the TTL has expired");
+    /// Does the work that is due. Returns whether to publish.
+    pub(super) fn on_due(&mut self, step: &mut Step<'_>) -> bool {
+        let (now, mut last_ticket) = (step.now, self.last_ticket);
+        let reports_outputs = self.has_new_outputs && self.outputs_at <= now;
+        if reports_outputs {
+            self.outputs_at = now + OUTPUT_PAUSE;
+        }
+        let mut has_changed = false;
+        for (owner, check) in self.all_mut() {
+            let is_news = check.due().is_some_and(|at| at <= now) && check.on_due(step, &mut last_ticket);
+            if is_news || (reports_outputs && check.has_new_output()) {
+                report(step, owner, check);
+                has_changed = true;
             }
         }
+        self.last_ticket = last_ticket;
         self.update_due();
         has_changed
     }
 
-    /// Records the result of a probe, unless a reload has removed its check. Returns whether a health has changed.
-    pub(crate) fn on_probed(&mut self, step: &mut Step<'_>, ticket: u64, result: Result<(), &str>) -> bool {
-        let instance = self.instances.iter_mut().find(|one| one.probing.is_some_and(|(its, _)| its == ticket));
-        let has_changed = instance.is_some_and(|instance| instance.on_result(step, result));
+    fn save_renewals(&self, step: &mut Step<'_>) {
+        let ttls = self.all().filter(|check| check.definition.ttl().is_some());
+        let times = ttls.map(|check| (check.definition.id.clone(), check.renewed_at)).collect();
+        step.actions.push(Action::Io(NodeOutput::SaveRenewals(times)));
+    }
+
+    /// Passes a result to the check that `is_meant` selects, if any. Returns whether to publish.
+    fn update(
+        &mut self,
+        step: &mut Step<'_>,
+        is_meant: impl Fn(&CheckState) -> bool,
+        change: impl FnOnce(&mut Step<'_>, &mut CheckState) -> bool,
+    ) -> bool {
+        let Some((owner, check)) = self.all_mut().find(|(_, check)| is_meant(check)) else { return false };
+        let is_news = change(step, check);
+        if is_news {
+            report(step, owner, check);
+        }
         self.update_due();
+        is_news
+    }
+
+    /// Records the result of a probe, unless a reload has removed its check. Returns whether to publish.
+    pub(super) fn on_probed(&mut self, step: &mut Step<'_>, ticket: u64, result: Result<(), &str>) -> bool {
+        self.update(step, |check| check.awaits(ticket), |step, check| check.on_probed(step, result))
+    }
+
+    /// Renews the TTL check with this ID. Returns whether its status has changed.
+    pub(super) fn set_ttl(&mut self, step: &mut Step<'_>, id: &str, status: CheckStatus, output: &str) -> bool {
+        let renew = |step: &mut Step<'_>, check: &mut CheckState| {
+            check.renew(step);
+            check.set(step.now, Some(status), output)
+        };
+        let has_changed = self.update(step, |check| check.definition.id == id, renew);
+        self.save_renewals(step);
         has_changed
+    }
+
+    /// Ends the TTLs that no program has renewed since the start by their renewals before it.
+    pub(super) fn revert_ttls(&mut self, now: Instant) {
+        self.all_mut().for_each(|(_, check)| check.revert_ttl(now));
+        self.update_due();
+    }
+
+    /// Restarts the time after which instances with a critical check are removed.
+    pub(super) fn postpone_removals(&mut self, now: Instant) {
+        self.all_mut().for_each(|(_, check)| check.critical_since = now);
+        self.update_due();
+    }
+
+    /// Returns the registered instances as they are saved.
+    pub(super) fn registered(&self) -> impl Iterator<Item = &Arc<Definition>> {
+        self.instances.iter().map(|instance| &instance.definition).filter(|one| one.program().is_some())
+    }
+
+    /// Returns the time from which [`Checks::to_save`] differs from [`Checks::registered`].
+    pub(super) fn outdated_at(&self) -> Option<Instant> {
+        self.outdated_at
+    }
+
+    /// Returns the registered instances with the present status of their TTL checks, without those that have been
+    /// critical for too long.
+    pub(super) fn to_save(&self, now: Instant) -> Vec<Arc<Definition>> {
+        let stays = |one: &&Instance| one.checks.iter().filter_map(CheckState::removal_at).all(|at| at > now);
+        let current = |instance: &Instance| {
+            let mut definition = Arc::clone(&instance.definition);
+            for (nth, check) in instance.checks.iter().enumerate() {
+                if let Some(result) = check.unsaved() {
+                    Arc::make_mut(&mut definition).checks[nth].saved = result;
+                }
+            }
+            definition
+        };
+        self.instances.iter().filter(|one| one.definition.program().is_some()).filter(stays).map(current).collect()
     }
 }

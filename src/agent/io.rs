@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::secret::Token;
-use crate::base::service::{Maintenance, Probe, Service};
+use crate::base::service::{CheckDefinition, Definition, Maintenance, Probe, Service};
 use crate::wire::body::registration::Registration;
 
 /// Everything that the agent needs to know about its machine. A reload passes a new value.
@@ -40,15 +40,38 @@ pub struct NodeSetup {
     pub service_token: Option<Token>,
     /// The token of `node.intro_token_file`.
     pub intro_token: Option<Token>,
-    /// The services of `[[node.service]]`.
+    /// Services with at most one check, which the agent publishes beside those of the configuration.
     pub services: Vec<Service>,
+    /// The instances of `[[node.service]]` and of `node.services_dir`.
+    pub(crate) instances: Vec<Arc<Definition>>,
+    /// The checks of `[[node.check]]`.
+    pub(crate) checks: Vec<CheckDefinition>,
     /// The stored orders of maintenance, with which an agent starts.
     pub(crate) maintenance: Vec<Maintenance>,
+}
+
+impl NodeSetup {
+    /// Returns all instances that no program has registered.
+    pub(super) fn configured(&self) -> Vec<Arc<Definition>> {
+        let services = self.services.iter().cloned().map(Definition::from).map(Arc::new);
+        self.instances.iter().cloned().chain(services).collect()
+    }
 }
 
 /// The services that programs have registered at the agent.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Registrations(pub(crate) Vec<Arc<Registration>>);
+
+impl Registrations {
+    /// Gives each TTL check the time that [`NodeOutput::SaveRenewals`] has stored for it, if that is later.
+    pub(crate) fn with_renewals(mut self, times: &BTreeMap<String, i64>) -> Registrations {
+        let checks = self.0.iter_mut().filter_map(|one| Arc::make_mut(one).check.as_mut());
+        for check in checks.filter(|check| check.ttl_millis > 0) {
+            check.renewed_at = check.renewed_at.max(times.get(&check.id).copied().unwrap_or(0));
+        }
+        self
+    }
+}
 
 impl std::fmt::Debug for Registrations {
     // A registration contains a token.
@@ -81,6 +104,9 @@ pub enum NodeOutput {
     SaveMaintenance(String, Vec<Maintenance>),
     /// Replaces the stored registrations of the node with this ID. Answered with [`NodeInput::RegistrationsSaved`].
     SaveRegistrations(String, Registrations),
+    /// Replaces the stored times of the TTL checks' last renewals, in milliseconds since the Unix epoch by the check's ID.
+    /// It gets no answer, and need not be durable.
+    SaveRenewals(BTreeMap<String, i64>),
     /// Looks up a host name. Answered with [`NodeInput::Resolved`].
     Resolve(String),
 }
@@ -93,7 +119,7 @@ pub enum NodeInput {
     Probed {
         /// Ticket of the probe.
         ticket: u64,
-        /// The reason for a failure, without the URL's credentials and query.
+        /// The reason for a failure, without secrets. Its further lines are from the body of an HTTP response.
         result: Result<(), String>,
     },
     /// The machine's address towards the server, or the reason why there is none.

@@ -10,9 +10,10 @@ use crate::agent::io::NodeSetup;
 use crate::api::service::write::instance_id;
 use crate::base::backoff::Backoff;
 use crate::base::health::Condition;
-use crate::base::service::{Maintenance, Service};
+use crate::base::service::Definition;
 use crate::base::time::Instant;
 use crate::conn::Refusal;
+use crate::wire::body::health::HealthCondition;
 use crate::wire::body::node_agent::{AgentFields, AgentHeartbeatReply, Claimant, NodePingRequest};
 use crate::wire::msgpack::Msg;
 
@@ -55,15 +56,15 @@ pub(crate) struct Agent {
 impl Agent {
     /// Creates an agent that continues the tickets of `checks`, so that it takes no late result for its own.
     pub(crate) fn new(now: Instant, settings: HostSettings, setup: Arc<NodeSetup>, mut checks: Checks) -> Agent {
-        checks.configure(now, &setup.services);
-        let publisher = Publisher::new(setup.maintenance.clone());
+        checks.configure(now, setup.configured(), &setup.checks);
+        checks.orders.clone_from(&setup.maintenance);
         Agent {
             host: Host { settings, setup, address: None },
             lookup_at: Some(now),
             lookups: Backoff::default(),
             checks,
             registration: Registration::default(),
-            publisher,
+            publisher: Publisher::new(),
         }
     }
 
@@ -83,7 +84,7 @@ impl Agent {
         &self.checks
     }
 
-    /// Changes the registered instances. `change` returns whether to publish them, and so does this method.
+    /// Changes the instances or their checks. `change` returns whether to publish them, and so does this method.
     pub(crate) fn change_checks(&mut self, now: Instant, change: impl FnOnce(&mut Checks) -> bool) -> bool {
         let has_changed = change(&mut self.checks);
         if has_changed {
@@ -93,19 +94,19 @@ impl Agent {
     }
 
     /// Returns the ID by which Consul's API shows an instance.
-    pub(crate) fn consul_id(&self, instance: &Instance) -> String {
-        if let Some(registration) = instance.registration() {
-            return registration.id.clone();
+    pub(crate) fn consul_id(&self, instance: &Definition) -> String {
+        if let Some(id) = instance.registered_id() {
+            return id.to_owned();
         }
-        let Service { namespace, name, address, port, .. } = &instance.service;
+        let Definition { namespace, name, address, port, .. } = instance;
         let address = address.or(self.host.address).map(|address| address.to_string()).unwrap_or_default();
         instance_id(&self.setup().id, namespace, name, &address, *port)
     }
 
     /// Whether this is the ID of an instance of the configuration.
     pub(crate) fn is_configured(&self, id: &str) -> bool {
-        let mut configured = self.instances().iter().filter(|one| one.registered.is_none());
-        configured.any(|one| id.starts_with(&one.service.name) && self.consul_id(one) == id)
+        let mut configured = self.instances().iter().map(|one| &one.definition).filter(|one| one.program().is_none());
+        configured.any(|one| id.starts_with(&one.name) && self.consul_id(one) == id)
     }
 
     /// Whether the servers have refused this registered instance in the last publication.
@@ -113,13 +114,9 @@ impl Agent {
         self.publisher.refused_ids.iter().any(|refused| refused == id)
     }
 
-    pub(crate) fn maintenance(&self) -> &[Maintenance] {
-        &self.publisher.maintenance
-    }
-
-    pub(crate) fn set_maintenance(&mut self, orders: Vec<Maintenance>) {
-        self.publisher.maintenance = orders;
-        self.publisher.on_health_changed();
+    /// Sets the health conditions of the process, which are published with the checks.
+    pub(crate) fn set_conditions(&mut self, conditions: Vec<HealthCondition>) {
+        self.publisher.set_conditions(conditions);
     }
 
     pub(crate) fn is_published(&self) -> bool {
@@ -181,7 +178,7 @@ impl Agent {
         let Some(info) = self.host.info() else { return };
         self.registration.on_due(step, info);
         if self.registration.is_holder() {
-            self.publisher.on_due(step, info, self.checks.instances());
+            self.publisher.on_due(step, info, &self.checks);
         }
     }
 
@@ -189,17 +186,20 @@ impl Agent {
     pub(crate) fn configure(&mut self, now: Instant, setup: Arc<NodeSetup>) {
         self.lookup_at = Some(now);
         if setup != self.host.setup {
-            self.checks.configure(now, &setup.services);
+            self.checks.configure(now, setup.configured(), &setup.checks);
             self.host.setup = setup;
             self.on_info_changed(now);
         }
     }
 
+    /// Postpones the probes that a short stall has delayed.
+    pub(crate) fn after_gap(&mut self, now: Instant) {
+        self.checks.absorb_stall(now);
+    }
+
     /// Checks the services anew, as after a restart, because the machine has been paused.
     pub(crate) fn on_paused(&mut self, now: Instant) {
-        self.checks.configure(now, &[]);
-        self.checks.configure(now, &self.host.setup.services);
-        self.checks.recheck_registered(now);
+        self.checks.recheck(now);
         self.publisher.on_health_changed();
     }
 
@@ -254,6 +254,9 @@ impl Agent {
                     self.publisher.on_revision(reply.services_revision);
                 }
                 if let Some(registered) = self.registration.on_answer(step, info, result) {
+                    if registered.is_health_stale {
+                        self.checks.revert_ttls(step.now);
+                    }
                     self.publisher.publish_now(step.now, registered.is_health_stale);
                 }
             }
@@ -285,8 +288,7 @@ impl Agent {
         if leaves {
             self.announce_stop(step);
         }
-        self.checks.configure(step.now, &[]);
-        self.checks.register(step.now, &[], &[]);
+        self.checks.clear();
         self.checks
     }
 

@@ -9,17 +9,18 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::base::backoff::Backoff;
+use crate::base::backoff::{Backoff, Delays};
 use crate::base::health::Condition;
-use crate::base::service::Maintenance;
+use crate::base::service::CheckStatus;
 use crate::base::time::Instant;
 use crate::conn::Refusal;
-use crate::wire::body::node_agent::{AgentPublicationReply, RegisteredService};
+use crate::wire::body::health::HealthCondition;
+use crate::wire::body::node_agent::{AgentPublicationReply, PublishedChecks, RegisteredService};
 use crate::wire::body::service::{PublishedService, RefusedService};
-use crate::wire::class::client::IN_MAINTENANCE;
 use crate::wire::class::{Class, ErrorKind};
+use crate::wire::entry::check::{CheckList, NodeReport};
 
-use super::checks::{Health, Instance, describe};
+use super::checks::{Checks, NOT_PASSED, describe};
 use super::requests::{HostInfo, decode};
 use super::step::{Action, Channel, REFUSED, Step, UNAVAILABLE, wording};
 use super::token::ServiceToken;
@@ -28,9 +29,12 @@ use super::token::ServiceToken;
 const REPLY_LIMIT: Duration = Duration::from_secs(15);
 /// Minimum pause after a publication, within which changes are coalesced.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Bounds of the intervals at which the set is repeated after a publication whose outcome is unknown.
-const REPEAT_MIN: Duration = Duration::from_secs(1);
-const REPEAT_MAX: Duration = Duration::from_secs(64);
+/// The first and the last interval at which the set is repeated after a publication whose outcome is unknown.
+const REPEATS: Delays = Duration::from_secs(1)..=Duration::from_secs(64);
+/// Number of repeats that the first set of a process skips.
+const FIRST_REPEATS_SKIPPED: u32 = 4;
+/// Minimum time between two publications that only a change of the conditions causes.
+const CONDITIONS_PAUSE: Duration = Duration::from_secs(5);
 
 const UNPUBLISHED: &str = "services_unpublished";
 
@@ -49,13 +53,17 @@ pub(super) struct Publisher {
     is_current: bool,
     /// Whether a check without a result is published as failing, instead of keeping the stored health.
     is_health_stale: bool,
-    /// Interval after which a successful publication is repeated.
-    repeat_after: Option<Duration>,
+    /// Counts the repeats of a successful publication, while further ones are due.
+    repeats: Option<Backoff>,
     /// Index of the last known change to the stored instances; 0 if there are none.
     revision: u64,
     backoff: Backoff,
-    /// The instances that are published as failing, whatever their health.
-    pub(super) maintenance: Vec<Maintenance>,
+    conditions: Vec<HealthCondition>,
+    /// The earliest time at which a change of the conditions causes a publication.
+    conditions_at: Instant,
+    has_new_conditions: bool,
+    /// Whether the last publication had a check or a condition.
+    has_sent_checks: bool,
     pub(super) token: ServiceToken,
     /// The error of the last publication.
     error: Option<Refusal>,
@@ -66,10 +74,23 @@ pub(super) struct Publisher {
     pub(super) refused_ids: Vec<String>,
 }
 
+/// Returns whether an instance passes, and the reason if not, for servers that store no checks. It has no result while
+/// one of its checks or the node's has none, unless another is critical.
+fn summary(own: &CheckList, of_node: &CheckList) -> (Option<bool>, String) {
+    if own.worst().max(of_node.worst()) == CheckStatus::Critical {
+        return (Some(false), own.failure(false).or_else(|| of_node.failure(true)).unwrap_or_default());
+    }
+    let pending = |list: &CheckList, is_of_node| {
+        let record = list.iter().filter(|record| record.status.is_none()).max_by_key(|it| !it.output.is_empty())?;
+        Some(if record.output.is_empty() { String::new() } else { list.reason_of(record, is_of_node) })
+    };
+    pending(own, false).or_else(|| pending(of_node, true)).map_or((Some(true), String::new()), |why| (None, why))
+}
+
 impl Publisher {
     /// Creates a publisher that repeats its first set, because the previous process may have left one in flight.
-    pub(super) fn new(maintenance: Vec<Maintenance>) -> Publisher {
-        Publisher { maintenance, repeat_after: Some(REPEAT_MAX / 4), ..Publisher::default() }
+    pub(super) fn new() -> Publisher {
+        Publisher { repeats: Some(Backoff { failures: FIRST_REPEATS_SKIPPED }), ..Publisher::default() }
     }
 
     /// Returns the time at which to call [`Publisher::on_due`].
@@ -103,52 +124,55 @@ impl Publisher {
         self.is_health_stale |= is_health_stale;
     }
 
-    /// Returns the reason that is published for a service in maintenance.
-    fn maintenance_of(&self, instance: &Instance) -> Option<String> {
-        let reason = instance.maintenance(&self.maintenance)?;
-        Some(if reason.is_empty() { IN_MAINTENANCE.to_owned() } else { format!("{IN_MAINTENANCE}: {reason}") })
+    /// Publishes other conditions soon. The health of the instances stays current meanwhile.
+    pub(super) fn set_conditions(&mut self, conditions: Vec<HealthCondition>) {
+        if conditions != self.conditions {
+            let at = self.conditions_at.max(self.not_before);
+            (self.conditions, self.due) = (conditions, Some(self.due.map_or(at, |due| due.min(at))));
+            self.has_new_conditions = true;
+        }
     }
 
     /// Sends the current set, if that is due.
-    pub(super) fn on_due(&mut self, step: &mut Step<'_>, info: HostInfo<'_>, instances: &[Instance]) {
+    pub(super) fn on_due(&mut self, step: &mut Step<'_>, info: HostInfo<'_>, checks: &Checks) {
         if self.due().is_none_or(|at| at > step.now) {
             return;
         }
-        let tokens = self.token.offer(info.setup.service_token.as_ref());
-        let published = |instance: &Instance| {
-            let Instance { service, health, reason, .. } = instance;
-            let (passing, reason) = match health {
-                Health::Passing => (Some(true), ""),
-                Health::Failing => (Some(false), reason.as_str()),
-                Health::Unknown if !self.is_health_stale => (None, reason.as_str()),
-                Health::Unknown if reason.is_empty() => (Some(false), "the check has not passed yet"),
-                Health::Unknown => (Some(false), reason.as_str()),
-            };
-            let maintenance = self.maintenance_of(instance);
-            PublishedService {
-                namespace: service.namespace.clone(),
-                name: service.name.clone(),
-                address: service.address.unwrap_or(info.address).to_string(),
-                port: i64::from(service.port),
-                tags: service.tags.clone(),
-                passing: if maintenance.is_some() { Some(false) } else { passing },
-                reason: maintenance.unwrap_or_else(|| reason.to_owned()),
+        let node = NodeReport { checks: checks.node_records(true), conditions: self.conditions.clone() };
+        let (mut configured, mut registered, mut stale, mut lists) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        for (position, instance) in (0..).zip(checks.instances()) {
+            let (definition, records) = (&*instance.definition, checks.records(instance, true));
+            let (mut passing, mut reason) = summary(&records, &node.checks);
+            if passing.is_none() && self.is_health_stale {
+                stale.push(position);
+                (passing, reason) = (Some(false), if reason.is_empty() { NOT_PASSED.to_owned() } else { reason });
             }
-        };
-        let is_stale = |instance: &Instance| {
-            self.is_health_stale && instance.health == Health::Unknown && self.maintenance_of(instance).is_none()
-        };
-        let stale = (0..).zip(instances).filter_map(|(at, instance)| is_stale(instance).then_some(at)).collect();
-        let configured = instances.iter().filter(|one| one.registered.is_none()).map(published);
-        let registered = instances.iter().filter_map(|one| {
-            let stored = one.registration()?;
-            let (id, meta, token) = (stored.id.clone(), stored.meta.clone(), stored.token.clone());
-            Some(RegisteredService { id, meta, token, service: published(one) })
-        });
-        let body = info.publication(configured.collect(), registered.collect(), stale, tokens);
+            let service = PublishedService {
+                namespace: definition.namespace.clone(),
+                name: definition.name.clone(),
+                address: definition.address.unwrap_or(info.address).to_string(),
+                port: i64::from(definition.port),
+                tags: definition.tags.clone(),
+                passing,
+                reason,
+            };
+            match definition.program().cloned() {
+                None => configured.push(service),
+                Some(it) => registered.push(RegisteredService { id: it.id, meta: it.meta, token: it.token.0, service }),
+            }
+            lists.push(records);
+        }
+        self.has_sent_checks = !node.is_empty() || lists.iter().any(|list| !list.is_empty());
+        let published = PublishedChecks { instances: lists, node, is_stale: self.is_health_stale };
+        let tokens = self.token.offer(info.setup.service_token.as_ref());
+        let body = info.publication(configured, registered, (stale, published), tokens);
+        if std::mem::take(&mut self.has_new_conditions) {
+            self.conditions_at = step.now + CONDITIONS_PAUSE;
+        }
         (self.due, self.is_sent) = (None, true);
-        self.sent_ids = instances.iter().map(|one| one.registration().map(|stored| stored.id.clone())).collect();
-        self.in_flight = Some(instances.iter().map(|instance| describe(&instance.service)).collect());
+        let definitions = || checks.instances().iter().map(|one| &*one.definition);
+        self.sent_ids = definitions().map(|one| one.registered_id().map(str::to_owned)).collect();
+        self.in_flight = Some(definitions().map(describe).collect());
         step.actions.push(Action::Call {
             channel: Channel::Services,
             method: "Holdfast.ServicePublish",
@@ -167,13 +191,14 @@ impl Publisher {
                 }
                 let reply = answer.reply;
                 self.revision = self.revision.max(reply.meta.index);
-                self.on_published(step, &sent, &reply.refused);
+                self.on_published(step, &sent, &reply.refused, answer.stores_checks || !self.has_sent_checks);
             }
             Err(error) => self.on_error(step, &sent, error),
         }
     }
 
-    fn on_published(&mut self, step: &mut Step<'_>, sent: &[String], refused: &[RefusedService]) {
+    /// `has_checks` is false if the servers have stored only each instance's summary, being too old or short of space.
+    fn on_published(&mut self, step: &mut Step<'_>, sent: &[String], refused: &[RefusedService], has_checks: bool) {
         if self.error.take().is_some() && !sent.is_empty() {
             step.log(Level::Info, "the services are published again".to_owned());
         }
@@ -200,19 +225,21 @@ impl Publisher {
             return;
         }
         self.is_health_stale = false;
-        if self.refused.is_empty() && self.token.fault().is_none() {
-            self.backoff.reset();
-            self.due = self.repeat_after.map(|time| step.within(time));
-            self.repeat_after = self.repeat_after.map(|time| time * 4).filter(|time| *time <= REPEAT_MAX);
-        } else {
+        if !self.refused.is_empty() || self.token.fault().is_some() {
             self.due = Some(step.back_off(&mut self.backoff, REFUSED));
+            return;
         }
+        self.backoff.reset();
+        let repeat = self.repeats.as_mut().map(|repeats| repeats.next_nominal(REPEATS));
+        self.repeats.take_if(|_| repeat == Some(*REPEATS.end()));
+        let retry = (!has_checks).then_some(*REFUSED.end());
+        self.due = repeat.into_iter().chain(retry).min().map(|time| step.within(time));
     }
 
     fn on_error(&mut self, step: &mut Step<'_>, sent: &[String], error: Refusal) {
         let is_refused = error.class == Class::Refused;
         if !error.class.surely_not_applied() {
-            self.repeat_after = Some(REPEAT_MIN);
+            self.repeats = Some(Backoff::default());
         }
         if !sent.is_empty()
             && self.error.as_ref().is_none_or(|last| is_refused && wording(&last.text) != wording(&error.text))
@@ -233,8 +260,9 @@ impl Publisher {
         }
         (!self.refused.is_empty()).then(|| {
             let cause = format!("the servers refuse {} of this machine's services", self.refused.len());
-            let remedy = "see the log for their reason: they lack memory or disk space, or node.token_file or the \
-                          registering token lacks submit-job or a service rule in the namespace";
+            let remedy = "see the log for their reason: they lack memory or disk space, are too old for a service \
+                          without a port, or node.token_file or the registering token lacks submit-job or a service \
+                          rule in the namespace";
             Condition::degraded("services_refused", cause, remedy)
         })
     }

@@ -9,7 +9,7 @@ use crate::conn::Refusal;
 use crate::state::node::NodeStatus;
 use crate::wire::body::node_agent::{
     AGENT_VERSION, AgentFields, AgentHeartbeat, AgentPublication, AgentRegistration, BOOT_ID, Claimant,
-    NodeHolderRequest, PINGS, RegisteredService,
+    NodeHolderRequest, PINGS, PublishedChecks, RegisteredService,
 };
 use crate::wire::body::node_call::{NodeArgument, NodeHead, NodeRegisterRequest, NodeUpdateStatusRequest};
 use crate::wire::body::query::{QueryOptions, WriteRequest};
@@ -156,7 +156,7 @@ impl HostInfo<'_> {
         self,
         services: Vec<PublishedService>,
         registered: Vec<RegisteredService>,
-        stale: Vec<u64>,
+        (stale, checks): (Vec<u64>, PublishedChecks),
         (service_token, new_token): (String, Option<String>),
     ) -> Arc<[u8]> {
         let request = ServicePublishRequest {
@@ -165,6 +165,7 @@ impl HostInfo<'_> {
             services,
             write: self.write(&self.setup.secret.0),
         };
-        AgentPublication { stale, new_token, registered, request, agent: self.agent() }.to_shared()
+        AgentPublication { stale, new_token, registered, checks: Some(checks), request, agent: self.agent() }
+            .to_shared()
     }
 }

@@ -34,6 +34,8 @@ pub(crate) enum Action {
     OpenSession,
     /// Close the node's session.
     CloseSession,
+    /// Answer an operator's change of maintenance.
+    AnswerOrder { ticket: u64, error: Option<String> },
     /// Count a probe that has passed or failed.
     CountProbe { passed: bool },
     /// Write a line to the log.

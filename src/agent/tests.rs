@@ -1,5 +1,7 @@
 //! Tests of the agent's state machine, against scripted servers.
 
+mod checks;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +16,9 @@ use crate::base::secret::Token;
 use crate::base::service::{Check, Probe, REASON_BYTES_MAX, Service};
 use crate::base::time::{Instant, WallTime};
 use crate::conn::Refusal;
-use crate::wire::body::node_agent::{AgentHeartbeat, AgentPublication, AgentRegistration, Claimant, NODE_HELD};
+use crate::wire::body::node_agent::{
+    AgentHeartbeat, AgentPublication, AgentPublicationReply, AgentRegistration, Claimant, NODE_HELD,
+};
 use crate::wire::body::node_call::NodeUpdateResponse;
 use crate::wire::body::service::{PublishedService, RefusedService, ServicePublishRequest, ServicePublishResponse};
 use crate::wire::msgpack::Msg;
@@ -54,6 +58,8 @@ pub(super) fn setup() -> NodeSetup {
         service_token: Some(Token(SERVICE_TOKEN.into())),
         intro_token: None,
         maintenance: Vec::new(),
+        instances: Vec::new(),
+        checks: Vec::new(),
         services: vec![Service { namespace, name, address: None, port: 80, tags: Vec::new(), check: Some(check) }],
     }
 }
@@ -78,7 +84,7 @@ struct Rig {
 
 impl Rig {
     fn new(setup: NodeSetup) -> Rig {
-        let published = Some(Ok(ServicePublishResponse::default().to_bytes()));
+        let published = Some(Ok(AgentPublicationReply { stores_checks: true, ..Default::default() }.to_bytes()));
         Rig {
             agent: Agent::new(Instant::ZERO, HostSettings::default(), Arc::new(setup), Checks::default()),
             now: Instant::ZERO,
@@ -136,7 +142,7 @@ impl Rig {
                     assert!(!line.contains("5ec0de00"), "{line}");
                     self.log.push(line);
                 }
-                Action::Io(_) | Action::CountProbe { .. } => {}
+                Action::Io(_) | Action::CountProbe { .. } | Action::AnswerOrder { .. } => {}
             }
         }
     }

@@ -10,6 +10,7 @@ use crate::base::secret::Token;
 use crate::wire::body::node_agent::AgentPublicationReply;
 
 use super::step::Step;
+use super::token_trial::TokenTrial;
 
 const KEPT: &str = "the servers refuse the new token of node.token_file, so the previous one stays in use";
 
@@ -19,11 +20,14 @@ pub(super) struct ServiceToken {
     /// `None` before the first publication.
     in_use: Option<Token>,
     /// The configured token as of the last publication, if it differs.
-    new: Option<Token>,
-    /// The reason why the servers refuse the new token.
-    refusal: Option<String>,
-    /// Whether the next reply is that of older servers to the new token.
-    is_on_trial: bool,
+    trial: TokenTrial<Test>,
+}
+
+/// The state of a trial with older servers.
+#[derive(Debug, Default)]
+struct Test {
+    /// Whether the next reply is theirs to the new token.
+    is_running: bool,
     /// The positions of the instances that they refused with the token in use, before the last trial.
     refused_before: Vec<u64>,
 }
@@ -33,43 +37,44 @@ impl ServiceToken {
     pub(super) fn offer(&mut self, configured: Option<&Token>) -> (String, Option<String>) {
         let configured = configured.cloned().unwrap_or_default();
         let in_use = self.in_use.get_or_insert_with(|| configured.clone());
-        let new = (configured != *in_use).then_some(configured);
-        if new != self.new {
-            (self.new, self.refusal, self.is_on_trial) = (new, None, false);
+        if self.trial.candidate().is_none_or(|(new, _)| *new != configured) {
+            self.trial.begin(configured, in_use);
         }
-        let first = self.new.as_ref().filter(|_| self.is_on_trial).unwrap_or(in_use);
-        (first.0.clone(), self.new.as_ref().map(|new| new.0.clone()))
+        let new = self.trial.candidate();
+        let first = new.filter(|(_, test)| test.is_running).map_or(&*in_use, |(new, _)| new);
+        (first.0.clone(), new.map(|(new, _)| new.0.clone()))
     }
 
     /// Handles the servers' verdict. Returns whether the set must be published again at once.
     pub(super) fn on_reply(&mut self, step: &mut Step<'_>, reply: &AgentPublicationReply) -> bool {
-        let (refused, was_on_trial) = (&reply.reply.refused, std::mem::take(&mut self.is_on_trial));
-        let lost = refused.iter().find(|one| !self.refused_before.contains(&one.position));
+        let is_refused = self.trial.is_refused();
+        let Some((_, test)) = self.trial.candidate_mut() else { return false };
+        let (refused, was_running) = (&reply.reply.refused, std::mem::take(&mut test.is_running));
+        let lost = refused.iter().find(|one| !test.refused_before.contains(&one.position));
         let reason = match reply.token_refusal.as_deref() {
-            _ if self.new.is_none() => return false,
-            _ if was_on_trial => lost.map(|one| one.reason.as_str()),
+            _ if was_running => lost.map(|one| one.reason.as_str()),
             Some(verdict) => Some(verdict).filter(|reason| !reason.is_empty()),
             // A trial that fails removes instances for a moment, so it is repeated only if the old token loses some.
             None => {
-                self.is_on_trial = self.refusal.is_none() || lost.is_some();
-                self.refused_before = refused.iter().map(|one| one.position).collect();
-                return self.is_on_trial;
+                test.is_running = !is_refused || lost.is_some();
+                test.refused_before = refused.iter().map(|one| one.position).collect();
+                return test.is_running;
             }
         };
         let Some(reason) = reason else {
             step.log(Level::Info, "the new token of node.token_file is in use".to_owned());
-            (self.in_use, self.refusal) = (self.new.take(), None);
+            self.in_use = self.trial.accept().map(|(token, _)| token);
             return false;
         };
-        if self.refusal.replace(reason.to_owned()).as_deref() != Some(reason) {
+        if self.trial.refuse(reason) {
             step.log(Level::Error, format!("{KEPT}: reason={reason:?}"));
         }
-        was_on_trial
+        was_running
     }
 
     /// Returns the condition while the servers refuse the new token.
     pub(super) fn fault(&self) -> Option<Condition> {
         let remedy = "see the log for their reason; correct the file and reload before the relay restarts";
-        self.refusal.as_ref().map(|_| Condition::degraded("node_token_refused", KEPT, remedy))
+        self.trial.fault("node_token_refused", KEPT, remedy)
     }
 }

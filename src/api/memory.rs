@@ -20,11 +20,11 @@ pub(crate) fn state_bytes(state: &State) -> usize {
     usize::try_from(state.bytes_about() + overhead).unwrap_or(usize::MAX)
 }
 
-/// Returns the part of [`state_bytes`] that agents can write without a token: nodes and instances.
+/// Returns the part of [`state_bytes`] that agents can write without a token: nodes, instances and checks.
 pub(crate) fn agent_bytes(state: &State) -> usize {
     let instance_bytes = |usage: ServiceUsage| usage.instances * ROW_OVERHEAD_BYTES as usize + usage.tag_bytes;
     let instances: usize = state.service_namespaces().map(|(_, usage)| instance_bytes(usage)).sum();
-    state.node_weight() + instances + state.service_overhead_bytes()
+    state.node_weight() + instances + state.service_overhead_bytes() + state.check_bytes()
 }
 
 /// Returns the smallest known `limits.memory` among the members, each of which holds the state, and that server's name.

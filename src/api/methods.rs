@@ -39,6 +39,8 @@ pub(crate) struct Row {
     heartbeat: bool,
     /// Flag for a method that agents call on behalf of their own node rather than their users.
     pub(super) of_node: bool,
+    /// Flag for a method that a node agent handles for its HTTP callers. The row's handler answers the agent's question.
+    pub(crate) at_agent: bool,
     /// Flag for an `ACL.` method that keeps its access class while ACLs are off; see [`Method::served`].
     pub(super) without_acls: bool,
     /// Flag for a write that may be sent twice without a session. A duplicate session, for one, expires unused.
@@ -83,6 +85,7 @@ impl Row {
             audit,
             heartbeat: false,
             of_node: false,
+            at_agent: false,
             without_acls: false,
             repeatable: false,
             vital: false,
@@ -217,7 +220,8 @@ methods! {
     "FileSystem.List" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
     "FileSystem.Stat" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
     "Holdfast.AgentSelf" Light => agent::agent_self, "agent:read", COMMON;
-    "Holdfast.AgentService" Light vital => service::catalog::rights, "filtered" (nomad "no such call"), COMMON;
+    "Holdfast.AgentService" Light vital at_agent => service::catalog::rights,
+        "filtered" (nomad "no such call"), COMMON;
     "Holdfast.CARead" Heavy => admin::read_authority, "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.CARetire" Light => admin::retire_authorities, "management" (nomad "no such call"), COMMON;
     "Holdfast.CARotate" Heavy small(cost::never) => admin::rotate_authority,
@@ -260,6 +264,7 @@ methods! {
     "Holdfast.LockRead" Light => var::lock::lock_read, "variables:lock-read" (nomad "no such call"), NAMESPACED;
     "Holdfast.NamespaceCas" Light => check_and_set::put_namespace, "management" (nomad "no such call"), COMMON;
     "Holdfast.NamespaceDeleteCas" Light => check_and_set::delete_namespace, "management" (nomad "no such call"), COMMON;
+    "Holdfast.NodeChecks" Light => service::read::node_checks, "node:read" (nomad "no such call"), COMMON;
     "Holdfast.NodeHeard" Light => node::read::last_heartbeat, "node:read" (nomad "no such call"), COMMON;
     "Holdfast.NodeHolder" Light of_node => node::holder::ask, "own secret" (nomad "no such call"), COMMON;
     "Holdfast.NodePing" Light vital of_node => node::ping::ping, "own secret" (nomad "no such call"), COMMON;

@@ -223,9 +223,12 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
         Finish::KvWrite => kv::write::finish(resolved, ctx),
         Finish::KvSessionCreated(id) => kv::session::finish_create(id, index),
         Finish::KvSessionRenewed(id) => kv::session::finish_renew(id, index, state, ctx),
-        Finish::ServicePublish(refused) => service::write::finish_publish(refused, None, index),
+        Finish::ServicePublish(refused) => service::write::finish_publish(refused, None, false, index),
         Finish::ServicePublishWithToken(refused, why) => {
-            service::write::finish_publish(refused, Some(why.clone()), index)
+            service::write::finish_publish(refused, Some(why.clone()), false, index)
+        }
+        Finish::ServicePublishWithChecks(refused, why) => {
+            service::write::finish_publish(refused, why.clone(), true, index)
         }
         Finish::Decided(ReplyResult::Error(text)) => Err(stored(text)),
         Finish::Decided(result) => Ok(Outcome::Reply(Reply::of(result.clone()))),
@@ -402,6 +405,8 @@ pub struct Ctx {
     pub has_older_members: bool,
     /// Whether all members can store the instances that programs register.
     pub supports_registrations: bool,
+    /// Whether all members can store the results of checks, and services without a port.
+    pub supports_checks: bool,
     /// Whether all members know the command that keeps the names of enrolled machines unique.
     pub supports_unique_names: bool,
     /// The previous signing key.
@@ -466,6 +471,7 @@ impl Ctx {
             signer: None,
             has_older_members: false,
             supports_registrations: false,
+            supports_checks: false,
             supports_unique_names: false,
             older_signer: None,
             sealer: None,

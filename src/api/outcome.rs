@@ -288,6 +288,8 @@ pub enum Finish {
     ServicePublish(Vec<RefusedService>),
     /// Holdfast.ServicePublish with a new token: also the reason why that was not used, which is empty if it was.
     ServicePublishWithToken(Vec<RefusedService>, String),
+    /// Holdfast.ServicePublish whose checks are all stored, with that reason if there is a new token.
+    ServicePublishWithChecks(Vec<RefusedService>, Option<String>),
     /// A resent write that its handler answered without a change. The entry only takes the write's sequence number.
     Decided(ReplyResult),
 }

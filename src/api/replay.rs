@@ -92,6 +92,7 @@ pub fn kept(finish: &Finish) -> Arc<[u8]> {
         | Finish::SessionKept { .. }
         | Finish::KvSessionRenewed(_)
         | Finish::ServicePublish(_)
+        | Finish::ServicePublishWithChecks(..)
         | Finish::ServicePublishWithToken(..) => {}
         Finish::Nothing => head(Kind::Nothing, 0),
         Finish::NodeRegister { node_id, direct, sign } | Finish::NodeUpdateStatus { node_id, direct, sign } => {

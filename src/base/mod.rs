@@ -23,6 +23,8 @@ pub mod rng;
 pub mod secret;
 #[cfg(feature = "server")]
 pub mod service;
+#[cfg(feature = "server")]
+pub(crate) mod size;
 pub mod slab;
 pub mod sorted;
 pub(crate) mod suggest;

@@ -172,6 +172,7 @@ fn known(context: &Context, names: Names, word: &str, line: &[String]) -> Result
         Names::ServiceInstances => {
             let name = service_of(line).unwrap_or_default();
             let instances = service::instances(context, namespace, &name)?;
+            let instances: Vec<_> = instances.into_iter().map(|one| one.instance).collect();
             let safe = instances.iter().filter(|one| is_word(&one.registration.id));
             safe.map(|one| described(&one.registration.id, &service::address(one))).collect()
         }

@@ -5,6 +5,7 @@
 
 mod acl;
 pub mod args;
+mod checks;
 pub mod completion;
 mod connection;
 mod debug;

@@ -2,7 +2,7 @@
 //!
 //! Nomad servers know neither health nor counts, so against them the commands show what Nomad's own methods return.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
 use serde_json::{Value, json};
@@ -11,9 +11,9 @@ use crate::base::time::format_rfc3339;
 use crate::cli::args::ServiceCommand;
 use crate::cli::diagnosis::warn_if_outdated;
 use crate::cli::node::resolve::{Purpose, resolve};
-use crate::cli::{Context, Exit, Failure, diagnosis, namespace, output, suggestion};
+use crate::cli::{Context, Exit, Failure, checks, diagnosis, namespace, output, suggestion};
 use crate::client::{Client, Error, Scope, Services};
-use crate::wire::body::node_agent::MaintenanceRequest;
+use crate::wire::body::node_agent::{CheckedInstance, CheckedInstancesResponse, MaintenanceRequest};
 use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions, WriteRequest};
 use crate::wire::body::service::{
     FAILING, PASSING, ServiceDeleteRequest, ServiceInstance, ServiceListResponse, ServiceSummary,
@@ -112,9 +112,15 @@ fn nomad_summaries(context: &Context, namespace: &str, prefix: &str) -> Result<V
     Ok(all)
 }
 
+fn select(context: &Context, name: &str, node: &str, query: &QueryOptions) -> Result<Vec<CheckedInstance>, Error> {
+    let split = |reply: CheckedInstancesResponse| (reply.instances, reply.meta);
+    handle(context, &query.namespace).select(name, node, query, split)
+}
+
 /// Returns all instances of a service. Those from Nomad have no status.
-pub(super) fn instances(context: &Context, namespace: &str, name: &str) -> Result<Vec<ServiceInstance>, Error> {
-    match handle(context, namespace).health(name) {
+pub(super) fn instances(context: &Context, namespace: &str, name: &str) -> Result<Vec<CheckedInstance>, Error> {
+    let of_any_server = QueryOptions { allow_stale: true, ..query(context, namespace) };
+    match select(context, name, "", &of_any_server) {
         Err(error) if is_nomad(&error) => {}
         listed => return listed,
     }
@@ -122,14 +128,15 @@ pub(super) fn instances(context: &Context, namespace: &str, name: &str) -> Resul
     // Nomad finds no instances in the namespace `*`, so ask in each namespace that has the service.
     for service in nomad_summaries(context, namespace, name)?.iter().filter(|one| one.service_name == name) {
         let listed = handle(context, &service.namespace).instances(name)?;
-        all.extend(listed.into_iter().map(|registration| ServiceInstance { registration, ..Default::default() }));
+        let plain = listed.into_iter().map(|registration| ServiceInstance { registration, ..Default::default() });
+        all.extend(plain.map(|instance| CheckedInstance { instance, ..Default::default() }));
     }
     Ok(all)
 }
 
 /// Returns the instances on a node, in all namespaces that the token may read.
-pub(super) fn of_node(context: &Context, node_id: &str) -> Result<Vec<ServiceInstance>, Error> {
-    handle(context, ALL_NAMESPACES).select("", node_id, &query(context, ALL_NAMESPACES))
+pub(super) fn of_node(context: &Context, node_id: &str) -> Result<Vec<CheckedInstance>, Error> {
+    select(context, "", node_id, &query(context, ALL_NAMESPACES))
 }
 
 fn list(context: &Context, out: &mut dyn Write, namespace: &str, prefix: &str) -> Result<Exit, Failure> {
@@ -140,7 +147,7 @@ fn list(context: &Context, out: &mut dyn Write, namespace: &str, prefix: &str) -
     } else if services.iter().any(|service| service.unlisted > 0) {
         let filter = format!("Status != \"{PASSING}\"");
         let query = QueryOptions { prefix: prefix.to_owned(), filter, ..query(context, namespace) };
-        unhealthy = handle(context, namespace).select("", "", &query)?;
+        unhealthy = select(context, "", "", &query)?;
     }
     if context.json {
         output::json(out, &list_json(&services, has_counts, &unhealthy))?;
@@ -163,10 +170,10 @@ fn list(context: &Context, out: &mut dyn Write, namespace: &str, prefix: &str) -
     Ok(Exit::Done)
 }
 
-fn list_json(services: &[ServiceSummary], has_counts: bool, unhealthy: &[ServiceInstance]) -> Value {
+fn list_json(services: &[ServiceSummary], has_counts: bool, unhealthy: &[CheckedInstance]) -> Value {
     let mut by_service: BTreeMap<(&str, &str), Vec<Value>> = BTreeMap::new();
     for one in unhealthy {
-        let key = (one.registration.namespace.as_str(), one.registration.service_name.as_str());
+        let key = (one.instance.registration.namespace.as_str(), one.instance.registration.service_name.as_str());
         by_service.entry(key).or_default().push(instance_json(one));
     }
     let rows = services.iter().map(|one| {
@@ -194,8 +201,24 @@ fn info(context: &Context, out: &mut dyn Write, namespace: &str, name: &str) -> 
         output::json(out, &instances.iter().map(instance_json).collect())?;
     } else {
         print_instances(out, &instances, namespace == ALL_NAMESPACES, &[ID, NODE, TAGS])?;
+        print_health(out, &instances)?;
     }
     Ok(Exit::Done)
+}
+
+/// Prints the checks of instances, and once for each of their nodes its checks and its agent's conditions.
+fn print_health(out: &mut dyn Write, instances: &[CheckedInstance]) -> io::Result<()> {
+    let (mut nodes, mut all_checks, mut conditions) = (BTreeSet::new(), Vec::new(), Vec::new());
+    for CheckedInstance { health, instance } in instances {
+        let (node, is_first) = (NODE.1(instance), nodes.insert(&instance.registration.node_id));
+        for check in health.checks.iter().filter(|check| is_first || !check.is_of_node) {
+            let owner = if check.is_of_node { "(node)".to_owned() } else { output::clean(&address(instance)) };
+            all_checks.push((vec![node.clone(), owner], check));
+        }
+        conditions.extend(health.conditions.iter().filter(|_| is_first).map(|one| (vec![node.clone()], one)));
+    }
+    checks::print_checks(out, &["Node", "Instance"], all_checks.into_iter())?;
+    checks::print_conditions(out, &["Node"], conditions.into_iter())
 }
 
 /// Returns the error for a service without instances, which names a similar service or the namespace that has it.
@@ -219,7 +242,7 @@ fn delete(context: &Context, out: &mut dyn Write, namespace: &str, name: &str, i
     // The servers delete by ID alone, so check the name here. A token may be allowed to delete but not to read.
     match instances(context, namespace, name) {
         Ok(all) if all.is_empty() => return Err(unknown(context, namespace, name)),
-        Ok(all) if all.iter().all(|one| one.registration.id != id) => {
+        Ok(all) if all.iter().all(|one| one.instance.registration.id != id) => {
             let text = format!("the service {name:?} has no instance {id:?}; see \"holdfast service info\"");
             return Err(Failure::Other(text));
         }
@@ -284,18 +307,18 @@ const HEALTH: [Column; 4] = [
 /// Prints a table of instances: their namespace if wanted, the columns `first`, then address and health.
 pub(super) fn print_instances(
     out: &mut dyn Write,
-    instances: &[ServiceInstance],
+    instances: &[CheckedInstance],
     with_namespace: bool,
     first: &[Column],
 ) -> io::Result<()> {
     let columns: Vec<Column> =
         with_namespace.then_some(NAMESPACE).into_iter().chain(first.iter().copied()).chain(HEALTH).collect();
     let mut rows: Vec<Vec<String>> = vec![columns.iter().map(|(head, _)| (*head).to_owned()).collect()];
-    rows.extend(instances.iter().map(|one| columns.iter().map(|(_, cell)| cell(one)).collect()));
+    rows.extend(instances.iter().map(|one| columns.iter().map(|(_, cell)| cell(&one.instance)).collect()));
     output::table(out, &rows)
 }
 
-pub(super) fn instance_json(one: &ServiceInstance) -> Value {
+pub(super) fn instance_json(CheckedInstance { instance: one, health }: &CheckedInstance) -> Value {
     let own = &one.registration;
     json!({
         "id": own.id, "namespace": own.namespace, "service": own.service_name, "address": own.address,
@@ -303,6 +326,7 @@ pub(super) fn instance_json(one: &ServiceInstance) -> Value {
         "datacenter": own.datacenter, "status": (!one.status.is_empty()).then_some(&one.status),
         "maintenance": is_in_maintenance(one),
         "reason": one.reason, "since": since(one), "create_index": own.create_index, "modify_index": own.modify_index,
+        "checks": checks::checks_json(&health.checks), "agent_conditions": checks::conditions_json(&health.conditions),
     })
 }
 
@@ -312,7 +336,11 @@ fn is_in_maintenance(one: &ServiceInstance) -> bool {
 
 pub(super) fn address(one: &ServiceInstance) -> String {
     let (host, port) = (&one.registration.address, one.registration.port);
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    match port {
+        0 => host.clone(),
+        _ if host.contains(':') => format!("[{host}]:{port}"),
+        _ => format!("{host}:{port}"),
+    }
 }
 
 fn since(one: &ServiceInstance) -> Option<String> {

@@ -6,6 +6,7 @@ use std::io::Write;
 
 use serde_json::{Value, json};
 
+use crate::base::size;
 use crate::cli::output;
 use crate::cli::server::{is_voter, leads, rpc_address, tag, version, yes_no};
 use crate::cli::{Context, Exit, Failure, diagnosis, enrolment};
@@ -171,7 +172,7 @@ fn cluster(members: &[Member]) -> String {
 /// Says how full the data is, and which limit decides that.
 fn data_text(data: &DataFill) -> String {
     let percent = data.bytes.saturating_mul(100) / data.room_bytes.max(1);
-    let [used, room, limit] = [data.bytes, data.room_bytes, data.limit_bytes].map(output::size);
+    let [used, room, limit] = [data.bytes, data.room_bytes, data.limit_bytes].map(size::rounded);
     format!("{percent} % full: {used} of {room} (limits.memory is {limit} at {})", output::clean(&data.server))
 }
 

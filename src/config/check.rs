@@ -10,7 +10,7 @@ use super::keys::{Key, Kind, Unsupported};
 use crate::base::host::{TrustedOrigin, not_an_address, split_address};
 use crate::base::network::{Network, ParseNetworkError};
 use crate::base::secret::quoted;
-use crate::base::service::Service;
+use crate::base::service::{CheckDefinition, Definition};
 use crate::base::time::parse_duration;
 
 /// Connection limits from 1 to this are rejected: the limit for streaming connections is 20 lower and must stay usable.
@@ -42,7 +42,8 @@ pub(super) enum Checked {
     Number(u64),
     Span(Duration),
     Rate(f64),
-    Services(Vec<Service>),
+    Services(Vec<Definition>),
+    Checks(Vec<CheckDefinition>),
 }
 
 /// Checks a value of the file.
@@ -131,7 +132,7 @@ pub(super) fn refused(key: &Key, value: &Checked) -> Option<&'static str> {
 pub(super) fn wrong_type(kind: Kind, found: &str) -> String {
     let wanted = match kind {
         Kind::Name | Kind::Choice(_) | Kind::Url | Kind::Text => "a string",
-        Kind::Services => "an array of tables, each under [[node.service]]",
+        Kind::Services => "an array of tables, each under a header in double brackets",
         Kind::Path => "a path in quotes",
         Kind::Listen | Kind::Address => "an address such as \"127.0.0.1:4647\"",
         Kind::Networks => "a list of addresses and networks such as [\"10.0.0.10\", \"fd00:1::/64\"]",

@@ -368,6 +368,7 @@ pub const KEYS: &[Key] = &[
     unset("node.intro_token_file", Kind::Path, "none", "The file with the node's introduction token"),
     unset("node.services_dir", Kind::Path, "none", "The directory with one file for each further service"),
     unset("node.service", Kind::Services, "none", "The services that the node publishes"),
+    unset("node.check", Kind::Services, "none", "The checks of the node itself, which count for all its services"),
     key("telemetry.prometheus", Kind::Flag, "true", "Whether /v1/metrics?format=prometheus is served"),
     unset("audit.file", Kind::Path, "none", "Where audit records go; \"stderr\" for standard error"),
     key(

@@ -93,7 +93,7 @@ impl Reader {
 
     fn read_value(&mut self, lines: &Lines, name: &str, line: usize, value: &Spanned<DeValue<'_>>) {
         match (keys::find(name), value.get_ref()) {
-            (Some(key), value) if key.kind == Kind::Services => self.read_services(&|at| lines.at(at), line, value),
+            (Some(key), value) if key.kind == Kind::Services => self.read_tables(key, &|at| lines.at(at), line, value),
             (Some(key), value) => self.read_key(key, name, line, value),
             (None, DeValue::Table(table)) if keys::is_table(name) => {
                 self.read_table(lines, &format!("{name}."), table);
@@ -168,7 +168,7 @@ impl Reader {
         for (name, texts) in given {
             match keys::find(name) {
                 Some(key) if key.kind == Kind::Services => {
-                    self.read_services(&|_| SET_LINE, SET_LINE, &assignment::value(key.kind, &texts));
+                    self.read_tables(key, &|_| SET_LINE, SET_LINE, &assignment::value(key.kind, &texts));
                 }
                 Some(key) => self.read_key(key, name, SET_LINE, &assignment::value(key.kind, &texts)),
                 None if keys::is_table(name) => {

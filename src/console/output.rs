@@ -92,14 +92,6 @@ pub(crate) fn or_dash(text: &str) -> String {
     if text.is_empty() { "-".to_owned() } else { clean(text) }
 }
 
-/// Formats a number of bytes in the largest unit that it reaches.
-pub(crate) fn size(bytes: u64) -> String {
-    match [(30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter().find(|(bits, _)| bytes >> bits > 0) {
-        Some((bits, unit)) => format!("{:.1} {unit}", bytes as f64 / 2_f64.powi(bits)),
-        None => format!("{bytes} B"),
-    }
-}
-
 /// Returns the first eight characters of an ID.
 pub(crate) fn short_id(id: &str) -> String {
     clean(&id.chars().take(8).collect::<String>())

@@ -172,7 +172,7 @@ impl Server {
             max_value_bytes: settings.consul_max_value_bytes,
             node: None,
         };
-        let relay = RelayRole::new(now, &settings);
+        let relay = RelayRole::new(now, wall, &settings);
         let visitors = OriginPolicy {
             // A relay learns from its servers whether they have ACLs.
             acl_enabled: settings.acl_enabled && relay.is_none(),

@@ -344,8 +344,12 @@ impl State {
             Command::KvTransact { ops } => self.kv.transact(at, ops),
             Command::KvDeleteTree { op, permitted } => self.kv.apply_delete_tree(at, op, permitted),
 
-            Command::ServicesUpdate(update) => self.update_services(at, update, None),
-            Command::ServicesRegister { update, details } => self.update_services(at, update, Some(details)),
+            Command::ServicesUpdate(update) => self.update_services(at, update, None, None),
+            Command::ServicesRegister { update, details } => self.update_services(at, update, Some(details), None),
+            Command::ServicesCheck { update, details, checks, report } => {
+                let details = Some(details).filter(|details| !details.is_empty());
+                self.update_services(at, update, details, Some((checks, report.as_deref())))
+            }
             Command::ServiceDelete(name) => self.delete_instance(at, name),
             Command::LivenessSet { updates } => self.set_liveness(at, updates, Node::sends_pings),
             Command::LivenessSetAny { updates } => self.set_liveness(at, updates, |_| true),
@@ -425,7 +429,7 @@ impl State {
         let copies = self.secret_copies.len() as u64 * 2 * ROW_BYTES;
         let unlisted = self.session_answer_bytes() as u64 + self.restore.staged_bytes() + copies;
         let tags: u64 = self.service_namespaces().map(|(_, usage)| usage.tag_bytes as u64).sum();
-        variables + tags + unlisted + self.row_count() as u64 * ROW_BYTES + self.weight() as u64
+        variables + tags + unlisted + self.row_count() as u64 * ROW_BYTES + (self.weight() + self.check_bytes()) as u64
     }
 
     /// Returns the index of the last change to the nodes table, or 0 if it was never written.

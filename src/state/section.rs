@@ -97,6 +97,7 @@ pub(super) mod tag {
     pub(in crate::state) const RECORDED_FENCES: u64 = 23;
     pub(in crate::state) const ENROLMENTS: u64 = 24;
     pub(in crate::state) const UNCONFIRMED: u64 = 25;
+    pub(in crate::state) const CHECKS: u64 = 26;
 
     // These two appear only in digests: see `Section::has_fixed_fields`.
     pub(in crate::state) const NODES: u64 = 254;

@@ -13,6 +13,7 @@ use crate::wire::body::acl::AclRole;
 use crate::wire::body::namespace::Namespace;
 use crate::wire::body::node::NodeEvent;
 use crate::wire::body::node_pool::NodePool;
+use crate::wire::entry::check::{CheckList, NodeReport};
 use crate::wire::entry::kv::KvSessionSpec;
 use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec};
 use crate::wire::entry::{Command, Entry};
@@ -112,6 +113,20 @@ impl Weight for BTreeMap<String, String> {
 impl<T: Weight> Weight for Option<T> {
     fn weight(&self) -> usize {
         self.as_ref().map_or(0, T::weight)
+    }
+}
+
+impl Weight for CheckList {
+    /// Counts a list's row in a snapshot, which exceeds its memory by the instance's name.
+    fn weight(&self) -> usize {
+        if self.is_empty() { 0 } else { ENTRY_BYTES + self.bytes() }
+    }
+}
+
+impl Weight for NodeReport {
+    fn weight(&self) -> usize {
+        let texts = self.conditions.iter().flat_map(|one| [&one.name, &one.severity, &one.cause, &one.remedy]);
+        EVENT_BYTES * (1 + self.conditions.len()) + self.checks.bytes() + texts.map(String::len).sum::<usize>()
     }
 }
 

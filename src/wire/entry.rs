@@ -14,6 +14,7 @@ use crate::wire::body::node_pool::NodePool;
 use crate::wire::body::operator::{AutopilotConfig, SchedulerConfiguration};
 use crate::wire::msgpack::{DecodeError, Decoder, Encoder, Raw, Result, owned};
 
+pub mod check;
 mod codec;
 pub mod enrolment;
 pub mod key;
@@ -478,6 +479,17 @@ commands! {
     83 "NodeLivenessRequestType" LivenessSetUnconfirmed {
         /// The agents whose liveness has changed.
         updates: Vec<liveness::LivenessUpdate>,
+    },
+    /// Like [`Command::ServicesRegister`], and stores the results of checks.
+    84 "ServiceRegistrationUpsertRequestType" ServicesCheck {
+        /// The changes to the node's instances.
+        update: ServicesUpdate,
+        /// The new details, by the ID of their instance.
+        details: BTreeMap<String, service::InstanceDetails>,
+        /// The checks of the instances that the update puts, by ID. One without an entry has none.
+        checks: BTreeMap<String, check::CheckList>,
+        /// The node's new report, if it has changed.
+        report: Option<Box<check::NodeReport>> as optional_boxed,
     },
 }
 

@@ -128,6 +128,7 @@ pub(crate) const METHODS: &[MethodSpec] = &[
     read("Holdfast.LockRead"),
     write("Holdfast.NamespaceCas"),
     write("Holdfast.NamespaceDeleteCas"),
+    read("Holdfast.NodeChecks"),
     read("Holdfast.NodeHeard"),
     any_server("Holdfast.NodeHolder"),
     read("Holdfast.NodePing"),

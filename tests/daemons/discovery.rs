@@ -15,12 +15,12 @@ use crate::rig::daemon::{Log, program};
 use crate::rig::dns::{dig, dns_of, question, until_dig};
 use crate::rig::{Daemon, HttpClient, Setup, TIMEOUT, Value, eventually, json};
 
-const PORTS: &str = "listen.consul = '127.0.0.1:0'\nlisten.dns = '127.0.0.1:0'\n";
+pub const PORTS: &str = "listen.consul = '127.0.0.1:0'\nlisten.dns = '127.0.0.1:0'\n";
 const SERVFAIL: Result<Vec<u8>, u8> = Err(2);
-const NXDOMAIN: Result<Vec<u8>, u8> = Err(3);
+pub const NXDOMAIN: Result<Vec<u8>, u8> = Err(3);
 
 #[track_caller]
-fn put(consul: &Consul, path: &str, body: Value, status: u16) -> String {
+pub fn put(consul: &Consul, path: &str, body: Value, status: u16) -> String {
     let response = consul.request("PUT", &format!("agent/{path}"), body.to_string());
     assert_eq!(response.status, status, "{path} {body}: {}", response.text());
     response.text()
@@ -28,7 +28,7 @@ fn put(consul: &Consul, path: &str, body: Value, status: u16) -> String {
 
 /// Registers an instance at 192.0.2.`host`.
 #[track_caller]
-fn register(consul: &Consul, (name, host): (&str, u8), mut body: Value, status: u16) -> String {
+pub fn register(consul: &Consul, (name, host): (&str, u8), mut body: Value, status: u16) -> String {
     (body["name"], body["id"], body["port"]) = (json!(name), json!(format!("i/{host}")), json!(80));
     body["address"] = json!(format!("192.0.2.{host}"));
     put(consul, "service/register", body, status)
@@ -58,7 +58,7 @@ fn registered_instances_are_checked_and_read() {
         ("health/service/main_db?filter=Service.ID==%22i/2%22", "/0/Node/Address", json!("192.0.2.2")),
         ("catalog/services?filter=Primary+in+ServiceTags", "", json!({ "Main_DB": ["Primary"] })),
         ("catalog/service/MAIN_DB", "/1/ServiceID", json!("i/2")),
-        ("health/state/critical", "/0/CheckID", json!("service:i/2")),
+        ("health/state/critical", "/0/CheckID", json!("sealed")),
         ("health/node/n1", "/0/CheckID", json!("serfHealth")),
         ("catalog/nodes", "/0/Address", json!("127.0.0.1")),
         ("catalog/datacenters", "", json!(["dc1"])),
@@ -88,7 +88,7 @@ fn registered_instances_are_checked_and_read() {
     let ssh = consul.get("catalog/service/ssh").json()[0]["ServiceID"].as_str().unwrap().to_owned();
     for (path, body, status, text) in [
         ("service/register", json!({ "Name": "a", "Port": 1, "Kind": "mesh" }), 400, "Kind"),
-        ("service/register", json!({ "Name": "a" }), 400, "Port"),
+        ("service/register", json!({ "Name": "a", "Port": 65536 }), 400, "Port"),
         ("service/register", json!({ "Name": "a", "Port": 1, "Check": { "Args": ["x"] } }), 400, "Args"),
         (
             "service/register",
@@ -99,7 +99,7 @@ fn registered_instances_are_checked_and_read() {
         ("check/register", json!({ "ServiceID": "i/2", "TTL": "1s" }), 400, "only one"),
         ("check/pass/service:i/1", json!({}), 400, "TTL"),
         ("check/pass/none", json!({}), 404, "Unknown"),
-        ("check/warn/sealed", json!({}), 501, "not served"),
+        ("check/deregister/sealed", json!({}), 501, "not served"),
         (&format!("service/deregister/{ssh}"), json!({}), 400, "configuration"),
         ("service/deregister/none", json!({}), 200, ""),
         ("service/deregister/i/1", json!({}), 200, ""),

@@ -12,6 +12,7 @@ mod acl;
 mod bench_check;
 mod boot;
 mod calls;
+mod checks;
 mod cli_coordination;
 mod cli_errors;
 mod cli_first_hour;

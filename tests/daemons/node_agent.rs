@@ -21,7 +21,7 @@ const DB: &str = "[[node.service]]\nname = \"db\"\nport = 5432\n";
 const REGISTERED: &str = "node registered: node_id=";
 
 /// Returns the configuration of an agent whose state directory is beside the server's files.
-fn config(server: &Daemon, lines: &str) -> String {
+pub fn config(server: &Daemon, lines: &str) -> String {
     let (rpc, state) = (server.rpc, server.setup.folder().join("state"));
     format!(
         "role = 'relay'\nname = 'n1'\nrelay.servers = ['{rpc}']\nnode.enabled = true\nnode.state_dir = {state:?}\n{lines}"

@@ -30,6 +30,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("4222412", 80),
     ("command-82", 82),
     ("command-83", 83),
+    ("command-84", 84),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

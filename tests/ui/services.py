@@ -14,11 +14,12 @@ def instance(name, port, reason='', **more):
     return {'Name': name, 'Address': '127.0.0.7', 'Port': port, 'Passing': not reason, 'Reason': reason, **more}
 
 
-def publish(server, node, instances):
+def publish(server, node, instances, **more):
     """Replaces the instances of a node that registered with SECRET."""
     link = rpc.Rpc(server.rpc)
     link.send('Holdfast.ServicePublish', {
-        'Region': 'global', 'AuthToken': SECRET, 'NodeID': node, 'ServiceToken': server.token, 'Services': instances})
+        'Region': 'global', 'AuthToken': SECRET, 'NodeID': node, 'ServiceToken': server.token, 'Services': instances,
+        **more})
     refused = link.reply()['Refused']
     link.close()
     assert not refused, refused
@@ -71,6 +72,24 @@ def services(page, _):
         page.see('Instance available')
 
 
+def checks(page, _):
+    """The views of a service and of its node show each check and the agent's conditions, as text."""
+    def packed(*records):
+        return b''.join(rpc.pack(['', name, 0, 'http', 'http://a/' + name, *result]) for name, *result in records)
+
+    with with_node(page) as (server, node):
+        condition = {'Name': 'reload_refused', 'Severity': 'notice', 'Cause': 'a typo', 'Remedy': 'correct it'}
+        publish(server, node, [instance('web', 8080)], HoldfastChecks={
+            'Instances': [packed(('app', 0, ''), ('db', 1, MARKUP))],
+            'Node': {'c': packed(('disk', 0, '')), 'h': [condition]}})
+        rows = ('http://a/db', MARKUP), ('http://a/db', 'warning'), ('http://a/disk', 'passing'), ('a typo', 'notice')
+        for path in '/ui/services/web', f'/ui/clients/{node}':
+            server.open(page, path)
+            for row, text in rows:
+                row_has(page, row, text)
+            assert page.run('return document.querySelectorAll("main img").length') == 0
+
+
 def services_with_a_narrow_token(page, _):
     """A token sees the services of its own namespace only, and is told the permission that it lacks elsewhere."""
     with with_node(page) as (server, node):
@@ -114,4 +133,4 @@ def drain_and_remove(page, _):
     return [answer('/v1/node/', 404), answer('/v1/holdfast/heartbeat/', 404)]
 
 
-TESTS = [services, services_with_a_narrow_token, drain_and_remove]
+TESTS = [services, checks, services_with_a_narrow_token, drain_and_remove]

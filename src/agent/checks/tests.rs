@@ -4,24 +4,20 @@ use std::collections::VecDeque;
 
 use super::*;
 use crate::base::rng::Rng;
-use crate::base::service::Probe;
-use crate::base::time::WallTime;
+use crate::base::service::{Check, CheckKind, Probe};
 
 /// Time that the worker needs for a request.
 const WORK: Duration = Duration::from_millis(100);
 
-fn sites(count: u16, interval_seconds: u64) -> Vec<Service> {
+fn sites(count: u16, interval_seconds: u64) -> Vec<Arc<Definition>> {
+    sites_with(count, interval_seconds, 1)
+}
+
+fn sites_with(count: u16, interval_seconds: u64, successes: u32) -> Vec<Arc<Definition>> {
     let (interval, timeout) = (Duration::from_secs(interval_seconds), Duration::from_secs(1));
-    let check = Check { probe: Probe::Tcp("a:1".into()), interval, timeout, failures: 1, successes: 1 };
-    let site = |port| Service {
-        namespace: "a".into(),
-        name: "a".into(),
-        address: None,
-        port,
-        tags: Vec::new(),
-        check: Some(check.clone()),
-    };
-    (1..=count).map(site).collect()
+    let check = Check { probe: Probe::Tcp("a:1".into()), interval, timeout, failures: 1, successes };
+    let checks = vec![CheckDefinition::new(CheckKind::Probe(check))];
+    (1..=count).map(|port| Arc::new(Definition { port, checks: checks.clone(), ..Definition::default() })).collect()
 }
 
 #[derive(Default)]
@@ -37,9 +33,9 @@ struct Rig {
 }
 
 impl Rig {
-    fn new(services: &[Service]) -> Rig {
+    fn new(services: &[Arc<Definition>]) -> Rig {
         let mut rig = Rig { results: vec![""], ..Rig::default() };
-        rig.checks.configure(rig.now, services);
+        rig.checks.configure(rig.now, services.to_vec(), &[]);
         rig
     }
 
@@ -66,7 +62,7 @@ impl Rig {
     }
 
     fn passing(&self) -> usize {
-        self.checks.instances().iter().filter(|one| one.health == Health::Passing).count()
+        self.checks.instances().iter().filter(|one| one.checks[0].status == Some(CheckStatus::Passing)).count()
     }
 }
 
@@ -75,11 +71,12 @@ fn many_checks_stay_spread_across_reloads_and_stalls() {
     for before in [0, 1, 40, 79] {
         let mut rig = Rig::new(&sites(before, 10));
         rig.run(13);
-        rig.checks.configure(rig.now, &sites(80, 10));
+        rig.checks.configure(rig.now, sites(80, 10), &[]);
         rig.run(11);
         assert_eq!(rig.passing(), 80);
         for stall in [3, 47] {
             rig.now += Duration::from_secs(stall);
+            rig.checks.absorb_stall(rig.now);
             let earlier = rig.checks.last_ticket;
             rig.run(30);
             assert!((239..=241).contains(&(rig.checks.last_ticket - earlier)), "{before} {stall}");
@@ -102,9 +99,7 @@ fn first_results_do_not_wait_for_a_long_interval() {
 
 #[test]
 fn only_consecutive_successes_list() {
-    let mut services = sites(1, 1);
-    services[0].check.as_mut().unwrap().successes = 3;
-    let mut rig = Rig::new(&services);
+    let mut rig = Rig::new(&sites_with(1, 1, 3));
     for (result, probes, passing) in [("", 2, 0), ("refused", 1, 0), ("", 2, 0), ("", 1, 1)] {
         rig.results = vec![result];
         rig.run(probes);
@@ -113,18 +108,18 @@ fn only_consecutive_successes_list() {
 }
 
 #[test]
-fn the_reason_follows_the_last_probe_at_a_bounded_rate() {
+fn a_changing_output_is_published_at_most_once_a_minute() {
     let mut rig = Rig::new(&sites(1, 1));
     for (results, seconds, changes) in [
         (vec!["refused"], 5, 1..=1),
         (vec!["status 503"], 1, 1..=1),
-        (vec!["status 500", "status 502"], 3600, 60..=66),
+        (vec!["status 500", "status 502"], 3600, 59..=60),
         (vec!["refused"], 600, 1..=2),
         (vec!["status 503"], 1, 1..=1),
     ] {
         (rig.results, rig.changes) = (results, 0);
         rig.run(seconds);
         assert!(changes.contains(&rig.changes), "{:?}: {}", rig.results, rig.changes);
-        assert!(rig.results.contains(&rig.checks.instances()[0].reason.as_str()));
+        assert!(rig.results.contains(&rig.checks.instances()[0].checks[0].record(true).output));
     }
 }

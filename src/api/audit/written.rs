@@ -76,7 +76,9 @@ impl WrittenObjects {
             Command::KvSessionDestroy { id } => {
                 named([&**id].into_iter().chain(state.kv_held_by(id).map(|key| &**key)))
             }
-            Command::ServicesUpdate(update) | Command::ServicesRegister { update, .. } => {
+            Command::ServicesUpdate(update)
+            | Command::ServicesRegister { update, .. }
+            | Command::ServicesCheck { update, .. } => {
                 let instances = update.put.iter().map(|spec| &spec.name).chain(&update.remove);
                 named([&update.node_id].into_iter().chain(instances.map(|name| &name.service)))
             }

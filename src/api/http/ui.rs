@@ -26,7 +26,8 @@ macro_rules! files {
 static FILES: &[File] = files! {
     "index.html" "access.js" "api.js" "check.js" "conflict.js" "consul/keys.js" "consul/view.js" "dom.js" "editor.js"
     "events.js" "icon.svg" "link.js" "list.js" "load.js" "locks.js" "main.js" "metrics.js" "node.js" "nodes.js"
-    "overview.js" "panel.js" "plot.js" "problems.js" "rights.js" "services/instances.js" "services/views.js"
+    "overview.js" "panel.js" "plot.js" "problems.js" "rights.js" "services/checks.js" "services/instances.js"
+    "services/views.js"
     "session.js" "style.css" "tree.js" "variables.js" "windows.js" "words.js"
 };
 

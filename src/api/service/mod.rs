@@ -1,8 +1,10 @@
 //! Service discovery: Nomad's `ServiceRegistration.*` methods, and `Holdfast.Service*`.
 
 pub(crate) mod catalog;
+pub(crate) mod checks;
 mod choose;
 mod fallback;
 mod freshness;
 pub(super) mod read;
+mod results;
 pub(crate) mod write;

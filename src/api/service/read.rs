@@ -15,6 +15,8 @@ use crate::base::id::Index;
 use crate::state::State;
 use crate::state::acl::rules::JobCapability;
 use crate::state::service::{Instance, Scope, Service, instance_key, service_key};
+use crate::wire::body::node_agent::NodeChecksResponse;
+use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::{GenericRequest, QueryMeta, QueryOptions};
 use crate::wire::body::service::{
     NamespaceServices, ServiceByNameRequest, ServiceInstancesRequest, ServiceListResponse, ServiceStub,
@@ -22,6 +24,7 @@ use crate::wire::body::service::{
 };
 use crate::wire::msgpack::{Encoder, Fields, Msg, owned, shared};
 
+use super::checks::{encode_checked, node_health};
 use super::choose::Choice;
 use super::fallback::{Fallbacks, Matches};
 use super::freshness::dated;
@@ -180,8 +183,9 @@ pub(in crate::api) fn instances(request: &Request<'_>, state: &State, ctx: &Ctx)
         };
         let rows = rows.filter(|instance| instance.spec.name.service.starts_with(&query.prefix));
         let rows = page::in_order(&query, rows, |instance| instance_key(&instance.spec.name) > first);
-        let passes =
-            |it: &Instance, stands_in| page::passes(filter.as_ref(), || owned(|e| it.encode_with_health(stands_in, e)));
+        let passes = |it: &Instance, stands_in| {
+            page::passes(filter.as_ref(), || owned(|e| encode_checked(it, stands_in, state, e)))
+        };
         let matches = |it: &Instance| passes(it, it.is_unconfirmed());
         // A node's list is no lookup of its services, so it shows what their plain lookups return.
         let is_narrowed = filter.is_some() && node_id.is_empty();
@@ -198,10 +202,20 @@ pub(in crate::api) fn instances(request: &Request<'_>, state: &State, ctx: &Ctx)
         instances_reply(
             "Instances",
             &shown,
-            |(row, stands_in), e| row.encode_with_health(*stands_in, e),
+            |(row, stands_in), e| encode_checked(row, *stands_in, state, e),
             &meta,
             (state, ctx),
         )
+    })
+}
+
+/// Holdfast.NodeChecks. An unknown node has none.
+pub(in crate::api) fn node_checks(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let NodeSpecificRequest { node_id, query, .. } = arguments(request)?;
+    let access = access(&query.auth_token, state, ctx)?;
+    access.require(access.acl.node_read())?;
+    Reader { query: &query, state, access, namespace: "" }.blocking(request, ctx, &Scope::node(&node_id), |meta| {
+        Ok(body(&NodeChecksResponse { health: node_health(&node_id, state), meta }))
     })
 }
 

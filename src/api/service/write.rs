@@ -22,14 +22,16 @@ use crate::base::service::{
 use crate::state::State;
 use crate::state::acl::rules::JobCapability;
 use crate::state::node::Node;
-use crate::state::service::{Instance, Kept, NOT_FOUND, ServiceUsage};
+use crate::state::service::{Instance, NOT_FOUND, ServiceUsage};
 use crate::state::weight::Row;
-use crate::wire::body::node_agent::{AgentPublication, AgentPublicationReply, RegisteredService};
+use crate::wire::body::node_agent::{AgentPublication, AgentPublicationReply, PublishedChecks, RegisteredService};
 use crate::wire::body::query::WriteMeta;
 use crate::wire::body::service::{PublishedService, RefusedService, ServiceDeleteRequest, ServicePublishResponse};
 use crate::wire::entry::Command;
-use crate::wire::entry::liveness::Contact;
+use crate::wire::entry::check::printable;
 use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, ServicesUpdate};
+
+use super::results::{NO_RESULT, Results, keeps_health};
 
 /// The most that the instances of one namespace may take. Publishes that are in flight together may exceed it.
 const NAMESPACE_MAX: ServiceUsage = ServiceUsage { instances: 200_000, tag_bytes: 64 << 20 };
@@ -37,8 +39,6 @@ const NAMESPACE_MAX: ServiceUsage = ServiceUsage { instances: 200_000, tag_bytes
 const ID_DIGEST_BYTES: usize = 12;
 /// Maximum number of characters of a namespace that an error quotes.
 const QUOTED_CHARS_MAX: usize = 128;
-/// The reason for a new instance whose check has no result.
-const NO_RESULT: &str = "the check has no result yet";
 const REGISTRANT_DENIED: &str =
     "the token that registered the instance is deleted or expired, or may no longer publish this name";
 /// The reason for a stored instance that may not change. The cause is left out, since its figures vary with each attempt.
@@ -59,7 +59,7 @@ type Grant = Result<Authorization, AuthError>;
 
 /// Holdfast.ServicePublish. An unchanged set writes nothing, and its reply has the index 0.
 pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let AgentPublication { request: args, agent, stale, new_token, registered } = arguments(request)?;
+    let AgentPublication { request: args, agent, stale, new_token, mut registered, checks } = arguments(request)?;
     require_tls_name(request, ctx)?;
     let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
     require_proof(prove(node, &PresentedToken::new(&args.write.auth_token), request.caller, state, ctx))?;
@@ -72,9 +72,10 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
         },
         None => (old, None),
     };
-    let stale = BTreeSet::from_iter(stale);
+    let (stale, has_checks, checks) = (BTreeSet::from_iter(stale), checks.is_some(), checks.unwrap_or_default());
+    registered.iter_mut().for_each(|one| one.service.namespace.clone_from(&ctx.server.consul_namespace));
     let compare = |reserve| {
-        let mut difference = Difference::new(node, grant.clone(), reserve, state, ctx);
+        let mut difference = Difference::new(node, grant.clone(), reserve, &checks, state, ctx);
         let refused = difference.add_all(&args.services, &registered, &stale);
         (difference, refused)
     };
@@ -90,16 +91,22 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
             claims = Some(difference.claims.iter().cloned().chain(difference.removals()).collect());
         }
     }
-    let details = std::mem::take(&mut difference.details);
+    let report = difference.results.report(&node.id).map(Box::new);
+    let (details, checks) =
+        (std::mem::take(&mut difference.details), std::mem::take(&mut difference.results.by_instance));
+    let stores_checks = has_checks && difference.results.is_complete;
     let update = difference.into_update();
-    if update.put.is_empty() && update.remove.is_empty() {
-        return finish_publish(&refused, token_refusal, Index(0));
+    if update.put.is_empty() && update.remove.is_empty() && report.is_none() {
+        return finish_publish(&refused, token_refusal, stores_checks, Index(0));
     }
     let finish = match token_refusal {
+        why if stores_checks => Finish::ServicePublishWithChecks(refused, why),
         Some(why) => Finish::ServicePublishWithToken(refused, why),
         None => Finish::ServicePublish(refused),
     };
-    let command = if details.is_empty() {
+    let command = if !checks.is_empty() || report.is_some() {
+        Command::ServicesCheck { update, details, checks, report }
+    } else if details.is_empty() {
         Command::ServicesUpdate(update)
     } else {
         Command::ServicesRegister { update, details }
@@ -114,10 +121,26 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
 pub(in crate::api) fn finish_publish(
     refused: &[RefusedService],
     token_refusal: Option<String>,
+    stores_checks: bool,
     index: Index,
 ) -> HandlerResult {
     let reply = ServicePublishResponse { refused: refused.to_vec(), meta: WriteMeta { index: index.0 } };
-    Ok(if token_refusal.is_some() { body(&AgentPublicationReply { token_refusal, reply }) } else { body(&reply) })
+    Ok(if token_refusal.is_some() || stores_checks {
+        body(&AgentPublicationReply { token_refusal, stores_checks, reply })
+    } else {
+        body(&reply)
+    })
+}
+
+/// An instance as its node publishes it, and as it is stored.
+#[derive(Clone, Copy)]
+struct InstanceChange<'a> {
+    spec: &'a InstanceSpec,
+    /// The details, if they have changed.
+    details: Option<&'a InstanceDetails>,
+    stored: Option<&'a Instance>,
+    /// The permissions of a registered instance's token.
+    own_grant: Option<&'a Grant>,
 }
 
 /// Compares the instances that a node publishes with the stored ones.
@@ -133,6 +156,7 @@ struct Difference<'a> {
     put: Vec<InstanceSpec>,
     /// The details that differ from the stored ones, by the ID of their instance.
     details: BTreeMap<String, InstanceDetails>,
+    results: Results<'a>,
     /// The services, by namespace, name and registered ID, that their token may not publish, each with the reason.
     denied: BTreeMap<ServiceKey, String>,
     /// The room that is left for growth, if it is limited.
@@ -142,9 +166,17 @@ struct Difference<'a> {
 }
 
 impl<'a> Difference<'a> {
-    fn new(node: &'a Node, grant: Grant, reserve: Option<InstanceReserve>, state: &'a State, ctx: &'a Ctx) -> Self {
+    fn new(
+        node: &'a Node,
+        grant: Grant,
+        reserve: Option<InstanceReserve>,
+        checks: &'a PublishedChecks,
+        state: &'a State,
+        ctx: &'a Ctx,
+    ) -> Self {
         let (accepted, usage, put, details, denied, claims) = Default::default();
-        Difference { node, grant, state, ctx, accepted, usage, put, details, denied, reserve, claims }
+        let results = Results::new(checks, &node.id, state, ctx);
+        Difference { node, grant, state, ctx, accepted, usage, put, details, results, denied, reserve, claims }
     }
 
     /// Adds the configured instances and then the registered ones. Returns those that are refused.
@@ -156,15 +188,14 @@ impl<'a> Difference<'a> {
     ) -> Vec<RefusedService> {
         let mut refused = Vec::new();
         for (position, service) in (0..).zip(configured) {
-            if let Err(reason) = self.add(service, None, stale.contains(&position)) {
+            if let Err(reason) = self.add(position, service, None, stale.contains(&position)) {
                 refused.push(RefusedService { position, reason });
             }
         }
         for (position, one) in (configured.len() as u64..).zip(registered) {
-            let RegisteredService { id, meta, token, service } = one.clone();
-            let service = PublishedService { namespace: self.ctx.server.consul_namespace.clone(), ..service };
-            let own = (InstanceDetails { id, meta }, identify(&token, self.state, self.ctx));
-            if let Err(reason) = self.add(&service, Some(own), stale.contains(&position)) {
+            let RegisteredService { id, meta, token, service } = one;
+            let own = (InstanceDetails { id: id.clone(), meta: meta.clone() }, identify(token, self.state, self.ctx));
+            if let Err(reason) = self.add(position, service, Some(own), stale.contains(&position)) {
                 refused.push(RefusedService { position, reason });
             }
         }
@@ -174,6 +205,7 @@ impl<'a> Difference<'a> {
     /// Accepts an instance, or returns the reason for refusing it. A registered one has details and its own token.
     fn add(
         &mut self,
+        position: u64,
         service: &PublishedService,
         own: Option<(InstanceDetails, Grant)>,
         is_stale: bool,
@@ -200,15 +232,27 @@ impl<'a> Difference<'a> {
             return Err("an earlier instance has the same namespace, name, address and port".to_owned());
         }
         let stored = self.state.instance(&spec.name).map(Arc::as_ref);
-        let lacks_result = service.passing.is_none() || is_stale;
-        if let Some(stored) = stored.filter(|stored| lacks_result && keeps_health(stored, is_stale)) {
-            // An instance that stays failing takes the newer reason, if there is one.
-            if stored.spec.failure.is_none() || service.reason.is_empty() {
-                spec.failure.clone_from(&stored.spec.failure);
+        if spec.port == 0 && stored.is_none() && !self.ctx.supports_checks {
+            return Err(format!("for a service without a port, {UNSUPPORTED}"));
+        }
+        let checks = self.results.settle(position, stored);
+        if service.passing.is_none() || is_stale {
+            match (&checks, stored.filter(|stored| keeps_health(stored, is_stale, self.state))) {
+                (_, None) if is_stale => {}
+                // Only the checks without a result keep their status, so they hold back no other's recovery.
+                (Some(checks), _) => {
+                    spec.failure = self.results.failure(checks).map(|why| printable_reason(&why).into())
+                }
+                // An instance that stays failing takes the newer reason, if there is one.
+                (None, Some(stored)) if stored.spec.failure.is_none() || service.reason.is_empty() => {
+                    spec.failure.clone_from(&stored.spec.failure);
+                }
+                (None, _) => {}
             }
         }
         let details = details.filter(|new| stored.and_then(|stored| stored.details.as_deref()) != Some(new));
-        if let Err(reason) = self.make_room(&spec, details.as_ref(), stored, grant.as_ref()) {
+        let change = InstanceChange { spec: &spec, details: details.as_ref(), stored, own_grant: grant.as_ref() };
+        if let Err(reason) = self.make_room(change) {
             // With a part of its tags, the instance could get traffic that is not meant for it.
             if let Some(stored) = stored {
                 let tags = stored.spec.tags.iter().filter(|tag| spec.tags.contains(tag)).cloned().collect();
@@ -217,22 +261,20 @@ impl<'a> Difference<'a> {
             return Err(reason);
         }
         self.accepted.insert(Arc::clone(&spec.name.id));
-        if details.is_some() || stored.is_none_or(|stored| is_worth_writing(&spec, stored)) {
+        let (checks, have_changed) = self.results.fit_instance(checks, stored);
+        if have_changed || details.is_some() || stored.is_none_or(|stored| is_worth_writing(&spec, stored)) {
+            if !checks.is_empty() {
+                self.results.by_instance.insert(spec.name.id.to_string(), checks);
+            }
             self.details.extend(details.map(|details| (spec.name.id.to_string(), details)));
             self.put.push(spec);
         }
         Ok(())
     }
 
-    /// Checks that the servers can store an instance, with its details if they have changed, and counts its growth towards
-    /// the limits of its namespace.
-    fn make_room(
-        &mut self,
-        spec: &InstanceSpec,
-        details: Option<&InstanceDetails>,
-        stored: Option<&Instance>,
-        own_grant: Option<&Grant>,
-    ) -> Result<(), String> {
+    /// Checks that the servers can store an instance, and counts its growth towards the limits of its namespace.
+    fn make_room(&mut self, change: InstanceChange<'_>) -> Result<(), String> {
+        let InstanceChange { spec, details, stored, .. } = change;
         let is_in_scope = |stored: &Instance| match self.ctx.refusal_scope {
             RefusalScope::New => false,
             RefusalScope::Larger => stored.is_smaller_than(spec, details),
@@ -251,7 +293,7 @@ impl<'a> Difference<'a> {
         let tag_bytes = (spec.tag_bytes() + meta_bytes).saturating_sub(stored.map_or(0, Instance::tag_bytes));
         let namespace = &spec.name.namespace;
         if instances == 0 && tag_bytes == 0 {
-            return self.claim_memory(spec, details, stored, own_grant);
+            return self.claim_memory(change);
         }
         let usage = self.usage.get(namespace).copied().unwrap_or_else(|| self.state.service_usage(namespace));
         let after = ServiceUsage { instances: usage.instances + instances, tag_bytes: usage.tag_bytes + tag_bytes };
@@ -262,19 +304,14 @@ impl<'a> Difference<'a> {
                  remove some or use another namespace"
             ));
         }
-        self.claim_memory(spec, details, stored, own_grant)?;
+        self.claim_memory(change)?;
         self.usage.insert(Arc::clone(namespace), after);
         Ok(())
     }
 
     /// While memory is short, claims what an instance adds for the token that publishes it.
-    fn claim_memory(
-        &mut self,
-        spec: &InstanceSpec,
-        details: Option<&InstanceDetails>,
-        stored: Option<&Instance>,
-        own_grant: Option<&Grant>,
-    ) -> Result<(), String> {
+    fn claim_memory(&mut self, change: InstanceChange<'_>) -> Result<(), String> {
+        let InstanceChange { spec, details, stored, own_grant } = change;
         if self.ctx.instance_reserve.is_none() || stored.is_some_and(|it| !it.is_smaller_than(spec, details)) {
             return Ok(());
         }
@@ -369,13 +406,6 @@ fn quoted(namespace: &str) -> String {
     namespace.chars().take(QUOTED_CHARS_MAX).collect()
 }
 
-/// Returns whether an instance whose check has no result keeps its stored health. `is_stale` is true if the agent says
-/// that this health is from before an outage or a reboot. Only an instance that was kept meanwhile needs no new
-/// result.
-fn keeps_health(stored: &Instance, is_stale: bool) -> bool {
-    stored.kept != Kept::No || (!is_stale && stored.node.contact == Contact::Heard)
-}
-
 /// Validates a published instance, and derives its ID.
 fn spec_of(
     node_id: &str,
@@ -384,7 +414,7 @@ fn spec_of(
 ) -> Result<InstanceSpec, String> {
     check_name(&service.name)?;
     let address = parse_address(&service.address)?.to_string();
-    let port = u16::try_from(service.port).ok().filter(|port| *port > 0).ok_or("the port must be from 1 to 65535")?;
+    let port = u16::try_from(service.port).map_err(|_| "the port must be from 0 to 65535")?;
     check_tags(&service.tags)?;
     let namespace = namespace_or_default(&service.namespace);
     details.map_or(Ok(()), |details| check_id(&details.id).and_then(|()| check_meta(&details.meta, &service.tags)))?;
@@ -418,11 +448,7 @@ pub(crate) fn instance_id(owner: &str, namespace: &str, name: &str, address: &st
 
 /// Truncates the reason of a failed check, and replaces its control characters: it may quote the checked program.
 fn printable_reason(reason: &str) -> String {
-    if reason.is_empty() {
-        return "the check fails".to_owned();
-    }
-    let kept = reason.char_indices().take_while(|(at, one)| at + one.len_utf8() <= REASON_BYTES_MAX);
-    kept.map(|(_, one)| if one.is_control() { ' ' } else { one }).collect()
+    if reason.is_empty() { "the check fails".to_owned() } else { printable(reason, REASON_BYTES_MAX) }
 }
 
 /// Returns whether an instance differs from the stored one. The order of tags does not count.

@@ -1,5 +1,6 @@
 //! Tests of the handlers of services.
 
+mod checks;
 mod unconfirmed;
 
 use super::acl_world::*;
@@ -162,7 +163,7 @@ fn bad_instances_are_refused_one_by_one() {
     let at = |address: &str| PublishedService { address: address.to_owned(), ..service("web", 80, &[]) };
     for (bad, reason) in [
         (service("a b", 80, &[]), "a name has"),
-        (service("web", 0, &[]), "the port must"),
+        (service("web", 0, &[]), "for a service without a port, all servers"),
         (service("web", 65_536, &[]), "the port must"),
         (service("web", 81, &[""]), "tag 1 must"),
         (at("0.0.0.0"), "0.0.0.0 is not"),

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use crate::base::size;
 use crate::wire::body::var::{Variable, VariableLock};
 use crate::wire::entry::var::VarOpKind;
 
@@ -78,14 +79,9 @@ pub(in crate::api) fn check(kind: VarOpKind, var: &Variable, server: &ServerInfo
 fn check_content(var: &Variable, server: &ServerInfo) -> Result<(), String> {
     let bytes: usize = var.items.iter().flatten().map(|(name, value)| name.len() + value.len()).sum();
     if bytes > server.variables_max_bytes {
-        return Err(format!("variables are limited to {} in total size", size(server.variables_max_bytes)));
+        return Err(format!("variables are limited to {} in total size", size::in_kib(server.variables_max_bytes)));
     }
     check_path(&var.path)
-}
-
-/// A number of bytes as the error names it: `64KiB`.
-fn size(bytes: usize) -> String {
-    if bytes.is_multiple_of(1024) { format!("{}KiB", bytes / 1024) } else { format!("{bytes} bytes") }
 }
 
 fn check_path(path: &str) -> Result<(), String> {

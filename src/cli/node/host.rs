@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::base::size;
 use crate::base::time::format_duration;
 use crate::cli::output;
 use crate::wire_structs;
@@ -51,7 +52,7 @@ pub(super) fn host_info(attributes: &BTreeMap<String, String>) -> Vec<(&'static 
         let values: Vec<&str> = names.iter().filter_map(|name| attributes.get(*name)).map(String::as_str).collect();
         output::clean(values.join(" ").trim())
     };
-    let memory = attributes.get("memory.totalbytes").and_then(|bytes| bytes.parse().ok()).map(size);
+    let memory = attributes.get("memory.totalbytes").and_then(|bytes| bytes.parse().ok()).map(size::coarse);
     let mut host_info = vec![
         ("Address", joined(&["unique.network.ip-address"])),
         ("OS", joined(&["os.name", "os.version"])),
@@ -73,7 +74,7 @@ impl HostStats {
     pub(super) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
         let mut rows = vec![("Uptime", format_duration(Duration::from_secs(self.uptime_seconds)))];
         rows.extend(self.cpu_percent().map(|percent| ("CPU", format!("{percent:.0}% used"))));
-        let used = |used, total| format!("{} of {} used", size(used), size(total));
+        let used = |used, total| format!("{} of {} used", size::coarse(used), size::coarse(total));
         rows.extend(self.memory.iter().map(|memory| ("Memory", used(memory.used, memory.total))));
         for disk in &self.disks {
             rows.push(("Disk", format!("{} on {}", used(disk.used, disk.size), output::or_dash(&disk.mountpoint))));
@@ -90,8 +91,4 @@ impl HostStats {
             "disks": self.disks.iter().map(disk).collect::<Vec<_>>(),
         })
     }
-}
-
-fn size(bytes: u64) -> String {
-    if bytes < 1 << 30 { format!("{} MiB", bytes >> 20) } else { format!("{:.1} GiB", (bytes >> 20) as f64 / 1024.0) }
 }

@@ -8,13 +8,13 @@ use serde_json::{Value, json};
 use crate::base::time::{self, WallTime};
 use crate::cli::node::host::{self, HostStats, HostStatsResponse};
 use crate::cli::node::resolve::{Purpose, Target, resolve};
-use crate::cli::{Context, Exit, Failure, output, service};
+use crate::cli::{Context, Exit, Failure, checks, output, service};
 use crate::client::body::Node;
 use crate::client::{Client, Error, Settings};
 use crate::wire::body::node::{NodeEvent, go_time_unix_nanos, go_zero_time};
+use crate::wire::body::node_agent::{CheckedInstance, NodeChecksResponse, ShownHealth};
 use crate::wire::body::node_call::{NodeHeardResponse, NodeSpecificRequest, SingleNodeResponse};
 use crate::wire::body::node_drain::ListedNode;
-use crate::wire::body::service::ServiceInstance;
 use crate::wire::class::client::display_text;
 use crate::wire::msgpack::{Bytes, Msg};
 
@@ -30,7 +30,9 @@ struct Extras {
     /// The fields that [`Node`] lacks.
     listed: ListedNode,
     /// `None` if the servers cannot list the services of a node.
-    services: Option<Result<Vec<ServiceInstance>, Error>>,
+    services: Option<Result<Vec<CheckedInstance>, Error>>,
+    /// The checks of the node itself and the conditions of its agent; `None` if the servers store neither.
+    health: Option<Result<ShownHealth, Error>>,
     /// `None` if the node is not ready, or has no statistics.
     stats: Option<Result<HostStats, Error>>,
 }
@@ -51,12 +53,14 @@ pub(super) fn run(context: &Context, out: &mut dyn Write, text: &str) -> Result<
     let heartbeat: NodeHeardResponse = brief().call("Holdfast.NodeHeard", &of_leader).unwrap_or_default();
     let stats =
         || brief().call::<_, HostStatsResponse>("ClientStats.Stats", &request).map(|reply| reply.stats).transpose();
+    let health = context.client().call::<_, NodeChecksResponse>("Holdfast.NodeChecks", &request);
     let extras = Extras {
         heartbeat: (heartbeat.last_heartbeat > 0)
             .then(|| time::format_rfc3339(heartbeat.last_heartbeat / 1_000_000_000, 0)),
         silence: silence.filter(|_| node.status == "ready"),
         listed: ListedNode::from_bytes(&reply.node.0).unwrap_or_default(),
         services: Some(service::of_node(context, &id)).filter(is_supported),
+        health: Some(health.map(|reply| reply.health)).filter(is_supported),
         stats: (node.status == "ready").then(stats).flatten().filter(is_supported),
     };
     if context.json {
@@ -93,12 +97,13 @@ fn print_node(out: &mut dyn Write, node: &Node, extras: &Extras) -> Result<(), F
     match &extras.services {
         Some(Ok(instances)) if !instances.is_empty() => {
             writeln!(out, "\nServices")?;
-            let with_namespace = instances.iter().any(|one| one.registration.namespace != "default");
+            let with_namespace = instances.iter().any(|one| one.instance.registration.namespace != "default");
             service::print_instances(out, instances, with_namespace, &[service::SERVICE])?;
         }
         Some(Err(error)) => print_unavailable(out, "Services", error)?,
         _ => {}
     }
+    print_health(out, extras)?;
     match &extras.stats {
         Some(Ok(stats)) => {
             writeln!(out, "\nHost statistics")?;
@@ -119,6 +124,22 @@ fn print_node(out: &mut dyn Write, node: &Node, extras: &Extras) -> Result<(), F
     Ok(())
 }
 
+/// Prints the checks of the node and of its instances, and the conditions of its agent.
+fn print_health(out: &mut dyn Write, extras: &Extras) -> std::io::Result<()> {
+    let own = match &extras.health {
+        Some(Ok(health)) => health,
+        Some(Err(error)) => return print_unavailable(out, "Checks", error),
+        None => return Ok(()),
+    };
+    let mut all: Vec<_> = own.checks.iter().map(|check| (vec!["(node)".to_owned(), "-".to_owned()], check)).collect();
+    for CheckedInstance { health, instance } in extras.services.iter().flatten().flatten() {
+        let owner = vec![service::SERVICE.1(instance), output::clean(&service::address(instance))];
+        all.extend(health.checks.iter().filter(|check| !check.is_of_node).map(|check| (owner.clone(), check)));
+    }
+    checks::print_checks(out, &["Service", "Instance"], all.into_iter())?;
+    checks::print_conditions(out, &[], own.conditions.iter().map(|one| (Vec::new(), one)))
+}
+
 fn print_unavailable(out: &mut dyn Write, title: &str, error: &Error) -> std::io::Result<()> {
     writeln!(out, "\n{title}\nUnavailable: {}", output::clean(display_text(&error.to_string())))
 }
@@ -126,6 +147,7 @@ fn print_unavailable(out: &mut dyn Write, title: &str, error: &Error) -> std::io
 fn node_json(node: &Node, extras: &Extras) -> Value {
     let event = |event: &NodeEvent| json!({"time": go_time_text(&event.timestamp), "subsystem": event.subsystem, "message": event.message});
     let services = extras.services.as_ref().and_then(|services| services.as_ref().ok());
+    let health = extras.health.as_ref().and_then(|health| health.as_ref().ok());
     json!({
         "id": node.id, "name": node.name, "agent": node.http_addr, "datacenter": node.datacenter,
         "node_pool": node.node_pool, "node_class": node.node_class, "status": node.status,
@@ -137,6 +159,8 @@ fn node_json(node: &Node, extras: &Extras) -> Value {
         "create_index": node.create_index, "modify_index": node.modify_index,
         "last_drain": extras.listed.last_drain.as_ref().map(|last| json!({"status": last.status, "time": go_time_text(&last.updated_at)})),
         "services": services.map(|all| all.iter().map(service::instance_json).collect::<Value>()),
+        "checks": health.map(|health| checks::checks_json(&health.checks)),
+        "agent_conditions": health.map(|health| checks::conditions_json(&health.conditions)),
         "host_stats": extras.stats.as_ref().and_then(|stats| stats.as_ref().ok()).map(HostStats::to_json),
     })
 }

@@ -5,8 +5,8 @@ use std::io::Write;
 
 use serde_json::{Value, json};
 
+use crate::base::size;
 use crate::cli::{Context, Exit, Failure, output, target};
-use crate::console::output::size;
 use crate::wire::body::top::{TOP, TopRequest, TopResponse, TopRow};
 
 type Measure = fn(&TopRow) -> u64;
@@ -68,8 +68,8 @@ fn cells(row: &TopRow) -> [String; 7] {
         output::or_dash(token.trim_start()),
         output::clean(&row.method),
         row.calls.to_string(),
-        size(row.bytes_in),
-        size(row.bytes_out),
+        size::rounded(row.bytes_in),
+        size::rounded(row.bytes_out),
         row.refusals.to_string(),
     ]
 }

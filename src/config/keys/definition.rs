@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::base::size;
 use crate::base::time::format_duration;
 
 /// The definition of a configuration key.
@@ -96,22 +97,12 @@ impl Kind {
     pub fn bounds(self) -> Option<String> {
         match self {
             Kind::Count(min, max) => Some(format!("{min} to {max}")),
-            Kind::Size(min, max) => Some(format!("{} to {}", format_size(min), format_size(max))),
+            Kind::Size(min, max) => Some(format!("{} to {}", size::exact(min), size::exact(max))),
             Kind::Span(min, max) => Some(format!("{} to {}", format_duration(min), format_duration(max))),
             Kind::Rate(min, max) => Some(format!("{min} to {max}")),
             _ => None,
         }
     }
-}
-
-/// The shortest text of a size that the parser reads back to the same number of bytes.
-fn format_size(bytes: u64) -> String {
-    for (shift, unit) in [(30, "GiB"), (20, "MiB"), (10, "KiB")] {
-        if bytes != 0 && bytes.trailing_zeros() >= shift {
-            return format!("{}{unit}", bytes >> shift);
-        }
-    }
-    format!("{bytes}B")
 }
 
 /// The default of a key.

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::path_text;
 use crate::base::secret;
-use crate::base::service::{Service, Trust};
+use crate::base::service::{CheckDefinition, Definition, Trust};
 
 /// `[node]`
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +35,9 @@ pub(crate) struct NodeConfig {
     /// Its files that may be meant to describe a service, but do not.
     pub(crate) unused_files: Vec<PathBuf>,
     /// `[[node.service]]`, followed by the service of each of `service_files`.
-    pub(crate) services: Vec<Service>,
+    pub(crate) services: Vec<Definition>,
+    /// `[[node.check]]`
+    pub(crate) checks: Vec<CheckDefinition>,
     pub(super) places: Places,
 }
 
@@ -63,14 +65,21 @@ impl NodeConfig {
         format!("{} = {:?}: {why}", self.place_of("node.state_dir"), secret::path(&self.state_dir))
     }
 
+    /// Returns each check with its service, or with `None` if it is the node's.
+    pub(crate) fn all_checks(&self) -> impl Iterator<Item = (Option<&Definition>, &CheckDefinition)> {
+        let of_services = self.services.iter().flat_map(|one| one.checks.iter().map(move |check| (Some(one), check)));
+        of_services.chain(self.checks.iter().map(|check| (None, check)))
+    }
+
     /// Returns the files that the agent reads, each with its key.
     pub(crate) fn files(&self) -> Vec<(&'static str, &Path)> {
         let mut files = Vec::new();
         files.extend(self.token_file.as_deref().map(|file| ("node.token_file", file)));
         files.extend(self.intro_token_file.as_deref().map(|file| ("node.intro_token_file", file)));
-        for check in self.services.iter().filter_map(|service| service.check.as_ref()) {
-            if let Some(Trust::File(file)) = check.probe.trust() {
-                files.push(("node.service.check.tls_ca_file", file));
+        for (owner, check) in self.all_checks() {
+            if let Some(Trust::File(file)) = check.probe().and_then(|check| check.probe.trust()) {
+                let key = if owner.is_some() { "node.service.check.tls_ca_file" } else { "node.check.tls_ca_file" };
+                files.push((key, file));
             }
         }
         files.extend(self.services_dir.iter().chain(&self.service_files).map(|file| ("node.services_dir", &**file)));
@@ -90,10 +99,10 @@ impl NodeConfig {
             let files = &self.unused_files;
             return Some(format!("node.services_dir: ignoring files that are empty or not named *.toml: {files:?}"));
         }
-        let key = if self.services.is_empty() {
-            self.services_dir.as_ref().and(Some("node.services_dir"))?
-        } else {
-            "[[node.service]]"
+        let key = match () {
+            () if !self.services.is_empty() => "[[node.service]]",
+            () if !self.checks.is_empty() => "[[node.check]]",
+            () => self.services_dir.as_ref().and(Some("node.services_dir"))?,
         };
         (!self.enabled)
             .then(|| format!("{key} has no effect: services are published by a relay with node.enabled = true"))

@@ -51,6 +51,12 @@ impl CheckUrl {
         let target = if target.starts_with('/') { target.to_owned() } else { format!("/{target}") };
         Ok(CheckUrl { is_https, host, port, authority: authority.to_owned(), target, credentials })
     }
+
+    /// Returns the URL without its credentials and its query.
+    pub(crate) fn without_secrets(&self) -> String {
+        let path = self.target.split('?').next().unwrap_or_default();
+        format!("{}://{}{path}", if self.is_https { "https" } else { "http" }, self.authority)
+    }
 }
 
 fn decode_credentials(text: &str) -> Result<Vec<u8>, &'static str> {

@@ -1,5 +1,6 @@
 //! Reads `[[node.service]]`, whose keys repeat and so are not in the table of keys, and checks `[node]` as a whole.
 
+mod checks;
 pub(in crate::config) mod http_options;
 mod service_file;
 
@@ -10,20 +11,20 @@ use std::time::Duration;
 use toml::de::DeValue;
 
 use super::{COMMAND_LINE, Reader, SET_LINE, Set, Values};
-use crate::base::service::{self, Check, Probe, SERVICES_PER_NODE_MAX, Service};
+use crate::base::service::{self, CONFIGURED_CHECKS_MAX, Definition, SERVICES_PER_NODE_MAX, Source};
 use crate::base::suggest::edit_distance;
-use crate::base::time::format_duration;
 use crate::config::check::{Checked, check, check_text, wrong_type};
 use crate::config::keys::{self, Key, Kind, Unsupported, WhenUnset};
-use crate::config::node::url::CheckUrl;
 use crate::config::node::{NodeConfig, Places};
 use crate::config::relay::is_own_address;
 
 const SERVICE: &str = "node.service";
 const CHECK: &str = "node.service.check";
+const NODE_CHECK: &str = "node.check";
 const META: &str = "node.meta.";
 const SERVICE_KEYS: &[&str] = &["name", "namespace", "address", "port", "tags", "check"];
 const CHECK_KEYS: &[&str] = &[
+    "name",
     "http",
     "tcp",
     "interval",
@@ -36,13 +37,6 @@ const CHECK_KEYS: &[&str] = &[
     "tls_skip_verify",
 ];
 
-const INTERVAL: Kind = Kind::Span(Duration::from_millis(100), Duration::from_secs(3600));
-const TIMEOUT: Kind = Kind::Span(Duration::from_millis(10), Duration::from_secs(60));
-const THRESHOLD: Kind = Kind::Count(1, 100);
-const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
-/// The default timeout, unless the interval is shorter.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
-const DEFAULT_FAILURES: u32 = 2;
 /// Maximum number of keys in `node.meta`.
 const META_KEYS_MAX: usize = 64;
 /// Maximum length of the name of a namespace, a pool or a key of the metadata, in bytes.
@@ -62,8 +56,16 @@ struct Table<'a> {
 }
 
 impl Reader {
-    /// Reads the value of `node.service`.
-    pub(super) fn read_services(&mut self, line_of: LineOf<'_>, line: usize, value: &DeValue<'_>) {
+    /// Reads the value of `node.service` or `node.check`.
+    pub(super) fn read_tables(&mut self, key: &Key, line_of: LineOf<'_>, line: usize, value: &DeValue<'_>) {
+        if key.name == SERVICE {
+            return self.read_services(line_of, line, value);
+        }
+        let value = Checked::Checks(self.read_checks(line_of, NODE_CHECK, line, value));
+        self.values.set.insert(NODE_CHECK.to_owned(), Set { value, line });
+    }
+
+    fn read_services(&mut self, line_of: LineOf<'_>, line: usize, value: &DeValue<'_>) {
         let DeValue::Array(list) = value else {
             return self.error(line, SERVICE, wrong_type(Kind::Services, value.type_str()));
         };
@@ -84,13 +86,16 @@ impl Reader {
             }
             services.push(service);
         }
+        if let Some(what) = excess_of_checks(&services) {
+            self.error(line, SERVICE, what);
+        }
         self.values.set.insert(SERVICE.to_owned(), Set { value: Checked::Services(services), line });
     }
 
-    fn read_service(&mut self, line_of: LineOf<'_>, line: usize, value: &DeValue<'_>) -> Option<Service> {
+    fn read_service(&mut self, line_of: LineOf<'_>, line: usize, value: &DeValue<'_>) -> Option<Definition> {
         let table = self.open_table(line_of, (SERVICE, SERVICE_KEYS), line, value)?;
-        for key in ["name", "port"].into_iter().filter(|key| !table.entries.contains_key(key)) {
-            self.error(line, &format!("{SERVICE}.{key}"), "is needed");
+        if !table.entries.contains_key("name") {
+            self.error(line, &format!("{SERVICE}.name"), "is needed");
         }
         let name = self.field(&table, "name", |value| {
             let name = text(value)?;
@@ -101,38 +106,12 @@ impl Reader {
             check_word(name, "-").map(|()| name.to_owned())
         });
         let address = self.field(&table, "address", |value| service::parse_address(text(value)?));
-        let port = self.field(&table, "port", |value| count(Kind::Count(1, u16::MAX.into()), value));
+        let port = self.field(&table, "port", |value| count(Kind::Count(1, u16::MAX.into()), value)).unwrap_or(0);
         let tags = self.field(&table, "tags", tags).unwrap_or_default();
-        let check = table.entries.get("check").and_then(|(line, value)| self.read_check(line_of, *line, value));
+        let checks = table.entries.get("check").map(|(line, value)| self.read_checks(line_of, CHECK, *line, value));
         let namespace = namespace.unwrap_or_else(|| "default".to_owned());
-        Some(Service { namespace, name: name?, address, port: port?, tags, check })
-    }
-
-    fn read_check(&mut self, line_of: LineOf<'_>, line: usize, value: &DeValue<'_>) -> Option<Check> {
-        let table = self.open_table(line_of, (CHECK, CHECK_KEYS), line, value)?;
-        match ["http", "tcp"].map(|key| table.entries.contains_key(key)) {
-            [true, true] => self.error(table.line, CHECK, "has both http and tcp: keep one"),
-            [false, false] => self.error(table.line, CHECK, "needs http = \"URL\" or tcp = \"HOST:PORT\""),
-            _ => {}
-        }
-        let http = self.field(&table, "http", |value| {
-            let url = text(value)?;
-            CheckUrl::parse(url).map(|_| Probe::Http(url.to_owned())).map_err(str::to_owned)
-        });
-        let tcp = self.field(&table, "tcp", |value| {
-            let target = text(value)?;
-            check_tcp_target(target).map(|()| Probe::Tcp(target.to_owned()))
-        });
-        let interval = self.field(&table, "interval", |value| span(INTERVAL, value)).unwrap_or(DEFAULT_INTERVAL);
-        let timeout = self.field(&table, "timeout", |value| match span(TIMEOUT, value)? {
-            timeout if timeout > interval => Err(format!("must be <= the interval, {}", format_duration(interval))),
-            timeout => Ok(timeout),
-        });
-        let failures = self.field(&table, "failures", |value| count(THRESHOLD, value)).unwrap_or(DEFAULT_FAILURES);
-        let timeout = timeout.unwrap_or(DEFAULT_TIMEOUT.min(interval));
-        let successes = self.field(&table, "successes", |value| count(THRESHOLD, value)).unwrap_or(1);
-        let probe = self.add_http_options(&table, http.or(tcp)?);
-        Some(Check { probe, interval, timeout, failures, successes })
+        let (source, checks) = (Source::Configuration, checks.unwrap_or_default());
+        Some(Definition { source, namespace, name: name?, address, port, tags, checks })
     }
 
     /// Collects the known keys of the table `name`, and reports the others.
@@ -144,7 +123,7 @@ impl Reader {
         value: &'a DeValue<'a>,
     ) -> Option<Table<'a>> {
         let DeValue::Table(table) = value else {
-            let example = if name == CHECK { "tcp = \"127.0.0.1:80\"" } else { "name = \"web\", port = 80" };
+            let example = if name == SERVICE { "name = \"web\", port = 80" } else { "tcp = \"127.0.0.1:80\"" };
             let found = value.type_str();
             self.error(line, name, format!("must be a table such as {{ {example} }}; found a value of type {found}"));
             return None;
@@ -227,6 +206,10 @@ impl Values {
                 Some(Checked::Services(services)) => services,
                 _ => Vec::new(),
             },
+            checks: match self.value(NODE_CHECK) {
+                Some(Checked::Checks(checks)) => checks,
+                _ => Vec::new(),
+            },
             services_dir: self.path("node.services_dir"),
             service_files: Vec::new(),
             unused_files: Vec::new(),
@@ -237,6 +220,13 @@ impl Values {
     fn meta(&self) -> BTreeMap<String, String> {
         self.set.keys().filter_map(|name| Some((name.strip_prefix(META)?.to_owned(), self.text(name)?))).collect()
     }
+}
+
+/// Returns the error for services that have too many checks together.
+fn excess_of_checks<'a>(services: impl IntoIterator<Item = &'a Definition>) -> Option<String> {
+    let count: usize = services.into_iter().map(|service| service.checks.len()).sum();
+    (count > CONFIGURED_CHECKS_MAX)
+        .then(|| format!("the services of a node have at most {CONFIGURED_CHECKS_MAX} checks"))
 }
 
 /// Checks the `HOST:PORT` of a TCP check.
@@ -252,7 +242,7 @@ pub(crate) fn check_tcp_target(target: &str) -> Result<(), String> {
 fn advice(name: &str, known: &[&str], key: &str) -> String {
     let in_node = format!("node.{key}");
     if keys::find(&in_node).is_some() || keys::is_table(&in_node) {
-        return format!("{in_node} must come before the first [[{SERVICE}]] of the main file");
+        return format!("{in_node} must come before the first [[{SERVICE}]] or [[{NODE_CHECK}]] of the main file");
     }
     if CHECK_KEYS.contains(&key) {
         return format!("the nearest known name is {CHECK}.{key}");

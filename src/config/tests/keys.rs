@@ -37,7 +37,7 @@ fn parse(more: Lines<'_>) -> Option<Config> {
 fn samples(kind: Kind) -> Vec<String> {
     let one = |value: &str| vec![value.to_owned()];
     match kind {
-        Kind::Services => one("[{ name = 'web', port = 80 }]"),
+        Kind::Services => ["[{ name = 'web', port = 80 }]", "[{ name = 'up', tcp = 'a:1' }]"].map(str::to_owned).into(),
         Kind::Name | Kind::Path | Kind::Text => one("'other'"),
         Kind::Choice(words) => words.iter().map(|word| format!("'{word}'")).collect(),
         Kind::Listen | Kind::Address => one("'10.0.0.9:1'"),

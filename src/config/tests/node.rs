@@ -25,12 +25,25 @@ fn a_node_and_its_services_are_read() {
     assert_eq!((first.namespace.as_str(), first.address, first.port, first.tags.len()), ("default", None, 80, 1));
     let (probe, interval) = (Probe::Http("http://a/b".to_owned()), Duration::from_secs(10));
     assert_eq!(
-        first.check,
-        Some(Check { probe, interval, timeout: Duration::from_secs(2), failures: 2, successes: 1 })
+        first.checks[0].probe(),
+        Some(&Check { probe, interval, timeout: Duration::from_secs(2), failures: 2, successes: 1 })
     );
     assert_eq!((second.namespace.as_str(), second.address), ("shop", Some([127, 0, 0, 7].into())));
     let (probe, interval) = (Probe::Tcp("a:1".to_owned()), Duration::from_millis(100));
-    assert_eq!(second.check, Some(Check { probe, interval, timeout: interval, failures: 3, successes: 4 }));
+    assert_eq!(
+        second.checks[0].probe(),
+        Some(&Check { probe, interval, timeout: interval, failures: 3, successes: 4 })
+    );
+}
+
+#[test]
+fn a_service_and_the_node_take_several_checks_and_a_service_needs_no_port() {
+    let two =
+        |header: &str| format!("[[{header}]]\nname = 'a'\ntcp = 'a:1'\n[[{header}]]\nname = 'b'\nhttp = 'http://a'\n");
+    let text = format!("{HEAD}{}[[node.service]]\nname = 'cron'\n{}", two("node.check"), two("node.service.check"));
+    let node = parse(&text).unwrap().node;
+    assert_eq!(node.checks.iter().map(|check| &*check.name).collect::<Vec<_>>(), ["a", "b"]);
+    assert_eq!((node.services[0].port, &node.services[0].checks), (0, &node.checks));
 }
 
 #[test]
@@ -49,7 +62,15 @@ fn errors_name_the_line_and_the_key() {
     let https = |keys: &str| web(&format!("check = {{ http = 'https://a', {keys} }}"));
     let many_keys: String = (10..75).map(|n| format!("meta.k{n} = ''\n")).collect();
     for (lines, start) in [
-        ("[[node.service]]\nname = 'web'".to_owned(), "5: node.service.port: is needed"),
+        ("[[node.service]]\nport = 1".to_owned(), "5: node.service.name: is needed"),
+        ("[[node.check]]\ntcp = 'a:1'".to_owned(), "5: node.check.name: is needed"),
+        ("[[node.check]]\nname = 'a'\ntcp = 'a:1'\n".repeat(2), "9: node.check.name: an earlier check has this name"),
+        ("[[node.check]]\nname = 'a'\ntcp = 'a:1'\nheaders.A = 'b'".to_owned(), "8: node.check.headers: needs http"),
+        (
+            web("check = [\n{ tcp = 'a:1' },\n{ tcp = 'a:1', name = '' }]"),
+            "10: node.service.check.name: must have 1 to",
+        ),
+        (web(&"[[node.service.check]]\ntcp = 'a:1'\n".repeat(17)), "8: node.service.check: must have at most 16"),
         (WEB.replace("80", "65536"), "7: node.service.port: must be from 1 to 65535"),
         (WEB.replace("web", "a.b"), "6: node.service.name: a name has 1 to 63"),
         (WEB.replace("[[node.service]]", "[node.service]"), "5: node.service: must be an array of tables"),

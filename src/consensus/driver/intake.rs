@@ -3,6 +3,7 @@
 //! In a cluster each batch costs every server a sync, two messages and their replies, however few entries it has. While
 //! several writes await commit, later ones therefore accumulate in the queue. A single write delays nothing.
 
+use std::collections::BTreeMap;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use crate::base::time::Instant;
 use crate::consensus::proposals::resolved;
 use crate::consensus::{Input, Notice, Proposal, Resolution, raft};
 use crate::wire::entry::Command;
+use crate::wire::entry::service::{InstanceDetails, ServicesUpdate};
 
 /// Maximum time that proposals accumulate. Distant servers need several batches in flight.
 const GATHER_MAX: Duration = Duration::from_millis(2);
@@ -141,9 +143,10 @@ fn bulk_bytes(command: &Command) -> usize {
     match command.inner() {
         Command::NodeRegister { node } => node.0.len(),
         Command::NodeEmitEvents { events } => events.values().flatten().map(|event| event.message.len()).sum(),
-        Command::ServicesUpdate(update) => update.put.iter().map(|spec| spec.tag_bytes()).sum(),
-        Command::ServicesRegister { update, details } => {
-            update.put.iter().map(|spec| spec.tag_bytes()).chain(details.values().map(|one| one.meta_bytes())).sum()
+        Command::ServicesUpdate(update) => instance_bytes(update, &BTreeMap::new()),
+        Command::ServicesRegister { update, details } => instance_bytes(update, details),
+        Command::ServicesCheck { update, details, checks, .. } => {
+            instance_bytes(update, details) + checks.values().map(|list| list.bytes()).sum::<usize>()
         }
         Command::VarApply(apply) => apply.ops.iter().flat_map(|op| &op.sealed).map(|items| items.bytes.0.len()).sum(),
         Command::KvApply(op) => op.sealed.as_ref().map_or(0, |value| value.bytes.0.len()),
@@ -152,6 +155,10 @@ fn bulk_bytes(command: &Command) -> usize {
         }
         _ => 0,
     }
+}
+
+fn instance_bytes(update: &ServicesUpdate, details: &BTreeMap<String, InstanceDetails>) -> usize {
+    update.put.iter().map(|spec| spec.tag_bytes()).chain(details.values().map(InstanceDetails::meta_bytes)).sum()
 }
 
 #[cfg(test)]

@@ -79,7 +79,7 @@ pub(super) fn serve(
     let mut settings =
         Settings { shares: Quotas::default(), ..common_settings(config, &loaded, id, seed, &listeners)? };
     if let Some(node) = settings.relay.as_ref().and_then(|relay| relay.node.as_ref()) {
-        let stored = registrations::load(&config.node.state_dir, &node.id);
+        let stored = registrations::load(&config.node.state_dir, &node.id, upgrade::is_successor());
         settings.registrations = stored.map_err(|why| config.node.state_dir_error(&why))?;
     }
     let addresses = addresses(&listeners)?;

@@ -42,7 +42,7 @@ impl<M: Machine> EventLoop<M> {
             Output::Node(output) => self.perform_for_node(output),
             Output::RememberServers(known) => {
                 if let Some(reloader) = &self.services.reloader {
-                    self.node_workers.servers_file.store(reloader.state_dir(), *known);
+                    self.node_workers.remember_servers(reloader.state_dir(), &known);
                 }
             }
             Output::Renew(order) => {
@@ -99,13 +99,8 @@ impl<M: Machine> EventLoop<M> {
     }
 
     /// Passes a worker's result to the node agent.
-    pub(super) fn feed_node(&mut self, mut input: NodeInput) {
-        // The successor may have read the file before it was replaced.
-        if input == NodeInput::MaintenanceSaved(Ok(())) && self.is_being_replaced() {
-            input =
-                NodeInput::MaintenanceSaved(Err("an upgrade of its relay may have missed it; try again".to_owned()));
-        }
-        if matches!(input, NodeInput::RegistrationsSaved(_)) {
+    pub(super) fn feed_node(&mut self, input: NodeInput) {
+        if matches!(input, NodeInput::RegistrationsSaved(_) | NodeInput::MaintenanceSaved(_)) {
             self.node_workers.is_saving = false;
             if self.services.succession.as_ref().is_some_and(|succession| succession.is_postponed) {
                 self.hand_over();

@@ -190,7 +190,7 @@ impl<M: Machine> EventLoop<M> {
         if succession.under_way || self.stopping {
             return log::warn!(target: LOG_TARGET, "SIGUSR2 ignored: this process is already being replaced or stopped");
         }
-        // The successor reads the file once, and a late write would replace its own.
+        // The successor reads the files once, and a late write would replace its own.
         succession.is_postponed = self.node_workers.is_saving;
         if succession.is_postponed {
             return log::info!(target: LOG_TARGET, "the new process starts once the registered services are saved");

@@ -1,15 +1,13 @@
 //! The file in `node.state_dir` that keeps the services in maintenance across restarts.
 
 use std::path::Path;
-use std::thread;
 
 use serde::{Deserialize, Serialize};
 
-use super::state_dir::unwritable;
+use super::state_dir::write_json;
 use crate::base::service::Maintenance;
-use crate::edge::storage::files::{unusable, write_whole};
+use crate::edge::storage::files::unusable;
 use crate::edge::sys::service_file;
-use crate::server::io::NodeInput;
 
 const FILE: &str = "maintenance.json";
 const FORMAT: u32 = 1;
@@ -45,19 +43,9 @@ impl Stored {
     }
 }
 
-/// Replaces the file on a new thread, which passes the result to `reply`.
-pub(super) fn save(
-    state_dir: &Path,
-    node_id: String,
-    services: Vec<Maintenance>,
-    reply: impl FnOnce(NodeInput) -> bool + Send + 'static,
-) -> Result<(), String> {
-    let bytes = serde_json::to_vec(&Stored { format: FORMAT, node_id, services }).map_err(|error| error.to_string())?;
-    let path = state_dir.join(FILE);
-    let write = move || write_whole(&path, &bytes).map_err(|error| unwritable("writing", &path, &error));
-    let thread = thread::Builder::new().name("maintenance".to_owned());
-    let started = thread.spawn(move || reply(NodeInput::MaintenanceSaved(write())));
-    started.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
+/// Replaces the file and syncs it.
+pub(super) fn save(state_dir: &Path, node_id: String, services: Vec<Maintenance>) -> Result<(), String> {
+    write_json(&state_dir.join(FILE), &Stored { format: FORMAT, node_id, services })
 }
 
 #[cfg(test)]

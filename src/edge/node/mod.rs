@@ -3,11 +3,13 @@
 //! At startup and on a reload, [`NodeFiles`] turns the configuration into a [`NodeSetup`]. At run time, [`NodeWorkers`]
 //! performs each [`NodeOutput`].
 
+mod background_file;
 mod host_info;
 pub(crate) mod identity;
 mod maintenance;
 mod probe;
 pub(crate) mod registrations;
+mod renewals;
 pub(in crate::edge) mod servers_file;
 pub(in crate::edge) mod services_dir;
 pub(crate) mod state_dir;
@@ -19,8 +21,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::config::Config;
-use crate::server::io::{NodeInput, NodeOutput, NodeSetup, Token};
+use crate::server::io::{KnownServers, NodeInput, NodeOutput, NodeSetup, Token};
 
+use self::background_file::BackgroundFile;
 use self::host_info::HostInfo;
 pub(in crate::edge) use self::probe::CheckTls;
 use self::probe::Prober;
@@ -30,6 +33,7 @@ use super::net::own_address;
 use super::sys::service_user::ServiceUser;
 use super::workers::inbox::{InboxMessage, InboxSender};
 use super::workers::reload::{TOKEN_BYTES_MAX, read_token};
+use super::workers::resolver::system_lookup;
 
 /// Maximum size of the file of an introduction token, which is a JWT, in bytes.
 const INTRO_TOKEN_BYTES_MAX: u64 = 16 * 1024;
@@ -51,7 +55,7 @@ impl NodeFiles {
     /// # Errors
     /// One of them cannot be read. The message names the configuration key and its line.
     pub(in crate::edge) fn read(config: &Config) -> Result<NodeFiles, String> {
-        let node = &config.node;
+        let (node, ca_file) = (&config.node, config.tls.ca_file.as_deref());
         let token = |key: &str, file: &Option<PathBuf>, bytes_max: u64| {
             file.as_deref().map(|file| read_token(&node.place_of(key), file, bytes_max)).transpose()
         };
@@ -60,9 +64,7 @@ impl NodeFiles {
             intro_token: token("node.intro_token_file", &node.intro_token_file, INTRO_TOKEN_BYTES_MAX)?,
             host_info: HostInfo::read().map_err(|why| format!("{}: {why}", node.place_of("node.enabled")))?,
             maintenance: maintenance::Stored::read(&node.state_dir).map_err(|why| node.state_dir_error(&why))?,
-            check_tls: CheckTls::read(&node.services, config.tls.ca_file.as_deref())
-                .map(|tls| Arc::new(tls.with_registered(config.tls.ca_file.as_deref())))
-                .map_err(|why| format!("{}: {why}", node.place_of("node.service")))?,
+            check_tls: Arc::new(CheckTls::read(node, ca_file)?.with_registered(ca_file)),
         })
     }
 
@@ -91,7 +93,9 @@ impl NodeFiles {
             boot_id,
             service_token,
             intro_token,
-            services: config.node.services.clone(),
+            services: Vec::new(),
+            instances: config.node.services.iter().cloned().map(Arc::new).collect(),
+            checks: config.node.checks.clone(),
         })
     }
 }
@@ -110,8 +114,9 @@ pub(crate) fn diagnose(config: &Config, user: Option<&ServiceUser>) -> Result<()
 pub(in crate::edge) struct NodeWorkers {
     prober: Option<Prober>,
     sampler: Option<Sampler>,
-    pub(in crate::edge) servers_file: servers_file::Writer,
-    /// Whether the file of registrations is being written.
+    servers_file: BackgroundFile,
+    renewals_file: BackgroundFile,
+    /// Whether the registrations or the orders of maintenance are being written.
     pub(in crate::edge) is_saving: bool,
 }
 
@@ -137,21 +142,18 @@ impl NodeWorkers {
                 queued.err().map(|why| NodeInput::Probed { ticket, result: Err(why) })
             }
             NodeOutput::SaveMaintenance(node_id, orders) => {
-                let state_dir = state_dir.ok_or_else(|| "its relay is being upgraded; try again".to_owned());
-                let started = state_dir.and_then(|state_dir| maintenance::save(state_dir, node_id, orders, reply()));
-                started.is_err().then_some(NodeInput::MaintenanceSaved(started))
+                self.save(state_dir, inbox, NodeInput::MaintenanceSaved, |to| maintenance::save(to, node_id, orders))
             }
             NodeOutput::SaveRegistrations(node_id, all) => {
-                let state_dir =
-                    state_dir.map(Path::to_owned).ok_or_else(|| "its relay is being upgraded; try again".to_owned());
-                let save = |to: PathBuf| NodeInput::RegistrationsSaved(registrations::save(&to, node_id, all));
-                let started = state_dir.and_then(|to| on_thread("registrations", inbox, move || save(to)));
-                self.is_saving = started.is_ok();
-                started.is_err().then_some(NodeInput::RegistrationsSaved(started))
+                self.save(state_dir, inbox, NodeInput::RegistrationsSaved, |to| registrations::save(to, node_id, all))
+            }
+            NodeOutput::SaveRenewals(times) => {
+                self.renewals_file.store(&renewals::FILE, state_dir?, renewals::to_bytes(times));
+                None
             }
             NodeOutput::Resolve(host) => {
                 let name = host.clone();
-                let resolve = move || NodeInput::Resolved(name.clone(), registrations::resolve(&name));
+                let resolve = move || NodeInput::Resolved(name.clone(), first_address(&name));
                 on_thread("resolve", inbox, resolve).err().map(|why| NodeInput::Resolved(host, Err(why)))
             }
             NodeOutput::FindAddress { towards } => Some(NodeInput::Address(address_towards(towards))),
@@ -161,6 +163,32 @@ impl NodeWorkers {
             }
         }
     }
+
+    /// Writes a file on a new thread. Returns the answer if that cannot begin.
+    fn save(
+        &mut self,
+        state_dir: Option<&Path>,
+        inbox: &InboxSender,
+        answer: fn(Result<(), String>) -> NodeInput,
+        write: impl FnOnce(&Path) -> Result<(), String> + Send + 'static,
+    ) -> Option<NodeInput> {
+        let state_dir =
+            state_dir.map(Path::to_owned).ok_or_else(|| "its relay is being upgraded; try again".to_owned());
+        let started = state_dir.and_then(|to| on_thread("save", inbox, move || answer(write(&to))));
+        self.is_saving = started.is_ok();
+        started.is_err().then(|| answer(started))
+    }
+
+    /// Stores the servers for the next start, without blocking.
+    pub(in crate::edge) fn remember_servers(&mut self, state_dir: &Path, known: &KnownServers) {
+        self.servers_file.store(&servers_file::FILE, state_dir, servers_file::to_text(known).into_bytes());
+    }
+}
+
+/// Returns the first address of a host name, and prefers IPv4.
+fn first_address(host: &str) -> Result<IpAddr, String> {
+    let all = system_lookup(host)?.into_iter().map(|address| address.ip());
+    all.min_by_key(IpAddr::is_ipv6).ok_or_else(|| "it has no address".to_owned())
 }
 
 /// Runs blocking work on a new thread, which sends the result to `inbox`.
@@ -222,7 +250,7 @@ mod tests {
         let new = read(lines).unwrap();
         let node = reloader.take(new.clone()).0.relay.unwrap().node.unwrap();
         assert_eq!([&node.id, &node.secret.0, &node.name, &node.pool], ["id", "secret", "h", "default"]);
-        assert_eq!((node.class.as_str(), node.services.len()), ("c", 1));
+        assert_eq!((node.class.as_str(), node.instances.len()), ("c", 1));
         assert_eq!(node.service_token, Some(Token("second".into())));
         assert_eq!(reloader.unapplied(&new.config), ["name", "node.pool"]);
 

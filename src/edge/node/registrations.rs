@@ -1,15 +1,14 @@
-//! The file in `node.state_dir` with the services that programs have registered, and the lookup of their host names.
+//! The file in `node.state_dir` with the services that programs have registered.
 
 use std::io::ErrorKind;
-use std::net::{IpAddr, ToSocketAddrs};
 use std::path::Path;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::state_dir::unwritable;
-use crate::edge::storage::files::{unusable, write_whole};
-use crate::edge::sys::service_file;
+use super::state_dir::{unwritable, write_json};
+use crate::edge::storage::files::unusable;
+use crate::edge::sys::{clock, service_file};
 use crate::server::io::Registrations;
 use crate::wire::body::registration::Registration;
 
@@ -40,11 +39,16 @@ pub(super) fn read(state_dir: &Path) -> Result<Option<Stored>, String> {
     stored.map(Some).ok_or_else(|| format!("{} is damaged or from a newer version; {remedy}", path.display()))
 }
 
-/// Returns the registrations of a node. Those of another, as on a clone, are deleted with their tokens.
-pub(in crate::edge) fn load(state_dir: &Path, node_id: &str) -> Result<Registrations, String> {
+/// Returns the registrations of a node, each TTL check with its last renewal. Those of another node, as on a clone, are
+/// deleted with their tokens. For a successor, each TTL has just been renewed, since its predecessor is still taking
+/// renewals.
+pub(in crate::edge) fn load(state_dir: &Path, node_id: &str, is_successor: bool) -> Result<Registrations, String> {
     let Some(stored) = read(state_dir)? else { return Ok(Registrations::default()) };
     if stored.node_id == node_id {
-        return Ok(Registrations(stored.services.into_iter().map(Arc::new).collect()));
+        let mut renewals = super::renewals::read(state_dir);
+        let checks = stored.services.iter().filter_map(|service| service.check.as_ref()).filter(|_| is_successor);
+        renewals.extend(checks.map(|check| (check.id.clone(), clock::wall().unix_nanos() / 1_000_000)));
+        return Ok(Registrations(stored.services.into_iter().map(Arc::new).collect()).with_renewals(&renewals));
     }
     let path = state_dir.join(FILE);
     std::fs::remove_file(&path)
@@ -54,9 +58,8 @@ pub(in crate::edge) fn load(state_dir: &Path, node_id: &str) -> Result<Registrat
 
 /// Replaces the file and syncs it.
 pub(super) fn save(state_dir: &Path, node_id: String, all: Registrations) -> Result<(), String> {
-    let (services, path) = (all.0.into_iter().map(Arc::unwrap_or_clone).collect(), state_dir.join(FILE));
-    let bytes = serde_json::to_vec(&Stored { format: FORMAT, node_id, services }).map_err(|error| error.to_string())?;
-    write_whole(&path, &bytes).map_err(|error| unwritable("writing", &path, &error))
+    let services = all.0.into_iter().map(Arc::unwrap_or_clone).collect();
+    write_json(&state_dir.join(FILE), &Stored { format: FORMAT, node_id, services })
 }
 
 /// Gives the registrations that were made with the secret `old` another token: a secret and its accessor.
@@ -69,12 +72,6 @@ pub(crate) fn replace_token(state_dir: &Path, old: &str, (secret, accessor): (&s
         (service.token, service.accessor) = (secret.to_owned(), accessor.to_owned());
     }
     save(state_dir, node_id, Registrations(services.into_iter().map(Arc::new).collect()))
-}
-
-/// Returns the first address of a host name, and prefers IPv4.
-pub(super) fn resolve(host: &str) -> Result<IpAddr, String> {
-    let all = (host, 0).to_socket_addrs().map_err(|error| error.to_string())?;
-    all.map(|address| address.ip()).min_by_key(IpAddr::is_ipv6).ok_or_else(|| "it has no address".to_owned())
 }
 
 #[cfg(test)]
@@ -92,7 +89,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let loaded = |text: &str, node_id| {
             std::fs::write(folder.path().join(FILE), text).unwrap();
-            load(folder.path(), node_id)
+            load(folder.path(), node_id, false)
         };
         let all = loaded(FORMAT_1, "n").unwrap().0;
         assert_eq!((&*all[0].id, &*all[0].token, all[0].check.as_ref().unwrap().ttl_millis), ("a/1", "s", 5000));

@@ -3,33 +3,25 @@
 //! The file consists of lines: `format` and its number, `configured` and an address for each entry of `relay.servers`,
 //! `server` with an address and an ID for each server, and `sum` with the CRC-32C of the other lines.
 
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::path::Path;
-use std::thread;
-use std::time::Duration;
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
-
-use super::started;
-use super::state_dir::unwritable;
+use super::background_file::FileKind;
 use crate::base::crc32c::crc32c;
 use crate::edge::storage::files::{unusable, write_whole};
-use crate::edge::storage::owner::OwnerGuard;
 use crate::edge::sys::service_file;
 use crate::server::io::KnownServers;
 
 const LOG_TARGET: &str = "holdfast::edge::node";
 
-/// The file's name in the state directory.
-const FILE: &str = "servers";
+pub(super) const FILE: FileKind =
+    FileKind { name: "servers", warning: "the servers cannot be remembered for the next start", write: write_whole };
 /// The format that this build reads and writes.
 const FORMAT: u32 = 1;
 /// Maximum number of bytes that are read of the file.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
-/// Delay before a failed write is repeated.
-const WRITE_AGAIN: Duration = Duration::from_secs(60);
 
-fn to_text(known: &KnownServers) -> String {
+pub(super) fn to_text(known: &KnownServers) -> String {
     let mut body = format!("format {FORMAT}\n");
     body.extend(known.configured.iter().map(|address| format!("configured {address}\n")));
     body.extend(known.ids.iter().map(|(address, id)| format!("server {address} {id}\n")));
@@ -49,7 +41,7 @@ fn parse(bytes: &[u8]) -> Option<KnownServers> {
 
 /// Returns the stored servers. An unusable file is logged and counts as empty.
 pub(in crate::edge) fn load(state_dir: &Path) -> KnownServers {
-    let path = state_dir.join(FILE);
+    let path = state_dir.join(FILE.name);
     let why = match service_file::read(&path, FILE_BYTES_MAX).map(|bytes| parse(&bytes)) {
         Ok(Some(known)) => return known,
         Err(error) if error.kind() == ErrorKind::NotFound => return KnownServers::default(),
@@ -58,54 +50,6 @@ pub(in crate::edge) fn load(state_dir: &Path) -> KnownServers {
     };
     log::warn!(target: LOG_TARGET, "starting with relay.servers only: {why}");
     KnownServers::default()
-}
-
-/// Writes the file on a thread of its own, which starts when it is first needed and ends when this is dropped.
-#[derive(Default)]
-pub(in crate::edge) struct Writer {
-    /// Both ends of a queue of one, so that newer contents can replace those that wait for a slow disk.
-    queue: Option<(Sender<KnownServers>, Receiver<KnownServers>)>,
-}
-
-impl Writer {
-    /// Stores the servers without blocking. `state_dir` must be the same in every call.
-    pub(in crate::edge) fn store(&mut self, state_dir: &Path, known: KnownServers) {
-        let start = || -> io::Result<_> {
-            let (sender, receiver) = crossbeam_channel::bounded(1);
-            let (state_dir, queue) = (state_dir.to_owned(), receiver.clone());
-            thread::Builder::new().name("servers-file".to_owned()).spawn(move || write_all(&state_dir, &queue))?;
-            Ok((sender, receiver))
-        };
-        match started(&mut self.queue, start) {
-            Ok((sender, receiver)) => {
-                let _ = receiver.try_recv();
-                let _ = sender.try_send(known);
-            }
-            Err(why) => warn_unwritten(&why),
-        }
-    }
-}
-
-fn write_all(state_dir: &Path, queue: &Receiver<KnownServers>) {
-    let path = state_dir.join(FILE);
-    while let Ok(mut known) = queue.recv() {
-        let mut has_warned = false;
-        while let Err(error) = write_whole(&path, to_text(&known).as_bytes()) {
-            if !std::mem::replace(&mut has_warned, true) {
-                warn_unwritten(&unwritable("writing", &path, &error));
-            }
-            match queue.recv_timeout(WRITE_AGAIN) {
-                Ok(newer) => known = newer,
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return,
-            }
-        }
-        drop(OwnerGuard::new(state_dir));
-    }
-}
-
-fn warn_unwritten(why: &str) {
-    log::warn!(target: LOG_TARGET, "the servers cannot be remembered for the next start: {why}");
 }
 
 #[cfg(test)]

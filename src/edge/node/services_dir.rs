@@ -86,7 +86,7 @@ mod tests {
         for (text, start, end) in [
             (WEB, "1: web has the same", "a.toml"),
             ("name = 'db'\nport = 1", "1: db has the same", "main:4: node.service"),
-            ("\nname = 'x'", "2: port: ", "is needed"),
+            ("\nport = 1", "2: name: ", "is needed"),
             ("name = 'x'\nport = 1\ntag = []", "3: tag: unknown key", "name is tags"),
             ("name = 'x'\nport = ", "2: ", ""),
             ("[[node.service]]\nname = 'x'", "1: node: ", "without this header"),

@@ -13,7 +13,7 @@ use rustix::io::Errno;
 
 use super::identity;
 use crate::config::node::NodeConfig;
-use crate::edge::storage::files::{free_bytes, lock_with_retries, make_private_folder, unusable};
+use crate::edge::storage::files::{free_bytes, lock_with_retries, make_private_folder, unusable, write_whole};
 use crate::edge::sys::advice;
 use crate::edge::sys::service_user::ServiceUser;
 
@@ -67,6 +67,12 @@ pub(super) fn unwritable(doing: &str, path: &Path, error: &io::Error) -> String 
         _ => "",
     };
     format!("{}{remedy}", unusable(doing, path, error))
+}
+
+/// Replaces a file of the directory with a value in JSON, and syncs it.
+pub(super) fn write_json(path: &Path, value: &impl serde::Serialize) -> Result<(), String> {
+    let bytes = serde_json::to_vec(value).map_err(|error| error.to_string())?;
+    write_whole(path, &bytes).map_err(|error| unwritable("writing", path, &error))
 }
 
 /// Checks, without changing anything, that the relay could read or create its identity. `user` runs the relay, if that

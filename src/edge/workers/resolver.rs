@@ -13,7 +13,7 @@ use std::{fmt, io, thread};
 use crate::base::service::SERVICES_PER_NODE_MAX;
 use crate::edge::sys::panics::lock;
 
-/// Maximum number of names that are being resolved, and so of threads. Each check of a node may have its own name.
+/// Maximum number of names that are being resolved, and so of threads. Each service of a node may have its own name.
 const NAMES_MAX: usize = SERVICES_PER_NODE_MAX;
 /// Stack of a thread. While DNS hangs there is one for each name, and each counts towards `RLIMIT_AS` in full.
 const STACK_BYTES: usize = 256 * 1024;

@@ -78,6 +78,8 @@ impl Write<'_> {
             Command::ServicesRegister { update, details } => update.put.iter().any(|spec| {
                 state.instance(&spec.name).is_none_or(|it| it.is_smaller_than(spec, details.get(&*spec.name.id)))
             }),
+            // Its handler lets the checks grow unless it knows of a shortage.
+            Command::ServicesCheck { .. } => true,
             _ => self.level == Shortage::Reserve,
         }
     }
@@ -98,6 +100,7 @@ impl Write<'_> {
             | Command::NodeEmitEvents { .. }
             | Command::ServicesUpdate(_)
             | Command::ServicesRegister { .. }
+            | Command::ServicesCheck { .. }
             | Command::EnrolmentTokenReplace { .. } => Purpose::Nodes,
             Command::Enrol { enrolment, .. } | Command::EnrolReplacing { enrolment, .. } => {
                 if enrolment.role == EnrolledRole::Agent { Purpose::Nodes } else { Purpose::Access }

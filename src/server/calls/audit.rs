@@ -80,6 +80,7 @@ impl<'a> AuditRecord<'a> {
             Origin::Rpc { .. } => "rpc",
             Origin::Http { .. } => "http",
             Origin::Dns => "dns",
+            Origin::Agent(_) => return None,
         };
         let index = written.map_or(0, |written| written.index);
         let (ids, objects) = match &call.phase {

@@ -137,8 +137,8 @@ impl Server {
                 if !self.charge_call(now, id, bytes) {
                     return;
                 }
-                if self.intercept_registration(now, id) {
-                    return;
+                if method.row().at_agent && self.relay.is_some() {
+                    return self.call_agent(now, id);
                 }
                 self.watch_lookup(now, id, lookups::END_AFTER);
                 self.route_call(now, id);
@@ -396,9 +396,6 @@ impl Server {
         if let Some(next) = self.lookups.on_answer(context!(self, now), &mut self.forwarding, id, (result, code)) {
             return self.advance_call(now, id, next);
         }
-        if self.intercept_service_rights(now, id, result) {
-            return;
-        }
         let shared = match result {
             ReplyResult::Body(body) if body.len() > TINY_BYTES => match self.claim_reply(now, id, parked, body) {
                 ControlFlow::Continue(shared) => shared,
@@ -411,6 +408,9 @@ impl Server {
         self.forwarding.stamps.call_is_over(&call);
         if let Phase::Active(active) = &call.phase {
             self.health.outages.on_answer(now, active, &self.settings.region, (result, code));
+        }
+        if let Origin::Agent(asker) = call.origin {
+            return self.on_service_rights(now, (asker, &call), (result, code));
         }
         reply::deliver(context!(self, now), &call, parked, (result, code), shared.as_ref());
         if matches!(call.origin, Origin::Dns) {

@@ -85,6 +85,7 @@ impl Server {
         self.ctx.has_older_members = support.is_err();
         let supports = |tag| self.peers.check_all_support(&self.current_state.load(), tag as u64).is_ok();
         self.ctx.supports_registrations = supports(CommandTag::ServicesRegister);
+        self.ctx.supports_checks = supports(CommandTag::ServicesCheck);
         self.ctx.supports_unique_names = supports(CommandTag::EnrolReplacing);
         self.note_standing(now);
         let address = self.peers.leader_rpc_addr(context!(self, now));

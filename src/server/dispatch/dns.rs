@@ -5,7 +5,7 @@ use crate::base::id::{CallId, ConnId};
 use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::context::context;
-use crate::server::dns::{Client, NewToken, OLD_AFTER};
+use crate::server::dns::{Client, OLD_AFTER};
 use crate::server::io::Token;
 use crate::wire::class::ErrorKind;
 
@@ -16,16 +16,14 @@ impl Server {
             self.settings.dns_token = token.clone();
             self.dns.found.clear();
         }
-        if let Some(id) = self.dns.new_token.take().and_then(|new| new.call) {
+        if let Some(id) = self.dns.new_token.begin(token, &self.settings.dns_token) {
             self.abandon(now, id);
         }
-        self.dns.new_token = (token != self.settings.dns_token).then(|| NewToken::new(token));
         self.check_dns_token(now);
     }
 
     fn check_dns_token(&mut self, now: Instant) {
-        let Some(new) = &mut self.dns.new_token else { return };
-        if let Some(id) = new.begin_check(context!(self, now), &self.dns.found) {
+        if let Some(id) = self.dns.new_token.begin_check(context!(self, now), &self.dns.found) {
             self.route_call(now, id);
         }
     }
@@ -49,13 +47,11 @@ impl Server {
 
     /// Handles the answer to a read of the DNS port, or to the check of its new token.
     pub(super) fn on_dns_read(&mut self, now: Instant, id: CallId, result: &ReplyResult, kind: ErrorKind) {
-        if let Some(new) = self.dns.new_token.as_mut().filter(|new| new.call == Some(id)) {
-            if !matches!(result, ReplyResult::Body(_)) {
-                return new.on_failure(now, kind.rejects_token(), &self.dns.found);
-            }
-            self.settings.dns_token = new.accept(&mut self.dns.found);
-            self.dns.new_token = None;
-            return;
+        if self.dns.new_token.is_checked_by(id) {
+            return match result {
+                ReplyResult::Body(_) => self.dns.new_token.accept(&mut self.settings.dns_token, &mut self.dns.found),
+                _ => self.dns.new_token.on_failure(now, kind.rejects_token(), &self.dns.found),
+            };
         }
         // A token that has ended finds nothing, so any valid one is better.
         if kind.rejects_token() && kind != ErrorKind::Denied {

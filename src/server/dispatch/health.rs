@@ -95,6 +95,9 @@ impl Server {
         if self.health.update(now, symptoms, is_busy, &mut self.outputs) {
             self.peers.conditions = self.health.to_wire();
             self.ctx.conditions = self.peers.conditions.as_slice().into();
+            if let Some(relay) = &mut self.relay {
+                relay.agent.set_conditions(&self.peers.conditions);
+            }
         }
         // The last status of a process says why it ends.
         if !self.shutdown.has_ended() {

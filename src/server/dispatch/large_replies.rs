@@ -19,7 +19,6 @@ use crate::server::calls::jobs::JobPurpose;
 use crate::server::io::Work;
 use crate::server::tables::calls::{Origin, Phase};
 use crate::server::tables::parked::Query;
-use crate::wire::body::registration::AGENT_SERVICE;
 use crate::wire::class::{OUTCOME_UNKNOWN, with_status};
 use crate::wire::http::HttpReply;
 
@@ -44,12 +43,12 @@ impl Server {
         let query = if let Phase::Active(active) = &call.phase { Some(&active.query) } else { parked };
         let Some(query) = query else { return ControlFlow::Continue(None) };
         // An agent answers this method itself. Routing the call again would yield the servers' reply to its question.
-        let is_local = query.method.access == Access::Local || query.method.name == AGENT_SERVICE;
+        let is_local = query.method.access == Access::Local || query.method.row().at_agent;
         let is_read = !is_local && matches!(query.method.access, Access::Read | Access::LocalRegion);
         let (view, lags) = match call.origin {
             Origin::Http { view, .. } => (Some(view), false),
             // The reply is decoded at once.
-            Origin::Dns => return ControlFlow::Continue(None),
+            Origin::Dns | Origin::Agent(_) => return ControlFlow::Continue(None),
             Origin::Rpc { conn, .. } => {
                 (None, self.conns.table.conn(conn).is_some_and(|c| c.unread().0 > BACKLOG_BYTES))
             }

@@ -359,12 +359,21 @@ impl Server {
         }
     }
 
-    /// Detects whether the process was stalled since the previous input. Runs before each input is handled.
+    /// Measures the time since the previous input, for all that must tell a stall of the process from silence. Runs
+    /// before each input is handled.
     fn detect_stall(&mut self, now: Instant) {
+        /// The longest gap that is too short for any state machine to take for a stall.
+        const GAP_MIN: Duration = Duration::from_millis(100);
         let gap = now.since(self.stalls.last_input);
         if gap >= LONG_OUTAGE && !self.leader.known.is_self {
             // A follower is never idle for so long, and may be the next leader.
             self.tasks.liveness.clock.on_stall(now, gap, self.current_state.load().agents().len());
+        }
+        if gap > GAP_MIN {
+            self.health.after_gap(now);
+            if let Some(relay) = &mut self.relay {
+                relay.agent.after_gap(now, &self.forwarding);
+            }
         }
         let awaits = self.leader.known.is_self && self.tasks.awaits_somebody();
         let Some(time) = self.stalls.step(now, awaits) else { return };

@@ -1,78 +1,95 @@
 //! Dispatch for node agents only: the calls with which programs register services.
+//!
+//! The agent is the handler of these calls. It asks a server for the caller's permissions with a call of its own.
 
-use crate::agent::registrar::{CallStep, Source};
+use crate::agent::changes::{CallStep, Peer};
 use crate::api::outcome::{Reply, ReplyResult};
 use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::calls::audit;
 use crate::server::context::{Next, context};
-use crate::server::tables::calls::Step;
+use crate::server::tables::calls::{Call, Origin, Phase};
+use crate::server::tables::parked::Query;
 use crate::wire::body::catalog::CatalogResponse;
-use crate::wire::body::registration::{AGENT_SERVICE, AgentServiceRequest, ServiceRights};
-use crate::wire::class::OUTCOME_UNKNOWN;
+use crate::wire::body::registration::{AgentServiceRequest, ServiceRights};
+use crate::wire::class::{ErrorCode, OUTCOME_UNKNOWN};
 use crate::wire::msgpack::{Bytes, Msg};
 
 impl Server {
-    /// Passes a new HTTP call to the node agent, if it is for that. Returns `false` for any other.
-    pub(super) fn intercept_registration(&mut self, now: Instant, id: CallId) -> bool {
-        let active = self.calls.active(id).filter(|active| active.query.method.name == AGENT_SERVICE);
-        let Some((active, relay)) = active.zip(self.relay.as_mut()) else { return false };
+    /// Passes a new call to the node agent, which its method names as the handler.
+    pub(super) fn call_agent(&mut self, now: Instant, id: CallId) {
+        let Some((active, relay)) = self.calls.active(id).zip(self.relay.as_mut()) else { return };
         let is_loopback = active.query.caller.peer.ip().to_canonical().is_loopback();
-        let source = Source { is_loopback, has_acls: relay.server_rules.has_acls() };
+        let peer = Peer { is_loopback, has_acls: relay.server_rules.has_acls() };
         match AgentServiceRequest::from_bytes(&active.query.body) {
-            Ok(request) => relay.agent.registrar.on_call(now, id, request, source),
+            Ok(request) => relay.agent.changes.on_call(now, id, request, peer),
             Err(error) => self.answer_error(now, id, &error.to_string()),
         }
-        self.with_agent(now, |agent, cx, links| agent.advance_registrar(cx, links));
-        true
+        self.with_agent(now, |agent, cx, links| agent.advance_changes(cx, links));
     }
 
-    /// Takes over an answer if it has the permissions that the agent has asked for. An error goes to the caller.
-    pub(super) fn intercept_service_rights(&mut self, now: Instant, id: CallId, result: &ReplyResult) -> bool {
-        let Some(relay) = self.relay.as_mut().filter(|relay| relay.agent.registrar.is_asking(id)) else { return false };
+    /// Handles the answer to the agent's question about the caller of `id`. An error goes to that caller.
+    pub(super) fn on_service_rights(
+        &mut self,
+        now: Instant,
+        (id, question): (CallId, &Call),
+        (result, code): (&ReplyResult, ErrorCode),
+    ) {
+        let Some((active, relay)) = self.calls.active(id).zip(self.relay.as_mut()) else { return };
+        relay.agent.questions.remove(&id);
+        // The server that has answered has counted the call.
+        active.answered_remotely = matches!(&question.phase, Phase::Active(asked) if asked.answered_remotely);
         let ReplyResult::Body(body) = result else {
-            relay.agent.registrar.forget(id);
-            return false;
+            relay.agent.changes.forget(id);
+            return self.answer(now, id, None, result, code);
         };
-        relay.agent.registrar.on_rights(id, ServiceRights::from_bytes(body).unwrap_or_default());
-        self.calls.enter(id, Step::Running { seen: 0 });
-        self.with_agent(now, |agent, cx, links| agent.advance_registrar(cx, links));
-        true
+        relay.agent.changes.on_rights(id, ServiceRights::from_bytes(body).unwrap_or_default());
+        self.with_agent(now, |agent, cx, links| agent.advance_changes(cx, links));
     }
 
     /// Drops a call of the agent whose caller is gone, and audits it if it may still take effect.
     pub(super) fn abandon_registration(&mut self, now: Instant, id: CallId) {
-        let accessor = self.relay.as_mut().and_then(|relay| relay.agent.registrar.forget(id));
+        let Some(agent) = self.relay.as_mut().map(|relay| &mut relay.agent) else { return };
+        let (accessor, question) = (agent.changes.forget(id), agent.questions.remove(&id));
         if let Some(accessor) = accessor.filter(|_| self.settings.audit) {
             audit::relay_command(context!(self, now), id, accessor, OUTCOME_UNKNOWN);
+        }
+        if let Some(question) = question {
+            self.abandon(now, question);
         }
     }
 
     /// Takes the steps that the agent has decided on.
     pub(super) fn advance_registrations(&mut self, now: Instant) {
-        while let Some((id, step)) = self.relay.as_mut().and_then(|relay| relay.agent.registrar.poll_step()) {
-            self.forwarding.cancel_forward(context!(self, now), id);
+        while let Some(agent) = self.relay.as_mut().map(|relay| &mut relay.agent)
+            && let Some((id, step)) = agent.changes.poll_step()
+        {
             let Some(active) = self.calls.active(id) else { continue };
-            let next = match step {
+            match step {
                 CallStep::Ask(question) => {
-                    active.query.body = question.to_shared();
-                    active.retries.start_anew();
-                    Next::Route
+                    let query = Query { body: question.to_shared(), ..active.query.clone() };
+                    let fields = active.fields.clone();
+                    let question = self.calls.begin(now, Origin::Agent(id), query, fields, None);
+                    agent.questions.insert(id, question);
+                    self.route_call(now, question);
                 }
                 CallStep::Answer(result, accessor) => {
                     // A server has at most reported the permissions, so a refusal is counted and logged here.
                     active.answered_remotely &= result.is_ok();
+                    if let Some(question) = agent.questions.remove(&id) {
+                        self.abandon(now, question);
+                    }
                     if let Some(accessor) = accessor.filter(|_| self.settings.audit) {
                         let error = result.as_ref().err().map_or("", String::as_str);
                         audit::relay_command(context!(self, now), id, accessor, error);
                     }
                     let body =
                         result.map(|json| CatalogResponse { json: Bytes(json), ..Default::default() }.to_shared());
-                    Next::Answer(Reply::of(body.map_or_else(ReplyResult::Error, ReplyResult::Body)))
+                    let reply = Reply::of(body.map_or_else(ReplyResult::Error, ReplyResult::Body));
+                    self.advance_call(now, id, Next::Answer(reply));
                 }
-            };
-            self.advance_call(now, id, next);
+            }
         }
     }
 }

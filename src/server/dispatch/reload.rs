@@ -33,6 +33,8 @@ impl Server {
     /// Answers the waiting calls. If there are none, a signal has started the reload.
     pub(super) fn on_reload_ended(&mut self, now: Instant, result: Result<Vec<String>, String>) {
         self.outputs.metrics.set(Id::ReloadFailed, f64::from(result.is_err()));
+        self.health.observations.has_refused_reload = result.is_err();
+        self.health.check_soon();
         if self.reload_calls.is_empty() {
             let result = result.as_ref().map(|_| 0).map_err(String::as_str);
             audit::without_caller(context!(self, now), "Holdfast.Reload", "signal", result);

@@ -25,7 +25,7 @@ use crate::wire::body::query::{QueryOptions, RouteFields};
 
 use self::streams::Streams;
 use self::token::FoundServices;
-pub(super) use self::token::NewToken;
+use self::token::NewToken;
 use super::context::ServerContext;
 use super::io::{Output, Settings, Token};
 use super::tables::calls::Origin;
@@ -66,7 +66,7 @@ struct Read {
 #[derive(Default)]
 pub(super) struct Dns {
     pub(super) streams: Streams,
-    pub(super) new_token: Option<NewToken>,
+    pub(super) new_token: NewToken,
     pub(super) found: FoundServices,
     reads: BTreeMap<CallId, Read>,
     by_service: BTreeMap<String, CallId>,
@@ -108,7 +108,7 @@ fn own_call(settings: &Settings, method: &str, body: Arc<[u8]>) -> Query {
 impl Dns {
     /// Returns the time at which to call [`Dns::pop_due`], to close idle connections and to check a new token.
     pub(super) fn next(&self) -> Option<Instant> {
-        let check = self.new_token.as_ref().and_then(NewToken::next);
+        let check = self.new_token.next();
         self.timers.next().into_iter().chain(self.streams.next()).chain(check).min()
     }
 
@@ -276,7 +276,7 @@ impl Dns {
             let remedy = "put a token with read-job in consul.namespace into dns.token_file, and reload";
             Condition::degraded("dns_denied", "DNS may not read a service that it was asked for", remedy)
         });
-        stale.into_iter().chain(denied).chain(self.new_token.as_ref().and_then(NewToken::fault))
+        stale.into_iter().chain(denied).chain(self.new_token.fault())
     }
 }
 

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use crate::agent::token_trial::TokenTrial;
 use crate::base::health::Condition;
 use crate::base::id::CallId;
 use crate::base::time::Instant;
@@ -41,12 +42,11 @@ impl FoundServices {
     }
 }
 
-/// A token that waits for the servers' verdict. It is checked with each service at the reload, and with one at a time
-/// as questions arrive.
-pub(in crate::server) struct NewToken {
-    pub(in crate::server) token: Token,
+/// The test of a token. It is checked with each service at the reload, and with one at a time as questions arrive.
+#[derive(Default)]
+struct Test {
     /// The call of the check in flight.
-    pub(in crate::server) call: Option<CallId>,
+    call: Option<CallId>,
     /// The service of the last check.
     service: Option<String>,
     /// Number of checks that the servers have refused.
@@ -54,25 +54,21 @@ pub(in crate::server) struct NewToken {
     /// Whether the next check does not wait for a question.
     is_urgent: bool,
     not_before: Instant,
-    is_refused: bool,
 }
 
+/// The token that waits for the servers' verdict, if any.
+#[derive(Default)]
+pub(in crate::server) struct NewToken(TokenTrial<Test>);
+
 impl NewToken {
-    pub(in crate::server) fn new(token: Token) -> NewToken {
-        NewToken {
-            token,
-            call: None,
-            service: None,
-            refusals: 0,
-            is_urgent: false,
-            not_before: Instant::ZERO,
-            is_refused: false,
-        }
+    /// Takes the token of a reload. Returns the call of an earlier token's check, which must be abandoned.
+    pub(in crate::server) fn begin(&mut self, configured: Token, in_use: &Token) -> Option<CallId> {
+        self.0.begin(configured, in_use)?.call
     }
 
     /// Returns the time at which to call [`NewToken::begin_check`], if no question arrives.
     pub(super) fn next(&self) -> Option<Instant> {
-        self.is_urgent.then_some(self.not_before)
+        self.0.candidate().and_then(|(_, test)| test.is_urgent.then_some(test.not_before))
     }
 
     /// Begins a check if one is due. Returns its call, which must be routed.
@@ -81,34 +77,41 @@ impl NewToken {
         cx: &mut ServerContext<'_>,
         found: &FoundServices,
     ) -> Option<CallId> {
-        if self.call.is_some() || cx.now < self.not_before {
-            return None;
-        }
-        self.is_urgent = false;
-        self.service = found.0.get(self.refusals % found.0.len().max(1)).cloned();
-        let query = if let Some(service) = &self.service {
-            super::query(cx.settings, &self.token, service.clone())
+        let (token, test) =
+            self.0.candidate_mut().filter(|(_, test)| test.call.is_none() && test.not_before <= cx.now)?;
+        test.is_urgent = false;
+        test.service = found.0.get(test.refusals % found.0.len().max(1)).cloned();
+        let query = if let Some(service) = &test.service {
+            super::query(cx.settings, token, service.clone())
         } else {
-            let body = GenericRequest { query: super::options(cx.settings, &self.token) }.to_shared();
+            let body = GenericRequest { query: super::options(cx.settings, token) }.to_shared();
             super::own_call(cx.settings, "ACL.WhoAmI", body)
         };
         let fields = RouteFields { region: cx.settings.region.clone(), ..RouteFields::default() };
-        self.call = Some(cx.calls.begin(cx.now, Origin::Dns, query, fields, None));
-        self.call
+        test.call = Some(cx.calls.begin(cx.now, Origin::Dns, query, fields, None));
+        test.call
+    }
+
+    pub(in crate::server) fn is_checked_by(&self, id: CallId) -> bool {
+        self.0.candidate().is_some_and(|(_, test)| test.call == Some(id))
     }
 
     /// Ends a check that has not confirmed the token. It may have failed without a verdict.
     pub(in crate::server) fn on_failure(&mut self, now: Instant, is_refused: bool, found: &FoundServices) {
-        self.refusals += usize::from(is_refused);
-        self.is_urgent = is_refused && self.refusals < found.0.len();
-        self.is_refused |= is_refused && !self.is_urgent;
-        (self.call, self.not_before) = (None, if self.is_urgent { now } else { now + CHECK_PAUSE });
+        let Some((_, test)) = self.0.candidate_mut() else { return };
+        test.refusals += usize::from(is_refused);
+        test.is_urgent = is_refused && test.refusals < found.0.len();
+        (test.call, test.not_before) = (None, if test.is_urgent { now } else { now + CHECK_PAUSE });
+        if is_refused && !test.is_urgent {
+            self.0.refuse("it reads none of the services");
+        }
     }
 
-    /// Returns the token that a check has confirmed, and forgets the services that it may be unable to read.
-    pub(in crate::server) fn accept(&mut self, found: &mut FoundServices) -> Token {
-        found.0 = self.service.take().into_iter().collect();
-        self.token.clone()
+    /// Replaces `in_use` with the token that a check has confirmed, and forgets the services that it may be unable to read.
+    pub(in crate::server) fn accept(&mut self, in_use: &mut Token, found: &mut FoundServices) {
+        if let Some((token, test)) = self.0.accept() {
+            (*in_use, found.0) = (token, test.service.into_iter().collect());
+        }
     }
 
     /// Returns the condition while the servers refuse the token.
@@ -116,6 +119,6 @@ impl NewToken {
         let cause = "the servers refuse the new token of dns.token_file for the services that DNS has found, so the \
                      previous one stays in use";
         let remedy = "correct the file or the token's policy and reload, or restart to use the token as it is";
-        self.is_refused.then(|| Condition::degraded("dns_token_refused", cause, remedy))
+        self.0.fault("dns_token_refused", cause, remedy)
     }
 }

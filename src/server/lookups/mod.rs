@@ -4,8 +4,8 @@
 //! for a stale read (`round`, `reads`). At its time limit, the lookup gets the newest of these results and the last one
 //! (`cache`). Results are bodies of RPC replies, so nothing here depends on the caller's protocol.
 //!
-//! **Invariant:** a lookup gets no lower index than the caller has named or an equal lookup has got, unless the
-//! leader's own index has fallen, as after a restore.
+//! **Invariant:** a lookup gets no lower index than the caller has named or the cache has for an equal lookup, unless
+//! the leader's own index has fallen, as after a restore.
 
 mod cache;
 mod expiry;

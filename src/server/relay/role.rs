@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::base::metric::{Id, Metrics};
-use crate::base::time::Instant;
+use crate::base::time::{Instant, WallTime};
 use crate::forward::outbound::{OutboundResult, Ticket};
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
@@ -43,13 +43,13 @@ pub(in crate::server) struct RelayRole {
 
 impl RelayRole {
     /// Creates the state of a relay. Returns `None` for the settings of a server.
-    pub(in crate::server) fn new(now: Instant, settings: &Settings) -> Option<RelayRole> {
+    pub(in crate::server) fn new(now: Instant, wall: WallTime, settings: &Settings) -> Option<RelayRole> {
         settings.relay.as_ref().map(|relay| RelayRole {
             discovery: Discovery::starting(now, &relay.servers, relay.known_servers.clone()),
             server_rules: ServerRules::default(),
             node_sessions: NodeSessions::default(),
             node_methods: NodeMethods::default(),
-            agent: NodeAgent::new(now, settings),
+            agent: NodeAgent::new(now, wall, settings),
             events: VecDeque::new(),
         })
     }

@@ -35,13 +35,15 @@ pub(in crate::server) enum Origin {
     Http { conn: ConnId, view: RenderOptions },
     // A read that the DNS port makes for its waiting questions.
     Dns,
+    // The node agent's question about the permissions of this call's caller.
+    Agent(CallId),
 }
 
 impl Origin {
     pub(in crate::server) fn conn(self) -> Option<ConnId> {
         match self {
             Origin::Rpc { conn, .. } | Origin::Http { conn, .. } => Some(conn),
-            Origin::Dns => None,
+            Origin::Dns | Origin::Agent(_) => None,
         }
     }
 }

@@ -21,8 +21,12 @@ impl SimContext {
         settings.heartbeat_keep_for = super::KEEP_FOR;
         if let Some(relay) = &mut settings.relay {
             relay.node = self.node_setup(host).map(Arc::new);
-            settings.registrations =
-                self.history.machines.on_host(host).map(|it| it.stored.clone()).unwrap_or_default();
+            settings.registrations = self
+                .history
+                .machines
+                .on_host(host)
+                .map(|it| it.stored.clone().with_renewals(&it.renewals))
+                .unwrap_or_default();
         } else if self.options.agents > 0 && self.fault(Mutant::ServiceNoFailoverTtl, 100) {
             (settings.heartbeat_unlist_after, settings.heartbeat_keep_for) =
                 (Duration::from_millis(900), Duration::ZERO);
@@ -78,6 +82,12 @@ impl Process {
             }
             NodeOutput::Resolve(_) => {
                 return cx.wrong(format!("no program registers a host name, but an agent asks for {output:?}"));
+            }
+            NodeOutput::SaveRenewals(times) => {
+                if let Some(machine) = cx.history.machines.on_host_mut(self.site) {
+                    machine.renewals = times;
+                }
+                return;
             }
             NodeOutput::FindAddress { .. } => (Duration::ZERO, NodeInput::Address(Ok(address))),
             NodeOutput::ReadHostStats => (Duration::ZERO, NodeInput::HostStats(Err("not simulated".to_owned()))),

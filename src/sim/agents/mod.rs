@@ -90,8 +90,9 @@ pub(super) struct Machine {
     heard_at: Option<Instant>,
     /// The programs that register themselves.
     pub(super) registrants: Vec<Registrant>,
-    /// The contents of the agent's file of registrations.
+    /// The contents of the agent's files of registrations and of renewals.
     stored: Registrations,
+    renewals: BTreeMap<String, i64>,
 }
 
 impl Machine {
@@ -114,6 +115,7 @@ impl Machine {
             heard_at: None,
             registrants: Registrant::of_machine(nth, options.seed),
             stored: Registrations::default(),
+            renewals: BTreeMap::new(),
         }
     }
 
@@ -165,6 +167,8 @@ impl Machine {
             service_token: None,
             intro_token: None,
             maintenance: Vec::new(),
+            instances: Vec::new(),
+            checks: Vec::new(),
             services: self.now.programs.iter().filter(|program| program.is_configured).map(service).collect(),
         }
     }

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use crate::base::service::CheckStatus;
 use crate::state::node::table::{DRAIN, MARKED_INELIGIBLE};
 use crate::state::node::{Node, NodeStatus};
 use crate::state::weight::Weight;
-use crate::wire::body::service::{DRAINING, FAILING, NODE_DOWN, PASSING, ServiceInstance, ServiceRegistration};
+use crate::wire::body::service::{DRAINING, FAILING, NODE_DOWN, PASSING, ServiceRegistration};
+use crate::wire::entry::check::{CheckList, CheckRecord};
 use crate::wire::entry::liveness::Contact;
 use crate::wire::entry::service::{InstanceDetails, InstanceSpec};
 use crate::wire::msgpack::{Encoder, Fields, Msg};
@@ -78,6 +80,8 @@ pub(crate) struct NodeView {
     /// Whether a drain has begun since the node was last eligible. The drain itself ends at once, because the node has
     /// no allocations to move.
     pub(super) is_drained: bool,
+    /// The node's own checks.
+    pub(crate) checks: CheckList,
 }
 
 impl NodeView {
@@ -91,6 +95,11 @@ impl NodeView {
         NodeView { contact, ..self }
     }
 
+    /// Returns this view with other checks.
+    pub(super) fn with_checks(self, checks: CheckList) -> NodeView {
+        NodeView { checks, ..self }
+    }
+
     /// Returns the view of a node, given whether it was drained before its last change.
     pub(super) fn of(node: &Node, was_drained: bool) -> NodeView {
         NodeView {
@@ -100,6 +109,7 @@ impl NodeView {
             is_ready: node.status == NodeStatus::Ready,
             contact: Contact::Heard,
             is_drained: node.drain.is_some() || (was_drained && !node.eligible),
+            checks: CheckList::default(),
         }
     }
 
@@ -117,6 +127,8 @@ pub struct Instance {
     pub(crate) spec: InstanceSpec,
     /// `None` unless a program has registered the instance.
     pub(crate) details: Option<Arc<InstanceDetails>>,
+    /// Empty if the instance has no check, or only their summary is stored: the failure in `spec`.
+    pub(crate) checks: CheckList,
     pub(crate) node: Arc<NodeView>,
     /// Date at which the status began, in nanoseconds since the Unix epoch.
     pub(crate) since: i64,
@@ -165,13 +177,35 @@ impl Instance {
         spec.failure.is_some() && takes_away && spec.tags.iter().all(|tag| stored.any(|own| own == tag))
     }
 
-    /// Returns the status. The node's condition takes precedence over the check.
+    /// Returns the instance's own checks. A failure without stored checks reads as one.
+    pub(crate) fn own_checks(&self) -> impl Iterator<Item = CheckRecord<'_>> {
+        let is_explained = !self.checks.is_empty() || self.node.checks.worst() == CheckStatus::Critical;
+        let failure = self.spec.failure.as_deref().filter(|_| !is_explained);
+        let status = Some(CheckStatus::Critical);
+        self.checks.iter().chain(failure.map(|output| CheckRecord { status, output, ..CheckRecord::default() }))
+    }
+
+    /// Returns the worst status among the checks of the instance and of its node.
+    pub(crate) fn worst_check(&self) -> CheckStatus {
+        if self.spec.failure.is_some() {
+            CheckStatus::Critical
+        } else {
+            self.checks.worst().max(self.node.checks.worst())
+        }
+    }
+
+    /// Whether the checks let the instance get traffic, as a warning does.
+    pub(crate) fn passes_checks(&self) -> bool {
+        self.worst_check() != CheckStatus::Critical
+    }
+
+    /// Returns the status, from the node, its drain and the checks, in this order of precedence.
     pub(crate) fn status(&self) -> Status {
         if !self.node.is_live() && self.kept.listed_from().is_none() {
             Status::NodeDown
         } else if self.node.is_drained {
             Status::Draining
-        } else if self.spec.failure.is_some() {
+        } else if !self.passes_checks() {
             Status::Failing
         } else {
             Status::Passing
@@ -203,7 +237,8 @@ impl Instance {
             Status::NodeDown if self.node.contact == Contact::Stopped => "the node agent has stopped",
             Status::NodeDown => "the node sends no heartbeats",
             Status::Draining => "the node was drained and has not been made eligible again",
-            Status::Passing | Status::Failing => self.spec.failure.as_deref().unwrap_or_default(),
+            Status::Failing => self.spec.failure.as_deref().unwrap_or("a check is critical"),
+            Status::Passing => "",
         };
         (status, reason)
     }
@@ -214,9 +249,8 @@ impl Instance {
         self.encode_registration_fields(e);
     }
 
-    /// Writes the instance as a [`ServiceInstance`], with its [`Instance::health`].
-    pub(crate) fn encode_with_health(&self, stands_in: bool, e: &mut Encoder) {
-        e.map(ServiceInstance::COUNT);
+    /// Writes the fields of a `ServiceInstance`, with the instance's [`Instance::health`].
+    pub(crate) fn encode_health_fields(&self, stands_in: bool, e: &mut Encoder) {
         let (status, reason) = self.health(stands_in);
         let texts = [("NodeName", &*self.node.name), ("Status", status.as_str()), ("Reason", reason)];
         encode_texts(&texts, e);

@@ -1,12 +1,14 @@
 //! The instances of services, which nodes publish.
 //!
-//! An instance is *listed* while its check passes and its node is ready, heard and not drained. Nomad's methods
+//! An instance is *listed* while neither it nor its node has a critical check, and the node is ready, heard and
+//! not drained. Nomad's methods
 //! return only listed instances; `unconfirmed` and `kept` have the exceptions for a mass silence. Events follow the
 //! *plain* lookup of a service, which has no tag and no filter.
 //!
 //! **Invariants:** an instance's node and namespace exist; its view of the node is current; every [`Publisher`] has
 //! exactly the keys of its node's instances, and at least one; all counts match the instances.
 
+pub(super) mod checks;
 pub(super) mod details;
 mod instance;
 mod kept;
@@ -28,6 +30,7 @@ use crate::state::tombstones::Tombstones;
 use crate::state::weight::{SERVICE_BYTES, TAG_BYTES, UNCONFIRMED_BYTES, Weight};
 use crate::wire::entry::service::{InstanceName, InstanceSpec};
 
+use self::checks::Reports;
 use self::instance::NodeView;
 pub(crate) use self::instance::{Instance, Kept, Status};
 pub(crate) use self::scope::Scope;
@@ -130,6 +133,7 @@ pub(super) struct Services {
     unconfirmed: Unconfirmed,
     /// Number of unconfirmed instances whose service has no live one. `by_status` has them as down.
     stand_ins: usize,
+    reports: Reports,
     by_namespace: OrdMap<Arc<str>, ServiceUsage>,
     by_status: [usize; Status::ALL.len()],
     /// The weight of the instances, and the number of tags that the services have together.
@@ -171,6 +175,7 @@ impl Services {
         usage.instances += 1;
         usage.tag_bytes += instance.tag_bytes();
         self.weight += instance.weight();
+        self.reports.weight += instance.checks.weight();
         self.by_status[instance.status() as usize] += 1;
         if instance.is_unconfirmed() {
             let InstanceSpec { port, address, .. } = &instance.spec;
@@ -185,6 +190,7 @@ impl Services {
     fn remove(&mut self, index: Index, key: &str) -> Option<Arc<Instance>> {
         let instance = self.instances.remove(index, key)?;
         self.weight -= instance.weight();
+        self.reports.weight -= instance.checks.weight();
         if instance.is_unconfirmed() {
             let InstanceSpec { port, address, .. } = &instance.spec;
             self.unconfirmed.by_endpoint.remove(&(*port, Arc::clone(address), Arc::<str>::from(key)));
@@ -361,7 +367,9 @@ impl State {
             let node = self.node(&publisher.node.id).unwrap();
             assert_eq!(
                 *publisher.node,
-                NodeView::of(node, publisher.node.is_drained).with(self.liveness.contact(&node.id))
+                NodeView::of(node, publisher.node.is_drained)
+                    .with(self.liveness.contact(&node.id))
+                    .with_checks(services.reports.checks_of(&node.id))
             );
             assert!(!publisher.keys.is_empty() && publisher.keys.is_sorted());
             for key in &publisher.keys {
@@ -370,7 +378,7 @@ impl State {
                 assert!(self.namespace(&instance.spec.name.namespace).is_some());
                 assert!(instance.create_index <= instance.modify_index);
                 assert!(instance.modify_index <= services.instances.index().0);
-                let can_serve = instance.spec.failure.is_none() && !instance.node.is_drained;
+                let can_serve = instance.passes_checks() && !instance.node.is_drained;
                 assert!(!instance.is_unconfirmed() || (can_serve && instance.node.contact == Contact::MassSilent));
                 rebuilt.insert(Index(1), Arc::clone(key), Instance::clone(instance));
             }

@@ -7,6 +7,7 @@ use crate::state::State;
 use crate::state::section::{Section, tag};
 use crate::state::tombstones::Tombstones;
 use crate::wire::entry::CommandTag;
+use crate::wire::entry::check::CheckList;
 use crate::wire::entry::liveness::Contact;
 use crate::wire::entry::service::InstanceSpec;
 use crate::wire::msgpack::{Decoder, Msg, Result as Decoded};
@@ -98,6 +99,7 @@ fn restore_row(state: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {
             spec,
             node: Arc::clone(&node),
             details: None,
+            checks: CheckList::default(),
             kept: Kept::No,
             since,
             reported_at,

@@ -38,9 +38,14 @@ impl Scope {
 
     /// Returns every scope that contains an instance.
     pub(super) fn containing(instance: &Instance) -> impl Iterator<Item = Scope> {
+        Scope::around(instance, instance.may_be_returned())
+    }
+
+    /// Like [`Scope::containing`], but has the scopes of listed instances only `with_listed`.
+    pub(super) fn around(instance: &Instance, with_listed: bool) -> impl Iterator<Item = Scope> {
         let (namespace, service) = (&*instance.spec.name.namespace, &*instance.spec.name.service);
         let names = [(namespace, service), (namespace, ""), ("*", service), ("*", "")];
-        let listed = names.into_iter().filter(|_| instance.may_be_returned());
+        let listed = names.into_iter().filter(move |_| with_listed);
         let all = names.into_iter().map(|(namespace, service)| Scope::all(namespace, service));
         listed
             .map(|(namespace, service)| Scope::listed(namespace, service))

@@ -1,9 +1,9 @@
 //! The *unconfirmed* instances: those that were listed when their agent fell silent together with many others.
 //!
 //! A lookup returns them only if it has no live instance. Each is a guess, which is dropped for good when another
-//! instance takes its role or its address.
+//! instance takes its role or its address. Tags are compared in any case, as lookups compare them.
 //!
-//! **Invariant:** an unconfirmed instance's check passes, and its node is in a mass silence and is not drained.
+//! **Invariant:** an unconfirmed instance has no critical check, and its node is in a mass silence and is not drained.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,31 +51,47 @@ impl<'a> OldestHolders<'a> {
         self.0.truncate(2);
     }
 
-    /// Returns whether other nodes have the tag, and none is known to have had it when this agent was last heard.
-    fn have_taken_from(&self, update: &LivenessUpdate) -> bool {
+    /// Returns whether other nodes have the tag, and none is known to have had it when this agent was last heard. A node
+    /// among `silent` takes it only from an older instance, or all could take it from each other.
+    fn have_taken_from(&self, instance: &Instance, update: &LivenessUpdate, silent: &BTreeSet<&str>) -> bool {
         let oldest = self.0.iter().find(|(_, node_id)| **node_id != *update.node_id);
-        oldest.is_some_and(|(since, _)| *since > update.heard_index)
+        oldest.is_some_and(|(since, node_id)| {
+            *since > update.heard_index && (*since > instance.modify_index || !silent.contains(node_id))
+        })
     }
+}
+
+fn has_tag(instance: &Instance, tag: &str) -> bool {
+    instance.spec.tags.iter().any(|own| own.eq_ignore_ascii_case(tag))
 }
 
 impl Services {
     /// Returns the keys of the instances that the updates ask to keep as unconfirmed, except those that are unhealthy
     /// or whose tag has been taken since their agent was last heard.
     pub(super) fn still_plausible(&self, updates: &[&LivenessUpdate]) -> BTreeSet<String> {
-        let mut holders: BTreeMap<(&str, &str), BTreeMap<&str, OldestHolders<'_>>> = BTreeMap::new();
+        let silent = updates.iter().filter(|update| !update.keep.is_empty()).map(|update| &*update.node_id).collect();
+        let mut holders: BTreeMap<(&str, &str), BTreeMap<String, OldestHolders<'_>>> = BTreeMap::new();
         let mut keys = BTreeSet::new();
         for (update, name) in updates.iter().flat_map(|update| update.keep.iter().map(move |name| (update, name))) {
             let by_tag = holders.entry((&name.namespace, &name.service)).or_insert_with(|| {
-                let mut by_tag: BTreeMap<&str, OldestHolders<'_>> = BTreeMap::new();
+                let mut by_tag: BTreeMap<String, OldestHolders<'_>> = BTreeMap::new();
                 for other in self.siblings(name).filter(|other| other.is_live()) {
-                    other.spec.tags.iter().for_each(|tag| by_tag.entry(tag).or_default().add(other));
+                    other
+                        .spec
+                        .tags
+                        .iter()
+                        .for_each(|tag| by_tag.entry(tag.to_ascii_lowercase()).or_default().add(other));
                 }
                 by_tag
             });
-            let is_taken = |tag: &Arc<str>| by_tag.get(&**tag).is_some_and(|holders| holders.have_taken_from(update));
             let key = instance_key(name);
-            if self.instances.row(&key).is_some_and(|one| one.may_be_returned() && !one.spec.tags.iter().any(is_taken))
-            {
+            let Some(instance) = self.instances.row(&key).filter(|one| one.may_be_returned()) else { continue };
+            let is_taken = |tag: &Arc<str>| {
+                by_tag
+                    .get(&tag.to_ascii_lowercase())
+                    .is_some_and(|holders| holders.have_taken_from(instance, update, &silent))
+            };
+            if !instance.spec.tags.iter().any(is_taken) {
                 keys.insert(key);
             }
         }
@@ -115,16 +131,17 @@ impl Services {
         let Some(service) = self.service_of(&new.spec.name).filter(|it| it.counts.has_unconfirmed()) else {
             return Vec::new();
         };
-        let is_gained = |tag: &Arc<str>| old.is_some_and(|old| !old.spec.tags.contains(tag));
-        let can_serve = new.spec.failure.is_none() && !new.node.is_drained;
-        let begins = can_serve && old.is_none_or(|old| old.spec.failure.is_some());
+        let is_gained = |tag: &Arc<str>| old.is_some_and(|old| !has_tag(old, tag));
+        let can_serve = new.passes_checks() && !new.node.is_drained;
+        let begins = can_serve && old.is_none_or(|old| !old.passes_checks());
         let is_successor = |of: &Instance| old.is_none_or(|old| Some(old.create_index) > of.kept.heard_index());
         let mut keys = Vec::new();
         for tag in new.spec.tags.iter().filter(|tag| begins || is_gained(tag)) {
-            if service.tags.get(tag).is_some_and(|counts| counts.has_only_unconfirmed()) {
+            let counts = || service.tags.iter().filter(|(own, _)| own.eq_ignore_ascii_case(tag)).map(|(_, it)| it);
+            if counts().any(|it| it.has_unconfirmed()) && counts().all(|it| it.listed == 0) {
                 let others =
                     self.siblings(&new.spec.name).filter(|it| it.is_unconfirmed() && it.node.id != new.node.id);
-                let holders: Vec<_> = others.filter(|other| other.spec.tags.contains(tag)).collect();
+                let holders: Vec<_> = others.filter(|other| has_tag(other, tag)).collect();
                 let takes_from_all = is_gained(tag) || holders.len() == 1;
                 let losers = holders.into_iter().filter(|holder| takes_from_all || is_successor(holder));
                 keys.extend(losers.map(|loser| Arc::from(instance_key(&loser.spec.name))));
@@ -135,6 +152,16 @@ impl Services {
 }
 
 impl State {
+    /// Returns whether an instance is unconfirmed, and the plain lookup or that of one of its tags returns it.
+    pub(crate) fn is_relied_on(&self, instance: &Instance) -> bool {
+        let Some(service) = instance.is_unconfirmed().then(|| self.services.service_of(&instance.spec.name)).flatten()
+        else {
+            return false;
+        };
+        let of_tags = instance.spec.tags.iter().filter_map(|tag| service.tags.get(tag));
+        of_tags.chain([&service.counts]).any(|counts| counts.has_only_unconfirmed())
+    }
+
     /// Returns whether an instance is unconfirmed and its service has no live one, so that a plain lookup returns it.
     pub(crate) fn stands_in(&self, instance: &Instance) -> bool {
         instance.is_unconfirmed()

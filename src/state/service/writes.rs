@@ -8,6 +8,7 @@ use crate::state::node::Node;
 use crate::state::node::table::NOT_FOUND as NODE_NOT_FOUND;
 use crate::state::table::EntryPosition;
 use crate::state::{Applied, State, refused};
+use crate::wire::entry::check::{CheckList, NodeReport};
 use crate::wire::entry::liveness::{Contact, LivenessUpdate};
 use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, ServicesUpdate};
 
@@ -45,7 +46,7 @@ impl<'a> Change<'a> {
     /// Adds or replaces an instance, and sets its indexes and the start of its status.
     fn put(&mut self, key: &Arc<str>, mut instance: Instance) {
         let at = self.at;
-        if instance.is_unconfirmed() && (instance.spec.failure.is_some() || instance.node.is_drained) {
+        if instance.is_unconfirmed() && (!instance.passes_checks() || instance.node.is_drained) {
             instance.kept = Kept::No;
         }
         self.note_service(&instance.spec.name);
@@ -148,7 +149,8 @@ impl<'a> Change<'a> {
     /// Brings the instances of a node up to date with it and its agent. `kept` returns that field of an instance.
     fn follow(&mut self, node: &Node, contact: Contact, kept: impl Fn(&str, &Instance) -> Kept) {
         let Some(mut publisher) = self.services.publishers.row(&node.id).cloned() else { return };
-        let view = NodeView::of(node, publisher.node.is_drained).with(contact);
+        let checks = publisher.node.checks.clone();
+        let view = NodeView::of(node, publisher.node.is_drained).with(contact).with_checks(checks);
         if view != *publisher.node {
             Arc::make_mut(&mut publisher).node = Arc::new(view);
             self.services.publishers.put(self.at.index, Arc::clone(&node.id), Arc::clone(&publisher));
@@ -164,7 +166,21 @@ impl<'a> Change<'a> {
         }
     }
 
-    fn remove_node(&mut self, node_id: &str) {
+    /// Replaces the report about a node, and wakes the queries that show it.
+    fn set_report(&mut self, node_id: &Arc<str>, report: NodeReport) {
+        let is_empty = report.is_empty();
+        if !self.services.reports.set(node_id, report) && is_empty {
+            return;
+        }
+        self.services.instances.touch(self.at.index);
+        self.scopes.insert(Scope::node(node_id));
+        for key in self.services.publishers.row(node_id).iter().flat_map(|publisher| &publisher.keys) {
+            self.scopes.extend(self.services.instances.row(key).into_iter().flat_map(|one| Scope::around(one, false)));
+        }
+    }
+
+    fn remove_node(&mut self, node_id: &Arc<str>) {
+        self.set_report(node_id, NodeReport::default());
         if let Some(publisher) = self.services.publishers.remove(self.at.index, node_id) {
             publisher.keys.iter().for_each(|key| self.remove(key));
         }
@@ -203,12 +219,14 @@ impl<'a> Change<'a> {
 }
 
 impl State {
-    /// Applies `ServicesUpdate` or `ServicesRegister`: the whole difference, or nothing if it is for another set.
+    /// Applies `ServicesUpdate`, `ServicesRegister` or `ServicesCheck`: the whole difference, or nothing if it is for
+    /// another set.
     pub(in crate::state) fn update_services(
         &mut self,
         at: EntryPosition,
         update: &ServicesUpdate,
         details: Option<&BTreeMap<String, InstanceDetails>>,
+        results: Option<(&BTreeMap<String, CheckList>, Option<&NodeReport>)>,
     ) -> Applied {
         let Some(node) = self.node(&update.node_id).filter(|node| node.create_index == update.node_index) else {
             return refused(NODE_NOT_FOUND);
@@ -220,14 +238,27 @@ impl State {
         {
             return refused(OUTDATED);
         }
-        let (view, mut keys): (_, BTreeSet<Arc<str>>) = match self.services.publishers.row(&node.id) {
+        let (mut view, mut keys): (_, BTreeSet<Arc<str>>) = match self.services.publishers.row(&node.id) {
             Some(publisher) => (Arc::clone(&publisher.node), publisher.keys.iter().cloned().collect()),
-            None => (Arc::new(NodeView::first_of(node).with(self.liveness.contact(&node.id))), BTreeSet::new()),
+            None => {
+                let first = NodeView::first_of(node).with(self.liveness.contact(&node.id));
+                (Arc::new(first.with_checks(self.services.reports.checks_of(&node.id))), BTreeSet::new())
+            }
         };
+        if results.is_some() {
+            self.services.reports.index = at.index;
+        }
         if details.is_some() {
             self.services.details_index = at.index;
         }
         let mut change = Change::new(&mut self.services, at);
+        let (checks, report) = results.unzip();
+        if let Some(report) = report.flatten() {
+            change.set_report(&view.id, report.clone());
+            if view.checks != report.checks {
+                view = Arc::new(NodeView::clone(&view).with_checks(report.checks.clone()));
+            }
+        }
         for key in update.remove.iter().map(instance_key) {
             change.remove(&key);
             keys.remove(key.as_str());
@@ -236,11 +267,18 @@ impl State {
             let key: Arc<str> = instance_key(&spec.name).into();
             let (spec, node) = (spec.clone(), Arc::clone(&view));
             let details = details.and_then(|all| all.get(&*spec.name.id)).cloned().map(Arc::new);
+            let checks = checks.and_then(|all| all.get(&*spec.name.id)).cloned().unwrap_or_default();
             change.publish(
                 &key,
-                Instance { spec, details, node, reported_at: at.date_unix_nanos, ..Instance::default() },
+                Instance { spec, details, checks, node, reported_at: at.date_unix_nanos, ..Instance::default() },
             );
             keys.replace(key);
+        }
+        // The other instances follow the node's checks.
+        for key in keys.iter().filter(|_| report.flatten().is_some()) {
+            if let Some(old) = change.services.instances.row(key).filter(|old| old.node != view).cloned() {
+                change.publish(key, Instance { node: Arc::clone(&view), ..Instance::clone(&old) });
+            }
         }
         change.set_keys(view, keys.into_iter().collect());
         change.finish(Applied::default())
@@ -298,7 +336,7 @@ impl State {
 
     /// Updates or removes the instances of the nodes that a command has changed. Each such change has an event.
     pub(in crate::state) fn follow_nodes(&mut self, at: EntryPosition, applied: Applied) -> Applied {
-        if self.services.publishers.is_empty() {
+        if self.services.publishers.is_empty() && self.services.reports.is_empty() {
             return applied;
         }
         let mut change = Change::new(&mut self.services, at);

@@ -17,6 +17,8 @@ pub(super) enum Kind {
     Instance,
     InstanceDetails,
     UnconfirmedInstance,
+    InstanceChecks,
+    NodeReport,
 }
 
 /// The names that one pass has seen.

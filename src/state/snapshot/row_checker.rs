@@ -11,6 +11,7 @@ use crate::state::kv::ties::Tie;
 use crate::state::kv::{KvRow, KvSession};
 use crate::state::liveness::LivenessRow;
 use crate::state::section::{Section, fields, tag};
+use crate::state::service::checks::{self, ChecksRow};
 use crate::state::service::details::DetailsRow;
 use crate::state::service::instance_key;
 use crate::state::service::rows::PublisherRow;
@@ -85,6 +86,16 @@ impl RowChecker {
                 let is_valid = !self.references.lacks(Kind::Instance, &key)
                     && self.references.define(Kind::UnconfirmedInstance, &key);
                 (is_valid, "a row of the unconfirmed instances is repeated, or of an unknown instance")
+            }
+            tag::CHECKS => {
+                let row = ChecksRow::decode(d)?;
+                let (owner, kind, key) = match &row.instance {
+                    Some(name) => (Kind::Instance, Kind::InstanceChecks, instance_key(name)),
+                    None => (Kind::Node, Kind::NodeReport, row.node_id.to_string()),
+                };
+                let is_valid =
+                    !row.is_empty() && !self.references.lacks(owner, &key) && self.references.define(kind, &key);
+                (is_valid, checks::MALFORMED)
             }
             tag::LIVENESS => {
                 let id = LivenessRow::decode(d)?.agent.node_id;

@@ -64,6 +64,7 @@ sections! {
     var::floor::SECTION,
     enrolment::rows::SECTION => enrolments,
     service::unconfirmed::SECTION,
+    service::checks::SECTION,
 }
 
 // Checks the list at compile time.

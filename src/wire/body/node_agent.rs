@@ -4,11 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::wire::entry::check::{CheckList, NodeReport};
 use crate::wire_structs;
 
+use super::health::HealthCondition;
 use super::node_call::{NodeRegisterRequest, NodeUpdateResponse, NodeUpdateStatusRequest};
-use super::query::QueryOptions;
-use super::service::{PublishedService, ServicePublishRequest, ServicePublishResponse};
+use super::query::{QueryMeta, QueryOptions};
+use super::service::{PublishedService, ServiceInstance, ServicePublishRequest, ServicePublishResponse};
 
 /// The node attribute with the boot ID of the machine that holds the node: that of its running kernel, extended by the
 /// identity of the agent's state directory, because containers share a kernel.
@@ -65,8 +67,48 @@ wire_structs! {
         new_token: Option<String> = "HoldfastNewToken",
         /// The instances that programs have registered. Their positions follow those of the request's own.
         registered: Vec<RegisteredService> = "HoldfastRegistered",
+        /// `None` from older agents. For older servers, `Passing` and `Reason` of each instance sum the checks up.
+        checks: Option<PublishedChecks> = "HoldfastChecks",
         ..request: ServicePublishRequest,
         ..agent: AgentFields,
+    }
+    /// The checks in a publication.
+    pub struct PublishedChecks {
+        /// The checks of each instance, by its position.
+        instances: Vec<CheckList> = "Instances",
+        node: NodeReport = "Node",
+        /// Whether the stored results are from before an outage or a reboot.
+        is_stale: bool = "Stale",
+    }
+    /// A check as holdfast's own methods show it.
+    pub struct ShownCheck {
+        id: String = "ID",
+        name: String = "Name",
+        kind: String = "Type",
+        target: String = "Target",
+        status: String = "Status",
+        output: String = "Output",
+        is_of_node: bool = "OfNode",
+    }
+    /// The checks of a node or an instance, and the conditions of the node's agent. Older servers send neither.
+    pub struct ShownHealth {
+        checks: Vec<ShownCheck> = "Checks",
+        conditions: Vec<HealthCondition> = "Conditions",
+    }
+    /// An item in the reply of Holdfast.ServiceInstances.
+    pub struct CheckedInstance {
+        ..health: ShownHealth,
+        ..instance: ServiceInstance,
+    }
+    /// Reply of Holdfast.ServiceInstances.
+    pub struct CheckedInstancesResponse {
+        instances: Vec<CheckedInstance> = "Instances",
+        ..meta: QueryMeta,
+    }
+    /// Reply of Holdfast.NodeChecks.
+    pub struct NodeChecksResponse {
+        health: ShownHealth = "Node",
+        ..meta: QueryMeta,
     }
     /// An instance in `consul.namespace` that is published with its own token. Older servers do not see it.
     pub struct RegisteredService {
@@ -78,10 +120,12 @@ wire_structs! {
         token: String = "Token",
         ..service: PublishedService,
     }
-    /// Reply of Holdfast.ServicePublish to a request with a new token.
+    /// Reply of Holdfast.ServicePublish.
     pub struct AgentPublicationReply {
         /// The reason why the new token was not used; empty if it was. `None` from servers that do not try it.
         token_refusal: Option<String> = "HoldfastTokenRefusal",
+        /// Whether the servers have stored the checks in full, rather than each instance's summary.
+        stores_checks: bool = "HoldfastStoresChecks",
         ..reply: ServicePublishResponse,
     }
     /// Arguments of Holdfast.ServiceMaintenance, which a server passes on to the node's agent.

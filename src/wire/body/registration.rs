@@ -1,12 +1,13 @@
 //! The services that programs register at their node agent through Consul's API, and Holdfast.AgentService.
 //!
-//! The agent serves that method itself. It forwards only the names concerned, and a server replies with the caller's
+//! The agent serves that method itself. It asks a server only about the names concerned, and that replies with the caller's
 //! permissions for them.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::service::CheckStatus;
 use crate::wire_structs;
 
 use super::query::QueryOptions;
@@ -52,6 +53,8 @@ wire_structs! {
     #[derive(Eq, Serialize, Deserialize)]
     pub struct RegisteredCheck {
         id: String = "ID",
+        #[serde(default)]
+        name: String = "Name",
         ttl_millis: u64 = "TTL",
         http: String = "HTTP",
         tcp: String = "TCP",
@@ -64,8 +67,16 @@ wire_structs! {
         tls_skip_verify: bool = "TLSSkipVerify",
         /// Time of failure after which the instance is removed; 0 for never.
         remove_after_millis: u64 = "RemoveAfter",
-        /// The first health of the check, and later the stored health of a TTL check.
+        /// The first status of the check, and later the stored status of a TTL check. A warning has both flags.
         is_passing: bool = "Passing",
+        #[serde(default)]
+        is_warning: bool = "Warning",
+        /// The stored output of a TTL check that does not pass.
+        #[serde(default)]
+        output: String = "Output",
+        /// The last renewal of a TTL that is known, in milliseconds since the Unix epoch; 0 for none.
+        #[serde(default)]
+        renewed_at: i64 = "RenewedAt",
     }
 
     /// Arguments of Holdfast.AgentService. A server reads only `names` and `query`.
@@ -76,7 +87,9 @@ wire_structs! {
         id: String = "ID",
         /// The instance to register, or only the check to add.
         registration: Registration = "Registration",
-        /// Whether the check passes, the maintenance begins, or a registration without a check removes the old one.
+        /// The word for the status that a check gets.
+        status: String = "Status",
+        /// Whether the maintenance begins, or a registration without a check removes the old one.
         is_on: bool = "On",
         /// The output of the check, or the reason for the maintenance.
         note: String = "Note",
@@ -94,12 +107,20 @@ wire_structs! {
         /// The requested names that the caller may read, and those that it may publish.
         readable: Vec<String> = "Readable",
         writable: Vec<String> = "Writable",
+        /// Whether the caller may read the node's own checks.
+        reads_node: bool = "ReadsNode",
+        /// Whether the servers store a service without a port.
+        takes_no_port: bool = "NoPort",
         /// The reason why the servers cannot store registrations, if any.
         obstacle: Option<String> = "Obstacle",
     }
 }
 
 impl RegisteredCheck {
+    pub(crate) fn set_status(&mut self, status: CheckStatus) {
+        (self.is_passing, self.is_warning) = (status != CheckStatus::Critical, status == CheckStatus::Warning);
+    }
+
     /// Returns the name and the value of each header.
     pub(crate) fn header_list(&self) -> Vec<(String, String)> {
         self.headers.iter().flat_map(|(name, all)| all.iter().map(|value| (name.clone(), value.clone()))).collect()

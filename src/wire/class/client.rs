@@ -104,7 +104,7 @@ pub(crate) fn display_text(text: &str) -> &str {
 #[cfg(feature = "server")]
 pub(crate) const IN_MAINTENANCE: &str = "in maintenance";
 
-/// Whether a failing instance has this reason because it is in maintenance. The servers store only the text.
+/// Whether a failing instance has this reason because it is in maintenance.
 #[cfg(feature = "server")]
 pub(crate) fn says_maintenance(reason: &str) -> bool {
     reason.strip_prefix(IN_MAINTENANCE).is_some_and(|rest| rest.is_empty() || rest.starts_with(':'))

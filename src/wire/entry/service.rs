@@ -24,7 +24,7 @@ wire_structs! {
         port: u16 = "p",
         /// Tags of the instance.
         tags: Vec<Arc<str>> = "t",
-        /// The reason why the check fails; `None` if it passes.
+        /// The reason why a check of the instance or of its node is critical, or why the servers refuse the instance.
         failure: Option<Arc<str>> = "f",
         ..name: InstanceName,
     }

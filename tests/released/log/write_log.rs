@@ -19,11 +19,13 @@ use holdfast::base::id::{Index, Term};
 use holdfast::state::var::VarOutcome;
 use holdfast::state::{ApplyResult, State, peer_rows, snapshot};
 use holdfast::wire::body::acl::{AclPolicy, AclPolicyLink, AclRole, AclRoleLink, AclToken, OneTimeToken};
+use holdfast::wire::body::health::HealthCondition;
 use holdfast::wire::body::namespace::Namespace;
 use holdfast::wire::body::node::{DrainStrategy, NodeEvent, go_time};
 use holdfast::wire::body::node_pool::NodePool;
 use holdfast::wire::body::operator::{AutopilotConfig, SchedulerConfiguration};
 use holdfast::wire::body::session::SessionKey;
+use holdfast::wire::entry::check::{CheckList, NodeReport};
 use holdfast::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord, NewAuthority, Renewal};
 use holdfast::wire::entry::key::RootKey;
 use holdfast::wire::entry::kv::{KvOp, KvSessionSpec, KvVerb, ReencryptedKey};
@@ -154,6 +156,7 @@ pub fn entries() -> Vec<Entry> {
     enrolments(&mut log);
     unique_names(&mut log);
     unconfirmed_instances(&mut log);
+    check_results(&mut log);
     log.entries
 }
 
@@ -893,4 +896,41 @@ fn unconfirmed_instances(log: &mut Log) {
     let updates =
         ended.into_iter().map(|update| LivenessUpdate { contact: Contact::Silent, keep: Vec::new(), ..update });
     log.push(Command::LivenessSetUnconfirmed { updates: updates.collect() });
+}
+
+/// The checks of instances and of their nodes. A node's check fails and passes again, and another node is removed.
+fn check_results(log: &mut Log) {
+    let list = |statuses: &[u64]| {
+        let mut e = Encoder::new();
+        for (number, status) in (1..).zip(statuses) {
+            e.array(7);
+            ["", "up"].into_iter().for_each(|text| e.str(text));
+            e.u64(number);
+            ["http", "http://192.0.2.84/"].into_iter().for_each(|text| e.str(text));
+            e.u64(*status);
+            e.str("status 429\nbusy");
+        }
+        CheckList::from_bytes(&Bytes(e.out).to_bytes()).expect("a valid list")
+    };
+    let report = |status: u64| {
+        let (mut report, mut condition) = (NodeReport::default(), HealthCondition::default());
+        condition.name.push_str("reload_refused");
+        (report.checks, report.conditions) = (list(&[status]), vec![condition]);
+        Some(Box::new(report))
+    };
+    for node_id in ["checked", "checked-and-removed"] {
+        log.push(register(node_id));
+        let node_index = log.state.api_index().0;
+        let ids = [1, 2].map(|nth| format!("{node_id}{nth}"));
+        let name = |id: &str| InstanceName { namespace: "default".into(), service: "cart".into(), id: id.into() };
+        let mut put: Vec<_> = ids.iter().map(|id| InstanceSpec { name: name(id), ..Default::default() }).collect();
+        let (mut checks, mut revision) = (BTreeMap::from([(ids[0].clone(), list(&[0, 1]))]), 0);
+        for status in [0, 2, 1] {
+            let (put, checks) = (std::mem::take(&mut put), std::mem::take(&mut checks));
+            let update = ServicesUpdate { node_id: node_id.into(), node_index, revision, put, remove: Vec::new() };
+            log.push(Command::ServicesCheck { update, details: BTreeMap::new(), checks, report: report(status) });
+            revision = log.state.api_index().0;
+        }
+    }
+    log.push(Command::NodeDeregister { node_ids: names(&["checked-and-removed"]) });
 }

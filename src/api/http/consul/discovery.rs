@@ -4,6 +4,7 @@ use crate::api::http::Plan;
 use crate::api::http::query::parse_bool;
 use crate::api::http::reply::{Refusal, json_reply, refusal};
 use crate::api::http::routes::PlanResult;
+use crate::base::service::CheckStatus;
 use crate::wire::body::catalog::{CATALOG, CatalogRequest, view};
 use crate::wire::body::query::QueryOptions;
 use crate::wire::body::registration::{AGENT_SERVICE, AgentServiceRequest, Registration, action};
@@ -59,7 +60,7 @@ impl ConsulRequest<'_> {
             ("service", "deregister", _) => action::DEREGISTER,
             ("service", "maintenance", _) => action::MAINTAIN,
             ("check", "register", "") => action::ADD_CHECK,
-            ("check", "pass" | "fail" | "update", _) => action::SET_CHECK,
+            ("check", "pass" | "warn" | "fail" | "update", _) => action::SET_CHECK,
             _ => return Err(self.not_served()),
         };
         self.only("PUT")?;
@@ -82,8 +83,16 @@ impl ConsulRequest<'_> {
                 return Err(refusal(400, "Missing value for enable"));
             }
             action::MAINTAIN => (call.is_on, call.note) = (self.switch("enable")?, self.query.text("reason")),
-            _ if verb == "update" => (call.is_on, call.note) = registration::parse(body, registration::update)?,
-            _ => (call.is_on, call.note) = (verb == "pass", self.query.text("note")),
+            action::SET_CHECK => {
+                let (status, output) = match verb {
+                    "update" => registration::parse(body, registration::update)?,
+                    "pass" => (CheckStatus::Passing, self.query.text("note")),
+                    "warn" => (CheckStatus::Warning, self.query.text("note")),
+                    _ => (CheckStatus::Critical, self.query.text("note")),
+                };
+                (call.status, call.note) = (status.as_str().to_owned(), output);
+            }
+            _ => {}
         }
         self.call(AGENT_SERVICE, &call, ConsulRendering::Agent)
     }

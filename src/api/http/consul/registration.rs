@@ -13,7 +13,7 @@ use crate::api::cost::SMALL_BODY_BYTES;
 use crate::api::http::query::go_duration;
 use crate::api::http::reply::{Refusal, refusal};
 use crate::base::host::Host;
-use crate::base::service::{check_id, check_meta, check_name, check_tags, parse_address};
+use crate::base::service::{CheckStatus, ID_BYTES_MAX, check_id, check_meta, check_name, check_tags, parse_address};
 use crate::config::node::url::CheckUrl;
 use crate::config::{check_headers, check_tcp_target, tls_server_name};
 use crate::wire::body::registration::{RegisteredCheck, Registration};
@@ -87,12 +87,11 @@ impl<'a> Object<'a> {
         }
     }
 
-    /// Returns whether `Status` is `passing`, if it is present.
-    fn status(&mut self) -> Parsed<Option<bool>> {
+    /// Returns `Status`, if it is present.
+    fn status(&mut self) -> Parsed<Option<CheckStatus>> {
         match &*self.text("Status")? {
             "" => Ok(None),
-            word @ ("passing" | "critical") => Ok(Some(word == "passing")),
-            _ => Err("Status must be passing or critical".to_owned()),
+            word => CheckStatus::parse(word).map(Some).ok_or("Status must be passing, warning or critical".to_owned()),
         }
     }
 }
@@ -115,7 +114,7 @@ pub(super) fn service(object: &mut Object<'_>) -> Parsed<Registration> {
     let mut service = Registration {
         id: object.text("ID")?,
         name: object.text("Name")?,
-        port: object.get("Port", "a number from 1 to 65535")?,
+        port: object.get("Port", "a number from 0 to 65535")?,
         tags: object.get("Tags", "a list of strings")?,
         meta: object.get("Meta", "an object of strings")?,
         ..Registration::default()
@@ -146,20 +145,21 @@ pub(super) fn service(object: &mut Object<'_>) -> Parsed<Registration> {
             return Err("Checks: an instance has at most one check".to_owned());
         }
     }
-    object.refuse_rest()?;
-    if service.port == 0 { Err("Port is needed".to_owned()) } else { Ok(service) }
+    Ok(service)
 }
 
 /// Reads the body of `check/register`. Also returns the ID of the instance.
 pub(super) fn lone_check(object: &mut Object<'_>) -> Parsed<(String, RegisteredCheck)> {
     match object.text("ServiceID")? {
-        id if id.is_empty() => Err("ServiceID is needed: checks of nodes are not served".to_owned()),
+        id if id.is_empty() => {
+            Err("ServiceID is needed: a node's checks belong in the agent's configuration".to_owned())
+        }
         id => check(object, &id).map(|check| (id, check)),
     }
 }
 
-/// Reads the body of `check/update`: whether the check passes, and its output.
-pub(super) fn update(object: &mut Object<'_>) -> Parsed<(bool, String)> {
+/// Reads the body of `check/update`: the status and the output.
+pub(super) fn update(object: &mut Object<'_>) -> Parsed<(CheckStatus, String)> {
     Ok((object.status()?.ok_or("Status is needed")?, object.text("Output")?))
 }
 
@@ -168,7 +168,7 @@ fn check(object: &mut Object<'_>, service_id: &str) -> Parsed<RegisteredCheck> {
     in_field("CheckID", id.as_deref().map_or(Ok(()), check_id))?;
     let interval_millis = object.millis("Interval", INTERVAL)?;
     let timeout = Some(object.millis("Timeout", TIMEOUT)?).filter(|millis| *millis > 0);
-    let check = RegisteredCheck {
+    let mut check = RegisteredCheck {
         id: id.unwrap_or_else(|| format!("service:{service_id}")),
         ttl_millis: object.millis("TTL", TTL)?,
         http: object.text("HTTP")?,
@@ -181,9 +181,11 @@ fn check(object: &mut Object<'_>, service_id: &str) -> Parsed<RegisteredCheck> {
         tls_server_name: object.text("TLSServerName")?,
         tls_skip_verify: object.get("TLSSkipVerify", "true or false")?,
         remove_after_millis: object.millis("DeregisterCriticalServiceAfter", REMOVE_AFTER)?,
-        is_passing: object.status()? == Some(true),
+        name: object.text("Name")?,
+        ..RegisteredCheck::default()
     };
-    object.take("Name");
+    check.set_status(object.status()?.unwrap_or(CheckStatus::Critical));
+    check.name.truncate(check.name.floor_char_boundary(ID_BYTES_MAX));
     object.take("Notes");
     if object.take("Method").is_some_and(|method| *method != "GET") {
         return Err("a Method other than GET is not served".to_owned());

@@ -72,6 +72,12 @@ fn one(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call("Node.GetNode", &of_node(ask, ask.part(0))?, Rendering::Node)
 }
 
+/// GET `/v1/holdfast/node-checks/:node`.
+pub(super) fn checks(ask: &RouteRequest<'_>) -> PlanResult {
+    ask.get_only()?;
+    ask.call("Holdfast.NodeChecks", &of_node(ask, ask.part(0))?, Rendering::Item("Node", "node not found"))
+}
+
 /// GET `/v1/holdfast/heartbeat/:node`.
 pub(super) fn last_heartbeat(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;

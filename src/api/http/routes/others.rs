@@ -21,6 +21,7 @@ pub(super) static HOLDFAST: &[Route] = &[
     Route { pattern: "locks", plan: |ask| ask.get("Holdfast.LockList", Rendering::List("Locks")) },
     Route { pattern: "lock/*", plan: vars::lock },
     Route { pattern: "heartbeat/:", plan: nodes::last_heartbeat },
+    Route { pattern: "node-checks/:", plan: nodes::checks },
     Route { pattern: "txn", plan: vars::txn },
     Route { pattern: "policy/:", plan: check_and_set::policy },
     Route { pattern: "role", plan: check_and_set::role },

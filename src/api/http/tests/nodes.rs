@@ -17,6 +17,7 @@ pub(super) const CALLS: &[Row] = &[
         r#"{"Prefix":"a1b2","Fields":{"Resources":true,"OS":true}}"#,
     ),
     ("GET /v1/node/abc?index=5", "", "Node.GetNode", r#"{"NodeID":"abc","MinQueryIndex":5,"SecretID":""}"#),
+    ("GET /v1/holdfast/node-checks/abc", "", "Holdfast.NodeChecks", r#"{"NodeID":"abc"}"#),
     ("GET /v1/holdfast/heartbeat/abc", "", "Holdfast.NodeHeard", r#"{"NodeID":"abc"}"#),
     ("GET /v1/node/abc/allocations", "", "Node.GetAllocs", r#"{"NodeID":"abc"}"#),
     (

@@ -4,7 +4,7 @@ import { call, get, link, pause, serverNow, whileShown } from './api.js';
 import { ask, command, copier, crumbs, facts, field, fill, goTo, h, ticking } from './dom.js';
 import { stateOf } from './nodes.js';
 import { Panel, stateMark } from './panel.js';
-import { isNomad, nodeServices } from './services/instances.js';
+import { isNomad, nodeHealth, nodeServices } from './services/instances.js';
 import { clock, duration, sorted, span, time } from './words.js';
 
 export function node({ root, parts: [id], signal }) {
@@ -77,7 +77,7 @@ export function node({ root, parts: [id], signal }) {
 			heard.textContent = at ? `${span(serverNow() - at / 1e6)} ago` : '–';
 			await pause(2000, turn);
 		}, () => { heard.textContent = 'unknown'; });
-		if (!summary.parentNode) body.replaceChildren(summary, nodeServices(one.ID, signal), details);
+		if (!summary.parentNode) body.replaceChildren(summary, nodeHealth(one.ID, signal), nodeServices(one.ID, signal), details);
 		title.textContent = one.Name || one.ID;
 		document.title = `${one.Name || one.ID} · holdfast`;
 		const shown = one.Status === 'ready' && !one.Drain && isDrained(one) ? ['warn', 'drained'] : stateOf(one);

@@ -12,7 +12,7 @@ use crate::api::list::page;
 use crate::api::memory::ListLimit;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::api::{Ctx, Request};
-use crate::base::service::{SERVICES_PER_NODE_MAX, check_tags};
+use crate::base::service::{CheckStatus, SERVICES_PER_NODE_MAX, check_tags};
 use crate::state::State;
 use crate::state::acl::rules::Acl;
 use crate::state::node::{Node, NodeStatus};
@@ -21,12 +21,15 @@ use crate::state::watch::WatchKey;
 use crate::wire::body::catalog::{CatalogRequest, Endpoints, view};
 use crate::wire::body::query::QueryMeta;
 use crate::wire::body::registration::{AgentServiceRequest, ServiceRights};
+use crate::wire::entry::check::CheckRecord;
 use crate::wire::entry::liveness::Contact;
 use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::msgpack::{Encoder, Fields, Msg, shared};
 
 pub(crate) use self::rows::filter_object;
+pub(super) use self::rows::push_tags;
 use self::rows::{Row, push_joined};
+use super::checks::{CheckRow, consul_rows, node_rows};
 use super::fallback::Fallback;
 use super::freshness::dated;
 
@@ -52,6 +55,8 @@ pub(in crate::api) fn rights(request: &Request<'_>, state: &State, ctx: &Ctx) ->
         accessor: access.owner().to_string(),
         readable: allowed(Acl::reads_service),
         writable: allowed(Acl::publishes_service),
+        reads_node: access.acl.node_read(),
+        takes_no_port: ctx.supports_checks,
         obstacle,
     }))
 }
@@ -120,7 +125,8 @@ impl<'a> Catalog<'a> {
     fn named_instances(&self) -> impl Iterator<Item = &'a Instance> {
         self.named_services().flat_map(|service| self.state.instances_of(service)).filter(|instance| {
             let has = |wanted: &String| instance.spec.tags.iter().any(|tag| tag.eq_ignore_ascii_case(wanted));
-            (!self.args.passing || instance.may_be_returned()) && self.args.tags.iter().all(has)
+            let passes = || instance.may_be_returned() && instance.worst_check() == CheckStatus::Passing;
+            (!self.args.passing || passes()) && self.args.tags.iter().all(has)
         })
     }
 
@@ -136,8 +142,16 @@ impl<'a> Catalog<'a> {
         let is_heard = self.state.agent(&node.id).is_none_or(|agent| agent.contact == Contact::Heard);
         let instances = self.state.instances_on(&node.id).map(Arc::as_ref);
         let visible = instances.filter(|it| self.is_visible(&it.spec.name.namespace, &it.spec.name.service));
-        let checks = visible.map(|it| Row::Check(it, self.state.stands_in(it)));
-        [Row::NodeCheck(node, is_heard && node.status == NodeStatus::Ready)].into_iter().chain(checks)
+        let (status, output) = match is_heard && node.status == NodeStatus::Ready {
+            true => (Some(CheckStatus::Passing), "Agent alive and reachable"),
+            false => (Some(CheckStatus::Critical), "Agent not live or unreachable"),
+        };
+        let record = CheckRecord { id: "serfHealth", name: "Serf Health Status", status, output, ..Default::default() };
+        let liveness = CheckRow { node: &node.name, owner: None, record, index: Some(node.modify_index) };
+        let report = self.state.node_report(&node.id).into_iter();
+        let own = report.flat_map(|report| node_rows(&node.name, &report.checks, node.modify_index));
+        let of_instances = visible.flat_map(|it| consul_rows(it, self.state.stands_in(it)));
+        [liveness].into_iter().chain(own).chain(of_instances).map(Row::Check)
     }
 
     fn passes(&self, row: Row<'_>) -> Result<bool, HandlerError> {
@@ -154,12 +168,9 @@ impl<'a> Catalog<'a> {
             view::NODE_HEALTH => self.list(self.named_nodes().flat_map(|node| self.checks_on(node)), meta),
             view::CHECKS => {
                 let all = self.services().flat_map(|service| self.state.instances_of(service));
-                let wanted = all.filter_map(|it| {
-                    let stands_in = self.state.stands_in(it);
-                    let status = rows::status(it.is_listed() || stands_in);
-                    ["any", status].contains(&&*self.args.name).then_some(Row::Check(it, stands_in))
-                });
-                self.list(wanted, meta)
+                let checks = all.flat_map(|it| consul_rows(it, self.state.stands_in(it)));
+                let wanted = checks.filter(|check| ["any", check.status()].contains(&&*self.args.name));
+                self.list(wanted.map(Row::Check), meta)
             }
             _ => Err(coded(400, "the catalog has no such view")),
         }
@@ -204,7 +215,7 @@ impl<'a> Catalog<'a> {
             }
         }
         self.json_reply(meta, ["{", "}"], names, |(name, tags), out| {
-            rows::push_tags(out.text(name.as_bytes()).raw(":"), tags);
+            push_tags(out.text(name.as_bytes()).raw(":"), tags);
         })
     }
 

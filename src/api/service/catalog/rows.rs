@@ -5,8 +5,9 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 
 use crate::api::list::filter::Filter;
+use crate::api::service::checks::{CheckRow, consul_rows, node_rows};
 use crate::state::node::Node;
-use crate::state::service::{Instance, Status};
+use crate::state::service::Instance;
 use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::msgpack::{Encoder, owned};
 
@@ -14,18 +15,10 @@ use crate::wire::msgpack::{Encoder, owned};
 #[derive(Clone, Copy)]
 pub(super) enum Row<'a> {
     Service(&'a Instance),
-    /// An instance with its check, and whether it is unconfirmed and stands in for live ones.
+    /// An instance with its checks, and whether it is unconfirmed and stands in for live ones.
     Health(&'a Instance, bool),
-    /// The check of an instance, and the same flag.
-    Check(&'a Instance, bool),
+    Check(CheckRow<'a>),
     Node(&'a Node),
-    /// The check of a node, and whether it passes.
-    NodeCheck(&'a Node, bool),
-}
-
-/// Returns Consul's word for the health of a check.
-pub(super) fn status(is_passing: bool) -> &'static str {
-    if is_passing { "passing" } else { "critical" }
 }
 
 impl Row<'_> {
@@ -46,28 +39,18 @@ impl Row<'_> {
                 push_tags(out.raw(",\"Tags\":"), &spec.tags);
                 out.raw(",\"Address\":").text(spec.address.as_bytes());
                 push_meta(out.raw(",\"Port\":").unsigned(spec.port.into()).raw(",\"Meta\":"), instance);
-                out.raw(",\"Weights\":{\"Passing\":1,\"Warning\":1}},\"Checks\":[");
-                Row::Check(instance, stands_in).push(datacenter, out);
-                out.raw("]");
+                out.raw(",\"Weights\":{\"Passing\":1,\"Warning\":1}},\"Checks\":");
+                let checks =
+                    consul_rows(instance, stands_in).chain(node_rows(&node.name, &node.checks, instance.modify_index));
+                push_joined(out, ["[", "]"], checks, |check, out| check.push(out));
             }
-            Row::Check(instance @ Instance { spec, node, .. }, stands_in) => {
-                let (id, service) = (instance.consul_id(), &*spec.name.service);
-                let (check, name) = (["service:", id].concat(), ["Service '", service, "' check"].concat());
-                let (health, reason) = instance.health(stands_in);
-                let texts = [&*node.name, &check, &name, status(health == Status::Passing), reason, id, service];
-                open_check(out, texts, instance.modify_index);
-            }
+            Row::Check(check) => return check.push(out),
             Row::Node(node) => {
                 let host = node.http_addr.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']));
                 open_node(out, [&node.id, &node.name, host, datacenter]);
                 out.raw(",\"TaggedAddresses\":{\"lan\":").text(host.as_bytes()).raw(",\"wan\":").text(host.as_bytes());
                 out.raw("},\"Meta\":{},\"CreateIndex\":").unsigned(node.create_index);
                 out.raw(",\"ModifyIndex\":").unsigned(node.modify_index);
-            }
-            Row::NodeCheck(node, is_up) => {
-                let output = if is_up { "Agent alive and reachable" } else { "Agent not live or unreachable" };
-                let texts = [&*node.name, "serfHealth", "Serf Health Status", status(is_up), output, "", ""];
-                open_check(out, texts, node.modify_index);
             }
         }
         out.raw("}");
@@ -87,14 +70,6 @@ fn open_node(out: &mut JsonBuffer, [id, name, address, datacenter]: [&str; 4]) {
     out.raw(",\"Address\":").text(address.as_bytes()).raw(",\"Datacenter\":").text(datacenter.as_bytes());
 }
 
-/// Writes a check without its closing brace.
-fn open_check(out: &mut JsonBuffer, [node, id, name, status, output, service_id, service]: [&str; 7], index: u64) {
-    out.raw("{\"Node\":").text(node.as_bytes()).raw(",\"CheckID\":").text(id.as_bytes());
-    out.raw(",\"Name\":").text(name.as_bytes()).raw(",\"Status\":").text(status.as_bytes());
-    out.raw(",\"Output\":").text(output.as_bytes()).raw(",\"ServiceID\":").text(service_id.as_bytes());
-    out.raw(",\"ServiceName\":").text(service.as_bytes()).raw(",\"ModifyIndex\":").unsigned(index);
-}
-
 /// Writes items between two brackets, with commas between them.
 pub(super) fn push_joined<T>(
     out: &mut JsonBuffer,
@@ -109,7 +84,7 @@ pub(super) fn push_joined<T>(
     out.raw(close);
 }
 
-pub(super) fn push_tags<'a>(out: &mut JsonBuffer, tags: impl IntoIterator<Item = &'a Arc<str>>) {
+pub(in crate::api::service) fn push_tags<'a>(out: &mut JsonBuffer, tags: impl IntoIterator<Item = &'a Arc<str>>) {
     push_joined(out, ["[", "]"], tags, |tag, out| _ = out.text(tag.as_bytes()));
 }
 

@@ -2,7 +2,7 @@
 
 use toml::de::DeValue;
 
-use super::{CHECK, Reader, Table, checked, text};
+use super::{Reader, Table, checked, text};
 use crate::base::host::Host;
 use crate::base::secret;
 use crate::base::service::{HttpOptions, Probe, Trust};
@@ -35,7 +35,7 @@ impl Reader {
             ("tls_skip_verify", is_plain && skips, "https"),
         ] {
             if let Some((line, _)) = table.entries.get(key).filter(|_| is_in_vain) {
-                self.error(*line, &format!("{CHECK}.{key}"), format!("needs http = \"{scheme}://...\""));
+                self.error(*line, &format!("{}.{key}", table.name), format!("needs http = \"{scheme}://...\""));
             }
         }
         let trust = if skips { Trust::Any } else { ca_file.unwrap_or_default() };

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use toml::de::DeValue;
 
-use super::{Reader, SERVICE};
-use crate::base::service::{SERVICES_PER_NODE_MAX, Service};
+use super::{Reader, SERVICE, excess_of_checks};
+use crate::base::service::{Definition, SERVICES_PER_NODE_MAX};
 use crate::config::ConfigError;
 use crate::config::node::NodeConfig;
 
@@ -45,9 +45,12 @@ impl NodeConfig {
     }
 
     /// Returns the reason why a service cannot be added, if any.
-    fn conflict_with(&self, new: &Service) -> Option<String> {
+    fn conflict_with(&self, new: &Definition) -> Option<String> {
         if self.services.len() >= SERVICES_PER_NODE_MAX {
             return Some(format!("a node has at most {SERVICES_PER_NODE_MAX} services"));
+        }
+        if let Some(excess) = excess_of_checks(self.services.iter().chain([new])) {
+            return Some(excess);
         }
         let from_end = self.services.iter().rev().position(|old| old.identity() == new.identity())?;
         let file = self.service_files.iter().nth_back(from_end);

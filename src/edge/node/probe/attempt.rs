@@ -116,7 +116,7 @@ impl Attempt {
         }
         let end = self.step(registry, token, now).or_else(|| (now >= self.deadline).then(|| Err(self.late())));
         let is_over = end.is_some();
-        let status = self.exchange.as_ref().and_then(|exchange| exchange.result());
+        let status = self.exchange.as_ref().and_then(|exchange| exchange.result(is_over));
         let result = status.or(end).filter(|_| !self.is_reported);
         self.is_reported |= result.is_some();
         (result, is_over)

@@ -1,4 +1,6 @@
-//! The request and the response of an HTTP probe, on a non-blocking socket. Only the status counts.
+//! The request and the response of an HTTP probe, on a non-blocking socket.
+//!
+//! Only the status decides. The body of a failure becomes the check's output, without the secrets of the request.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::sync::Arc;
@@ -10,14 +12,18 @@ use rustls::{ClientConfig, ClientConnection};
 
 use super::response::Head;
 use super::tls;
+use crate::base::ascii::percent_decoded;
 use crate::base::host::Host;
-use crate::base::service::HttpOptions;
+use crate::base::service::{HttpOptions, OUTPUT_BYTES_MAX};
 use crate::config::node::url::CheckUrl;
 
 /// Maximum number of bytes that are read from a socket. The response is read beyond its status, because closing a
 /// socket with unread bytes resets the connection, which many servers log as an error.
 const RECEIVED_BYTES_MAX: usize = 64 * 1024;
 const CHUNK_BYTES: usize = 4096;
+/// Length from which a part of the request is hidden in the output. A shorter one would occur in any text.
+const SECRET_BYTES_MIN: usize = 3;
+const HIDDEN: &str = "***";
 
 /// One request and its response.
 pub(super) struct Exchange {
@@ -30,20 +36,46 @@ pub(super) struct Exchange {
     /// The response so far.
     response: Vec<u8>,
     head: Option<Head>,
+    /// The parts of the request that the response may repeat, the longest first.
+    secrets: Vec<String>,
 }
 
 impl Exchange {
     pub(super) fn new(url: &CheckUrl, options: &HttpOptions, tls: Option<Arc<ClientConfig>>) -> Exchange {
         let request = request(url, &options.headers);
         let wanted_tls = url.is_https.then(|| (options.server_name.as_ref().unwrap_or(&url.host).clone(), tls));
-        Exchange { request: request.into(), wanted_tls, tls: None, received_bytes: 0, response: Vec::new(), head: None }
+        Exchange {
+            request: request.into(),
+            wanted_tls,
+            tls: None,
+            received_bytes: 0,
+            response: Vec::new(),
+            head: None,
+            secrets: secrets(url, &options.headers),
+        }
     }
 
-    /// Returns the result of the probe once the head of the response is complete.
-    pub(super) fn result(&self) -> Option<Result<(), String>> {
-        self.head.map(
-            |Head { status, .. }| if (200..300).contains(&status) { Ok(()) } else { Err(format!("status {status}")) },
-        )
+    /// Returns the result of the probe once it is known. A failure waits for its output, unless the probe `is_over`.
+    pub(super) fn result(&self, is_over: bool) -> Option<Result<(), String>> {
+        let head = self.head?;
+        if (200..300).contains(&head.status) {
+            return Some(Ok(()));
+        }
+        let body = head.body_in(&self.response);
+        if !is_over && body.len() < OUTPUT_BYTES_MAX {
+            return None;
+        }
+        let mut text = String::from_utf8_lossy(&body).replace("\r\n", "\n");
+        for secret in &self.secrets {
+            text = text.replace(secret, HIDDEN);
+            // The body may have been cut off within a secret.
+            let starts = (SECRET_BYTES_MIN..secret.len()).rev().filter_map(|length| secret.get(..length));
+            if let Some(start) = starts.filter(|_| !head.has_body_in(&self.response)).find(|it| text.ends_with(it)) {
+                text.replace_range(text.len() - start.len().., HIDDEN);
+            }
+        }
+        let output = format!("status {}\n{}", head.status, text.trim_start());
+        Some(Err(output[..output.floor_char_boundary(OUTPUT_BYTES_MAX)].trim_end().to_owned()))
     }
 
     /// Writes and reads until that fails, and returns the error: `WouldBlock` to be called again, `UnexpectedEof` at
@@ -101,6 +133,26 @@ impl Exchange {
         }
         Ok(())
     }
+}
+
+/// Returns the headers' values, the password and the query, each whole and in the parts that a server may quote.
+fn secrets(url: &CheckUrl, headers: &[(String, String)]) -> Vec<String> {
+    let mut all = Vec::new();
+    for (_, value) in headers {
+        all.extend(value.split([' ', '=', ';', ',', '"']).chain([value.as_str()]).map(str::to_owned));
+    }
+    if let Some(credentials) = &url.credentials {
+        let password = credentials.splitn(2, |byte| *byte == b':').nth(1).unwrap_or_default();
+        all.extend([STANDARD.encode(credentials), String::from_utf8_lossy(password).into_owned()]);
+    }
+    let query = url.target.split_once('?').map_or("", |(_, query)| query);
+    for value in query.split('&').map(|pair| pair.split_once('=').map_or(pair, |(_, value)| value)) {
+        let decoded = percent_decoded(value).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        all.extend(decoded.into_iter().chain([value.to_owned()]));
+    }
+    all.retain(|secret| secret.len() >= SECRET_BYTES_MIN);
+    all.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+    all
 }
 
 /// Returns the request. The configured headers replace the default ones of the same name.

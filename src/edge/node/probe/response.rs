@@ -42,6 +42,24 @@ impl Head {
         }
     }
 
+    /// Returns as much of the body as has been received.
+    pub(super) fn body_in(self, received: &[u8]) -> Vec<u8> {
+        let (mut rest, mut body) = (received.get(self.body_at..).unwrap_or_default(), Vec::new());
+        let start = |bytes: &[u8], length: usize| bytes[..length.min(bytes.len())].to_vec();
+        match self.framing {
+            Framing::Bytes(length) => body = start(rest, usize::try_from(length).unwrap_or(usize::MAX)),
+            Framing::UntilClosed => body = rest.to_vec(),
+            Framing::Chunked => {
+                while let Some(size @ 1..) = take_chunk_size(&mut rest) {
+                    body.extend(start(rest, size));
+                    rest = rest.get(size..).unwrap_or_default();
+                    take_line(&mut rest);
+                }
+            }
+        }
+        body
+    }
+
     /// Whether the received bytes contain the whole body.
     pub(super) fn has_body_in(self, received: &[u8]) -> bool {
         let body = received.get(self.body_at..).unwrap_or_default();
@@ -97,11 +115,15 @@ fn framing_of(fields: &[u8]) -> Result<Framing, &'static str> {
     }
 }
 
+fn take_chunk_size(rest: &mut &[u8]) -> Option<usize> {
+    let size = take_line(rest)?.split(|byte| *byte == b';').next()?.trim_ascii();
+    usize::from_str_radix(std::str::from_utf8(size).ok()?, 16).ok()
+}
+
 /// Returns the trailer section of a chunked body, if the body is complete (section 7.1).
 fn trailers(mut body: &[u8]) -> Option<&[u8]> {
     loop {
-        let size = take_line(&mut body)?.split(|byte| *byte == b';').next()?.trim_ascii();
-        match usize::from_str_radix(std::str::from_utf8(size).ok()?, 16).ok()? {
+        match take_chunk_size(&mut body)? {
             0 => return take_fields(&mut body),
             size => body = body.get(size..)?,
         }
@@ -148,6 +170,7 @@ mod tests {
                 let verdict = Head::parse(part);
                 prop_assert!(verdict == Ok(None) || verdict == Head::parse(&bytes));
                 if let Ok(Some(head)) = verdict {
+                    prop_assert!(head.body_in(&bytes).starts_with(&head.body_in(part)));
                     prop_assert!(!head.has_body_in(part) || head.has_body_in(&bytes));
                 }
             }

@@ -46,9 +46,9 @@ impl Rig {
     /// Runs the probe of a check with these keys.
     fn check(&self, keys: &str) -> String {
         let text = format!("data_dir = '/d'\n[[node.service]]\nname = 'a'\nport = 1\n[node.service.check]\n{keys}");
-        let services = Config::parse("f", &text, &Overrides::default(), "h").unwrap().node.services;
-        let probe = services[0].check.clone().unwrap().probe;
-        let tls = CheckTls::read(&services, None).unwrap().of(&probe);
+        let node = Config::parse("f", &text, &Overrides::default(), "h").unwrap().node;
+        let probe = node.services[0].checks[0].probe().unwrap().probe.clone();
+        let tls = CheckTls::read(&node, None).unwrap().of(&probe);
         self.prober.probe(0, probe, LONG, tls).unwrap();
         self.result()
     }
@@ -94,7 +94,8 @@ fn only_the_final_status_decides() {
     for (response, result) in [
         ("HTTP/1.1 200 OK\r\n\r\n", "passes"),
         ("HTTP/1.0 204\r\n\r\n", "passes"),
-        ("HTTP/1.1 103 Early Hints\r\nLink: a\r\n\r\nHTTP/1.1 503 No\r\n\r\nprivate", "status 503"),
+        ("HTTP/1.1 103 Early Hints\r\nLink: a\r\n\r\nHTTP/1.1 503 No\r\n\r\ndb down\r\n", "status 503\ndb down"),
+        ("HTTP/1.1 500 No\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\n\r\n", "status 500\nabc"),
         ("HTTP/1.1 302 Found\r\nLocation: /\r\n\r\n", "status 302"),
         ("HTTP/1.1 2000 OK\r\n\r\n", "the answer is not HTTP"),
         ("SSH-2.0\r\n", "the answer is not HTTP"),
@@ -123,6 +124,20 @@ fn the_request_has_the_host_and_the_credentials() {
     let request = requests.recv_timeout(LONG).unwrap();
     assert!(request.starts_with(&format!("GET /health?a=b HTTP/1.1\r\nHost: two:{port}\r\n")), "{request}");
     assert!(request.ends_with("\r\nAuthorization: Basic dTpw\r\n\r\n"), "{request}");
+}
+
+#[test]
+fn a_response_that_repeats_the_request_shows_none_of_its_secrets() {
+    for header in ["X-Key = 'hunter2'", "Authorization = 'Bearer hunter2='", "Cookie = 'a=hunter2; b=c'"] {
+        let port = serve(|mut stream| {
+            let request = read_request(&mut stream);
+            write!(stream, "HTTP/1.1 401 No\r\n\r\n{request}wrong: hunter2, hunter3, hunter4 and hunte").unwrap();
+        });
+        let output =
+            Rig::new().check(&format!("http = 'http://u:hunter3@127.0.0.1:{port}/a?k=hunter%34'\nheaders.{header}"));
+        assert!(output.starts_with("status 401\nGET /a?k=*** HTTP/1.1\n"), "{output}");
+        assert!(!output.contains("hunt") && !output.contains("dTpodW50"), "{output}");
+    }
 }
 
 #[test]

@@ -12,7 +12,8 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootC
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::base::secret;
-use crate::base::service::{Probe, Service, Trust};
+use crate::base::service::{Probe, Trust};
+use crate::config::node::NodeConfig;
 use crate::edge::storage::files::read_start;
 use crate::wire::chain_only::delegate_signatures;
 use crate::wire::pem;
@@ -30,16 +31,19 @@ const SYSTEM_BUNDLES: [&str; 4] = [
 pub(in crate::edge) struct CheckTls(BTreeMap<Trust, Arc<ClientConfig>>);
 
 impl CheckTls {
-    /// Reads the CAs that the checks of these services need. `ca_file` is `tls.ca_file`.
+    /// Reads the CAs that the configured checks need. `ca_file` is `tls.ca_file`.
     ///
     /// # Errors
-    /// A check has no usable CA. The message names its service.
-    pub(in crate::edge::node) fn read(services: &[Service], ca_file: Option<&Path>) -> Result<CheckTls, String> {
+    /// A check has no usable CA. The message names its place, and its service or its name.
+    pub(in crate::edge::node) fn read(node: &NodeConfig, ca_file: Option<&Path>) -> Result<CheckTls, String> {
         let mut configs = BTreeMap::new();
-        for service in services {
-            let trust = service.check.as_ref().and_then(|check| check.probe.trust());
+        for (owner, check) in node.all_checks() {
+            let trust = check.probe().and_then(|check| check.probe.trust());
             if let Some(trust) = trust.filter(|trust| !configs.contains_key(*trust)) {
-                let config = config(trust, ca_file).map_err(|why| format!("the check of {}: {why}", service.name))?;
+                let config = config(trust, ca_file).map_err(|why| match owner {
+                    Some(service) => format!("{}: the check of {}: {why}", node.place_of("node.service"), service.name),
+                    None => format!("{}: {}: {why}", node.place_of("node.check"), check.name),
+                })?;
                 configs.insert(trust.clone(), Arc::new(config));
             }
         }

@@ -81,11 +81,12 @@ pub(in crate::server) fn refused_from_for_call(command: &Command, finish: &Finis
     match (command, finish) {
         (Command::ServicesUpdate(update), _) if update.put.iter().all(unlists) => Shortage::Exhausted,
         (_, Finish::NodeRegister { node_id, .. }) if state.node(node_id).is_some() => Shortage::Critical,
-        (Command::ServicesUpdate(update) | Command::ServicesRegister { update, .. }, _)
-            if update.put.iter().all(is_stored) =>
-        {
-            Shortage::Critical
-        }
+        (
+            Command::ServicesUpdate(update)
+            | Command::ServicesRegister { update, .. }
+            | Command::ServicesCheck { update, .. },
+            _,
+        ) if update.put.iter().all(is_stored) => Shortage::Critical,
         _ => refused_from(command),
     }
 }

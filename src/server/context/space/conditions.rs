@@ -1,6 +1,7 @@
 //! Describes a lack of disk space as health conditions. All of them are degraded, because reads go on.
 
 use crate::base::health::Condition;
+use crate::base::size;
 use crate::wire::raft::DiskStatus;
 use crate::wire::raft::disk::Shortage;
 
@@ -13,11 +14,11 @@ impl SpaceMonitor {
     pub(in crate::server) fn conditions(&self) -> Vec<Condition> {
         let mut found: Vec<Condition> = self.leader_refusal.iter().map(cluster_condition).collect();
         let disk = self.own.unwrap_or_default();
-        let (free, snapshot) = (size(disk.free_bytes), size(disk.snapshot_bytes));
+        let (free, snapshot) = (size::at_least(disk.free_bytes), size::at_least(disk.snapshot_bytes));
         if disk.is_short {
             found.push(self.own_condition(&self.once_caught_up(disk)));
         } else if !disk.fits_once_surplus_is_gone(self.leader_snapshot_bytes) && self.own.is_some() {
-            let leaders = size(self.leader_snapshot_bytes);
+            let leaders = size::at_least(self.leader_snapshot_bytes);
             let cause =
                 format!("the data disk has {free} free, too little for the leader's snapshot of about {leaders}");
             found.push(Condition::degraded("disk_space", cause, FREE_SPACE));
@@ -34,7 +35,8 @@ impl SpaceMonitor {
     }
 
     fn own_condition(&self, disk: &DiskStatus) -> Condition {
-        let (free, floor, snapshot) = (size(disk.free_bytes), size(disk.floor_bytes), size(disk.snapshot_bytes));
+        let (free, floor, snapshot) =
+            (size::at_least(disk.free_bytes), size::at_least(disk.floor_bytes), size::at_least(disk.snapshot_bytes));
         let needed = disk.reserve_bytes().saturating_add(disk.floor_bytes / 10);
         let behind = if self.reported.is_full { "; this server accepts no log entries and falls behind" } else { "" };
         let cause = format!(
@@ -43,7 +45,7 @@ impl SpaceMonitor {
         );
         let remedy = match needed.saturating_sub(disk.usable_bytes()) {
             0 => FREE_SPACE.to_owned(),
-            missing => format!("free {}: {FREE_SPACE}", size(missing)),
+            missing => format!("free {}: {FREE_SPACE}", size::at_least(missing)),
         };
         Condition::degraded("disk_space", cause, remedy)
     }
@@ -63,13 +65,4 @@ fn cluster_condition(refusal: &Refusal) -> Condition {
         ),
     };
     Condition::degraded(name, format!("{}; {effect}", refusal.text), remedy)
-}
-
-/// Formats a size in whole MiB, or in KiB below 10 MiB.
-fn size(bytes: u64) -> String {
-    if bytes < 10 << 20 {
-        format!("{} KiB", bytes.div_ceil(1 << 10))
-    } else {
-        format!("{} MiB", bytes.div_ceil(1 << 20))
-    }
 }

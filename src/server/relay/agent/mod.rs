@@ -3,7 +3,6 @@
 //! This module sends the agent's calls over the relay's pooled connections, and keeps the node's session at a server, on
 //! which `served` answers the servers' calls. `pings` shows the leader every second that the machine is alive.
 
-mod maintenance;
 mod pings;
 mod served;
 
@@ -12,29 +11,30 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::agent::checks::{Checks, Health};
+use crate::agent::changes::Changes;
+use crate::agent::checks::Checks;
 use crate::agent::machine::Agent;
 use crate::agent::node::not_registered;
-use crate::agent::registrar::Registrar;
 use crate::agent::requests::HostSettings;
 use crate::agent::step::{Action, Channel, Step};
 use crate::api::ProvenNode;
 use crate::base::health::Condition;
-use crate::base::id::ConnId;
+use crate::base::id::{CallId, ConnId};
 use crate::base::metric::{Id, Metrics};
 use crate::base::rng::Rng;
-use crate::base::time::Instant;
+use crate::base::time::{Instant, WallTime};
 use crate::conn::{Refusal, RpcCall};
 use crate::forward::deadline::Deadline;
 use crate::forward::outbound::{OutboundRequest, OutboundResult, Ticket};
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::io::{NodeInput, NodeOutput, Output, Settings};
-use crate::wire::body::node_agent::NodeHolderRequest;
-use crate::wire::class::Class;
+use crate::wire::body::health::HealthCondition;
+use crate::wire::body::node_agent::{MaintenanceRequest, NodeHolderRequest};
+use crate::wire::body::query::QueryMeta;
+use crate::wire::class::{Class, with_status};
 use crate::wire::msgpack::Msg;
 
-use self::maintenance::{MAINTENANCE, MaintenanceCalls};
 use self::pings::Pings;
 use self::served::{ReplyTo, STATS, StatsCalls};
 use super::node_sessions::{NO_PATH, NodeSessions};
@@ -43,6 +43,19 @@ pub(in crate::server) use self::served::unsupported;
 
 /// Time over which a fleet spreads its first heartbeats to a new leader that may be too old for pings.
 const GREETING_SPREAD: Duration = Duration::from_secs(5);
+
+const MAINTENANCE: &str = "Holdfast.ServiceMaintenance";
+/// The conditions that an outage of the servers causes. A whole fleet would publish them just as they end.
+const UNPUBLISHED_CONDITIONS: [&str; 8] = [
+    "calls_failing",
+    "calls_refused",
+    "dns_stale",
+    "no_session",
+    "node_not_registered",
+    "nodes_unreachable",
+    "services_unpublished",
+    "stale_lookups",
+];
 
 /// The parts of the relay through which the agent acts.
 pub(in crate::server) struct Links<'a> {
@@ -67,8 +80,12 @@ pub(in crate::server) struct NodeAgent {
     calls: BTreeMap<Channel, InFlight>,
     stats: StatsCalls,
     pings: Pings,
-    maintenance: MaintenanceCalls,
-    pub(in crate::server) registrar: Registrar,
+    /// The operators' calls that are in the queue of changes, by ticket.
+    orders: BTreeMap<u64, ReplyTo>,
+    last_order: u64,
+    pub(in crate::server) changes: Changes,
+    /// For a program's call, the call that asks a server about its permissions.
+    pub(in crate::server) questions: BTreeMap<CallId, CallId>,
 }
 
 /// Returns whether there is a leader to call, if only through another server. Nomad's servers name none.
@@ -91,11 +108,9 @@ fn host_settings(settings: &Settings) -> HostSettings {
 }
 
 impl NodeAgent {
-    pub(in crate::server) fn new(now: Instant, settings: &Settings) -> NodeAgent {
+    pub(in crate::server) fn new(now: Instant, wall: WallTime, settings: &Settings) -> NodeAgent {
         let setup = settings.relay.as_ref().and_then(|relay| relay.node.clone());
-        let mut checks = Checks::default();
-        checks.register(now, &settings.registrations.0, &[]);
-        checks.recheck_registered(now);
+        let checks = Checks::resume(now, wall, &settings.registrations);
         let agent = setup.map(|setup| Agent::new(now, host_settings(settings), setup, checks));
         NodeAgent { agent, ..NodeAgent::default() }
     }
@@ -108,8 +123,7 @@ impl NodeAgent {
             is_stranded.then_some(Instant::ZERO),
             own,
             self.stats.due(),
-            self.maintenance.due(),
-            self.registrar.due(self.agent.as_ref()),
+            self.changes.due(self.agent.as_ref()),
             self.next_ping(forwarding),
         ]
         .into_iter()
@@ -145,27 +159,26 @@ impl NodeAgent {
         links: &mut Links<'_>,
         event: impl FnOnce(&mut Agent, &mut Step<'_>) -> R,
     ) -> Option<R> {
-        self.step_with_registrar(cx, links, |agent, _, step| event(agent, step))
+        self.step_with_changes(cx, links, |agent, _, step| Some(event(agent?, step)))
     }
 
-    /// Does the work that follows from a new call or a verdict that the registrar has been given.
-    pub(in crate::server) fn advance_registrar(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>) {
+    /// Does the work that follows from a new call or a verdict that the queue of changes has been given.
+    pub(in crate::server) fn advance_changes(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>) {
         self.step(cx, links, |_, _| {});
     }
 
-    fn step_with_registrar<R>(
+    fn step_with_changes<R>(
         &mut self,
         cx: &mut ServerContext<'_>,
         links: &mut Links<'_>,
-        event: impl FnOnce(&mut Agent, &mut Registrar, &mut Step<'_>) -> R,
-    ) -> Option<R> {
+        event: impl FnOnce(Option<&mut Agent>, &mut Changes, &mut Step<'_>) -> R,
+    ) -> R {
         let mut step = Step { now: cx.now, wall: cx.ctx.wall, rng: cx.rng, actions: Vec::new() };
-        let result = self.agent.as_mut().map(|agent| event(agent, &mut self.registrar, &mut step));
-        self.registrar.advance(&mut step, self.agent.as_mut());
+        let result = event(self.agent.as_mut(), &mut self.changes, &mut step);
+        self.changes.advance(&mut step, self.agent.as_mut());
         for action in step.actions {
             self.perform(cx, links, action);
         }
-        self.maintenance.advance(cx, self.agent.as_ref());
         result
     }
 
@@ -192,6 +205,11 @@ impl NodeAgent {
                 }
             }
             Action::CloseSession => links.sessions.close_own(cx),
+            Action::AnswerOrder { ticket, error } => {
+                if let Some(to) = self.orders.remove(&ticket) {
+                    to.send(cx, MAINTENANCE, &error.map_or_else(|| Ok(QueryMeta::default().to_bytes()), Err));
+                }
+            }
             Action::CountProbe { passed } => {
                 cx.outputs.metrics.count_labelled(Id::RelayProbes, if passed { "passed" } else { "failed" })
             }
@@ -199,17 +217,21 @@ impl NodeAgent {
         }
     }
 
+    /// Makes up for a stall, if the time without input that has just ended was one.
+    pub(in crate::server) fn after_gap(&mut self, now: Instant, forwarding: &Forwarding) {
+        let pings = self.accepted_ping().and(self.next_ping(forwarding)).is_some();
+        match &mut self.agent {
+            Some(agent) if pings && self.pings.schedule.has_paused(now) => agent.on_paused(now),
+            Some(agent) => agent.after_gap(now),
+            None => {}
+        }
+    }
+
     /// Ends the calls whose server has fallen silent, and starts the work that is due.
     pub(in crate::server) fn on_due(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>) {
         self.stats.on_due(cx);
-        self.maintenance.advance(cx, self.agent.as_ref());
         for call in self.calls.values().filter(|call| !links.forwarding.servers.is_alive(&call.to)) {
             links.forwarding.outbound.time_out(cx.now, &mut cx.conns.table, call.ticket);
-        }
-        if self.accepted_ping().and(self.next_ping(links.forwarding)).is_some()
-            && self.pings.schedule.has_paused(cx.now)
-        {
-            self.step(cx, links, |agent, step| agent.on_paused(step.now));
         }
         let can_call = can_call(links.forwarding);
         self.step(cx, links, |agent, step| agent.on_due(step, can_call));
@@ -259,12 +281,11 @@ impl NodeAgent {
                 self.step(cx, links, |agent, step| agent.on_address(step, result));
             }
             NodeInput::HostStats(sample) => self.stats.on_sample(cx, sample),
-            NodeInput::MaintenanceSaved(result) => self.maintenance.on_saved(cx, self.agent.as_mut(), result),
-            NodeInput::RegistrationsSaved(result) => {
-                self.step_with_registrar(cx, links, |agent, registrar, step| registrar.on_saved(step, agent, result));
+            NodeInput::MaintenanceSaved(result) | NodeInput::RegistrationsSaved(result) => {
+                self.step_with_changes(cx, links, |agent, changes, step| changes.on_saved(step, agent, result));
             }
             NodeInput::Resolved(host, result) => {
-                self.step_with_registrar(cx, links, |_, registrar, step| registrar.on_resolved(step, &host, result));
+                self.step_with_changes(cx, links, |_, changes, step| changes.on_resolved(step, &host, result));
             }
             NodeInput::Replaced => self.stop(cx, links, false),
         }
@@ -296,7 +317,15 @@ impl NodeAgent {
     ) {
         let to = ReplyTo::of(conn, call);
         let result = match call.method.as_str() {
-            MAINTENANCE => return self.maintenance.on_call(cx, self.agent.as_ref(), to, &call.body),
+            MAINTENANCE => match MaintenanceRequest::from_bytes(&call.body) {
+                Ok(request) => {
+                    self.last_order += 1;
+                    self.orders.insert(self.last_order, to);
+                    self.changes.on_order(cx.now, self.last_order, request);
+                    return self.advance_changes(cx, links);
+                }
+                Err(error) => Err(with_status(400, error)),
+            },
             STATS => return self.stats.on_call(cx, to),
             "Holdfast.NodeHolder" => {
                 let claimant = NodeHolderRequest::from_bytes(&call.body).unwrap_or_default().claimant;
@@ -335,7 +364,7 @@ impl NodeAgent {
         links.sessions.close_own(cx);
         let mut step = Step { now: cx.now, wall: cx.ctx.wall, rng: cx.rng, actions: Vec::new() };
         self.idle_checks = agent.stop(&mut step, leaves);
-        self.registrar.advance(&mut step, None);
+        self.changes.advance(&mut step, None);
         for action in step.actions {
             self.perform(cx, links, action);
         }
@@ -348,7 +377,7 @@ impl NodeAgent {
                 let cause = "the servers are Nomad's, which would place allocations on the node";
                 vec![not_registered(cause, "set node.enabled to false, and run Nomad's agent on this machine")]
             }
-            Some(agent) => agent.faults(now).into_iter().chain(self.registrar.fault()).collect(),
+            Some(agent) => agent.faults(now).into_iter().chain(self.changes.fault()).collect(),
             None => Vec::new(),
         }
     }
@@ -358,13 +387,21 @@ impl NodeAgent {
         self.agent.as_ref().filter(|_| can_call(forwarding))?.delay()
     }
 
+    /// Passes the health conditions of the process to the agent, which publishes those of its own machine.
+    pub(in crate::server) fn set_conditions(&mut self, all: &[HealthCondition]) {
+        let is_own = |one: &&HealthCondition| !one.is_unavailable() && !UNPUBLISHED_CONDITIONS.contains(&&*one.name);
+        if let Some(agent) = &mut self.agent {
+            agent.set_conditions(all.iter().filter(is_own).cloned().collect());
+        }
+    }
+
     /// Sets the agent's gauges.
     pub(in crate::server) fn count(&self, metrics: &mut Metrics) {
         metrics.set(Id::RelayNodeRegistered, f64::from(self.agent.as_ref().is_some_and(Agent::is_holder)));
         let mut failing: BTreeMap<String, u32> = BTreeMap::new();
         for instance in self.agent.iter().flat_map(Agent::instances) {
-            let label = format!("{}/{}", instance.service.namespace, instance.service.name);
-            *failing.entry(label).or_default() += u32::from(instance.health == Health::Failing);
+            let label = format!("{}/{}", instance.definition.namespace, instance.definition.name);
+            *failing.entry(label).or_default() += u32::from(instance.is_failing());
         }
         metrics.clear_labelled(Id::RelayChecksFailing);
         for (label, count) in failing {

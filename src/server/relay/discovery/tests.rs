@@ -23,7 +23,7 @@ fn two_servers_are_asked_at_a_time_and_a_failed_one_is_followed_by_another() {
     assert!(discovery.next().is_some_and(|at| (now + RETRY_MIN / 2..=now + RETRY_MIN).contains(&at)));
     let again = discovery.pop_due(now + RETRY_MIN, &[]);
     assert!(again.is_some_and(|again| other.is_some_and(|other| again.1 != other.1)));
-    assert!(RelayRole::new(now, &settings()).is_none());
+    assert!(RelayRole::new(now, Default::default(), &settings()).is_none());
 }
 
 #[test]

@@ -67,12 +67,16 @@ impl HealthMonitor {
         if self.is_armed { Some(self.due) } else { self.observations.next() }
     }
 
-    /// Returns whether a regular check is due.
-    pub(in crate::server) fn is_due(&mut self, now: Instant) -> bool {
+    /// Postpones a check that a pause of the process has delayed. The input that arrived meanwhile may end every
+    /// symptom, so it is read first.
+    pub(in crate::server) fn after_gap(&mut self, now: Instant) {
         if self.is_armed && now.since(self.due) >= PAUSE {
-            // The input that arrived during the pause may end every symptom, so it is read first.
             self.due = now + INTERVAL;
         }
+    }
+
+    /// Returns whether a regular check is due.
+    pub(in crate::server) fn is_due(&mut self, now: Instant) -> bool {
         let is_due = now >= self.due;
         if is_due {
             self.due = now + INTERVAL;

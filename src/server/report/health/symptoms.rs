@@ -78,6 +78,8 @@ pub(in crate::server) struct Observations {
     /// Whether the database has stopped answering.
     pub(in crate::server) lacks_database: bool,
     pub(in crate::server) lag: Lag,
+    /// Whether the last reload was refused.
+    pub(in crate::server) has_refused_reload: bool,
     /// Validity periods: of this server's certificate, then of its chain and the CAs.
     certificates: Vec<Validity>,
     tls: TlsStatus,
@@ -155,6 +157,12 @@ impl Observations {
         certain.extend(liveness::condition(&cx.current_state.load()));
         certain.extend(self.audit(cx.now));
         certain.extend(subjects.relay.iter().flat_map(|relay| relay.agent.faults(cx.now, subjects.forwarding)));
+        if self.has_refused_reload {
+            let cause = "the last reload was refused, so the files differ from the configuration in force";
+            let remedy = "see the log or \"holdfastd -t\" for the fault, correct it and reload";
+            certain
+                .push(Condition { severity: Severity::Notice, ..Condition::degraded("reload_refused", cause, remedy) });
+        }
         if subjects.backups_fail {
             let remedy = "see the log for the error, and check the space and permissions of the backup directory";
             certain.push(Condition::degraded("backups_failing", "the last scheduled backup failed", remedy));

@@ -216,8 +216,8 @@ pub(super) fn steady_registrant(case: &Case<'_>, versions: &[Version<'_>]) -> Re
 
 /// Returns the time at which the TTL of a program that died at `died` has run out, as its agent must know at `at`.
 fn ttl_end(case: &Case<'_>, machine: &Machine, died: Instant, at: Instant) -> Instant {
-    // An agent that starts gives each passing check a whole TTL.
-    let starts = agents(case, machine).map(|life| life.started).filter(|started| *started <= at);
+    // An agent that starts before the TTL has run out gives it a whole new one.
+    let starts = agents(case, machine).map(|life| life.started).filter(|started| *started <= at.min(died + TTL + TURN));
     starts.fold(died, Instant::max) + TTL
 }
 

@@ -4,11 +4,13 @@ import { h, inNamespace, table } from '../dom.js';
 import { Panel, stateMark } from '../panel.js';
 import { session } from '../session.js';
 import { clock, time } from '../words.js';
+import { checkTable, conditionTable, owned } from './checks.js';
 
 /**
  * An instance. One from Nomad servers has no node name and no health.
  * @typedef {{ ID: string, ServiceName: string, Namespace: string, NodeID: string, Address: string, Port: number,
- *   Tags: string[] | null, NodeName?: string, Status?: string, Reason?: string, Since?: number }} Instance
+ *   Tags: string[] | null, NodeName?: string, Status?: string, Reason?: string, Since?: number,
+ *   Checks?: import('./checks.js').Check[], Conditions?: import('./checks.js').Condition[] }} Instance
  */
 
 /** @type {Record<string, string>} */
@@ -18,7 +20,14 @@ const MARKS = { passing: 'good', draining: 'warn' };
 export const isNomad = () => Boolean(/** @type {{ FrontsNomad: boolean } | null} */ (session.relay)?.FrontsNomad);
 
 /** @param {Instance} one */
-export const addressOf = one => `${one.Address.includes(':') ? `[${one.Address}]` : one.Address}:${one.Port}`;
+export const addressOf = one => (one.Port ? `${one.Address.includes(':') ? `[${one.Address}]` : one.Address}:${one.Port}` : one.Address);
+
+/**
+ * Returns the checks of an instance without those of its node.
+ * @param {Instance} one
+ * @param {string} owner
+ */
+export const ownChecks = (one, owner) => owned(`${one.Namespace}/${one.ID}`, `${owner} ${addressOf(one)}`, one.Checks?.filter(check => !check.OfNode));
 
 /** @param {string[] | null} tags */
 export const tagList = tags => (tags?.length ? h('span', { class: 'tags' }, tags.map(tag => h('bdi', { class: 'tag' }, tag))) : '–');
@@ -65,13 +74,31 @@ export function nodeServices(id, signal) {
 	/** @type {Instance[]} */
 	let all = [];
 	const none = h('p', { class: 'quiet' });
-	const panel = new Panel({ signal, what: 'services', only: 'in namespaces where you have the permission read-job', draw }, list.el, none);
+	const checks = checkTable('Checks of services');
+	const panel = new Panel({ signal, what: 'services', only: 'in namespaces where you have the permission read-job', draw }, list.el, none, checks.el);
 	function draw() {
 		list.show(all);
+		checks.show(all.flatMap(one => ownChecks(one, one.ServiceName)));
 		list.el.hidden = !all.length;
 		none.hidden = all.length > 0;
 		none.textContent = panel.none('None.');
 	}
 	panel.watch(`/v1/holdfast/service-instances?namespace=*&node=${encodeURIComponent(id)}`, instances => { all = instances; }, { rest: 500 });
 	return h('section', { class: 'node-services' }, h('h2', null, 'Services'), panel.el);
+}
+
+/**
+ * Returns the section with the checks of a node itself and the conditions of its agent, which is empty without any.
+ * @param {string} id
+ * @param {AbortSignal} signal
+ */
+export function nodeHealth(id, signal) {
+	if (isNomad()) return '';
+	const [checks, conditions] = [checkTable('Checks of the node'), conditionTable()];
+	const panel = new Panel({ signal, what: 'checks' }, checks.el, conditions.el);
+	panel.watch(`/v1/holdfast/node-checks/${encodeURIComponent(id)}`, health => {
+		checks.show(owned(id, 'this node', health.Checks));
+		conditions.show(owned(id, 'this node', health.Conditions));
+	}, { rest: 500 });
+	return h('section', null, panel.el);
 }

@@ -5,7 +5,8 @@ import { matching } from '../list.js';
 import { Panel, stateMark } from '../panel.js';
 import { session, spaced } from '../session.js';
 import { count, plural } from '../words.js';
-import { addressOf, instanceTable, isNomad, serviceLink, tagList } from './instances.js';
+import { checkTable, conditionTable, owned } from './checks.js';
+import { addressOf, instanceTable, isNomad, ownChecks, serviceLink, tagList } from './instances.js';
 
 /**
  * @typedef {import('./instances.js').Instance} Instance
@@ -89,7 +90,16 @@ function oneService(view) {
 	const [name] = view.parts;
 	const list = instanceTable('Instances', 'Node', one => h('a', { href: `/ui/clients/${encodeURIComponent(one.NodeID)}` }, one.NodeName || one.NodeID.slice(0, 8)));
 	view.root.append(crumbs('/ui/services', 'Services'), h('div', { class: 'title' }, h('h1', null, name)));
-	const follow = searchable(view, list, {
+	const [checks, conditions] = [checkTable('Checks'), conditionTable()];
+	/** @param {Instance[]} rows */
+	function show(rows) {
+		const nodes = [...new Map(rows.map(one => [one.NodeID, one])).values()];
+		const ofNodes = nodes.flatMap(one => owned(one.NodeID, `node ${one.NodeName}`, one.Checks?.filter(check => check.OfNode)));
+		list.show(rows);
+		checks.show([...ofNodes, ...rows.flatMap(one => ownChecks(one, one.NodeName ?? ''))]);
+		conditions.show(nodes.flatMap(one => owned(one.NodeID, `node ${one.NodeName}`, one.Conditions)));
+	}
+	const follow = searchable(view, { el: h('div', null, list.el, conditions.el, checks.el), show }, {
 		noun: 'instance',
 		placeholder: 'Node, address, status or tag',
 		empty: `The namespace ${session.namespace} has no service of this name.`,

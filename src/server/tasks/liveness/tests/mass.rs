@@ -127,10 +127,25 @@ fn old_primary_does_not_return_when_its_successor_fails() {
 }
 
 #[test]
+fn old_primary_yields_to_its_tag_in_another_case() {
+    let mut fleet = Fleet::of(&["db primary", "web", "web", "db replica"]);
+    assert_eq!(fleet.hear("d", 10.0), "abcd");
+    fleet.publish('d', "db Primary", None);
+    assert_eq!(fleet.hear("d", 1.0), "bcd");
+}
+
+#[test]
 fn old_primary_is_not_kept_beside_a_successor_that_falls_silent_with_it() {
     let mut fleet = Fleet::of(&["db primary", "db replica", "web"]);
     fleet.publish('b', "db primary", None);
     assert_eq!(fleet.hear("", 10.0), "bc");
+}
+
+#[test]
+fn instances_that_are_written_just_before_they_fall_silent_do_not_drop_each_other() {
+    let mut fleet = Fleet::of(&["web v1", "web v1", "db"]);
+    ['a', 'b'].into_iter().for_each(|agent| fleet.publish(agent, "web v1", None));
+    assert!(fleet.hear("", 10.0).contains('b'));
 }
 
 #[test]

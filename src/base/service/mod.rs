@@ -1,26 +1,35 @@
 //! The description of a service and its check, and the limits that both the configuration and the servers enforce.
 
+mod definition;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub(crate) use self::definition::{CheckDefinition, CheckKind, CheckStatus, Definition, Program, SavedResult, Source};
 use super::host::Host;
 
 /// Maximum number of instances that one node publishes.
 pub(crate) const SERVICES_PER_NODE_MAX: usize = 256;
 /// Maximum length of the reason why a check fails, in bytes.
 pub(crate) const REASON_BYTES_MAX: usize = 256;
+/// Maximum length of a check's output, in bytes.
+pub(crate) const OUTPUT_BYTES_MAX: usize = 512;
+/// Maximum number of checks of an instance or of the node itself, and of all checks in a node's configuration.
+pub(crate) const CHECKS_PER_OWNER_MAX: usize = 16;
+pub(crate) const CONFIGURED_CHECKS_MAX: usize = 3 * SERVICES_PER_NODE_MAX;
 const NAME_BYTES_MAX: usize = 63;
-const ID_BYTES_MAX: usize = 256;
+/// Maximum length of the ID of an instance, and of the ID and the name of a check, in bytes.
+pub(crate) const ID_BYTES_MAX: usize = 256;
 const META_PAIRS_MAX: usize = 64;
 const TAGS_MAX: usize = 64;
 const TAG_BYTES_MAX: usize = 1024;
 /// Maximum size of all tags of an instance, which keeps a node's instances within one log entry.
 const ALL_TAGS_BYTES_MAX: usize = 4096;
 
-/// A service that runs on this machine.
+/// A service that runs on this machine and has at most one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Service {
@@ -38,14 +47,7 @@ pub struct Service {
     pub check: Option<Check>,
 }
 
-impl Service {
-    /// Returns the values that tell the instance from the others on its node.
-    pub(crate) fn identity(&self) -> (&str, &str, Option<IpAddr>, u16) {
-        (&self.namespace, &self.name, self.address, self.port)
-    }
-}
-
-/// An operator's order to keep an instance of this machine unlisted, whatever its check says.
+/// An operator's order to keep an instance of this machine unlisted, whatever its checks say.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub struct Maintenance {
@@ -58,7 +60,7 @@ pub struct Maintenance {
 
 impl Maintenance {
     /// Whether the order applies to a service. The address does not count, because that of a machine may change.
-    pub(crate) fn covers(&self, service: &Service) -> bool {
+    pub(crate) fn covers(&self, service: &Definition) -> bool {
         (&self.namespace, &self.name, self.port) == (&service.namespace, &service.name, service.port)
     }
 }

@@ -1,0 +1,424 @@
+//! The queue of changes to this machine's instances: programs' registrations and checks, and operators' maintenances.
+//!
+//! A change is authorized, then saved, then takes effect, and is answered once the servers have it. One file is saved at
+//! a time, with all changes that wait for it. Only the status of a TTL check takes effect before it is saved, so that a
+//! failing disk keeps no failed instance listed.
+
+mod edits;
+mod lists;
+mod orders;
+mod program;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::Level;
+
+use crate::base::health::Condition;
+use crate::base::id::CallId;
+use crate::base::service::{Definition, Maintenance, SERVICES_PER_NODE_MAX, parse_address};
+use crate::base::time::Instant;
+use crate::wire::body::node_agent::MaintenanceRequest;
+use crate::wire::body::registration::{AgentServiceRequest, Registration, ServiceRights};
+use crate::wire::class::with_status;
+
+pub(crate) use self::program::Peer;
+use self::program::ProgramCall;
+use super::formats::registration_of;
+use super::io::{NodeOutput, Registrations};
+use super::machine::Agent;
+use super::step::{Action, Step};
+
+/// Maximum number of calls that wait for the servers' verdict, of programs' calls, and of operators' calls.
+const ASKING_MAX: usize = 2 * SERVICES_PER_NODE_MAX;
+const PROGRAM_CALLS_MAX: usize = 2 * ASKING_MAX;
+const ORDER_CALLS_MAX: usize = SERVICES_PER_NODE_MAX;
+/// Time allowed until a program's change is saved, and then for its publication.
+const PROGRAM_LIMIT: Duration = Duration::from_secs(10);
+const PUBLICATION_WAIT: Duration = Duration::from_secs(1);
+/// Time allowed until an operator's change is published.
+const ORDER_LIMIT: Duration = Duration::from_secs(8);
+/// Pause after a failed save of the registrations, unless a caller asks for another.
+const SAVE_RETRY: Duration = Duration::from_secs(5);
+
+const STOPPED: &str = "the node agent is stopping or being upgraded; try again";
+const BUSY: &str = "too many requests wait at the node agent; try again";
+
+/// The next step of a program's call, which the relay takes.
+#[derive(Debug, PartialEq)]
+pub(crate) enum CallStep {
+    /// Send this question to a server in the caller's name, and pass the answer to [`Changes::on_rights`].
+    Ask(Box<AgentServiceRequest>),
+    /// Answer with this JSON, which may be empty, or this error. A call with an accessor is audited.
+    Answer(Result<Vec<u8>, String>, Option<String>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Queued,
+    Asking,
+    Resolving,
+    /// A TTL check has changed, and the next save will store that.
+    Unsaved,
+    Saving,
+    Publishing,
+    Done,
+}
+
+enum Change {
+    Program(Box<ProgramCall>),
+    /// An operator's request, whose permission a server has checked, with the ticket for [`Action::AnswerOrder`].
+    Order(u64, Box<MaintenanceRequest>),
+}
+
+struct Call {
+    change: Change,
+    stage: Stage,
+    deadline: Instant,
+    error: Option<String>,
+}
+
+impl Call {
+    fn fail(&mut self, text: impl Into<String>) {
+        (self.stage, self.error) = (Stage::Done, Some(text.into()));
+    }
+
+    /// Fails the call for a cause that may pass.
+    fn give_up(&mut self, text: &str) {
+        self.fail(if self.program().is_some() { text.to_owned() } else { with_status(503, text) });
+    }
+
+    fn program(&self) -> Option<&ProgramCall> {
+        if let Change::Program(program) = &self.change { Some(program) } else { None }
+    }
+
+    fn on_overdue(&mut self) {
+        match self.stage {
+            // A program would take an error for a refusal, and its change will be published.
+            Stage::Publishing if self.program().is_some() => self.stage = Stage::Done,
+            Stage::Publishing => {
+                self.give_up("the node has saved the change, but could not publish it yet; see the log of its relay");
+            }
+            Stage::Asking => self.give_up("no server has answered the question about the token; nothing was changed"),
+            Stage::Resolving => self.give_up("Address: the host name was not resolved in time"),
+            Stage::Queued => self.give_up("the node's disk is slow, and nothing was changed; try again"),
+            Stage::Unsaved | Stage::Saving => self.give_up("the node's disk is slow; the change may yet be saved"),
+            Stage::Done => {}
+        }
+    }
+}
+
+/// The next contents of the file of registrations.
+struct Draft {
+    all: Vec<Arc<Definition>>,
+    /// IDs of the instances whose check has been registered again.
+    renewed: Vec<String>,
+}
+
+/// The contents that are being saved. They may outlast their calls.
+enum Save {
+    Registrations(Draft),
+    /// The orders, and the lines for the log.
+    Orders(Vec<Maintenance>, Vec<String>),
+}
+
+/// The calls in order of arrival, and the work on the files.
+#[derive(Default)]
+pub(crate) struct Changes {
+    calls: Vec<Call>,
+    steps: VecDeque<(CallId, CallStep)>,
+    saving: Option<Save>,
+    /// Time at which the last save of the registrations failed.
+    failed_at: Option<Instant>,
+    has_started: bool,
+    /// The host names that are being resolved, and the addresses that have yet to be saved. `None` is the node's.
+    resolving: BTreeSet<String>,
+    resolved: BTreeMap<String, Option<IpAddr>>,
+}
+
+impl fmt::Debug for Changes {
+    // Requests contain tokens.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Changes").finish_non_exhaustive()
+    }
+}
+
+fn host_of(definition: &Definition) -> &str {
+    definition.program().map_or("", |program| &program.host)
+}
+
+impl Changes {
+    /// Returns the next step of a program's call. Drain the steps after every event of the agent.
+    pub(crate) fn poll_step(&mut self) -> Option<(CallId, CallStep)> {
+        self.steps.pop_front()
+    }
+
+    /// Returns the time at which to call [`Changes::advance`].
+    pub(crate) fn due(&self, agent: Option<&Agent>) -> Option<Instant> {
+        self.calls.iter().map(|call| call.deadline).chain(agent.and_then(|agent| self.save_at(agent))).min()
+    }
+
+    /// Returns the time at which to save a change that no caller has asked for.
+    fn save_at(&self, agent: &Agent) -> Option<Instant> {
+        let at = match self.failed_at {
+            Some(failed_at) => Some(failed_at + SAVE_RETRY),
+            None if self.resolved.is_empty() => agent.checks().outdated_at(),
+            None => Some(Instant::ZERO),
+        };
+        at.filter(|_| self.saving.is_none())
+    }
+
+    fn enqueue(&mut self, change: Change, deadline: Instant, refusal: Option<String>) {
+        let stage = if refusal.is_some() { Stage::Done } else { Stage::Queued };
+        self.calls.push(Call { change, stage, deadline, error: refusal });
+    }
+
+    /// Queues a program's call. Call [`Changes::advance`] next.
+    pub(crate) fn on_call(&mut self, now: Instant, id: CallId, request: AgentServiceRequest, peer: Peer) {
+        let refusal = (self.calls.len() >= PROGRAM_CALLS_MAX).then(|| BUSY.to_owned());
+        self.enqueue(Change::Program(Box::new(ProgramCall::new(id, request, peer))), now + PROGRAM_LIMIT, refusal);
+    }
+
+    /// Queues an operator's call. Call [`Changes::advance`] next.
+    pub(crate) fn on_order(&mut self, now: Instant, ticket: u64, mut request: MaintenanceRequest) {
+        if request.query.namespace.is_empty() {
+            request.query.namespace = "default".to_owned();
+        }
+        let is_full = self.calls.iter().filter(|call| call.program().is_none()).count() >= ORDER_CALLS_MAX;
+        let refusal = is_full.then(|| with_status(429, "too many changes of maintenance wait on the node"));
+        self.enqueue(Change::Order(ticket, Box::new(request)), now + ORDER_LIMIT, refusal);
+    }
+
+    fn position(&self, id: CallId) -> Option<usize> {
+        self.calls.iter().position(|call| call.program().is_some_and(|program| program.id == id))
+    }
+
+    /// Drops a program's call. Returns its accessor for the audit if its change may still take effect.
+    pub(crate) fn forget(&mut self, id: CallId) -> Option<String> {
+        let at = self.position(id)?;
+        let call = self.calls.remove(at);
+        let may_apply = matches!(call.stage, Stage::Unsaved | Stage::Saving | Stage::Publishing);
+        call.program()?.accessor.clone().filter(|_| may_apply)
+    }
+
+    /// Handles the answer to a [`CallStep::Ask`].
+    pub(crate) fn on_rights(&mut self, id: CallId, rights: ServiceRights) {
+        if let Some(Call { change: Change::Program(program), stage, .. }) =
+            self.position(id).map(|at| &mut self.calls[at])
+        {
+            (program.rights, *stage) = (Some(rights), Stage::Queued);
+        }
+    }
+
+    /// Handles the address of a host name. After a failure, stored instances keep their previous address.
+    pub(crate) fn on_resolved(&mut self, step: &mut Step<'_>, host: &str, result: Result<IpAddr, String>) {
+        self.resolving.remove(host);
+        let result = result.and_then(|address| parse_address(&address.to_string()));
+        let result = result.map(|address| Some(address).filter(|address| !address.is_loopback()));
+        let result = result.map_err(|why| format!("the Address {host:?} of a service cannot be resolved: {why}"));
+        for call in self.calls.iter_mut().filter(|call| call.stage == Stage::Resolving) {
+            match (&mut call.change, &result) {
+                (Change::Program(program), _) if program.request.registration.host != host => {}
+                (Change::Program(program), Ok(address)) => {
+                    program.request.registration.address = address.map(|it| it.to_string()).unwrap_or_default();
+                    (program.is_resolved, call.stage) = (true, Stage::Queued);
+                }
+                (_, Err(text)) => call.fail(text),
+                (Change::Order(..), Ok(_)) => {}
+            }
+        }
+        match result {
+            Ok(address) => _ = self.resolved.insert(host.to_owned(), address),
+            Err(text) => step.log(Level::Warn, text),
+        }
+    }
+
+    /// Handles the end of a save, whose changes then take effect.
+    pub(crate) fn on_saved(&mut self, step: &mut Step<'_>, agent: Option<&mut Agent>, result: Result<(), String>) {
+        let Some((save, agent)) = self.saving.take().zip(agent) else { return };
+        let (now, saved) = (step.now, self.calls.iter_mut().filter(|call| call.stage == Stage::Saving));
+        if let Err(why) = result {
+            let (what, is_news) = match save {
+                Save::Registrations(_) => ("its registered services", self.failed_at.replace(now).is_none()),
+                Save::Orders(..) => ("the change of maintenance", true),
+            };
+            let text = format!("the node cannot save {what}: {why}");
+            saved.for_each(|call| call.give_up(&text));
+            if is_news {
+                step.log(Level::Error, text);
+            }
+            return;
+        }
+        for call in saved {
+            call.stage = Stage::Publishing;
+            if call.program().is_some() {
+                call.deadline = now + PUBLICATION_WAIT;
+            }
+        }
+        match save {
+            Save::Registrations(draft) => self.adopt(step, agent, &draft),
+            Save::Orders(orders, lines) => {
+                lines.into_iter().for_each(|line| step.log(Level::Info, line));
+                agent.change_checks(now, |checks| {
+                    checks.orders = orders;
+                    true
+                });
+            }
+        }
+    }
+
+    fn adopt(&mut self, step: &mut Step<'_>, agent: &mut Agent, Draft { all, renewed }: &Draft) {
+        self.failed_at = None;
+        self.resolved.retain(|host, address| all.iter().any(|one| host_of(one) == host && one.address != *address));
+        let before: Vec<_> = agent.checks().registered().cloned().collect();
+        for (these, others, verb) in [(&before, all, "deregistered"), (all, &before, "registered")] {
+            for one in these.iter().filter(|one| others.iter().all(|it| it.registered_id() != one.registered_id())) {
+                let id = one.registered_id().unwrap_or_default();
+                step.log(Level::Info, format!("service {verb}: service={} id={id:?} port={}", one.name, one.port));
+            }
+        }
+        agent.change_checks(step.now, |checks| {
+            checks.register(step, all, renewed);
+            *all != before
+        });
+    }
+
+    /// Does the work that is possible after an event, and answers the calls that are done or overdue.
+    pub(crate) fn advance(&mut self, step: &mut Step<'_>, mut agent: Option<&mut Agent>) {
+        if let Some(agent) = agent.as_deref_mut() {
+            if !std::mem::replace(&mut self.has_started, true) {
+                for host in agent.checks().registered().map(|one| host_of(one)).filter(|host| !host.is_empty()) {
+                    resolve(&mut self.resolving, step, host);
+                }
+            }
+            let is_due = self.save_at(agent).is_some_and(|at| at <= step.now);
+            if is_due || self.calls.iter().any(|call| matches!(call.stage, Stage::Queued | Stage::Unsaved)) {
+                self.run_queued(step, agent, is_due);
+            }
+        }
+        let agent = agent.as_deref();
+        for call in &mut self.calls {
+            match (call.stage, agent) {
+                (Stage::Done, _) => {}
+                (Stage::Publishing, Some(agent)) if agent.is_published() => call.stage = Stage::Done,
+                (Stage::Publishing, None) => call.on_overdue(),
+                (_, None) => call.give_up(STOPPED),
+                _ if call.deadline <= step.now => call.on_overdue(),
+                _ => {}
+            }
+        }
+        for Call { change, error, .. } in self.calls.extract_if(.., |call| call.stage == Stage::Done) {
+            match change {
+                Change::Program(program) => {
+                    let error = error.or_else(|| program.obstacle(agent?));
+                    let ProgramCall { id, json, accessor, .. } = *program;
+                    self.steps.push_back((id, CallStep::Answer(error.map_or(Ok(json), Err), accessor)));
+                }
+                Change::Order(ticket, request) => {
+                    let error = error.or_else(|| orders::obstacle(agent?, &request));
+                    step.actions.push(Action::AnswerOrder { ticket, error });
+                }
+            }
+        }
+    }
+
+    /// Begins the next save, for the file whose changes have waited longest.
+    fn run_queued(&mut self, step: &mut Step<'_>, agent: &mut Agent, is_due: bool) {
+        // TTL checks are set first, so that the draft has their status.
+        self.advance_programs(step, agent, None);
+        let mut waiting = self.calls.iter().filter(|call| matches!(call.stage, Stage::Queued | Stage::Unsaved));
+        if waiting.next().is_some_and(|first| first.program().is_none()) {
+            self.save_orders(step, agent);
+        }
+        self.save_registrations(step, agent, is_due);
+        self.save_orders(step, agent);
+    }
+
+    fn save_orders(&mut self, step: &mut Step<'_>, agent: &Agent) {
+        if self.saving.is_some() {
+            return;
+        }
+        let (mut all, mut lines) = (None::<Vec<Maintenance>>, Vec::new());
+        for call in self.calls.iter_mut().filter(|call| call.stage == Stage::Queued) {
+            let Change::Order(_, request) = &call.change else { continue };
+            match orders::changed(all.as_ref().unwrap_or(&agent.checks().orders), agent.instances(), request) {
+                Ok(changed) => {
+                    lines.push(orders::log_line(request));
+                    (all, call.stage) = (Some(changed), Stage::Saving);
+                }
+                Err(text) => call.fail(text),
+            }
+        }
+        if let Some(all) = all {
+            step.actions.push(Action::Io(NodeOutput::SaveMaintenance(agent.setup().id.clone(), all.clone())));
+            self.saving = Some(Save::Orders(all, lines));
+        }
+    }
+
+    fn save_registrations(&mut self, step: &mut Step<'_>, agent: &mut Agent, is_due: bool) {
+        if self.saving.is_some() {
+            return;
+        }
+        let mut draft = Draft { all: agent.checks().to_save(step.now), renewed: Vec::new() };
+        for one in &mut draft.all {
+            if let Some(address) = self.resolved.get(host_of(one)) {
+                Arc::make_mut(one).address = *address;
+            }
+        }
+        self.advance_programs(step, agent, Some(&mut draft));
+        self.calls.iter_mut().filter(|call| call.stage == Stage::Unsaved).for_each(|call| call.stage = Stage::Saving);
+        if !is_due && self.calls.iter().all(|call| call.stage != Stage::Saving) {
+            return;
+        }
+        // After a failure, the contents of the file are unknown.
+        if self.failed_at.is_none() && draft.all.iter().eq(agent.checks().registered()) {
+            self.saving = Some(Save::Registrations(draft));
+            return self.on_saved(step, Some(agent), Ok(()));
+        }
+        let all = Registrations(draft.all.iter().filter_map(|one| registration_of(one)).map(Arc::new).collect());
+        step.actions.push(Action::Io(NodeOutput::SaveRegistrations(agent.setup().id.clone(), all)));
+        self.saving = Some(Save::Registrations(draft));
+    }
+
+    fn advance_programs(&mut self, step: &mut Step<'_>, agent: &mut Agent, mut draft: Option<&mut Draft>) {
+        let may_ask = self.calls.iter().filter(|call| call.stage == Stage::Asking).count() < ASKING_MAX;
+        for call in self.calls.iter_mut().filter(|call| call.stage == Stage::Queued) {
+            let Change::Program(program) = &mut call.change else { continue };
+            let stage = program.advance(step, agent, draft.as_deref_mut()).and_then(|stage| {
+                match stage {
+                    Stage::Asking if !may_ask => return Err(BUSY.to_owned()),
+                    Stage::Resolving if self.resolving.len() >= SERVICES_PER_NODE_MAX => return Err(BUSY.to_owned()),
+                    Stage::Asking => {
+                        let registration = Registration::default();
+                        let question = AgentServiceRequest { registration, ..program.request.clone() };
+                        self.steps.push_back((program.id, CallStep::Ask(Box::new(question))));
+                    }
+                    Stage::Resolving => resolve(&mut self.resolving, step, &program.request.registration.host),
+                    _ => {}
+                }
+                Ok(stage)
+            });
+            match stage {
+                Ok(stage) => call.stage = stage,
+                Err(text) => call.fail(text),
+            }
+        }
+    }
+
+    /// Returns the condition while the file of registrations cannot be written.
+    pub(crate) fn fault(&self) -> Option<Condition> {
+        let remedy = "see the log for the error, and check the space and permissions of node.state_dir";
+        self.failed_at.map(|_| Condition::degraded("registrations_unsaved", "services cannot be registered", remedy))
+    }
+}
+
+fn resolve(resolving: &mut BTreeSet<String>, step: &mut Step<'_>, host: &str) {
+    if resolving.insert(host.to_owned()) {
+        step.actions.push(Action::Io(NodeOutput::Resolve(host.to_owned())));
+    }
+}

@@ -1,0 +1,243 @@
+//! Tests of the queue of changes with a disk and a clock that the test controls. No server takes the publications.
+
+use super::program::NOT_LOCAL;
+use super::*;
+use crate::agent::checks::Checks;
+use crate::agent::tests::setup;
+use crate::base::rng::Rng;
+use crate::base::service::CheckStatus;
+use crate::base::time::WallTime;
+use crate::wire::body::registration::{RegisteredCheck, action};
+
+struct Rig {
+    changes: Changes,
+    agent: Agent,
+    now: Instant,
+    peer: Peer,
+    disk: Result<(), String>,
+    saves: usize,
+    questions: usize,
+    has_leader: bool,
+    /// The saved registrations, with the renewals as a start merges them in.
+    file: Registrations,
+    /// The error of each operator's call that has been answered.
+    answers: Vec<Option<String>>,
+}
+
+impl Rig {
+    fn new() -> Rig {
+        let (now, peer) = (Instant::ZERO, Peer { is_loopback: true, has_acls: false });
+        let agent = Agent::new(now, Default::default(), Arc::new(setup()), Checks::default());
+        Rig {
+            changes: Changes::default(),
+            agent,
+            now,
+            peer,
+            disk: Ok(()),
+            saves: 0,
+            questions: 0,
+            has_leader: true,
+            file: Registrations::default(),
+            answers: Vec::new(),
+        }
+    }
+
+    fn run(&mut self, seconds: u64) {
+        let mut rng = Rng::from_seed(1);
+        for _ in 0..seconds * 2 {
+            self.now += Duration::from_millis(500);
+            let mut step = Step { now: self.now, wall: self.wall(), rng: &mut rng, actions: Vec::new() };
+            self.agent.on_due(&mut step, self.has_leader);
+            self.changes.advance(&mut step, Some(&mut self.agent));
+            let mut saves = 0;
+            for action in std::mem::take(&mut step.actions) {
+                match action {
+                    Action::Io(NodeOutput::SaveRegistrations(_, all)) => {
+                        saves += 1;
+                        self.file = if self.disk.is_ok() { all } else { self.file.clone() };
+                    }
+                    Action::Io(NodeOutput::SaveMaintenance(..)) => saves += 1,
+                    Action::Io(NodeOutput::SaveRenewals(times)) => self.file = self.file.clone().with_renewals(&times),
+                    Action::AnswerOrder { error, .. } => self.answers.push(error),
+                    _ => {}
+                }
+            }
+            assert!(saves <= 1, "two files are saved at once");
+            if saves == 1 {
+                self.saves += 1;
+                self.changes.on_saved(&mut step, Some(&mut self.agent), self.disk.clone());
+            }
+        }
+    }
+
+    fn wall(&self) -> WallTime {
+        WallTime::from_unix_nanos(1_000_000_000_000 + self.now.as_nanos() as i64)
+    }
+
+    /// Kills the agent, and starts it again after so many seconds.
+    fn restart_after(&mut self, seconds: u64) {
+        self.now += Duration::from_secs(seconds);
+        let checks = Checks::resume(self.now, self.wall(), &self.file);
+        self.agent = Agent::new(self.now, Default::default(), Arc::new(setup()), checks);
+        self.changes = Changes::default();
+    }
+
+    fn call(&mut self, request: AgentServiceRequest) -> Result<Vec<u8>, String> {
+        self.changes.on_call(self.now, CallId(1), request, self.peer);
+        loop {
+            self.run(1);
+            match self.changes.poll_step() {
+                Some((_, CallStep::Answer(result, _))) => return result,
+                Some((id, CallStep::Ask(question))) => {
+                    self.questions += 1;
+                    self.changes.on_rights(
+                        id,
+                        ServiceRights { writable: question.names, takes_no_port: true, ..Default::default() },
+                    );
+                }
+                None => {}
+            }
+        }
+    }
+
+    fn health(&self) -> Option<CheckStatus> {
+        self.agent.instances().get(1).and_then(|instance| instance.checks[0].status)
+    }
+}
+
+fn register() -> AgentServiceRequest {
+    let check =
+        RegisteredCheck { id: "c".into(), ttl_millis: 10_000, remove_after_millis: 60_000, ..Default::default() };
+    let registration = Registration { id: "v".into(), name: "vault".into(), check: Some(check), ..Default::default() };
+    AgentServiceRequest { action: action::REGISTER.into(), id: "v".into(), registration, ..Default::default() }
+}
+
+fn set(passes: bool) -> AgentServiceRequest {
+    let status = if passes { "passing" } else { "critical" }.to_owned();
+    AgentServiceRequest { action: action::SET_CHECK.into(), id: "c".into(), status, ..Default::default() }
+}
+
+#[test]
+fn renewals_cost_nothing_and_a_long_failure_removes_the_instance() {
+    let mut rig = Rig::new();
+    rig.call(register()).unwrap();
+    assert_eq!(rig.health(), Some(CheckStatus::Critical));
+    for request in [set(true), set(true), register(), set(true)] {
+        rig.call(request).unwrap();
+        rig.run(7);
+        assert_eq!((rig.health(), rig.saves, rig.questions), (Some(CheckStatus::Passing), 2, 1));
+    }
+    rig.has_leader = false;
+    rig.run(200);
+    rig.has_leader = true;
+    rig.run(59);
+    assert_eq!((rig.health(), rig.saves), (Some(CheckStatus::Critical), 3));
+    rig.run(2);
+    assert_eq!((rig.health(), rig.changes.due(Some(&rig.agent))), (None, None));
+}
+
+#[test]
+fn a_full_disk_refuses_changes_but_keeps_no_failed_instance_passing() {
+    let mut rig = Rig::new();
+    rig.call(register()).unwrap();
+    rig.call(set(true)).unwrap();
+    rig.disk = Err("full".into());
+    for request in [AgentServiceRequest { action: action::DEREGISTER.into(), ..register() }, set(false)] {
+        assert!(rig.call(request).unwrap_err().ends_with("full") && rig.changes.fault().is_some());
+    }
+    assert_eq!(rig.health(), Some(CheckStatus::Critical));
+    rig.disk = Ok(());
+    rig.run(6);
+    assert_eq!((rig.changes.fault(), rig.file.0[0].check.as_ref().unwrap().is_passing), (None, false));
+}
+
+#[test]
+fn without_acls_only_local_callers_write() {
+    let mut rig = Rig::new();
+    rig.call(register()).unwrap();
+    rig.peer.is_loopback = false;
+    for request in [register(), set(true)] {
+        assert_eq!(rig.call(request), Err(with_status(403, NOT_LOCAL)));
+    }
+    rig.peer.has_acls = true;
+    assert!(rig.call(register()).is_err(), "a remote caller without a token was taken for the owner");
+}
+
+#[test]
+fn an_oversized_token_is_not_stored() {
+    let (mut rig, mut request) = (Rig::new(), register());
+    request.query.auth_token = "x".repeat(1025);
+    assert!(rig.call(request).unwrap_err().contains("a token has at most"));
+    assert_eq!(rig.saves, 0);
+}
+
+#[test]
+fn a_ttl_that_ran_out_while_the_agent_was_not_running_is_critical() {
+    for (seconds, status) in [(1, CheckStatus::Passing), (8, CheckStatus::Passing), (10, CheckStatus::Critical)] {
+        let mut rig = Rig::new();
+        rig.call(register()).unwrap();
+        for _ in 0..30 {
+            rig.call(set(true)).unwrap();
+        }
+        rig.restart_after(seconds);
+        rig.run(1);
+        assert_eq!(rig.health(), Some(status), "after {seconds} s");
+        rig.run(8);
+        assert_eq!(rig.health(), Some(status), "the program may have missed a renewal");
+    }
+}
+
+#[test]
+fn repeated_restarts_and_a_reboot_do_not_prolong_a_ttl() {
+    for is_reboot in [false, true] {
+        let mut rig = Rig::new();
+        rig.call(register()).unwrap();
+        rig.call(set(true)).unwrap();
+        rig.restart_after(4);
+        if is_reboot {
+            rig.agent.change_checks(rig.now, |checks| {
+                checks.revert_ttls(rig.now);
+                true
+            });
+        }
+        rig.run(2);
+        assert_eq!(rig.health(), Some(CheckStatus::Passing));
+        rig.run(3);
+        if !is_reboot {
+            rig.restart_after(0);
+        }
+        rig.run(1);
+        assert_eq!(rig.health(), Some(CheckStatus::Critical), "{is_reboot}");
+    }
+}
+
+#[test]
+fn a_warning_survives_a_restart_and_expires_like_a_pass() {
+    let mut rig = Rig::new();
+    rig.call(register()).unwrap();
+    rig.call(AgentServiceRequest { status: "warning".into(), note: "slow".into(), ..set(true) }).unwrap();
+    for (status, output) in [(CheckStatus::Warning, "slow"), (CheckStatus::Critical, "the TTL has expired")] {
+        rig.restart_after(1);
+        rig.run(1);
+        let check = &rig.agent.instances()[1].checks[0];
+        assert_eq!((check.status, check.record(true).output), (Some(status), output));
+        rig.run(10);
+    }
+}
+
+#[test]
+fn changes_of_operators_and_programs_take_turns() {
+    let mut rig = Rig::new();
+    for (ticket, name) in [(1, "web"), (2, "none")] {
+        let request = MaintenanceRequest { service_name: name.into(), enable: true, ..Default::default() };
+        rig.changes.on_order(rig.now, ticket, request);
+    }
+    rig.call(register()).unwrap();
+    assert_eq!((rig.agent.checks().orders.len(), rig.saves), (1, 2));
+    rig.run(8);
+    let answers: Vec<&str> = rig.answers.iter().map(|error| error.as_deref().unwrap()).collect();
+    assert!(
+        matches!(answers[..], [a, b] if a.contains("no such service") && b.contains("could not publish")),
+        "{answers:?}"
+    );
+}

@@ -1,0 +1,247 @@
+//! The state of one check: its status, its output, and the time of its next probe or of its TTL's end.
+
+use std::time::Duration;
+
+use crate::agent::io::NodeOutput;
+use crate::agent::step::{Action, Step};
+use crate::base::service::{Check, CheckDefinition, CheckKind, CheckStatus, Probe, SavedResult};
+use crate::base::time::{Instant, WallTime, format_duration};
+use crate::config::node::url::CheckUrl;
+use crate::wire::entry::check::{CheckRecord, kind, printable_output};
+
+use super::schedule::Schedule;
+
+/// Time beyond its timeout after which a probe that the I/O layer has not answered counts as failed.
+const ANSWER_MARGIN: Duration = Duration::from_secs(10);
+
+pub(in crate::agent) const NOT_PASSED: &str = "the check has not passed yet";
+
+/// A check with its results so far.
+#[derive(Debug)]
+pub(crate) struct CheckState {
+    pub(in crate::agent) definition: CheckDefinition,
+    /// The kind and the target as the servers show them.
+    kind: &'static str,
+    target: String,
+    /// `None` while too few probes in a row have passed or failed.
+    pub(in crate::agent) status: Option<CheckStatus>,
+    output: String,
+    /// The output that is published, which may lag behind.
+    reported: String,
+    /// Consecutive failed probes.
+    failures: u32,
+    /// Consecutive passed probes.
+    successes: u32,
+    /// Ticket and deadline of the probe in progress.
+    probing: Option<(u64, Instant)>,
+    pub(super) schedule: Schedule,
+    /// The end of a TTL.
+    expires_at: Instant,
+    /// The end of a TTL by the last renewal of an earlier process, until this one has seen a renewal.
+    inherited_expiry: Option<Instant>,
+    /// The last renewal of a TTL, in milliseconds since the Unix epoch.
+    pub(super) renewed_at: i64,
+    /// The time from which a critical status counts towards the instance's removal.
+    pub(super) critical_since: Instant,
+}
+
+pub(in crate::agent) fn unix_millis(wall: WallTime) -> i64 {
+    wall.unix_nanos() / 1_000_000
+}
+
+/// Returns the kind and the target of a check. A URL loses its credentials and its query, which may be secret.
+fn describe(check: &CheckKind) -> (&'static str, String) {
+    match check {
+        CheckKind::Probe(Check { probe: Probe::Tcp(address), .. }) => (kind::TCP, address.clone()),
+        CheckKind::Probe(Check { probe: Probe::Http(url) | Probe::HttpWith(url, _), .. }) => {
+            (kind::HTTP, CheckUrl::parse(url).map(|url| url.without_secrets()).unwrap_or_default())
+        }
+        CheckKind::Ttl(ttl) => (kind::TTL, format!("TTL {}", format_duration(*ttl))),
+        CheckKind::Maintenance(_) => (kind::MAINTENANCE, "program".to_owned()),
+    }
+}
+
+impl CheckState {
+    pub(super) fn new(now: Instant, definition: CheckDefinition) -> CheckState {
+        let (status, output) = match (&definition.kind, definition.saved.status) {
+            (CheckKind::Maintenance(reason), _) => (Some(CheckStatus::Critical), reason.as_str()),
+            (_, status @ Some(CheckStatus::Critical)) if definition.saved.output.is_empty() => (status, NOT_PASSED),
+            (_, status) => (status, definition.saved.output.as_str()),
+        };
+        let ((kind, target), output) = (describe(&definition.kind), printable_output(output));
+        CheckState {
+            kind,
+            target,
+            status,
+            reported: output.clone(),
+            output,
+            failures: 0,
+            successes: 0,
+            probing: None,
+            schedule: Schedule::new(definition.probe().map_or(Duration::ZERO, |check| check.interval)),
+            expires_at: now + definition.ttl().unwrap_or_default(),
+            inherited_expiry: None,
+            renewed_at: definition.saved.renewed_at,
+            critical_since: now,
+            definition,
+        }
+    }
+
+    /// Whether the results so far apply to `other` too.
+    pub(super) fn continues_as(&self, other: &CheckDefinition) -> bool {
+        self.definition.kind == other.kind || (self.definition.ttl().is_some() && other.ttl().is_some())
+    }
+
+    /// Returns the state under a definition that it [continues as](CheckState::continues_as).
+    pub(super) fn redefined(self, definition: CheckDefinition) -> CheckState {
+        CheckState { target: describe(&definition.kind).1, definition, ..self }
+    }
+
+    /// Takes the status of the check that a program has replaced with this one, so that the instance does not flap.
+    pub(super) fn succeed(&mut self, old: CheckState) {
+        (self.status, self.output) = match old.status {
+            None if self.definition.ttl().is_some() => (Some(CheckStatus::Critical), NOT_PASSED.to_owned()),
+            status => (status, old.output),
+        };
+        self.reported.clone_from(&self.output);
+    }
+
+    /// Forgets the results of a probe, after a start or a pause.
+    pub(super) fn recheck(&mut self, now: Instant) {
+        if self.definition.probe().is_some() {
+            let fresh = CheckState::new(now, self.definition.clone());
+            *self = CheckState { status: None, output: String::new(), reported: String::new(), ..fresh };
+        }
+    }
+
+    /// Continues a TTL that an earlier process has saved. One that has run out ends at once. Any other starts anew,
+    /// because its program may have tried to renew it during the restart.
+    pub(super) fn resume_ttl(&mut self, now: Instant, wall: WallTime) {
+        let Some(ttl) = self.definition.ttl() else { return };
+        // The age is unknown if version 0.1.1 has saved the check, or the clock was set back.
+        let age = u64::try_from(unix_millis(wall).saturating_sub(self.renewed_at)).ok().map(Duration::from_millis);
+        let age = age.filter(|_| self.renewed_at != 0);
+        self.inherited_expiry = Some(now + age.map_or(Duration::ZERO, |age| ttl.saturating_sub(age)));
+        if age >= Some(ttl) {
+            self.expires_at = now;
+        }
+    }
+
+    /// Takes back the new start that [`CheckState::resume_ttl`] has given a TTL, because the restart was not a quick one.
+    pub(super) fn revert_ttl(&mut self, now: Instant) {
+        if let Some(inherited) = self.inherited_expiry.take() {
+            self.expires_at = inherited.max(now);
+        }
+    }
+
+    /// Starts a TTL anew, or probes at once.
+    pub(super) fn renew(&mut self, step: &Step<'_>) {
+        self.expires_at = step.now + self.definition.ttl().unwrap_or_default();
+        (self.inherited_expiry, self.renewed_at) = (None, unix_millis(step.wall));
+        self.schedule.hasten(step.now);
+    }
+
+    /// Returns the time at which to call [`CheckState::on_due`].
+    pub(super) fn due(&self) -> Option<Instant> {
+        match self.definition.kind {
+            CheckKind::Probe(_) => Some(self.probing.map_or(self.schedule.next_at(), |(_, deadline)| deadline)),
+            CheckKind::Ttl(_) => (!self.is_critical()).then_some(self.expires_at),
+            CheckKind::Maintenance(_) => None,
+        }
+    }
+
+    pub(in crate::agent) fn is_critical(&self) -> bool {
+        self.status == Some(CheckStatus::Critical)
+    }
+
+    pub(super) fn awaits(&self, ticket: u64) -> bool {
+        self.probing.is_some_and(|(own, _)| own == ticket)
+    }
+
+    /// Delays the probes by the length of a stall, and gives one in progress time to report.
+    pub(super) fn postpone(&mut self, now: Instant, stall: Duration) {
+        self.schedule.postpone(now, stall);
+        if let Some((_, deadline)) = &mut self.probing {
+            *deadline = (*deadline).max(now + ANSWER_MARGIN);
+        }
+    }
+
+    /// Starts a probe, fails an overdue one, or ends a TTL. Returns whether to report the check at once.
+    pub(super) fn on_due(&mut self, step: &mut Step<'_>, last_ticket: &mut u64) -> bool {
+        match self.definition.probe() {
+            None => self.set(step.now, Some(CheckStatus::Critical), "the TTL has expired"),
+            Some(_) if self.probing.is_some() => self.on_probed(step, Err("the probe did not end in time")),
+            Some(&Check { ref probe, timeout, .. }) => {
+                *last_ticket += 1;
+                step.actions.push(Action::Io(NodeOutput::Probe {
+                    ticket: *last_ticket,
+                    probe: probe.clone(),
+                    timeout,
+                }));
+                self.probing = Some((*last_ticket, step.now + timeout + ANSWER_MARGIN));
+                self.schedule.on_started(step.now);
+                false
+            }
+        }
+    }
+
+    /// Records the result of the probe in progress. Returns whether to report the check at once.
+    pub(super) fn on_probed(&mut self, step: &mut Step<'_>, result: Result<(), &str>) -> bool {
+        self.probing = None;
+        self.schedule.on_ended(step.now);
+        step.actions.push(Action::CountProbe { passed: result.is_ok() });
+        self.failures = if result.is_ok() { 0 } else { self.failures.saturating_add(1) };
+        self.successes = if result.is_ok() { self.successes.saturating_add(1) } else { 0 };
+        let Some(&Check { failures, successes, .. }) = self.definition.probe() else { return false };
+        let passing = Some(CheckStatus::Passing);
+        match result {
+            Err(output) if self.failures >= failures => self.set(step.now, Some(CheckStatus::Critical), output),
+            _ if self.successes >= successes || self.status == passing => self.set(step.now, passing, ""),
+            Err(output) => self.set(step.now, self.status, output),
+            Ok(()) => {
+                self.set(step.now, self.status, &format!("the check has not yet passed {successes} times in a row"))
+            }
+        }
+    }
+
+    /// Sets the result. Returns whether to report it at once: it has another status, or is the first of all.
+    pub(super) fn set(&mut self, now: Instant, status: Option<CheckStatus>, output: &str) -> bool {
+        let has_changed = status != self.status;
+        if has_changed {
+            self.critical_since = now;
+        }
+        (self.status, self.output) = (status, printable_output(output));
+        has_changed || (status.is_none() && self.reported.is_empty())
+    }
+
+    /// Whether the check has an output that is worth a write.
+    pub(super) fn has_new_output(&self) -> bool {
+        self.status != Some(CheckStatus::Passing) && self.output != self.reported
+    }
+
+    /// Lets the next publication have the present output.
+    pub(super) fn release_output(&mut self) {
+        self.reported.clone_from(&self.output);
+    }
+
+    /// Returns the check with its last output, or with the one to publish. It has the default ID.
+    pub(in crate::agent) fn record(&self, is_published: bool) -> CheckRecord<'_> {
+        let output = if is_published && self.has_new_output() { &self.reported } else { &self.output };
+        let (name, kind, target, status) = (&*self.definition.name, self.kind, &*self.target, self.status);
+        CheckRecord { name, kind, target, status, output, ..CheckRecord::default() }
+    }
+
+    /// Returns the time at which the instance is removed if the check stays critical.
+    pub(super) fn removal_at(&self) -> Option<Instant> {
+        self.definition.remove_after.filter(|_| self.is_critical()).map(|after| self.critical_since + after)
+    }
+
+    /// Returns the result of a TTL check if it is not the saved one.
+    pub(super) fn unsaved(&self) -> Option<SavedResult> {
+        let (saved, status) = (&self.definition.saved, self.status);
+        let output =
+            if status == Some(CheckStatus::Passing) || self.reported == NOT_PASSED { "" } else { &self.reported };
+        let differs = self.definition.ttl().is_some() && (status, output) != (saved.status, &*saved.output);
+        differs.then(|| SavedResult { status, output: output.to_owned(), renewed_at: self.renewed_at })
+    }
+}

@@ -1,0 +1,139 @@
+//! Shows checks: in Consul's JSON, for the servers and for the agent alike, and in holdfast's own replies.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use crate::base::service::CheckStatus;
+use crate::state::State;
+use crate::state::service::{Instance, Status};
+use crate::wire::body::node_agent::{CheckedInstance, ShownCheck, ShownHealth};
+use crate::wire::entry::check::{CheckList, CheckRecord};
+use crate::wire::json::buffer::JsonBuffer;
+use crate::wire::msgpack::{Encoder, Fields};
+
+use super::catalog::push_tags;
+
+/// The instance to which a check belongs.
+#[derive(Clone, Copy)]
+pub(crate) struct Owner<'a> {
+    /// The ID that Consul's API shows.
+    pub(crate) id: &'a str,
+    pub(crate) service: &'a str,
+    pub(crate) tags: &'a [Arc<str>],
+}
+
+/// A check with its place.
+#[derive(Clone, Copy)]
+pub(crate) struct CheckRow<'a> {
+    /// The name of the node.
+    pub(crate) node: &'a str,
+    /// `None` for a check of the node.
+    pub(crate) owner: Option<Owner<'a>>,
+    pub(crate) record: CheckRecord<'a>,
+    /// The index of the last change, which only the servers know.
+    pub(crate) index: Option<u64>,
+}
+
+impl<'a> CheckRow<'a> {
+    fn of_instance(instance: &'a Instance, record: CheckRecord<'a>) -> CheckRow<'a> {
+        let owner = Owner { id: instance.consul_id(), service: &instance.spec.name.service, tags: &instance.spec.tags };
+        CheckRow { node: &instance.node.name, owner: Some(owner), record, index: Some(instance.modify_index) }
+    }
+
+    /// Returns the ID that the check was given, or the one that Consul would give it.
+    pub(crate) fn id(&self) -> Cow<'a, str> {
+        let CheckRecord { id, name, number, .. } = self.record;
+        match self.owner {
+            _ if !id.is_empty() => id.into(),
+            None => name.into(),
+            Some(owner) if self.record.is_maintenance() => ["_service_maintenance:", owner.id].concat().into(),
+            Some(owner) if number > 0 => format!("service:{}:{number}", owner.id).into(),
+            Some(owner) => ["service:", owner.id].concat().into(),
+        }
+    }
+
+    /// Like [`CheckRow::id`], for the name.
+    fn name(&self) -> Cow<'a, str> {
+        match self.owner.filter(|_| self.record.name.is_empty()) {
+            None => self.record.name.into(),
+            Some(_) if self.record.is_maintenance() => "Service Maintenance Mode".into(),
+            Some(owner) => ["Service '", owner.service, "' check"].concat().into(),
+        }
+    }
+
+    /// Returns the word for the status. A check without a result is critical.
+    pub(super) fn status(&self) -> &'static str {
+        self.record.status.unwrap_or(CheckStatus::Critical).as_str()
+    }
+
+    /// Writes the check in the JSON of Consul 1.7.3.
+    pub(super) fn push(&self, out: &mut JsonBuffer) {
+        let Owner { id, service, tags } = self.owner.unwrap_or(Owner { id: "", service: "", tags: &[] });
+        let (notes, output) =
+            if self.record.is_maintenance() { (self.record.output, "") } else { ("", self.record.output) };
+        out.raw("{\"Node\":").text(self.node.as_bytes()).raw(",\"CheckID\":").text(self.id().as_bytes());
+        out.raw(",\"Name\":").text(self.name().as_bytes()).raw(",\"Status\":").text(self.status().as_bytes());
+        out.raw(",\"Notes\":").text(notes.as_bytes()).raw(",\"Output\":").text(output.as_bytes());
+        out.raw(",\"ServiceID\":").text(id.as_bytes()).raw(",\"ServiceName\":").text(service.as_bytes());
+        push_tags(out.raw(",\"ServiceTags\":"), tags);
+        out.raw(",\"Type\":").text(self.record.kind.as_bytes());
+        if let Some(index) = self.index {
+            out.raw(",\"ModifyIndex\":").unsigned(index);
+        }
+        out.raw("}");
+    }
+
+    pub(crate) fn to_json(self) -> Value {
+        let mut out = JsonBuffer::for_value(&[]);
+        self.push(&mut out);
+        serde_json::from_slice(&out.into_bytes()).unwrap_or_default()
+    }
+
+    fn shown(self) -> ShownCheck {
+        let [kind, target, status, output] =
+            [self.record.kind, self.record.target, self.status(), self.record.output].map(str::to_owned);
+        let (id, name) = (self.id().into_owned(), self.name().into_owned());
+        ShownCheck { id, name, kind, target, status, output, is_of_node: self.owner.is_none() }
+    }
+}
+
+/// Returns the rows of a node's checks.
+pub(super) fn node_rows<'a>(node: &'a str, checks: &'a CheckList, index: u64) -> impl Iterator<Item = CheckRow<'a>> {
+    checks.iter().map(move |record| CheckRow { node, owner: None, record, index: Some(index) })
+}
+
+/// Returns the rows of an instance's own checks for Consul's API, of which there is at least one.
+///
+/// Clients judge an instance by these rows alone. So unless one is critical itself, they have the instance's reason, and
+/// are critical if it gets no traffic.
+pub(super) fn consul_rows(instance: &Instance, stands_in: bool) -> impl Iterator<Item = CheckRow<'_>> {
+    let (status, reason) = instance.health(stands_in);
+    let is_overruled = !reason.is_empty() && instance.checks.worst() != CheckStatus::Critical;
+    let placeholder = CheckRecord { status: Some(CheckStatus::Passing), ..CheckRecord::default() };
+    instance.checks.iter().chain(instance.checks.is_empty().then_some(placeholder)).map(move |mut record| {
+        if is_overruled {
+            record.output = reason;
+            record.status = if status == Status::Passing { record.status } else { Some(CheckStatus::Critical) };
+        }
+        CheckRow::of_instance(instance, record)
+    })
+}
+
+/// Returns the checks of a node and the conditions of its agent.
+pub(super) fn node_health(node_id: &str, state: &State) -> ShownHealth {
+    state.node_report(node_id).map_or_else(ShownHealth::default, |report| ShownHealth {
+        checks: node_rows("", &report.checks, 0).map(CheckRow::shown).collect(),
+        conditions: report.conditions.clone(),
+    })
+}
+
+/// Writes an instance as a [`CheckedInstance`]. `stands_in` is as in [`Instance::health`].
+pub(super) fn encode_checked(instance: &Instance, stands_in: bool, state: &State, e: &mut Encoder) {
+    let mut health = node_health(&instance.node.id, state);
+    health.checks.splice(..0, instance.own_checks().map(|record| CheckRow::of_instance(instance, record).shown()));
+    e.map(CheckedInstance::COUNT);
+    instance.encode_health_fields(stands_in, e);
+    health.encode_fields(e);
+}

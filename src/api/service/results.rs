@@ -1,0 +1,150 @@
+//! Decides which of the check results in a publication the servers store.
+//!
+//! Each instance also has a summary of its checks and of its node's, which is all that older servers store. So an
+//! instance has the right status even if its checks are left out, as they are if they would grow during a shortage.
+
+use std::collections::BTreeMap;
+
+use crate::api::{Ctx, RefusalScope};
+use crate::base::service::{CONFIGURED_CHECKS_MAX, CheckStatus, SERVICES_PER_NODE_MAX};
+use crate::state::State;
+use crate::state::service::{Instance, Kept};
+use crate::wire::body::health::HealthCondition;
+use crate::wire::body::node_agent::PublishedChecks;
+use crate::wire::entry::check::{CheckList, CheckRecord, NodeReport};
+use crate::wire::entry::liveness::Contact;
+
+/// The output of a new check that has no result.
+pub(super) const NO_RESULT: &str = "the check has no result yet";
+/// Maximum number of checks of a node's instances. Each may have a maintenance, and a registered one a check of its own.
+const RECORDS_MAX: usize = CONFIGURED_CHECKS_MAX + 2 * SERVICES_PER_NODE_MAX;
+
+/// Returns whether an instance whose checks have no result keeps its stored health. `is_stale` is true if the agent says
+/// that this health is from before an outage or a reboot. Only an instance that lookups have returned meanwhile needs no
+/// new result.
+pub(super) fn keeps_health(stored: &Instance, is_stale: bool, state: &State) -> bool {
+    (!is_stale && stored.node.contact == Contact::Heard)
+        || matches!(stored.kept, Kept::Listed(_))
+        || state.is_relied_on(stored)
+}
+
+/// Gives a status to each check without one. `before` has the stored checks if they still count, and whether their owner
+/// passed: a check that a reload adds must not unlist an instance before its first result.
+fn settled(published: &CheckList, before: Option<(&CheckList, bool)>) -> CheckList {
+    CheckList::of(published.iter().map(|record| {
+        if record.status.is_some() {
+            return record;
+        }
+        let old = before.and_then(|(stored, _)| stored.iter().find(|old| old.is_of_same_check(&record)));
+        let assumed =
+            if before.is_some_and(|(_, passed)| passed) { CheckStatus::Passing } else { CheckStatus::Critical };
+        let status = old.and_then(|old| old.status).unwrap_or(assumed);
+        let output = match status {
+            CheckStatus::Passing => "",
+            _ if !record.output.is_empty() => record.output,
+            _ => old.map_or(NO_RESULT, |old| old.output),
+        };
+        CheckRecord { status: Some(status), output, ..record }
+    }))
+}
+
+/// The check results of one publication.
+pub(super) struct Results<'a> {
+    /// Empty if the agent has sent none.
+    published: &'a PublishedChecks,
+    state: &'a State,
+    /// The node's checks, each with a status.
+    of_node: CheckList,
+    /// Whether checks can be stored at all, and whether they may grow.
+    can_store: bool,
+    may_grow: bool,
+    records: usize,
+    /// Whether everything that was published is stored.
+    pub(super) is_complete: bool,
+    /// The checks of the instances that are written, by ID. One without an entry has none.
+    pub(super) by_instance: BTreeMap<String, CheckList>,
+}
+
+impl<'a> Results<'a> {
+    pub(super) fn new(published: &'a PublishedChecks, node_id: &str, state: &'a State, ctx: &Ctx) -> Results<'a> {
+        let can_store = ctx.supports_checks && ctx.refusal_scope != RefusalScope::Changed;
+        let may_grow = ctx.instance_reserve.is_none() && ctx.growth_refusal.is_none();
+        let mut of_node = CheckList::default();
+        if can_store && !published.node.checks.is_empty() {
+            let kept = || state.instances_on(node_id).filter(|stored| keeps_health(stored, published.is_stale, state));
+            let still_count =
+                kept().next().is_some() || (!published.is_stale && state.instances_on(node_id).next().is_none());
+            let stored = state.node_report(node_id).map_or(&of_node, |report| &report.checks);
+            let before = still_count.then(|| (stored, kept().any(|stored| stored.passes_checks())));
+            of_node = settled(&published.node.checks, before);
+        }
+        Results {
+            published,
+            state,
+            of_node,
+            can_store,
+            may_grow,
+            records: 0,
+            is_complete: can_store,
+            by_instance: BTreeMap::new(),
+        }
+    }
+
+    /// Returns as much of `new` as may take the place of `stored`, and whether that is worth a write.
+    fn fitted(&mut self, new: CheckList, stored: &CheckList) -> (CheckList, bool) {
+        let differs = new.differs_from(stored);
+        if self.may_grow || new.bytes() <= stored.bytes() {
+            return (new, differs);
+        }
+        if !differs {
+            return (stored.clone(), false);
+        }
+        self.is_complete = false;
+        let bare = CheckList::of(new.iter().map(|record| CheckRecord { output: "", ..record }));
+        let fitted = if bare.bytes() <= stored.bytes() { bare } else { CheckList::default() };
+        let differs = fitted.differs_from(stored);
+        (fitted, differs)
+    }
+
+    /// Returns the checks of the instance at a position of the publication, each with a status. Returns `None` if the
+    /// agent has sent only the summary, or the servers can store no more.
+    pub(super) fn settle(&mut self, position: u64, stored: Option<&Instance>) -> Option<CheckList> {
+        let published = self.published.instances.get(usize::try_from(position).ok()?).filter(|_| self.can_store)?;
+        self.records += published.iter().count();
+        let before = stored.filter(|stored| keeps_health(stored, self.published.is_stale, self.state));
+        let before = before.map(|stored| (&stored.checks, stored.passes_checks()));
+        (self.records <= RECORDS_MAX).then(|| settled(published, before))
+    }
+
+    /// Returns the reason why an instance with these settled checks fails, if it does.
+    pub(super) fn failure(&self, checks: &CheckList) -> Option<String> {
+        checks.failure(false).or_else(|| self.of_node.failure(true))
+    }
+
+    /// Returns what is stored of an instance's settled checks, and whether that is worth a write.
+    pub(super) fn fit_instance(&mut self, checks: Option<CheckList>, stored: Option<&Instance>) -> (CheckList, bool) {
+        let none = CheckList::default();
+        if self.can_store {
+            self.fitted(checks.unwrap_or_default(), stored.map_or(&none, |it| &it.checks))
+        } else {
+            (none, false)
+        }
+    }
+
+    /// Returns the report to store for the node, if it is worth a write.
+    pub(super) fn report(&mut self, node_id: &str) -> Option<NodeReport> {
+        let (none, state) = (NodeReport::default(), self.state);
+        let old = state.node_report(node_id).unwrap_or(&none);
+        if !self.can_store {
+            return None;
+        }
+        let (checks, differs) = self.fitted(self.of_node.clone(), &old.checks);
+        let mut conditions = HealthCondition::bounded(&self.published.node.conditions);
+        if !self.may_grow {
+            self.is_complete &= conditions.iter().all(|one| old.conditions.contains(one));
+            conditions.retain(|one| old.conditions.contains(one));
+        }
+        (differs || conditions != old.conditions)
+            .then(|| NodeReport { checks: if differs { checks } else { old.checks.clone() }, conditions })
+    }
+}

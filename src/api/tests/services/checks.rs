@@ -1,0 +1,175 @@
+//! Tests of the checks that agents publish: what is stored, what is written, and what readers see.
+
+use serde_json::{Value, json};
+
+use super::*;
+use crate::base::service::CheckStatus::{self, Critical, Passing, Warning};
+use crate::state::snapshot;
+use crate::wire::body::catalog::{CATALOG, CatalogRequest, CatalogResponse, view};
+use crate::wire::body::health::HealthCondition;
+use crate::wire::body::node_agent::{
+    AgentPublicationReply, CheckedInstancesResponse, NodeChecksResponse, PublishedChecks, ShownHealth,
+};
+use crate::wire::body::query::QueryOptions;
+use crate::wire::entry::check::{CheckList, CheckRecord, NodeReport, kind};
+
+type Results<'a> = &'a [(Option<CheckStatus>, &'a str)];
+
+fn list(results: Results<'_>) -> CheckList {
+    let numbered = (1..).zip(results);
+    CheckList::of(numbered.map(|(number, &(status, output))| CheckRecord {
+        name: "up",
+        number,
+        kind: kind::HTTP,
+        target: "http://a/",
+        status,
+        output,
+        ..CheckRecord::default()
+    }))
+}
+
+/// Returns the publication of one instance of `web`, with the summary that an agent would send.
+fn publication(own: Results<'_>, of_node: Results<'_>) -> AgentPublication {
+    let statuses = || own.iter().chain(of_node).map(|(status, _)| *status);
+    let fails = statuses().any(|status| status == Some(Critical));
+    let passing = (fails || statuses().all(|status| status.is_some())).then_some(!fails);
+    let write = WriteRequest { auth_token: SECRET.to_owned(), ..WriteRequest::default() };
+    let services = vec![PublishedService { passing, ..service("web", 80, &[]) }];
+    let request = ServicePublishRequest { node_id: NODE.to_owned(), service_token: ROOT.to_owned(), services, write };
+    let node = NodeReport { checks: list(of_node), conditions: Vec::new() };
+    let checks = Some(PublishedChecks { instances: vec![list(own)], node, is_stale: false });
+    AgentPublication { request, checks, ..AgentPublication::default() }
+}
+
+fn world() -> World {
+    let mut world = World::with_node().for_services();
+    world.ctx.supports_checks = true;
+    world
+}
+
+impl World {
+    /// Returns whether the publication wrote an entry, and whether its checks are stored in full.
+    fn send(&mut self, publication: &AgentPublication) -> (bool, bool) {
+        let answer: AgentPublicationReply = self.call_bytes(PUBLISH, &publication.to_bytes()).body();
+        assert_eq!(answer.reply.refused, []);
+        self.state.check_service_invariants();
+        let restarted = snapshot::read(&snapshot::write(&self.state).flatten().collect::<Vec<u8>>()).unwrap();
+        restarted.check_service_invariants();
+        assert!(restarted == self.state && restarted.bytes_about() == self.state.bytes_about());
+        (answer.reply.meta.index > 0, answer.stores_checks)
+    }
+
+    fn report(&mut self, own: Results<'_>, of_node: Results<'_>) -> bool {
+        self.send(&publication(own, of_node)).0
+    }
+
+    /// Returns the instance's status, and then the status and the output of each check.
+    fn shown(&mut self) -> String {
+        let one = self.call_as(ROOT, INSTANCES, &[]).body::<CheckedInstancesResponse>().instances.remove(0);
+        let checks = one.health.checks.iter().map(|check| format!(" {}:{}", check.status, check.output));
+        one.instance.status + &checks.collect::<String>()
+    }
+
+    fn node_health(&mut self) -> ShownHealth {
+        self.call_as(ROOT, "Holdfast.NodeChecks", &[("NodeID", text(NODE))]).body::<NodeChecksResponse>().health
+    }
+
+    fn consul_health(&mut self, passing: bool) -> Value {
+        let query = QueryOptions { auth_token: ROOT.to_owned(), ..QueryOptions::default() };
+        let (view, name) = (view::SERVICE_HEALTH.to_owned(), "web".to_owned());
+        let request = CatalogRequest { view, name, passing, query, ..CatalogRequest::default() };
+        serde_json::from_slice(&self.call_bytes(CATALOG, &request.to_bytes()).body::<CatalogResponse>().json.0).unwrap()
+    }
+}
+
+#[test]
+fn the_worst_check_of_instance_and_node_decides_and_a_warning_still_gets_traffic() {
+    let mut world = world();
+    for (second, of_node) in CheckStatus::ALL.into_iter().flat_map(|one| CheckStatus::ALL.map(|other| (one, other))) {
+        assert!(world.report(&[(Some(Passing), ""), (Some(second), "")], &[(Some(of_node), "")]));
+        let (worst, strict) = (second.max(of_node), world.consul_health(true) != json!([]));
+        assert_eq!((world.web(&[]).services.len() == 1, strict), (worst != Critical, worst == Passing));
+        let checks = world.consul_health(false)[0]["Checks"].clone();
+        assert!(checks[1]["CheckID"].as_str().unwrap().ends_with(":2"), "{checks}");
+        assert_eq!((&checks[2]["ServiceID"], &checks[2]["Status"]), (&json!(""), &json!(of_node.as_str())));
+        assert_eq!(checks[0]["Status"] == "critical", of_node == Critical && second != Critical, "{checks}");
+    }
+}
+
+#[test]
+fn the_output_of_a_passing_check_causes_no_write() {
+    let mut world = world();
+    let writes = [(Passing, "a"), (Passing, "b"), (Warning, "b"), (Warning, "b"), (Warning, "c")]
+        .map(|(status, output)| world.report(&[(Some(status), output)], &[(Some(status), output)]));
+    assert_eq!(writes, [true, false, true, false, true]);
+}
+
+#[test]
+fn a_check_without_a_result_keeps_the_stored_one_and_a_new_one_unlists_nothing() {
+    let mut world = world();
+    world.report(&[(None, "")], &[]);
+    assert_eq!(world.shown(), "failing critical:the check has no result yet");
+    world.report(&[(Some(Warning), "slow")], &[]);
+    assert!(!world.report(&[(None, "")], &[]));
+    world.report(&[(None, ""), (None, "refused")], &[(None, "")]);
+    assert_eq!(world.shown(), "passing warning:slow passing: passing:");
+    world.report(&[(Some(Critical), "dead")], &[(None, "")]);
+    world.report(&[(Some(Passing), "")], &[(None, "")]);
+    assert_eq!(world.shown(), "passing passing: passing:", "a recovery waits for another check's result");
+
+    let mut after_reboot = publication(&[(None, "")], &[(None, "")]);
+    (after_reboot.stale, after_reboot.request.services[0].passing) = (vec![0], Some(false));
+    after_reboot.checks.as_mut().unwrap().is_stale = true;
+    world.send(&after_reboot);
+    assert_eq!(world.shown(), format!("failing{}", " critical:the check has no result yet".repeat(2)));
+}
+
+#[test]
+fn older_servers_and_agents_keep_only_the_summary() {
+    let mut world = world();
+    world.ctx.supports_checks = false;
+    assert_eq!(world.send(&publication(&[(Some(Passing), "")], &[(Some(Critical), "full")])), (true, false));
+    assert!(matches!(world.written.last(), Some(Command::ServicesUpdate(_))));
+    assert_eq!(world.shown(), "failing critical:the check fails");
+    assert!(world.publish_with(ROOT, &[service("cron", 0, &[])]).refused[0].reason.contains("without a port"));
+
+    world.ctx.supports_checks = true;
+    assert_eq!(world.send(&publication(&[(Some(Passing), "")], &[(Some(Critical), "full")])), (true, true));
+    assert_eq!(world.shown(), "failing passing: critical:full");
+    world.publish(&[service("web", 80, &[]), service("cron", 0, &[])]);
+    assert_eq!((world.web(&[]).services.len(), world.node_health()), (1, ShownHealth::default()));
+}
+
+#[test]
+fn a_shortage_lets_no_check_grow_and_keeps_the_status_right() {
+    let mut world = world();
+    world.report(&[(Some(Passing), "")], &[(Some(Critical), "")]);
+    world.ctx.growth_refusal = Some("full".into());
+    let before = world.state.bytes_about();
+    for (own, of_node, shown) in [
+        (&[(Some(Warning), "slow")][..], &[(Some(Passing), "")][..], "passing warning: passing:"),
+        (&[(Some(Critical), "dead")], &[(Some(Passing), "")], "failing critical: passing:"),
+        (&[(Some(Passing), ""); 2], &[(Some(Critical), ""); 2], "failing critical:the check fails"),
+    ] {
+        assert_eq!([(); 2].map(|()| world.send(&publication(own, of_node))), [(true, false), (false, false)]);
+        assert_eq!((world.shown().as_str(), world.state.bytes_about() <= before), (shown, true));
+    }
+}
+
+#[test]
+fn conditions_wake_only_the_queries_that_show_them_and_go_with_their_node() {
+    let (mut world, mut publication) = (world(), publication(&[], &[]));
+    world.send(&publication);
+    let seen = world.state.services_index();
+    let conditions = vec![HealthCondition { name: "reload_refused".into(), ..HealthCondition::default() }];
+    publication.checks.as_mut().unwrap().node.conditions.clone_from(&conditions);
+    assert!(world.send(&publication).0 && world.state.services_index() > seen);
+    let scopes = [Scope::node(NODE), Scope::all("default", "web"), Scope::listed("default", "web")];
+    assert_eq!(scopes.map(|scope| world.state.services_changed(&scope, seen)), [true, true, false]);
+
+    publication.request.services.clear();
+    world.send(&publication);
+    assert_eq!(world.node_health().conditions, conditions);
+    world.write(Command::NodeDeregister { node_ids: vec![NODE.into()] });
+    assert_eq!(world.node_health(), ShownHealth::default());
+}

@@ -1,0 +1,151 @@
+//! The definitions of instances and checks, which the configuration and Consul's API both produce.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::{Check, Service};
+use crate::base::secret::Token;
+
+/// The status of a check. Of several, the greatest decides.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum CheckStatus {
+    #[default]
+    Passing,
+    /// The instance still gets traffic.
+    Warning,
+    Critical,
+}
+
+impl CheckStatus {
+    /// All statuses. A status's position here is its encoding.
+    pub(crate) const ALL: [CheckStatus; 3] = [CheckStatus::Passing, CheckStatus::Warning, CheckStatus::Critical];
+
+    /// Returns the word for the status, which is Consul's too.
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            CheckStatus::Passing => "passing",
+            CheckStatus::Warning => "warning",
+            CheckStatus::Critical => "critical",
+        }
+    }
+
+    pub(crate) fn parse(word: &str) -> Option<CheckStatus> {
+        CheckStatus::ALL.into_iter().find(|status| status.as_str() == word)
+    }
+}
+
+/// The way in which a check gets its status.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum CheckKind {
+    Probe(Check),
+    /// A program reports the status, which becomes critical if no report follows within this time.
+    Ttl(Duration),
+    /// A program has begun a maintenance with this reason. The check is critical.
+    Maintenance(String),
+}
+
+/// A check of an instance or of a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct CheckDefinition {
+    /// The ID and the name; each is empty for the default.
+    pub(crate) id: String,
+    pub(crate) name: String,
+    pub(crate) kind: CheckKind,
+    /// Time for which the check may be critical before its instance is removed.
+    pub(crate) remove_after: Option<Duration>,
+    pub(crate) saved: SavedResult,
+}
+
+/// The result with which a check begins. That of a TTL check is saved whenever it is published.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SavedResult {
+    /// `None` if the check has no status until it has been probed.
+    pub(crate) status: Option<CheckStatus>,
+    /// The output of a TTL check that does not pass.
+    pub(crate) output: String,
+    /// The last renewal of a TTL, in milliseconds since the Unix epoch; 0 if it is unknown.
+    pub(crate) renewed_at: i64,
+}
+
+impl CheckDefinition {
+    pub(crate) fn new(kind: CheckKind) -> CheckDefinition {
+        let (id, name, remove_after, saved) = Default::default();
+        CheckDefinition { id, name, kind, remove_after, saved }
+    }
+
+    pub(crate) fn probe(&self) -> Option<&Check> {
+        if let CheckKind::Probe(check) = &self.kind { Some(check) } else { None }
+    }
+
+    pub(crate) fn ttl(&self) -> Option<Duration> {
+        if let CheckKind::Ttl(ttl) = self.kind { Some(ttl) } else { None }
+    }
+
+    pub(crate) fn is_maintenance(&self) -> bool {
+        matches!(self.kind, CheckKind::Maintenance(_))
+    }
+}
+
+/// The origin of an instance, which decides who may change it and which token publishes it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Source {
+    #[default]
+    Configuration,
+    Program(Program),
+}
+
+/// The properties that an instance has only if a program has registered it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Program {
+    /// Identifies the instance on its machine.
+    pub(crate) id: String,
+    /// The host name that the address was resolved from, if any.
+    pub(crate) host: String,
+    pub(crate) meta: BTreeMap<String, String>,
+    /// The secret and the accessor of the token that registered the instance.
+    pub(crate) token: Token,
+    pub(crate) accessor: String,
+}
+
+/// An instance on this machine.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Definition {
+    pub(crate) source: Source,
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    /// `None` for the machine's address towards the servers.
+    pub(crate) address: Option<IpAddr>,
+    /// 0 if the service has no port.
+    pub(crate) port: u16,
+    pub(crate) tags: Vec<String>,
+    pub(crate) checks: Vec<CheckDefinition>,
+}
+
+impl Definition {
+    /// Returns the values that tell a configured instance from the others on its node.
+    pub(crate) fn identity(&self) -> (&str, &str, Option<IpAddr>, u16) {
+        (&self.namespace, &self.name, self.address, self.port)
+    }
+
+    pub(crate) fn program(&self) -> Option<&Program> {
+        if let Source::Program(program) = &self.source { Some(program) } else { None }
+    }
+
+    /// Returns the ID that a program has given the instance.
+    pub(crate) fn registered_id(&self) -> Option<&str> {
+        self.program().map(|program| program.id.as_str())
+    }
+
+    /// Returns the check that has been given this ID.
+    pub(crate) fn check(&self, id: &str) -> Option<&CheckDefinition> {
+        self.checks.iter().find(|check| !id.is_empty() && check.id == id)
+    }
+}
+
+impl From<Service> for Definition {
+    fn from(Service { namespace, name, address, port, tags, check }: Service) -> Definition {
+        let checks = check.into_iter().map(CheckKind::Probe).map(CheckDefinition::new).collect();
+        Definition { source: Source::Configuration, namespace, name, address, port, tags, checks }
+    }
+}

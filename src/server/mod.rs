@@ -205,7 +205,7 @@ impl Server {
             stalls: StallDetector::default(),
             dns: Dns::default(),
             lookups: Lookups::default(),
-            leader: Leader::new(settings.shares_log),
+            leader: Leader::new(settings.shares_log && !settings.is_relay()),
             tasks: leader_tasks(&settings),
             quotas: QuotaMonitor::default(),
             keys,

@@ -37,10 +37,11 @@ fn programs_use_every_request_and_dns_answers() {
     }
 }
 
-// These worlds kill their leaders again and again. In the first, DNS preferred its last result to a stale read.
+// These worlds kill their leaders again and again. In the first, DNS preferred its last result to a stale read. In the
+// last, the agents have the servers' setting for PostgreSQL, which kept them from sending stale reads.
 #[test]
 fn dns_keeps_up_with_the_servers_that_outlive_their_leader() {
-    try_all([8, 29, 71].into_iter(), Options::with_services, run, drop);
+    try_all([8, 29, 71, 218].into_iter(), Options::with_services, run, drop);
 }
 
 /// Runs seeds with a mutant until each finding has been made. A finding is a list of parts of one violation.

@@ -22,6 +22,8 @@ def pack(value: object) -> bytes:
         case str():
             text = value.encode()
             return (bytes([0xA0 + len(text)]) if len(text) < 32 else b"\xdb" + struct.pack(">I", len(text))) + text
+        case bytes():
+            return b"\xc6" + struct.pack(">I", len(value)) + value
         case list():
             return b"\xdd" + struct.pack(">I", len(value)) + b"".join(map(pack, value))
         case dict():
@@ -87,10 +89,10 @@ class Fleet:
     # With these lines, a server keeps the nodes up for an hour without a heartbeat.
     CONFIG = '[heartbeat]\ngrace = "1h"\n'
 
-    def __init__(self, server: Process, nodes: int) -> None:
+    def __init__(self, server: Process, nodes: int, has_checks: bool = False) -> None:
         if nodes < self.EACH:
             sys.exit(f"a fleet has at least {self.EACH} nodes")
-        self.server, self.nodes, self.services = server, nodes, nodes
+        self.server, self.nodes, self.services, self.has_checks = server, nodes, nodes, has_checks
 
     def credentials(self, node: int) -> dict[str, object]:
         return {"NodeID": f"{node:08x}-0000-4000-8000-000000000001", "AuthToken": self.secret(node)}
@@ -105,6 +107,20 @@ class Fleet:
             name = f"s{(node + nth) % self.services:06}"
             yield {"Namespace": "default", "Name": name, "Address": address, "Port": 8000 + nth, "Tags": ["bench"]}
 
+    def checks(self, instance: dict[str, object]) -> bytes:
+        """Returns the records of three passing checks, with the outputs that an agent gives them."""
+        target = f"{instance['Address']}:{instance['Port']}"
+        checks = [
+            ("ready", "http", f"http://{target}/health", 'status 200\n{"status":"ok"}'),
+            ("port", "tcp", target, "connected"),
+            ("worker", "ttl", "30s", ""),
+        ]
+        # An array of the ID, name, number, kind, target, status and output.
+        return b"".join(
+            b"\x97" + pack("") + pack(name) + bytes([nth]) + pack(kind) + pack(target) + b"\0" + pack(output)
+            for nth, (name, kind, target, output) in enumerate(checks, 1)
+        )
+
     def register(self, rpc: Rpc, node: int) -> None:
         body = {"ID": self.credentials(node)["NodeID"], "SecretID": self.secret(node), "Name": f"bench-{node}"}
         body |= {"Datacenter": "dc1", "Status": "initializing", "Attributes": {"kernel.name": "linux"}}
@@ -116,7 +132,10 @@ class Fleet:
 
     def publish(self, rpc: Rpc, node: int, first_passes: bool = True) -> None:
         services = [each | {"Passing": first_passes or nth > 0} for nth, each in enumerate(self.instances(node))]
-        refused = rpc.call("Holdfast.ServicePublish", self.credentials(node) | {"Services": services})["Refused"]
+        arguments = self.credentials(node) | {"Services": services}
+        if self.has_checks:
+            arguments["HoldfastChecks"] = {"Instances": [self.checks(each) for each in services]}
+        refused = rpc.call("Holdfast.ServicePublish", arguments)["Refused"]
         if refused:
             raise Refused(f"Holdfast.ServicePublish: {refused}")
 

@@ -307,7 +307,7 @@ fn silence(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
     let period = case.history.machines.converged_at..case.history.machines.off_at;
     let writes = |version: &&Version<'_>| {
         let Step { command, touched, .. } = version.step;
-        matches!(command, Command::ServicesUpdate(_))
+        matches!(command, Command::ServicesUpdate(_) | Command::ServicesRegister { .. } | Command::ServicesCheck { .. })
             || command.liveness_updates().is_some_and(|all| all.iter().any(|one| one.contact == Contact::MassSilent))
             || machines(case).any(|(_, id)| touched.iter().any(|one| one == id))
     };

@@ -61,12 +61,16 @@ fn describe(check: &CheckKind) -> (&'static str, String) {
     }
 }
 
+/// Returns the output with which a check begins.
+fn first_output(saved: &SavedResult) -> &str {
+    if saved.status == Some(CheckStatus::Critical) && saved.output.is_empty() { NOT_PASSED } else { &saved.output }
+}
+
 impl CheckState {
     pub(super) fn new(now: Instant, definition: CheckDefinition) -> CheckState {
         let (status, output) = match (&definition.kind, definition.saved.status) {
             (CheckKind::Maintenance(reason), _) => (Some(CheckStatus::Critical), reason.as_str()),
-            (_, status @ Some(CheckStatus::Critical)) if definition.saved.output.is_empty() => (status, NOT_PASSED),
-            (_, status) => (status, definition.saved.output.as_str()),
+            (_, status) => (status, first_output(&definition.saved)),
         };
         let ((kind, target), output) = (describe(&definition.kind), printable_output(output));
         CheckState {
@@ -239,9 +243,9 @@ impl CheckState {
     /// Returns the result of a TTL check if it is not the saved one.
     pub(super) fn unsaved(&self) -> Option<SavedResult> {
         let (saved, status) = (&self.definition.saved, self.status);
-        let output =
-            if status == Some(CheckStatus::Passing) || self.reported == NOT_PASSED { "" } else { &self.reported };
-        let differs = self.definition.ttl().is_some() && (status, output) != (saved.status, &*saved.output);
+        let output = if status == Some(CheckStatus::Passing) { "" } else { &self.reported };
+        let is_saved = status == saved.status && [&*saved.output, first_output(saved)].contains(&output);
+        let differs = self.definition.ttl().is_some() && !is_saved;
         differs.then(|| SavedResult { status, output: output.to_owned(), renewed_at: self.renewed_at })
     }
 }

@@ -54,7 +54,12 @@ fn probe_of(check: &RegisteredCheck) -> Probe {
         return Probe::Tcp(check.tcp.clone());
     }
     let trust = if check.tls_skip_verify { Trust::Any } else { Trust::System };
-    let options = HttpOptions { headers: check.header_list(), server_name: Host::parse(&check.tls_server_name), trust };
+    let options = HttpOptions {
+        headers: check.header_list(),
+        server_name: Host::parse(&check.tls_server_name),
+        trust,
+        ..HttpOptions::default()
+    };
     Probe::HttpWith(check.http.clone(), Box::new(options))
 }
 
@@ -99,7 +104,7 @@ fn registered_check_of(definition: &CheckDefinition) -> RegisteredCheck {
     (check.interval_millis, check.timeout_millis) = (millis(interval), millis(timeout));
     (check.failures, check.successes) = (failures, successes);
     match probe {
-        Probe::Tcp(target) => check.tcp = target,
+        Probe::Tcp(target) | Probe::Grpc(target, _) => check.tcp = target,
         Probe::Http(url) => check.http = url,
         Probe::HttpWith(url, options) => {
             (check.http, check.tls_skip_verify) = (url, options.trust == Trust::Any);

@@ -122,6 +122,13 @@ pub enum NodeInput {
         /// The reason for a failure, without secrets. Its further lines are from the body of an HTTP response.
         result: Result<(), String>,
     },
+    /// A probe has ended with a warning.
+    Warned {
+        /// Ticket of the probe.
+        ticket: u64,
+        /// The reason, in the same form as that of a failure.
+        output: String,
+    },
     /// The machine's address towards the server, or the reason why there is none.
     Address(Result<IpAddr, String>),
     /// Nomad's `HostStats` structure as msgpack, or the reason why it cannot be read.

@@ -64,7 +64,7 @@ impl Row {
     pub(crate) fn of_instance(spec: &InstanceSpec, details: Option<&InstanceDetails>) -> [(Row, usize); 2] {
         let InstanceName { namespace, service, id } = spec.name.clone();
         let tags = spec.tags.len() * (size_of::<Arc<str>>() + TAG_BYTES) + spec.tag_bytes();
-        let bytes = ROW_BYTES + tags + details.map_or(0, |details| details.meta.weight());
+        let bytes = ROW_BYTES + tags + details.map_or(0, |details| details.weight());
         let instance = Row::Instance(Arc::clone(&namespace), Arc::clone(&service), id);
         [(instance, bytes), (Row::Service(namespace, service), SERVICE_BYTES)]
     }

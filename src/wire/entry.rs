@@ -17,6 +17,7 @@ use crate::wire::msgpack::{DecodeError, Decoder, Encoder, Raw, Result, owned};
 pub mod check;
 mod codec;
 pub mod enrolment;
+mod extras;
 pub mod key;
 pub mod kv;
 pub mod liveness;

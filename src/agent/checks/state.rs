@@ -56,6 +56,7 @@ fn describe(check: &CheckKind) -> (&'static str, String) {
         CheckKind::Probe(Check { probe: Probe::Http(url) | Probe::HttpWith(url, _), .. }) => {
             (kind::HTTP, CheckUrl::parse(url).map(|url| url.without_secrets()).unwrap_or_default())
         }
+        CheckKind::Probe(Check { probe: Probe::Grpc(target, _), .. }) => (kind::GRPC, target.clone()),
         CheckKind::Ttl(ttl) => (kind::TTL, format!("TTL {}", format_duration(*ttl))),
         CheckKind::Maintenance(_) => (kind::MAINTENANCE, "program".to_owned()),
     }

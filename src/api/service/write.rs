@@ -194,7 +194,10 @@ impl<'a> Difference<'a> {
         }
         for (position, one) in (configured.len() as u64..).zip(registered) {
             let RegisteredService { id, meta, token, service } = one;
-            let own = (InstanceDetails { id: id.clone(), meta: meta.clone() }, identify(token, self.state, self.ctx));
+            let own = (
+                InstanceDetails { id: id.clone(), meta: meta.clone(), extras: None },
+                identify(token, self.state, self.ctx),
+            );
             if let Err(reason) = self.add(position, service, Some(own), stale.contains(&position)) {
                 refused.push(RefusedService { position, reason });
             }

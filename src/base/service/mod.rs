@@ -1,6 +1,7 @@
 //! The description of a service and its check, and the limits that both the configuration and the servers enforce.
 
 mod definition;
+mod extras;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,6 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub(crate) use self::definition::{CheckDefinition, CheckKind, CheckStatus, Definition, Program, SavedResult, Source};
+pub(crate) use self::extras::Extras;
 use super::host::Host;
 
 /// Maximum number of instances that one node publishes.
@@ -91,6 +93,9 @@ pub enum Probe {
     Http(String),
     /// Like `Http`, with options that differ from the defaults.
     HttpWith(String, Box<HttpOptions>),
+    /// Passes if gRPC's health call at `HOST:PORT` or `HOST:PORT/SERVICE` answers `SERVING`. It uses TLS if it has
+    /// options, of which only those of TLS count.
+    Grpc(String, Option<Box<HttpOptions>>),
 }
 
 /// The options of an HTTP probe. It has no `Debug`, because headers may be secret.
@@ -102,6 +107,12 @@ pub struct HttpOptions {
     /// The name that TLS asks for and verifies; `None` for the URL's host.
     pub(crate) server_name: Option<Host>,
     pub(crate) trust: Trust,
+    /// The method, which is empty for GET, and the body of the request.
+    pub(crate) method: String,
+    pub(crate) body: String,
+    pub(crate) follows_redirects: bool,
+    /// Whether status 429 is a warning instead of a failure.
+    pub(crate) warns: bool,
 }
 
 /// The certificates that an `https` probe accepts.
@@ -120,6 +131,7 @@ impl Probe {
     pub(crate) fn trust(&self) -> Option<&Trust> {
         let (url, trust) = match self {
             Probe::Tcp(_) => return None,
+            Probe::Grpc(_, options) => return options.as_ref().map(|options| &options.trust),
             Probe::Http(url) => (url, &Trust::System),
             Probe::HttpWith(url, options) => (url, &options.trust),
         };
@@ -132,6 +144,7 @@ impl fmt::Debug for Probe {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Probe::Tcp(address) => write!(f, "Tcp({address})"),
+            Probe::Grpc(target, _) => write!(f, "Grpc({target})"),
             Probe::Http(_) | Probe::HttpWith(..) => f.write_str("Http"),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::base::service::CheckStatus;
+use crate::base::service::{CheckStatus, Extras};
 use crate::state::node::table::{DRAIN, MARKED_INELIGIBLE};
 use crate::state::node::{Node, NodeStatus};
 use crate::state::weight::Weight;
@@ -139,10 +139,16 @@ pub struct Instance {
     pub(crate) modify_index: u64,
 }
 
+impl Weight for InstanceDetails {
+    fn weight(&self) -> usize {
+        self.meta.weight() + self.extras.as_deref().map_or(0, Extras::bytes)
+    }
+}
+
 impl Weight for Instance {
     /// Counts the memory beyond [`Instance::tag_bytes`].
     fn weight(&self) -> usize {
-        let meta = self.details.as_deref().map_or(0, |details| details.meta.weight() - details.meta_bytes());
+        let meta = self.details.as_deref().map_or(0, |details| details.weight() - details.meta_bytes());
         self.spec.tags.len() * size_of::<Arc<str>>() + meta
     }
 }
@@ -163,7 +169,7 @@ impl Instance {
     pub(crate) fn is_smaller_than(&self, spec: &InstanceSpec, details: Option<&InstanceDetails>) -> bool {
         const STEP_BYTES: usize = 256;
         let steps = |spec: &InstanceSpec, details: Option<&InstanceDetails>| {
-            let meta = details.map_or(0, |details| details.meta.weight());
+            let meta = details.map_or(0, |details| details.weight());
             (spec.tags.len() * size_of::<Arc<str>>() + spec.tag_bytes() + meta) / STEP_BYTES
         };
         let stored = self.details.as_deref();

@@ -13,11 +13,12 @@ use crate::wire_structs;
 pub(crate) mod kind {
     pub(crate) const HTTP: &str = "http";
     pub(crate) const TCP: &str = "tcp";
+    pub(crate) const GRPC: &str = "grpc";
     pub(crate) const TTL: &str = "ttl";
     pub(crate) const MAINTENANCE: &str = "maintenance";
 }
 
-/// Number of values in an encoded record. A reader skips those that a later version has appended.
+/// Number of values in an encoded record, apart from its notes. A reader skips those that a later version has appended.
 const RECORD_VALUES: usize = 7;
 /// Maximum length of a kind, and of a target.
 const KIND_BYTES_MAX: usize = 16;
@@ -38,6 +39,8 @@ pub(crate) struct CheckRecord<'a> {
     pub(crate) status: Option<CheckStatus>,
     /// Text from the checked program, or the reason for a maintenance.
     pub(crate) output: &'a str,
+    /// The words of whoever has registered the check.
+    pub(crate) notes: &'a str,
 }
 
 impl<'a> CheckRecord<'a> {
@@ -60,7 +63,7 @@ impl<'a> CheckRecord<'a> {
     }
 
     fn encode(&self, e: &mut Encoder) {
-        e.array(RECORD_VALUES);
+        e.array(RECORD_VALUES + usize::from(!self.notes.is_empty()));
         e.str(&printable(self.id, ID_BYTES_MAX));
         e.str(&printable(self.name, ID_BYTES_MAX));
         e.u64(self.number);
@@ -68,6 +71,9 @@ impl<'a> CheckRecord<'a> {
         e.str(&printable(self.target, TARGET_BYTES_MAX));
         self.status.map(|status| status as u64).encode(e);
         e.str(&printable_output(self.output));
+        if !self.notes.is_empty() {
+            e.str(&printable_output(self.notes));
+        }
     }
 
     fn decode(d: &mut Decoder<'a>) -> Result<CheckRecord<'a>> {
@@ -77,8 +83,9 @@ impl<'a> CheckRecord<'a> {
         let known = |code: u64| CheckStatus::ALL.into_iter().find(|status| *status as u64 == code);
         let status = Option::<u64>::decode(d)?.map(|code| known(code).unwrap_or(CheckStatus::Critical));
         let output = d.str()?;
-        (0..later).try_for_each(|_| d.skip())?;
-        Ok(CheckRecord { id, name, number, kind, target, status, output })
+        let notes = if later > 0 { d.str()? } else { "" };
+        (1..later).try_for_each(|_| d.skip())?;
+        Ok(CheckRecord { id, name, number, kind, target, status, output, notes })
     }
 }
 

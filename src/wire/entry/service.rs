@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::base::service::Extras;
+use crate::wire::msgpack::{Decoder, Encoder, Fields, Msg, Result, decode_struct};
 use crate::wire_structs;
 
 wire_structs! {
@@ -29,15 +31,6 @@ wire_structs! {
         ..name: InstanceName,
     }
 
-    /// The fields that an instance has only if a program has registered it.
-    #[non_exhaustive]
-    pub struct InstanceDetails {
-        /// The program's ID for the instance, which is unique on its node.
-        id: String = "i",
-        /// The program's metadata.
-        meta: BTreeMap<String, String> = "m",
-    }
-
     /// The difference between the stored instances of a node and those that it publishes.
     pub struct ServicesUpdate {
         /// ID of the node.
@@ -61,10 +54,63 @@ impl InstanceSpec {
     }
 }
 
+/// The fields that an instance has only if a program has registered it.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct InstanceDetails {
+    /// The program's ID for the instance, which is unique on its node.
+    pub id: String,
+    /// The program's metadata.
+    pub meta: BTreeMap<String, String>,
+    /// Only `ServicesCheck` and later commands may carry these, and they are encoded only if present.
+    pub(crate) extras: Option<Box<Extras>>,
+}
+
 impl InstanceDetails {
-    /// Returns the size of the metadata in bytes.
+    /// Returns the size of the metadata and of the optional fields in bytes.
     #[cfg(feature = "server")]
     pub(crate) fn meta_bytes(&self) -> usize {
-        self.meta.iter().map(|(key, value)| key.len() + value.len()).sum()
+        let extras = self.extras.as_deref().map_or(0, Extras::bytes);
+        extras + self.meta.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>()
+    }
+}
+
+impl Fields for InstanceDetails {
+    const COUNT: usize = 2;
+
+    fn encode_fields(&self, e: &mut Encoder) {
+        e.str("i");
+        e.str(&self.id);
+        e.str("m");
+        self.meta.encode(e);
+    }
+
+    fn set_field(&mut self, key: &[u8], d: &mut Decoder<'_>) -> Result<bool> {
+        [b"i", b"m", b"x"].iter().position(|known| *known == key).map_or(Ok(false), |nth| self.set_nth(nth, d))
+    }
+
+    fn set_nth(&mut self, nth: usize, d: &mut Decoder<'_>) -> Result<bool> {
+        match nth {
+            0 => self.id = Msg::decode(d)?,
+            1 => self.meta = Msg::decode(d)?,
+            2 => self.extras = Option::decode(d)?.map(Box::new),
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+}
+
+impl Msg for InstanceDetails {
+    fn encode(&self, e: &mut Encoder) {
+        e.map(InstanceDetails::COUNT + usize::from(self.extras.is_some()));
+        self.encode_fields(e);
+        if let Some(extras) = &self.extras {
+            e.str("x");
+            extras.encode(e);
+        }
+    }
+
+    fn decode(d: &mut Decoder<'_>) -> Result<Self> {
+        decode_struct(d)
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! The behaviour is that of Consul 1.7.3 as Patroni, Terraform, Vault and Traefik rely on it.
 
+mod agent;
 mod bodies;
 mod discovery;
 mod identity;

@@ -39,7 +39,7 @@ impl Reader {
             }
         }
         let trust = if skips { Trust::Any } else { ca_file.unwrap_or_default() };
-        let options = HttpOptions { headers, server_name, trust };
+        let options = HttpOptions { headers, server_name, trust, ..HttpOptions::default() };
         match probe {
             Probe::Http(url) if options != HttpOptions::default() => Probe::HttpWith(url, Box::new(options)),
             plain => plain,

@@ -68,6 +68,7 @@ impl Attempt {
                 Some((host, Some(port))) => (host, port, None),
                 _ => return Err("the address is not HOST:PORT".to_owned()),
             },
+            Probe::Grpc(..) => return Err("gRPC is not served".to_owned()),
             Probe::Http(url) => http(url, &HttpOptions::default())?,
             Probe::HttpWith(url, options) => http(url, options)?,
         };

@@ -273,6 +273,7 @@ impl NodeAgent {
     /// Handles the result of I/O that the agent has asked for.
     pub(in crate::server) fn on_input(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>, input: NodeInput) {
         match input {
+            NodeInput::Warned { .. } => {}
             NodeInput::Probed { ticket, result } => {
                 let result = result.as_ref().copied().map_err(String::as_str);
                 self.step(cx, links, |agent, step| agent.on_probed(step, ticket, result));

@@ -1,5 +1,6 @@
 //! The instances of this machine and the checks of these and of the node: runs the checks, and collects their results.
 
+mod alias;
 mod schedule;
 mod state;
 #[cfg(test)]
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::base::service::{CheckDefinition, CheckStatus, Definition, Maintenance};
+use crate::base::service::{CheckDefinition, CheckStatus, Definition, Maintenance, NODE_MAINTENANCE};
 use crate::base::time::{Instant, WallTime};
 use crate::wire::entry::check::{CheckList, CheckRecord, kind};
 
@@ -84,8 +85,10 @@ fn report(step: &mut Step<'_>, owner: Option<&Definition>, check: &mut CheckStat
 #[derive(Debug, Default)]
 pub(crate) struct Checks {
     instances: Vec<Instance>,
+    /// The node's checks from the configuration, and those from programs.
     of_node: Vec<CheckState>,
-    /// The maintenances that operators have begun. One may outlast its instance.
+    registered_node: Option<Instance>,
+    /// The maintenances that are no part of a registration. One may outlast its instance.
     pub(super) orders: Vec<Maintenance>,
     last_ticket: u64,
     /// The earliest time at which a check is due, which is asked for after every input of the relay.
@@ -93,6 +96,7 @@ pub(crate) struct Checks {
     /// The earliest time at which new outputs are reported.
     outputs_at: Instant,
     has_new_outputs: bool,
+    has_stale_alias: bool,
     /// See [`Checks::outdated_at`].
     outdated_at: Option<Instant>,
 }
@@ -112,7 +116,11 @@ impl Checks {
     }
 
     fn all(&self) -> impl Iterator<Item = &CheckState> {
-        self.instances.iter().flat_map(|instance| &instance.checks).chain(&self.of_node)
+        self.instances.iter().flat_map(|instance| &instance.checks).chain(self.node_checks())
+    }
+
+    fn node_checks(&self) -> impl Iterator<Item = &CheckState> {
+        self.of_node.iter().chain(self.registered_node.iter().flat_map(|node| &node.checks))
     }
 
     /// Returns each check with its instance, or with `None` if it is the node's.
@@ -121,15 +129,17 @@ impl Checks {
             let owner = Some(&**definition);
             checks.iter_mut().map(move |check| (owner, check))
         });
-        of_instances.chain(self.of_node.iter_mut().map(|check| (None, check)))
+        let of_node = self.of_node.iter_mut().chain(self.registered_node.iter_mut().flat_map(|node| &mut node.checks));
+        of_instances.chain(of_node.map(|check| (None, check)))
     }
 
     /// Returns the checks of an instance with their last outputs, or with those to publish. An operator's maintenance
     /// takes the place of a program's.
     pub(super) fn records(&self, instance: &Instance, is_published: bool) -> CheckList {
-        let order = self.orders.iter().find(|order| order.covers(&instance.definition)).map(|order| CheckRecord {
+        let orders = self.orders.iter().filter(|order| order.covers(&instance.definition));
+        let order = orders.min_by_key(|order| order.is_of_program).map(|order| CheckRecord {
             kind: kind::MAINTENANCE,
-            target: "operator",
+            target: if order.is_of_program { "program" } else { "operator" },
             status: Some(CheckStatus::Critical),
             output: &order.reason,
             ..CheckRecord::default()
@@ -146,12 +156,22 @@ impl Checks {
 
     /// Like [`Checks::records`], for the node.
     pub(super) fn node_records(&self, is_published: bool) -> CheckList {
-        CheckList::of(self.of_node.iter().map(|check| check.record(is_published)))
+        CheckList::of(self.node_checks().map(|check| match check.record(is_published) {
+            it if it.is_maintenance() => CheckRecord { id: NODE_MAINTENANCE, name: "Node Maintenance Mode", ..it },
+            it => it,
+        }))
+    }
+
+    /// Replaces the orders of maintenance.
+    pub(super) fn set_orders(&mut self, orders: Vec<Maintenance>) {
+        self.orders = orders;
+        self.update_due();
     }
 
     /// Returns the time at which to call [`Checks::on_due`].
     pub(crate) fn due(&self) -> Option<Instant> {
-        self.due.into_iter().chain(self.has_new_outputs.then_some(self.outputs_at)).min()
+        let others = [self.has_new_outputs.then_some(self.outputs_at), self.has_stale_alias.then_some(Instant::ZERO)];
+        others.into_iter().flatten().chain(self.due).min()
     }
 
     fn update_due(&mut self) {
@@ -160,6 +180,7 @@ impl Checks {
         self.outdated_at = self.all().filter_map(outdated_at).min();
         let has_new_outputs = self.all().any(CheckState::has_new_output);
         self.has_new_outputs = has_new_outputs;
+        self.has_stale_alias = !self.stale_aliases().is_empty();
     }
 
     /// Makes up for a stall of the process, so that the missed probes do not start together.
@@ -176,14 +197,13 @@ impl Checks {
         self.replace(now, all);
     }
 
-    /// Replaces the registered instances. The checks of those whose IDs are in `renewed` start anew.
+    /// Replaces the registered instances. The checks whose IDs are in `renewed` start anew.
     pub(super) fn register(&mut self, step: &mut Step<'_>, registered: &[Arc<Definition>], renewed: &[String]) {
         let configured = self.instances.iter().map(|one| &one.definition).filter(|one| one.program().is_none());
         let all = configured.chain(registered).cloned().collect();
         self.replace(step.now, all);
-        let is_renewed = |owner: &Definition| renewed.iter().any(|id| owner.registered_id() == Some(id));
         let mut has_ttl = false;
-        for (_, check) in self.all_mut().filter(|(owner, _)| owner.is_some_and(is_renewed)) {
+        for (_, check) in self.all_mut().filter(|(_, check)| renewed.contains(&check.definition.id)) {
             check.renew(step);
             check.critical_since = step.now;
             has_ttl |= check.definition.ttl().is_some();
@@ -196,16 +216,20 @@ impl Checks {
 
     fn replace(&mut self, now: Instant, all: Vec<Arc<Definition>>) {
         let mut before = std::mem::take(&mut self.instances);
+        before.extend(self.registered_node.take());
         for definition in all {
             let old = before.iter().position(|old| old.continues_as(&definition)).map(|at| before.swap_remove(at));
             let mut old = old.map(|old| old.checks).unwrap_or_default();
             let mut checks = carry_over(now, &definition.checks, &mut old);
-            let replaced =
-                old.into_iter().find(|one| definition.program().is_some() && !one.definition.is_maintenance());
-            if let Some((new, old)) = checks.iter_mut().find(|one| !one.definition.is_maintenance()).zip(replaced) {
-                new.succeed(old);
+            for old in old.into_iter().filter(|old| !old.definition.id.is_empty()) {
+                if let Some(new) = checks.iter_mut().find(|new| new.definition.id == old.definition.id) {
+                    new.succeed(old);
+                }
             }
-            self.instances.push(Instance { definition, checks });
+            match definition.is_node() {
+                true => self.registered_node = Some(Instance { definition, checks }),
+                false => self.instances.push(Instance { definition, checks }),
+            }
         }
         self.place(now);
     }
@@ -244,6 +268,7 @@ impl Checks {
             }
         }
         self.last_ticket = last_ticket;
+        has_changed |= self.follow_aliases(step);
         self.update_due();
         has_changed
     }
@@ -271,7 +296,7 @@ impl Checks {
     }
 
     /// Records the result of a probe, unless a reload has removed its check. Returns whether to publish.
-    pub(super) fn on_probed(&mut self, step: &mut Step<'_>, ticket: u64, result: Result<(), &str>) -> bool {
+    pub(super) fn on_probed(&mut self, step: &mut Step<'_>, ticket: u64, result: (CheckStatus, &str)) -> bool {
         self.update(step, |check| check.awaits(ticket), |step, check| check.on_probed(step, result))
     }
 
@@ -298,9 +323,13 @@ impl Checks {
         self.update_due();
     }
 
-    /// Returns the registered instances as they are saved.
+    fn of_programs(&self) -> impl Iterator<Item = &Instance> {
+        self.registered_node.iter().chain(self.instances.iter().filter(|one| one.definition.program().is_some()))
+    }
+
+    /// Returns the node's registered checks and the registered instances, as they are saved.
     pub(super) fn registered(&self) -> impl Iterator<Item = &Arc<Definition>> {
-        self.instances.iter().map(|instance| &instance.definition).filter(|one| one.program().is_some())
+        self.of_programs().map(|instance| &instance.definition)
     }
 
     /// Returns the time from which [`Checks::to_save`] differs from [`Checks::registered`].
@@ -321,6 +350,6 @@ impl Checks {
             }
             definition
         };
-        self.instances.iter().filter(|one| one.definition.program().is_some()).filter(stays).map(current).collect()
+        self.of_programs().filter(stays).map(current).collect()
     }
 }

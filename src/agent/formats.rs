@@ -9,23 +9,27 @@ use crate::base::service::{
 };
 use crate::wire::body::registration::{RegisteredCheck, Registration};
 
+/// Stands for the node in a stored alias, since its name may change.
+const OWN_NODE: &str = ".";
+
 pub(super) fn definition_of(registration: &Registration) -> Definition {
-    let Registration { id, name, address, host, port, tags, meta, check, maintenance, namespace, token, accessor } =
+    let Registration { id, name, address, extras, port, tags, meta, checks, maintenance, namespace, token, accessor } =
         registration.clone();
     let maintenance = maintenance.map(CheckKind::Maintenance).map(CheckDefinition::new);
     Definition {
-        source: Source::Program(Program { id, host, meta, token: Token(token), accessor }),
+        source: Source::Program(Program { id, extras, meta, token: Token(token), accessor }),
         namespace,
         name,
         address: address.parse().ok(),
         port,
         tags,
-        checks: check.as_ref().map(check_of).into_iter().chain(maintenance).collect(),
+        checks: checks.iter().map(check_of).chain(maintenance).collect(),
     }
 }
 
 pub(super) fn check_of(check: &RegisteredCheck) -> CheckDefinition {
     let kind = match check.ttl_millis {
+        0 if check.is_alias() => CheckKind::Alias(check.alias_service.clone()),
         0 => CheckKind::Probe(Check {
             probe: probe_of(check),
             interval: Duration::from_millis(check.interval_millis),
@@ -43,29 +47,34 @@ pub(super) fn check_of(check: &RegisteredCheck) -> CheckDefinition {
     CheckDefinition {
         id: check.id.clone(),
         name: check.name.clone(),
+        notes: check.notes.clone(),
         kind,
+        failures_before_warning: check.failures_before_warning,
         remove_after: (check.remove_after_millis > 0).then(|| Duration::from_millis(check.remove_after_millis)),
         saved: SavedResult { status: Some(status), output: check.output.clone(), renewed_at: check.renewed_at },
     }
 }
 
 fn probe_of(check: &RegisteredCheck) -> Probe {
-    if check.http.is_empty() {
-        return Probe::Tcp(check.tcp.clone());
-    }
-    let trust = if check.tls_skip_verify { Trust::Any } else { Trust::System };
-    let options = HttpOptions {
+    let options = Box::new(HttpOptions {
         headers: check.header_list(),
         server_name: Host::parse(&check.tls_server_name),
-        trust,
-        ..HttpOptions::default()
-    };
-    Probe::HttpWith(check.http.clone(), Box::new(options))
+        trust: if check.tls_skip_verify { Trust::Any } else { Trust::System },
+        method: check.method.clone(),
+        body: check.body.clone(),
+        follows_redirects: !check.disables_redirects,
+        warns: true,
+    });
+    match (&*check.http, &*check.grpc) {
+        ("", "") => Probe::Tcp(check.tcp.clone()),
+        ("", target) => Probe::Grpc(target.to_owned(), check.grpc_uses_tls.then_some(options)),
+        (url, _) => Probe::HttpWith(url.to_owned(), options),
+    }
 }
 
-/// Returns `None` for a configured instance. A registered one has at most one check beside a maintenance.
+/// Returns `None` for a configured instance.
 pub(super) fn registration_of(definition: &Definition) -> Option<Registration> {
-    let Program { id, host, meta, token, accessor } = definition.program()?.clone();
+    let Program { id, extras, meta, token, accessor } = definition.program()?.clone();
     let reason = |check: &CheckDefinition| match &check.kind {
         CheckKind::Maintenance(reason) => Some(reason.clone()),
         _ => None,
@@ -74,11 +83,11 @@ pub(super) fn registration_of(definition: &Definition) -> Option<Registration> {
         id,
         name: definition.name.clone(),
         address: definition.address.map(|address| address.to_string()).unwrap_or_default(),
-        host,
+        extras,
         port: definition.port,
         tags: definition.tags.clone(),
         meta,
-        check: definition.checks.iter().find(|check| !check.is_maintenance()).map(registered_check_of),
+        checks: definition.checks.iter().filter(|check| !check.is_maintenance()).map(registered_check_of).collect(),
         maintenance: definition.checks.iter().find_map(reason),
         namespace: definition.namespace.clone(),
         token: token.0,
@@ -91,6 +100,10 @@ fn registered_check_of(definition: &CheckDefinition) -> RegisteredCheck {
     let mut check = RegisteredCheck {
         id: definition.id.clone(),
         name: definition.name.clone(),
+        notes: definition.notes.clone(),
+        alias_service: definition.alias().unwrap_or_default().to_owned(),
+        alias_node: if definition.alias() == Some("") { OWN_NODE.to_owned() } else { String::new() },
+        failures_before_warning: definition.failures_before_warning,
         ttl_millis: definition.ttl().map_or(0, millis),
         remove_after_millis: definition.remove_after.map_or(0, millis),
         output: definition.saved.output.clone(),
@@ -103,15 +116,23 @@ fn registered_check_of(definition: &CheckDefinition) -> RegisteredCheck {
     };
     (check.interval_millis, check.timeout_millis) = (millis(interval), millis(timeout));
     (check.failures, check.successes) = (failures, successes);
-    match probe {
-        Probe::Tcp(target) | Probe::Grpc(target, _) => check.tcp = target,
-        Probe::Http(url) => check.http = url,
-        Probe::HttpWith(url, options) => {
-            (check.http, check.tls_skip_verify) = (url, options.trust == Trust::Any);
-            check.tls_server_name = options.server_name.map(|host| host.to_string()).unwrap_or_default();
-            for (name, value) in options.headers {
-                check.headers.entry(name).or_default().push(value);
-            }
+    let (target, field, options) = match probe {
+        Probe::Tcp(target) => (target, &mut check.tcp, None),
+        Probe::Http(url) => (url, &mut check.http, None),
+        Probe::HttpWith(url, options) => (url, &mut check.http, Some(options)),
+        Probe::Grpc(target, options) => {
+            check.grpc_uses_tls = options.is_some();
+            (target, &mut check.grpc, options)
+        }
+    };
+    *field = target;
+    if let Some(options) = options {
+        let HttpOptions { headers, server_name, trust, method, body, follows_redirects, warns: _ } = *options;
+        (check.method, check.body, check.disables_redirects) = (method, body, !follows_redirects);
+        check.tls_skip_verify = trust == Trust::Any;
+        check.tls_server_name = server_name.map(|host| host.to_string()).unwrap_or_default();
+        for (name, value) in headers {
+            check.headers.entry(name).or_default().push(value);
         }
     }
     check
@@ -120,6 +141,7 @@ fn registered_check_of(definition: &CheckDefinition) -> RegisteredCheck {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::service::Extras;
 
     #[test]
     fn a_registration_survives_the_conversion() {
@@ -135,7 +157,17 @@ mod tests {
                 is_warning: true,
                 output: "o".into(),
                 renewed_at: 9,
-                ..common
+                ..common.clone()
+            },
+            RegisteredCheck { alias_service: "other".into(), notes: "n".into(), ..common.clone() },
+            RegisteredCheck { alias_node: OWN_NODE.into(), ..common },
+            RegisteredCheck { grpc: "a:1/s".into(), grpc_uses_tls: true, tls_skip_verify: true, ..probe.clone() },
+            RegisteredCheck { http: http.clone(), method: "PUT".into(), body: "b".into(), ..probe.clone() },
+            RegisteredCheck {
+                http: http.clone(),
+                disables_redirects: true,
+                failures_before_warning: 1,
+                ..probe.clone()
             },
             RegisteredCheck { tcp: "a:1".into(), is_passing: true, ..probe.clone() },
             RegisteredCheck { http, headers, tls_server_name, tls_skip_verify: true, ..probe },
@@ -145,11 +177,11 @@ mod tests {
                 id,
                 name,
                 address: "192.0.2.1".into(),
-                host,
+                extras: Extras { host, weights: Some([2, 0]), ..Extras::default() },
                 port: 1,
                 tags: vec!["x".into()],
                 meta: [("k".into(), "v".into())].into(),
-                check: Some(check),
+                checks: vec![check],
                 maintenance: Some("why".into()),
                 namespace,
                 token,

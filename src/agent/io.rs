@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::base::secret::Token;
 use crate::base::service::{CheckDefinition, Definition, Maintenance, Probe, Service};
-use crate::wire::body::registration::Registration;
+use crate::wire::body::registration::{OwnRights, Registration};
 
 /// Everything that the agent needs to know about its machine. A reload passes a new value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,14 +58,19 @@ impl NodeSetup {
     }
 }
 
-/// The services that programs have registered at the agent.
+/// The services that programs have registered at the agent. Those that are loaded at a start come with the stored
+/// permissions of the agent's own token.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Registrations(pub(crate) Vec<Arc<Registration>>);
+pub struct Registrations(pub(crate) Vec<Arc<Registration>>, pub(crate) Option<Permissions>);
+
+/// The services that the agent's own token may publish.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Permissions(pub(crate) Box<OwnRights>);
 
 impl Registrations {
     /// Gives each TTL check the time that [`NodeOutput::SaveRenewals`] has stored for it, if that is later.
     pub(crate) fn with_renewals(mut self, times: &BTreeMap<String, i64>) -> Registrations {
-        let checks = self.0.iter_mut().filter_map(|one| Arc::make_mut(one).check.as_mut());
+        let checks = self.0.iter_mut().flat_map(|one| &mut Arc::make_mut(one).checks);
         for check in checks.filter(|check| check.ttl_millis > 0) {
             check.renewed_at = check.renewed_at.max(times.get(&check.id).copied().unwrap_or(0));
         }
@@ -107,6 +112,8 @@ pub enum NodeOutput {
     /// Replaces the stored times of the TTL checks' last renewals, in milliseconds since the Unix epoch by the check's ID.
     /// It gets no answer, and need not be durable.
     SaveRenewals(BTreeMap<String, i64>),
+    /// Replaces the stored permissions. It gets no answer.
+    SavePermissions(Permissions),
     /// Looks up a host name. Answered with [`NodeInput::Resolved`].
     Resolve(String),
 }

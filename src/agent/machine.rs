@@ -6,15 +6,16 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::agent::io::NodeSetup;
+use crate::agent::io::{NodeSetup, Permissions};
 use crate::api::service::write::instance_id;
 use crate::base::backoff::Backoff;
 use crate::base::health::Condition;
-use crate::base::service::Definition;
+use crate::base::service::{CheckStatus, Definition};
 use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::wire::body::health::HealthCondition;
 use crate::wire::body::node_agent::{AgentFields, AgentHeartbeatReply, Claimant, NodePingRequest};
+use crate::wire::body::registration::{OwnRights, token_digest};
 use crate::wire::msgpack::Msg;
 
 use super::checks::{Checks, Instance};
@@ -57,7 +58,7 @@ impl Agent {
     /// Creates an agent that continues the tickets of `checks`, so that it takes no late result for its own.
     pub(crate) fn new(now: Instant, settings: HostSettings, setup: Arc<NodeSetup>, mut checks: Checks) -> Agent {
         checks.configure(now, setup.configured(), &setup.checks);
-        checks.orders.clone_from(&setup.maintenance);
+        checks.set_orders(setup.maintenance.clone());
         Agent {
             host: Host { settings, setup, address: None },
             lookup_at: Some(now),
@@ -66,6 +67,18 @@ impl Agent {
             registration: Registration::default(),
             publisher: Publisher::new(),
         }
+    }
+
+    /// Returns the agent with the permissions that an earlier process has stored.
+    pub(crate) fn with_permissions(mut self, stored: Option<Permissions>) -> Agent {
+        self.publisher.permissions = stored;
+        self
+    }
+
+    /// Returns what the token of `node.token_file` may publish, if the servers have ever said so.
+    pub(crate) fn own_rights(&self) -> Option<&OwnRights> {
+        let token = self.setup().service_token.as_ref().map_or("", |token| &token.0);
+        self.publisher.permissions.as_ref().map(|it| &*it.0).filter(|it| it.token_digest == token_digest(token))
     }
 
     pub(crate) fn node_address(&self) -> Option<IpAddr> {
@@ -103,10 +116,10 @@ impl Agent {
         instance_id(&self.setup().id, namespace, name, &address, *port)
     }
 
-    /// Whether this is the ID of an instance of the configuration.
-    pub(crate) fn is_configured(&self, id: &str) -> bool {
-        let mut configured = self.instances().iter().map(|one| &one.definition).filter(|one| one.program().is_none());
-        configured.any(|one| id.starts_with(&one.name) && self.consul_id(one) == id)
+    /// Returns the instance of the configuration that has this ID.
+    pub(crate) fn configured(&self, id: &str) -> Option<&Definition> {
+        let mut configured = self.instances().iter().map(|one| &*one.definition).filter(|one| one.program().is_none());
+        configured.find(|one| id.starts_with(&one.name) && self.consul_id(one) == id)
     }
 
     /// Whether the servers have refused this registered instance in the last publication.
@@ -237,7 +250,7 @@ impl Agent {
         }
     }
 
-    pub(crate) fn on_probed(&mut self, step: &mut Step<'_>, ticket: u64, result: Result<(), &str>) {
+    pub(crate) fn on_probed(&mut self, step: &mut Step<'_>, ticket: u64, result: (CheckStatus, &str)) {
         if self.checks.on_probed(step, ticket, result) {
             self.publisher.on_health_changed();
         }

@@ -11,16 +11,19 @@ use log::Level;
 
 use crate::base::backoff::{Backoff, Delays};
 use crate::base::health::Condition;
-use crate::base::service::CheckStatus;
+use crate::base::service::{CheckStatus, Program};
 use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::wire::body::health::HealthCondition;
 use crate::wire::body::node_agent::{AgentPublicationReply, PublishedChecks, RegisteredService};
+use crate::wire::body::registration::OwnRights;
 use crate::wire::body::service::{PublishedService, RefusedService};
 use crate::wire::class::{Class, ErrorKind};
 use crate::wire::entry::check::{CheckList, NodeReport};
+use crate::wire::msgpack::{Msg, Raw};
 
 use super::checks::{Checks, NOT_PASSED, describe};
+use super::io::{NodeOutput, Permissions};
 use super::requests::{HostInfo, decode};
 use super::step::{Action, Channel, REFUSED, Step, UNAVAILABLE, wording};
 use super::token::ServiceToken;
@@ -62,9 +65,11 @@ pub(super) struct Publisher {
     /// The earliest time at which a change of the conditions causes a publication.
     conditions_at: Instant,
     has_new_conditions: bool,
-    /// Whether the last publication had a check or a condition.
+    /// Whether the last publication had a check, a condition or an optional field.
     has_sent_checks: bool,
     pub(super) token: ServiceToken,
+    /// What the servers have last said about the service token.
+    pub(super) permissions: Option<Permissions>,
     /// The error of the last publication.
     error: Option<Refusal>,
     /// The instances that the last publication was refused for, each with the wording of its reason.
@@ -150,7 +155,10 @@ impl Publisher {
             let service = PublishedService {
                 namespace: definition.namespace.clone(),
                 name: definition.name.clone(),
-                address: definition.address.unwrap_or(info.address).to_string(),
+                address: match definition.program() {
+                    Some(program) if program.extras.is_unresolved => String::new(),
+                    _ => definition.address.unwrap_or(info.address).to_string(),
+                },
                 port: i64::from(definition.port),
                 tags: definition.tags.clone(),
                 passing,
@@ -158,11 +166,15 @@ impl Publisher {
             };
             match definition.program().cloned() {
                 None => configured.push(service),
-                Some(it) => registered.push(RegisteredService { id: it.id, meta: it.meta, token: it.token.0, service }),
+                Some(Program { id, meta, extras, token, .. }) => {
+                    let extras = Some(extras).filter(|extras| !extras.is_empty());
+                    registered.push(RegisteredService { id, meta, extras, token: token.0, service });
+                }
             }
             lists.push(records);
         }
-        self.has_sent_checks = !node.is_empty() || lists.iter().any(|list| !list.is_empty());
+        let has_extras = registered.iter().any(|one| one.extras.is_some());
+        self.has_sent_checks = has_extras || !node.is_empty() || lists.iter().any(|list| !list.is_empty());
         let published = PublishedChecks { instances: lists, node, is_stale: self.is_health_stale };
         let tokens = self.token.offer(info.setup.service_token.as_ref());
         let body = info.publication(configured, registered, (stale, published), tokens);
@@ -189,11 +201,20 @@ impl Publisher {
                 if self.token.on_reply(step, &answer) {
                     self.on_health_changed();
                 }
+                self.remember(step, &answer.own_rights);
                 let reply = answer.reply;
                 self.revision = self.revision.max(reply.meta.index);
                 self.on_published(step, &sent, &reply.refused, answer.stores_checks || !self.has_sent_checks);
             }
             Err(error) => self.on_error(step, &sent, error),
+        }
+    }
+
+    fn remember(&mut self, step: &mut Step<'_>, rights: &Raw) {
+        let rights = OwnRights::from_bytes(&rights.0).ok().filter(|_| !rights.is_nil()).map(Box::new).map(Permissions);
+        if let Some(new) = rights.filter(|new| self.permissions.as_ref() != Some(new)) {
+            step.actions.push(Action::Io(NodeOutput::SavePermissions(new.clone())));
+            self.permissions = Some(new);
         }
     }
 

@@ -13,7 +13,7 @@ use super::step::{Action, Channel, Step};
 use crate::agent::io::{NodeOutput, NodeSetup};
 use crate::base::rng::Rng;
 use crate::base::secret::Token;
-use crate::base::service::{Check, Probe, REASON_BYTES_MAX, Service};
+use crate::base::service::{Check, CheckStatus, Probe, REASON_BYTES_MAX, Service};
 use crate::base::time::{Instant, WallTime};
 use crate::conn::Refusal;
 use crate::wire::body::node_agent::{
@@ -33,6 +33,8 @@ const PUBLISH: &str = "Holdfast.ServicePublish";
 fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
+
+const PASSED: (CheckStatus, &str) = (CheckStatus::Passing, "");
 
 pub(super) fn setup() -> NodeSetup {
     let check = Check {
@@ -132,7 +134,7 @@ impl Rig {
                 Action::Io(NodeOutput::Probe { ticket, .. }) => {
                     self.probes.push(ticket);
                     if let Some(result) = self.probe.clone() {
-                        let result = result.as_ref().copied().map_err(String::as_str);
+                        let result = result.as_ref().map_or_else(|why| (CheckStatus::Critical, &**why), |()| PASSED);
                         self.step(|agent, step| agent.on_probed(step, ticket, result));
                     }
                 }
@@ -211,7 +213,7 @@ fn a_new_process_keeps_the_stored_health_until_a_probe_has_passed() {
     let node = rig.registrations().remove(0).request.node.head.unwrap();
     assert_eq!((node.status.as_str(), node.http_addr.as_str()), ("ready", "10.0.0.7:0"));
     assert_eq!((rig.healths(), rig.has_session, rig.conditions()), (vec![None], true, vec![]));
-    rig.step(|agent, step| agent.on_probed(step, 1, Ok(())));
+    rig.step(|agent, step| agent.on_probed(step, 1, PASSED));
     rig.run(Duration::ZERO);
     assert_eq!((rig.healths(), rig.published()[1].address.as_str()), (vec![None, Some(true)], "10.0.0.7"));
 }

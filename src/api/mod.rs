@@ -223,12 +223,12 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
         Finish::KvWrite => kv::write::finish(resolved, ctx),
         Finish::KvSessionCreated(id) => kv::session::finish_create(id, index),
         Finish::KvSessionRenewed(id) => kv::session::finish_renew(id, index, state, ctx),
-        Finish::ServicePublish(refused) => service::write::finish_publish(refused, None, false, index),
+        Finish::ServicePublish(refused) => service::write::finish_publish(refused, None, None, index),
         Finish::ServicePublishWithToken(refused, why) => {
-            service::write::finish_publish(refused, Some(why.clone()), false, index)
+            service::write::finish_publish(refused, Some(why.clone()), None, index)
         }
-        Finish::ServicePublishWithChecks(refused, why) => {
-            service::write::finish_publish(refused, why.clone(), true, index)
+        Finish::ServicePublishWithChecks(refused, why, rights) => {
+            service::write::finish_publish(refused, why.clone(), Some(rights.clone()), index)
         }
         Finish::Decided(ReplyResult::Error(text)) => Err(stored(text)),
         Finish::Decided(result) => Ok(Outcome::Reply(Reply::of(result.clone()))),

@@ -16,6 +16,7 @@ use crate::wire::body::session::SessionKey;
 use crate::wire::class::{Class, ErrorCode, ErrorKind};
 use crate::wire::entry::Command;
 use crate::wire::entry::var::VarOpKind;
+use crate::wire::msgpack::Raw;
 
 use super::ProvenNode;
 use super::reserve::ReservedWrite;
@@ -289,7 +290,7 @@ pub enum Finish {
     /// Holdfast.ServicePublish with a new token: also the reason why that was not used, which is empty if it was.
     ServicePublishWithToken(Vec<RefusedService>, String),
     /// Holdfast.ServicePublish whose checks are all stored, with that reason if there is a new token.
-    ServicePublishWithChecks(Vec<RefusedService>, Option<String>),
+    ServicePublishWithChecks(Vec<RefusedService>, Option<String>, Raw),
     /// A resent write that its handler answered without a change. The entry only takes the write's sequence number.
     Decided(ReplyResult),
 }

@@ -25,6 +25,7 @@ mod cli_trees;
 mod cli_typed;
 mod client_library;
 mod consul;
+mod consul_agent;
 mod consul_clients;
 mod data_dir_format;
 mod data_folder;

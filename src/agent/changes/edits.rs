@@ -1,101 +1,201 @@
-//! Applies a program's request to the list of registered instances.
+//! Applies a program's request to the list of registered instances, which also has the node's registered checks.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::agent::formats::{check_of, definition_of};
-use crate::base::service::{CheckDefinition, CheckKind, Definition, SERVICES_PER_NODE_MAX};
+use crate::base::service::{
+    CHECKS_PER_OWNER_MAX, CheckDefinition, CheckKind, Definition, NODE_MAINTENANCE, OUTPUT_BYTES_MAX,
+    REGISTERED_BYTES_MAX, REGISTERED_CHECKS_MAX, SERVICE_MAINTENANCE, SERVICES_PER_NODE_MAX,
+};
 use crate::wire::body::registration::{AgentServiceRequest, Registration, ServiceRights, action};
 use crate::wire::class::with_status;
 
 /// Maximum number of tags, and of keys and values of metadata, in all registrations. The servers refuse a request with
 /// many more items, which would stop all publications of the node.
 const ITEMS_MAX: usize = 8192;
-/// Maximum length of the reason for a maintenance.
-const REASON_BYTES_MAX: usize = 200;
 /// Maximum length of a stored token. Without ACLs any text is accepted, and every publication repeats it.
 const TOKEN_BYTES_MAX: usize = 1024;
 
-/// Returns the instance that a request is about.
+/// The facts about the machine that limit its registrations.
+#[derive(Clone, Copy)]
+pub(super) struct Machine<'a> {
+    pub(super) name: &'a str,
+    /// The number of configured instances, and the configured checks of the node.
+    pub(super) configured: usize,
+    pub(super) checks: &'a [CheckDefinition],
+}
+
+fn invalid(why: impl std::fmt::Display) -> String {
+    with_status(400, why)
+}
+
+/// Returns the instance or the node that a request is about.
 pub(super) fn target<'a>(
     all: impl IntoIterator<Item = &'a Arc<Definition>>,
     request: &AgentServiceRequest,
 ) -> Option<&'a Definition> {
     all.into_iter().map(Arc::as_ref).find(|one| match &*request.action {
-        action::SET_CHECK => one.check(&request.id).is_some(),
+        action::SET_CHECK | action::REMOVE_CHECK => one.check(&request.id).is_some(),
         _ => one.registered_id() == Some(&request.id),
     })
 }
 
-/// Applies a request that has been authorized, or changes nothing and returns its error. `configured` is the number of
-/// the node's other instances.
+/// Checks the reason for a program's maintenance.
+pub(super) fn check_reason(reason: &str) -> Result<(), String> {
+    let fits = reason.len() <= OUTPUT_BYTES_MAX;
+    if fits { Ok(()) } else { Err(invalid(format_args!("reason has at most {OUTPUT_BYTES_MAX} bytes"))) }
+}
+
+/// Applies a request that has been authorized, or changes nothing and returns its error.
 pub(super) fn apply(
     all: &mut Vec<Arc<Definition>>,
     request: &AgentServiceRequest,
     rights: Option<&ServiceRights>,
-    configured: usize,
+    machine: Machine<'_>,
 ) -> Result<(), String> {
-    let is_target = |one: &Arc<Definition>| one.registered_id() == Some(&request.id);
-    if request.action == action::DEREGISTER {
-        all.retain(|one| !is_target(one));
-        return Ok(());
+    let old = target(&*all, request);
+    let new = match &*request.action {
+        action::DEREGISTER => None,
+        action::REMOVE_CHECK if old.is_none() => None,
+        _ => Some(edited(old, request, rights, machine)?).filter(|new| !new.is_node() || !new.checks.is_empty()),
+    };
+    let at = all.iter().position(|one| old.is_some_and(|old| old.registered_id() == one.registered_id()));
+    let mut changed = all.clone();
+    // The node's checks come first, as in `Checks::registered`.
+    let new_at = if request.id.is_empty() { 0 } else { all.len() };
+    let place = at.map_or(new_at..new_at, |at| at..at + 1);
+    changed.splice(place, new.map(Arc::new));
+    // No limit stands in the way of a removal.
+    if matches!(&*request.action, action::REGISTER | action::ADD_CHECK) {
+        check_limits(&changed, machine.configured)?;
     }
-    let new = edited(target(&*all, request), request, rights)?;
-    let others = || all.iter().filter(|one| !is_target(one)).map(Arc::as_ref);
-    if new.checks.iter().any(|check| others().any(|one| one.check(&check.id).is_some())) {
-        return Err(with_status(400, "CheckID: another instance has a check with this ID"));
-    }
-    let items = |one: &Definition| one.tags.len() + one.program().map_or(0, |program| 2 * program.meta.len());
-    if others().chain([&new]).map(items).sum::<usize>() > ITEMS_MAX {
-        return Err(with_status(400, format_args!("a node has at most {ITEMS_MAX} tags, and keys and values of Meta")));
-    }
-    match all.iter().position(is_target) {
-        Some(at) => all[at] = Arc::new(new),
-        None if all.len() + configured < SERVICES_PER_NODE_MAX => all.push(Arc::new(new)),
-        None => return Err(with_status(400, format_args!("a node has at most {SERVICES_PER_NODE_MAX} instances"))),
-    }
+    *all = changed;
     Ok(())
+}
+
+fn check_limits(all: &[Arc<Definition>], configured: usize) -> Result<(), String> {
+    let checks = || all.iter().flat_map(|one| &one.checks).filter(|check| !check.is_maintenance());
+    let mut ids = BTreeSet::new();
+    if let Some(CheckDefinition { id, .. }) = checks().find(|check| !ids.insert(&check.id)) {
+        return Err(invalid(format_args!("CheckID: another instance or the node has a check with the ID {id:?}")));
+    }
+    let (mut items, mut bytes) = (0, checks().map(|check| check.notes.len()).sum());
+    for (one, program) in all.iter().filter_map(|one| Some((one, one.program()?))) {
+        let texts = one.tags.iter().chain(program.meta.keys()).chain(program.meta.values());
+        items += texts.clone().count() + 4 * program.extras.tagged_addresses.len();
+        bytes += texts.map(String::len).sum::<usize>() + program.extras.tagged_bytes();
+    }
+    let instances = configured + all.iter().filter(|one| !one.is_node()).count();
+    let limits = [
+        (instances, SERVICES_PER_NODE_MAX, "instances"),
+        (ids.len(), REGISTERED_CHECKS_MAX, "registered checks"),
+        (items, ITEMS_MAX, "tags, and keys and values of Meta"),
+        (bytes, REGISTERED_BYTES_MAX, "bytes of tags, Meta, TaggedAddresses and Notes"),
+    ];
+    match limits.into_iter().find(|(count, most, _)| count > most) {
+        Some((_, most, what)) => Err(invalid(format_args!("a node has at most {most} {what}"))),
+        None if has_alias_cycle(all) => Err(invalid("AliasService: the check would depend on itself")),
+        None => Ok(()),
+    }
+}
+
+/// Whether some instances follow each other's health in a circle, in which they would never settle.
+fn has_alias_cycle(all: &[Arc<Definition>]) -> bool {
+    fn aliased(one: &Definition) -> impl Iterator<Item = &str> {
+        one.checks.iter().filter_map(CheckDefinition::alias).filter(|id| !id.is_empty())
+    }
+    let mut left: Vec<_> = all.iter().filter(|one| aliased(one).next().is_some()).collect();
+    loop {
+        let (count, ids): (_, BTreeSet<_>) = (left.len(), left.iter().filter_map(|one| one.registered_id()).collect());
+        left.retain(|one| aliased(one).any(|id| ids.contains(id)));
+        if left.len() == count {
+            return count > 0;
+        }
+    }
 }
 
 fn edited(
     old: Option<&Definition>,
     request: &AgentServiceRequest,
     rights: Option<&ServiceRights>,
+    machine: Machine<'_>,
 ) -> Result<Definition, String> {
-    let AgentServiceRequest { registration: given, is_on, note, id, .. } = request;
-    let mut new = old.cloned().unwrap_or_default();
-    let mut maintenance = new.checks.pop_if(|check| check.is_maintenance());
-    let mut check = new.checks.pop();
-    // A check that is registered again keeps its status.
-    let saved = check.as_ref().map(|old| old.saved.clone());
-    let given_check = given.check.as_ref().map(check_of);
-    let given_check = given_check.map(|given| CheckDefinition { saved: saved.unwrap_or(given.saved), ..given });
-    match &*request.action {
-        action::REGISTER if request.query.auth_token.len() > TOKEN_BYTES_MAX => {
-            return Err(with_status(400, format_args!("a token has at most {TOKEN_BYTES_MAX} bytes")));
-        }
-        action::REGISTER => {
-            let accessor = new.program().map(|program| program.accessor.clone()).unwrap_or_default();
-            new = definition_of(&Registration {
-                namespace: rights.map_or(new.namespace, |rights| rights.namespace.clone()),
-                accessor: rights.map_or(accessor, |rights| rights.accessor.clone()),
-                token: request.query.auth_token.clone(),
-                ..given.clone()
-            });
-            check = given_check.or(check.filter(|_| !is_on));
-        }
-        action::ADD_CHECK if old.is_none() => {
-            return Err(with_status(400, format_args!("ServiceID {id:?} does not exist")));
-        }
-        action::ADD_CHECK if check.as_ref().zip(given_check.as_ref()).is_some_and(|(old, new)| old.id != new.id) => {
-            return Err(with_status(400, "the instance has a check with another ID, and may have only one"));
-        }
-        action::ADD_CHECK => check = given_check,
-        _ if old.is_none() => return Err(with_status(404, format_args!("Unknown service ID {id:?}"))),
-        _ if note.len() > REASON_BYTES_MAX || note.contains(char::is_control) => {
-            return Err(with_status(400, format_args!("reason must be one line of at most {REASON_BYTES_MAX} bytes")));
-        }
-        _ => maintenance = is_on.then(|| CheckDefinition::new(CheckKind::Maintenance(note.clone()))),
+    let AgentServiceRequest { registration: given, is_on, note, id, query, .. } = request;
+    if query.auth_token.len() > TOKEN_BYTES_MAX {
+        return Err(invalid(format_args!("a token has at most {TOKEN_BYTES_MAX} bytes")));
     }
-    new.checks = check.into_iter().chain(maintenance).collect();
+    let mut checks = old.map(|old| old.checks.clone()).unwrap_or_default();
+    let mut maintenance = checks.pop_if(|check| check.is_maintenance());
+    let is_new = request.action == action::REGISTER;
+    let mut new = match old {
+        _ if is_new || id.is_empty() => owned_by_caller(old, request, rights),
+        Some(old) => old.clone(),
+        None if request.action == action::ADD_CHECK => {
+            return Err(invalid(format_args!("ServiceID {id:?} does not exist")));
+        }
+        None => return Err(with_status(404, format_args!("Unknown service ID {id:?}"))),
+    };
+    match &*request.action {
+        action::REGISTER | action::ADD_CHECK => {
+            checks.retain(|old| !(is_new && *is_on) || given.checks.iter().any(|check| check.id == old.id));
+            for check in &given.checks {
+                if !check.alias_node.is_empty() && !check.alias_node.eq_ignore_ascii_case(machine.name) {
+                    return Err(invalid("AliasNode: an alias of another node is not served"));
+                }
+                put(&mut checks, check_of(check), machine)?;
+            }
+        }
+        action::REMOVE_CHECK => checks.retain(|check| check.id != *id),
+        action::MAINTAIN => {
+            check_reason(note)?;
+            maintenance = is_on.then(|| CheckDefinition::new(CheckKind::Maintenance(note.clone())));
+        }
+        _ => return Err(invalid("the agent knows no such operation")),
+    }
+    new.checks = checks.into_iter().chain(maintenance).collect();
     Ok(new)
+}
+
+/// Returns the definition of a request, with its caller's token.
+fn owned_by_caller(
+    old: Option<&Definition>,
+    request: &AgentServiceRequest,
+    rights: Option<&ServiceRights>,
+) -> Definition {
+    let before = old.and_then(Definition::program);
+    let (namespace, accessor) = match rights {
+        Some(rights) => (Some(&rights.namespace), Some(&rights.accessor)),
+        None => (old.map(|old| &old.namespace), before.map(|program| &program.accessor)),
+    };
+    let mut given = Registration {
+        id: request.id.clone(),
+        namespace: namespace.cloned().unwrap_or_default(),
+        accessor: accessor.cloned().unwrap_or_default(),
+        token: request.query.auth_token.clone(),
+        ..request.registration.clone()
+    };
+    // A name that does not resolve just now keeps its last address.
+    if let Some(before) = before.filter(|before| given.extras.is_unresolved && before.extras.host == given.extras.host)
+    {
+        given.extras.is_unresolved = before.extras.is_unresolved;
+        given.address = old.and_then(|old| old.address).map(|address| address.to_string()).unwrap_or_default();
+    }
+    definition_of(&given)
+}
+
+/// Adds a check. One that is registered again keeps its place and its status.
+fn put(checks: &mut Vec<CheckDefinition>, new: CheckDefinition, machine: Machine<'_>) -> Result<(), String> {
+    let is_reserved =
+        ["", "serfHealth", NODE_MAINTENANCE].contains(&&*new.id) || new.id.starts_with(SERVICE_MAINTENANCE);
+    if is_reserved || machine.checks.iter().any(|configured| configured.name == new.id) {
+        return Err(invalid(format_args!("CheckID: {:?} belongs to the agent or to its configuration", new.id)));
+    }
+    let has_room = checks.len() < CHECKS_PER_OWNER_MAX;
+    match checks.iter_mut().find(|old| old.id == new.id) {
+        Some(old) => *old = CheckDefinition { saved: old.saved.clone(), ..new },
+        None if has_room => checks.push(new),
+        None => return Err(invalid(format_args!("an instance or a node has at most {CHECKS_PER_OWNER_MAX} checks"))),
+    }
+    Ok(())
 }

@@ -4,14 +4,16 @@
 //! a time, with all changes that wait for it. Only the status of a TTL check takes effect before it is saved, so that a
 //! failing disk keeps no failed instance listed.
 
+mod caller;
 mod edits;
+mod hosts;
 mod lists;
 mod orders;
 mod program;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -21,13 +23,14 @@ use log::Level;
 
 use crate::base::health::Condition;
 use crate::base::id::CallId;
-use crate::base::service::{Definition, Maintenance, SERVICES_PER_NODE_MAX, parse_address};
+use crate::base::service::{Definition, Maintenance, SERVICES_PER_NODE_MAX};
 use crate::base::time::Instant;
 use crate::wire::body::node_agent::MaintenanceRequest;
 use crate::wire::body::registration::{AgentServiceRequest, Registration, ServiceRights};
 use crate::wire::class::with_status;
 
-pub(crate) use self::program::Peer;
+pub(crate) use self::caller::Peer;
+use self::hosts::Hosts;
 use self::program::ProgramCall;
 use super::formats::registration_of;
 use super::io::{NodeOutput, Registrations};
@@ -41,6 +44,8 @@ const ORDER_CALLS_MAX: usize = SERVICES_PER_NODE_MAX;
 /// Time allowed until a program's change is saved, and then for its publication.
 const PROGRAM_LIMIT: Duration = Duration::from_secs(10);
 const PUBLICATION_WAIT: Duration = Duration::from_secs(1);
+/// Time after which a call goes on without the servers' verdict if the agent remembers one, or without an address.
+const PATIENCE: Duration = Duration::from_secs(2);
 /// Time allowed until an operator's change is published.
 const ORDER_LIMIT: Duration = Duration::from_secs(8);
 /// Pause after a failed save of the registrations, unless a caller asks for another.
@@ -80,6 +85,8 @@ struct Call {
     change: Change,
     stage: Stage,
     deadline: Instant,
+    /// The time at which the call stops waiting in its present stage, if it can.
+    goes_on_at: Option<Instant>,
     error: Option<String>,
 }
 
@@ -95,6 +102,20 @@ impl Call {
 
     fn program(&self) -> Option<&ProgramCall> {
         if let Change::Program(program) = &self.change { Some(program) } else { None }
+    }
+
+    /// Queues the call again, with what it has waited for or without.
+    fn resume(&mut self) {
+        (self.stage, self.goes_on_at) = (Stage::Queued, None);
+    }
+
+    fn go_on(&mut self, agent: &Agent) {
+        match (&mut self.change, self.stage) {
+            (Change::Program(program), Stage::Asking) => program.rights = program.remembered_rights(agent),
+            (Change::Program(program), Stage::Resolving) => program.set_address(Err(())),
+            _ => return self.goes_on_at = None,
+        }
+        self.resume();
     }
 
     fn on_overdue(&mut self) {
@@ -116,7 +137,7 @@ impl Call {
 /// The next contents of the file of registrations.
 struct Draft {
     all: Vec<Arc<Definition>>,
-    /// IDs of the instances whose check has been registered again.
+    /// IDs of the checks that have been registered again.
     renewed: Vec<String>,
 }
 
@@ -135,10 +156,7 @@ pub(crate) struct Changes {
     saving: Option<Save>,
     /// Time at which the last save of the registrations failed.
     failed_at: Option<Instant>,
-    has_started: bool,
-    /// The host names that are being resolved, and the addresses that have yet to be saved. `None` is the node's.
-    resolving: BTreeSet<String>,
-    resolved: BTreeMap<String, Option<IpAddr>>,
+    hosts: Hosts,
 }
 
 impl fmt::Debug for Changes {
@@ -146,10 +164,6 @@ impl fmt::Debug for Changes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Changes").finish_non_exhaustive()
     }
-}
-
-fn host_of(definition: &Definition) -> &str {
-    definition.program().map_or("", |program| &program.host)
 }
 
 impl Changes {
@@ -160,14 +174,15 @@ impl Changes {
 
     /// Returns the time at which to call [`Changes::advance`].
     pub(crate) fn due(&self, agent: Option<&Agent>) -> Option<Instant> {
-        self.calls.iter().map(|call| call.deadline).chain(agent.and_then(|agent| self.save_at(agent))).min()
+        let of_agent = agent.into_iter().flat_map(|agent| [self.save_at(agent), self.hosts.due()]).flatten();
+        self.calls.iter().flat_map(|call| call.goes_on_at.into_iter().chain([call.deadline])).chain(of_agent).min()
     }
 
     /// Returns the time at which to save a change that no caller has asked for.
     fn save_at(&self, agent: &Agent) -> Option<Instant> {
         let at = match self.failed_at {
             Some(failed_at) => Some(failed_at + SAVE_RETRY),
-            None if self.resolved.is_empty() => agent.checks().outdated_at(),
+            None if !self.hosts.has_unsaved() => agent.checks().outdated_at(),
             None => Some(Instant::ZERO),
         };
         at.filter(|_| self.saving.is_none())
@@ -175,7 +190,7 @@ impl Changes {
 
     fn enqueue(&mut self, change: Change, deadline: Instant, refusal: Option<String>) {
         let stage = if refusal.is_some() { Stage::Done } else { Stage::Queued };
-        self.calls.push(Call { change, stage, deadline, error: refusal });
+        self.calls.push(Call { change, stage, deadline, goes_on_at: None, error: refusal });
     }
 
     /// Queues a program's call. Call [`Changes::advance`] next.
@@ -206,35 +221,38 @@ impl Changes {
         call.program()?.accessor.clone().filter(|_| may_apply)
     }
 
+    /// Returns a program's call if it still waits for the servers' verdict.
+    fn asking(&mut self, id: CallId) -> Option<&mut Call> {
+        self.position(id).map(|at| &mut self.calls[at]).filter(|call| call.stage == Stage::Asking)
+    }
+
     /// Handles the answer to a [`CallStep::Ask`].
     pub(crate) fn on_rights(&mut self, id: CallId, rights: ServiceRights) {
-        if let Some(Call { change: Change::Program(program), stage, .. }) =
-            self.position(id).map(|at| &mut self.calls[at])
+        if let Some(call) = self.asking(id)
+            && let Change::Program(program) = &mut call.change
         {
-            (program.rights, *stage) = (Some(rights), Stage::Queued);
+            program.rights = Some(rights);
+            call.resume();
         }
     }
 
-    /// Handles the address of a host name. After a failure, stored instances keep their previous address.
+    /// Handles the failure of a [`CallStep::Ask`]. Returns whether the call must fail too.
+    pub(crate) fn needs_rights(&mut self, now: Instant, id: CallId, is_denied: bool) -> bool {
+        let Some(call) = self.asking(id) else { return false };
+        call.goes_on_at = call.goes_on_at.filter(|_| !is_denied).and(Some(now));
+        call.goes_on_at.is_none()
+    }
+
+    /// Handles the address of a host name.
     pub(crate) fn on_resolved(&mut self, step: &mut Step<'_>, host: &str, result: Result<IpAddr, String>) {
-        self.resolving.remove(host);
-        let result = result.and_then(|address| parse_address(&address.to_string()));
-        let result = result.map(|address| Some(address).filter(|address| !address.is_loopback()));
-        let result = result.map_err(|why| format!("the Address {host:?} of a service cannot be resolved: {why}"));
+        let address = self.hosts.on_resolved(step, host, result);
         for call in self.calls.iter_mut().filter(|call| call.stage == Stage::Resolving) {
-            match (&mut call.change, &result) {
-                (Change::Program(program), _) if program.request.registration.host != host => {}
-                (Change::Program(program), Ok(address)) => {
-                    program.request.registration.address = address.map(|it| it.to_string()).unwrap_or_default();
-                    (program.is_resolved, call.stage) = (true, Stage::Queued);
-                }
-                (_, Err(text)) => call.fail(text),
-                (Change::Order(..), Ok(_)) => {}
+            if let Change::Program(program) = &mut call.change
+                && program.request.registration.extras.host == host
+            {
+                program.set_address(address);
+                call.resume();
             }
-        }
-        match result {
-            Ok(address) => _ = self.resolved.insert(host.to_owned(), address),
-            Err(text) => step.log(Level::Warn, text),
         }
     }
 
@@ -265,7 +283,7 @@ impl Changes {
             Save::Orders(orders, lines) => {
                 lines.into_iter().for_each(|line| step.log(Level::Info, line));
                 agent.change_checks(now, |checks| {
-                    checks.orders = orders;
+                    checks.set_orders(orders);
                     true
                 });
             }
@@ -274,10 +292,11 @@ impl Changes {
 
     fn adopt(&mut self, step: &mut Step<'_>, agent: &mut Agent, Draft { all, renewed }: &Draft) {
         self.failed_at = None;
-        self.resolved.retain(|host, address| all.iter().any(|one| host_of(one) == host && one.address != *address));
+        self.hosts.on_saved(all);
         let before: Vec<_> = agent.checks().registered().cloned().collect();
         for (these, others, verb) in [(&before, all, "deregistered"), (all, &before, "registered")] {
-            for one in these.iter().filter(|one| others.iter().all(|it| it.registered_id() != one.registered_id())) {
+            let instances = these.iter().filter(|one| !one.is_node());
+            for one in instances.filter(|one| others.iter().all(|it| it.registered_id() != one.registered_id())) {
                 let id = one.registered_id().unwrap_or_default();
                 step.log(Level::Info, format!("service {verb}: service={} id={id:?} port={}", one.name, one.port));
             }
@@ -291,10 +310,9 @@ impl Changes {
     /// Does the work that is possible after an event, and answers the calls that are done or overdue.
     pub(crate) fn advance(&mut self, step: &mut Step<'_>, mut agent: Option<&mut Agent>) {
         if let Some(agent) = agent.as_deref_mut() {
-            if !std::mem::replace(&mut self.has_started, true) {
-                for host in agent.checks().registered().map(|one| host_of(one)).filter(|host| !host.is_empty()) {
-                    resolve(&mut self.resolving, step, host);
-                }
+            self.hosts.refresh(step, agent.checks());
+            for call in self.calls.iter_mut().filter(|call| call.goes_on_at.is_some_and(|at| at <= step.now)) {
+                call.go_on(agent);
             }
             let is_due = self.save_at(agent).is_some_and(|at| at <= step.now);
             if is_due || self.calls.iter().any(|call| matches!(call.stage, Stage::Queued | Stage::Unsaved)) {
@@ -332,7 +350,7 @@ impl Changes {
         // TTL checks are set first, so that the draft has their status.
         self.advance_programs(step, agent, None);
         let mut waiting = self.calls.iter().filter(|call| matches!(call.stage, Stage::Queued | Stage::Unsaved));
-        if waiting.next().is_some_and(|first| first.program().is_none()) {
+        if waiting.next().is_some_and(|first| first.program().is_none_or(|program| program.order.is_some())) {
             self.save_orders(step, agent);
         }
         self.save_registrations(step, agent, is_due);
@@ -345,12 +363,18 @@ impl Changes {
         }
         let (mut all, mut lines) = (None::<Vec<Maintenance>>, Vec::new());
         for call in self.calls.iter_mut().filter(|call| call.stage == Stage::Queued) {
-            let Change::Order(_, request) = &call.change else { continue };
-            match orders::changed(all.as_ref().unwrap_or(&agent.checks().orders), agent.instances(), request) {
-                Ok(changed) => {
-                    lines.push(orders::log_line(request));
-                    (all, call.stage) = (Some(changed), Stage::Saving);
+            let (before, instances) = (all.as_ref().unwrap_or(&agent.checks().orders), agent.instances());
+            let changed = match &call.change {
+                Change::Order(_, request) => {
+                    orders::changed(before, instances, request).inspect(|_| lines.push(orders::log_line(request)))
                 }
+                Change::Program(program) => {
+                    let Some(order) = &program.order else { continue };
+                    Ok(orders::changed_by_program(before, instances, (order, program.request.is_on)))
+                }
+            };
+            match changed {
+                Ok(changed) => (all, call.stage) = (Some(changed), Stage::Saving),
                 Err(text) => call.fail(text),
             }
         }
@@ -365,11 +389,7 @@ impl Changes {
             return;
         }
         let mut draft = Draft { all: agent.checks().to_save(step.now), renewed: Vec::new() };
-        for one in &mut draft.all {
-            if let Some(address) = self.resolved.get(host_of(one)) {
-                Arc::make_mut(one).address = *address;
-            }
-        }
+        self.hosts.update(&mut draft.all);
         self.advance_programs(step, agent, Some(&mut draft));
         self.calls.iter_mut().filter(|call| call.stage == Stage::Unsaved).for_each(|call| call.stage = Stage::Saving);
         if !is_due && self.calls.iter().all(|call| call.stage != Stage::Saving) {
@@ -380,7 +400,7 @@ impl Changes {
             self.saving = Some(Save::Registrations(draft));
             return self.on_saved(step, Some(agent), Ok(()));
         }
-        let all = Registrations(draft.all.iter().filter_map(|one| registration_of(one)).map(Arc::new).collect());
+        let all = Registrations(draft.all.iter().filter_map(|one| registration_of(one)).map(Arc::new).collect(), None);
         step.actions.push(Action::Io(NodeOutput::SaveRegistrations(agent.setup().id.clone(), all)));
         self.saving = Some(Save::Registrations(draft));
     }
@@ -392,13 +412,16 @@ impl Changes {
             let stage = program.advance(step, agent, draft.as_deref_mut()).and_then(|stage| {
                 match stage {
                     Stage::Asking if !may_ask => return Err(BUSY.to_owned()),
-                    Stage::Resolving if self.resolving.len() >= SERVICES_PER_NODE_MAX => return Err(BUSY.to_owned()),
                     Stage::Asking => {
                         let registration = Registration::default();
                         let question = AgentServiceRequest { registration, ..program.request.clone() };
                         self.steps.push_back((program.id, CallStep::Ask(Box::new(question))));
+                        call.goes_on_at = program.remembered_rights(agent).map(|_| step.now + PATIENCE);
                     }
-                    Stage::Resolving => resolve(&mut self.resolving, step, &program.request.registration.host),
+                    Stage::Resolving if self.hosts.resolve(step, &program.request.registration.extras.host) => {
+                        call.goes_on_at = Some(step.now + PATIENCE);
+                    }
+                    Stage::Resolving => return Err(BUSY.to_owned()),
                     _ => {}
                 }
                 Ok(stage)
@@ -414,11 +437,5 @@ impl Changes {
     pub(crate) fn fault(&self) -> Option<Condition> {
         let remedy = "see the log for the error, and check the space and permissions of node.state_dir";
         self.failed_at.map(|_| Condition::degraded("registrations_unsaved", "services cannot be registered", remedy))
-    }
-}
-
-fn resolve(resolving: &mut BTreeSet<String>, step: &mut Step<'_>, host: &str) {
-    if resolving.insert(host.to_owned()) {
-        step.actions.push(Action::Io(NodeOutput::Resolve(host.to_owned())));
     }
 }

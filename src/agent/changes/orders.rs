@@ -1,4 +1,4 @@
-//! Applies Holdfast.ServiceMaintenance to the orders of maintenance.
+//! Changes the orders of maintenance: for Holdfast.ServiceMaintenance, and for programs that name a configured instance.
 
 use crate::agent::checks::Instance;
 use crate::agent::machine::Agent;
@@ -15,9 +15,12 @@ fn is_meant(request: &MaintenanceRequest, namespace: &str, name: &str, port: u16
 
 /// Returns the error for a published change that has not listed an instance: a program's maintenance outlasts it.
 pub(super) fn obstacle(agent: &Agent, request: &MaintenanceRequest) -> Option<String> {
-    let mut meant = agent.checks().registered().filter(|one| is_meant(request, &one.namespace, &one.name, one.port));
+    let all = agent.instances().iter().map(|one| &*one.definition);
+    let mut meant = all.filter(|one| !request.enable && is_meant(request, &one.namespace, &one.name, one.port));
+    let is_ordered =
+        |one: &Definition| agent.checks().orders.iter().any(|order| order.is_of_program && order.covers(one));
     let id =
-        meant.find(|one| !request.enable && one.checks.iter().any(CheckDefinition::is_maintenance))?.registered_id()?;
+        agent.consul_id(meant.find(|one| is_ordered(one) || one.checks.iter().any(CheckDefinition::is_maintenance))?);
     let remedy = "end it on the node with PUT /v1/agent/service/maintenance/ID?enable=false";
     Some(with_status(409, format_args!("the instance {id:?} stays in its program's maintenance; {remedy}")))
 }
@@ -41,18 +44,32 @@ pub(super) fn changed(
         return Err(with_status(400, format_args!("the reason must be one line of at most {REASON_BYTES_MAX} bytes")));
     }
     let mut orders = before.to_vec();
-    orders.retain(|one| !is_meant(request, &one.namespace, &one.name, one.port));
+    orders.retain(|one| one.is_of_program || !is_meant(request, &one.namespace, &one.name, one.port));
     let services = || instances.iter().map(|one| &*one.definition);
     let meant: Vec<_> = services().filter(|one| is_meant(request, &one.namespace, &one.name, one.port)).collect();
     if meant.is_empty() && (request.enable || orders.len() == before.len()) {
         return Err(with_status(404, "the node has no such service; check its name, namespace and port"));
     }
     for Definition { namespace, name, port, .. } in meant.into_iter().filter(|_| request.enable).cloned() {
-        orders.push(Maintenance { namespace, name, port, reason: reason.clone() });
+        orders.push(Maintenance { namespace, name, port, reason: reason.clone(), is_of_program: false });
     }
-    // While there is room, an order outlasts its service, which may be reinstalled during the maintenance.
+    Ok(pruned(orders, instances))
+}
+
+/// Returns the orders after a program has begun or ended this one.
+pub(super) fn changed_by_program(
+    before: &[Maintenance],
+    instances: &[Instance],
+    (order, is_on): (&Maintenance, bool),
+) -> Vec<Maintenance> {
+    let is_same = |it: &Maintenance| Maintenance { reason: order.reason.clone(), ..it.clone() } == *order;
+    pruned(before.iter().filter(|it| !is_same(it)).chain(is_on.then_some(order)).cloned().collect(), instances)
+}
+
+/// While there is room, an order outlasts its service, which may be reinstalled during the maintenance.
+fn pruned(mut orders: Vec<Maintenance>, instances: &[Instance]) -> Vec<Maintenance> {
     if orders.len() > SERVICES_PER_NODE_MAX {
-        orders.retain(|order| services().any(|service| order.covers(service)));
+        orders.retain(|order| instances.iter().any(|one| order.covers(&one.definition)));
     }
-    Ok(orders)
+    orders
 }

@@ -1,77 +1,41 @@
-//! A call with which a program registers a service, sets a check or lists either: its authorization and its steps.
+//! The steps of a call with which a program registers a service, sets a check or reads either.
 
-use ring::digest::{SHA256, digest};
+use std::net::IpAddr;
 
 use crate::agent::checks::unix_millis;
 use crate::agent::machine::Agent;
 use crate::agent::step::Step;
 use crate::base::id::CallId;
-use crate::base::service::{CheckStatus, Definition};
+use crate::base::service::{CheckStatus, Definition, Maintenance};
 use crate::wire::body::registration::{AgentServiceRequest, ServiceRights, action};
-use crate::wire::class::{PERMISSION_DENIED, with_status};
+use crate::wire::class::with_status;
 
+use super::caller::Peer;
 use super::{Draft, Stage, edits, lists};
 
 const ORDERED: &str = "an operator's maintenance continues; `holdfast service maintenance --disable` ends it";
-pub(super) const NOT_LOCAL: &str = "Permission denied: without ACLs, services are registered only over loopback";
-
-/// What the agent knows about a caller without asking the servers.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Peer {
-    pub(crate) is_loopback: bool,
-    pub(crate) has_acls: bool,
-}
+const CONFIGURED: &str = "this is in the agent's configuration; change it there";
 
 pub(super) struct ProgramCall {
     pub(super) id: CallId,
     /// Its `names` are those that `rights` covers.
     pub(super) request: AgentServiceRequest,
-    peer: Peer,
+    pub(super) peer: Peer,
     pub(super) rights: Option<ServiceRights>,
     pub(super) accessor: Option<String>,
+    /// Whether the call sets a check of the node with the token that has last changed those checks.
+    pub(super) renews_own_check: bool,
     pub(super) is_resolved: bool,
-    /// The answer to a request for a list.
+    /// The maintenance of a configured instance that the call may begin or end.
+    pub(super) order: Option<Maintenance>,
+    /// The answer to a read.
     pub(super) json: Vec<u8>,
 }
 
 impl ProgramCall {
     pub(super) fn new(id: CallId, request: AgentServiceRequest, peer: Peer) -> ProgramCall {
-        ProgramCall { id, request, peer, rights: None, accessor: None, is_resolved: false, json: Vec::new() }
-    }
-
-    /// Decides whether the caller may make its change to `old`. Returns `false` if the servers must be asked first.
-    fn authorize(&mut self, agent: &Agent, old: Option<&Definition>) -> Result<bool, String> {
-        let request = &mut self.request;
-        let is_new = request.action == action::REGISTER;
-        let new_name = is_new.then_some(&request.registration.name);
-        let mut names: Vec<String> = old.map(|old| &old.name).into_iter().chain(new_name).cloned().collect();
-        names.dedup();
-        let Some(rights) = self.rights.as_ref().filter(|_| names.iter().all(|name| request.names.contains(name)))
-        else {
-            // Digests are compared, so that the time reveals nothing about the stored token.
-            let hash = |token: &str| digest(&SHA256, token.as_bytes());
-            let own = old.and_then(Definition::program);
-            let own = own.filter(|old| hash(&old.token.0).as_ref() == hash(&request.query.auth_token).as_ref());
-            // A refused token may have been revoked, and an empty one may be from the time before ACLs.
-            let own = own.filter(|own| !agent.is_refused(&own.id));
-            let has_token = self.peer.has_acls && !request.query.auth_token.is_empty();
-            let is_allowed = names.len() == usize::from(own.is_some()) && (self.peer.is_loopback || has_token);
-            (request.names, self.rights, self.accessor) = (names, None, own.map(|own| own.accessor.clone()));
-            return Ok(is_allowed);
-        };
-        self.accessor = Some(rights.accessor.clone());
-        if !rights.has_acls && !self.peer.is_loopback {
-            return Err(with_status(403, NOT_LOCAL));
-        }
-        if !names.iter().all(|name| rights.writable.contains(name)) {
-            let rule =
-                "service \"NAME\" { policy = \"write\" } in consul.namespace, for the old and the new name of this ID";
-            return Err(with_status(403, format_args!("{PERMISSION_DENIED}: the token needs {rule}")));
-        }
-        if is_new && request.registration.port == 0 && !rights.takes_no_port {
-            return Err(with_status(400, "Port is needed until all servers run this version"));
-        }
-        rights.obstacle.clone().filter(|_| is_new).map_or(Ok(true), Err)
+        let (rights, accessor, renews_own_check, is_resolved, order, json) = Default::default();
+        ProgramCall { id, request, peer, rights, accessor, renews_own_check, is_resolved, order, json }
     }
 
     /// Takes a queued call as far as it can go. `draft` is `None` while a save is in progress.
@@ -81,34 +45,74 @@ impl ProgramCall {
         agent: &mut Agent,
         draft: Option<&mut Draft>,
     ) -> Result<Stage, String> {
-        if matches!(&*self.request.action, action::LIST_SERVICES | action::LIST_CHECKS) {
-            let Some(rights) = &self.rights else {
-                self.request.names = agent.instances().iter().map(|one| one.definition.name.clone()).collect();
-                return Ok(Stage::Asking);
-            };
-            self.json = lists::render(agent, &self.request, rights)?;
-            return Ok(Stage::Done);
-        }
-        if self.request.action == action::SET_CHECK {
-            return self.set_check(step, agent);
+        match &*self.request.action {
+            read if action::READS.contains(&read) => return self.read(agent),
+            action::SET_CHECK => return self.set_check(step, agent),
+            action::REGISTER | action::DEREGISTER if self.request.id.is_empty() => {
+                return Err(with_status(400, "Missing service ID"));
+            }
+            action::MAINTAIN => {
+                if let Some(configured) = agent.configured(&self.request.id) {
+                    return self.maintain_configured(agent, configured);
+                }
+            }
+            _ => {}
         }
         let Some(draft) = draft else { return Ok(Stage::Queued) };
         if !self.authorize(agent, edits::target(&draft.all, &self.request))? {
             return Ok(Stage::Asking);
         }
-        if agent.is_configured(&self.request.id) {
-            return Err(with_status(400, "this instance is in the agent's configuration; change it there"));
+        let is_configured = match &*self.request.action {
+            action::REMOVE_CHECK => is_configured_check(agent, &self.request.id),
+            _ => agent.configured(&self.request.id).is_some(),
+        };
+        if is_configured {
+            return Err(with_status(400, CONFIGURED));
         }
-        if !self.request.registration.host.is_empty() && !self.is_resolved {
+        if !self.request.registration.extras.host.is_empty() && !self.is_resolved {
             return Ok(Stage::Resolving);
         }
-        if let Some(check) = &mut self.request.registration.check {
+        for check in &mut self.request.registration.checks {
             check.renewed_at = if check.ttl_millis > 0 { unix_millis(step.wall) } else { 0 };
         }
         let configured = agent.instances().iter().filter(|one| one.definition.program().is_none()).count();
-        edits::apply(&mut draft.all, &self.request, self.rights.as_ref(), configured)?;
-        draft.renewed.extend(self.request.registration.check.as_ref().map(|_| self.request.id.clone()));
+        let machine = edits::Machine { name: &agent.setup().name, configured, checks: &agent.setup().checks };
+        edits::apply(&mut draft.all, &self.request, self.rights.as_ref(), machine)?;
+        draft.renewed.extend(self.request.registration.checks.iter().map(|check| check.id.clone()));
         Ok(Stage::Saving)
+    }
+
+    /// Takes the result of the lookup of the instance's host name, where `None` is the node's address.
+    pub(super) fn set_address(&mut self, found: Result<Option<IpAddr>, ()>) {
+        let registration = &mut self.request.registration;
+        registration.address = found.ok().flatten().map(|address| address.to_string()).unwrap_or_default();
+        (registration.extras.is_unresolved, self.is_resolved) = (found.is_err(), true);
+    }
+
+    fn read(&mut self, agent: &Agent) -> Result<Stage, String> {
+        let is_agent = self.has_agents_token(agent);
+        let Some(rights) = &mut self.rights else {
+            self.request.names = agent.instances().iter().map(|one| one.definition.name.clone()).collect();
+            return Ok(Stage::Asking);
+        };
+        rights.reads_node |= is_agent;
+        self.json = lists::render(agent, &self.request, rights)?;
+        Ok(Stage::Done)
+    }
+
+    /// Prepares the maintenance of a configured instance, which is saved with the operators' orders.
+    fn maintain_configured(&mut self, agent: &Agent, instance: &Definition) -> Result<Stage, String> {
+        if !self.authorize(agent, Some(instance))? {
+            return Ok(Stage::Asking);
+        }
+        let AgentServiceRequest { id, note, .. } = &self.request;
+        if self.rights.as_ref().is_none_or(|rights| rights.namespace != instance.namespace) {
+            return Err(with_status(404, format_args!("Unknown service ID {id:?}")));
+        }
+        edits::check_reason(note)?;
+        let Definition { namespace, name, port, .. } = instance.clone();
+        self.order = Some(Maintenance { namespace, name, port, reason: note.clone(), is_of_program: true });
+        Ok(Stage::Queued)
     }
 
     fn set_check(&mut self, step: &mut Step<'_>, agent: &mut Agent) -> Result<Stage, String> {
@@ -120,8 +124,7 @@ impl ProgramCall {
         // Renewals are too frequent for the audit log.
         let accessor = self.accessor.take();
         let AgentServiceRequest { id, note, .. } = &self.request;
-        let instance_id = id.strip_prefix("service:").and_then(|rest| rest.split(':').next());
-        if target.is_none() && !instance_id.is_some_and(|id| agent.is_configured(id)) {
+        if target.is_none() && !is_configured_check(agent, id) {
             return Err(with_status(404, format_args!("Unknown check ID {id:?}")));
         }
         if target.and_then(|one| one.check(id)?.ttl()).is_none() {
@@ -144,10 +147,18 @@ impl ProgramCall {
             action::MAINTAIN => !self.request.is_on,
             other => other == action::REGISTER,
         };
-        let instance = edits::target(agent.checks().registered(), &self.request).filter(|_| should_list)?;
-        if self.request.action == action::MAINTAIN && agent.checks().orders.iter().any(|order| order.covers(instance)) {
+        let registered = edits::target(agent.checks().registered(), &self.request);
+        let instance = registered.or_else(|| agent.configured(&self.request.id)).filter(|_| should_list)?;
+        let is_ordered = agent.checks().orders.iter().any(|order| !order.is_of_program && order.covers(instance));
+        if self.request.action == action::MAINTAIN && is_ordered {
             return Some(with_status(409, ORDERED));
         }
         (agent.is_published() && agent.is_refused(instance.registered_id()?)).then(|| lists::REFUSED.to_owned())
     }
+}
+
+/// Whether this is the ID of a check in the configuration.
+fn is_configured_check(agent: &Agent, id: &str) -> bool {
+    let instance_id = id.strip_prefix("service:").and_then(|rest| rest.split(':').next());
+    instance_id.is_some_and(|id| agent.configured(id).is_some()) || agent.setup().checks.iter().any(|it| it.name == id)
 }

@@ -1,13 +1,15 @@
 //! Tests of the queue of changes with a disk and a clock that the test controls. No server takes the publications.
 
-use super::program::NOT_LOCAL;
+use super::caller::NOT_LOCAL;
 use super::*;
 use crate::agent::checks::Checks;
+use crate::agent::io::Permissions;
 use crate::agent::tests::setup;
 use crate::base::rng::Rng;
+use crate::base::secret::Token;
 use crate::base::service::CheckStatus;
 use crate::base::time::WallTime;
-use crate::wire::body::registration::{RegisteredCheck, action};
+use crate::wire::body::registration::{OwnRights, OwnRule, RegisteredCheck, action, token_digest};
 
 struct Rig {
     changes: Changes,
@@ -22,6 +24,8 @@ struct Rig {
     file: Registrations,
     /// The error of each operator's call that has been answered.
     answers: Vec<Option<String>>,
+    /// The address of every host name.
+    lookup: Result<IpAddr, String>,
 }
 
 impl Rig {
@@ -39,6 +43,7 @@ impl Rig {
             has_leader: true,
             file: Registrations::default(),
             answers: Vec::new(),
+            lookup: Err("no such host".into()),
         }
     }
 
@@ -58,6 +63,9 @@ impl Rig {
                     }
                     Action::Io(NodeOutput::SaveMaintenance(..)) => saves += 1,
                     Action::Io(NodeOutput::SaveRenewals(times)) => self.file = self.file.clone().with_renewals(&times),
+                    Action::Io(NodeOutput::Resolve(host)) => {
+                        self.changes.on_resolved(&mut step, &host, self.lookup.clone())
+                    }
                     Action::AnswerOrder { error, .. } => self.answers.push(error),
                     _ => {}
                 }
@@ -88,6 +96,7 @@ impl Rig {
             self.run(1);
             match self.changes.poll_step() {
                 Some((_, CallStep::Answer(result, _))) => return result,
+                Some((_, CallStep::Ask(_))) if !self.has_leader => {}
                 Some((id, CallStep::Ask(question))) => {
                     self.questions += 1;
                     self.changes.on_rights(
@@ -108,7 +117,7 @@ impl Rig {
 fn register() -> AgentServiceRequest {
     let check =
         RegisteredCheck { id: "c".into(), ttl_millis: 10_000, remove_after_millis: 60_000, ..Default::default() };
-    let registration = Registration { id: "v".into(), name: "vault".into(), check: Some(check), ..Default::default() };
+    let registration = Registration { id: "v".into(), name: "vault".into(), checks: vec![check], ..Default::default() };
     AgentServiceRequest { action: action::REGISTER.into(), id: "v".into(), registration, ..Default::default() }
 }
 
@@ -148,7 +157,7 @@ fn a_full_disk_refuses_changes_but_keeps_no_failed_instance_passing() {
     assert_eq!(rig.health(), Some(CheckStatus::Critical));
     rig.disk = Ok(());
     rig.run(6);
-    assert_eq!((rig.changes.fault(), rig.file.0[0].check.as_ref().unwrap().is_passing), (None, false));
+    assert_eq!((rig.changes.fault(), rig.file.0[0].checks[0].is_passing), (None, false));
 }
 
 #[test]
@@ -240,4 +249,74 @@ fn changes_of_operators_and_programs_take_turns() {
         matches!(answers[..], [a, b] if a.contains("no such service") && b.contains("could not publish")),
         "{answers:?}"
     );
+}
+
+#[test]
+fn a_host_name_is_resolved_again_and_keeps_its_address_when_that_fails() {
+    let (mut rig, mut request) = (Rig::new(), register());
+    (request.registration.extras.host, request.registration.checks) = ("db.example".into(), Vec::new());
+    rig.call(request.clone()).unwrap();
+    assert!(rig.file.0[0].extras.is_unresolved);
+    for (lookup, address, saves) in [("192.0.2.1", 1, 2), ("192.0.2.1", 1, 2), ("192.0.2.2", 2, 3), ("", 2, 3)] {
+        rig.lookup = lookup.parse().map_err(|_| "no such host".to_owned());
+        rig.run(11);
+        let stored = &rig.file.0[0];
+        assert_eq!((&stored.address, stored.extras.is_unresolved), (&format!("192.0.2.{address}"), false));
+        assert_eq!(rig.saves, saves);
+    }
+    rig.call(request).unwrap();
+    assert_eq!((&*rig.file.0[0].address, rig.saves), ("192.0.2.2", 3));
+}
+
+#[test]
+fn without_a_server_only_the_agents_own_token_registers_and_only_its_names() {
+    let rule = |name: &str, may_write| OwnRule { namespace: "def*".into(), name: name.into(), may_write };
+    let rights = OwnRights {
+        token_digest: token_digest("own"),
+        namespace: "default".into(),
+        has_acls: true,
+        accessor: "a".into(),
+        rules: vec![rule("v*", true), rule("vault-a*", false)],
+    };
+    for (in_file, token, name, is_stored) in [
+        ("own", "own", "Vault", true),
+        ("own", "own", "vault-admin", false),
+        ("own", "own", "db", false),
+        ("own", "other", "vault", false),
+        ("own", "", "vault", false),
+        ("newer", "newer", "vault", false),
+    ] {
+        let (mut rig, mut request, mut setup) = (Rig::new(), register(), setup());
+        setup.service_token = Some(Token(in_file.into()));
+        let agent = Agent::new(rig.now, Default::default(), Arc::new(setup), Checks::default());
+        (rig.agent, rig.has_leader) = (agent.with_permissions(Some(Permissions(Box::new(rights.clone())))), false);
+        (request.query.auth_token, request.registration.name) = (token.into(), name.into());
+        assert_eq!((rig.call(request).is_ok(), rig.file.0.len()), (is_stored, is_stored.into()), "{token} {name}");
+    }
+}
+
+#[test]
+fn an_alias_follows_its_instance_and_no_circle_is_accepted() {
+    let mut rig = Rig::new();
+    let alias = |id: &str, of: &str| {
+        let check = RegisteredCheck { id: format!("{id}-{of}"), alias_service: of.into(), ..Default::default() };
+        let registration = Registration { id: id.into(), name: id.into(), checks: vec![check], ..Default::default() };
+        AgentServiceRequest { id: id.into(), registration, ..register() }
+    };
+    let removal = AgentServiceRequest { action: action::DEREGISTER.into(), ..register() };
+    let (passing, critical) = (CheckStatus::Passing, CheckStatus::Critical);
+    for (request, status) in [
+        (alias("a", "b"), critical),
+        (alias("b", "v"), critical),
+        (register(), critical),
+        (set(true), passing),
+        (removal, critical),
+    ] {
+        rig.call(request).unwrap();
+        rig.run(1);
+        assert_eq!(rig.health(), Some(status));
+    }
+    for request in [alias("v", "a"), alias("x", "x")] {
+        assert!(rig.call(request).unwrap_err().contains("depend on itself"));
+    }
 }

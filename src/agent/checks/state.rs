@@ -58,6 +58,8 @@ fn describe(check: &CheckKind) -> (&'static str, String) {
         }
         CheckKind::Probe(Check { probe: Probe::Grpc(target, _), .. }) => (kind::GRPC, target.clone()),
         CheckKind::Ttl(ttl) => (kind::TTL, format!("TTL {}", format_duration(*ttl))),
+        CheckKind::Alias(id) if id.is_empty() => (kind::ALIAS, "this node".to_owned()),
+        CheckKind::Alias(id) => (kind::ALIAS, id.clone()),
         CheckKind::Maintenance(_) => (kind::MAINTENANCE, "program".to_owned()),
     }
 }
@@ -94,7 +96,8 @@ impl CheckState {
 
     /// Whether the results so far apply to `other` too.
     pub(super) fn continues_as(&self, other: &CheckDefinition) -> bool {
-        self.definition.kind == other.kind || (self.definition.ttl().is_some() && other.ttl().is_some())
+        let own = &self.definition;
+        own.id == other.id && (own.kind == other.kind || (own.ttl().is_some() && other.ttl().is_some()))
     }
 
     /// Returns the state under a definition that it [continues as](CheckState::continues_as).
@@ -151,7 +154,7 @@ impl CheckState {
         match self.definition.kind {
             CheckKind::Probe(_) => Some(self.probing.map_or(self.schedule.next_at(), |(_, deadline)| deadline)),
             CheckKind::Ttl(_) => (!self.is_critical()).then_some(self.expires_at),
-            CheckKind::Maintenance(_) => None,
+            CheckKind::Alias(_) | CheckKind::Maintenance(_) => None,
         }
     }
 
@@ -175,7 +178,9 @@ impl CheckState {
     pub(super) fn on_due(&mut self, step: &mut Step<'_>, last_ticket: &mut u64) -> bool {
         match self.definition.probe() {
             None => self.set(step.now, Some(CheckStatus::Critical), "the TTL has expired"),
-            Some(_) if self.probing.is_some() => self.on_probed(step, Err("the probe did not end in time")),
+            Some(_) if self.probing.is_some() => {
+                self.on_probed(step, (CheckStatus::Critical, "the probe did not end in time"))
+            }
             Some(&Check { ref probe, timeout, .. }) => {
                 *last_ticket += 1;
                 step.actions.push(Action::Io(NodeOutput::Probe {
@@ -190,22 +195,27 @@ impl CheckState {
         }
     }
 
-    /// Records the result of the probe in progress. Returns whether to report the check at once.
-    pub(super) fn on_probed(&mut self, step: &mut Step<'_>, result: Result<(), &str>) -> bool {
+    /// Records the result of the probe in progress. A warning counts as a success. Returns whether to report the check
+    /// at once.
+    pub(super) fn on_probed(&mut self, step: &mut Step<'_>, (result, output): (CheckStatus, &str)) -> bool {
         self.probing = None;
         self.schedule.on_ended(step.now);
-        step.actions.push(Action::CountProbe { passed: result.is_ok() });
-        self.failures = if result.is_ok() { 0 } else { self.failures.saturating_add(1) };
-        self.successes = if result.is_ok() { self.successes.saturating_add(1) } else { 0 };
+        let passed = result != CheckStatus::Critical;
+        step.actions.push(Action::CountProbe { passed });
+        self.failures = if passed { 0 } else { self.failures.saturating_add(1) };
+        self.successes = if passed { self.successes.saturating_add(1) } else { 0 };
         let Some(&Check { failures, successes, .. }) = self.definition.probe() else { return false };
-        let passing = Some(CheckStatus::Passing);
-        match result {
-            Err(output) if self.failures >= failures => self.set(step.now, Some(CheckStatus::Critical), output),
-            _ if self.successes >= successes || self.status == passing => self.set(step.now, passing, ""),
-            Err(output) => self.set(step.now, self.status, output),
-            Ok(()) => {
-                self.set(step.now, self.status, &format!("the check has not yet passed {successes} times in a row"))
+        let (now, old) = (step.now, self.status);
+        let is_up = old.is_some_and(|old| old != CheckStatus::Critical);
+        let warns = is_up && (1..=self.failures).contains(&self.definition.failures_before_warning);
+        match passed {
+            false if self.failures >= failures => self.set(now, Some(result), output),
+            false if warns => self.set(now, Some(CheckStatus::Warning), output),
+            false => self.set(now, old, if old == Some(CheckStatus::Passing) { "" } else { output }),
+            true if self.successes >= successes || old.is_some_and(|old| old <= result) => {
+                self.set(now, Some(result), output)
             }
+            true => self.set(now, old, &format!("the check has not yet passed {successes} times in a row")),
         }
     }
 
@@ -229,11 +239,12 @@ impl CheckState {
         self.reported.clone_from(&self.output);
     }
 
-    /// Returns the check with its last output, or with the one to publish. It has the default ID.
+    /// Returns the check with its last output, or with the one to publish. It has the ID that it was given.
     pub(in crate::agent) fn record(&self, is_published: bool) -> CheckRecord<'_> {
         let output = if is_published && self.has_new_output() { &self.reported } else { &self.output };
         let (name, kind, target, status) = (&*self.definition.name, self.kind, &*self.target, self.status);
-        CheckRecord { name, kind, target, status, output, ..CheckRecord::default() }
+        let (id, notes) = (&*self.definition.id, &*self.definition.notes);
+        CheckRecord { id, name, number: 0, kind, target, status, output, notes }
     }
 
     /// Returns the time at which the instance is removed if the check stays critical.

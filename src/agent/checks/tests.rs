@@ -48,7 +48,7 @@ impl Rig {
             self.changes += usize::from(self.checks.on_due(&mut step));
             if let Some((_, ticket)) = self.queue.pop_front_if(|(at, _)| *at <= self.now) {
                 let reason = self.results[ticket as usize % self.results.len()];
-                let result = if reason.is_empty() { Ok(()) } else { Err(reason) };
+                let result = (if reason.is_empty() { CheckStatus::Passing } else { CheckStatus::Critical }, reason);
                 self.changes += usize::from(self.checks.on_probed(&mut step, ticket, result));
             }
             for action in step.actions {
@@ -122,4 +122,19 @@ fn a_changing_output_is_published_at_most_once_a_minute() {
         assert!(changes.contains(&rig.changes), "{:?}: {}", rig.results, rig.changes);
         assert!(rig.results.contains(&rig.checks.instances()[0].checks[0].record(true).output));
     }
+}
+
+#[test]
+fn failures_below_the_threshold_warn_and_a_warning_counts_as_a_success() {
+    use CheckStatus::{Critical, Passing, Warning};
+    let (interval, timeout) = (Duration::from_secs(1), Duration::from_secs(1));
+    let check = Check { probe: Probe::Tcp("a:1".into()), interval, timeout, failures: 3, successes: 2 };
+    let definition = CheckDefinition { failures_before_warning: 2, ..CheckDefinition::new(CheckKind::Probe(check)) };
+    let (mut state, mut rng) = (CheckState::new(Instant::ZERO, definition), Rng::from_seed(1));
+    let mut step = Step { now: Instant::ZERO, wall: WallTime::default(), rng: &mut rng, actions: Vec::new() };
+    let statuses = [Passing, Passing, Critical, Critical, Critical, Warning, Warning, Passing, Warning].map(|result| {
+        state.on_probed(&mut step, (result, ""));
+        state.status.map_or('-', |status| ['p', 'w', 'c'][status as usize])
+    });
+    assert_eq!(String::from_iter(statuses), "-ppwccwpw");
 }

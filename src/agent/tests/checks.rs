@@ -30,7 +30,7 @@ fn older_servers_get_the_sum_of_the_instances_and_the_nodes_checks() {
         for ticket in 1..=3 {
             rig.run(seconds(1));
             assert!(failing > 0 || rig.healths().pop() == Some(None), "passes before the result {ticket}");
-            let result = if ticket == failing { Err("status 503\nbody") } else { Ok(()) };
+            let result = if ticket == failing { (CheckStatus::Critical, "status 503\nbody") } else { PASSED };
             rig.step(|agent, step| agent.on_probed(step, ticket, result));
         }
         rig.run(seconds(1));

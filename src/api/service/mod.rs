@@ -5,6 +5,7 @@ pub(crate) mod checks;
 mod choose;
 mod fallback;
 mod freshness;
+mod published;
 pub(super) mod read;
 mod results;
 pub(crate) mod write;

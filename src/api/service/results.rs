@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::api::{Ctx, RefusalScope};
-use crate::base::service::{CONFIGURED_CHECKS_MAX, CheckStatus, SERVICES_PER_NODE_MAX};
+use crate::base::service::{CONFIGURED_CHECKS_MAX, CheckStatus, REGISTERED_CHECKS_MAX, SERVICES_PER_NODE_MAX};
 use crate::state::State;
 use crate::state::service::{Instance, Kept};
 use crate::wire::body::health::HealthCondition;
@@ -16,8 +16,8 @@ use crate::wire::entry::liveness::Contact;
 
 /// The output of a new check that has no result.
 pub(super) const NO_RESULT: &str = "the check has no result yet";
-/// Maximum number of checks of a node's instances. Each may have a maintenance, and a registered one a check of its own.
-const RECORDS_MAX: usize = CONFIGURED_CHECKS_MAX + 2 * SERVICES_PER_NODE_MAX;
+/// Maximum number of checks of a node's instances. Each may have a maintenance too.
+const RECORDS_MAX: usize = CONFIGURED_CHECKS_MAX + REGISTERED_CHECKS_MAX + SERVICES_PER_NODE_MAX;
 
 /// Returns whether an instance whose checks have no result keeps its stored health. `is_stale` is true if the agent says
 /// that this health is from before an outage or a reboot. Only an instance that lookups have returned meanwhile needs no

@@ -1,10 +1,7 @@
 //! Handlers that publish and delete the instances of services.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::sync::Arc;
-
-use ring::digest::{SHA256, digest};
 
 use crate::api::answer::{HandlerResult, arguments, body, namespace_or_default};
 use crate::api::auth::access::{AuthError, Authorization, Identity, access, identify};
@@ -16,9 +13,7 @@ use crate::api::outcome::{Finish, Outcome};
 use crate::api::reserve::{Claim, InstanceReserve, Part, ReservedWrite, Writer};
 use crate::api::{Ctx, RefusalScope, Request};
 use crate::base::id::{CallId, Index};
-use crate::base::service::{
-    REASON_BYTES_MAX, SERVICES_PER_NODE_MAX, check_id, check_meta, check_name, check_tags, parse_address,
-};
+use crate::base::service::{REGISTERED_BYTES_MAX, SERVICES_PER_NODE_MAX};
 use crate::state::State;
 use crate::state::acl::rules::JobCapability;
 use crate::state::node::Node;
@@ -28,15 +23,15 @@ use crate::wire::body::node_agent::{AgentPublication, AgentPublicationReply, Pub
 use crate::wire::body::query::WriteMeta;
 use crate::wire::body::service::{PublishedService, RefusedService, ServiceDeleteRequest, ServicePublishResponse};
 use crate::wire::entry::Command;
-use crate::wire::entry::check::printable;
 use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, ServicesUpdate};
+use crate::wire::msgpack::Raw;
 
-use super::results::{NO_RESULT, Results, keeps_health};
+pub(crate) use super::published::instance_id;
+use super::published::{own_rights, printable_reason, spec_of};
+use super::results::{Results, keeps_health};
 
 /// The most that the instances of one namespace may take. Publishes that are in flight together may exceed it.
 const NAMESPACE_MAX: ServiceUsage = ServiceUsage { instances: 200_000, tag_bytes: 64 << 20 };
-/// Number of bytes of the digest in an instance's ID.
-const ID_DIGEST_BYTES: usize = 12;
 /// Maximum number of characters of a namespace that an error quotes.
 const QUOTED_CHARS_MAX: usize = 128;
 const REGISTRANT_DENIED: &str =
@@ -65,7 +60,7 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     require_proof(prove(node, &PresentedToken::new(&args.write.auth_token), request.caller, state, ctx))?;
     require_holder(node, &agent)?;
     let old = identify(&args.service_token, state, ctx);
-    let (grant, token_refusal) = match new_token.map(|token| identify(&token, state, ctx)) {
+    let (grant, token_refusal) = match new_token.as_ref().map(|token| identify(token, state, ctx)) {
         Some(new) => match shortfall(&new, &old, &args.services) {
             Some(reason) => (old, Some(reason)),
             None => (new, Some(String::new())),
@@ -95,16 +90,18 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     let (details, checks) =
         (std::mem::take(&mut difference.details), std::mem::take(&mut difference.results.by_instance));
     let stores_checks = has_checks && difference.results.is_complete;
+    let token = new_token.filter(|_| token_refusal.as_deref() == Some("")).unwrap_or(args.service_token);
+    let rights = stores_checks.then(|| own_rights(&token, grant.as_ref().ok(), state, ctx));
     let update = difference.into_update();
     if update.put.is_empty() && update.remove.is_empty() && report.is_none() {
-        return finish_publish(&refused, token_refusal, stores_checks, Index(0));
+        return finish_publish(&refused, token_refusal, rights, Index(0));
     }
-    let finish = match token_refusal {
-        why if stores_checks => Finish::ServicePublishWithChecks(refused, why),
-        Some(why) => Finish::ServicePublishWithToken(refused, why),
-        None => Finish::ServicePublish(refused),
+    let finish = match (token_refusal, rights) {
+        (why, Some(rights)) => Finish::ServicePublishWithChecks(refused, why, rights),
+        (Some(why), None) => Finish::ServicePublishWithToken(refused, why),
+        (None, None) => Finish::ServicePublish(refused),
     };
-    let command = if !checks.is_empty() || report.is_some() {
+    let command = if !checks.is_empty() || report.is_some() || details.values().any(|one| one.extras.is_some()) {
         Command::ServicesCheck { update, details, checks, report }
     } else if details.is_empty() {
         Command::ServicesUpdate(update)
@@ -117,16 +114,17 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     })
 }
 
-/// Builds the reply of Holdfast.ServicePublish.
+/// Builds the reply of Holdfast.ServicePublish. `own_rights` is present if the servers have stored all checks.
 pub(in crate::api) fn finish_publish(
     refused: &[RefusedService],
     token_refusal: Option<String>,
-    stores_checks: bool,
+    own_rights: Option<Raw>,
     index: Index,
 ) -> HandlerResult {
     let reply = ServicePublishResponse { refused: refused.to_vec(), meta: WriteMeta { index: index.0 } };
+    let (stores_checks, own_rights) = (own_rights.is_some(), own_rights.unwrap_or_default());
     Ok(if token_refusal.is_some() || stores_checks {
-        body(&AgentPublicationReply { token_refusal, stores_checks, reply })
+        body(&AgentPublicationReply { token_refusal, stores_checks, own_rights, reply })
     } else {
         body(&reply)
     })
@@ -192,13 +190,20 @@ impl<'a> Difference<'a> {
                 refused.push(RefusedService { position, reason });
             }
         }
+        let mut bytes = 0;
         for (position, one) in (configured.len() as u64..).zip(registered) {
-            let RegisteredService { id, meta, token, service } = one;
-            let own = (
-                InstanceDetails { id: id.clone(), meta: meta.clone(), extras: None },
-                identify(token, self.state, self.ctx),
-            );
-            if let Err(reason) = self.add(position, service, Some(own), stale.contains(&position)) {
+            let RegisteredService { id, meta, extras, token, service } = one;
+            // The optional fields wait until every server stores them.
+            let extras = extras.clone().filter(|it| !it.is_empty() && self.ctx.supports_checks).map(Box::new);
+            let texts = service.tags.iter().chain(meta.keys()).chain(meta.values());
+            bytes += texts.map(String::len).sum::<usize>() + extras.as_ref().map_or(0, |it| it.tagged_bytes());
+            let own =
+                (InstanceDetails { id: id.clone(), meta: meta.clone(), extras }, identify(token, self.state, self.ctx));
+            let added = match bytes {
+                ..=REGISTERED_BYTES_MAX => self.add(position, service, Some(own), stale.contains(&position)),
+                _ => Err(format!("a node has at most {REGISTERED_BYTES_MAX} bytes of tags and metadata")),
+            };
+            if let Err(reason) = added {
                 refused.push(RefusedService { position, reason });
             }
         }
@@ -217,7 +222,7 @@ impl<'a> Difference<'a> {
             return Err(format!("a node has at most {SERVICES_PER_NODE_MAX} instances"));
         }
         let (details, grant) = own.unzip();
-        let mut spec = spec_of(&self.node.id, service, details.as_ref())?;
+        let mut spec = spec_of(self.node, service, details.as_ref())?;
         let InstanceName { namespace, service: name, .. } = &spec.name;
         let denied = match &grant {
             Some(grant) => (!grant.as_ref().is_ok_and(|it| it.acl.publishes_service(namespace, name)))
@@ -407,51 +412,6 @@ fn shortfall(new: &Grant, old: &Grant, services: &[PublishedService]) -> Option<
 
 fn quoted(namespace: &str) -> String {
     namespace.chars().take(QUOTED_CHARS_MAX).collect()
-}
-
-/// Validates a published instance, and derives its ID.
-fn spec_of(
-    node_id: &str,
-    service: &PublishedService,
-    details: Option<&InstanceDetails>,
-) -> Result<InstanceSpec, String> {
-    check_name(&service.name)?;
-    let address = parse_address(&service.address)?.to_string();
-    let port = u16::try_from(service.port).map_err(|_| "the port must be from 0 to 65535")?;
-    check_tags(&service.tags)?;
-    let namespace = namespace_or_default(&service.namespace);
-    details.map_or(Ok(()), |details| check_id(&details.id).and_then(|()| check_meta(&details.meta, &service.tags)))?;
-    let owner = details.map(|details| format!("{node_id}\0{}", details.id));
-    let id = instance_id(owner.as_deref().unwrap_or(node_id), namespace, &service.name, &address, port);
-    Ok(InstanceSpec {
-        address: address.into(),
-        port,
-        tags: service.tags.iter().map(|tag| tag.as_str().into()).collect(),
-        failure: match service.passing {
-            Some(true) => None,
-            None if service.reason.is_empty() => Some(NO_RESULT.into()),
-            Some(false) | None => Some(printable_reason(&service.reason).into()),
-        },
-        name: InstanceName { namespace: namespace.into(), service: service.name.as_str().into(), id: id.into() },
-    })
-}
-
-/// Returns the service's name, a hyphen, and a digest in hexadecimal. `owner` is the node's ID, extended by the
-/// program's for a registered instance.
-///
-/// IDs differ in letters and digits, because Traefik merges instances whose IDs differ only in punctuation.
-pub(crate) fn instance_id(owner: &str, namespace: &str, name: &str, address: &str, port: u16) -> String {
-    let sum = digest(&SHA256, format!("{owner}\0{namespace}\0{name}\0{address}\0{port}").as_bytes());
-    let mut id = format!("{name}-");
-    for byte in sum.as_ref().iter().take(ID_DIGEST_BYTES) {
-        let _ = write!(id, "{byte:02x}");
-    }
-    id
-}
-
-/// Truncates the reason of a failed check, and replaces its control characters: it may quote the checked program.
-fn printable_reason(reason: &str) -> String {
-    if reason.is_empty() { "the check fails".to_owned() } else { printable(reason, REASON_BYTES_MAX) }
 }
 
 /// Returns whether an instance differs from the stored one. The order of tags does not count.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::{Check, Service};
+use super::{Check, Extras, Service};
 use crate::base::secret::Token;
 
 /// The status of a check. Of several, the greatest decides.
@@ -41,6 +41,8 @@ pub(crate) enum CheckKind {
     Probe(Check),
     /// A program reports the status, which becomes critical if no report follows within this time.
     Ttl(Duration),
+    /// The check follows those of the registered instance with this ID, or those of the node if the ID is empty.
+    Alias(String),
     /// A program has begun a maintenance with this reason. The check is critical.
     Maintenance(String),
 }
@@ -51,7 +53,10 @@ pub(crate) struct CheckDefinition {
     /// The ID and the name; each is empty for the default.
     pub(crate) id: String,
     pub(crate) name: String,
+    pub(crate) notes: String,
     pub(crate) kind: CheckKind,
+    /// Number of consecutive failed probes from which the check has a warning until it is critical; 0 for none.
+    pub(crate) failures_before_warning: u32,
     /// Time for which the check may be critical before its instance is removed.
     pub(crate) remove_after: Option<Duration>,
     pub(crate) saved: SavedResult,
@@ -70,8 +75,8 @@ pub(crate) struct SavedResult {
 
 impl CheckDefinition {
     pub(crate) fn new(kind: CheckKind) -> CheckDefinition {
-        let (id, name, remove_after, saved) = Default::default();
-        CheckDefinition { id, name, kind, remove_after, saved }
+        let (id, name, notes, failures_before_warning, remove_after, saved) = Default::default();
+        CheckDefinition { id, name, notes, kind, failures_before_warning, remove_after, saved }
     }
 
     pub(crate) fn probe(&self) -> Option<&Check> {
@@ -80,6 +85,10 @@ impl CheckDefinition {
 
     pub(crate) fn ttl(&self) -> Option<Duration> {
         if let CheckKind::Ttl(ttl) = self.kind { Some(ttl) } else { None }
+    }
+
+    pub(crate) fn alias(&self) -> Option<&str> {
+        if let CheckKind::Alias(id) = &self.kind { Some(id) } else { None }
     }
 
     pub(crate) fn is_maintenance(&self) -> bool {
@@ -98,10 +107,9 @@ pub(crate) enum Source {
 /// The properties that an instance has only if a program has registered it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Program {
-    /// Identifies the instance on its machine.
+    /// Identifies the instance on its machine. See [`Definition::is_node`] for the empty one.
     pub(crate) id: String,
-    /// The host name that the address was resolved from, if any.
-    pub(crate) host: String,
+    pub(crate) extras: Extras,
     pub(crate) meta: BTreeMap<String, String>,
     /// The secret and the accessor of the token that registered the instance.
     pub(crate) token: Token,
@@ -135,6 +143,11 @@ impl Definition {
     /// Returns the ID that a program has given the instance.
     pub(crate) fn registered_id(&self) -> Option<&str> {
         self.program().map(|program| program.id.as_str())
+    }
+
+    /// Whether this is no instance, but holds the checks and the maintenance that programs have given the node itself.
+    pub(crate) fn is_node(&self) -> bool {
+        self.registered_id() == Some("")
     }
 
     /// Returns the check that has been given this ID.

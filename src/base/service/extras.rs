@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+const TAGGED_ADDRESSES_MAX: usize = 32;
+const TAGGED_BYTES_MAX: usize = 4096;
+const HOST_BYTES_MAX: usize = 255;
+
 /// The optional fields of an instance that was registered through Consul's API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -24,9 +28,24 @@ impl Extras {
         *self == Extras::default()
     }
 
+    /// Returns the size of the tagged addresses as text.
+    pub(crate) fn tagged_bytes(&self) -> usize {
+        self.tagged_addresses.iter().map(|(tag, (address, _))| tag.len() + address.len()).sum()
+    }
+
     /// Estimates the memory that the fields take, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        let tagged = self.tagged_addresses.iter().map(|(tag, (address, _))| 64 + tag.len() + address.len());
-        size_of::<Extras>() + self.host.len() + tagged.sum::<usize>()
+        const PAIR_BYTES: usize = 64;
+        size_of::<Extras>() + self.host.len() + self.tagged_bytes() + PAIR_BYTES * self.tagged_addresses.len()
+    }
+
+    /// Checks the fields against their limits.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        if self.tagged_addresses.len() > TAGGED_ADDRESSES_MAX || self.tagged_bytes() > TAGGED_BYTES_MAX {
+            let limit = format!("{TAGGED_ADDRESSES_MAX} with {TAGGED_BYTES_MAX} bytes in all");
+            return Err(format!("TaggedAddresses: an instance has at most {limit}"));
+        }
+        let fits = self.host.len() <= HOST_BYTES_MAX;
+        if fits { Ok(()) } else { Err(format!("Address: a host name has at most {HOST_BYTES_MAX} bytes")) }
     }
 }

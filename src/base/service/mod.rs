@@ -22,6 +22,11 @@ pub(crate) const OUTPUT_BYTES_MAX: usize = 512;
 /// Maximum number of checks of an instance or of the node itself, and of all checks in a node's configuration.
 pub(crate) const CHECKS_PER_OWNER_MAX: usize = 16;
 pub(crate) const CONFIGURED_CHECKS_MAX: usize = 3 * SERVICES_PER_NODE_MAX;
+/// Maximum number of the checks that programs have registered at one agent.
+pub(crate) const REGISTERED_CHECKS_MAX: usize = 2 * SERVICES_PER_NODE_MAX;
+/// The ID of a node's maintenance as a check, and the prefix of that of an instance.
+pub(crate) const NODE_MAINTENANCE: &str = "_node_maintenance";
+pub(crate) const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
 const NAME_BYTES_MAX: usize = 63;
 /// Maximum length of the ID of an instance, and of the ID and the name of a check, in bytes.
 pub(crate) const ID_BYTES_MAX: usize = 256;
@@ -30,6 +35,11 @@ const TAGS_MAX: usize = 64;
 const TAG_BYTES_MAX: usize = 1024;
 /// Maximum size of all tags of an instance, which keeps a node's instances within one log entry.
 const ALL_TAGS_BYTES_MAX: usize = 4096;
+/// Maximum size of the tags, the metadata and the tagged addresses of all registered instances of a node, for the same
+/// reason. One of them may exceed its share.
+pub(crate) const REGISTERED_BYTES_MAX: usize = SERVICES_PER_NODE_MAX * ALL_TAGS_BYTES_MAX;
+const REGISTERED_TAGS_MAX: usize = 256;
+const REGISTERED_TAGS_BYTES_MAX: usize = 16 * 1024;
 
 /// A service that runs on this machine and has at most one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,15 +59,18 @@ pub struct Service {
     pub check: Option<Check>,
 }
 
-/// An operator's order to keep an instance of this machine unlisted, whatever its checks say.
+/// An order to keep an instance of this machine unlisted, whatever its checks say.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub struct Maintenance {
     pub(crate) namespace: String,
     pub(crate) name: String,
     pub(crate) port: u16,
-    /// The operator's words; may be empty.
+    /// The words of whoever gave the order; may be empty.
     pub(crate) reason: String,
+    /// Whether a program gave the order, for a configured instance. Otherwise an operator did.
+    #[serde(default)]
+    pub(crate) is_of_program: bool,
 }
 
 impl Maintenance {
@@ -191,13 +204,37 @@ pub(crate) fn check_id(id: &str) -> Result<(), String> {
     if is_valid { Ok(()) } else { Err(format!("an ID has 1 to {ID_BYTES_MAX} bytes and no control character")) }
 }
 
+/// Checks the name of a service that a program registers. DNS serves it only if [`check_name`] accepts it too.
+pub(crate) fn check_registered_name(name: &str) -> Result<(), String> {
+    check_id(name).map_err(|_| format!("a name has 1 to {ID_BYTES_MAX} bytes and no control character"))
+}
+
+/// Checks the tags of an instance that a program registers.
+pub(crate) fn check_registered_tags(tags: &[String]) -> Result<(), String> {
+    if tags.len() > REGISTERED_TAGS_MAX || tags.iter().map(String::len).sum::<usize>() > REGISTERED_TAGS_BYTES_MAX {
+        return Err(format!(
+            "an instance has at most {REGISTERED_TAGS_MAX} tags with {REGISTERED_TAGS_BYTES_MAX} bytes in all"
+        ));
+    }
+    let bad = tags.iter().position(|tag| tag.contains(char::is_control));
+    bad.map_or(Ok(()), |at| Err(format!("tag {} has a control character", at + 1)))
+}
+
+fn meta_bytes(meta: &BTreeMap<String, String>, tags: &[String]) -> usize {
+    meta.keys().chain(meta.values()).chain(tags).map(String::len).sum()
+}
+
 /// Checks the metadata of an instance, which shares its space with the tags.
 pub(crate) fn check_meta(meta: &BTreeMap<String, String>, tags: &[String]) -> Result<(), String> {
-    let bytes: usize = meta.keys().chain(meta.values()).chain(tags).map(String::len).sum();
-    if meta.len() > META_PAIRS_MAX || bytes > ALL_TAGS_BYTES_MAX {
+    if meta.len() > META_PAIRS_MAX || meta_bytes(meta, tags) > REGISTERED_TAGS_BYTES_MAX {
         return Err(format!(
-            "an instance has at most {META_PAIRS_MAX} pairs, and {ALL_TAGS_BYTES_MAX} bytes with its tags"
+            "an instance has at most {META_PAIRS_MAX} pairs, and {REGISTERED_TAGS_BYTES_MAX} bytes with its tags"
         ));
     }
     if meta.contains_key("") { Err("a key must not be empty".to_owned()) } else { Ok(()) }
+}
+
+/// Whether tags and metadata are within the limits of a configured instance.
+pub(crate) fn fits_configuration(tags: &[String], meta: &BTreeMap<String, String>) -> bool {
+    check_tags(tags).is_ok() && meta_bytes(meta, tags) <= ALL_TAGS_BYTES_MAX
 }

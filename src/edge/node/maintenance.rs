@@ -11,7 +11,7 @@ use crate::edge::sys::service_file;
 
 const FILE: &str = "maintenance.json";
 const FORMAT: u32 = 1;
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// The contents of the file.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -62,7 +62,8 @@ mod tests {
             std::fs::write(folder.path().join(FILE), text).unwrap();
             Stored::read(folder.path())
         };
-        let order = Maintenance { namespace: "a".into(), name: "b".into(), port: 1, reason: "c".into() };
+        let order =
+            Maintenance { namespace: "a".into(), name: "b".into(), port: 1, reason: "c".into(), is_of_program: false };
         assert_eq!(["n", "clone"].map(|id| read(FORMAT_1).unwrap().of(id)), [vec![order], vec![]]);
         for text in ["", &FORMAT_1.replacen('1', "2", 1)] {
             assert!(read(text).unwrap_err().contains("maintenance.json is damaged or from a newer version"));

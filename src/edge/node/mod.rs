@@ -7,6 +7,7 @@ mod background_file;
 mod host_info;
 pub(crate) mod identity;
 mod maintenance;
+mod own_rights;
 mod probe;
 pub(crate) mod registrations;
 mod renewals;
@@ -116,6 +117,7 @@ pub(in crate::edge) struct NodeWorkers {
     sampler: Option<Sampler>,
     servers_file: BackgroundFile,
     renewals_file: BackgroundFile,
+    rights_file: BackgroundFile,
     /// Whether the registrations or the orders of maintenance are being written.
     pub(in crate::edge) is_saving: bool,
 }
@@ -149,6 +151,10 @@ impl NodeWorkers {
             }
             NodeOutput::SaveRenewals(times) => {
                 self.renewals_file.store(&renewals::FILE, state_dir?, renewals::to_bytes(times));
+                None
+            }
+            NodeOutput::SavePermissions(permissions) => {
+                self.rights_file.store(&own_rights::FILE, state_dir?, own_rights::to_bytes(*permissions.0));
                 None
             }
             NodeOutput::Resolve(host) => {
@@ -185,10 +191,10 @@ impl NodeWorkers {
     }
 }
 
-/// Returns the first address of a host name, and prefers IPv4.
+/// Returns the lowest address of a host name, so that their order does not matter. IPv4 comes first.
 fn first_address(host: &str) -> Result<IpAddr, String> {
     let all = system_lookup(host)?.into_iter().map(|address| address.ip());
-    all.min_by_key(IpAddr::is_ipv6).ok_or_else(|| "it has no address".to_owned())
+    all.min().ok_or_else(|| "it has no address".to_owned())
 }
 
 /// Runs blocking work on a new thread, which sends the result to `inbox`.

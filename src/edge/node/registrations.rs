@@ -1,19 +1,24 @@
 //! The file in `node.state_dir` with the services that programs have registered.
+//!
+//! Format 1 has one optional `check` for each service, and format 2 a list `checks`. Format 1 is written while it can
+//! express all services, so that a return to version 0.1.1 works unless that would drop a check.
 
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::state_dir::{unwritable, write_json};
+use crate::agent::io::Permissions;
 use crate::edge::storage::files::unusable;
 use crate::edge::sys::{clock, service_file};
 use crate::server::io::Registrations;
-use crate::wire::body::registration::Registration;
+use crate::wire::body::registration::{RegisteredCheck, Registration};
 
 const FILE: &str = "registrations.json";
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// The contents of the file. It has no `Debug`, because it contains tokens.
@@ -34,32 +39,66 @@ pub(super) fn read(state_dir: &Path) -> Result<Option<Stored>, String> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         read => read.map_err(|error| unusable("reading", &path, &error))?,
     };
-    let stored = serde_json::from_slice(&bytes).ok().filter(|stored: &Stored| stored.format == FORMAT);
+    let stored = serde_json::from_slice(&bytes).ok().map(from_format_1).and_then(|it| serde_json::from_value(it).ok());
+    let stored = stored.filter(|stored: &Stored| (1..=FORMAT).contains(&stored.format));
     let remedy = "delete it, and restart the programs that register services";
     stored.map(Some).ok_or_else(|| format!("{} is damaged or from a newer version; {remedy}", path.display()))
+}
+
+fn services_in(file: &mut Value) -> impl Iterator<Item = &mut serde_json::Map<String, Value>> {
+    file.get_mut("services").and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_object_mut)
+}
+
+fn from_format_1(mut file: Value) -> Value {
+    for service in services_in(&mut file) {
+        if let Some(check) = service.remove("check") {
+            service.insert("checks".to_owned(), [check].into_iter().filter(|check| !check.is_null()).collect());
+        }
+    }
+    file
+}
+
+fn to_format_1(mut file: Value) -> Value {
+    for service in services_in(&mut file) {
+        let check = service.remove("checks").and_then(|mut checks| checks.as_array_mut()?.pop());
+        service.insert("check".to_owned(), check.into());
+    }
+    file
+}
+
+/// Whether version 0.1.1 would check the service, and publish its address, as this version does.
+fn fits_format_1(service: &Registration) -> bool {
+    let is_known =
+        |it: &RegisteredCheck| !it.is_alias() && [&it.grpc, &it.method, &it.body].iter().all(|it| it.is_empty());
+    let has_known_check = service.checks.len() <= 1 && service.checks.iter().all(is_known);
+    has_known_check && !service.id.is_empty() && !service.extras.is_unresolved
 }
 
 /// Returns the registrations of a node, each TTL check with its last renewal. Those of another node, as on a clone, are
 /// deleted with their tokens. For a successor, each TTL has just been renewed, since its predecessor is still taking
 /// renewals.
 pub(in crate::edge) fn load(state_dir: &Path, node_id: &str, is_successor: bool) -> Result<Registrations, String> {
-    let Some(stored) = read(state_dir)? else { return Ok(Registrations::default()) };
+    let permissions = super::own_rights::read(state_dir).map(Box::new).map(Permissions);
+    let Some(stored) = read(state_dir)? else { return Ok(Registrations(Vec::new(), permissions)) };
     if stored.node_id == node_id {
         let mut renewals = super::renewals::read(state_dir);
-        let checks = stored.services.iter().filter_map(|service| service.check.as_ref()).filter(|_| is_successor);
+        let checks = stored.services.iter().flat_map(|service| &service.checks).filter(|_| is_successor);
         renewals.extend(checks.map(|check| (check.id.clone(), clock::wall().unix_nanos() / 1_000_000)));
-        return Ok(Registrations(stored.services.into_iter().map(Arc::new).collect()).with_renewals(&renewals));
+        let all = stored.services.into_iter().map(Arc::new).collect();
+        return Ok(Registrations(all, permissions).with_renewals(&renewals));
     }
     let path = state_dir.join(FILE);
     std::fs::remove_file(&path)
-        .map(|()| Registrations::default())
+        .map(|()| Registrations(Vec::new(), permissions))
         .map_err(|error| unwritable("deleting", &path, &error))
 }
 
 /// Replaces the file and syncs it.
 pub(super) fn save(state_dir: &Path, node_id: String, all: Registrations) -> Result<(), String> {
-    let services = all.0.into_iter().map(Arc::unwrap_or_clone).collect();
-    write_json(&state_dir.join(FILE), &Stored { format: FORMAT, node_id, services })
+    let services: Vec<_> = all.0.into_iter().map(Arc::unwrap_or_clone).collect();
+    let format = if services.iter().all(fits_format_1) { 1 } else { FORMAT };
+    let file = serde_json::to_value(Stored { format, node_id, services }).map_err(|error| error.to_string())?;
+    write_json(&state_dir.join(FILE), &if format == 1 { to_format_1(file) } else { file })
 }
 
 /// Gives the registrations that were made with the secret `old` another token: a secret and its accessor.
@@ -71,7 +110,7 @@ pub(crate) fn replace_token(state_dir: &Path, old: &str, (secret, accessor): (&s
     for service in services.iter_mut().filter(|service| service.token == old && !old.is_empty()) {
         (service.token, service.accessor) = (secret.to_owned(), accessor.to_owned());
     }
-    save(state_dir, node_id, Registrations(services.into_iter().map(Arc::new).collect()))
+    save(state_dir, node_id, Registrations(services.into_iter().map(Arc::new).collect(), None))
 }
 
 #[cfg(test)]
@@ -92,10 +131,30 @@ mod tests {
             load(folder.path(), node_id, false)
         };
         let all = loaded(FORMAT_1, "n").unwrap().0;
-        assert_eq!((&*all[0].id, &*all[0].token, all[0].check.as_ref().unwrap().ttl_millis), ("a/1", "s", 5000));
+        assert_eq!((&*all[0].id, &*all[0].token, all[0].checks[0].ttl_millis), ("a/1", "s", 5000));
+        assert_eq!(all[0].extras.host, "h");
         assert!(loaded(FORMAT_1, "clone").unwrap().0.is_empty() && !folder.path().join(FILE).exists());
-        for text in ["", &FORMAT_1.replacen('1', "2", 1)] {
+        for text in ["", &FORMAT_1.replacen('1', "3", 1)] {
             assert!(loaded(text, "n").unwrap_err().contains("registrations.json is damaged or from a newer version"));
         }
+    }
+
+    #[test]
+    fn format_2_is_written_only_while_format_1_would_drop_a_check() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join(FILE);
+        std::fs::write(&path, include_bytes!("../../../tests/released/node/registrations-2")).unwrap();
+        let mut all = load(folder.path(), "n", false).unwrap();
+        assert_eq!((all.0[0].checks.len(), all.0[0].extras.weights, &*all.0[1].id), (2, Some([3, 1]), ""));
+        let written = |all: &Registrations| -> Value {
+            save(folder.path(), "n".to_owned(), all.clone()).unwrap();
+            assert!(load(folder.path(), "n", false).unwrap() == *all);
+            serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap()
+        };
+        all.0.pop();
+        assert_eq!(written(&all)["format"], 2);
+        Arc::make_mut(&mut all.0[0]).checks.pop();
+        let file = written(&all);
+        assert_eq!((&file["format"], &file["services"][0]["check"]["id"]), (&1.into(), &"c".into()));
     }
 }

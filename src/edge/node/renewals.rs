@@ -40,7 +40,7 @@ pub(super) fn read(state_dir: &Path) -> BTreeMap<String, i64> {
     stored.map(|stored| stored.checks).unwrap_or_default()
 }
 
-fn replace(path: &Path, contents: &[u8]) -> io::Result<()> {
+pub(super) fn replace(path: &Path, contents: &[u8]) -> io::Result<()> {
     let beside = path.with_extension("new");
     OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&beside)?.write_all(contents)?;
     fs::rename(&beside, path)

@@ -13,7 +13,7 @@ use crate::server::tables::calls::{Call, Origin, Phase};
 use crate::server::tables::parked::Query;
 use crate::wire::body::catalog::CatalogResponse;
 use crate::wire::body::registration::{AgentServiceRequest, ServiceRights};
-use crate::wire::class::{ErrorCode, OUTCOME_UNKNOWN};
+use crate::wire::class::{Class, ErrorCode, OUTCOME_UNKNOWN};
 use crate::wire::msgpack::{Bytes, Msg};
 
 impl Server {
@@ -29,7 +29,8 @@ impl Server {
         self.with_agent(now, |agent, cx, links| agent.advance_changes(cx, links));
     }
 
-    /// Handles the answer to the agent's question about the caller of `id`. An error goes to that caller.
+    /// Handles the answer to the agent's question about the caller of `id`. An error goes to that caller, unless the
+    /// agent can do without the servers.
     pub(super) fn on_service_rights(
         &mut self,
         now: Instant,
@@ -41,6 +42,9 @@ impl Server {
         // The server that has answered has counted the call.
         active.answered_remotely = matches!(&question.phase, Phase::Active(asked) if asked.answered_remotely);
         let ReplyResult::Body(body) = result else {
+            if !relay.agent.changes.needs_rights(now, id, code.class == Class::Refused && code.kind.is_denial()) {
+                return self.with_agent(now, |agent, cx, links| agent.advance_changes(cx, links));
+            }
             relay.agent.changes.forget(id);
             return self.answer(now, id, None, result, code);
         };

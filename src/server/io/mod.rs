@@ -33,7 +33,7 @@ pub(crate) use self::enrolment::RenewalErrorKind;
 pub use self::enrolment::{HeldCertificate, RenewalError, RenewalOrder, Renewed};
 pub use self::known_servers::KnownServers;
 pub use self::settings::{ClusterSecrets, Relay, Settings};
-pub use crate::agent::io::{NodeInput, NodeOutput, NodeSetup, Registrations};
+pub use crate::agent::io::{NodeInput, NodeOutput, NodeSetup, Permissions, Registrations};
 pub use crate::base::secret::Token;
 
 use self::work::{AppliedWrite, LargeRequest, ParsedRequest};

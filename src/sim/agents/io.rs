@@ -76,7 +76,7 @@ impl Process {
             NodeOutput::SaveRegistrations(_, all) => {
                 let is_lost = cx.fault(Mutant::ServiceLoseRegistrations, 100);
                 if let Some(machine) = cx.history.machines.on_host_mut(self.site).filter(|_| !is_lost) {
-                    machine.stored = all;
+                    machine.stored.0 = all.0;
                 }
                 (cx.a_while(SAVE_MAX), NodeInput::RegistrationsSaved(Ok(())))
             }
@@ -86,6 +86,12 @@ impl Process {
             NodeOutput::SaveRenewals(times) => {
                 if let Some(machine) = cx.history.machines.on_host_mut(self.site) {
                     machine.renewals = times;
+                }
+                return;
+            }
+            NodeOutput::SavePermissions(permissions) => {
+                if let Some(machine) = cx.history.machines.on_host_mut(self.site) {
+                    machine.stored.1 = Some(permissions);
                 }
                 return;
             }

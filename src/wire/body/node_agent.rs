@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::base::service::Extras;
 use crate::wire::entry::check::{CheckList, NodeReport};
+use crate::wire::msgpack::Raw;
 use crate::wire_structs;
 
 use super::health::HealthCondition;
@@ -116,6 +118,7 @@ wire_structs! {
         id: String = "ID",
         /// The program's metadata.
         meta: BTreeMap<String, String> = "Meta",
+        extras: Option<Extras> = "Extras",
         /// The program's token.
         token: String = "Token",
         ..service: PublishedService,
@@ -126,6 +129,8 @@ wire_structs! {
         token_refusal: Option<String> = "HoldfastTokenRefusal",
         /// Whether the servers have stored the checks in full, rather than each instance's summary.
         stores_checks: bool = "HoldfastStoresChecks",
+        /// The encoded `OwnRights` of the service token, if the servers have stored the checks.
+        own_rights: Raw = "HoldfastOwnRights",
         ..reply: ServicePublishResponse,
     }
     /// Arguments of Holdfast.ServiceMaintenance, which a server passes on to the node's agent.

@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
-use crate::base::service::CheckStatus;
+use crate::base::service::{CheckStatus, Extras};
 use crate::wire_structs;
 
 use super::query::QueryOptions;
@@ -20,26 +21,32 @@ pub(crate) mod action {
     pub(crate) const DEREGISTER: &str = "deregister";
     pub(crate) const MAINTAIN: &str = "maintain";
     pub(crate) const ADD_CHECK: &str = "add-check";
+    pub(crate) const REMOVE_CHECK: &str = "remove-check";
     pub(crate) const SET_CHECK: &str = "set-check";
     pub(crate) const LIST_SERVICES: &str = "list-services";
     pub(crate) const LIST_CHECKS: &str = "list-checks";
+    pub(crate) const READ_SERVICE: &str = "read-service";
+    pub(crate) const HEALTH_BY_ID: &str = "health-by-id";
+    pub(crate) const HEALTH_BY_NAME: &str = "health-by-name";
+    /// The actions that change nothing.
+    pub(crate) const READS: [&str; 5] = [LIST_SERVICES, LIST_CHECKS, READ_SERVICE, HEALTH_BY_ID, HEALTH_BY_NAME];
 }
 
 wire_structs! {
     /// A registered instance. The names of the Rust fields are those of the agent's file.
     #[derive(Eq, Serialize, Deserialize)]
     pub struct Registration {
-        /// Identifies the instance on its machine.
+        /// Identifies the instance on its machine. The checks and the maintenance of the node have an empty one.
         id: String = "ID",
         name: String = "Name",
         /// The IP address; empty for that of the node.
         address: String = "Address",
-        /// The host name that `address` was resolved from, if any.
-        host: String = "Host",
+        #[serde(flatten)]
+        extras: Extras = "Extras",
         port: u16 = "Port",
         tags: Vec<String> = "Tags",
         meta: BTreeMap<String, String> = "Meta",
-        check: Option<RegisteredCheck> = "Check",
+        checks: Vec<RegisteredCheck> = "Checks",
         /// The reason for a maintenance, while one lasts.
         maintenance: Option<String> = "Maintenance",
         /// The servers' `consul.namespace` when they last judged the token.
@@ -49,15 +56,24 @@ wire_structs! {
         accessor: String = "Accessor",
     }
 
-    /// The check of a registered instance. It has one of `ttl_millis`, `http` and `tcp`.
+    /// A registered check. It has `ttl_millis`, `http`, `tcp`, `grpc` or an alias.
     #[derive(Eq, Serialize, Deserialize)]
+    #[serde(default)]
     pub struct RegisteredCheck {
         id: String = "ID",
-        #[serde(default)]
         name: String = "Name",
+        notes: String = "Notes",
         ttl_millis: u64 = "TTL",
         http: String = "HTTP",
         tcp: String = "TCP",
+        grpc: String = "GRPC",
+        grpc_uses_tls: bool = "GRPCUseTLS",
+        alias_service: String = "AliasService",
+        alias_node: String = "AliasNode",
+        method: String = "Method",
+        body: String = "Body",
+        disables_redirects: bool = "DisableRedirects",
+        failures_before_warning: u32 = "FailuresBeforeWarning",
         interval_millis: u64 = "Interval",
         timeout_millis: u64 = "Timeout",
         failures: u32 = "Failures",
@@ -69,13 +85,10 @@ wire_structs! {
         remove_after_millis: u64 = "RemoveAfter",
         /// The first status of the check, and later the stored status of a TTL check. A warning has both flags.
         is_passing: bool = "Passing",
-        #[serde(default)]
         is_warning: bool = "Warning",
         /// The stored output of a TTL check that does not pass.
-        #[serde(default)]
         output: String = "Output",
         /// The last renewal of a TTL that is known, in milliseconds since the Unix epoch; 0 for none.
-        #[serde(default)]
         renewed_at: i64 = "RenewedAt",
     }
 
@@ -83,13 +96,13 @@ wire_structs! {
     pub struct AgentServiceRequest {
         /// One of [`action`].
         action: String = "Op",
-        /// The ID of the instance, or that of the check to set.
+        /// The ID of the instance, which is empty for the node; or that of the check to set or remove; or the name to read.
         id: String = "ID",
         /// The instance to register, or only the check to add.
         registration: Registration = "Registration",
         /// The word for the status that a check gets.
         status: String = "Status",
-        /// Whether the maintenance begins, or a registration without a check removes the old one.
+        /// Whether the maintenance begins, or a registration removes the checks that it lacks.
         is_on: bool = "On",
         /// The output of the check, or the reason for the maintenance.
         note: String = "Note",
@@ -107,18 +120,53 @@ wire_structs! {
         /// The requested names that the caller may read, and those that it may publish.
         readable: Vec<String> = "Readable",
         writable: Vec<String> = "Writable",
-        /// Whether the caller may read the node's own checks.
+        /// Whether the caller may read the node's own checks, and change them.
         reads_node: bool = "ReadsNode",
-        /// Whether the servers store a service without a port.
+        writes_node: bool = "WritesNode",
+        /// Whether the servers store a service without a port, and whatever else version 0.1.1 refuses.
         takes_no_port: bool = "NoPort",
         /// The reason why the servers cannot store registrations, if any.
         obstacle: Option<String> = "Obstacle",
     }
+
+    /// What the token of a publication may publish. The agent stores it for the times when no server answers.
+    #[derive(Eq, Serialize, Deserialize)]
+    pub struct OwnRights {
+        /// The [`token_digest`] of the token.
+        token_digest: String = "Digest",
+        /// The servers' `consul.namespace`.
+        namespace: String = "Namespace",
+        has_acls: bool = "ACLs",
+        accessor: String = "Accessor",
+        rules: Vec<OwnRule> = "Rules",
+    }
+
+    /// A rule for services. The namespace and the name may have wildcards.
+    #[derive(Eq, Serialize, Deserialize)]
+    pub struct OwnRule {
+        namespace: String = "Namespace",
+        name: String = "Name",
+        may_write: bool = "Write",
+    }
+}
+
+/// Returns the SHA-256 digest of a token in hexadecimal.
+pub(crate) fn token_digest(token: &str) -> String {
+    let sum = digest(&SHA256, token.as_bytes());
+    sum.as_ref()
+        .iter()
+        .flat_map(|byte| [byte >> 4, byte & 15])
+        .filter_map(|it| char::from_digit(it.into(), 16))
+        .collect()
 }
 
 impl RegisteredCheck {
     pub(crate) fn set_status(&mut self, status: CheckStatus) {
         (self.is_passing, self.is_warning) = (status != CheckStatus::Critical, status == CheckStatus::Warning);
+    }
+
+    pub(crate) fn is_alias(&self) -> bool {
+        !self.alias_service.is_empty() || !self.alias_node.is_empty()
     }
 
     /// Returns the name and the value of each header.

@@ -14,6 +14,7 @@ pub(crate) mod kind {
     pub(crate) const HTTP: &str = "http";
     pub(crate) const TCP: &str = "tcp";
     pub(crate) const GRPC: &str = "grpc";
+    pub(crate) const ALIAS: &str = "alias";
     pub(crate) const TTL: &str = "ttl";
     pub(crate) const MAINTENANCE: &str = "maintenance";
 }
@@ -112,8 +113,8 @@ impl CheckList {
     pub(crate) fn of<'a>(records: impl IntoIterator<Item = CheckRecord<'a>>) -> CheckList {
         let mut worst = CheckStatus::Passing;
         let packed = shared(|e| {
-            // A maintenance does not count towards the limit.
-            for record in records.into_iter().take(CHECKS_PER_OWNER_MAX + 1) {
+            // A node has configured checks and registered ones, and a maintenance does not count towards the limit.
+            for record in records.into_iter().take(2 * CHECKS_PER_OWNER_MAX + 1) {
                 worst = worst.max(record.status.unwrap_or_default());
                 record.encode(e);
             }

@@ -1,12 +1,15 @@
 //! Consul's routes for the services and checks of this machine, which its agent answers.
 
-use crate::api::http::reply::refusal;
-use crate::api::http::routes::PlanResult;
-use crate::base::service::CheckStatus;
-use crate::wire::body::query::QueryOptions;
-use crate::wire::body::registration::{AGENT_SERVICE, AgentServiceRequest, Registration, action};
+use serde_json::Value;
 
-use super::{ConsulRendering, ConsulRequest, registration};
+use crate::api::http::reply::{json_bytes_reply, refusal, text_reply};
+use crate::api::http::routes::PlanResult;
+use crate::base::service::{CheckStatus, NODE_MAINTENANCE, SERVICE_MAINTENANCE};
+use crate::wire::body::query::QueryOptions;
+use crate::wire::body::registration::{AGENT_SERVICE, AgentServiceRequest, action};
+use crate::wire::http::HttpReply;
+
+use super::{ConsulRendering, ConsulRequest, check, registration};
 
 /// Maximum length of a filter that the agent evaluates on its event loop.
 const AGENT_FILTER_BYTES_MAX: usize = 256;
@@ -22,10 +25,13 @@ impl ConsulRequest<'_> {
         let action = match (kind, verb, id) {
             ("services", "", "") => return self.agent_list(action::LIST_SERVICES),
             ("checks", "", "") => return self.agent_list(action::LIST_CHECKS),
+            ("health", "service", _) => return self.agent_health(id),
+            ("maintenance", "", "") | ("service", "maintenance", _) => action::MAINTAIN,
             ("service", "register", "") => action::REGISTER,
             ("service", "deregister", _) => action::DEREGISTER,
-            ("service", "maintenance", _) => action::MAINTAIN,
+            ("service", ..) => return self.agent_service(rest.strip_prefix("service/").unwrap_or_default()),
             ("check", "register", "") => action::ADD_CHECK,
+            ("check", "deregister", _) => action::REMOVE_CHECK,
             ("check", "pass" | "warn" | "fail" | "update", _) => action::SET_CHECK,
             _ => return Err(self.not_served()),
         };
@@ -33,7 +39,7 @@ impl ConsulRequest<'_> {
         if !self.info.has_node {
             return Err(refusal(501, NO_AGENT));
         }
-        let mut call = AgentServiceRequest { id: id.to_owned(), ..self.agent_request(action) };
+        let mut call = self.agent_request(action, id);
         let body = &self.request.body;
         match action {
             action::REGISTER => {
@@ -41,17 +47,23 @@ impl ConsulRequest<'_> {
                 (call.id, call.is_on) = (call.registration.id.clone(), self.switch("replace-existing-checks")?);
             }
             action::ADD_CHECK => {
-                let (id, check) = registration::parse(body, registration::lone_check)?;
-                (call.id, call.registration) = (id, Registration { check: Some(check), ..Registration::default() });
+                let (id, check) = registration::parse(body, check::lone)?;
+                (call.id, call.registration.checks) = (id, vec![check]);
             }
-            _ if id.is_empty() => return Err(refusal(400, &format!("Missing {kind} ID"))),
+            _ if id.is_empty() && kind != "maintenance" => return Err(refusal(400, &format!("Missing {kind} ID"))),
             action::MAINTAIN if self.query.non_empty("enable").is_none() => {
                 return Err(refusal(400, "Missing value for enable"));
             }
             action::MAINTAIN => (call.is_on, call.note) = (self.switch("enable")?, self.query.text("reason")),
+            action::REMOVE_CHECK => {
+                let of_service = id.strip_prefix(SERVICE_MAINTENANCE).filter(|id| !id.is_empty());
+                if let Some(owner) = of_service.or((id == NODE_MAINTENANCE).then_some("")) {
+                    call = self.agent_request(action::MAINTAIN, owner);
+                }
+            }
             action::SET_CHECK => {
                 let (status, output) = match verb {
-                    "update" => registration::parse(body, registration::update)?,
+                    "update" => registration::parse(body, check::update)?,
                     "pass" => (CheckStatus::Passing, self.query.text("note")),
                     "warn" => (CheckStatus::Warning, self.query.text("note")),
                     _ => (CheckStatus::Critical, self.query.text("note")),
@@ -68,7 +80,7 @@ impl ConsulRequest<'_> {
             return self.constant("{}".to_owned());
         }
         self.only("GET")?;
-        let mut call = self.agent_request(action);
+        let mut call = self.agent_request(action, "");
         call.query.filter = self.query.text("filter");
         if call.query.filter.len() > AGENT_FILTER_BYTES_MAX {
             return Err(refusal(400, &format!("filter has at most {AGENT_FILTER_BYTES_MAX} bytes here")));
@@ -76,9 +88,47 @@ impl ConsulRequest<'_> {
         self.call(AGENT_SERVICE, &call, ConsulRendering::Agent)
     }
 
-    fn agent_request(&self, action: &str) -> AgentServiceRequest {
+    fn agent_service(&self, id: &str) -> PlanResult {
+        if self.query.non_empty("hash").is_some() {
+            return Err(refusal(400, "hash is not served: watch health/service with index instead"));
+        }
+        self.agent_read(action::READ_SERVICE, id, ConsulRendering::Agent)
+    }
+
+    fn agent_health(&self, rest: &str) -> PlanResult {
+        let (action, wanted) = match rest.split_once('/') {
+            Some(("name", name)) => (action::HEALTH_BY_NAME, name),
+            Some(("id", id)) => (action::HEALTH_BY_ID, id),
+            _ => return Err(self.not_served()),
+        };
+        let accepts_text = self.request.header("accept").is_some_and(|kinds| kinds.starts_with("text/plain"));
+        let is_text = self.query.non_empty("format").map_or(accepts_text, |format| format == "text");
+        self.agent_read(action, wanted, ConsulRendering::AgentHealth { is_text })
+    }
+
+    /// Plans a read of the instances with one ID or name.
+    fn agent_read(&self, action: &str, wanted: &str, kind: ConsulRendering) -> PlanResult {
+        self.only("GET")?;
+        match wanted {
+            "" => Err(refusal(400, "Missing service ID or name")),
+            _ if !self.info.has_node => Err(refusal(404, NO_AGENT)),
+            _ => self.call(AGENT_SERVICE, &self.agent_request(action, wanted), kind),
+        }
+    }
+
+    fn agent_request(&self, action: &str, id: &str) -> AgentServiceRequest {
         let (region, auth_token) = (self.info.region.to_string(), self.token());
         let query = QueryOptions { region, auth_token, allow_stale: true, ..QueryOptions::default() };
-        AgentServiceRequest { action: action.to_owned(), query, ..AgentServiceRequest::default() }
+        AgentServiceRequest { action: action.to_owned(), id: id.to_owned(), query, ..AgentServiceRequest::default() }
     }
+}
+
+/// Renders the health of one instance or of a list, with the HTTP status that stands for the worst.
+pub(super) fn health_reply(json: Vec<u8>, is_text: bool, pretty: bool) -> HttpReply {
+    let value: Value = serde_json::from_slice(&json).unwrap_or_default();
+    let rows = value.as_array().map_or(std::slice::from_ref(&value), Vec::as_slice);
+    let has = |word: &str| rows.iter().any(|row| row.get("AggregatedStatus").is_some_and(|status| status == word));
+    let worst = [("maintenance", 503), ("critical", 503), ("warning", 429)].into_iter().find(|(word, _)| has(word));
+    let (word, status) = worst.unwrap_or(("passing", 200));
+    if is_text { text_reply(status, word) } else { json_bytes_reply(status, json, pretty) }
 }

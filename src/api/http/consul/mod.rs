@@ -4,6 +4,7 @@
 
 mod agent;
 mod bodies;
+mod check;
 mod discovery;
 mod identity;
 mod paths;

@@ -1,4 +1,4 @@
-//! Reads the JSON bodies that register a service or a check.
+//! Reads the JSON body that registers a service, and the objects of Consul's API in general.
 //!
 //! Field names ignore case and underscores. A field that is null, empty, zero or false counts as absent, and any other
 //! unknown one is refused. No error repeats a URL or a header's value.
@@ -13,19 +13,14 @@ use crate::api::cost::SMALL_BODY_BYTES;
 use crate::api::http::query::go_duration;
 use crate::api::http::reply::{Refusal, refusal};
 use crate::base::host::Host;
-use crate::base::service::{CheckStatus, ID_BYTES_MAX, check_id, check_meta, check_name, check_tags, parse_address};
-use crate::config::node::url::CheckUrl;
-use crate::config::{check_headers, check_tcp_target, tls_server_name};
+use crate::base::service::{
+    CheckStatus, Extras, check_id, check_meta, check_registered_name, check_registered_tags, parse_address,
+};
 use crate::wire::body::registration::{RegisteredCheck, Registration};
 
-/// The bounds to which times are cut, in milliseconds.
-const INTERVAL: RangeInclusive<u64> = 100..=3_600_000;
-const TIMEOUT: RangeInclusive<u64> = 10..=60_000;
-const TTL: RangeInclusive<u64> = 1..=u64::MAX;
-const REMOVE_AFTER: RangeInclusive<u64> = 60_000..=u64::MAX;
-const DEFAULT_TIMEOUT_MILLIS: u64 = 10_000;
+use super::check;
 
-type Parsed<T> = Result<T, String>;
+pub(super) type Parsed<T> = Result<T, String>;
 
 /// The fields of an object that are present and have not been read, by their normalized names.
 pub(super) struct Object<'a>(BTreeMap<String, (&'a str, &'a Value)>);
@@ -47,7 +42,7 @@ fn is_absent(value: &Value) -> bool {
 
 impl<'a> Object<'a> {
     /// Reads an object with `read`, and refuses the fields that it leaves.
-    fn read<T>(value: &'a Value, what: &str, read: impl FnOnce(&mut Object<'a>) -> Parsed<T>) -> Parsed<T> {
+    pub(super) fn read<T>(value: &'a Value, what: &str, read: impl FnOnce(&mut Object<'a>) -> Parsed<T>) -> Parsed<T> {
         let fields = value.as_object().ok_or_else(|| format!("{what} must be an object"))?;
         let mut object = Object(BTreeMap::new());
         // An object stays, because Meta may have only empty values.
@@ -60,35 +55,41 @@ impl<'a> Object<'a> {
         object.refuse_rest().map(|()| result)
     }
 
-    fn refuse_rest(&self) -> Parsed<()> {
+    pub(super) fn refuse_rest(&self) -> Parsed<()> {
         let unknown = self.0.values().find(|(_, value)| !is_absent(value));
         unknown.map_or(Ok(()), |(name, _)| Err(format!("the field {name:?} is not served")))
     }
 
-    fn take(&mut self, name: &str) -> Option<&'a Value> {
+    pub(super) fn take(&mut self, name: &str) -> Option<&'a Value> {
         self.0.remove(&normalized(name)).map(|(_, value)| value)
     }
 
-    fn get<T: DeserializeOwned + Default>(&mut self, name: &str, kind: &str) -> Parsed<T> {
+    pub(super) fn get<T: DeserializeOwned + Default>(&mut self, name: &str, kind: &str) -> Parsed<T> {
         self.take(name).map_or(Ok(T::default()), T::deserialize).map_err(|_| format!("{name} must be {kind}"))
     }
 
-    fn text(&mut self, name: &str) -> Parsed<String> {
+    pub(super) fn text(&mut self, name: &str) -> Parsed<String> {
         self.get(name, "a string")
     }
 
     /// Returns a duration in milliseconds within its bounds, or 0 if it is absent.
-    fn millis(&mut self, name: &str, bounds: RangeInclusive<u64>) -> Parsed<u64> {
+    pub(super) fn millis(&mut self, name: &str, bounds: RangeInclusive<u64>) -> Parsed<u64> {
         let nanos = |value: &Value| value.as_str().map_or_else(|| value.as_f64().map(|it| it as i64), go_duration);
         match self.take(name).map_or(Some(0), nanos) {
             Some(0) => Ok(0),
             Some(nanos @ 1..) => Ok((nanos.unsigned_abs() / 1_000_000).clamp(*bounds.start(), *bounds.end())),
-            _ => Err(format!("{name} must be a positive duration such as \"10s\", or nanoseconds")),
+            _ => Err(format!("{name} is an invalid duration: write a positive one such as \"10s\", or nanoseconds")),
         }
     }
 
+    /// Refuses fields for Consul's namespaces and partitions, unless they name the only one that there is.
+    pub(super) fn refuse_unless_default(&mut self, names: &[&str]) -> Parsed<()> {
+        let other = names.iter().find(|name| self.take(name).is_some_and(|value| *value != "default"));
+        other.map_or(Ok(()), |name| Err(format!("{name}: Consul's namespaces and partitions are not served")))
+    }
+
     /// Returns `Status`, if it is present.
-    fn status(&mut self) -> Parsed<Option<CheckStatus>> {
+    pub(super) fn status(&mut self) -> Parsed<Option<CheckStatus>> {
         match &*self.text("Status")? {
             "" => Ok(None),
             word => CheckStatus::parse(word).map(Some).ok_or("Status must be passing, warning or critical".to_owned()),
@@ -105,100 +106,90 @@ pub(super) fn parse<T>(body: &[u8], read: fn(&mut Object<'_>) -> Parsed<T>) -> R
     value.and_then(|value: Value| Object::read(&value, "the body", read)).map_err(|why| refusal(400, &why))
 }
 
-fn in_field<T>(name: &str, result: Parsed<T>) -> Parsed<T> {
+pub(super) fn in_field<T>(name: &str, result: Parsed<T>) -> Parsed<T> {
     result.map_err(|why| format!("{name}: {why}"))
 }
 
 /// Reads the body of `service/register`.
 pub(super) fn service(object: &mut Object<'_>) -> Parsed<Registration> {
+    refuse_mesh(object)?;
+    object.refuse_unless_default(&["Namespace", "Partition"])?;
     let mut service = Registration {
         id: object.text("ID")?,
         name: object.text("Name")?,
         port: object.get("Port", "a number from 0 to 65535")?,
         tags: object.get("Tags", "a list of strings")?,
         meta: object.get("Meta", "an object of strings")?,
+        extras: extras(object)?,
         ..Registration::default()
     };
     if service.id.is_empty() {
         service.id.clone_from(&service.name);
     }
-    in_field("Name", check_name(&service.name))?;
+    in_field("Name", check_registered_name(&service.name))?;
     in_field("ID", check_id(&service.id))?;
-    in_field("Tags", check_tags(&service.tags))?;
+    in_field("Tags", check_registered_tags(&service.tags))?;
     in_field("Meta", check_meta(&service.meta, &service.tags))?;
     let address = object.text("Address")?;
     match Host::parse(&address) {
         _ if address.is_empty() => {}
-        Some(Host::Name(name)) => service.host = name,
+        Some(Host::Name(_)) => service.extras.host = address,
         _ => service.address = in_field("Address", parse_address(address.trim_matches(['[', ']'])))?.to_string(),
     }
-    object.take("EnableTagOverride");
-    if let Some(weights) = object.take("Weights") {
-        let given = Object::read(weights, "Weights", |it| Ok([it.take("Passing"), it.take("Warning")]))?;
-        if given.into_iter().flatten().any(|weight| *weight != 1) {
-            return Err("Weights other than 1 are not served".to_owned());
-        }
-    }
-    let list: Vec<Value> = object.get("Checks", "a list")?;
-    for value in object.take("Check").into_iter().chain(&list).filter(|value| !is_absent(value)) {
-        if service.check.replace(Object::read(value, "Check", |it| check(it, &service.id))?).is_some() {
-            return Err("Checks: an instance has at most one check".to_owned());
-        }
-    }
+    service.extras.check()?;
+    service.checks = checks(object, &service.id)?;
     Ok(service)
 }
 
-/// Reads the body of `check/register`. Also returns the ID of the instance.
-pub(super) fn lone_check(object: &mut Object<'_>) -> Parsed<(String, RegisteredCheck)> {
-    match object.text("ServiceID")? {
-        id if id.is_empty() => {
-            Err("ServiceID is needed: a node's checks belong in the agent's configuration".to_owned())
-        }
-        id => check(object, &id).map(|check| (id, check)),
-    }
-}
-
-/// Reads the body of `check/update`: the status and the output.
-pub(super) fn update(object: &mut Object<'_>) -> Parsed<(CheckStatus, String)> {
-    Ok((object.status()?.ok_or("Status is needed")?, object.text("Output")?))
-}
-
-fn check(object: &mut Object<'_>, service_id: &str) -> Parsed<RegisteredCheck> {
-    let id = [object.text("ID")?, object.text("CheckID")?].into_iter().find(|id| !id.is_empty());
-    in_field("CheckID", id.as_deref().map_or(Ok(()), check_id))?;
-    let interval_millis = object.millis("Interval", INTERVAL)?;
-    let timeout = Some(object.millis("Timeout", TIMEOUT)?).filter(|millis| *millis > 0);
-    let mut check = RegisteredCheck {
-        id: id.unwrap_or_else(|| format!("service:{service_id}")),
-        ttl_millis: object.millis("TTL", TTL)?,
-        http: object.text("HTTP")?,
-        tcp: object.text("TCP")?,
-        interval_millis,
-        timeout_millis: timeout.unwrap_or(DEFAULT_TIMEOUT_MILLIS).min(interval_millis),
-        failures: object.get::<u32>("FailuresBeforeCritical", "a whole number")?.max(1),
-        successes: object.get::<u32>("SuccessBeforePassing", "a whole number")?.max(1),
-        headers: object.get("Header", "an object of lists of strings")?,
-        tls_server_name: object.text("TLSServerName")?,
-        tls_skip_verify: object.get("TLSSkipVerify", "true or false")?,
-        remove_after_millis: object.millis("DeregisterCriticalServiceAfter", REMOVE_AFTER)?,
-        name: object.text("Name")?,
-        ..RegisteredCheck::default()
+/// Refuses the fields of the mesh. An empty `SidecarService` asks for a proxy, so it does not count as absent.
+pub(super) fn refuse_mesh(object: &mut Object<'_>) -> Parsed<()> {
+    let has_sidecar = |value: &Value| {
+        let mut fields = value.as_object().into_iter().flatten();
+        fields.any(|(name, value)| normalized(name) == "sidecarservice" && !value.is_null())
     };
-    check.set_status(object.status()?.unwrap_or(CheckStatus::Critical));
-    check.name.truncate(check.name.floor_char_boundary(ID_BYTES_MAX));
-    object.take("Notes");
-    if object.take("Method").is_some_and(|method| *method != "GET") {
-        return Err("a Method other than GET is not served".to_owned());
+    let is_used = |name: &&str| object.take(name).is_some_and(|value| !is_absent(value) || has_sidecar(value));
+    let used = ["Kind", "Proxy", "Connect"].into_iter().find(is_used);
+    used.map_or(Ok(()), |name| Err(format!("{name}: the service mesh is not served")))
+}
+
+/// Reads `Weights`, `TaggedAddresses` and `EnableTagOverride`.
+pub(super) fn extras(object: &mut Object<'_>) -> Parsed<Extras> {
+    const NUMBER: &str = "a number from 0 to 65535";
+    let mut extras =
+        Extras { enables_tag_override: object.get("EnableTagOverride", "true or false")?, ..Extras::default() };
+    if let Some(value) = object.take("Weights").filter(|value| !is_absent(value)) {
+        let read = |it: &mut Object<'_>| Ok([it.get("Passing", NUMBER)?, it.get("Warning", NUMBER)?]);
+        extras.weights = match in_field("Weights", Object::read(value, "the value", read))? {
+            [0, _] => return Err("Weights: Passing must be at least 1".to_owned()),
+            [1, 1] => None,
+            weights => Some(weights),
+        };
     }
-    object.refuse_rest()?;
-    match (check.ttl_millis, &*check.http, &*check.tcp, interval_millis) {
-        (1.., "", "", 0) => {}
-        (0, url, "", 1..) if !url.is_empty() => _ = in_field("HTTP", CheckUrl::parse(url).map_err(str::to_owned))?,
-        (0, "", target, 1..) if !target.is_empty() => in_field("TCP", check_tcp_target(target))?,
-        _ => return Err("a check needs either TTL, or Interval and one of HTTP and TCP".to_owned()),
+    for (tag, value) in object.get::<BTreeMap<String, Value>>("TaggedAddresses", "an object")? {
+        let address = Object::read(&value, "each value", |it| Ok((it.text("Address")?, it.get("Port", NUMBER)?)));
+        extras.tagged_addresses.insert(tag, in_field("TaggedAddresses", address)?);
     }
-    if !check.tls_server_name.is_empty() {
-        in_field("TLSServerName", tls_server_name(&check.tls_server_name))?;
+    Ok(extras)
+}
+
+/// Reads `Check` and `Checks`, and gives an ID to each that has none.
+fn checks(object: &mut Object<'_>, service_id: &str) -> Parsed<Vec<RegisteredCheck>> {
+    let list: Vec<Value> = object.get("Checks", "a list")?;
+    let given: Vec<_> = object.take("Check").into_iter().chain(&list).filter(|value| !is_absent(value)).collect();
+    let mut checks: Vec<RegisteredCheck> = Vec::new();
+    for (nth, value) in (1..).zip(&given) {
+        let (place, suffix) = match given.len() {
+            1 => ("Check".to_owned(), String::new()),
+            _ => (format!("check {nth}"), format!(":{nth}")),
+        };
+        let mut check = in_field(&place, Object::read(value, "the value", check::read))?;
+        if check.id.is_empty() {
+            check.id = format!("service:{service_id}{suffix}");
+        }
+        if checks.iter().any(|other| other.id == check.id) {
+            return Err(format!("{place}: an earlier check has the same CheckID"));
+        }
+        checks.push(check);
     }
-    in_field("Header", check_headers(&check.header_list())).map(|()| check)
+    Ok(checks)
 }

@@ -48,6 +48,11 @@ pub enum ConsulRendering {
     Catalog,
     /// The JSON of the node agent, which is empty after a write.
     Agent,
+    /// The health of the node agent's instances, whose worst status decides that of the response.
+    AgentHealth {
+        /// Whether the body is only the word for that status.
+        is_text: bool,
+    },
 }
 
 /// Renders the reply of a successful call.
@@ -106,6 +111,9 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
             json if json.is_empty() => empty_reply(200),
             json => json_bytes_reply(200, json, pretty),
         },
+        ConsulRendering::AgentHealth { is_text } => {
+            super::agent::health_reply(CatalogResponse::from_bytes(body)?.json.0, is_text, pretty)
+        }
         ConsulRendering::True => json(200, "true".to_owned()),
     })
 }

@@ -56,6 +56,7 @@ pub(in crate::api) fn rights(request: &Request<'_>, state: &State, ctx: &Ctx) ->
         readable: allowed(Acl::reads_service),
         writable: allowed(Acl::publishes_service),
         reads_node: access.acl.node_read(),
+        writes_node: access.acl.node_write(),
         takes_no_port: ctx.supports_checks,
         obstacle,
     }))

@@ -20,13 +20,15 @@ use rustls::ClientConfig;
 
 use self::attempt::Attempt;
 pub(in crate::edge) use self::trust::CheckTls;
-use crate::base::service::{CHECKS_PER_OWNER_MAX, CONFIGURED_CHECKS_MAX, Probe, SERVICES_PER_NODE_MAX};
+use crate::base::service::{
+    CHECKS_PER_OWNER_MAX, CONFIGURED_CHECKS_MAX, Probe, REGISTERED_CHECKS_MAX, SERVICES_PER_NODE_MAX,
+};
 use crate::edge::workers::resolver::{Addresses, Lookup, Resolver, system_lookup};
 use crate::server::io::NodeInput;
 
 const WAKER_TOKEN: Token = Token(0);
 /// Maximum number of probes that are queued, and that run. After a reload, those of the old checks may still run.
-const PROBES_MAX: usize = 2 * (CONFIGURED_CHECKS_MAX + CHECKS_PER_OWNER_MAX) + SERVICES_PER_NODE_MAX;
+const PROBES_MAX: usize = 2 * (CONFIGURED_CHECKS_MAX + CHECKS_PER_OWNER_MAX + REGISTERED_CHECKS_MAX);
 /// Pause after a failed poll, which keeps a lasting failure from using a whole core.
 const POLL_RETRY: Duration = Duration::from_millis(10);
 const TOO_MANY: &str = "too many checks are running";

@@ -22,6 +22,7 @@ use crate::base::health::Condition;
 use crate::base::id::{CallId, ConnId};
 use crate::base::metric::{Id, Metrics};
 use crate::base::rng::Rng;
+use crate::base::service::CheckStatus;
 use crate::base::time::{Instant, WallTime};
 use crate::conn::{Refusal, RpcCall};
 use crate::forward::deadline::Deadline;
@@ -112,6 +113,7 @@ impl NodeAgent {
         let setup = settings.relay.as_ref().and_then(|relay| relay.node.clone());
         let checks = Checks::resume(now, wall, &settings.registrations);
         let agent = setup.map(|setup| Agent::new(now, host_settings(settings), setup, checks));
+        let agent = agent.map(|agent| agent.with_permissions(settings.registrations.1.clone()));
         NodeAgent { agent, ..NodeAgent::default() }
     }
 
@@ -273,9 +275,12 @@ impl NodeAgent {
     /// Handles the result of I/O that the agent has asked for.
     pub(in crate::server) fn on_input(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>, input: NodeInput) {
         match input {
-            NodeInput::Warned { .. } => {}
+            NodeInput::Warned { ticket, output } => {
+                self.step(cx, links, |agent, step| agent.on_probed(step, ticket, (CheckStatus::Warning, &output)));
+            }
             NodeInput::Probed { ticket, result } => {
-                let result = result.as_ref().copied().map_err(String::as_str);
+                let result =
+                    result.as_ref().map_or_else(|why| (CheckStatus::Critical, &**why), |()| (CheckStatus::Passing, ""));
                 self.step(cx, links, |agent, step| agent.on_probed(step, ticket, result));
             }
             NodeInput::Address(result) => {

@@ -1,0 +1,121 @@
+//! Decides whether a program may make its call: by the servers' verdict, or by what the agent knows without them.
+
+use crate::agent::machine::Agent;
+use crate::base::service::{Definition, check_name, fits_configuration};
+use crate::state::acl::rules::publishes_by_rules;
+use crate::wire::body::registration::{Registration, ServiceRights, action, token_digest};
+use crate::wire::class::{PERMISSION_DENIED, with_status};
+
+use super::program::ProgramCall;
+
+pub(super) const NOT_LOCAL: &str = "Permission denied: without ACLs, services are registered only over loopback";
+
+/// What the agent knows about a caller without asking the servers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Peer {
+    pub(crate) is_loopback: bool,
+    pub(crate) has_acls: bool,
+}
+
+/// Returns what a registration has that the servers of version 0.1.1 refuse, if anything.
+fn novelty(registration: &Registration) -> Option<&'static str> {
+    let Registration { name, port, tags, meta, extras, .. } = registration;
+    [
+        (*port == 0, "Port is needed"),
+        (check_name(name).is_err(), "Name must be a DNS label"),
+        (!fits_configuration(tags, meta), "Tags and Meta have the limits of node.service"),
+        (extras.is_unresolved, "a host name in Address must resolve"),
+    ]
+    .into_iter()
+    .find_map(|(applies, rule)| applies.then_some(rule))
+}
+
+impl ProgramCall {
+    /// Whether the caller has sent this token. Digests are compared, so that the time reveals nothing about it.
+    fn has_token(&self, token: &str) -> bool {
+        token_digest(token) == token_digest(&self.request.query.auth_token)
+    }
+
+    /// Whether the caller has sent the token of `node.token_file`.
+    pub(super) fn has_agents_token(&self, agent: &Agent) -> bool {
+        agent.setup().service_token.as_ref().is_some_and(|token| !token.0.is_empty() && self.has_token(&token.0))
+    }
+
+    /// Decides whether the caller may make its change to `old`. Returns `false` if the servers must be asked first.
+    pub(super) fn authorize(&mut self, agent: &Agent, old: Option<&Definition>) -> Result<bool, String> {
+        let is_new = self.request.action == action::REGISTER;
+        if old.map_or(self.request.id.is_empty(), Definition::is_node) {
+            return self.authorize_for_node(agent, old);
+        }
+        let new_name = is_new.then_some(&self.request.registration.name);
+        let mut names: Vec<String> = old.map(|old| &old.name).into_iter().chain(new_name).cloned().collect();
+        names.dedup();
+        let Some(rights) = self.rights.as_ref().filter(|_| names.iter().all(|name| self.request.names.contains(name)))
+        else {
+            // A refused token may have been revoked, and an empty one may be from the time before ACLs.
+            let own = old.and_then(Definition::program);
+            let own = own.filter(|own| self.has_token(&own.token.0) && !agent.is_refused(&own.id));
+            let has_token = self.peer.has_acls && !self.request.query.auth_token.is_empty();
+            let is_allowed = names.len() == usize::from(own.is_some()) && (self.peer.is_loopback || has_token);
+            (self.request.names, self.rights, self.accessor) = (names, None, own.map(|own| own.accessor.clone()));
+            return Ok(is_allowed);
+        };
+        self.accessor = Some(rights.accessor.clone());
+        if !rights.has_acls && !self.peer.is_loopback {
+            return Err(with_status(403, NOT_LOCAL));
+        }
+        if !names.iter().all(|name| rights.writable.contains(name)) {
+            let rule =
+                "service \"NAME\" { policy = \"write\" } in consul.namespace, for the old and the new name of this ID";
+            return Err(with_status(403, format_args!("{PERMISSION_DENIED}: the token needs {rule}")));
+        }
+        if let Some(rule) = novelty(&self.request.registration).filter(|_| is_new && !rights.takes_no_port) {
+            return Err(with_status(400, format_args!("{rule} until all servers run this version")));
+        }
+        rights.obstacle.clone().filter(|_| is_new).map_or(Ok(true), Err)
+    }
+
+    /// Like [`ProgramCall::authorize`], for the node's checks and maintenance. No publication proves the token that has
+    /// registered them, so the servers judge it each time.
+    fn authorize_for_node(&mut self, agent: &Agent, old: Option<&Definition>) -> Result<bool, String> {
+        let is_agent = self.has_agents_token(agent);
+        let Some(rights) = &self.rights else {
+            let known = agent.own_rights().filter(|own| if own.has_acls { is_agent } else { !self.peer.has_acls });
+            self.accessor = known.map(|own| own.accessor.clone());
+            self.renews_own_check = self.request.action == action::SET_CHECK
+                && old.and_then(Definition::program).is_some_and(|own| self.has_token(&own.token.0));
+            return Ok(known.is_some_and(|own| own.has_acls || self.peer.is_loopback));
+        };
+        self.accessor = Some(rights.accessor.clone());
+        match rights.has_acls {
+            false if !self.peer.is_loopback => Err(with_status(403, NOT_LOCAL)),
+            true if !is_agent && !rights.writes_node => {
+                let need = "the node's checks and maintenance need the agent's token or node:write";
+                Err(with_status(403, format_args!("{PERMISSION_DENIED}: {need}")))
+            }
+            _ => Ok(true),
+        }
+    }
+
+    /// Returns the verdict that stands in for the servers' while none answers. The agent has one only for its own token,
+    /// for everybody in a cluster without ACLs, and for the renewals of a node's check.
+    pub(super) fn remembered_rights(&self, agent: &Agent) -> Option<ServiceRights> {
+        let own = agent.own_rights()?;
+        let is_known = if own.has_acls { self.has_agents_token(agent) } else { !self.peer.has_acls };
+        let names = self.request.names.iter().filter(|name| publishes_by_rules(&own.rules, &own.namespace, name));
+        let writable: Vec<String> = names.cloned().collect();
+        // A list that lacked an instance would make its program believe that it is gone.
+        let is_complete = writable.len() == self.request.names.len();
+        ((is_known || self.renews_own_check) && is_complete).then(|| ServiceRights {
+            namespace: own.namespace.clone(),
+            has_acls: own.has_acls,
+            accessor: if is_known { own.accessor.clone() } else { String::new() },
+            readable: writable.clone(),
+            writable,
+            reads_node: is_known,
+            writes_node: true,
+            takes_no_port: true,
+            obstacle: None,
+        })
+    }
+}

@@ -1,0 +1,94 @@
+//! Validates the instances of a publication, derives their IDs, and describes what its token may publish.
+
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+
+use ring::digest::{SHA256, digest};
+
+use crate::api::Ctx;
+use crate::api::answer::namespace_or_default;
+use crate::api::auth::access::Authorization;
+use crate::base::service::{
+    Extras, REASON_BYTES_MAX, check_id, check_meta, check_name, check_registered_name, check_registered_tags,
+    check_tags, parse_address,
+};
+use crate::state::State;
+use crate::state::node::Node;
+use crate::wire::body::registration::{OwnRights, token_digest};
+use crate::wire::body::service::PublishedService;
+use crate::wire::entry::check::printable;
+use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec};
+use crate::wire::msgpack::{Msg, Raw};
+
+use super::results::NO_RESULT;
+
+/// Number of bytes of the digest in an instance's ID.
+const ID_DIGEST_BYTES: usize = 12;
+/// Maximum number of rules that an agent is told. With more, it registers nothing new while no server answers.
+const OWN_RULES_MAX: usize = 256;
+
+/// Returns the encoded [`OwnRights`] of a token, whose permissions are `None` if it is invalid.
+pub(super) fn own_rights(token: &str, grant: Option<&Authorization>, state: &State, ctx: &Ctx) -> Raw {
+    let namespace = &ctx.server.consul_namespace;
+    let rules = grant.filter(|_| state.namespace(namespace).is_some()).map(|it| it.acl.service_rules(namespace));
+    let rights = OwnRights {
+        token_digest: token_digest(token),
+        namespace: namespace.clone(),
+        has_acls: ctx.server.acl_enabled,
+        accessor: grant.map(|grant| grant.owner().to_string()).unwrap_or_default(),
+        rules: rules.filter(|rules| rules.len() <= OWN_RULES_MAX).unwrap_or_default(),
+    };
+    Raw(rights.to_shared())
+}
+
+/// Validates a published instance, and derives its ID.
+pub(super) fn spec_of(
+    node: &Node,
+    service: &PublishedService,
+    details: Option<&InstanceDetails>,
+) -> Result<InstanceSpec, String> {
+    let (node_id, extras) = (&*node.id, details.and_then(|details| details.extras.as_deref()));
+    if let Some(InstanceDetails { id, meta, .. }) = details {
+        check_registered_name(&service.name).and_then(|()| check_registered_tags(&service.tags))?;
+        check_id(id).and_then(|()| check_meta(meta, &service.tags))?;
+        extras.map_or(Ok(()), Extras::check)?;
+    } else {
+        check_name(&service.name).and_then(|()| check_tags(&service.tags))?;
+    }
+    // An instance whose host name has no address is published without one, so that older servers refuse it.
+    let of_node = node.http_addr.parse::<SocketAddr>().ok().filter(|_| extras.is_some_and(|it| it.is_unresolved));
+    let address = of_node.map_or_else(|| parse_address(&service.address), |at| Ok(at.ip()))?.to_string();
+    let port = u16::try_from(service.port).map_err(|_| "the port must be from 0 to 65535")?;
+    let namespace = namespace_or_default(&service.namespace);
+    let owner = details.map(|details| format!("{node_id}\0{}", details.id));
+    let id = instance_id(owner.as_deref().unwrap_or(node_id), namespace, &service.name, &address, port);
+    Ok(InstanceSpec {
+        address: address.into(),
+        port,
+        tags: service.tags.iter().map(|tag| tag.as_str().into()).collect(),
+        failure: match service.passing {
+            Some(true) => None,
+            None if service.reason.is_empty() => Some(NO_RESULT.into()),
+            Some(false) | None => Some(printable_reason(&service.reason).into()),
+        },
+        name: InstanceName { namespace: namespace.into(), service: service.name.as_str().into(), id: id.into() },
+    })
+}
+
+/// Returns the service's name, a hyphen, and a digest in hexadecimal. `owner` is the node's ID, extended by the
+/// program's for a registered instance.
+///
+/// IDs differ in letters and digits, because Traefik merges instances whose IDs differ only in punctuation.
+pub(crate) fn instance_id(owner: &str, namespace: &str, name: &str, address: &str, port: u16) -> String {
+    let sum = digest(&SHA256, format!("{owner}\0{namespace}\0{name}\0{address}\0{port}").as_bytes());
+    let mut id = format!("{name}-");
+    for byte in sum.as_ref().iter().take(ID_DIGEST_BYTES) {
+        let _ = write!(id, "{byte:02x}");
+    }
+    id
+}
+
+/// Truncates the reason of a failed check, and replaces its control characters: it may quote the checked program.
+pub(super) fn printable_reason(reason: &str) -> String {
+    if reason.is_empty() { "the check fails".to_owned() } else { printable(reason, REASON_BYTES_MAX) }
+}

@@ -1,0 +1,169 @@
+//! Consul's routes under `agent`: several checks, the node's checks, maintenance, the optional fields and refusals.
+
+use std::fs;
+
+use crate::discovery::{NXDOMAIN, PORTS, put, register};
+use crate::node_agent::start_agent;
+use crate::rig::consul::Consul;
+use crate::rig::dns::{dig, until_dig};
+use crate::rig::{Daemon, HttpClient, Setup, Value, eventually, json, own_address};
+
+fn check_ids(consul: &Consul) -> Vec<String> {
+    consul.get("agent/checks").json().as_object().unwrap().keys().cloned().collect()
+}
+
+fn health(consul: &Consul, path: &str) -> (u16, String) {
+    let response = consul.get(&format!("agent/health/service/{path}?format=text"));
+    (response.status, response.text())
+}
+
+#[test]
+fn checks_are_added_replaced_and_removed_by_their_ids_and_the_worst_decides() {
+    let server = Daemon::start("");
+    let agent = start_agent(&server, PORTS);
+    let consul = Consul::of(&agent);
+    let passing = json!({ "TTL": "1h", "Status": "passing", "Notes": "ask the team" });
+    register(&consul, ("web", 1), json!({ "Checks": [passing, passing] }), 200);
+    assert_eq!((dig(&agent, "web"), health(&consul, "name/web")), (Ok(vec![1]), (200, "passing".into())));
+    put(&consul, "check/warn/service:i/1:2", Value::Null, 200);
+    assert_eq!(health(&consul, "id/i/1"), (429, "warning".into()));
+    put(&consul, "check/register", json!({ "Name": "third", "ServiceID": "i/1", "TTL": "1h" }), 200);
+    assert_eq!((dig(&agent, "web"), health(&consul, "name/web").0), (NXDOMAIN, 503));
+
+    let agent = agent.killed_and_again();
+    let consul = Consul::of(&agent);
+    register(&consul, ("web", 1), json!({ "Checks": [passing, passing] }), 200);
+    assert_eq!(check_ids(&consul), ["service:i/1:1", "service:i/1:2", "third"]);
+    let second = &consul.get("agent/checks").json()["service:i/1:2"];
+    assert_eq!([&second["Status"], &second["Notes"]], ["warning", "ask the team"]);
+    put(&consul, "check/deregister/third", Value::Null, 200);
+    until_dig(&agent, "web", Ok(vec![1]));
+    let replacement = json!({ "ID": "i/1", "Name": "web", "Check": passing });
+    put(&consul, "service/register?replace-existing-checks", replacement, 200);
+    assert_eq!(check_ids(&consul), ["service:i/1"]);
+    assert_eq!([health(&consul, "name/db").0, consul.get("agent/service/i/2").status], [404, 404]);
+}
+
+#[test]
+fn the_optional_fields_come_back_as_they_were_given_and_others_are_refused_by_name() {
+    let server = Daemon::start("");
+    let agent = start_agent(&server, PORTS);
+    let consul = Consul::of(&agent);
+    let tags: Vec<_> = (0..80).map(|nth| format!("e-{nth:0>100}")).collect();
+    let mut given = json!({
+        "ID": "m", "Tags": tags, "Meta": { "k": "v" }, "Port": 0, "Address": "localhost", "EnableTagOverride": true,
+        "Weights": { "Passing": 5, "Warning": 0 },
+        "TaggedAddresses": { "grpc": { "Address": "grpc://localhost:9000", "Port": 9000 } },
+        "Name": "go.micro server_",
+    });
+    put(&consul, "service/register", given.clone(), 200);
+    given["Service"] = given.as_object_mut().unwrap().remove("Name").unwrap();
+    assert_eq!(consul.get("agent/service/m").json(), given);
+    assert_eq!(consul.get("catalog/service/go.micro%20server_").json()[0]["ServiceTags"], json!(tags));
+
+    let probe = |kind: &str, target: Value| json!({ "Check": { kind: target, "Interval": "1s" } });
+    for (body, text) in [
+        (json!({ "Connect": { "SidecarService": {} } }), "Connect: the service mesh"),
+        (json!({ "Namespace": "shop" }), "namespaces"),
+        (json!({ "Weights": { "Warning": 1 } }), "Passing must be at least 1"),
+        (json!({ "Checks": [{ "TTL": "1s" }, { "TTL": "soon" }] }), "check 2: TTL is an invalid duration"),
+        (json!({ "Checks": vec![json!({ "TTL": "1s" }); 17] }), "at most 16 checks"),
+        (json!({ "Check": { "CheckID": "serfHealth", "TTL": "1s" } }), "belongs to the agent"),
+        (json!({ "Check": { "AliasNode": "other" } }), "another node"),
+        (probe("Args", json!(["/bin/true"])), "commands are never accepted over HTTP"),
+        (probe("UDP", json!("127.0.0.1:1")), "UDP checks"),
+        (probe("H2PING", json!("127.0.0.1:1")), "HTTP/2 ping"),
+        (probe("DockerContainerID", json!("a")), "Docker"),
+        (probe("GRPC", json!("/service")), "GRPC: "),
+    ] {
+        let error = register(&consul, ("web", 1), body, 400);
+        assert!(error.contains(text), "{error}");
+    }
+    let unused = json!({ "Connect": { "Native": false }, "Proxy": { "Expose": {} }, "Namespace": "default" });
+    register(&consul, ("web", 1), unused, 200);
+}
+
+#[test]
+fn the_checks_and_the_maintenance_of_the_node_unlist_all_instances_across_a_restart() {
+    let server = Daemon::start("");
+    let lines = format!("{PORTS}node.service = [{{ name = 'ssh', address = '192.0.2.9', port = 22 }}]");
+    let mut agent = start_agent(&server, &lines);
+    for (begin, id) in [("check/register", "disk"), ("maintenance?enable=true&reason=moving", "_node_maintenance")] {
+        until_dig(&agent, "ssh", Ok(vec![9]));
+        put(&Consul::of(&agent), begin, json!({ "Name": "disk", "TTL": "1h" }), 200);
+        assert_eq!(dig(&agent, "ssh"), NXDOMAIN);
+        agent = agent.killed_and_again();
+        let consul = Consul::of(&agent);
+        assert_eq!(check_ids(&consul), [id]);
+        assert_eq!(health(&consul, "name/ssh").0, 503);
+        put(&consul, &format!("check/deregister/{id}"), Value::Null, 200);
+    }
+    until_dig(&agent, "ssh", Ok(vec![9]));
+}
+
+#[test]
+fn a_program_maintains_a_configured_service_but_needs_more_for_the_node() {
+    let server = Daemon::start("acl.enabled = true");
+    let acl = |path: &str, token: &str, body: Value| {
+        let (path, header) = (format!("/v1/acl/{path}"), format!("X-Nomad-Token: {token}"));
+        HttpClient::dial(server.http).request("PUT", &path, &[&header], body.to_string().as_bytes()).json_or_null()
+    };
+    let secret = |token: Value| token["SecretID"].as_str().unwrap().to_owned();
+    let root = secret(acl("bootstrap", "", json!({})));
+    let service = |name: &str| format!("namespace \"default\" {{\n service {name:?} {{ policy = \"write\" }}\n}}");
+    let policies = [service("*"), service("ssh"), service("db"), "node { policy = \"write\" }".to_owned()];
+    let [own, ssh, db, node] = [0, 1, 2, 3].map(|nth| {
+        let name = format!("p{nth}");
+        acl(&format!("policy/{name}"), &root, json!({ "Name": name, "Rules": policies[nth] }));
+        secret(acl("token", &root, json!({ "Type": "client", "Policies": [name] })))
+    });
+    let [own_file, root_file] = ["own", "root"].map(|name| server.setup.folder().join(name));
+    fs::write(&own_file, &own).and_then(|()| fs::write(&root_file, &root)).unwrap();
+    let files =
+        format!("relay.token_file = {root_file:?}\nnode.token_file = {own_file:?}\ndns.token_file = {own_file:?}");
+    let configured = "node.service = [{ name = 'ssh', address = '192.0.2.9', port = 22 }]";
+    let agent = start_agent(&server, &format!("{PORTS}{files}\n{configured}"));
+    let with = |token: &str| Consul::of(&agent).with_token(token);
+    until_dig(&agent, "ssh", Ok(vec![9]));
+    let id = with(&ssh).get("agent/services").json().as_object().unwrap().keys().next().unwrap().clone();
+    let maintain = |token: &str, is_on: bool, status| {
+        put(&with(token), &format!("service/maintenance/{id}?enable={is_on}"), Value::Null, status)
+    };
+    let order = |switch| server.holdfast_as(&root, &["service", "maintenance", switch, "ssh", "n1"]);
+
+    maintain(&db, true, 403);
+    maintain(&ssh, true, 200);
+    assert_eq!(dig(&agent, "ssh"), NXDOMAIN);
+    order("--enable").ok();
+    assert!(maintain(&ssh, false, 500).contains("an operator's maintenance continues"));
+    maintain(&ssh, true, 200);
+    assert!(order("--disable").failed(1).contains("its program's maintenance"));
+    assert_eq!(dig(&agent, "ssh"), NXDOMAIN);
+    maintain(&ssh, false, 200);
+    assert_eq!(dig(&agent, "ssh"), Ok(vec![9]));
+
+    for (token, status) in [(&*own, 200), (&node, 200), (&ssh, 403), ("", 403)] {
+        put(&with(token), "check/register", json!({ "Name": "disk", "TTL": "1h" }), status);
+        put(&with(token), "check/pass/disk", Value::Null, status);
+        put(&with(token), "maintenance?enable=false", Value::Null, status);
+    }
+    put(&with(&ssh), "check/deregister/disk", Value::Null, 403);
+    assert_eq!([check_ids(&with(&own)).len(), check_ids(&with(&ssh)).len()], [1, 0]);
+}
+
+#[test]
+fn a_registration_at_a_boot_without_servers_is_published_when_they_return() {
+    let setup = Setup::new("").rpc(&own_address().to_string());
+    let mut server = setup.clone().start();
+    let mut agent = start_agent(&server, PORTS);
+    let file = server.setup.folder().join("state/permissions.json");
+    eventually("the agent stores its permissions", || file.exists().then_some(()));
+    agent.kill();
+    server.kill();
+    let agent = agent.setup.clone().spawn();
+    let consul = Consul::of(&agent);
+    register(&consul, ("web", 1), json!({}), 200);
+    assert_eq!(consul.get("agent/services").json()["i/1"]["Service"], "web");
+    let _server = setup.start();
+    until_dig(&agent, "web", Ok(vec![1]));
+}

@@ -1,0 +1,162 @@
+package main
+
+import (
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// A difference is a value in which two answers disagree.
+type difference struct {
+	// route is that of the call or read, and request is its full text.
+	route, request string
+	// field leads to the value, as in [alpha/web].Service.Port. It is "status" for the status.
+	field string
+	// want is Consul's value. Either is nil if it is absent.
+	want, got any
+	// nodeAddress is Consul's address for the node that the value belongs to.
+	nodeAddress any
+	// wantParent is the object that holds Consul's value.
+	wantParent object
+	// explanation is the text that came with a status.
+	explanation string
+}
+
+var identityInField = regexp.MustCompile(`\[[^]]*]`)
+
+// kind is the same for differences that probably have one cause, whatever the route.
+func (d difference) kind() string {
+	family, _, _ := strings.Cut(strings.Replace(d.route, " ", "/", 1), "/")
+	field := identityInField.ReplaceAllString(d.field, "[]")
+	switch {
+	case d.field == "status":
+		route, _, _ := strings.Cut(d.route, "?")
+		return fmt.Sprintf("%s: status %v, not %v", route, d.got, d.want)
+	case isEmpty(d.got):
+		return fmt.Sprintf("%s: %s is missing", family, field)
+	case isEmpty(d.want):
+		return fmt.Sprintf("%s: %s is extra", family, field)
+	}
+	return fmt.Sprintf("%s: %s differs", family, field)
+}
+
+func (d difference) String() string {
+	return strings.TrimSpace(fmt.Sprintf("%.100s  %s: want %.200s, got %.200s  %.300s",
+		d.request, d.field, toJSON(d.want), toJSON(d.got), d.explanation))
+}
+
+// isEmpty reports whether a client in Go decodes this value like an absent one.
+func isEmpty(value any) bool {
+	switch value := value.(type) {
+	case object:
+		return !slices.ContainsFunc(slices.Collect(maps.Values(value)), func(one any) bool { return !isEmpty(one) })
+	case []any:
+		return len(value) == 0
+	}
+	return value == nil || value == "" || value == false || value == 0.0
+}
+
+// identity tells an entry of a list from the others: by its node, and its service or check.
+func identity(entry any) string {
+	fields, ok := entry.(object)
+	if !ok {
+		return fmt.Sprint(entry)
+	}
+	node, _ := fields["Node"].(object)
+	service, _ := fields["Service"].(object)
+	own := fields["CheckID"]
+	if own == nil {
+		own = fields["ServiceID"]
+	}
+	var parts []string
+	for _, part := range []any{fields["Node"], node["Node"], service["ID"], own} {
+		if text, ok := part.(string); ok {
+			parts = append(parts, text)
+		}
+	}
+	return strings.Join(parts, "/")
+}
+
+// entries returns an object as it is, and a list by the identities of its entries, which makes their order irrelevant.
+func entries(value any) object {
+	list, ok := value.([]any)
+	if !ok {
+		fields, _ := value.(object)
+		return fields
+	}
+	byIdentity := object{}
+	for _, entry := range list {
+		key := identity(entry)
+		for byIdentity[key] != nil {
+			key += " again"
+		}
+		byIdentity[key] = entry
+	}
+	return byIdentity
+}
+
+// differences compares two answers, and leaves out what is allowed. The text of an error is not compared.
+func differences(route, request string, want, got answer) []difference {
+	at := difference{route: route, request: request, want: want.body, got: got.body}
+	wantText, isWantText := want.body.(string)
+	gotText, isGotText := got.body.(string)
+	if want.status != got.status || want.status == -1 {
+		at.field, at.want, at.got = "status", want.status, got.status
+		if wantText+gotText != "" {
+			at.explanation = fmt.Sprintf("(%.120q, %q)", wantText, gotText)
+		}
+		if isAllowed(at) {
+			return nil
+		}
+		return []difference{at}
+	}
+	if isWantText && isGotText {
+		return nil
+	}
+	return at.descend()
+}
+
+// keyedByID matches a route and field whose object has IDs for keys.
+var keyedByID = regexp.MustCompile(`^(agent/services|agent/checks|catalog/services\S*) $|\.Services$`)
+
+func (d difference) descend() (found []difference) {
+	_, isWantList := d.want.([]any)
+	_, isGotList := d.got.([]any)
+	want, got := entries(d.want), entries(d.got)
+	isEntry := d.field == "" || strings.HasSuffix(d.field, "]")
+	switch {
+	case d.want == nil && d.got == nil, !isEntry && isEmpty(d.want) && isEmpty(d.got):
+		return nil
+	case want == nil && got == nil && d.want == d.got:
+		return nil
+	case (want == nil || got == nil) && isAllowed(d):
+		return nil
+	case want == nil || got == nil || isWantList != isGotList:
+		return []difference{d}
+	case strings.HasSuffix(d.field, "Tags") && isWantList:
+		// The tags of an instance keep their order.
+		if toJSON(d.want) == toJSON(d.got) || isAllowed(d) {
+			return nil
+		}
+		return []difference{d}
+	}
+	if node, ok := want["Node"].(object); ok {
+		d.nodeAddress = node["Address"]
+	} else if want["Node"] != nil && want["Address"] != nil {
+		d.nodeAddress = want["Address"]
+	}
+	hasIDs := isWantList || keyedByID.MatchString(d.route+" "+d.field)
+	keys := slices.AppendSeq(slices.Collect(maps.Keys(want)), maps.Keys(got))
+	slices.Sort(keys)
+	for _, key := range slices.Compact(keys) {
+		inner := d
+		inner.field, inner.want, inner.got, inner.wantParent = d.field+"."+key, want[key], got[key], want
+		if hasIDs {
+			inner.field = d.field + "[" + key + "]"
+		}
+		found = append(found, inner.descend()...)
+	}
+	return found
+}

@@ -1,0 +1,3 @@
+module holdfast/consul
+
+go 1.26

@@ -1,0 +1,203 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	requestLimit = 20 * time.Second
+	startLimit   = 60 * time.Second
+	cleanLimit   = 10 * time.Second
+)
+
+var client = http.Client{Timeout: requestLimit}
+
+// A peer is one of the two programs that are compared.
+type peer struct {
+	isConsul bool
+	// port is for HTTP, and those that follow are for DNS and for Consul's own traffic.
+	port    int
+	process *exec.Cmd
+	folder  string
+}
+
+// An answer has an HTTP status or a DNS response code. Its body is decoded if it is JSON.
+type answer struct {
+	status int
+	body   any
+}
+
+// start runs the program with no data, in the place of the one before, and waits until its node is in the catalog.
+func (p *peer) start() (err error) {
+	p.stop()
+	if p.folder, err = os.MkdirTemp("", "peer"); err != nil {
+		return err
+	}
+	variable, arguments := "HOLDFASTD", holdfastArguments(agentNode, p.port, p.port+1, nil)
+	if p.isConsul {
+		file := filepath.Join(p.folder, "consul.json")
+		variable, arguments = "CONSUL", []string{"agent", "-dev", "-config-file", file}
+		if err := os.WriteFile(file, []byte(toJSON(p.consulConfig())), 0o600); err != nil {
+			return err
+		}
+	}
+	path, err := program(variable)
+	if err != nil {
+		return err
+	}
+	log, err := os.Create(filepath.Join(p.folder, "log"))
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	p.process = exec.Command(path, arguments...)
+	p.process.Env = append(os.Environ(), "TMPDIR="+p.folder)
+	p.process.Stdout, p.process.Stderr = log, log
+	if err := p.process.Start(); err != nil {
+		return err
+	}
+	isReady := func() bool { return strings.Contains(p.text("health/node/"+agentNode), `"passing"`) }
+	if !await(startLimit, isReady) {
+		return fmt.Errorf("%s did not start:\n%s", path, p.log())
+	}
+	return nil
+}
+
+func (p *peer) consulConfig() object {
+	return object{
+		"node_name": agentNode, "disable_update_check": true, "log_level": "err", "connect": object{"enabled": false},
+		"bind_addr": "127.0.0.1", "advertise_addr": "127.0.0.1", "client_addr": "127.0.0.1",
+		// By default, a new output reaches the catalog only after minutes.
+		"check_update_interval": "0s",
+		"ports": object{
+			"http": p.port, "dns": p.port + 1, "server": p.port + 2, "serf_lan": p.port + 3, "serf_wan": -1, "grpc": -1,
+		},
+	}
+}
+
+func (p *peer) stop() {
+	if p.process != nil && p.process.Process != nil {
+		_ = p.process.Process.Kill()
+		_ = p.process.Wait()
+		_ = os.RemoveAll(p.folder)
+	}
+	p.process = nil
+}
+
+// log returns the end of the program's output.
+func (p *peer) log() string {
+	text, _ := os.ReadFile(filepath.Join(p.folder, "log"))
+	return string(text[max(0, len(text)-2000):])
+}
+
+// request returns the status -1 if there is no answer, so that a crash or a hang is a difference like any other.
+func (p *peer) request(method, path, body string) answer {
+	request, err := http.NewRequest(method, fmt.Sprintf("http://127.0.0.1:%d/v1/%s", p.port, path), strings.NewReader(body))
+	if err != nil {
+		panic(err)
+	}
+	response, err := client.Do(request)
+	if err != nil {
+		return answer{-1, err.Error()}
+	}
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	if err != nil {
+		return answer{-1, err.Error()}
+	}
+	got := answer{status: response.StatusCode}
+	if json.Unmarshal(text, &got.body) != nil {
+		got.body = strings.TrimSpace(string(text))
+	}
+	return got
+}
+
+func (p *peer) send(c call) answer {
+	if c.body == nil {
+		return p.request("PUT", c.path, "")
+	}
+	return p.request("PUT", c.path, toJSON(c.body))
+}
+
+func (p *peer) read(r read) answer {
+	if r.recordType == "" {
+		return p.request("GET", r.path, "")
+	}
+	got, err := lookUp(fmt.Sprintf("127.0.0.1:%d", p.port+1), r.recordType, r.path)
+	if err != nil {
+		return answer{-1, err.Error()}
+	}
+	return got
+}
+
+func (p *peer) text(path string) string { return toJSON(p.request("GET", path, "").body) }
+
+// keys returns the keys of an object, or the identities of a list's entries.
+func (p *peer) keys(path string) (keys []string) {
+	got := p.request("GET", path, "")
+	if got.status != http.StatusOK {
+		return []string{fmt.Sprintf("status %d", got.status)}
+	}
+	for key := range entries(got.body) {
+		keys = append(keys, key)
+	}
+	slices.Sort(keys)
+	return keys
+}
+
+// clean removes all that these calls may have registered, and returns what is left nevertheless.
+func (p *peer) clean(calls []call) (left []string) {
+	for _, id := range p.keys("agent/services") {
+		p.send(put("agent/service/deregister", id, "", nil))
+	}
+	for _, id := range p.keys("agent/checks") {
+		if id == "_node_maintenance" {
+			p.send(put("agent/maintenance", "", "enable=false", nil))
+		} else {
+			p.send(put("agent/check/deregister", id, "", nil))
+		}
+	}
+	_, _, nodes := mentioned(calls)
+	for _, node := range nodes {
+		if node != agentNode {
+			p.send(put("catalog/deregister", "", "", object{"Node": node}))
+		}
+	}
+	own := []string{"consul", agentNode, agentNode + "/serfHealth"}
+	await(cleanLimit, func() bool {
+		left = nil
+		for _, path := range []string{"agent/services", "agent/checks", "catalog/services", "catalog/nodes", "health/state/any"} {
+			for _, key := range p.keys(path) {
+				if !slices.Contains(own, key) {
+					left = append(left, path+" "+key)
+				}
+			}
+		}
+		return left == nil
+	})
+	return left
+}
+
+// await reports whether a condition came true within the limit.
+func await(limit time.Duration, isTrue func() bool) bool {
+	deadline := time.Now().Add(limit)
+	for pause := time.Millisecond; ; pause = min(2*pause, 25*time.Millisecond) {
+		// The last attempt begins after the deadline, so that a pause of the machine fails nothing.
+		isLast := time.Now().After(deadline)
+		if isTrue() {
+			return true
+		} else if isLast {
+			return false
+		}
+		time.Sleep(pause)
+	}
+}

@@ -18,8 +18,6 @@ type difference struct {
 	want, got any
 	// nodeAddress is Consul's address for the node that the value belongs to.
 	nodeAddress any
-	// wantParent is the object that holds Consul's value.
-	wantParent object
 	// explanation is the text that came with a status.
 	explanation string
 }
@@ -152,7 +150,7 @@ func (d difference) descend() (found []difference) {
 	slices.Sort(keys)
 	for _, key := range slices.Compact(keys) {
 		inner := d
-		inner.field, inner.want, inner.got, inner.wantParent = d.field+"."+key, want[key], got[key], want
+		inner.field, inner.want, inner.got = d.field+"."+key, want[key], got[key]
 		if hasIDs {
 			inner.field = d.field + "[" + key + "]"
 		}

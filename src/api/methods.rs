@@ -227,6 +227,10 @@ methods! {
     "Holdfast.CARotate" Heavy small(cost::never) => admin::rotate_authority,
         "management" (nomad "no such call"), COMMON;
     "Holdfast.Catalog" Heavy small(cost::catalog) => service::catalog::read, "filtered" (nomad "no such call"), COMMON;
+    "Holdfast.CatalogDeregister" Heavy => service::agentless::deregister, "node:write" (nomad "no such call"),
+        Audit::with(&[Name("Node"), Name("ServiceID"), Name("CheckID")]);
+    "Holdfast.CatalogRegister" Heavy => service::agentless::register, "node:write" (nomad "no such call"),
+        Audit::with(&[Name("Node")]);
     "Holdfast.Connections" Light => operator::raft::connections, "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.Drain" Light => agent::drain, "agent:write" (nomad "no such call"), ALWAYS;
     "Holdfast.Enrol" Heavy repeatable small(cost::never) => enrolment::enrol,

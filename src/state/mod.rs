@@ -350,6 +350,12 @@ impl State {
                 let details = Some(details).filter(|details| !details.is_empty());
                 self.update_services(at, update, details, Some((checks, report.as_deref())))
             }
+            Command::CatalogRegister { registration, namespace, permitted } => {
+                self.register_in_catalog(at, registration, namespace, permitted.as_deref())
+            }
+            Command::CatalogDeregister { removal, permitted } => {
+                self.carry_out(at, self.plan_removal(removal), permitted.as_deref())
+            }
             Command::ServiceDelete(name) => self.delete_instance(at, name),
             Command::LivenessSet { updates } => self.set_liveness(at, updates, Node::sends_pings),
             Command::LivenessSetAny { updates } => self.set_liveness(at, updates, |_| true),

@@ -49,6 +49,8 @@ pub(crate) enum Row {
     /// A session of Consul.
     Session(Arc<str>),
     Node(Arc<str>),
+    /// A node without an agent together with its instances and checks, by its name in lower case.
+    Agentless(Arc<str>),
     /// A service without its instances, by namespace and name.
     Service(Arc<str>, Arc<str>),
     /// An instance, by namespace, service and ID.
@@ -81,6 +83,14 @@ impl Row {
             }
             Row::Session(id) => state.kv_session(id).map(|session| ROW_BYTES + session.spec.weight()),
             Row::Node(id) => state.node(id).map(|node| ROW_BYTES + node.weight()),
+            Row::Agentless(name) => state.agentless_node(name).map(|node| {
+                let instances = state.instances_on(&node.id).map(|it| {
+                    let rows = Row::of_instance(&it.spec, it.details.as_deref());
+                    it.checks.weight() + rows.iter().map(|(_, bytes)| bytes).sum::<usize>()
+                });
+                let report = state.node_report(&node.id).map_or(0, Weight::weight);
+                ROW_BYTES + node.weight() + report + instances.sum::<usize>()
+            }),
             Row::Service(namespace, name) => state.service(namespace, name).map(|_| SERVICE_BYTES),
             Row::Instance(namespace, service, id) => {
                 let [namespace, service, id] = [namespace, service, id].map(Arc::clone);

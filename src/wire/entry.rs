@@ -14,6 +14,7 @@ use crate::wire::body::node_pool::NodePool;
 use crate::wire::body::operator::{AutopilotConfig, SchedulerConfiguration};
 use crate::wire::msgpack::{DecodeError, Decoder, Encoder, Raw, Result, owned};
 
+pub mod catalog;
 pub mod check;
 mod codec;
 pub mod enrolment;
@@ -491,6 +492,22 @@ commands! {
         checks: BTreeMap<String, check::CheckList>,
         /// The node's new report, if it has changed.
         report: Option<Box<check::NodeReport>> as optional_boxed,
+    },
+    /// Adds or replaces a node without an agent, an instance on it, and checks (Holdfast.CatalogRegister).
+    85 "ServiceRegistrationUpsertRequestType" CatalogRegister {
+        /// The changes.
+        registration: Box<catalog::CatalogRegistration> as boxed,
+        /// The namespace of the instance.
+        namespace: String,
+        /// The only services that it may affect, each as its namespace, a zero byte and its name; `None` for all.
+        permitted: Option<Vec<String>>,
+    },
+    /// Removes a node without an agent, or one of its instances or checks (Holdfast.CatalogDeregister).
+    86 "ServiceRegistrationDeleteByIDRequestType" CatalogDeregister {
+        /// What to remove.
+        removal: catalog::CatalogRemoval,
+        /// As in [`Command::CatalogRegister`].
+        permitted: Option<Vec<String>>,
     },
 }
 

@@ -99,6 +99,8 @@ pub(crate) const METHODS: &[MethodSpec] = &[
     write("Holdfast.CARetire"),
     write("Holdfast.CARotate"),
     read("Holdfast.Catalog"),
+    write("Holdfast.CatalogDeregister"),
+    write("Holdfast.CatalogRegister"),
     local("Holdfast.Connections"),
     local("Holdfast.Drain"),
     unstamped_write("Holdfast.Enrol"),

@@ -92,7 +92,7 @@ fn bad_requests_are_refused_and_change_nothing() {
         ("PUT", "txn", r#"[{"KV":{"Verb":"got","Key":"k"}}]"#, 400, "operation 0: the verb \"got\""),
         ("PUT", "txn", r#"[{"KV":{"Verb":"cas","Key":"n","Indx":7}}]"#, 400, "Indx"),
         ("PUT", "txn", r#"[{"KV":{"Verb":"set","Key":"k","Value":"?"}}]"#, 400, "base64"),
-        ("PUT", "catalog/register", "{}", 501, "not served"),
+        ("PUT", "catalog/register", "{}", 400, "Must provide node"),
         ("GET", "vars", "", 501, "not served"),
     ] {
         let response = consul.request(method, path, body);

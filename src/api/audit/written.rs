@@ -82,6 +82,11 @@ impl WrittenObjects {
                 let instances = update.put.iter().map(|spec| &spec.name).chain(&update.remove);
                 named([&update.node_id].into_iter().chain(instances.map(|name| &name.service)))
             }
+            Command::CatalogRegister { registration: new, namespace, .. } => {
+                let instance = new.instance.iter().flat_map(|instance| [&instance.name, &instance.details.id]);
+                let checks = new.checks.iter().map(|check| &check.id);
+                named([&new.node].into_iter().chain(instance).chain(checks)).within(namespace)
+            }
             Command::ServiceDelete(name) => named([&name.service, &name.id]).within(&name.namespace),
             Command::Enrol { enrolment: new, .. } => named([&new.name, &new.id, &new.join_token]).by(new.role.word()),
             Command::EnrolReplacing { enrolment: new, replaces, .. } => {

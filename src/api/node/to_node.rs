@@ -97,6 +97,7 @@ pub(in crate::api) fn call(node: &Node, request: &Request<'_>, no_path: String) 
 /// Checks that a node's agent is recent enough to accept calls.
 fn supports_calls(node: &Node) -> Result<(), &'static str> {
     match version::compare(&node.version, version::CALLS) {
+        None if node.is_agentless() => Err("the node has no agent"),
         None => Err("Unable to determine Nomad version"),
         Some(Ordering::Less) => Err("Node does not support RPC; requires 0.8 or later"),
         Some(_) => Ok(()),

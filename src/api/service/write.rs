@@ -31,7 +31,7 @@ use super::published::{own_rights, printable_reason, spec_of};
 use super::results::{Results, keeps_health};
 
 /// The most that the instances of one namespace may take. Publishes that are in flight together may exceed it.
-const NAMESPACE_MAX: ServiceUsage = ServiceUsage { instances: 200_000, tag_bytes: 64 << 20 };
+pub(super) const NAMESPACE_MAX: ServiceUsage = ServiceUsage { instances: 200_000, tag_bytes: 64 << 20 };
 /// Maximum number of characters of a namespace that an error quotes.
 const QUOTED_CHARS_MAX: usize = 128;
 const REGISTRANT_DENIED: &str =
@@ -433,8 +433,8 @@ pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     let is_own = access.node(state).is_some_and(|node| owner.is_none_or(|owner| *owner == node.id));
     let capabilities = [JobCapability::DeleteServiceRegistration, JobCapability::SubmitJob];
     access.require(is_own || capabilities.into_iter().any(|wanted| access.acl.allows_jobs(namespace, wanted)))?;
-    if owner.is_none() {
-        return Err(NOT_FOUND.into());
-    }
+    let node = owner.and_then(|id| state.node(id)).ok_or(NOT_FOUND)?;
+    // No agent restores such an instance.
+    access.require(!node.is_agentless() || access.acl.node_write())?;
     Ok(Outcome::Propose { command: Command::ServiceDelete(name), finish: Finish::WriteMeta })
 }

@@ -96,7 +96,7 @@ impl World {
         self.state = read;
     }
 
-    fn restore(&mut self, saved: &State) {
+    pub(super) fn restore(&mut self, saved: &State) {
         let bytes: Vec<u8> = snapshot::write(saved).flatten().collect();
         let end = RestoreEnd { id: 1, sha256: Bytes(digest(&SHA256, &bytes).as_ref().into()) };
         self.write(Command::RestoreBegin(RestoreBegin { id: 1, total_bytes: bytes.len() as u64 }));

@@ -1,5 +1,6 @@
 //! Tests of the handlers of services.
 
+pub(super) mod agentless;
 mod checks;
 mod unconfirmed;
 

@@ -16,6 +16,7 @@ use crate::wire::body::node_agent::{CheckedInstance, NodeChecksResponse, ShownHe
 use crate::wire::body::node_call::{NodeHeardResponse, NodeSpecificRequest, SingleNodeResponse};
 use crate::wire::body::node_drain::ListedNode;
 use crate::wire::class::client::display_text;
+use crate::wire::entry::catalog::AGENTLESS;
 use crate::wire::msgpack::{Bytes, Msg};
 
 /// Time limit for a call that needs the leader or the node's agent. After it, the node is shown without that part.
@@ -61,7 +62,7 @@ pub(super) fn run(context: &Context, out: &mut dyn Write, text: &str) -> Result<
         listed: ListedNode::from_bytes(&reply.node.0).unwrap_or_default(),
         services: Some(service::of_node(context, &id)).filter(is_supported),
         health: Some(health.map(|reply| reply.health)).filter(is_supported),
-        stats: (node.status == "ready").then(stats).flatten().filter(is_supported),
+        stats: (node.status == "ready" && has_agent(&node)).then(stats).flatten().filter(is_supported),
     };
     if context.json {
         output::json(out, &node_json(&node, &extras))?;
@@ -69,6 +70,10 @@ pub(super) fn run(context: &Context, out: &mut dyn Write, text: &str) -> Result<
         print_node(out, &node, &extras)?;
     }
     Ok(Exit::Done)
+}
+
+fn has_agent(node: &Node) -> bool {
+    !node.attributes.contains_key(AGENTLESS)
 }
 
 fn is_supported<T>(result: &Result<T, Error>) -> bool {
@@ -79,7 +84,7 @@ fn print_node(out: &mut dyn Write, node: &Node, extras: &Extras) -> Result<(), F
     let mut pairs = vec![("ID", output::clean(&node.id)), ("Name", output::or_dash(&node.name))];
     pairs.extend(host::host_info(&node.attributes));
     pairs.extend([
-        ("Agent", output::or_dash(&node.http_addr)),
+        ("Agent", if has_agent(node) { output::or_dash(&node.http_addr) } else { "none".to_owned() }),
         ("Datacenter", output::or_dash(&node.datacenter)),
         ("Pool", output::or_dash(&node.node_pool)),
         ("Class", output::or_dash(&node.node_class)),

@@ -23,7 +23,7 @@ pub(in crate::server) const REMARK_BYTES: usize = 1024;
 /// The purpose of a write, which selects its part of the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// Variables and keys, without a lock.
+    /// Variables and keys without a lock, and nodes without an agent, which must leave the agents their room.
     Data,
     /// Locks, sessions, and writes under a lock.
     Locks,
@@ -93,6 +93,7 @@ impl Write<'_> {
             Command::KvTxn { ops } | Command::KvTransact { ops } => {
                 of_lock(ops.iter().any(|op| op.verb.takes_session()))
             }
+            Command::CatalogRegister { .. } => Purpose::Data,
             Command::KvSessionCreate(_) | Command::KvSessionOpen { .. } => Purpose::Locks,
             Command::NodeRegister { .. }
             | Command::NodeUpdateStatus { .. }
@@ -158,6 +159,9 @@ impl Write<'_> {
             }
             Command::NodeRegister { node: raw } => vec![node(text_at(&raw.0, &["ID"]).unwrap_or_default())],
             Command::NodeUpdateStatus { node_id, .. } | Command::NodeUpdateDrain { node_id, .. } => vec![node(node_id)],
+            Command::CatalogRegister { registration, .. } => {
+                vec![Row::Agentless(registration.node.to_ascii_lowercase().into())]
+            }
             Command::NodeEmitEvents { events } => events.keys().map(|id| node(id)).collect(),
             Command::Enrol { enrolment, .. } | Command::EnrolReplacing { enrolment, .. }
                 if enrolment.role == EnrolledRole::Agent =>

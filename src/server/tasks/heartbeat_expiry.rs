@@ -60,7 +60,7 @@ impl HeartbeatExpiry {
                 continue;
             }
             let Some(node) = at.state.node(&node_id) else { continue };
-            if node.status == NodeStatus::Down {
+            if node.status == NodeStatus::Down || node.is_agentless() {
                 continue;
             }
             if liveness.delays_down(at, &node_id) {

@@ -41,7 +41,7 @@ impl Full {
     }
 
     fn ask(&mut self, token: &str, line: &str, body: &str) -> Result<String, String> {
-        let is_consul = ["/v1/kv/", "/v1/session/", "/v1/txn"].iter().any(|path| line.contains(path));
+        let is_consul = ["/v1/kv/", "/v1/session/", "/v1/txn", "/v1/catalog/"].iter().any(|path| line.contains(path));
         let conn = self.rig.accept(if is_consul { Listener::Consul } else { Listener::Http }, "192.0.2.7:4000");
         let text = request(line, token, body);
         self.rig.say(conn, if is_consul { text.replace("X-Nomad", "X-Consul") } else { text }.as_bytes());
@@ -178,4 +178,19 @@ fn new_leaders_do_not_grant_room_without_end() {
     // Deletions open the reserve again before they end the shortage.
     (0..10).for_each(|nth| drop(full.ask(ROOT, &format!("DELETE /v1/var/v{nth}"), "").unwrap()));
     full.lock(0, "again").unwrap();
+}
+
+#[test]
+fn nodes_without_an_agent_count_towards_the_budget_and_leave_the_agents_their_room() {
+    let mut full = Full::new();
+    let mut register = |nth: u64| {
+        let body = format!(r#"{{"Node":"rds{nth}","Address":"192.0.2.9","Service":{{"Service":"db"}}}}"#);
+        full.ask(ROOT, "PUT /v1/catalog/register", &body)
+    };
+    register(0).unwrap();
+    let refusal = (1..200).find_map(|nth| register(nth).err()).unwrap();
+    assert!(refusal.starts_with("500") && refusal.contains("used up"), "{refusal}");
+    full.ask(ROOT, "PUT /v1/catalog/deregister", r#"{"Node":"rds0","ServiceID":"db"}"#).unwrap();
+    let conn = full.rig.call("Node.Register", &registration(1, "rds1"));
+    full.rig.answer::<Raw>(conn).unwrap();
 }

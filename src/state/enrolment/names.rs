@@ -66,15 +66,16 @@ impl State {
         self.is_running_agent(row) && !is_gone
     }
 
-    /// Checks that no node has a name, apart from those whose ID `is_exempt`. With `may_succeed`, a node that is down
-    /// does not count.
+    /// Checks that no node with an agent has a name, apart from those whose ID `is_exempt`. With `may_succeed`, a node
+    /// that is down does not count.
     pub(crate) fn check_name_is_free(
         &self,
         name: &str,
         may_succeed: bool,
         is_exempt: impl Fn(&str) -> bool,
     ) -> Result<(), String> {
-        let mut namesakes = self.nodes_from("").filter(|node| node.name.eq_ignore_ascii_case(name));
+        let mut namesakes =
+            self.nodes_from("").filter(|node| !node.is_agentless() && node.name.eq_ignore_ascii_case(name));
         let is_taken = namesakes.any(|node| !(is_exempt(&node.id) || (may_succeed && node.status == NodeStatus::Down)));
         if is_taken { Err(name_is_taken(name)) } else { Ok(()) }
     }

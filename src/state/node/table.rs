@@ -2,12 +2,13 @@
 //!
 //! A command is applied or refused as a whole, identically on every replica. Source: Nomad `nomad/node_endpoint.go`.
 //!
-//! **Invariant:** the secret index has exactly the nodes that are in the table.
+//! **Invariant:** the secret index has exactly the nodes with an agent, and the index of names all others.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use imbl::OrdMap;
 use smallvec::smallvec;
 
 use crate::base::id::Index;
@@ -73,12 +74,15 @@ pub(in crate::state) struct Nodes {
     pub(in crate::state) deleted: Tombstones,
     /// Number of nodes whose status is `ready`.
     ready_count: usize,
+    /// The IDs of the nodes without an agent by their names in lower case, and the index at which one was last written.
+    pub(super) agentless: OrdMap<String, Arc<str>>,
+    pub(super) agentless_index: Index,
 }
 
 impl Default for Nodes {
     fn default() -> Nodes {
-        let (secrets, deleted) = Default::default();
-        Nodes { table: Table::weighed(), secrets, deleted, ready_count: 0 }
+        let (secrets, deleted, agentless, agentless_index) = Default::default();
+        Nodes { table: Table::weighed(), secrets, deleted, ready_count: 0, agentless, agentless_index }
     }
 }
 
@@ -100,13 +104,14 @@ impl Nodes {
     /// Replaces the nodes' secrets with digests. The API never returns them, so there are no copies.
     pub(in crate::state) fn convert_secrets(&mut self, conversion: &mut Conversion) {
         self.table.rewrite(|_, node| {
-            Some(Node { secret_id: conversion.digest(&node.secret_id, None)?.into(), ..node.clone() })
+            let secret = (!node.is_agentless()).then_some(&node.secret_id)?;
+            Some(Node { secret_id: conversion.digest(secret, None)?.into(), ..node.clone() })
         });
     }
 
     /// Inserts a node read from a snapshot.
     pub(in crate::state) fn restore(&mut self, node: Node) {
-        self.secrets.add(&node.secret_id, &node.id);
+        self.add_to_indexes(&node);
         // A node's own index may be below that of the table, which is restored apart.
         self.store(Index(node.modify_index), Arc::new(node));
     }
@@ -169,8 +174,26 @@ impl Nodes {
             Some(stored) => known_node(at, &registration, stored),
             None => new_node(at, &registration),
         };
-        self.secrets.add(&node.secret_id, &node.id);
+        self.add_to_indexes(&node);
         self.put(at, node, events::NODE_REGISTRATION)
+    }
+
+    /// Adds or replaces a node without an agent.
+    pub(in crate::state) fn put_agentless(&mut self, at: EntryPosition, node: &[u8]) -> Applied {
+        let Ok(registration) = Registration::read(node) else { return refused("node is malformed") };
+        let stored = self.table.row(registration.id);
+        let node = stored.map_or_else(|| new_node(at, &registration), |stored| known_node(at, &registration, stored));
+        self.agentless_index = at.index;
+        self.add_to_indexes(&node);
+        self.put(at, node, events::NODE_REGISTRATION)
+    }
+
+    fn add_to_indexes(&mut self, node: &Node) {
+        if node.is_agentless() {
+            self.agentless.insert(node.name.to_ascii_lowercase(), Arc::clone(&node.id));
+        } else {
+            self.secrets.add(&node.secret_id, &node.id);
+        }
     }
 
     /// Applies Node.UpdateStatus, for a heartbeat that changes something or for a missed one.
@@ -218,6 +241,9 @@ impl Nodes {
         for id in ids {
             if let Some(node) = self.table.remove(at.index, id) {
                 self.secrets.remove(&node.secret_id, id);
+                if node.is_agentless() {
+                    self.agentless.remove(&node.name.to_ascii_lowercase());
+                }
                 self.deleted.add(Arc::clone(&node.id), at.index);
                 self.ready_count -= usize::from(node.status == NodeStatus::Ready);
                 applied.touched.keys.push(WatchKey::node(id));
@@ -348,10 +374,10 @@ impl Nodes {
     /// Panics unless the secrets and the table fit together.
     #[cfg(test)]
     pub(in crate::state) fn check_invariants(&self) {
-        assert_eq!(self.secrets.pairs(), self.table.len());
+        assert_eq!(self.secrets.pairs() + self.agentless.len(), self.table.len());
         assert_eq!(self.ready_count, self.table.rows_from("").filter(|node| node.status == NodeStatus::Ready).count());
         for node in self.table.rows_from("") {
-            assert!(self.secrets.candidates(&node.secret_id).contains(&node.id));
+            assert!(node.is_agentless() || self.secrets.candidates(&node.secret_id).contains(&node.id));
             assert!(node.events.len() <= MAX_EVENTS);
             assert!(node.create_index <= node.modify_index && node.modify_index <= self.table.index().0);
             assert!(!(node.eligible && node.drain.is_some()));

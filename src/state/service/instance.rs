@@ -272,7 +272,8 @@ impl Instance {
         encode_texts(&[("JobID", ""), ("AllocID", "")], e);
         e.str("Tags");
         tags.encode(e);
-        encode_texts(&[("Address", &**address)], e);
+        let unresolved = self.details.as_ref().and_then(|it| it.extras.as_ref()).filter(|it| it.is_unresolved);
+        encode_texts(&[("Address", unresolved.map_or(&**address, |extras| &extras.host))], e);
         for (key, number) in
             [("Port", u64::from(*port)), ("CreateIndex", self.create_index), ("ModifyIndex", self.modify_index)]
         {

@@ -8,6 +8,7 @@
 //! **Invariants:** an instance's node and namespace exist; its view of the node is current; every [`Publisher`] has
 //! exactly the keys of its node's instances, and at least one; all counts match the instances.
 
+pub(crate) mod catalog;
 pub(super) mod checks;
 pub(super) mod details;
 mod instance;

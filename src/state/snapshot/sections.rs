@@ -65,6 +65,7 @@ sections! {
     enrolment::rows::SECTION => enrolments,
     service::unconfirmed::SECTION,
     service::checks::SECTION,
+    node::agentless::SECTION,
 }
 
 // Checks the list at compile time.

@@ -25,6 +25,7 @@ use holdfast::wire::body::node::{DrainStrategy, NodeEvent, go_time};
 use holdfast::wire::body::node_pool::NodePool;
 use holdfast::wire::body::operator::{AutopilotConfig, SchedulerConfiguration};
 use holdfast::wire::body::session::SessionKey;
+use holdfast::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval};
 use holdfast::wire::entry::check::{CheckList, NodeReport};
 use holdfast::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord, NewAuthority, Renewal};
 use holdfast::wire::entry::key::RootKey;
@@ -157,6 +158,7 @@ pub fn entries() -> Vec<Entry> {
     unique_names(&mut log);
     unconfirmed_instances(&mut log);
     check_results(&mut log);
+    agentless_nodes(&mut log);
     log.entries
 }
 
@@ -933,4 +935,37 @@ fn check_results(log: &mut Log) {
         }
     }
     log.push(Command::NodeDeregister { node_ids: names(&["checked-and-removed"]) });
+}
+
+/// Returns a registration of the instance `db1` with a check, and of a check of its node, which have this status.
+fn catalog_registration(node: &str, address: &str, status: &str) -> Box<CatalogRegistration> {
+    let (mut new, mut instance) = (CatalogRegistration::default(), CatalogInstance::default());
+    (instance.name, instance.port, instance.details.id) = ("db".into(), 5432, "db1".into());
+    (new.node, new.node_id, new.address) = (node.into(), format!("id-of-{node}"), address.into());
+    (new.datacenter, new.instance) = ("dc1".into(), Some(instance));
+    for (id, service_id) in [("alive", ""), ("answers", "db1")] {
+        let mut check = CatalogCheck::default();
+        (check.id, check.service_id, check.status) = (id.into(), service_id.into(), status.into());
+        new.checks.push(check);
+    }
+    Box::new(new)
+}
+
+/// Nodes without an agent. One changes its address and loses a check, and another loses its instance and is removed.
+fn agentless_nodes(log: &mut Log) {
+    for (node, address, status, permitted) in [
+        ("rds", "192.0.2.85", "passing", None),
+        ("RDS", "db.example", "critical", Some(names(&["default\0web"]))),
+        ("RDS", "db.example", "critical", Some(names(&["default\0db"]))),
+        ("old", "", "warning", None),
+        ("old", "2001:db8::85", "warning", None),
+    ] {
+        let registration = catalog_registration(node, address, status);
+        log.push(Command::CatalogRegister { registration, namespace: "default".into(), permitted });
+    }
+    for (node, service_id, check_id) in [("rds", "", "alive"), ("old", "db1", ""), ("old", "", ""), ("old", "", "")] {
+        let mut removal = CatalogRemoval::default();
+        (removal.node, removal.service_id, removal.check_id) = (node.into(), service_id.into(), check_id.into());
+        log.push(Command::CatalogDeregister { removal, permitted: None });
+    }
 }

@@ -4,6 +4,7 @@
 
 mod agent;
 mod bodies;
+mod catalog;
 mod check;
 mod discovery;
 mod identity;
@@ -60,6 +61,8 @@ pub(super) fn plan(request: &HttpRequest, info: &HttpInfo, reads_body: bool) -> 
         ("txn", "") => ask.checked()?.txn(),
         ("agent", "self") => ask.agent_self(),
         ("agent", rest) => ask.checked()?.agent(rest),
+        ("catalog", "register") => ask.checked()?.catalog_register(),
+        ("catalog", "deregister") => ask.checked()?.catalog_deregister(),
         ("catalog" | "health", rest) => ask.checked()?.catalog(group, rest),
         ("status", "leader" | "peers") => super::planned(request, info, false, reads_body),
         _ => Err(ask.not_served()),

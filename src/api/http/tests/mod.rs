@@ -224,9 +224,11 @@ const NOT_OVER_HTTP: &[&str] = &[
     "FileSystem.Stat",
     "FileSystem.Stream",
     "Holdfast.Drain",
-    // Only the Consul listener has paths for these two and these `KV` methods.
+    // Only the Consul listener has paths for these four and these `KV` methods.
     "Holdfast.AgentService",
     "Holdfast.Catalog",
+    "Holdfast.CatalogDeregister",
+    "Holdfast.CatalogRegister",
     "Holdfast.CARead",
     "Holdfast.CARetire",
     "Holdfast.CARotate",

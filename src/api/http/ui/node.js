@@ -50,7 +50,7 @@ export function node({ root, parts: [id], signal }) {
 	async function remove(one) {
 		const isDone = await ask({
 			title: `Remove ${one.Name}?`,
-			text: 'The node and its services are removed. If its agent is still running, it registers again.',
+			text: `The node and its services are removed.${isAgentless(one) ? '' : ' If its agent is still running, it registers again.'}`,
 			action: 'Remove',
 			danger: true,
 			send: () => call('PUT', `${api}/purge`),
@@ -77,7 +77,7 @@ export function node({ root, parts: [id], signal }) {
 			heard.textContent = at ? `${span(serverNow() - at / 1e6)} ago` : '–';
 			await pause(2000, turn);
 		}, () => { heard.textContent = 'unknown'; });
-		if (!summary.parentNode) body.replaceChildren(summary, nodeHealth(one.ID, signal), nodeServices(one.ID, signal), details);
+		if (!summary.parentNode) body.replaceChildren(summary, nodeHealth(one.ID, signal), nodeServices(one.ID, signal, isAgentless(one)), details);
 		title.textContent = one.Name || one.ID;
 		document.title = `${one.Name || one.ID} · holdfast`;
 		const shown = one.Status === 'ready' && !one.Drain && isDrained(one) ? ['warn', 'drained'] : stateOf(one);
@@ -89,6 +89,11 @@ export function node({ root, parts: [id], signal }) {
 
 	panel.watch(api, show);
 	return 'Node';
+}
+
+/** Whether the node was registered through Consul's catalog. */
+function isAgentless(one) {
+	return Boolean(one.Attributes?.['holdfast.agentless']);
 }
 
 /** Whether a drain is running, or has ended and left the node ineligible. A node without allocations drains at once. */
@@ -103,7 +108,7 @@ function summaryOf(one, heard) {
 	const up = one.Status === 'ready';
 	const deadline = time(one.DrainStrategy?.ForceDeadline);
 	const list = [
-		['Last heartbeat', heard],
+		isAgentless(one) ? ['Agent', 'none'] : ['Last heartbeat', heard],
 		[up ? 'Up since' : 'Down since', since ? ticking(() => `${clock(since)} (${span(serverNow() - since)})`) : '–'],
 		['Address', one.Attributes?.['unique.network.ip-address'] || one.HTTPAddr || '–'],
 		['Class', one.NodeClass || '–'],

@@ -10,6 +10,7 @@ const RIGHTS = [
 	['DELETE', '/v1/holdfast/consul/session/', 'variables:write for all keys of this session'],
 	['GET', '/v1/holdfast/service', 'read-job'],
 	['GET', '/v1/service', 'read-job'],
+	['DELETE', '/v1/service/', 'submit-job together with node:write'],
 	['GET', '/v1/event/stream?topic=Service', 'read-job'],
 	['PUT', '/v1/node/', 'node:write'],
 	['GET', '/v1/node', 'node:read'],

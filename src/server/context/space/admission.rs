@@ -45,6 +45,7 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
         | Command::LockBreak { .. }
         | Command::KvSessionDestroy { .. }
         | Command::ServiceDelete(_)
+        | Command::CatalogDeregister { .. }
         | Command::FencesForget { .. }
         | Command::NodeDeregister { .. }
         | Command::NodesPurge { .. }

@@ -1,13 +1,16 @@
 //! Tests of the removal of nodes that are down.
 
 use super::*;
+use crate::api::service::agentless::{CATALOG_REGISTER, RegisterRequest};
 use crate::base::id::ReplicaId;
 use crate::base::time::WallTime;
 use crate::consensus::{Membership, Notice};
 use crate::server::io::{Input, Settings};
-use crate::server::tests::rig::{Log, Rig, node_id, registration, settings};
+use crate::server::tests::rig::{Log, Rig, node_id, registration, settings, write};
 use crate::state::State;
 use crate::wire::body::node::DrainStrategy;
+use crate::wire::entry::catalog::CatalogRegistration;
+use crate::wire::msgpack::Raw;
 
 const SECOND: Duration = Duration::from_secs(1);
 const AFTER: Duration = Duration::from_secs(20);
@@ -124,4 +127,22 @@ fn time_counts_at_a_follower_but_not_in_a_pause_or_a_stall() {
     };
     assert_eq!([proposed_at(30, 0, 0), proposed_at(100, 0, 0)], [Some(60), Some(105)]);
     assert_eq!([proposed_at(0, 100, 0), proposed_at(0, 0, 100)], [Some(159), Some(158)]);
+}
+
+#[test]
+fn a_node_without_an_agent_waits_for_older_members_and_is_never_down_or_purged() {
+    let mut rig = with_down_nodes(0, AFTER);
+    let registration = CatalogRegistration { node: "rds".into(), address: "192.0.2.9".into(), ..Default::default() };
+    let request = RegisterRequest { is_local: true, registration, write: write() };
+    for (learners, is_accepted) in [(vec![ReplicaId(99)], false), (Vec::new(), true)] {
+        set_learners(&mut rig, learners);
+        let conn = rig.call(CATALOG_REGISTER, &request);
+        assert_eq!(rig.answer::<Raw>(conn).is_ok(), is_accepted);
+    }
+    rig.call("Node.Register", &self::registration(1, "n"));
+    assert_eq!(nodes_after(&mut rig, 700), 1);
+    rig.lead(9);
+    assert_eq!(nodes_after(&mut rig, 700), 1);
+    let state = rig.current_state.load();
+    assert!(state.agentless_node("rds").is_some() && state.ready_node_count() == 1 && state.agents().len() == 0);
 }

@@ -1,6 +1,7 @@
 // Instances of services with their health: the table that the views of a service and of a node share.
 
-import { h, inNamespace, table } from '../dom.js';
+import { call } from '../api.js';
+import { ask, h, inNamespace, table } from '../dom.js';
 import { Panel, stateMark } from '../panel.js';
 import { session } from '../session.js';
 import { clock, time } from '../words.js';
@@ -42,18 +43,27 @@ export function serviceLink({ ServiceName: name, Namespace: namespace }) {
 	return link;
 }
 
+/** @param {Instance} one */
+const remove = one => ask({
+	title: `Remove ${one.ServiceName} at ${addressOf(one)}?`, danger: true, action: 'Remove', body: null,
+	text: 'The instance and its checks are removed. Its node has no agent, so it returns only if it is registered again.',
+	send: () => call('DELETE', `/v1/service/${[one.ServiceName, one.ID].map(encodeURIComponent).join('/')}?namespace=${encodeURIComponent(one.Namespace)}`),
+});
+
 /**
  * Returns a table of instances, whose first column is `heading` with the content that `first` returns.
  * @param {string} label
  * @param {string} heading
  * @param {(one: Instance) => unknown} first
+ * @param {boolean} removable
  */
-export function instanceTable(label, heading, first) {
-	const list = table(label, [heading, ['Address', 'mono'], 'Status', ['Since', 'num'], ['Reason', 'long'], ['Tags', 'wide']]);
+export function instanceTable(label, heading, first, removable = false) {
+	const list = table(label, [heading, ['Address', 'mono'], 'Status', ['Since', 'num'], ['Reason', 'long'], ['Tags', 'wide'], ...(removable ? [''] : [])]);
 	/** @param {Instance} one */
 	const cells = one => [
 		first(one), addressOf(one), one.Status ? stateMark(MARKS[one.Status] ?? 'bad', one.Status) : 'unknown',
 		clock(time(one.Since)), one.Reason || '–', tagList(one.Tags),
+		...(removable ? [h('button', { onclick: () => remove(one) }, 'Remove …')] : []),
 	];
 	/** @param {Instance} one */
 	const keyOf = one => `${one.Namespace}/${one.ID}`;
@@ -63,14 +73,16 @@ export function instanceTable(label, heading, first) {
 }
 
 /**
- * Returns the section that lists a node's instances, in all namespaces that the token may read.
+ * Returns the section that lists a node's instances, in all namespaces that the token may read. Those of a node without
+ * an agent are `removable`.
  * @param {string} id
  * @param {AbortSignal} signal
+ * @param {boolean} removable
  */
-export function nodeServices(id, signal) {
+export function nodeServices(id, signal, removable) {
 	if (isNomad()) return '';
 	const list = instanceTable('Services of this node', 'Service',
-		one => [serviceLink(one), one.Namespace !== session.namespace && h('small', { class: 'quiet' }, one.Namespace)]);
+		one => [serviceLink(one), one.Namespace !== session.namespace && h('small', { class: 'quiet' }, one.Namespace)], removable);
 	/** @type {Instance[]} */
 	let all = [];
 	const none = h('p', { class: 'quiet' });

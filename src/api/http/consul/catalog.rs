@@ -1,0 +1,154 @@
+//! Consul's routes that register and remove machines without an agent. The servers validate the values.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use crate::api::http::reply::{Refusal, refusal};
+use crate::api::http::routes::PlanResult;
+use crate::api::service::agentless::{CATALOG_DEREGISTER, CATALOG_REGISTER, DeregisterRequest, RegisterRequest};
+use crate::base::service::{CheckStatus, Extras};
+use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval};
+use crate::wire::entry::check::kind;
+use crate::wire::entry::service::InstanceDetails;
+
+use super::registration::{Object, Parsed, in_field, parse};
+use super::{ConsulRendering, ConsulRequest};
+
+/// The fields of an instance and of a check that reads derive. Clients send back what they have read.
+const DERIVED_OF_INSTANCE: [&str; 4] = ["CreateIndex", "ModifyIndex", "ContentHash", "Datacenter"];
+const DERIVED_OF_CHECK: [&str; 4] = ["CreateIndex", "ModifyIndex", "ServiceName", "ServiceTags"];
+/// The fields of a check's definition that name its kind.
+const TARGETS: [(&str, &str); 3] = [("HTTP", kind::HTTP), ("TCP", kind::TCP), ("GRPC", kind::GRPC)];
+/// The other fields of a definition. They are not kept, because no agent runs the check and they may hold secrets.
+const PROBE_OPTIONS: [&str; 11] = [
+    "Header",
+    "Method",
+    "Body",
+    "DisableRedirects",
+    "TLSServerName",
+    "TLSSkipVerify",
+    "TCPUseTLS",
+    "GRPCUseTLS",
+    "Interval",
+    "Timeout",
+    "DeregisterCriticalServiceAfter",
+];
+
+impl ConsulRequest<'_> {
+    /// Plans `catalog/register`.
+    pub(super) fn catalog_register(&self) -> PlanResult {
+        self.only("PUT")?;
+        let registration = parse(&self.request.body, registration)?;
+        self.require_own_datacenter(&registration.datacenter)?;
+        let arguments = RegisterRequest { is_local: self.info.is_loopback, registration, write: self.write() };
+        self.call(CATALOG_REGISTER, &arguments, ConsulRendering::True)
+    }
+
+    /// Plans `catalog/deregister`.
+    pub(super) fn catalog_deregister(&self) -> PlanResult {
+        self.only("PUT")?;
+        let (datacenter, removal) = parse(&self.request.body, removal)?;
+        self.require_own_datacenter(&datacenter)?;
+        let arguments = DeregisterRequest { is_local: self.info.is_loopback, removal, write: self.write() };
+        self.call(CATALOG_DEREGISTER, &arguments, ConsulRendering::True)
+    }
+
+    fn require_own_datacenter(&self, name: &str) -> Result<(), Refusal> {
+        let is_own = ["", &self.info.agent.datacenter, &self.info.region].contains(&name);
+        if is_own { Ok(()) } else { Err(refusal(500, "No path to datacenter")) }
+    }
+}
+
+fn registration(object: &mut Object<'_>) -> Parsed<CatalogRegistration> {
+    let node = object.text("Node")?;
+    let list: Vec<Value> = object.get("Checks", "a list")?;
+    let read_check = |value| in_field("Check", Object::read(value, "a check", |it| check(it, &node)));
+    let checks = object.take("Check").into_iter().chain(&list).map(read_check).collect::<Parsed<_>>()?;
+    let instance = object.take("Service").map(|value| in_field("Service", Object::read(value, "it", instance)));
+    Ok(CatalogRegistration {
+        node_id: object.text("ID")?,
+        datacenter: object.text("Datacenter")?,
+        address: object.text("Address")?,
+        tagged_addresses: object.get("TaggedAddresses", "an object of strings")?,
+        meta: object.get("NodeMeta", "an object of strings")?,
+        keeps_node: object.get("SkipNodeUpdate", "true or false")?,
+        instance: instance.transpose()?,
+        checks,
+        node,
+    })
+}
+
+/// Reads the body of `catalog/deregister`. Also returns the datacenter that it names.
+fn removal(object: &mut Object<'_>) -> Parsed<(String, CatalogRemoval)> {
+    // Consul has no use for it either, but Terraform sends it.
+    object.take("Address");
+    let (node, service_id, check_id) = (object.text("Node")?, object.text("ServiceID")?, object.text("CheckID")?);
+    Ok((object.text("Datacenter")?, CatalogRemoval { node, service_id, check_id }))
+}
+
+fn instance(object: &mut Object<'_>) -> Parsed<CatalogInstance> {
+    DERIVED_OF_INSTANCE.into_iter().for_each(|name| _ = object.take(name));
+    if let Some(connect) = object.take("Connect")
+        && Object::read(connect, "Connect", |it| Ok(it.take("SidecarService").is_some()))?
+    {
+        return Err("SidecarService is not served, because holdfast has no mesh".to_owned());
+    }
+    let (name, id) = (object.text("Service")?, object.text("ID")?);
+    let extras = Extras {
+        weights: object.take("Weights").map(weights).transpose()?.filter(|both| !matches!(both, [0, 0] | [1, 1])),
+        tagged_addresses: object.take("TaggedAddresses").map(tagged_addresses).transpose()?.unwrap_or_default(),
+        enables_tag_override: object.get("EnableTagOverride", "true or false")?,
+        ..Extras::default()
+    };
+    let details = InstanceDetails {
+        id: if id.is_empty() { name.clone() } else { id },
+        meta: object.get("Meta", "an object of strings")?,
+        extras: (!extras.is_empty()).then(|| Box::new(extras)),
+    };
+    let (address, tags) = (object.text("Address")?, object.get("Tags", "a list of strings")?);
+    Ok(CatalogInstance { name, address, port: short_number(object, "Port")?, tags, details })
+}
+
+fn short_number(object: &mut Object<'_>, name: &str) -> Parsed<u16> {
+    object.get(name, "a number from 0 to 65535")
+}
+
+fn weights(value: &Value) -> Parsed<[u16; 2]> {
+    Object::read(value, "Weights", |it| Ok([short_number(it, "Passing")?, short_number(it, "Warning")?]))
+}
+
+fn tagged_addresses(value: &Value) -> Parsed<BTreeMap<String, (String, u16)>> {
+    let read = |one| Object::read(one, "a tagged address", |it| Ok((it.text("Address")?, short_number(it, "Port")?)));
+    let all = value.as_object().ok_or("TaggedAddresses must be an object")?;
+    all.iter().map(|(tag, one)| Ok((tag.clone(), read(one)?))).collect()
+}
+
+fn check(object: &mut Object<'_>, node: &str) -> Parsed<CatalogCheck> {
+    DERIVED_OF_CHECK.into_iter().for_each(|name| _ = object.take(name));
+    let own_node = object.text("Node")?;
+    if !own_node.is_empty() && !own_node.eq_ignore_ascii_case(node) {
+        return Err("its Node does not match that of the registration".to_owned());
+    }
+    let defined = object.take("Definition").map(|value| Object::read(value, "Definition", kind_of)).transpose()?;
+    let (id, name, kind) = (object.text("CheckID")?, object.text("Name")?, object.text("Type")?);
+    Ok(CatalogCheck {
+        id: if id.is_empty() { name.clone() } else { id },
+        name,
+        service_id: object.text("ServiceID")?,
+        kind: if kind.is_empty() { defined.unwrap_or_default().to_owned() } else { kind },
+        status: object.status()?.unwrap_or(CheckStatus::Critical).as_str().to_owned(),
+        output: object.text("Output")?,
+        notes: object.text("Notes")?,
+    })
+}
+
+/// Reads a check's definition. Returns its kind, which is empty if it has no target.
+fn kind_of(definition: &mut Object<'_>) -> Parsed<&'static str> {
+    PROBE_OPTIONS.into_iter().for_each(|name| _ = definition.take(name));
+    let mut kinds = TARGETS.into_iter().filter(|(name, _)| definition.take(name).is_some()).map(|(_, kind)| kind);
+    match (kinds.next(), kinds.next()) {
+        (kind, None) => Ok(kind.unwrap_or_default()),
+        _ => Err("a Definition has only one of HTTP, TCP and GRPC".to_owned()),
+    }
+}

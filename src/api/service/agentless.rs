@@ -1,0 +1,187 @@
+//! Handlers that register and remove nodes without an agent, with their instances and checks.
+
+use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded};
+use crate::api::auth::access::{Authorization, access};
+use crate::api::auth::secrets::secret_uuid;
+use crate::api::outcome::{Finish, Outcome};
+use crate::api::{Ctx, Request};
+use crate::base::host::Host;
+use crate::base::service::{CheckStatus, check_id, check_meta, check_name, check_tags, parse_address};
+use crate::base::uuid::is_uuid;
+use crate::state::State;
+use crate::state::service::catalog::Plan;
+use crate::wire::body::query::{GenericResponse, WriteMeta, WriteRequest};
+use crate::wire::entry::Command;
+use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval};
+use crate::wire_structs;
+
+use super::write::NAMESPACE_MAX;
+
+pub(crate) const CATALOG_REGISTER: &str = "Holdfast.CatalogRegister";
+pub(crate) const CATALOG_DEREGISTER: &str = "Holdfast.CatalogDeregister";
+
+/// Maximum size of a registration, in bytes. It holds any that fits into the body of an HTTP request.
+const REQUEST_BYTES_MAX: usize = 128 * 1024;
+/// Maximum size of an instance's tagged addresses in memory, in bytes.
+const EXTRAS_BYTES_MAX: usize = 4096;
+/// The ID of the check that stands for an agent's liveness.
+const SERF_HEALTH: &str = "serfHealth";
+
+wire_structs! {
+    /// Arguments of Holdfast.CatalogRegister. The servers set the datacenter.
+    pub struct RegisterRequest {
+        /// Whether the HTTP request came over loopback.
+        is_local: bool = "Local",
+        ..registration: CatalogRegistration,
+        ..write: WriteRequest,
+    }
+
+    /// Arguments of Holdfast.CatalogDeregister.
+    pub struct DeregisterRequest {
+        /// Whether the HTTP request came over loopback.
+        is_local: bool = "Local",
+        ..removal: CatalogRemoval,
+        ..write: WriteRequest,
+    }
+}
+
+/// Holdfast.CatalogRegister.
+pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let RegisterRequest { is_local, registration: mut new, write } = arguments(request)?;
+    let (access, namespace) = (admit(&write, is_local, state, ctx)?, &ctx.server.consul_namespace);
+    access.require(new.instance.iter().all(|instance| access.acl.publishes_service(namespace, &instance.name)))?;
+    if request.body.len() > REQUEST_BYTES_MAX {
+        return Err(coded(413, format_args!("the registration is too large: the limit is {REQUEST_BYTES_MAX} bytes")));
+    }
+    normalize(&mut new).map_err(|why| coded(400, why))?;
+    require_no_agent(&new.node, state, ctx)?;
+    if new.node_id.is_empty() {
+        new.node_id = secret_uuid(ctx, 0);
+    } else if state.agentless_node(&new.node).is_some_and(|node| *node.id != *new.node_id) {
+        return Err(coded(400, "the node has another ID: leave ID out, or deregister the node first"));
+    }
+    new.datacenter.clone_from(&ctx.server.datacenter);
+    let plan = state.plan_registration(&new, namespace).map_err(|why| coded(400, why))?;
+    let permitted = permitted(&plan, &access)?;
+    require_room(&plan, namespace, state)?;
+    let (registration, namespace) = (Box::new(new), namespace.clone());
+    Ok(outcome(&plan, Command::CatalogRegister { registration, namespace, permitted }, state))
+}
+
+/// Holdfast.CatalogDeregister. Succeeds also if there is nothing to remove.
+pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let DeregisterRequest { is_local, removal, write } = arguments(request)?;
+    let access = admit(&write, is_local, state, ctx)?;
+    check_node_name(&removal.node).map_err(|why| coded(400, why))?;
+    for id in [&removal.service_id, &removal.check_id].into_iter().filter(|id| !id.is_empty()) {
+        check_id(id).map_err(|why| coded(400, why))?;
+    }
+    // An agent may have joined under the name of such a node, which must stay removable.
+    if state.agentless_node(&removal.node).is_none() {
+        require_no_agent(&removal.node, state, ctx)?;
+    }
+    let plan = state.plan_removal(&removal);
+    let permitted = permitted(&plan, &access)?;
+    Ok(outcome(&plan, Command::CatalogDeregister { removal, permitted }, state))
+}
+
+/// Requires `node:write` or, without ACLs, a caller on loopback.
+fn admit(write: &WriteRequest, is_local: bool, state: &State, ctx: &Ctx) -> Result<Authorization, HandlerError> {
+    let access = access(&write.auth_token, state, ctx)?;
+    access.require(access.acl.node_write())?;
+    if ctx.server.acl_enabled || is_local {
+        Ok(access)
+    } else {
+        Err(coded(403, "without ACLs, only a caller on loopback may change the catalog"))
+    }
+}
+
+fn require_no_agent(name: &str, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
+    let agents = state.nodes_from("").filter(|node| !node.is_agentless()).map(|node| &*node.name);
+    let mut taken = agents.chain(ctx.servers.iter().map(|server| server.name.as_str()));
+    if taken.any(|other| other.eq_ignore_ascii_case(name)) {
+        let remedy = "use agent/service/register and deregister on that machine, or another name";
+        return Err(coded(400, format_args!("the node {name:?} has an agent or is a server: {remedy}")));
+    }
+    Ok(())
+}
+
+/// Requires the right to publish every service that a plan affects. Returns their keys, unless the caller may publish all.
+fn permitted(plan: &Plan, access: &Authorization) -> Result<Option<Vec<String>>, HandlerError> {
+    access.require(plan.affected().all(|name| access.acl.publishes_service(&name.namespace, &name.service)))?;
+    Ok(access.require_management().is_err().then(|| plan.service_keys()))
+}
+
+/// Refuses a plan that enlarges a namespace which is full.
+fn require_room(plan: &Plan, namespace: &str, state: &State) -> Result<(), HandlerError> {
+    let usage = state.service_usage(namespace);
+    let exceeds = plan.written().any(|(name, bytes)| {
+        let stored = state.instance(name).map(|stored| stored.tag_bytes());
+        let growth = bytes.saturating_sub(stored.unwrap_or(0));
+        (stored.is_none() && usage.instances >= NAMESPACE_MAX.instances)
+            || (growth > 0 && usage.tag_bytes + growth > NAMESPACE_MAX.tag_bytes)
+    });
+    if exceeds {
+        Err(coded(400, format_args!("namespace {namespace:?} is full; remove some instances")))
+    } else {
+        Ok(())
+    }
+}
+
+fn outcome(plan: &Plan, command: Command, state: &State) -> Outcome {
+    if plan.changes_nothing() {
+        body(&GenericResponse { meta: WriteMeta { index: state.api_index().0 } })
+    } else {
+        Outcome::Propose { command, finish: Finish::WriteMeta }
+    }
+}
+
+fn in_field(name: &str, result: Result<(), String>) -> Result<(), String> {
+    result.map_err(|why| format!("{name}: {why}"))
+}
+
+fn check_node_name(name: &str) -> Result<(), String> {
+    if name.is_empty() { Err("Must provide node".to_owned()) } else { in_field("Node", check_id(name)) }
+}
+
+/// Validates a registration, and gives its addresses and its ID their usual form.
+fn normalize(new: &mut CatalogRegistration) -> Result<(), String> {
+    check_node_name(&new.node)?;
+    if !new.node_id.is_empty() && !is_uuid(&new.node_id) {
+        return Err("Bad node ID: it must be a UUID".to_owned());
+    }
+    new.node_id.make_ascii_lowercase();
+    in_field("Address", normalize_address(&mut new.address))?;
+    in_field("NodeMeta", check_meta(&new.meta, &[]))?;
+    in_field("TaggedAddresses", check_meta(&new.tagged_addresses, &[]))?;
+    new.instance.iter_mut().try_for_each(|instance| in_field("Service", normalize_instance(instance)))?;
+    new.checks.iter().try_for_each(|check| in_field("Check", validate_check(check)))
+}
+
+fn normalize_instance(instance: &mut CatalogInstance) -> Result<(), String> {
+    in_field("Service", check_name(&instance.name))?;
+    in_field("ID", check_id(&instance.details.id))?;
+    in_field("Tags", check_tags(&instance.tags))?;
+    in_field("Meta", check_meta(&instance.details.meta, &instance.tags))?;
+    if instance.details.extras.as_ref().is_some_and(|extras| extras.bytes() > EXTRAS_BYTES_MAX) {
+        return Err(format!("TaggedAddresses may take {EXTRAS_BYTES_MAX} bytes"));
+    }
+    in_field("Address", normalize_address(&mut instance.address))
+}
+
+fn validate_check(check: &CatalogCheck) -> Result<(), String> {
+    in_field("CheckID", check_id(&check.id))?;
+    if check.id == SERF_HEALTH {
+        return Err(format!("only a node with an agent has {SERF_HEALTH}"));
+    }
+    CheckStatus::parse(&check.status).map(drop).ok_or_else(|| "Status must be passing, warning or critical".to_owned())
+}
+
+fn normalize_address(address: &mut String) -> Result<(), String> {
+    match Host::parse(address) {
+        Some(Host::Address(ip)) => *address = parse_address(&ip.to_string())?.to_string(),
+        None if !address.is_empty() => return Err("it must be an IP address or a host name, without a port".to_owned()),
+        Some(Host::Name(_)) | None => {}
+    }
+    Ok(())
+}

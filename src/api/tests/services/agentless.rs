@@ -1,0 +1,263 @@
+//! Tests of nodes without an agent, from the HTTP request to the state.
+
+use serde_json::{Value, json};
+
+use super::*;
+use crate::api::http::{ConsulAgent, HttpInfo, Plan, plan, render};
+use crate::state::service::Instance;
+use crate::state::snapshot;
+use crate::wire::http::HttpRequest;
+
+impl World {
+    /// Sends a request to a Consul listener. Returns the status and the body of the response.
+    pub(in crate::api::tests) fn ask_consul_port(
+        &mut self,
+        info: &HttpInfo,
+        line: &str,
+        body: &Value,
+    ) -> (u16, String) {
+        let (method, target) = line.split_once(' ').unwrap();
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let (method, path, query) = (method.to_owned(), format!("/v1/{path}"), query.to_owned());
+        let (headers, body) = (vec![("host".to_owned(), "localhost".to_owned())], body.to_string().into_bytes());
+        self.ctx.seed += 1;
+        let reply = match plan(&HttpRequest { method, path, query, headers, body, upload: false }, info) {
+            Plan::Reply(reply) => reply,
+            Plan::Call { method, body, view, .. } => match self.call_bytes(method.name, &body) {
+                CallResult::Body(bytes) => render(&view, &ReplyResult::Body(bytes.into())),
+                other => render(&view, &ReplyResult::Error(other.error().to_owned())),
+            },
+            _ => panic!("{line} is no call"),
+        };
+        let restarted = snapshot::read(&snapshot::write(&self.state).flatten().collect::<Vec<u8>>()).unwrap();
+        [&self.state, &restarted].into_iter().for_each(State::check_service_invariants);
+        assert!(restarted == self.state && restarted.bytes_about() == self.state.bytes_about());
+        (reply.status, String::from_utf8(reply.body).unwrap())
+    }
+
+    /// Sends a write to the catalog that must succeed.
+    #[track_caller]
+    pub(in crate::api::tests) fn change_catalog(&mut self, action: &str, body: Value) {
+        let (status, text) = self.ask_consul_port(&consul_port(), &format!("PUT catalog/{action}?token={ROOT}"), &body);
+        assert_eq!((status, text.trim()), (200, "true"), "{body}");
+    }
+
+    fn on_rds(&self, id: &str) -> Option<&Instance> {
+        self.state.instances_on(&self.state.agentless_node("rds")?.id).map(Arc::as_ref).find(|it| it.consul_id() == id)
+    }
+
+    /// Returns the address, status and reason of each instance that operators see.
+    fn shown_on_rds(&self, ids: &[&str]) -> Vec<String> {
+        let show = |instance: &Instance| {
+            let shown =
+                ServiceRegistration::from_bytes(&crate::wire::msgpack::owned(|e| instance.encode_registration(e)));
+            let (status, reason) = instance.health(false);
+            format!("{} {} {reason}", shown.unwrap().address, status.as_str()).trim().to_owned()
+        };
+        ids.iter().map(|id| self.on_rds(id).map(show).unwrap_or_default()).collect()
+    }
+}
+
+/// Describes a request over loopback to the Consul port of a server.
+pub(in crate::api::tests) fn consul_port() -> HttpInfo {
+    let agent = Arc::new(ConsulAgent { name: "golden".into(), datacenter: "dc1".into(), ..ConsulAgent::default() });
+    HttpInfo { region: "global".into(), is_loopback: true, is_consul: true, agent, ..HttpInfo::default() }
+}
+
+fn rds(mut fields: Value) -> Value {
+    fields["Node"] = json!("rds");
+    fields.as_object_mut().unwrap().entry("Address").or_insert(json!("192.0.2.9"));
+    fields
+}
+
+#[test]
+fn instances_follow_their_nodes_address_unless_they_have_their_own() {
+    let mut world = World::new();
+    world.change_catalog("register", rds(json!({ "Service": { "Service": "db", "Port": 5432 } })));
+    world.change_catalog(
+        "register",
+        rds(json!({ "Service": { "Service": "db", "ID": "own", "Address": "192.0.2.9" } })),
+    );
+    assert_eq!(world.shown_on_rds(&["db", "own"]), ["192.0.2.9 passing"; 2]);
+    for (address, shown) in [("[2001:DB8::9]", "2001:db8::9"), ("db.example", "db.example"), ("192.0.2.8", "192.0.2.8")]
+    {
+        world.change_catalog("register", json!({ "Node": "RDS", "Address": address }));
+        world.change_catalog("register", json!({ "Node": "rds", "Address": "192.0.2.1", "SkipNodeUpdate": true }));
+        assert_eq!(world.shown_on_rds(&["db", "own"]), [&*format!("{shown} passing"), "192.0.2.9 passing"]);
+        let extras = world.on_rds("db").unwrap().details.as_ref().unwrap().extras.as_deref();
+        assert_eq!(extras.map(|it| (&*it.host, it.is_unresolved)), (shown == "db.example").then_some((shown, true)));
+    }
+    assert_eq!(world.state.node_count(), 1);
+}
+
+#[test]
+fn a_registration_replaces_its_instance_and_writes_only_a_change() {
+    let mut world = World::new();
+    let service = json!({
+        "ID": "one", "Service": "db", "Tags": ["a"], "Meta": { "v": "17" }, "Weights": { "Passing": 3, "Warning": 0 },
+        "TaggedAddresses": { "wan": { "Address": "db.example", "Port": 1 } }, "EnableTagOverride": true, "Proxy": {},
+    });
+    let check = json!({ "CheckID": "c", "ServiceID": "one", "Status": "warning" });
+    let body = rds(json!({ "Service": service, "Check": check, "NodeMeta": { "external-node": "true" } }));
+    [(); 2].into_iter().for_each(|()| world.change_catalog("register", body.clone()));
+    assert_eq!(world.written.len(), 1);
+    let extras = world.on_rds("one").unwrap().details.as_ref().unwrap().extras.clone().unwrap();
+    assert_eq!((extras.weights, extras.enables_tag_override, extras.tagged_addresses.len()), (Some([3, 0]), true, 1));
+    world.change_catalog("register", rds(json!({ "Service": { "ID": "one", "Service": "other" } })));
+    let renamed = world.on_rds("one").unwrap();
+    assert!(renamed.details.as_ref().unwrap().extras.is_none() && renamed.checks.iter().count() == 1);
+    assert!(world.state.service("default", "db").is_none() && world.state.service("default", "other").is_some());
+}
+
+#[test]
+fn checks_decide_the_status_until_they_are_moved_or_removed() {
+    let mut world = World::new();
+    let definition = json!({ "HTTP": "http://u:secret@db/", "Interval": "10s", "Timeout": "0s", "Header": null });
+    let check = json!({ "Node": "RDS", "Name": "up", "ServiceID": "a", "Output": "refused", "Definition": definition });
+    world.change_catalog("register", rds(json!({ "Service": { "Service": "b" } })));
+    world.change_catalog("register", rds(json!({ "Service": { "Service": "a" }, "Checks": [check] })));
+    assert_eq!(world.shown_on_rds(&["a", "b"]), ["192.0.2.9 failing refused", "192.0.2.9 passing"]);
+    assert_eq!(
+        world.on_rds("a").unwrap().checks.iter().map(|it| (it.id, it.kind)).collect::<Vec<_>>(),
+        [("up", "http")]
+    );
+    assert!(!format!("{:?}", world.written).contains("secret"));
+    world.change_catalog("register", rds(json!({ "Check": { "CheckID": "up", "Status": "critical" } })));
+    assert_eq!(world.shown_on_rds(&["a", "b"]), ["192.0.2.9 failing node check up"; 2]);
+    world.change_catalog("deregister", json!({ "Node": "rds", "CheckID": "up" }));
+    world.change_catalog(
+        "deregister",
+        json!({ "Node": "rds", "ServiceID": "b", "Address": "192.0.2.9", "Datacenter": "dc1" }),
+    );
+    assert_eq!(world.shown_on_rds(&["a", "b"]), ["192.0.2.9 passing", ""]);
+    let written = world.written.len();
+    for unknown in [json!({ "Node": "x" }), rds(json!({ "ServiceID": "x" })), rds(json!({ "CheckID": "x" }))] {
+        world.change_catalog("deregister", unknown);
+    }
+    assert_eq!(world.written.len(), written);
+    world.change_catalog("deregister", json!({ "Node": "rds" }));
+    assert_eq!((world.state.node_count(), world.state.instances_from("").count()), (0, 0));
+}
+
+#[test]
+fn a_bad_registration_is_refused_with_its_cause() {
+    let mut world = World::with_node();
+    world.change_catalog("register", rds(json!({})));
+    let agent = world.state.node(NODE).unwrap().name.to_uppercase();
+    let many: Vec<Value> = (0..17).map(|nth| json!({ "CheckID": nth.to_string() })).collect();
+    let written = world.written.len();
+    for (body, status, cause) in [
+        (json!({}), 400, "Must provide node"),
+        (json!({ "Node": "new", "SkipNodeUpdate": true }), 400, "Must provide address"),
+        (json!({ "Node": agent, "Address": "192.0.2.9" }), 400, "has an agent"),
+        (json!({ "Node": "golden", "Address": "192.0.2.9" }), 400, "is a server"),
+        (json!({ "Node": "new", "Address": "192.0.2.9", "ID": NODE }), 400, "belongs to another node"),
+        (rds(json!({ "ID": OTHER })), 400, "another ID"),
+        (rds(json!({ "ID": "x" })), 400, "UUID"),
+        (rds(json!({ "Address": "0.0.0.0" })), 400, "one machine"),
+        (rds(json!({ "Address": "db:5432" })), 400, "without a port"),
+        (rds(json!({ "Datacenter": "far" })), 500, "No path to datacenter"),
+        (rds(json!({ "Adress": "db" })), 400, "Adress"),
+        (rds(json!({ "Service": { "ID": "a" } })), 400, "Service: Service: "),
+        (rds(json!({ "Service": { "Service": "a", "Kind": "connect-proxy" } })), 400, "Kind"),
+        (rds(json!({ "Service": { "Service": "a", "Connect": { "SidecarService": {} } } })), 400, "SidecarService"),
+        (rds(json!({ "Check": { "Status": "passing" } })), 400, "CheckID"),
+        (rds(json!({ "Check": { "CheckID": "serfHealth" } })), 400, "serfHealth"),
+        (rds(json!({ "Check": { "CheckID": "c", "Node": "other" } })), 400, "does not match"),
+        (rds(json!({ "Check": { "CheckID": "c", "ServiceID": "x" } })), 400, "Missing service registration"),
+        (rds(json!({ "Check": { "CheckID": "c", "Definition": { "ScriptArgs": ["true"] } } })), 400, "ScriptArgs"),
+        (rds(json!({ "Checks": many })), 400, "at most 16 checks"),
+    ] {
+        let (got, text) = world.ask_consul_port(&consul_port(), "PUT catalog/register", &body);
+        assert!(got == status && text.contains(cause), "{body}: {got} {text}");
+    }
+    assert_eq!(world.ask_consul_port(&consul_port(), "PUT catalog/deregister", &json!({ "Node": agent })).0, 400);
+    for line in ["PUT catalog/register", "PUT catalog/deregister"] {
+        let (status, text) =
+            world.ask_consul_port(&HttpInfo { is_loopback: false, ..consul_port() }, line, &rds(json!({})));
+        assert!(status == 403 && text.contains("loopback"), "{text}");
+    }
+    assert_eq!(world.written.len(), written);
+}
+
+#[test]
+fn a_caller_needs_node_write_and_every_name_that_it_affects() {
+    let mut world = World::with_acls();
+    let names = "namespace \"default\" {\n service \"db\" {\n policy = \"write\"\n }\n}\n";
+    let own = world.token_with(1, &format!("{names}node {{\n policy = \"write\"\n}}\n"));
+    let without_node = world.token_with(2, &all_rules_but("node"));
+    let (db, remote) =
+        (rds(json!({ "Service": { "Service": "db" } })), HttpInfo { is_loopback: false, ..consul_port() });
+    let status = |world: &mut World, token: &str, action: &str, body: &Value| {
+        world.ask_consul_port(&remote, &format!("PUT catalog/{action}?token={token}"), body).0
+    };
+    assert_eq!(["", &without_node, &own].map(|token| status(&mut world, token, "register", &db)), [403, 403, 200]);
+    let check = json!({ "CheckID": "c", "ServiceID": "web" });
+    world.change_catalog("register", rds(json!({ "Service": { "Service": "web" }, "Check": check })));
+    for (action, fields) in [
+        ("register", json!({ "Service": { "Service": "web" } })),
+        ("register", json!({ "Service": { "Service": "db", "ID": "web" } })),
+        ("register", json!({ "Address": "192.0.2.66" })),
+        ("register", json!({ "Check": { "CheckID": "node" } })),
+        ("register", json!({ "Check": { "CheckID": "c", "ServiceID": "db" } })),
+        ("deregister", json!({ "CheckID": "c" })),
+        ("deregister", json!({ "ServiceID": "web" })),
+        ("deregister", json!({})),
+    ] {
+        assert_eq!(status(&mut world, &own, action, &rds(fields.clone())), 403, "{action} {fields}");
+    }
+    let id = [("ID", text(&world.on_rds("web").unwrap().spec.name.id))];
+    assert_eq!(world.call_as(&without_node, DELETE, &id).error(), DENIED);
+    world.call_as(ROOT, DELETE, &id);
+    // The command was permitted while the node had only db, and is applied after it has got another service.
+    assert_eq!(status(&mut world, &own, "deregister", &rds(json!({}))), 200);
+    let late = world.written.last().cloned().unwrap();
+    world.change_catalog("register", rds(json!({ "Service": { "Service": "web" } })));
+    assert!(world.write(late).result.is_refusal() && world.on_rds("web").is_some());
+}
+
+#[test]
+fn concurrent_registrations_make_one_node() {
+    let mut world = World::new();
+    let commands = ["a", "b"].map(|name| {
+        world.change_catalog("register", rds(json!({ "Service": { "Service": name } })));
+        world.state = State::new();
+        world.written.pop().unwrap()
+    });
+    assert_eq!(commands.map(|command| world.write(command).result.is_refusal()), [false; 2]);
+    assert!(world.state.node_count() == 1 && world.on_rds("a").is_some() && world.on_rds("b").is_some());
+}
+
+#[test]
+fn an_agent_may_have_the_name_but_nobody_is_the_node() {
+    let mut world = World::with_node();
+    let name = world.state.node(NODE).unwrap().name.to_string();
+    world.write(Command::NodeDeregister { node_ids: vec![NODE.to_owned()] });
+    world.change_catalog("register", json!({ "Node": name, "ID": OTHER, "Address": "192.0.2.9" }));
+    assert_eq!(world.state.check_name_is_free(&name, false, |_| false), Ok(()));
+    world.register(NODE, SECRET);
+    world.caller = World::connection();
+    world.write(Command::SecretsConvert);
+    assert!(world.state.node(OTHER).unwrap().is_agentless() && world.state.node_by_secret("").is_none());
+    assert!(world.register(OTHER, SECRET).error().contains("does not match"));
+    assert!(matches!(world.call("Node.UpdateStatus", &heartbeat(OTHER, "down", "")), CallResult::Error(_)));
+    assert_eq!(
+        world.ask_consul_port(&consul_port(), "PUT catalog/register", &json!({ "Node": name, "Address": "db" })).0,
+        400
+    );
+    world.change_catalog("deregister", json!({ "Node": name }));
+    assert_eq!(world.state.nodes_from("").map(|node| &*node.id).collect::<Vec<_>>(), [NODE]);
+}
+
+#[test]
+fn a_restore_brings_the_node_back_and_older_builds_get_no_snapshot() {
+    let mut world = World::new();
+    world.change_catalog("register", rds(json!({ "Service": { "Service": "db" } })));
+    let saved = world.state.clone();
+    assert!(saved.newest_command() >= world.written[0].tag());
+    world.change_catalog("deregister", rds(json!({})));
+    world.restore(&saved);
+    assert_eq!(world.shown_on_rds(&["db"]), ["192.0.2.9 passing"]);
+    world.change_catalog("deregister", rds(json!({ "ServiceID": "db" })));
+    assert!(world.on_rds("db").is_none());
+}

@@ -1,0 +1,274 @@
+//! The commands that change nodes without an agent, their instances and their checks.
+//!
+//! A command says what to add or remove, and is merged with the node when it is applied, so that concurrent callers do
+//! not conflict. Its handler makes the same [`Plan`] beforehand, to learn which services the caller must be able to publish.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use ring::digest::{SHA256, digest};
+
+use crate::base::service::{CHECKS_PER_OWNER_MAX, CheckStatus, SERVICES_PER_NODE_MAX};
+use crate::state::node::{Node, agentless};
+use crate::state::table::EntryPosition;
+use crate::state::{Applied, State, refused};
+use crate::wire::class::with_status;
+use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval};
+use crate::wire::entry::check::{CheckList, CheckRecord, NodeReport};
+use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, ServicesUpdate};
+
+use super::{Instance, service_key};
+
+/// Number of bytes of the digest in an instance's ID.
+const ID_DIGEST_BYTES: usize = 12;
+const OUTDATED: &str = "the node has got other services since the permissions were checked; try again";
+
+/// An instance as it is to be stored.
+struct Draft {
+    spec: InstanceSpec,
+    details: InstanceDetails,
+    checks: CheckList,
+}
+
+impl Draft {
+    fn is_stored_as(&self, stored: &Instance) -> bool {
+        (&self.spec, Some(&self.details), &self.checks) == (&stored.spec, stored.details.as_deref(), &stored.checks)
+    }
+
+    /// Sets the address. Nobody resolves a host name, so such an instance carries an address that is never served.
+    fn set_address(&mut self, address: &str, of_node: &str) {
+        let mut extras = self.details.extras.take().unwrap_or_default();
+        extras.is_unresolved = address.parse::<IpAddr>().is_err();
+        extras.host = if extras.is_unresolved { address.to_owned() } else { String::new() };
+        self.details.extras = Some(extras).filter(|extras| !extras.is_empty());
+        let carried = address.parse().or_else(|_| of_node.parse()).unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+        self.spec.address = carried.to_string().into();
+    }
+}
+
+/// The changes that a command makes to one node.
+#[derive(Default)]
+pub(crate) struct Plan {
+    node_id: Arc<str>,
+    /// The encoded node, if it is new or changes.
+    node: Option<Vec<u8>>,
+    removes_node: bool,
+    /// The node's checks, if they change.
+    checks: Option<CheckList>,
+    put: Vec<Draft>,
+    remove: Vec<InstanceName>,
+}
+
+impl Plan {
+    pub(crate) fn changes_nothing(&self) -> bool {
+        self.node.is_none() && !self.removes_node && self.checks.is_none() && self.affected().next().is_none()
+    }
+
+    /// Returns the instances that are written or removed. A change of the node or of its checks writes all.
+    pub(crate) fn affected(&self) -> impl Iterator<Item = &InstanceName> {
+        self.put.iter().map(|draft| &draft.spec.name).chain(&self.remove)
+    }
+
+    /// Returns the instances that are written, each with the size of its tags and metadata in bytes.
+    pub(crate) fn written(&self) -> impl Iterator<Item = (&InstanceName, usize)> {
+        self.put.iter().map(|draft| (&draft.spec.name, draft.spec.tag_bytes() + draft.details.meta_bytes()))
+    }
+
+    /// Returns the keys of the affected services, as a command carries them.
+    pub(crate) fn service_keys(&self) -> Vec<String> {
+        let keys: BTreeSet<String> = self.affected().map(|name| service_key(&name.namespace, &name.service)).collect();
+        keys.into_iter().collect()
+    }
+}
+
+/// The instances and checks of a node while a command changes them.
+struct Contents {
+    /// The instances by the caller's ID.
+    instances: BTreeMap<String, Draft>,
+    checks: CheckList,
+}
+
+impl Contents {
+    fn of(node_id: &str, state: &State) -> Contents {
+        let instances = state.instances_on(node_id).map(|stored| {
+            let (spec, checks) = (stored.spec.clone(), stored.checks.clone());
+            let details = stored.details.as_deref().cloned().unwrap_or_default();
+            (stored.consul_id().to_owned(), Draft { spec, details, checks })
+        });
+        Contents { instances: instances.collect(), checks: state.services.reports.checks_of(node_id) }
+    }
+
+    fn put_instance(&mut self, new: &CatalogInstance, name: InstanceName, node_address: &str) -> Result<(), String> {
+        let checks = self.instances.remove(&new.details.id).map(|old| old.checks).unwrap_or_default();
+        if self.instances.len() >= SERVICES_PER_NODE_MAX {
+            return Err(format!("a node has at most {SERVICES_PER_NODE_MAX} instances"));
+        }
+        let tags = new.tags.iter().map(|tag| tag.as_str().into()).collect();
+        let spec = InstanceSpec { name, port: new.port, tags, ..InstanceSpec::default() };
+        let mut draft = Draft { spec, details: new.details.clone(), checks };
+        draft.set_address(if new.address.is_empty() { node_address } else { &new.address }, node_address);
+        self.instances.insert(new.details.id.clone(), draft);
+        Ok(())
+    }
+
+    /// Adds a check, and takes its ID from any other owner. Checks are kept in the order of their IDs.
+    fn put_check(&mut self, new: &CatalogCheck) -> Result<(), String> {
+        self.remove_check(&new.id);
+        let list = match self.instances.get_mut(&new.service_id) {
+            Some(owner) => &mut owner.checks,
+            None if new.service_id.is_empty() => &mut self.checks,
+            None => return Err(format!("Missing service registration: the node has no instance {:?}", new.service_id)),
+        };
+        let CatalogCheck { id, name, kind, output, notes, .. } = new;
+        let status = Some(CheckStatus::parse(&new.status).unwrap_or(CheckStatus::Critical));
+        let record = CheckRecord { id, name, kind, status, output, notes, ..CheckRecord::default() };
+        let mut records: Vec<_> = list.iter().chain([record]).collect();
+        if records.len() > CHECKS_PER_OWNER_MAX {
+            return Err(format!("an instance or a node has at most {CHECKS_PER_OWNER_MAX} checks"));
+        }
+        records.sort_by_key(|record| record.id);
+        *list = CheckList::of(records);
+        Ok(())
+    }
+
+    fn remove_check(&mut self, id: &str) {
+        for list in self.instances.values_mut().map(|draft| &mut draft.checks).chain([&mut self.checks]) {
+            if list.iter().any(|record| record.id == id) {
+                *list = CheckList::of(list.iter().filter(|record| record.id != id));
+            }
+        }
+    }
+
+    /// Completes a plan with the difference between these contents and the stored ones.
+    fn into_plan(self, mut plan: Plan, state: &State) -> Plan {
+        let Contents { instances, checks } = self;
+        let is_kept =
+            |stored: &Instance| instances.get(stored.consul_id()).is_some_and(|it| it.spec.name == stored.spec.name);
+        let removed = state.instances_on(&plan.node_id).filter(|stored| !is_kept(stored));
+        plan.remove = removed.map(|stored| stored.spec.name.clone()).collect();
+        let node_failure = checks.failure(true);
+        plan.checks = Some(checks).filter(|new| *new != state.services.reports.checks_of(&plan.node_id));
+        let writes_all = plan.node.is_some() || plan.checks.is_some();
+        for mut draft in instances.into_values() {
+            draft.spec.failure = draft
+                .checks
+                .failure(false)
+                .or_else(|| node_failure.clone())
+                .map(|reason| if reason.is_empty() { "a check is critical".into() } else { reason.into() });
+            if writes_all || state.instance(&draft.spec.name).is_none_or(|stored| !draft.is_stored_as(stored)) {
+                plan.put.push(draft);
+            }
+        }
+        plan
+    }
+}
+
+/// Returns the service's name, a hyphen, and a digest in hexadecimal, like the ID of an agent's instance.
+///
+/// The digest covers whether the instance has an address of its own, which is stored nowhere else.
+fn instance_id(node_id: &str, given_id: &str, service: &str, has_address: bool) -> Arc<str> {
+    let sum = digest(&SHA256, format!("{node_id}\0{given_id}\0{has_address}").as_bytes());
+    let digits = sum.as_ref().iter().take(ID_DIGEST_BYTES).map(|byte| format!("{byte:02x}"));
+    [service.to_owned(), "-".to_owned()].into_iter().chain(digits).collect::<String>().into()
+}
+
+impl State {
+    /// Returns the changes that a registration makes. A new instance is in `namespace`.
+    ///
+    /// # Errors
+    /// The registration does not fit the node, or exceeds a limit.
+    pub(crate) fn plan_registration(&self, new: &CatalogRegistration, namespace: &str) -> Result<Plan, String> {
+        let stored = self.agentless_node(&new.node).map(Arc::as_ref);
+        if stored.is_none() && self.node(&new.node_id).is_some() {
+            return Err(format!("the ID {} belongs to another node", new.node_id));
+        }
+        let node_id = stored.map_or_else(|| new.node_id.as_str().into(), |node| Arc::clone(&node.id));
+        let address = stored.filter(|_| new.keeps_node).map_or(new.address.as_str(), Node::given_address);
+        if address.is_empty() {
+            return Err("Must provide address, unless the node exists and SkipNodeUpdate is set".to_owned());
+        }
+        let node = Some(agentless::encode(&node_id, new))
+            .filter(|encoded| stored.is_none_or(|node| !new.keeps_node && !node.is_registered_as(encoded)));
+        let mut contents = Contents::of(&node_id, self);
+        for (given_id, draft) in contents.instances.iter_mut().filter(|_| node.is_some()) {
+            if draft.spec.name.id == instance_id(&node_id, given_id, &draft.spec.name.service, false) {
+                draft.set_address(address, address);
+            }
+        }
+        if let Some(instance) = &new.instance {
+            if self.namespace(namespace).is_none() {
+                return Err(format!("consul.namespace {namespace:?} does not exist; create it"));
+            }
+            let id = instance_id(&node_id, &instance.details.id, &instance.name, !instance.address.is_empty());
+            let name = InstanceName { namespace: namespace.into(), service: instance.name.as_str().into(), id };
+            contents.put_instance(instance, name, address)?;
+        }
+        new.checks.iter().try_for_each(|check| contents.put_check(check))?;
+        Ok(contents.into_plan(Plan { node_id, node, ..Plan::default() }, self))
+    }
+
+    /// Returns the changes that a removal makes. There are none if it names something unknown.
+    pub(crate) fn plan_removal(&self, removal: &CatalogRemoval) -> Plan {
+        let Some(node) = self.agentless_node(&removal.node) else { return Plan::default() };
+        let mut plan = Plan { node_id: Arc::clone(&node.id), ..Plan::default() };
+        let mut contents = Contents::of(&node.id, self);
+        match (removal.service_id.as_str(), removal.check_id.as_str()) {
+            ("", "") => {
+                plan.removes_node = true;
+                contents.instances.clear();
+            }
+            ("", check_id) => contents.remove_check(check_id),
+            (service_id, _) => drop(contents.instances.remove(service_id)),
+        }
+        contents.into_plan(plan, self)
+    }
+
+    /// Applies `CatalogRegister`.
+    pub(in crate::state) fn register_in_catalog(
+        &mut self,
+        at: EntryPosition,
+        new: &CatalogRegistration,
+        namespace: &str,
+        permitted: Option<&[String]>,
+    ) -> Applied {
+        match self.plan_registration(new, namespace) {
+            Ok(plan) => self.carry_out(at, plan, permitted),
+            Err(why) => refused(with_status(400, why)),
+        }
+    }
+
+    /// Makes the changes of a plan, unless it affects a service whose key is not among `permitted`.
+    pub(in crate::state) fn carry_out(
+        &mut self,
+        at: EntryPosition,
+        plan: Plan,
+        permitted: Option<&[String]>,
+    ) -> Applied {
+        if permitted.is_some_and(|keys| plan.service_keys().iter().any(|key| !keys.contains(key))) {
+            return refused(OUTDATED);
+        }
+        let Plan { node_id, node, removes_node, checks, put, remove } = plan;
+        if removes_node {
+            return self.nodes.deregister(at, &[node_id.to_string()]);
+        }
+        let mut applied = node.map(|encoded| self.nodes.put_agentless(at, &encoded)).unwrap_or_default();
+        if applied.result.is_refusal() || (checks.is_none() && put.is_empty() && remove.is_empty()) {
+            return applied;
+        }
+        let node_index = self.node(&node_id).map_or(0, |node| node.create_index);
+        let revision = self.services_revision(&node_id);
+        let mut update = ServicesUpdate { node_id, node_index, revision, put: Vec::new(), remove };
+        let (mut all_details, mut all_checks) = (BTreeMap::new(), BTreeMap::new());
+        for Draft { spec, details, checks } in put {
+            all_details.insert(spec.name.id.to_string(), details);
+            all_checks.insert(spec.name.id.to_string(), checks);
+            update.put.push(spec);
+        }
+        let report = checks.map(|checks| NodeReport { checks, conditions: Vec::new() });
+        let of_instances = self.update_services(at, &update, Some(&all_details), Some((&all_checks, report.as_ref())));
+        applied.touched.keys.extend(of_instances.touched.keys);
+        applied.events.extend(of_instances.events);
+        Applied { result: of_instances.result, ..applied }
+    }
+}

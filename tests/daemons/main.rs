@@ -9,6 +9,7 @@
 mod rig;
 
 mod acl;
+mod agentless;
 mod bench_check;
 mod boot;
 mod calls;

@@ -1,5 +1,6 @@
 """Browser tests of services, and of draining and removing a node."""
 import contextlib
+import json
 
 import rpc
 from servers import Server, answer
@@ -133,4 +134,26 @@ def drain_and_remove(page, _):
     return [answer('/v1/node/', 404), answer('/v1/holdfast/heartbeat/', 404)]
 
 
-TESTS = [services, checks, services_with_a_narrow_token, drain_and_remove]
+def without_an_agent(page, _):
+    """A node without an agent is shown as such, and its instances can be removed one by one."""
+    server = Server(consul=True)
+    try:
+        for name, port in ('db', 5432), ('cache', 6379):
+            body = {'Node': 'rds', 'Address': 'db.example', 'Service': {'Service': name, 'Port': port}}
+            server.consul('PUT', '/v1/catalog/register', json.dumps(body).encode())
+        server.open(page, '/ui/services/db')
+        row_has(page, 'db.example:5432', 'passing')
+        page.click('tbody a', 'rds')
+        row_has(page, ':6379', 'Remove …')
+        assert 'Last heartbeat' not in page.text()
+        page.click('tbody button', 'Remove …')
+        page.see('Remove cache at db.example:6379?')
+        page.click('dialog button', 'Remove')
+        page.until('return !document.querySelector("main").innerText.includes(":6379")')
+        assert not server.api('GET', '/v1/service/cache') and ':5432' in page.text()
+    finally:
+        page.open('about:blank')
+        server.stop()
+
+
+TESTS = [services, checks, services_with_a_narrow_token, drain_and_remove, without_an_agent]

@@ -6,7 +6,9 @@ use crate::api::auth::secrets::secret_uuid;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::{Ctx, Request};
 use crate::base::host::Host;
-use crate::base::service::{CheckStatus, check_id, check_meta, check_name, check_tags, parse_address};
+use crate::base::service::{
+    CheckStatus, check_id, check_meta, check_registered_name, check_registered_tags, parse_address,
+};
 use crate::base::uuid::is_uuid;
 use crate::state::State;
 use crate::state::service::catalog::Plan;
@@ -22,8 +24,6 @@ pub(crate) const CATALOG_DEREGISTER: &str = "Holdfast.CatalogDeregister";
 
 /// Maximum size of a registration, in bytes. It holds any that fits into the body of an HTTP request.
 const REQUEST_BYTES_MAX: usize = 128 * 1024;
-/// Maximum size of an instance's tagged addresses in memory, in bytes.
-const EXTRAS_BYTES_MAX: usize = 4096;
 /// The ID of the check that stands for an agent's liveness.
 const SERF_HEALTH: &str = "serfHealth";
 
@@ -159,13 +159,11 @@ fn normalize(new: &mut CatalogRegistration) -> Result<(), String> {
 }
 
 fn normalize_instance(instance: &mut CatalogInstance) -> Result<(), String> {
-    in_field("Service", check_name(&instance.name))?;
+    in_field("Service", check_registered_name(&instance.name))?;
     in_field("ID", check_id(&instance.details.id))?;
-    in_field("Tags", check_tags(&instance.tags))?;
+    in_field("Tags", check_registered_tags(&instance.tags))?;
     in_field("Meta", check_meta(&instance.details.meta, &instance.tags))?;
-    if instance.details.extras.as_ref().is_some_and(|extras| extras.bytes() > EXTRAS_BYTES_MAX) {
-        return Err(format!("TaggedAddresses may take {EXTRAS_BYTES_MAX} bytes"));
-    }
+    instance.details.extras.iter().try_for_each(|extras| extras.check())?;
     in_field("Address", normalize_address(&mut instance.address))
 }
 

@@ -1,18 +1,16 @@
 //! Consul's routes that register and remove machines without an agent. The servers validate the values.
 
-use std::collections::BTreeMap;
-
 use serde_json::Value;
 
 use crate::api::http::reply::{Refusal, refusal};
 use crate::api::http::routes::PlanResult;
 use crate::api::service::agentless::{CATALOG_DEREGISTER, CATALOG_REGISTER, DeregisterRequest, RegisterRequest};
-use crate::base::service::{CheckStatus, Extras};
+use crate::base::service::CheckStatus;
 use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval};
 use crate::wire::entry::check::kind;
 use crate::wire::entry::service::InstanceDetails;
 
-use super::registration::{Object, Parsed, in_field, parse};
+use super::registration::{Object, Parsed, extras, in_field, parse, refuse_mesh};
 use super::{ConsulRendering, ConsulRequest};
 
 /// The fields of an instance and of a check that reads derive. Clients send back what they have read.
@@ -89,39 +87,16 @@ fn removal(object: &mut Object<'_>) -> Parsed<(String, CatalogRemoval)> {
 
 fn instance(object: &mut Object<'_>) -> Parsed<CatalogInstance> {
     DERIVED_OF_INSTANCE.into_iter().for_each(|name| _ = object.take(name));
-    if let Some(connect) = object.take("Connect")
-        && Object::read(connect, "Connect", |it| Ok(it.take("SidecarService").is_some()))?
-    {
-        return Err("SidecarService is not served, because holdfast has no mesh".to_owned());
-    }
-    let (name, id) = (object.text("Service")?, object.text("ID")?);
-    let extras = Extras {
-        weights: object.take("Weights").map(weights).transpose()?.filter(|both| !matches!(both, [0, 0] | [1, 1])),
-        tagged_addresses: object.take("TaggedAddresses").map(tagged_addresses).transpose()?.unwrap_or_default(),
-        enables_tag_override: object.get("EnableTagOverride", "true or false")?,
-        ..Extras::default()
-    };
+    refuse_mesh(object)?;
+    object.refuse_unless_default(&["Namespace", "Partition"])?;
+    let (name, id, extras) = (object.text("Service")?, object.text("ID")?, extras(object)?);
     let details = InstanceDetails {
         id: if id.is_empty() { name.clone() } else { id },
         meta: object.get("Meta", "an object of strings")?,
         extras: (!extras.is_empty()).then(|| Box::new(extras)),
     };
     let (address, tags) = (object.text("Address")?, object.get("Tags", "a list of strings")?);
-    Ok(CatalogInstance { name, address, port: short_number(object, "Port")?, tags, details })
-}
-
-fn short_number(object: &mut Object<'_>, name: &str) -> Parsed<u16> {
-    object.get(name, "a number from 0 to 65535")
-}
-
-fn weights(value: &Value) -> Parsed<[u16; 2]> {
-    Object::read(value, "Weights", |it| Ok([short_number(it, "Passing")?, short_number(it, "Warning")?]))
-}
-
-fn tagged_addresses(value: &Value) -> Parsed<BTreeMap<String, (String, u16)>> {
-    let read = |one| Object::read(one, "a tagged address", |it| Ok((it.text("Address")?, short_number(it, "Port")?)));
-    let all = value.as_object().ok_or("TaggedAddresses must be an object")?;
-    all.iter().map(|(tag, one)| Ok((tag.clone(), read(one)?))).collect()
+    Ok(CatalogInstance { name, address, port: object.get("Port", "a number from 0 to 65535")?, tags, details })
 }
 
 fn check(object: &mut Object<'_>, node: &str) -> Parsed<CatalogCheck> {

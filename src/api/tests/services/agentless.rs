@@ -160,7 +160,7 @@ fn a_bad_registration_is_refused_with_its_cause() {
         (rds(json!({ "Adress": "db" })), 400, "Adress"),
         (rds(json!({ "Service": { "ID": "a" } })), 400, "Service: Service: "),
         (rds(json!({ "Service": { "Service": "a", "Kind": "connect-proxy" } })), 400, "Kind"),
-        (rds(json!({ "Service": { "Service": "a", "Connect": { "SidecarService": {} } } })), 400, "SidecarService"),
+        (rds(json!({ "Service": { "Service": "a", "Connect": { "SidecarService": {} } } })), 400, "the service mesh"),
         (rds(json!({ "Check": { "Status": "passing" } })), 400, "CheckID"),
         (rds(json!({ "Check": { "CheckID": "serfHealth" } })), 400, "serfHealth"),
         (rds(json!({ "Check": { "CheckID": "c", "Node": "other" } })), 400, "does not match"),

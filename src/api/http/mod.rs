@@ -7,6 +7,7 @@ mod body;
 mod consul;
 mod origin_policy;
 mod page_token;
+mod probes;
 mod query;
 mod render;
 pub(crate) mod reply;
@@ -28,6 +29,7 @@ pub use self::consul::ConsulRendering;
 pub(crate) use self::consul::{ConsulAgent, ConsulNode, unserved_route};
 pub(crate) use self::origin_policy::token_to_verify;
 pub use self::origin_policy::{OriginPolicy, is_health_check};
+pub(crate) use self::probes::PROBE_HEADER;
 use self::query::{Query, percent_decode};
 pub use self::render::{MetaHeaders, Rendering};
 pub(crate) use self::reply::PATH_RULE;
@@ -132,7 +134,8 @@ pub struct HttpInfo {
     pub(crate) has_valid_token: bool,
     /// The names by which that API describes this process.
     pub(crate) agent: Arc<ConsulAgent>,
-    /// The token of `consul.token_file`, for requests to the Consul listener that come over loopback without one.
+    /// The token of `consul.token_file`, for requests to the Consul listener that come over loopback without one
+    /// and are not probes.
     pub(crate) consul_token: Redacted,
 }
 
@@ -163,6 +166,9 @@ fn admitted(request: &HttpRequest, info: &HttpInfo, reads_body: bool) -> (Plan, 
         Err(Refusal::Reply(reply)) => (Plan::Reply(*reply), false),
         Err(Refusal::NeedsBody(outline)) => (*outline, true),
     };
+    if probes::is_refused(request, &plan) {
+        return forbidden(probes::PROBE_REFUSED);
+    }
     if let Plan::Reply(reply) = &mut plan {
         add_cors(cors && !info.is_consul, reply);
     }

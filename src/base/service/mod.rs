@@ -140,12 +140,14 @@ pub(crate) enum Trust {
 }
 
 impl Probe {
-    /// Returns the certificates that the probe accepts, or `None` if it does not use TLS.
+    /// Returns the certificates that the probe accepts, or `None` if it cannot come to use TLS.
     pub(crate) fn trust(&self) -> Option<&Trust> {
         let (url, trust) = match self {
             Probe::Tcp(_) => return None,
             Probe::Grpc(_, options) => return options.as_ref().map(|options| &options.trust),
             Probe::Http(url) => (url, &Trust::System),
+            // A redirect may lead to `https`.
+            Probe::HttpWith(_, options) if options.follows_redirects => return Some(&options.trust),
             Probe::HttpWith(url, options) => (url, &options.trust),
         };
         url.split_once(':')?.0.eq_ignore_ascii_case("https").then_some(trust)

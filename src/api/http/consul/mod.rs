@@ -118,7 +118,8 @@ impl<'a> ConsulRequest<'a> {
 
     fn token(&self) -> String {
         let token = token_in(self.request, &self.query);
-        if token.is_empty() && self.info.is_loopback { self.info.consul_token.0.clone() } else { token }
+        let is_local = || self.info.is_loopback && !super::probes::is_probe(self.request);
+        if token.is_empty() && is_local() { self.info.consul_token.0.clone() } else { token }
     }
 
     fn read(&self) -> Result<QueryOptions, Refusal> {

@@ -1,4 +1,4 @@
-//! One probe, from its host name to its result, under one deadline.
+//! One probe, from its host name through its redirects to its result, under one deadline.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -10,12 +10,13 @@ use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 use rustls::ClientConfig;
 
-use super::http::Exchange;
+use super::exchange::Exchange;
+use super::verdict::Verdict;
 use crate::base::host::Host;
 use crate::base::service::{HttpOptions, Probe};
 use crate::base::time::format_duration;
-use crate::config::node::url::CheckUrl;
 use crate::edge::net::socket::connected_peer;
+use crate::edge::workers::resolver::Resolver;
 
 /// Maximum number of a name's addresses that are tried.
 const ADDRESSES_MAX: usize = 8;
@@ -24,8 +25,10 @@ const STALL_MIN: Duration = Duration::from_millis(250);
 const EXTENSION_MAX: Duration = Duration::from_secs(5);
 
 enum Stage {
-    /// Waits for the addresses of this name.
-    Resolving(String),
+    /// Is about to find the addresses of this host and port.
+    Starting(Host, u16),
+    /// Waits for the addresses of a name.
+    Resolving,
     /// Is about to try the next address.
     Dialing,
     /// Tries an address until this time.
@@ -36,9 +39,8 @@ enum Stage {
 /// A probe that is under way.
 pub(super) struct Attempt {
     pub(super) ticket: u64,
-    pub(super) timeout: Duration,
+    timeout: Duration,
     deadline: Instant,
-    pub(super) port: u16,
     /// The addresses that have not been tried.
     addresses: VecDeque<SocketAddr>,
     /// The reason why the last address failed.
@@ -46,7 +48,7 @@ pub(super) struct Attempt {
     stage: Stage,
     /// `None` for a TCP probe.
     exchange: Option<Box<Exchange>>,
-    is_reported: bool,
+    pub(super) is_reported: bool,
     is_extended: bool,
 }
 
@@ -58,47 +60,33 @@ impl Attempt {
         timeout: Duration,
         tls: Option<Arc<ClientConfig>>,
     ) -> Result<Attempt, String> {
-        let http = |url: &str, options: &HttpOptions| {
-            let url = CheckUrl::parse(url)?;
-            let exchange = Box::new(Exchange::new(&url, options, tls));
-            Ok::<_, &'static str>((url.host, url.port, Some(exchange)))
-        };
-        let (host, port, exchange) = match probe {
-            Probe::Tcp(address) => match Host::parse_with_port(address) {
-                Some((host, Some(port))) => (host, port, None),
-                _ => return Err("the address is not HOST:PORT".to_owned()),
-            },
-            Probe::Grpc(..) => return Err("gRPC is not served".to_owned()),
-            Probe::Http(url) => http(url, &HttpOptions::default())?,
-            Probe::HttpWith(url, options) => http(url, options)?,
-        };
-        let (stage, addresses) = match host {
-            Host::Name(name) => (Stage::Resolving(name), VecDeque::new()),
-            Host::Address(ip) => (Stage::Dialing, VecDeque::from([SocketAddr::new(ip, port)])),
+        let (exchange, (host, port)) = match probe {
+            Probe::Tcp(address) => (None, host_and_port(address)?),
+            Probe::Grpc(target, options) => {
+                let (address, service) = target.split_once('/').unwrap_or((target, ""));
+                let peer = host_and_port(address)?;
+                (Some(Exchange::grpc(&peer, service, options.as_deref(), tls)?), peer)
+            }
+            Probe::Http(url) => Exchange::http(url, &HttpOptions::default(), tls).map(|(it, to)| (Some(it), to))?,
+            Probe::HttpWith(url, options) => Exchange::http(url, options, tls).map(|(it, to)| (Some(it), to))?,
         };
         Ok(Attempt {
             ticket,
             timeout,
             deadline: Instant::now() + timeout,
-            port,
-            addresses,
-            failure: "cannot resolve the host name".to_owned(),
-            stage,
-            exchange,
+            addresses: VecDeque::new(),
+            failure: String::new(),
+            stage: Stage::Starting(host, port),
+            exchange: exchange.map(Box::new),
             is_reported: false,
             is_extended: false,
         })
     }
 
-    /// Returns the host name for which the probe waits, if any.
-    pub(super) fn unresolved_name(&self) -> Option<&str> {
-        if let Stage::Resolving(name) = &self.stage { Some(name) } else { None }
-    }
-
     /// Passes in the addresses of the host name.
     pub(super) fn set_addresses(&mut self, found: &[SocketAddr]) {
         self.addresses = found.iter().take(ADDRESSES_MAX).copied().collect();
-        self.stage = Stage::Dialing;
+        (self.failure, self.stage) = ("cannot resolve the host name".to_owned(), Stage::Dialing);
     }
 
     /// Returns the time at which [`Attempt::advance`] must be called even without an event.
@@ -108,31 +96,55 @@ impl Attempt {
 
     /// Does all that is possible without blocking. Returns the result once, as soon as it is known, and whether the
     /// probe is over.
-    pub(super) fn advance(&mut self, registry: &Registry, token: Token) -> (Option<Result<(), String>>, bool) {
+    pub(super) fn advance(
+        &mut self,
+        registry: &Registry,
+        resolver: &Resolver,
+        token: Token,
+    ) -> (Option<Verdict>, bool) {
         // The socket is looked at after the clock, so that a pause of this process does not fail a healthy service.
         let now = Instant::now();
         if now > self.deadline + STALL_MIN && !self.is_extended {
             // The request may not even have been sent.
             (self.deadline, self.is_extended) = (now + self.timeout.min(EXTENSION_MAX), true);
         }
-        let end = self.step(registry, token, now).or_else(|| (now >= self.deadline).then(|| Err(self.late())));
+        let end = self.step(registry, resolver, token, now);
+        let end = end.or_else(|| (now >= self.deadline).then(|| Err(self.late())));
         let is_over = end.is_some();
-        let status = self.exchange.as_ref().and_then(|exchange| exchange.result(is_over));
-        let result = status.or(end).filter(|_| !self.is_reported);
-        self.is_reported |= result.is_some();
-        (result, is_over)
+        if self.is_reported {
+            return (None, is_over);
+        }
+        let answered = self.exchange.as_ref().and_then(|exchange| exchange.verdict(is_over));
+        let verdict = answered.or(end.map(|end| end.map_or_else(Verdict::Failed, |()| Verdict::Passed)));
+        self.is_reported = verdict.is_some();
+        (verdict, is_over)
     }
 
     fn late(&self) -> String {
-        let what = if self.unresolved_name().is_some() { "host name not resolved" } else { "no answer" };
+        let what = if matches!(self.stage, Stage::Resolving) { "host name not resolved" } else { "no answer" };
         format!("{what} within {}", format_duration(self.timeout))
     }
 
     /// Goes through the stages. Returns `None` if the probe must wait.
-    fn step(&mut self, registry: &Registry, token: Token, now: Instant) -> Option<Result<(), String>> {
+    fn step(
+        &mut self,
+        registry: &Registry,
+        resolver: &Resolver,
+        token: Token,
+        now: Instant,
+    ) -> Option<Result<(), String>> {
         loop {
             match &mut self.stage {
-                Stage::Resolving(_) => return None,
+                Stage::Starting(Host::Address(ip), port) => {
+                    let address = SocketAddr::new(*ip, *port);
+                    self.set_addresses(&[address]);
+                }
+                Stage::Starting(Host::Name(name), port) => {
+                    let started = resolver.resolve(token.0 as u64, name, *port, self.timeout);
+                    self.stage = Stage::Resolving;
+                    return started.err().map(Err);
+                }
+                Stage::Resolving => return None,
                 Stage::Dialing => {
                     let Some(address) = self.addresses.pop_front() else { return Some(Err(self.failure.clone())) };
                     // Each address gets an equal share of the remaining time.
@@ -160,11 +172,19 @@ impl Attempt {
                 Stage::Connected(socket) => {
                     let Some(exchange) = &mut self.exchange else { return Some(Ok(())) };
                     let error = exchange.run(socket);
-                    return (error.kind() != ErrorKind::WouldBlock).then(|| Err(reason(&error)));
+                    if error.kind() == ErrorKind::WouldBlock {
+                        return None;
+                    }
+                    let Some((host, port)) = exchange.follow_redirect() else { return Some(Err(reason(&error))) };
+                    self.stage = Stage::Starting(host, port);
                 }
             }
         }
     }
+}
+
+fn host_and_port(address: &str) -> Result<(Host, u16), &'static str> {
+    Host::parse_with_port(address).and_then(|(host, port)| Some((host, port?))).ok_or("the address is not HOST:PORT")
 }
 
 fn connect(address: SocketAddr, registry: &Registry, token: Token) -> io::Result<TcpStream> {

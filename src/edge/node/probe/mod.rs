@@ -2,12 +2,19 @@
 //! costs a descriptor and delays no other.
 
 mod attempt;
+mod exchange;
+mod grpc;
 mod http;
+mod location;
+mod request;
 mod response;
+mod secrets;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod transport;
 mod trust;
+mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,6 +36,9 @@ use crate::server::io::NodeInput;
 const WAKER_TOKEN: Token = Token(0);
 /// Maximum number of probes that are queued, and that run. After a reload, those of the old checks may still run.
 const PROBES_MAX: usize = 2 * (CONFIGURED_CHECKS_MAX + CHECKS_PER_OWNER_MAX + REGISTERED_CHECKS_MAX);
+/// Maximum number of probes that still read a response after they have reported their result. The agent starts a check's
+/// next probe meanwhile, so they would pile up where the timeout exceeds the interval.
+const DRAINING_MAX: usize = 64;
 /// Pause after a failed poll, which keeps a lasting failure from using a whole core.
 const POLL_RETRY: Duration = Duration::from_millis(10);
 const TOO_MANY: &str = "too many checks are running";
@@ -121,6 +131,7 @@ impl Driver {
             for token in due {
                 self.advance(token);
             }
+            self.limit_draining();
         }
     }
 
@@ -132,13 +143,8 @@ impl Driver {
                 Err(error) => return error == TryRecvError::Empty,
             };
             self.last_token = self.last_token.wrapping_add(1).max(1);
-            let started = match attempt.unresolved_name() {
-                _ if self.attempts.len() >= PROBES_MAX => Err(TOO_MANY.to_owned()),
-                Some(name) => self.resolver.resolve(self.last_token as u64, name, attempt.port, attempt.timeout),
-                None => Ok(()),
-            };
-            if started.is_err() {
-                (self.reply)(NodeInput::Probed { ticket: attempt.ticket, result: started });
+            if self.attempts.len() >= PROBES_MAX {
+                (self.reply)(NodeInput::Probed { ticket: attempt.ticket, result: Err(TOO_MANY.to_owned()) });
                 continue;
             }
             self.attempts.insert(Token(self.last_token), attempt);
@@ -157,11 +163,19 @@ impl Driver {
 
     fn advance(&mut self, token: Token) {
         let Some(attempt) = self.attempts.get_mut(&token) else { return };
-        let (result, is_over) = attempt.advance(self.poll.registry(), token);
-        if let Some(result) = result {
-            (self.reply)(NodeInput::Probed { ticket: attempt.ticket, result });
+        let (verdict, is_over) = attempt.advance(self.poll.registry(), &self.resolver, token);
+        if let Some(verdict) = verdict {
+            (self.reply)(verdict.into_input(attempt.ticket));
         }
         if is_over {
+            self.attempts.remove(&token);
+        }
+    }
+
+    /// Ends the oldest probes beyond [`DRAINING_MAX`].
+    fn limit_draining(&mut self) {
+        let draining = self.attempts.iter().rev().filter(|(_, attempt)| attempt.is_reported);
+        for token in draining.skip(DRAINING_MAX).map(|(token, _)| *token).collect::<Vec<_>>() {
             self.attempts.remove(&token);
         }
     }

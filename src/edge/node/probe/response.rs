@@ -1,4 +1,4 @@
-//! Reads the status of a response to GET, and finds the response's end. Section numbers are those of RFC 9112.
+//! Reads the status of a response, and finds the response's end. Section numbers are those of RFC 9112.
 
 const NOT_HTTP: &str = "the answer is not HTTP";
 const BAD_LENGTH: &str = "the answer has an invalid Content-Length";
@@ -16,7 +16,8 @@ enum Framing {
 pub(super) struct Head {
     pub(super) status: u16,
     framing: Framing,
-    /// Offset of the body in the received bytes.
+    /// Offsets of the header fields and of the body in the received bytes.
+    fields_at: usize,
     body_at: usize,
 }
 
@@ -32,14 +33,29 @@ impl Head {
             }
             let Some(line) = take_line(&mut rest) else { return Ok(None) };
             let status = status_of(line).ok_or(NOT_HTTP)?;
+            let fields_at = received.len() - rest.len();
             let Some(fields) = take_fields(&mut rest) else { return Ok(None) };
             let framing = match status {
                 101 | 204 | 304 => Framing::Bytes(0),
                 100..200 => continue,
                 _ => framing_of(fields)?,
             };
-            return Ok(Some(Head { status, framing, body_at: received.len() - rest.len() }));
+            return Ok(Some(Head { status, framing, fields_at, body_at: received.len() - rest.len() }));
         }
+    }
+
+    /// Returns the head of a response to HEAD, which has no body whatever its fields say (section 6.3).
+    pub(super) fn without_body(self) -> Head {
+        Head { framing: Framing::Bytes(0), ..self }
+    }
+
+    /// Returns the value of the first Location field, unless it is empty.
+    pub(super) fn location_in(self, received: &[u8]) -> Option<&[u8]> {
+        const NAME: &[u8] = b"location:";
+        let lines = received.get(self.fields_at..self.body_at)?.split(|byte| *byte == b'\n');
+        let mut fields = lines.filter_map(|line| line.split_at_checked(NAME.len()));
+        let (_, value) = fields.find(|(name, _)| name.eq_ignore_ascii_case(NAME))?;
+        Some(value.trim_ascii()).filter(|value| !value.is_empty())
     }
 
     /// Returns as much of the body as has been received.

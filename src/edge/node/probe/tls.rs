@@ -1,4 +1,4 @@
-//! The TLS connection of an `https` probe.
+//! The TLS connection of an `https` or gRPC probe.
 
 use std::io::{self, ErrorKind, Read};
 use std::sync::Arc;
@@ -15,10 +15,14 @@ pub(super) fn connect(host: &Host, config: Option<Arc<ClientConfig>>) -> io::Res
         Host::Name(name) => ServerName::try_from(name.clone()).map_err(io::Error::other)?,
         Host::Address(ip) => ServerName::IpAddress((*ip).into()),
     };
-    ClientConnection::new(config.ok_or_else(|| io::Error::other("no CA is loaded"))?, name).map_err(failure)
+    let config = config.ok_or_else(|| io::Error::other("no CA is loaded"))?;
+    let mut connection = ClientConnection::new(config, name).map_err(failure)?;
+    // The limits of a check already bound its request.
+    connection.set_buffer_limit(None);
+    Ok(connection)
 }
 
-/// Makes progress on a connection. Returns the number of bytes read from the socket and the number of plaintext bytes
+/// Reads from a connection. Returns the number of bytes read from the socket and the number of plaintext bytes
 /// put into `chunk`. Both are 0 at the end of the stream.
 pub(super) fn read(
     connection: &mut ClientConnection,
@@ -28,9 +32,6 @@ pub(super) fn read(
     match connection.reader().read(chunk) {
         Err(error) if error.kind() == ErrorKind::WouldBlock => {}
         other => return other.map(|count| (0, count)),
-    }
-    while connection.wants_write() {
-        connection.write_tls(socket)?;
     }
     let received = connection.read_tls(socket)?;
     connection.process_new_packets().map_err(failure)?;

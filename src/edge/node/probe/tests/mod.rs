@@ -1,5 +1,7 @@
 //! Runs probes against servers on loopback.
 
+mod options;
+
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
@@ -56,6 +58,7 @@ impl Rig {
     fn result(&self) -> String {
         match self.results.recv_timeout(LONG / 2).unwrap() {
             NodeInput::Probed { ticket: 0, result } => result.err().unwrap_or_else(|| "passes".to_owned()),
+            NodeInput::Warned { ticket: 0, output } => format!("warning: {output}"),
             other => panic!("{other:?}"),
         }
     }
@@ -193,7 +196,8 @@ fn configured_headers_replace_the_default_ones() {
     let (sender, requests) = crossbeam_channel::bounded(1);
     let port = serve(move |mut stream| sender.send(read_request(&mut stream)).unwrap());
     Rig::new().check(&format!("http = 'http://127.0.0.1:{port}'\nheaders = {{ Accept = ['a', 'b'], host = 'shop' }}"));
-    let headers = "host: shop\r\nUser-Agent: holdfast-check\r\nConnection: close\r\nAccept: a\r\nAccept: b";
+    let headers =
+        "host: shop\r\nholdfast-check: 1\r\nUser-Agent: holdfast-check\r\nConnection: close\r\nAccept: a\r\nAccept: b";
     assert_eq!(requests.recv_timeout(LONG).unwrap(), format!("GET / HTTP/1.1\r\n{headers}\r\n\r\n"));
 }
 

@@ -54,6 +54,7 @@ mod postgres;
 mod postgres_connections;
 #[cfg(feature = "postgres")]
 mod postgres_history;
+mod probes;
 mod proxy;
 mod regions;
 mod relay_operators;

@@ -5,7 +5,7 @@
 use crate::state::var::VarOutcome;
 use crate::state::weight::Weight as _;
 use crate::state::{ApplyResult, State};
-use crate::wire::body::catalog::view;
+use crate::wire::body::catalog::{SERVERS_SERVICE, view};
 use crate::wire::body::query::{QueryOptions, has_filter};
 use crate::wire::msgpack::{Decoder, Msg};
 use crate::wire::patch::text_at;
@@ -112,11 +112,17 @@ pub(super) fn one_service(body: &[u8], state: &State) -> bool {
 
 /// Whether a read of Consul's catalog is small. The namespace is not known here, so namesakes in others count too.
 pub(super) fn catalog(body: &[u8], state: &State) -> bool {
-    if !views_one_service(body) {
+    let (view, name) = (view_of(body), text_at(body, &["Name"]).unwrap_or_default());
+    // The servers are matched with all nodes by name.
+    if !views_one_service(view) || name.eq_ignore_ascii_case(SERVERS_SERVICE) {
         return is_small_scan(body, state);
     }
-    let services = state.services_named(text_at(body, &["Name"]).unwrap_or_default()).take(SMALL_STATE_ROWS + 1);
-    services.map(|service| service.counts.all()).sum::<usize>() <= SMALL_STATE_ROWS && !has_filter(body)
+    let services = || state.services_named(name).take(SMALL_STATE_ROWS + 1);
+    // DNS follows host names into other services.
+    let has_hosts = || services().flat_map(|it| state.instances_of(it)).any(|it| it.unresolved_host().is_some());
+    services().map(|service| service.counts.all()).sum::<usize>() <= SMALL_STATE_ROWS
+        && !has_filter(body)
+        && (view != view::ENDPOINTS || !has_hosts())
 }
 
 /// Returns the estimated size of the data that a call may list. Most reads may list the whole state.
@@ -135,14 +141,21 @@ fn service_looked_up<'a>(method: &Method, body: &'a [u8]) -> Option<&'a str> {
     let name = match method.name {
         _ if body.len() > SMALL_BODY_BYTES => None,
         "ServiceRegistration.GetService" | "Holdfast.ServiceInstances" => text_at(body, &["ServiceName"]),
-        "Holdfast.Catalog" if views_one_service(body) => text_at(body, &["Name"]),
+        // The address of a node takes no more room than a service.
+        "Holdfast.Catalog" if views_one_service(view_of(body)) || view_of(body) == view::NODE_ENDPOINTS => {
+            text_at(body, &["Name"])
+        }
         _ => None,
     };
     name.filter(|name| !name.is_empty())
 }
 
-fn views_one_service(body: &[u8]) -> bool {
-    matches!(text_at(body, &["View"]), Some(view::SERVICE | view::SERVICE_HEALTH | view::ENDPOINTS))
+fn view_of(body: &[u8]) -> &str {
+    view::base(text_at(body, &["View"]).unwrap_or_default())
+}
+
+fn views_one_service(view: &str) -> bool {
+    matches!(view, view::SERVICE | view::SERVICE_HEALTH | view::SERVICE_CHECKS | view::ENDPOINTS)
 }
 
 /// Whether a list of variables is small.

@@ -169,6 +169,9 @@ impl Server {
             name: settings.name.clone(),
             datacenter: settings.datacenter.clone(),
             host: settings.consul_host.clone(),
+            server_id: settings.relay.is_none().then(|| settings.server_id.clone()),
+            advertised: if settings.relay.is_none() { &settings.advertise_rpc } else { &settings.advertise_http }
+                .clone(),
             max_value_bytes: settings.consul_max_value_bytes,
             node: None,
         };

@@ -152,6 +152,11 @@ impl State {
         self.liveness.agents.rows().map(Arc::as_ref)
     }
 
+    /// Returns the index of the last change to the liveness of any agent.
+    pub(crate) fn liveness_index(&self) -> Index {
+        self.liveness.agents.index()
+    }
+
     /// Returns the number of agents with this contact.
     pub(crate) fn agent_count(&self, contact: Contact) -> usize {
         self.liveness.by_contact[contact as usize]

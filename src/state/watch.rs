@@ -142,6 +142,12 @@ impl WatchKey {
         WatchKey::of(24, "")
     }
 
+    /// Returns the key of the liveness and the checks of all agents. No command returns it, since released commands must
+    /// not change: the server touches it after an entry that has changed liveness or services.
+    pub(crate) fn agents() -> WatchKey {
+        WatchKey::of(40, "")
+    }
+
     fn of_parts(kind: u8, first: &str, second: &str) -> WatchKey {
         let hash = fnv::extend(fnv::OFFSET_BASIS ^ u64::from(kind), first.as_bytes());
         WatchKey(fnv::extend(fnv::extend(hash, &[0]), second.as_bytes()))

@@ -45,17 +45,17 @@ fn registered_instances_are_checked_and_read() {
     until_dig(&agent, "main_db", Ok(vec![1, 2]));
     assert_eq!([dig(&server, "primary.MAIN_db"), dig(&agent, "replica.main_db")], [Ok(vec![1]), NXDOMAIN]);
     let names = consul.get("catalog/services");
-    assert_eq!(names.json(), json!({ "Main_DB": ["Primary"], "main_db": [], "ssh": [] }));
+    assert_eq!(names.json(), json!({ "Main_DB": ["Primary"], "consul": [], "main_db": [], "ssh": [] }));
 
     put(&consul, "check/register", json!({ "ID": "sealed", "ServiceID": "i/2", "TTL": "1h" }), 200);
     register(&consul, ("main_db", 2), json!({}), 200);
     until_dig(&agent, "main_db", Ok(vec![1]));
     for (path, pointer, expected) in [
-        ("health/service/main_db?passing=false", "/1/Checks/0/Status", json!("critical")),
+        ("health/service/main_db?passing=false", "/1/Checks/1/Status", json!("critical")),
         ("health/service/main_db?passing", "/1", Value::Null),
         ("health/service/main_db?tag=primary", "/0/Service/Meta/v", json!("17")),
         ("health/service/main_db?tag=primary&tag=b", "", json!([])),
-        ("health/service/main_db?filter=Service.ID==%22i/2%22", "/0/Node/Address", json!("192.0.2.2")),
+        ("health/service/main_db?filter=Service.ID==%22i/2%22", "/0/Service/Address", json!("192.0.2.2")),
         ("catalog/services?filter=Primary+in+ServiceTags", "", json!({ "Main_DB": ["Primary"] })),
         ("catalog/service/MAIN_DB", "/1/ServiceID", json!("i/2")),
         ("health/state/critical", "/0/CheckID", json!("sealed")),
@@ -106,7 +106,7 @@ fn registered_instances_are_checked_and_read() {
     ] {
         assert!(put(&consul, path, body, status).contains(text), "{path}");
     }
-    assert_eq!(next_names.join().unwrap(), json!({ "main_db": [], "ssh": [] }));
+    assert_eq!(next_names.join().unwrap(), json!({ "consul": [], "main_db": [], "ssh": [] }));
     assert_eq!(
         ["agent/service/deregister/a", "catalog/services?peer=a"].map(|path| consul.get(path).status),
         [405, 400]

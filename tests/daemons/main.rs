@@ -13,6 +13,7 @@ mod agentless;
 mod bench_check;
 mod boot;
 mod calls;
+mod catalog;
 mod checks;
 mod cli_coordination;
 mod cli_errors;

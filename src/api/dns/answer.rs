@@ -3,7 +3,7 @@
 //! Sizes are computed in advance, because an SRV record goes only together with its address.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use domain::base::iana::{Class, OptRcode, Rtype};
 use domain::base::message_builder::{AdditionalBuilder, AnswerBuilder, PushError};
@@ -11,12 +11,12 @@ use domain::base::rdata::ComposeRecordData;
 use domain::base::record::ComposeRecord;
 use domain::base::wire::{Compose, Composer};
 use domain::base::{Header, MessageBuilder, Name, Serial, Ttl};
-use domain::rdata::{A, Aaaa, Soa, Srv};
+use domain::rdata::{A, Aaaa, Cname, Soa, Srv};
 
 use crate::base::rng::Rng;
-use crate::base::service::check_name;
+use crate::wire::body::catalog::{Endpoint, FollowedHost, Target};
 
-use super::{Question, UDP_BYTES_MAX, UDP_BYTES_MIN, Zone};
+use super::{Question, UDP_BYTES_MAX, UDP_BYTES_MIN, Zone, is_label};
 
 /// Sizes of the header, and of the fixed fields of a question, a record, SRV data and an OPT record.
 const HEADER_BYTES: usize = 12;
@@ -28,6 +28,11 @@ const OPT_BYTES: usize = 11;
 const POINTER_MAX: usize = 0x3fff;
 const ASKED: &[u8] = &pointer(HEADER_BYTES);
 const APEX: &[u8] = b"\x06consul\0";
+/// Maximum length of a host name without its final dot, in bytes, and of a chain of CNAME records.
+const HOST_BYTES_MAX: usize = 253;
+const ALIASES_MAX: usize = 8;
+/// Maximum number of additional records for the host name in an SRV record.
+const GLUE_MAX: usize = 4;
 
 const fn pointer(offset: usize) -> [u8; 2] {
     (0xc000 | offset as u16).to_be_bytes()
@@ -59,7 +64,31 @@ impl ComposeRecord for AddressRecord<'_> {
 }
 
 fn name(encoded: &[u8]) -> &Name<[u8]> {
-    Name::from_slice(encoded).expect("the zone's own names have short labels")
+    Name::from_slice(encoded).expect("the zone's own names and checked host names have short labels")
+}
+
+fn is_host(host: &str) -> bool {
+    host.len() <= HOST_BYTES_MAX && host.split('.').all(|label| is_label(label.as_bytes()))
+}
+
+/// Encodes a host name that [`is_host`] accepts.
+fn encode_host(host: &str) -> Vec<u8> {
+    host.split('.').chain([""]).flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes())).collect()
+}
+
+/// Returns the addresses that a host name has in the zone itself.
+fn addresses_of<'a>(host: &'a str, followed: &'a [FollowedHost]) -> impl Iterator<Item = IpAddr> + 'a {
+    let known = followed.iter().filter(move |it| it.host == host);
+    known.flat_map(|it| &it.addresses).filter_map(|address| address.parse().ok())
+}
+
+/// Returns the addresses that go with an SRV record. They are few, so that the record fits into any response.
+fn glue<'a>(target: Target<'a>, followed: &'a [FollowedHost]) -> impl Iterator<Item = IpAddr> + 'a {
+    let (own, host) = match target {
+        Target::Address(address) => (Some(address), None),
+        Target::Host(host) => (None, Some(host)),
+    };
+    own.into_iter().chain(host.into_iter().flat_map(move |host| addresses_of(host, followed)).take(GLUE_MAX))
 }
 
 fn soa() -> impl ComposeRecord {
@@ -99,7 +128,7 @@ impl Zone<'_> {
     fn address_suffix(self) -> Vec<u8> {
         let label = self.datacenter.to_ascii_lowercase();
         let mut suffix = b"\x04addr".to_vec();
-        if check_name(&label).is_ok() && !["service", "addr"].contains(&&*label) {
+        if is_label(label.as_bytes()) && !["service", "addr", "node"].contains(&&*label) {
             suffix.push(label.len() as u8);
             suffix.extend(label.bytes());
         }
@@ -108,28 +137,80 @@ impl Zone<'_> {
     }
 
     /// Sorts instances by this process's rendezvous hashing.
-    fn rank(self, instances: &mut [SocketAddr]) {
+    fn rank(self, instances: &mut [Endpoint<'_>]) {
         let mix = |hash: u64, word: u64| Rng::from_seed(hash ^ word).next_u64();
         let seed = self.process.bytes().map(u64::from).fold(0, mix);
         instances.sort_by_cached_key(|instance| {
-            let bits: u128 = match instance.ip() {
-                IpAddr::V4(address) => address.to_bits().into(),
-                IpAddr::V6(address) => address.to_bits(),
+            let bits: u128 = match instance.target {
+                Target::Address(IpAddr::V4(address)) => address.to_bits().into(),
+                Target::Address(IpAddr::V6(address)) => address.to_bits(),
+                Target::Host(host) => host.bytes().map(u64::from).fold(0, mix).into(),
             };
-            [(bits >> 64) as u64, bits as u64, u64::from(instance.port())].into_iter().fold(seed, mix)
+            [(bits >> 64) as u64, bits as u64, u64::from(instance.port)].into_iter().fold(seed, mix)
         });
     }
 }
 
 impl Question {
-    /// Returns the response for these instances, which are sorted.
-    pub(crate) fn answer(&self, zone: Zone<'_>, mut instances: Vec<SocketAddr>, rng: &mut Rng) -> Vec<u8> {
-        instances.dedup();
-        match self.kind {
-            _ if instances.is_empty() => self.negative(OptRcode::NXDOMAIN),
-            Rtype::SRV => self.services(zone, instances, rng),
-            _ => self.addresses(instances.iter().map(SocketAddr::ip).collect(), Some(rng)),
+    /// Returns the response for these instances, which are sorted. `followed` explains their host names.
+    ///
+    /// A CNAME cannot stand beside other records, so as in Consul 1.7.3 it is the answer only if no instance has an
+    /// address.
+    pub(crate) fn answer(
+        &self,
+        zone: Zone<'_>,
+        mut instances: Vec<Endpoint<'_>>,
+        followed: &[FollowedHost],
+        rng: &mut Rng,
+    ) -> Vec<u8> {
+        instances.dedup_by_key(|it| (it.target, it.port));
+        instances.retain(|it| !matches!(it.target, Target::Host(host) if !is_host(host)));
+        match instances.first().map(|it| it.target) {
+            None => self.negative(OptRcode::NXDOMAIN),
+            Some(_) if self.kind == Rtype::SRV && !self.is_of_node => self.services(zone, instances, followed, rng),
+            Some(Target::Address(_)) => {
+                let address = |it: &Endpoint<'_>| if let Target::Address(ip) = it.target { Some(ip) } else { None };
+                self.addresses(instances.iter().filter_map(address).collect(), Some(rng))
+            }
+            Some(Target::Host(first)) => match instances[rng.below(instances.len() as u64) as usize].target {
+                Target::Host(any) => self.aliases(any, followed, rng),
+                Target::Address(_) => self.aliases(first, followed, rng),
+            },
         }
+    }
+
+    /// Returns a chain of CNAME records that begins with `host`, and the addresses at its end if that is in the zone.
+    fn aliases(&self, host: &str, followed: &[FollowedHost], rng: &mut Rng) -> Vec<u8> {
+        let (mut chain, mut last) = (vec![encode_host(host)], host);
+        while self.kind != Rtype::CNAME
+            && chain.len() < ALIASES_MAX
+            && let Some(next) = followed.iter().find(|it| it.host == last && is_host(&it.alias))
+            && !chain.contains(&encode_host(&next.alias))
+        {
+            last = &next.alias;
+            chain.push(encode_host(last));
+        }
+        let mut addresses: Vec<_> = addresses_of(last, followed).filter(|it| self.asks_for(*it)).collect();
+        shuffle(&mut addresses, rng);
+        let owners = || [ASKED].into_iter().chain(chain.iter().map(Vec::as_slice));
+        let end = encode_host(last);
+        let of_aliases = owners().zip(&chain).map(|(owner, alias)| owner.len() + RECORD_BYTES + alias.len());
+        let count =
+            self.fitting(of_aliases.chain(addresses.iter().map(|it| end.len() + RECORD_BYTES + address_bytes(*it))));
+        self.respond(OptRcode::NOERROR, |mut answers| {
+            answers.header_mut().set_tc(count < chain.len() + addresses.len());
+            for (owner, alias) in owners().zip(&chain).take(count) {
+                answers.push(Record(owner, Cname::new(name(alias))))?;
+            }
+            for address in addresses.iter().take(count.saturating_sub(chain.len())) {
+                answers.push(AddressRecord(&end, *address))?;
+            }
+            Ok(answers.additional())
+        })
+    }
+
+    fn asks_for(&self, address: IpAddr) -> bool {
+        [Rtype::ANY, if address.is_ipv4() { Rtype::A } else { Rtype::AAAA }].contains(&self.kind)
     }
 
     /// Returns SERVFAIL.
@@ -154,7 +235,7 @@ impl Question {
     }
 
     pub(super) fn addresses(&self, mut all: Vec<IpAddr>, rng: Option<&mut Rng>) -> Vec<u8> {
-        all.retain(|address| [Rtype::ANY, if address.is_ipv4() { Rtype::A } else { Rtype::AAAA }].contains(&self.kind));
+        all.retain(|address| self.asks_for(*address));
         all.dedup();
         if all.is_empty() {
             return self.negative(OptRcode::NOERROR);
@@ -170,14 +251,26 @@ impl Question {
         })
     }
 
-    fn services(&self, zone: Zone<'_>, mut all: Vec<SocketAddr>, rng: &mut Rng) -> Vec<u8> {
+    fn services(
+        &self,
+        zone: Zone<'_>,
+        mut all: Vec<Endpoint<'_>>,
+        followed: &[FollowedHost],
+        rng: &mut Rng,
+    ) -> Vec<u8> {
         let (suffix, can_point) = (zone.address_suffix(), self.response_bytes_max <= POINTER_MAX);
-        let fitting = |all: &[SocketAddr]| {
+        let fitting = |all: &[Endpoint<'_>]| {
             let mut seen = BTreeSet::new();
-            self.fitting(all.iter().map(SocketAddr::ip).map(|address| {
-                let target = 1 + 2 * address_bytes(address) + suffix.len();
-                let additional = if can_point { ASKED.len() } else { target } + RECORD_BYTES + address_bytes(address);
-                ASKED.len() + RECORD_BYTES + SRV_BYTES + target + if seen.insert(address) { additional } else { 0 }
+            self.fitting(all.iter().map(|instance| {
+                let target = match instance.target {
+                    Target::Address(address) => 1 + 2 * address_bytes(address) + suffix.len(),
+                    Target::Host(host) => host.len() + 2,
+                };
+                let record =
+                    |address| if can_point { ASKED.len() } else { target } + RECORD_BYTES + address_bytes(address);
+                let is_new = seen.insert(instance.target);
+                let additional: usize = glue(instance.target, followed).filter(|_| is_new).map(record).sum();
+                ASKED.len() + RECORD_BYTES + SRV_BYTES + target + additional
             }))
         };
         let is_truncated = fitting(&all) < all.len();
@@ -191,17 +284,20 @@ impl Question {
             answers.header_mut().set_tc(is_truncated);
             let mut targets = BTreeMap::new();
             for instance in &all {
-                let digits = match instance.ip() {
-                    IpAddr::V4(address) => hex::encode(address.octets()),
-                    IpAddr::V6(address) => hex::encode(address.octets()),
+                let of_digits = |digits: String| [&[digits.len() as u8][..], digits.as_bytes(), &suffix].concat();
+                let target = match instance.target {
+                    Target::Address(IpAddr::V4(address)) => of_digits(hex::encode(address.octets())),
+                    Target::Address(IpAddr::V6(address)) => of_digits(hex::encode(address.octets())),
+                    Target::Host(host) => encode_host(host),
                 };
-                let target = [&[digits.len() as u8][..], digits.as_bytes(), &suffix].concat();
-                answers.push(Record(ASKED, Srv::new(1, 1, instance.port(), name(&target))))?;
-                targets.insert(instance.ip(), (pointer(answers.as_slice().len() - target.len()), target));
+                answers.push(Record(ASKED, Srv::new(1, instance.weight, instance.port, name(&target))))?;
+                targets.insert(instance.target, (pointer(answers.as_slice().len() - target.len()), target));
             }
             let mut additional = answers.additional();
-            for (address, (pointer, target)) in &targets {
-                additional.push(AddressRecord(if can_point { &pointer[..] } else { target }, *address))?;
+            for (target, (pointer, encoded)) in &targets {
+                for address in glue(*target, followed) {
+                    additional.push(AddressRecord(if can_point { &pointer[..] } else { encoded }, address))?;
+                }
             }
             Ok(additional)
         })

@@ -8,8 +8,8 @@ use domain::base::iana::{Class, Opcode, OptRcode, Rtype};
 use domain::base::{Header, Message, Name, ToName};
 use smallvec::SmallVec;
 
-use crate::base::service::check_name;
-
+/// Maximum length of a label in bytes (RFC 1035, section 2.3.4).
+const LABEL_BYTES_MAX: usize = 63;
 /// Bounds of the size of a response over UDP: for any caller, for one beyond loopback, and for one on loopback.
 const UDP_BYTES_MIN: u16 = 512;
 const UDP_BYTES_MAX: u16 = 1232;
@@ -42,23 +42,38 @@ pub(crate) struct Question {
     response_bytes_max: usize,
     /// The tag that the instances must have.
     pub(crate) tag: Option<Vec<u8>>,
+    /// Whether the name is that of a node, which has no SRV record.
+    is_of_node: bool,
 }
 
 /// The action that serves a message.
 pub(crate) enum Plan {
     Ignore,
     Reply(Vec<u8>),
-    /// Look up the service with this name in lower case.
-    Lookup(String, Question),
+    Lookup(Lookup, Question),
+}
+
+/// The data that a question needs, by its name in lower case.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Lookup {
+    Service(String),
+    Node(String),
 }
 
 /// The meaning of a name in the zone.
-enum Subject {
+pub(super) enum Subject {
     Apex,
     /// A name that has no records, but names below it.
     Branch,
     Address(IpAddr),
     Service(String, Option<Vec<u8>>),
+    Node(String),
+}
+
+/// Returns whether a name can be one label of the zone. A service whose name has a dot or a space is not in DNS.
+fn is_label(name: &[u8]) -> bool {
+    let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    (1..=LABEL_BYTES_MAX).contains(&name.len()) && name.iter().all(is_allowed)
 }
 
 impl Zone<'_> {
@@ -77,7 +92,12 @@ impl Zone<'_> {
             _ if !is_query => question.error(OptRcode::NOTIMP),
             _ if version > 0 => question.error(OptRcode::BADVERS),
             [inner @ .., b"consul", b""] if is_served => match self.subject(inner) {
-                Some(Subject::Service(name, tag)) => return Plan::Lookup(name, Question { tag, ..question }),
+                Some(Subject::Service(name, tag)) => {
+                    return Plan::Lookup(Lookup::Service(name), Question { tag, ..question });
+                }
+                Some(Subject::Node(name)) => {
+                    return Plan::Lookup(Lookup::Node(name), Question { is_of_node: true, ..question });
+                }
                 Some(Subject::Address(address)) => question.addresses(vec![address], None),
                 Some(Subject::Apex) if [Rtype::SOA, Rtype::ANY].contains(&question.kind) => question.apex(),
                 Some(Subject::Apex | Subject::Branch) => question.negative(OptRcode::NOERROR),
@@ -87,24 +107,31 @@ impl Zone<'_> {
         })
     }
 
+    /// Interprets a host name in lower case without a final dot. Returns `None` if it cannot exist in the zone.
+    pub(super) fn subject_of_host(self, host: &str) -> Option<Subject> {
+        let labels: SmallVec<[&[u8]; 8]> = host.strip_suffix(".consul")?.split('.').map(str::as_bytes).collect();
+        self.subject(&labels)
+    }
+
     /// Interprets the labels before `consul`, in lower case. Returns `None` if the name cannot exist.
     fn subject(self, labels: &[&[u8]]) -> Option<Subject> {
         let is_own =
             |label: &[u8]| [self.datacenter, self.region].iter().any(|it| label.eq_ignore_ascii_case(it.as_bytes()));
         let labels = match labels {
             [] => return Some(Subject::Apex),
-            [.., b"service" | b"addr"] => labels,
+            [.., b"service" | b"addr" | b"node"] => labels,
             [rest @ .., last] => is_own(last).then_some(rest)?,
         };
         let service = |name: &[u8], tag| {
-            let name = str::from_utf8(name).ok().filter(|name| check_name(name).is_ok())?;
+            let name = str::from_utf8(name).ok().filter(|name| is_label(name.as_bytes()))?;
             Some(Subject::Service(name.to_owned(), tag))
         };
         match labels {
-            [] | [b"service" | b"addr"] | [[b'_', ..], b"service"] => Some(Subject::Branch),
+            [] | [b"service" | b"addr" | b"node"] | [[b'_', ..], b"service"] => Some(Subject::Branch),
             [[b'_', name @ ..], b"_tcp", b"service"] => service(name, None),
             [[b'_', name @ ..], [b'_', tag @ ..], b"service"] => service(name, Some(tag.to_vec())),
             [tag @ .., name, b"service"] => service(name, (!tag.is_empty()).then(|| tag.join(&b'.'))),
+            [name @ .., b"node"] => String::from_utf8(name.join(&b'.')).ok().map(Subject::Node),
             [digits, b"addr"] => {
                 let bytes = hex::decode(digits).ok()?;
                 let v4 = <[u8; 4]>::try_from(&*bytes).map(IpAddr::from);
@@ -141,6 +168,7 @@ impl Question {
             edns: options.map(|_| flags & 0x80 != 0),
             response_bytes_max: limit.into(),
             tag: None,
+            is_of_node: false,
         };
         Some((question, version))
     }

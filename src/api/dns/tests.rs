@@ -1,13 +1,13 @@
 //! Tests of the zone, whose responses are read back with the crate's own parser.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 
 use domain::base::{MessageBuilder, ParsedName};
-use domain::rdata::Srv;
+use domain::rdata::{AllRecordData, Srv};
 
 use super::*;
 use crate::base::rng::Rng;
+use crate::wire::body::catalog::{Endpoint, FollowedHost, Target};
 
 const ZONE: Zone<'_> = Zone { datacenter: "dc1", region: "global", process: "n1" };
 const LOCAL: Transport = Transport::Udp { is_loopback: true };
@@ -28,11 +28,12 @@ fn question(name: &str, kind: Rtype, size: Option<u16>) -> Vec<u8> {
 
 /// Returns the response if every service has `count` instances, two on each address.
 fn respond(bytes: &[u8], transport: Transport, count: u16, seed: u64) -> Option<Message<Vec<u8>>> {
-    let instances = (0..count).map(|nth| SocketAddr::from(([10, 0, (nth >> 9) as u8, (nth >> 1) as u8], 1 + nth)));
+    let target = |nth: u16| Target::Address([10, 0, (nth >> 9) as u8, (nth >> 1) as u8].into());
+    let instances = (0..count).map(|nth| Endpoint { target: target(nth), port: 1 + nth, weight: 1 });
     let response = match ZONE.plan(bytes, transport) {
         Plan::Ignore => return None,
         Plan::Reply(response) => response,
-        Plan::Lookup(_, question) => question.answer(ZONE, instances.collect(), &mut Rng::from_seed(seed)),
+        Plan::Lookup(_, question) => question.answer(ZONE, instances.collect(), &[], &mut Rng::from_seed(seed)),
     };
     let message = Message::from_octets(response).unwrap();
     assert!(message.iter().all(|record| record.is_ok()) && message.header().qr() && !message.header().ra());
@@ -48,7 +49,7 @@ fn names_select_a_service_and_a_tag() {
         ("_main_db._Primary.service.consul", Some("primary")),
     ] {
         let Plan::Lookup(service, found) = ZONE.plan(&question(name, Rtype::A, None), LOCAL) else { panic!("{name}") };
-        assert_eq!((&*service, found.tag.as_deref()), ("main_db", tag.map(str::as_bytes)));
+        assert_eq!((service, found.tag.as_deref()), (Lookup::Service("main_db".to_owned()), tag.map(str::as_bytes)));
     }
 }
 
@@ -72,7 +73,11 @@ fn each_question_gets_its_code_and_records() {
         ("service.dc1.consul", Rtype::A, nodata),
         ("_tcp.service.consul", Rtype::A, nodata),
         ("web.service.dc2.consul", Rtype::A, missing),
-        ("n1.node.consul", Rtype::A, missing),
+        ("n1.node.consul", Rtype::A, found(2)),
+        ("n1.example.org.node.dc1.consul", Rtype::SRV, nodata),
+        ("node.consul", Rtype::A, nodata),
+        ("web_.service.consul", Rtype::A, found(2)),
+        ("go\\.micro.service.consul", Rtype::A, missing),
         ("consul", Rtype::AXFR, refused),
         ("example.org", Rtype::A, refused),
     ] {
@@ -93,6 +98,51 @@ fn each_question_gets_its_code_and_records() {
         let mut changed = asked.clone();
         changed[at] = byte;
         assert_eq!(respond(&changed, LOCAL, 0, 1).map(|got| got.opt_rcode()), code, "{at}");
+    }
+}
+
+/// Returns the records of the answer and of the additional section, sorted, if `db` has instances at these targets.
+fn records(kind: Rtype, targets: &[Target<'_>]) -> Vec<String> {
+    let followed = |host: &str, addresses: &[&str], alias: &str| FollowedHost {
+        host: host.to_owned(),
+        addresses: addresses.iter().map(|address| (*address).to_owned()).collect(),
+        alias: alias.to_owned(),
+    };
+    let followed = [
+        followed("a.service.consul", &[], "n.node.consul"),
+        followed("n.node.consul", &["10.0.0.1", "fd00::1"], ""),
+        followed("db.service.consul", &[], "db.service.consul"),
+    ];
+    let Plan::Lookup(_, asked) = ZONE.plan(&question("db.service.consul", kind, None), LOCAL) else { panic!() };
+    let instances = targets.iter().map(|&target| Endpoint { target, port: 0, weight: 7 }).collect();
+    let got = Message::from_octets(asked.answer(ZONE, instances, &followed, &mut Rng::from_seed(1))).unwrap();
+    let all = got.answer().unwrap().chain(got.additional().unwrap());
+    let parsed = all.map(|it| it.unwrap().into_any_record::<AllRecordData<_, ParsedName<_>>>().unwrap());
+    let shown = parsed.map(|it| format!("{} {}", it.owner(), it.data().to_string().trim_end_matches('.')));
+    BTreeSet::from_iter(shown).into_iter().collect()
+}
+
+#[test]
+fn a_host_name_is_an_alias_only_without_an_address_and_is_followed_in_the_zone() {
+    let (far, address) = (Target::Host("db.example.org"), Target::Address([10, 0, 0, 9].into()));
+    assert_eq!(records(Rtype::A, &[far]), ["db.service.consul db.example.org"]);
+    assert_eq!(records(Rtype::A, &[address, far]), ["db.service.consul 10.0.0.9"]);
+    assert_eq!(
+        records(Rtype::A, &[Target::Host("a.service.consul")]),
+        ["a.service.consul n.node.consul", "db.service.consul a.service.consul", "n.node.consul 10.0.0.1"]
+    );
+    assert_eq!(records(Rtype::A, &[Target::Host("db.service.consul")]), ["db.service.consul db.service.consul"]);
+    assert_eq!(
+        records(Rtype::SRV, &[far, Target::Host("n.node.consul")]),
+        [
+            "db.service.consul 1 7 0 db.example.org",
+            "db.service.consul 1 7 0 n.node.consul",
+            "n.node.consul 10.0.0.1",
+            "n.node.consul fd00::1"
+        ]
+    );
+    for malformed in ["", "a..b", &"a".repeat(64), &["a"; 128].join(".")] {
+        assert_eq!([Rtype::A, Rtype::SRV].map(|kind| records(kind, &[Target::Host(malformed)]).len()), [0; 2]);
     }
 }
 

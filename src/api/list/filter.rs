@@ -87,6 +87,9 @@ const NODE: RowSchema = RowSchema { fields: NODE_FIELDS, maps: MAPS };
 
 /// Rows that hold all of their fields.
 const WHOLE: RowSchema = RowSchema { fields: &[], maps: &[] };
+/// The rows of Consul's API.
+const CONSUL: RowSchema =
+    RowSchema { fields: &[], maps: &["Meta", "NodeMeta", "ServiceMeta", "TaggedAddresses", "ServiceTaggedAddresses"] };
 
 /// An expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -174,6 +177,11 @@ impl Filter {
     /// As [`Filter::matches`].
     pub(in crate::api) fn matches_row(&self, row: &[u8]) -> Result<bool, String> {
         evaluate(&self.0, row, &WHOLE)
+    }
+
+    /// Like [`Filter::matches_row`], for a row of Consul's API, whose metadata may lack any key.
+    pub(in crate::api) fn matches_consul_row(&self, row: &[u8]) -> Result<bool, String> {
+        evaluate(&self.0, row, &CONSUL)
     }
 }
 

@@ -33,6 +33,14 @@ pub(in crate::api) fn passes(filter: Option<&Filter>, encode: impl FnOnce() -> V
     filter.map_or(Ok(true), |filter| filter.matches_row(&encode()).map_err(unreadable))
 }
 
+/// Like [`passes`], for a row of Consul's API.
+pub(in crate::api) fn passes_as_consul(
+    filter: Option<&Filter>,
+    encode: impl FnOnce() -> Vec<u8>,
+) -> Result<bool, HandlerError> {
+    filter.map_or(Ok(true), |filter| filter.matches_consul_row(&encode()).map_err(unreadable))
+}
+
 /// Returns the key from which a table is read for [`in_order`], if its keys are the page tokens.
 pub(in crate::api) fn first_key(query: &QueryOptions) -> &str {
     if query.reverse { &query.prefix } else { query.prefix.as_str().max(&query.next_token) }

@@ -71,8 +71,9 @@ impl<'a> CheckRow<'a> {
     /// Writes the check in the JSON of Consul 1.7.3.
     pub(super) fn push(&self, out: &mut JsonBuffer) {
         let Owner { id, service, tags } = self.owner.unwrap_or(Owner { id: "", service: "", tags: &[] });
+        let CheckRecord { notes, output, .. } = self.record;
         let (notes, output) =
-            if self.record.is_maintenance() { (self.record.output, "") } else { ("", self.record.output) };
+            if self.record.is_maintenance() && notes.is_empty() { (output, "") } else { (notes, output) };
         out.raw("{\"Node\":").text(self.node.as_bytes()).raw(",\"CheckID\":").text(self.id().as_bytes());
         out.raw(",\"Name\":").text(self.name().as_bytes()).raw(",\"Status\":").text(self.status().as_bytes());
         out.raw(",\"Notes\":").text(notes.as_bytes()).raw(",\"Output\":").text(output.as_bytes());
@@ -104,15 +105,34 @@ pub(super) fn node_rows<'a>(node: &'a str, checks: &'a CheckList, index: u64) ->
     checks.iter().map(move |record| CheckRow { node, owner: None, record, index: Some(index) })
 }
 
-/// Returns the rows of an instance's own checks for Consul's API, of which there is at least one.
+/// Returns the check that stands for the liveness of a node. `caveat`, unless it is empty, is the output.
+pub(super) fn serf_row<'a>(node: &'a str, is_alive: bool, caveat: &'a str) -> CheckRow<'a> {
+    let (status, output) = match is_alive {
+        true => (Some(CheckStatus::Passing), "Agent alive and reachable"),
+        false => (Some(CheckStatus::Critical), "Agent not live or unreachable"),
+    };
+    let output = if caveat.is_empty() { output } else { caveat };
+    let record = CheckRecord { id: "serfHealth", name: "Serf Health Status", status, output, ..Default::default() };
+    CheckRow { node, owner: None, record, index: None }
+}
+
+/// Returns the rows of an instance's own checks for Consul's API.
 ///
-/// Clients judge an instance by these rows alone. So unless one is critical itself, they have the instance's reason, and
-/// are critical if it gets no traffic.
-pub(super) fn consul_rows(instance: &Instance, stands_in: bool) -> impl Iterator<Item = CheckRow<'_>> {
+/// Clients judge an instance by checks alone, and Consul has none for a drain or a refusal. So unless a critical check
+/// that the caller sees explains the instance's reason, its rows have that reason and are critical if it gets no
+/// traffic. An instance without a check then gets one.
+pub(super) fn consul_rows(
+    instance: &Instance,
+    stands_in: bool,
+    sees_node_checks: bool,
+) -> impl Iterator<Item = CheckRow<'_>> {
     let (status, reason) = instance.health(stands_in);
-    let is_overruled = !reason.is_empty() && instance.checks.worst() != CheckStatus::Critical;
+    let is_explained = instance.checks.worst() == CheckStatus::Critical
+        || (sees_node_checks && status == Status::Failing && instance.node.checks.worst() == CheckStatus::Critical);
+    let is_overruled = !reason.is_empty() && !is_explained;
     let placeholder = CheckRecord { status: Some(CheckStatus::Passing), ..CheckRecord::default() };
-    instance.checks.iter().chain(instance.checks.is_empty().then_some(placeholder)).map(move |mut record| {
+    let placeholder = (is_overruled && instance.checks.is_empty()).then_some(placeholder);
+    instance.checks.iter().chain(placeholder).map(move |mut record| {
         if is_overruled {
             record.output = reason;
             record.status = if status == Status::Passing { record.status } else { Some(CheckStatus::Critical) };

@@ -103,7 +103,7 @@ impl<'a> Reader<'a> {
 
     /// Returns the key that the query's page token names, and the key at which to start reading in ascending order.
     fn page_keys(&self) -> (String, String) {
-        let key = self.query.next_token.replace('.', "\0");
+        let key = self.query.next_token.replace('.', "\0").replace("%2E", ".").replace("%25", "%");
         let from = if self.query.reverse { String::new() } else { key.clone() };
         (key, from)
     }
@@ -114,9 +114,9 @@ fn copy(text: &str) -> String {
     text.to_owned()
 }
 
-/// Returns the page token for a key. No part of a key has a dot.
+/// Returns the page token for a key. Dots separate its parts, so those in a name are escaped.
 fn token_of(key: &str) -> String {
-    key.replace('\0', ".")
+    key.replace('%', "%25").replace('.', "%2E").replace('\0', ".")
 }
 
 /// ServiceRegistration.List. The filter is ignored, because `nomad service info` sends one that is meant for instances.
@@ -137,6 +137,8 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
 }
 
 /// ServiceRegistration.GetService. Unlike Nomad's, it serves the namespace `*`, which Prometheus sends.
+///
+/// It omits an instance whose host name did not resolve, because CoreDNS drops a service that has a host name.
 pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: ServiceByNameRequest = arguments(request)?;
     let reader = Reader::of_service(&args.service_name, &args.query, state, ctx)?;
@@ -150,7 +152,8 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
         let matches = |it: &Instance| page::passes(filter.as_ref(), || owned(|e| it.encode_registration(e)));
         let mut fallbacks = Fallbacks::new(state, filter.is_some().then_some::<Matches<'_>>(&matches));
         let (mut rows, next) = page::page(&args.query, rows, |&instance| {
-            Ok((instance.is_listed() || fallbacks.takes(instance)?) && matches(instance)?)
+            let has_address = instance.unresolved_host().is_none();
+            Ok(has_address && (instance.is_listed() || fallbacks.takes(instance)?) && matches(instance)?)
         })?;
         if let Some(next) = next {
             meta.next_token = format!("{}.{}", next.spec.name.namespace, next.spec.name.id);

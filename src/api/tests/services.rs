@@ -1,6 +1,7 @@
 //! Tests of the handlers of services.
 
 pub(super) mod agentless;
+mod catalog;
 mod checks;
 mod unconfirmed;
 

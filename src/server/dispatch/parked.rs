@@ -115,6 +115,10 @@ impl Server {
             self.recall_skipped_indexes();
         }
         self.parking.touch(touched, index);
+        let state = self.current_state.load_full();
+        if state.liveness_index().max(state.services_index()).0 >= index.0 + self.index_offset {
+            self.parking.touch(&Touched::from([WatchKey::agents()]), index);
+        }
         if self.enrolled.is_some() && (touched.everything || touched.keys.contains(&WatchKey::revocations())) {
             self.close_revoked(now, &self.conns.conn_ids());
         }

@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api::dns::{Plan, Question, Transport, Zone};
+use crate::api::dns::{Lookup, Plan, Question, Transport, Zone};
 use crate::api::{self, Caller};
 use crate::base::health::Condition;
 use crate::base::id::{CallId, ConnId};
@@ -55,7 +55,7 @@ pub(super) enum Client {
 }
 
 struct Read {
-    service: String,
+    lookup: Lookup,
     started_at: Instant,
     /// The old result, once the read is late.
     old: Option<Arc<[u8]>>,
@@ -69,7 +69,7 @@ pub(super) struct Dns {
     pub(super) new_token: NewToken,
     pub(super) found: FoundServices,
     reads: BTreeMap<CallId, Read>,
-    by_service: BTreeMap<String, CallId>,
+    by_lookup: BTreeMap<Lookup, CallId>,
     timers: Timers<CallId>,
     waiting: usize,
     /// The last times at which a question got no current answer, and at which a read was denied.
@@ -84,11 +84,14 @@ fn zone(settings: &Settings) -> Zone<'_> {
     Zone { datacenter: &settings.datacenter, region: &settings.region, process: &settings.name }
 }
 
-/// Returns the read of a service.
-fn query(settings: &Settings, token: &Token, name: String) -> Query {
-    let query = options(settings, token);
-    let body =
-        CatalogRequest { view: view::ENDPOINTS.to_owned(), name, query, ..CatalogRequest::default() }.to_sparse();
+/// Returns the read of a service or a node.
+fn query(settings: &Settings, token: &Token, lookup: Lookup) -> Query {
+    let (view, name) = match lookup {
+        Lookup::Service(name) => (view::ENDPOINTS.to_owned(), name),
+        Lookup::Node(name) => (view::NODE_ENDPOINTS.to_owned(), name),
+    };
+    let (datacenter, query) = (settings.datacenter.clone(), options(settings, token));
+    let body = CatalogRequest { view, name, datacenter, query, ..CatalogRequest::default() }.to_sparse();
     own_call(settings, CATALOG, body)
 }
 
@@ -124,7 +127,7 @@ impl Dns {
         };
         self.charge(cx, client, Usage::call(bytes.len(), 0));
         match (zone(cx.settings).plan(bytes, transport), client) {
-            (Plan::Lookup(service, question), _) => return self.look_up(cx, service, (client, question)),
+            (Plan::Lookup(lookup, question), _) => return self.look_up(cx, lookup, (client, question)),
             (Plan::Reply(response), _) => self.send(cx, client, response, "other"),
             (Plan::Ignore, Client::Tcp(conn)) => self.streams.close(cx, conn),
             (Plan::Ignore, Client::Udp(_)) => {}
@@ -132,8 +135,8 @@ impl Dns {
         None
     }
 
-    fn look_up(&mut self, cx: &mut ServerContext<'_>, service: String, asked: (Client, Question)) -> Option<CallId> {
-        let running = self.by_service.get(&service).copied();
+    fn look_up(&mut self, cx: &mut ServerContext<'_>, lookup: Lookup, asked: (Client, Question)) -> Option<CallId> {
+        let running = self.by_lookup.get(&lookup).copied();
         if let Some(old) = running.and_then(|id| self.reads.get(&id)?.old.clone())
             && self.has_time_for(cx.now, old.len())
             && self.try_answer(cx, &asked, &Endpoints::parse(&old).unwrap_or_default())
@@ -151,12 +154,12 @@ impl Dns {
             read.waiting.push(asked);
             return None;
         }
-        let query = query(cx.settings, &cx.settings.dns_token, service.clone());
+        let query = query(cx.settings, &cx.settings.dns_token, lookup.clone());
         let fields = RouteFields { region: cx.settings.region.clone(), ..RouteFields::default() };
         let id = cx.calls.begin(cx.now, Origin::Dns, query, fields, None);
         self.timers.set(cx.now + READ_LIMIT, id);
-        self.by_service.insert(service.clone(), id);
-        self.reads.insert(id, Read { service, started_at: cx.now, old: None, waiting: vec![asked] });
+        self.by_lookup.insert(lookup.clone(), id);
+        self.reads.insert(id, Read { lookup, started_at: cx.now, old: None, waiting: vec![asked] });
         Some(id)
     }
 
@@ -175,16 +178,17 @@ impl Dns {
     /// Ends a read with its result or an old one, if any.
     pub(super) fn finish(&mut self, cx: &mut ServerContext<'_>, id: CallId, result: Option<&[u8]>, is_denied: bool) {
         let Some(mut read) = self.reads.remove(&id) else { return };
-        self.by_service.remove(&read.service);
+        self.by_lookup.remove(&read.lookup);
         self.timers.cancel(read.started_at + READ_LIMIT, id);
         self.answer_from(cx, &mut read, result);
         self.waiting -= read.waiting.len();
-        if result.is_some_and(|body| !Endpoints::is_empty_reply(body)) {
-            self.found.insert(&read.service);
+        let service = if let Lookup::Service(name) = &read.lookup { Some(name) } else { None };
+        if let Some(service) = service.filter(|_| result.is_some_and(|body| !Endpoints::is_empty_reply(body))) {
+            self.found.insert(service);
         }
         if is_denied {
             // The token has lost permissions, so nothing is known to work.
-            if self.found.contains(&read.service) {
+            if service.is_some_and(|service| self.found.contains(service)) {
                 self.found.clear();
             }
             self.denied_at = Some(cx.now);
@@ -240,7 +244,7 @@ impl Dns {
             }
             self.unconfirmed_at = Some(cx.now);
         }
-        let response = question.answer(zone(cx.settings), instances, cx.rng);
+        let response = question.answer(zone(cx.settings), instances, &from.hosts.followed, cx.rng);
         self.send(cx, *client, response, if from.known_leader { "current" } else { "old" });
         true
     }
@@ -273,8 +277,8 @@ impl Dns {
             Condition::degraded("dns_stale", "DNS questions get old answers or SERVFAIL", remedy)
         });
         let denied = recent(self.denied_at).map(|_| {
-            let remedy = "put a token with read-job in consul.namespace into dns.token_file, and reload";
-            Condition::degraded("dns_denied", "DNS may not read a service that it was asked for", remedy)
+            let remedy = "put a token with read-job in consul.namespace, and node:read for nodes, into dns.token_file, and reload";
+            Condition::degraded("dns_denied", "DNS may not read a service or node that it was asked for", remedy)
         });
         stale.into_iter().chain(denied).chain(self.new_token.fault())
     }

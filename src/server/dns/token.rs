@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::agent::token_trial::TokenTrial;
+use crate::api::dns::Lookup;
 use crate::base::health::Condition;
 use crate::base::id::CallId;
 use crate::base::time::Instant;
@@ -82,7 +83,7 @@ impl NewToken {
         test.is_urgent = false;
         test.service = found.0.get(test.refusals % found.0.len().max(1)).cloned();
         let query = if let Some(service) = &test.service {
-            super::query(cx.settings, token, service.clone())
+            super::query(cx.settings, token, Lookup::Service(service.clone()))
         } else {
             let body = GenericRequest { query: super::options(cx.settings, token) }.to_shared();
             super::own_call(cx.settings, "ACL.WhoAmI", body)

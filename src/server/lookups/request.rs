@@ -6,7 +6,7 @@ use std::time::Duration;
 use ring::digest::{SHA256, digest};
 
 use crate::server::tables::parked::Query;
-use crate::wire::body::catalog::CATALOG;
+use crate::wire::body::catalog::{CATALOG, view};
 use crate::wire::body::query::{CONSISTENT, QueryMeta, QueryOptions};
 use crate::wire::body::session::SEEN;
 use crate::wire::msgpack::{Decoder, Encoder, Msg};
@@ -51,8 +51,9 @@ impl Request {
         let body = replace_fields(&query.body, &TIMING_FIELDS, &[("AllowStale", true.to_bytes())])?;
         let mut options = QueryOptions::from_bytes(&body).ok()?;
         if query.method.name == CATALOG {
-            // The catalog has one namespace, and a refusal concerns only the service that was asked for.
-            options.namespace = ["/", text_at(&body, &["Name"]).unwrap_or_default()].concat();
+            // The catalog has one namespace, and a refusal concerns only the service or node that was asked for.
+            let kind = if text_at(&body, &["View"]) == Some(view::NODE_ENDPOINTS) { "//" } else { "/" };
+            options.namespace = [kind, text_at(&body, &["Name"]).unwrap_or_default()].concat();
         } else if options.namespace.is_empty() {
             options.namespace = "default".to_owned();
         }

@@ -249,6 +249,13 @@ impl Instance {
         (status, reason)
     }
 
+    /// Returns the host name that was given as the address, if it did not resolve. The address in `spec` is then only a
+    /// placeholder, which no client may get.
+    pub(crate) fn unresolved_host(&self) -> Option<&str> {
+        let extras = self.details.as_deref()?.extras.as_deref()?;
+        extras.is_unresolved.then_some(&*extras.host)
+    }
+
     /// Writes the instance as a [`ServiceRegistration`].
     pub(crate) fn encode_registration(&self, e: &mut Encoder) {
         e.map(ServiceRegistration::COUNT);
@@ -272,8 +279,7 @@ impl Instance {
         encode_texts(&[("JobID", ""), ("AllocID", "")], e);
         e.str("Tags");
         tags.encode(e);
-        let unresolved = self.details.as_ref().and_then(|it| it.extras.as_ref()).filter(|it| it.is_unresolved);
-        encode_texts(&[("Address", unresolved.map_or(&**address, |extras| &extras.host))], e);
+        encode_texts(&[("Address", self.unresolved_host().unwrap_or(address))], e);
         for (key, number) in
             [("Port", u64::from(*port)), ("CreateIndex", self.create_index), ("ModifyIndex", self.modify_index)]
         {

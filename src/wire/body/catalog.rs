@@ -1,6 +1,7 @@
 //! The request and the replies of Holdfast.Catalog, which serves Consul's reads of services and DNS.
 
-use std::net::{IpAddr, SocketAddr};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::wire::msgpack::{Bytes, Decoder, Msg, Result, SparseMap, shared};
@@ -9,17 +10,36 @@ use crate::wire_structs;
 use super::query::{QueryMeta, QueryOptions};
 
 pub(crate) const CATALOG: &str = "Holdfast.Catalog";
+/// The name and the ID of the service as which the servers appear.
+pub(crate) const SERVERS_SERVICE: &str = "consul";
 
-/// The values of [`CatalogRequest::view`]. All but the last are Consul's paths, and reply with [`CatalogResponse`].
+/// The values of [`CatalogRequest::view`]. Those that are Consul's paths reply with [`CatalogResponse`].
 pub(crate) mod view {
     pub(crate) const SERVICES: &str = "catalog/services";
     pub(crate) const SERVICE: &str = "catalog/service";
     pub(crate) const NODES: &str = "catalog/nodes";
+    pub(crate) const NODE: &str = "catalog/node";
+    pub(crate) const NODE_SERVICES: &str = "catalog/node-services";
+    pub(crate) const SERVICE_CHECKS: &str = "health/checks";
+    pub(crate) const MEMBERS: &str = "agent/members";
     pub(crate) const SERVICE_HEALTH: &str = "health/service";
     pub(crate) const NODE_HEALTH: &str = "health/node";
     pub(crate) const CHECKS: &str = "health/state";
     /// The instances of a service that DNS answers with, as [`Endpoints`](super::Endpoints).
     pub(crate) const ENDPOINTS: &str = "endpoints";
+    /// The address of a node, in the same form.
+    pub(crate) const NODE_ENDPOINTS: &str = "node-endpoints";
+
+    /// The name for which [`MEMBERS`] has only the servers.
+    pub(crate) const WAN: &str = "wan";
+    /// The end of the view in a request that has `NodeMeta`. It makes an older server refuse the request, instead of
+    /// ignoring that field.
+    pub(crate) const BY_NODE_META: &str = "?node-meta";
+
+    /// Returns a view without [`BY_NODE_META`].
+    pub(crate) fn base(view: &str) -> &str {
+        view.strip_suffix(BY_NODE_META).unwrap_or(view)
+    }
 }
 
 wire_structs! {
@@ -35,6 +55,8 @@ wire_structs! {
         passing: bool = "Passing",
         /// The name by which the reply calls the region.
         datacenter: String = "Datacenter",
+        /// The metadata that a node must have. See [`view::BY_NODE_META`].
+        node_meta: BTreeMap<String, String> = "NodeMeta",
         ..query: QueryOptions,
     }
 
@@ -44,12 +66,35 @@ wire_structs! {
         json: Bytes = "JSON",
         ..meta: QueryMeta,
     }
+
+    /// The part of a reply for DNS that concerns host names.
+    pub struct Hosts {
+        instances: Vec<HostEndpoint> = "i",
+        /// The meanings of the host names that are in the zone, as far as the caller may read them.
+        followed: Vec<FollowedHost> = "f",
+    }
+
+    /// An instance that has no address. Its host name is in lower case and has no final dot.
+    pub struct HostEndpoint {
+        host: String = "h",
+        port: u16 = "p",
+        weight: u16 = "w",
+        tags: Vec<Arc<str>> = "t",
+        is_unconfirmed: bool = "u",
+    }
+
+    /// A host name in the zone with its addresses, or else with the next host name, if there is one.
+    pub struct FollowedHost {
+        host: String = "h",
+        addresses: Vec<String> = "a",
+        alias: String = "c",
+    }
 }
 
 impl CatalogRequest {
     /// Encodes the fields that are set.
     pub(crate) fn to_sparse(&self) -> Arc<[u8]> {
-        let CatalogRequest { view, name, tags, passing, datacenter, query } = self;
+        let CatalogRequest { view, name, tags, passing, datacenter, node_meta, query } = self;
         shared(|e| {
             SparseMap::write(e, |map| {
                 map.text("View", view).text("Name", name).flag("Passing", *passing).text("Datacenter", datacenter);
@@ -59,20 +104,42 @@ impl CatalogRequest {
                 if !tags.is_empty() {
                     tags.encode(map.field("Tags"));
                 }
+                if !node_meta.is_empty() {
+                    node_meta.encode(map.field("NodeMeta"));
+                }
             });
         })
     }
 }
 
+/// The place at which an instance is reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Target<'a> {
+    Address(IpAddr),
+    Host(&'a str),
+}
+
+/// An instance as DNS answers with it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Endpoint<'a> {
+    pub(crate) target: Target<'a>,
+    pub(crate) port: u16,
+    pub(crate) weight: u16,
+}
+
 /// The reply of [`view::ENDPOINTS`]: query metadata, and in `Endpoints` the address, port and tags of each instance in
 /// one flat list. `Unconfirmed`, if present, is the number of unconfirmed instances at the end of that list.
 /// An older agent answers with them beside the live ones, so the list has only those that some question needs.
+///
+/// `Weights` has a weight for each instance of that list, unless all are 1. The instances without an address are in
+/// [`Hosts`], which an older agent skips, and which is the first field if it is present.
 #[derive(Default)]
 pub(crate) struct Endpoints<'a> {
-    /// The live instances with their encoded tags, sorted.
-    live: Vec<(SocketAddr, &'a [u8])>,
+    /// The live instances that have an address, with their encoded tags, sorted.
+    live: Vec<(Endpoint<'a>, &'a [u8])>,
     /// The unconfirmed instances in the same form.
-    unconfirmed: Vec<(SocketAddr, &'a [u8])>,
+    unconfirmed: Vec<(Endpoint<'a>, &'a [u8])>,
+    pub(crate) hosts: Hosts,
     /// False if a relay has replaced the leader's reply.
     pub(crate) known_leader: bool,
     /// Size of the reply.
@@ -82,6 +149,8 @@ pub(crate) struct Endpoints<'a> {
 impl<'a> Endpoints<'a> {
     pub(crate) const FIELD: &'static str = "Endpoints";
     pub(crate) const UNCONFIRMED_FIELD: &'static str = "Unconfirmed";
+    pub(crate) const WEIGHTS_FIELD: &'static str = "Weights";
+    pub(crate) const HOSTS_FIELD: &'static str = "Hosts";
     /// Number of values for each instance.
     pub(crate) const VALUES: usize = 3;
 
@@ -93,20 +162,24 @@ impl<'a> Endpoints<'a> {
 
     pub(crate) fn parse(body: &'a [u8]) -> Result<Endpoints<'a>> {
         let (mut d, mut found) = (Decoder::new(body), Endpoints { bytes: body.len(), ..Endpoints::default() });
-        let mut unconfirmed = 0;
+        let (mut unconfirmed, mut weights) = (0, Vec::<u16>::new());
         for _ in 0..d.map()?.unwrap_or(0) {
             match d.str()? {
                 Endpoints::FIELD => {
                     for _ in 0..d.array()?.unwrap_or(0) / Endpoints::VALUES {
                         let address: IpAddr = d.str()?.parse().map_err(|_| d.error("not an IP address"))?;
-                        found.live.push(((address, u16::decode(&mut d)?).into(), d.raw()?));
+                        let (target, port) = (Target::Address(address), u16::decode(&mut d)?);
+                        found.live.push((Endpoint { target, port, weight: 1 }, d.raw()?));
                     }
                 }
                 Endpoints::UNCONFIRMED_FIELD => unconfirmed = usize::try_from(d.u64()?).unwrap_or(usize::MAX),
+                Endpoints::WEIGHTS_FIELD => weights = Msg::decode(&mut d)?,
+                Endpoints::HOSTS_FIELD => found.hosts = Msg::decode(&mut d)?,
                 "KnownLeader" => found.known_leader = d.bool()?,
                 _ => d.skip()?,
             }
         }
+        found.live.iter_mut().zip(weights).for_each(|((endpoint, _), weight)| endpoint.weight = weight);
         found.unconfirmed = found.live.split_off(found.live.len().saturating_sub(unconfirmed));
         found.live.sort_unstable();
         found.unconfirmed.sort_unstable();
@@ -115,16 +188,26 @@ impl<'a> Endpoints<'a> {
 
     /// Returns the instances that have a tag in any letter case, or all for `None`, in order. They are the unconfirmed
     /// ones if no live one qualifies.
-    pub(crate) fn with_tag(&self, tag: Option<&[u8]>) -> Vec<SocketAddr> {
+    pub(crate) fn with_tag(&self, tag: Option<&[u8]>) -> Vec<Endpoint<'_>> {
         let has = |tags: &[u8], wanted: &[u8]| {
             let mut d = Decoder::new(tags);
             (0..d.array().ok().flatten().unwrap_or(0))
                 .any(|_| d.bytes().is_ok_and(|it| it.eq_ignore_ascii_case(wanted)))
         };
-        let select = |from: &[(SocketAddr, &[u8])]| -> Vec<SocketAddr> {
-            from.iter().filter(|(_, tags)| tag.is_none_or(|tag| has(tags, tag))).map(|(at, _)| *at).collect()
+        let select = |is_unconfirmed: bool| {
+            let from = if is_unconfirmed { &self.unconfirmed } else { &self.live };
+            let tagged = from.iter().filter(|(_, tags)| tag.is_none_or(|tag| has(tags, tag)));
+            let mut found: Vec<Endpoint<'_>> = tagged.map(|(endpoint, _)| *endpoint).collect();
+            let with_address = found.len();
+            for one in self.hosts.instances.iter().filter(|one| one.is_unconfirmed == is_unconfirmed) {
+                if tag.is_none_or(|tag| one.tags.iter().any(|own| own.as_bytes().eq_ignore_ascii_case(tag))) {
+                    found.push(Endpoint { target: Target::Host(&one.host), port: one.port, weight: one.weight });
+                }
+            }
+            found[with_address..].sort_unstable();
+            found
         };
-        let live = select(&self.live);
-        if live.is_empty() { select(&self.unconfirmed) } else { live }
+        let live = select(false);
+        if live.is_empty() { select(true) } else { live }
     }
 }

@@ -1,11 +1,13 @@
-//! Consul's routes for services: the catalog and health, which the servers answer.
+//! Consul's routes for services: the catalog, health and the members, which the servers answer.
+
+use std::collections::BTreeMap;
 
 use crate::api::http::Plan;
 use crate::api::http::query::parse_bool;
 use crate::api::http::reply::{Refusal, json_reply, refusal};
 use crate::api::http::routes::PlanResult;
 use crate::wire::body::catalog::{CATALOG, CatalogRequest, view};
-use crate::wire::body::query::QueryOptions;
+use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::msgpack::Raw;
 
 use super::{ConsulRendering, ConsulRequest};
@@ -14,29 +16,63 @@ impl ConsulRequest<'_> {
     /// Plans a request under `catalog` or `health`.
     pub(super) fn catalog(&self, group: &str, rest: &str) -> PlanResult {
         let (kind, name) = rest.split_once('/').unwrap_or((rest, ""));
-        let datacenter = self.info.agent.datacenter.clone();
+        let datacenter = &self.info.agent.datacenter;
+        let missing = |what: &str| Err(refusal(400, &format!("Missing {what}")));
         let view = match (group, kind, name) {
             ("catalog", "datacenters", "") => return self.constant(serde_json::json!([datacenter]).to_string()),
             ("catalog", "services", "") => view::SERVICES,
             ("catalog", "nodes", "") => view::NODES,
-            (_, "service", "") | ("health", "node", "") => return Err(refusal(400, &format!("Missing {kind} name"))),
+            (_, "service", "") | ("health", "checks", "") => return missing("service name"),
+            (_, "node", "") | ("catalog", "node-services", "") => return missing("node name"),
+            ("health", "state", "") => return missing("check state"),
             ("catalog", "service", _) => view::SERVICE,
+            ("catalog", "node", _) => view::NODE,
+            ("catalog", "node-services", _) => view::NODE_SERVICES,
             ("health", "service", _) => view::SERVICE_HEALTH,
+            ("health", "checks", _) => view::SERVICE_CHECKS,
             ("health", "node", _) => view::NODE_HEALTH,
-            ("health", "state", "any" | "passing" | "warning" | "critical") => view::CHECKS,
+            ("health", "state", _) => view::CHECKS,
             _ => return Err(self.not_served()),
         };
         self.only("GET")?;
-        if let Some(name) = ["node-meta", "peer"].into_iter().find(|it| self.query.all(it).any(|it| !it.is_empty())) {
-            return Err(refusal(400, &format!("{name} is not served: select instances with tag or filter")));
+        self.view(view, name, self.read()?)
+    }
+
+    /// Plans `agent/members`, which does not block.
+    pub(super) fn members(&self) -> PlanResult {
+        self.only("GET")?;
+        if self.query.all("segment").any(|segment| !["", "_all"].contains(&segment)) {
+            return Err(refusal(400, "network segments are not served: remove segment"));
         }
+        let name = if self.switch("wan")? { view::WAN } else { "" };
+        self.view(view::MEMBERS, name, QueryOptions { min_query_index: 0, ..self.read()? })
+    }
+
+    /// Plans `operator/raft/configuration`.
+    pub(super) fn raft_configuration(&self) -> PlanResult {
+        self.only("GET")?;
+        let kind = ConsulRendering::Raft { region_bytes: u8::try_from(self.info.region.len()).unwrap_or(0) };
+        self.call("Operator.RaftGetConfiguration", &GenericRequest { query: self.read()? }, kind)
+    }
+
+    /// Plans a read of the catalog. `tag`, `passing` and `node-meta` apply to the views in which Consul 1.7.3 has them.
+    fn view(&self, view: &str, name: &str, query: QueryOptions) -> PlanResult {
+        let values = |name| self.query.all(name).filter(|value| !value.is_empty());
+        if let Some(name) = ["peer", "sameness-group"].into_iter().find(|name| values(name).next().is_some()) {
+            return Err(refusal(400, &format!("other clusters are not served: remove {name}")));
+        }
+        let takes_tags = matches!(view, view::SERVICE | view::SERVICE_HEALTH);
+        let takes_meta = !matches!(view, view::NODE | view::NODE_SERVICES | view::NODE_HEALTH | view::MEMBERS);
+        let pairs = values("node-meta").filter(|_| takes_meta).map(|pair| pair.split_once(':').unwrap_or((pair, "")));
+        let node_meta: BTreeMap<_, _> = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
         let arguments = CatalogRequest {
-            view: view.to_owned(),
+            view: [view, if node_meta.is_empty() { "" } else { view::BY_NODE_META }].concat(),
             name: name.to_owned(),
-            tags: self.query.all("tag").filter(|tag| !tag.is_empty()).map(str::to_owned).collect(),
+            tags: values("tag").filter(|_| takes_tags).map(str::to_owned).collect(),
             passing: view == view::SERVICE_HEALTH && self.switch("passing")?,
-            datacenter,
-            query: QueryOptions { filter: self.query.text("filter"), ..self.read()? },
+            datacenter: self.info.agent.datacenter.clone(),
+            node_meta,
+            query: QueryOptions { filter: self.query.text("filter"), ..query },
         };
         self.call(CATALOG, &Raw(arguments.to_sparse()), ConsulRendering::Catalog)
     }

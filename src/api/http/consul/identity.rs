@@ -4,17 +4,16 @@ use std::net::IpAddr;
 
 use serde_json::json;
 
+use crate::api::ServerStatus;
 use crate::api::answer::nanos;
 use crate::api::http::Plan;
 use crate::api::http::reply::json_reply;
 use crate::api::http::routes::PlanResult;
 use crate::api::kv::session::MIN_TTL;
 use crate::api::outcome::Redacted;
+use crate::api::service::catalog::member::{CONSUL_REVISION, CONSUL_VERSION, Member};
 
 use super::ConsulRequest;
-
-/// Serf's number for a member that is alive.
-const ALIVE: u8 = 1;
 
 /// The process that a Consul listener belongs to.
 #[derive(Clone, Debug, Default)]
@@ -25,6 +24,10 @@ pub(crate) struct ConsulAgent {
     pub(crate) datacenter: String,
     /// The address or host name at which other machines reach this one.
     pub(crate) host: String,
+    /// The server's ID; `None` for a relay.
+    pub(crate) server_id: Option<String>,
+    /// The advertised `host:port` of a server's RPC, or of a relay's HTTP API.
+    pub(crate) advertised: String,
     /// `consul.max_value_size`, which also limits the body of a transaction.
     pub(crate) max_value_bytes: usize,
     /// The relay's own node, if it has one.
@@ -52,14 +55,28 @@ impl ConsulAgent {
 impl ConsulRequest<'_> {
     /// Answers `agent/self`, which needs no token. `consul lock` reads the name, Patroni the least TTL, and Vault
     /// without `api_addr` the address.
+    ///
+    /// Nomad places a sidecar or a gateway only where `GRPCPort` is above 0.
     pub(super) fn agent_self(&self) -> PlanResult {
         self.only("GET")?;
         let (agent, name) = (&self.info.agent, self.info.agent.node_name());
         let address = agent.node.as_ref().and_then(|node| node.address);
         let address = address.map_or_else(|| agent.host.clone(), |address| address.to_string());
+        let id = agent.node.as_ref().map(|node| &node.id).or(agent.server_id.as_ref()).map_or("", String::as_str);
+        let port = agent.advertised.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(0);
+        let (datacenter, is_server) = (&*agent.datacenter, agent.server_id.is_some());
+        let member = Member { id, name, address: &address, port, datacenter, is_server, status: ServerStatus::Alive };
         let json = json!({
-            "Config": { "NodeName": name, "Datacenter": agent.datacenter, "SessionTTLMin": nanos(MIN_TTL) },
-            "Member": { "Name": name, "Addr": address, "Status": ALIVE, "Tags": { "dc": agent.datacenter } },
+            "Config": {
+                "NodeName": name, "NodeID": id, "Datacenter": datacenter, "Server": is_server,
+                "Version": CONSUL_VERSION, "Revision": CONSUL_REVISION, "SessionTTLMin": nanos(MIN_TTL),
+            },
+            "DebugConfig": { "ConnectEnabled": false, "GRPCPort": -1 },
+            "Member": member.to_json(),
+            "Stats": {
+                "build": { "version": CONSUL_VERSION, "revision": CONSUL_REVISION, "prerelease": "" },
+                "consul": { "server": is_server.to_string() },
+            },
         });
         Ok(Plan::Reply(json_reply(200, json.to_string(), self.query.has("pretty"))))
     }

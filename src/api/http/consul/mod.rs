@@ -60,11 +60,16 @@ pub(super) fn plan(request: &HttpRequest, info: &HttpInfo, reads_body: bool) -> 
         ("session", rest) => ask.checked()?.session(rest),
         ("txn", "") => ask.checked()?.txn(),
         ("agent", "self") => ask.agent_self(),
+        ("agent", "members") => ask.checked()?.members(),
+        ("operator", "raft/configuration") => ask.checked()?.raft_configuration(),
         ("agent", rest) => ask.checked()?.agent(rest),
         ("catalog", "register") => ask.checked()?.catalog_register(),
         ("catalog", "deregister") => ask.checked()?.catalog_deregister(),
         ("catalog" | "health", rest) => ask.checked()?.catalog(group, rest),
-        ("status", "leader" | "peers") => super::planned(request, info, false, reads_body),
+        ("status", "leader" | "peers") => {
+            ask.check_datacenter()?;
+            super::planned(request, info, false, reads_body)
+        }
         _ => Err(ask.not_served()),
     }
 }
@@ -91,11 +96,15 @@ impl<'a> ConsulRequest<'a> {
         {
             return Err(refusal(400, "Consul's namespaces and partitions are not served: remove ns and partition"));
         }
+        self.check_datacenter().map(|()| self)
+    }
+
+    fn check_datacenter(&self) -> Result<(), Refusal> {
         let (own, region) = (self.info.agent.datacenter.as_str(), &*self.info.region);
         if self.query.all("dc").any(|dc| !dc.is_empty() && dc != own && dc != region) {
             return Err(refusal(500, "No path to datacenter"));
         }
-        Ok(self)
+        Ok(())
     }
 
     fn not_served(&self) -> Refusal {
@@ -104,7 +113,8 @@ impl<'a> ConsulRequest<'a> {
         }
         let HttpRequest { method, path, .. } = self.request;
         let served = "holdfast-consul(7) and holdfast-discovery(7) list the routes of this port";
-        refusal(501, &format!("not served by holdfast: {method} {path}; {served}"))
+        let feature = paths::feature_of(path).map(|feature| format!(" ({feature})")).unwrap_or_default();
+        refusal(501, &format!("not served by holdfast: {method} {path}{feature}; {served}"))
     }
 
     fn only(&self, method: &str) -> Result<(), Refusal> {

@@ -44,6 +44,25 @@ pub(super) fn redirect_route(request: &HttpRequest) -> Option<HttpReply> {
     Some(moved(with_query(path, &request.query)))
 }
 
+/// Names the feature of Consul to which a path that is not served belongs.
+pub(super) fn feature_of(path: &str) -> Option<&'static str> {
+    let mut words = path.strip_prefix("/v1/")?.split('/');
+    Some(match (words.next()?, words.next().unwrap_or_default()) {
+        ("connect" | "config" | "discovery-chain", _)
+        | ("agent" | "catalog" | "health", "connect" | "ingress" | "gateway-services") => "the service mesh",
+        ("query", _) => "prepared queries",
+        ("event", _) => "events and exec",
+        ("acl", _) | ("agent", "token") => "Consul's ACLs: use holdfast acl",
+        ("snapshot", _) => "Consul's snapshots: use holdfast operator snapshot",
+        ("agent", "force-leave") => "force-leave",
+        ("agent", "join" | "leave") | ("operator", "keyring") => "gossip",
+        ("coordinate", _) => "network coordinates",
+        ("peering" | "peerings" | "exported-services", _) | ("operator", "area") => "other datacenters and clusters",
+        ("namespace" | "namespaces" | "partition" | "partitions", _) => "Consul's namespaces and partitions",
+        _ => return None,
+    })
+}
+
 /// Refuses one of Consul's paths at the ordinary HTTP port. Clients would take a 404 for a missing key.
 pub(in crate::api::http) fn at_wrong_port(path: &str) -> Option<HttpReply> {
     let mut words = path.strip_prefix("/v1/")?.split('/');

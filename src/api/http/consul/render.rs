@@ -1,5 +1,7 @@
 //! Renders the replies and errors of the `Holdfast.KV*` methods as Consul's responses.
 
+use serde_json::json;
+
 use crate::api::http::render::read_fields;
 use crate::api::http::reply::{coded, empty_reply, json_bytes_reply, json_reply, text_reply};
 use crate::wire::body::catalog::CatalogResponse;
@@ -7,6 +9,7 @@ use crate::wire::body::kv::{
     KvEntry, KvReadResponse, KvSessionCreateResponse, KvSessionStub, KvSessionsResponse, KvTxnError, KvTxnReadResponse,
     KvWriteResponse,
 };
+use crate::wire::body::operator::{RaftConfigurationResponse, RaftServer};
 use crate::wire::body::query::QueryMeta;
 use crate::wire::class::{
     Class, ErrorCode, ErrorKind, OUTCOME_UNKNOWN, unknown_method, without_hops, without_prefixes,
@@ -52,6 +55,11 @@ pub enum ConsulRendering {
     AgentHealth {
         /// Whether the body is only the word for that status.
         is_text: bool,
+    },
+    /// The members of Raft.
+    Raft {
+        /// The length of the region's name, which the reply appends to that of each server.
+        region_bytes: u8,
     },
 }
 
@@ -114,8 +122,24 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
         ConsulRendering::AgentHealth { is_text } => {
             super::agent::health_reply(CatalogResponse::from_bytes(body)?.json.0, is_text, pretty)
         }
+        ConsulRendering::Raft { region_bytes } => json(200, raft(&Msg::from_bytes(body)?, region_bytes.into())),
         ConsulRendering::True => json(200, "true".to_owned()),
     })
+}
+
+fn raft(response: &RaftConfigurationResponse, region_bytes: usize) -> String {
+    let row = |server: &RaftServer| {
+        let name = server.node.get(..server.node.len().saturating_sub(region_bytes));
+        json!({
+            "ID": server.id,
+            "Node": name.and_then(|name| name.strip_suffix('.')).unwrap_or(&server.node),
+            "Address": server.address,
+            "Leader": server.leader,
+            "Voter": server.voter,
+            "ProtocolVersion": server.raft_protocol,
+        })
+    };
+    json!({ "Servers": response.servers.iter().map(row).collect::<Vec<_>>(), "Index": response.index }).to_string()
 }
 
 /// Renders the entries or names of a list one by one, because decoding them all would take several times their size.

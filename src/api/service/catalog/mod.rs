@@ -1,5 +1,9 @@
 //! Handlers of Consul's view of the services in `consul.namespace`. Names and tags match in any letter case.
 
+mod changes;
+mod endpoints;
+mod machines;
+pub(in crate::api) mod member;
 mod rows;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,21 +19,18 @@ use crate::api::{Ctx, Request};
 use crate::base::service::{CheckStatus, SERVICES_PER_NODE_MAX, check_tags};
 use crate::state::State;
 use crate::state::acl::rules::Acl;
-use crate::state::node::{Node, NodeStatus};
-use crate::state::service::{Instance, Scope, Service, service_key};
-use crate::state::watch::WatchKey;
-use crate::wire::body::catalog::{CatalogRequest, Endpoints, view};
+use crate::state::service::{Instance, Service, service_key};
+use crate::wire::body::catalog::{CatalogRequest, SERVERS_SERVICE, view};
 use crate::wire::body::query::QueryMeta;
 use crate::wire::body::registration::{AgentServiceRequest, ServiceRights};
-use crate::wire::entry::check::CheckRecord;
-use crate::wire::entry::liveness::Contact;
 use crate::wire::json::buffer::JsonBuffer;
-use crate::wire::msgpack::{Encoder, Fields, Msg, shared};
+use crate::wire::msgpack::{Encoder, Fields, shared};
 
+use self::machines::{Machine, has_agent};
 pub(crate) use self::rows::filter_object;
 pub(super) use self::rows::push_tags;
-use self::rows::{Row, push_joined};
-use super::checks::{CheckRow, consul_rows, node_rows};
+use self::rows::{Provider, Row, Writer, push_joined};
+use super::checks::consul_rows;
 use super::fallback::Fallback;
 use super::freshness::dated;
 
@@ -67,51 +68,44 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let mut args: CatalogRequest = arguments(request)?;
     args.name.make_ascii_lowercase();
     let (access, namespace) = (access(&args.query.auth_token, state, ctx)?, ctx.server.consul_namespace.as_str());
-    access.require(args.view != view::ENDPOINTS || access.acl.reads_service(namespace, &args.name))?;
+    let view = view::base(&args.view);
+    access.require(view != view::ENDPOINTS || access.acl.reads_service(namespace, &args.name))?;
+    access.require(view != view::NODE_ENDPOINTS || access.acl.node_read())?;
     check_tags(&args.tags).map_err(|why| coded(400, why))?;
     if args.datacenter.len() > DATACENTER_BYTES_MAX {
         return Err(coded(400, format_args!("the datacenter's name has over {DATACENTER_BYTES_MAX} bytes")));
     }
-    let granted = access.changed_at(state);
-    let catalog = Catalog { filter: page::filter(&args.query)?, args: &args, state, ctx, access, namespace };
-    let is_of_nodes = matches!(&*args.view, view::NODES | view::NODE_HEALTH);
-    let other_index = if is_of_nodes { state.nodes_index().max(granted) } else { granted };
-    let has_changed = |seen| other_index > seen || catalog.scopes().iter().any(|it| state.services_changed(it, seen));
-    let keys = || match &*args.view {
-        view::SERVICES => vec![Scope::all(namespace, "").watch_key()],
-        _ => catalog.scopes().iter().map(Scope::watch_key).chain(is_of_nodes.then(WatchKey::nodes)).collect(),
-    };
-    let index = state.services_index().max(other_index);
+    let is_full = !matches!(view, view::SERVICE | view::SERVICE_HEALTH);
+    let writer = Writer { state, datacenter: &args.datacenter, reads_nodes: access.acl.node_read(), is_full };
+    let filter = page::filter(&args.query)?;
+    let catalog = Catalog { args: &args, view, state, ctx, access, namespace, filter, writer };
+    let watched = catalog.watched();
+    let changes = (catalog.index(&watched), |seen| catalog.has_changed(&watched, seen));
     let answer = |meta| catalog.answer(&dated(meta, request, ctx)?);
-    blocking_on_part(request, ctx, &args.query, (index, has_changed), keys, answer)
+    blocking_on_part(request, ctx, &args.query, changes, || catalog.keys(&watched), answer)
 }
 
 /// A query whose name is in lower case.
 struct Catalog<'a> {
     args: &'a CatalogRequest,
+    /// One of [`view`].
+    view: &'a str,
     state: &'a State,
     ctx: &'a Ctx,
     access: Authorization,
     namespace: &'a str,
     filter: Option<Filter>,
+    writer: Writer<'a>,
 }
 
 impl<'a> Catalog<'a> {
-    /// Returns the scopes whose changes end a wait.
-    fn scopes(&self) -> Vec<Scope> {
-        let (namespace, name) = (self.namespace, &self.args.name);
-        match &*self.args.view {
-            view::SERVICES if self.filter.is_none() => vec![Scope::names(namespace)],
-            view::SERVICES | view::CHECKS => vec![Scope::all(namespace, "")],
-            view::NODES => Vec::new(),
-            view::NODE_HEALTH => self.named_nodes().map(|node| Scope::node(&node.id)).collect(),
-            _ if self.args.passing => vec![Scope::listed(namespace, name), Scope::capitalized(namespace, name)],
-            _ => vec![Scope::all(namespace, name), Scope::capitalized(namespace, name)],
-        }
-    }
-
     fn is_visible(&self, namespace: &str, service: &str) -> bool {
         namespace == self.namespace && self.access.acl.reads_service(namespace, service)
+    }
+
+    /// Returns whether the machine has the query's `node-meta`. A caller that may not read nodes finds none by it.
+    fn is_selected(&self, machine: impl FnOnce() -> Machine<'a>) -> bool {
+        self.args.node_meta.is_empty() || (self.writer.reads_nodes && machine().has_meta(&self.args.node_meta))
     }
 
     fn services(&self) -> impl Iterator<Item = &'a Service> {
@@ -119,11 +113,16 @@ impl<'a> Catalog<'a> {
         all.take_while(|it| *it.namespace == *self.namespace).filter(|it| self.is_visible(&it.namespace, &it.name))
     }
 
-    fn named_services(&self) -> impl Iterator<Item = &'a Service> {
-        self.state.services_named(&self.args.name).filter(|it| self.is_visible(&it.namespace, &it.name))
+    fn services_named(&self, name: &str) -> impl Iterator<Item = &'a Service> {
+        self.state.services_named(name).filter(|it| self.is_visible(&it.namespace, &it.name))
     }
 
-    fn named_instances(&self) -> impl Iterator<Item = &'a Instance> {
+    fn named_services(&self) -> impl Iterator<Item = &'a Service> {
+        self.services_named(&self.args.name)
+    }
+
+    /// Returns the instances that the query selects, apart from its `node-meta` and its filter.
+    fn tagged_instances(&self) -> impl Iterator<Item = &'a Instance> {
         self.named_services().flat_map(|service| self.state.instances_of(service)).filter(|instance| {
             let has = |wanted: &String| instance.spec.tags.iter().any(|tag| tag.eq_ignore_ascii_case(wanted));
             let passes = || instance.may_be_returned() && instance.worst_check() == CheckStatus::Passing;
@@ -131,47 +130,91 @@ impl<'a> Catalog<'a> {
         })
     }
 
-    fn nodes(&self) -> impl Iterator<Item = &'a Node> {
-        self.state.nodes_from("").map(Arc::as_ref).take_while(|_| self.access.acl.node_read())
+    fn named_instances(&self) -> impl Iterator<Item = &'a Instance> {
+        self.tagged_instances().filter(|it| self.is_selected(|| Machine::of(it, self.state)))
     }
 
-    fn named_nodes(&self) -> impl Iterator<Item = &'a Node> {
-        self.nodes().filter(|node| node.name.eq_ignore_ascii_case(&self.args.name))
+    /// Returns the servers, if the caller may see them as a service.
+    fn servers(&self) -> Vec<Machine<'a>> {
+        let is_visible = self.is_visible(self.namespace, SERVERS_SERVICE);
+        if is_visible { Machine::servers(self.state, self.ctx) } else { Vec::new() }
     }
 
-    fn checks_on(&self, node: &'a Node) -> impl Iterator<Item = Row<'a>> {
-        let is_heard = self.state.agent(&node.id).is_none_or(|agent| agent.contact == Contact::Heard);
-        let instances = self.state.instances_on(&node.id).map(Arc::as_ref);
-        let visible = instances.filter(|it| self.is_visible(&it.spec.name.namespace, &it.spec.name.service));
-        let (status, output) = match is_heard && node.status == NodeStatus::Ready {
-            true => (Some(CheckStatus::Passing), "Agent alive and reachable"),
-            false => (Some(CheckStatus::Critical), "Agent not live or unreachable"),
+    fn names_servers(&self) -> bool {
+        self.args.name == SERVERS_SERVICE && self.args.tags.is_empty()
+    }
+
+    fn named_servers(&self) -> Vec<Machine<'a>> {
+        if self.names_servers() { self.servers() } else { Vec::new() }
+    }
+
+    /// Like [`Catalog::named_instances`], for the servers.
+    fn selected_servers(&self) -> impl Iterator<Item = Provider<'a>> {
+        let passes = |it: &Machine<'a>| {
+            it.server_checks(self.state).all(|check| check.record.status == Some(CheckStatus::Passing))
         };
-        let record = CheckRecord { id: "serfHealth", name: "Serf Health Status", status, output, ..Default::default() };
-        let liveness = CheckRow { node: &node.name, owner: None, record, index: Some(node.modify_index) };
-        let report = self.state.node_report(&node.id).into_iter();
-        let own = report.flat_map(|report| node_rows(&node.name, &report.checks, node.modify_index));
-        let of_instances = visible.flat_map(|it| consul_rows(it, self.state.stands_in(it)));
-        [liveness].into_iter().chain(own).chain(of_instances).map(Row::Check)
+        let is_wanted = move |it: &Machine<'a>| (!self.args.passing || passes(it)) && self.is_selected(|| *it);
+        self.named_servers().into_iter().filter(is_wanted).map(Provider::Server)
     }
 
-    fn passes(&self, row: Row<'_>) -> Result<bool, HandlerError> {
-        page::passes(self.filter.as_ref(), || row.to_msgpack(&self.args.datacenter))
+    fn machines(&self) -> impl Iterator<Item = Machine<'a>> {
+        let all = self.writer.reads_nodes.then(|| Machine::all(self.state, self.ctx));
+        all.into_iter().flatten().filter(|it| self.is_selected(|| *it))
+    }
+
+    fn named_machines(&self) -> impl Iterator<Item = Machine<'a>> {
+        self.machines().filter(|it| it.name().eq_ignore_ascii_case(&self.args.name))
+    }
+
+    fn machine_named(&self, name: &str) -> Option<Machine<'a>> {
+        self.machines().filter(|it| it.name().eq_ignore_ascii_case(name)).max_by_key(|it| it.rank(self.state))
+    }
+
+    fn instances_on(&self, machine: Machine<'a>) -> impl Iterator<Item = &'a Instance> {
+        let all = machine.node.into_iter().flat_map(|node| self.state.instances_on(&node.id)).map(Arc::as_ref);
+        all.filter(|it| self.is_visible(&it.spec.name.namespace, &it.spec.name.service))
+    }
+
+    fn checks_of(&self, instance: &'a Instance) -> impl Iterator<Item = Row<'a>> {
+        consul_rows(instance, self.state.stands_in(instance), self.writer.reads_nodes).map(Row::Check)
+    }
+
+    fn passes(&self, row: Row<'a>) -> Result<bool, HandlerError> {
+        page::passes_as_consul(self.filter.as_ref(), || self.writer.to_msgpack(row))
     }
 
     fn answer(&self, meta: &QueryMeta) -> HandlerResult {
-        match &*self.args.view {
+        let of_machine = |machine: Machine<'a>| machine.checks(self.state).map(Row::Check);
+        match self.view {
             view::ENDPOINTS => self.endpoints(meta),
+            view::NODE_ENDPOINTS => self.node_endpoints(meta),
             view::SERVICES => self.names(meta),
-            view::SERVICE => self.list(self.named_instances().map(Row::Service), meta),
+            view::SERVICE => {
+                let providers = self.named_instances().map(Provider::Instance).chain(self.selected_servers());
+                self.list(providers.map(Row::Service), meta)
+            }
             view::SERVICE_HEALTH => self.health(meta),
-            view::NODES => self.list(self.nodes().map(Row::Node), meta),
-            view::NODE_HEALTH => self.list(self.named_nodes().flat_map(|node| self.checks_on(node)), meta),
+            view::SERVICE_CHECKS => self.list(self.named_instances().flat_map(|it| self.checks_of(it)), meta),
+            view::NODES => self.list(self.machines().map(Row::Node), meta),
+            view::NODE | view::NODE_SERVICES => self.node(meta),
+            view::NODE_HEALTH => {
+                let of_instances = |machine| self.instances_on(machine).flat_map(|it| self.checks_of(it));
+                self.list(self.named_machines().flat_map(|it| of_machine(it).chain(of_instances(it))), meta)
+            }
             view::CHECKS => {
                 let all = self.services().flat_map(|service| self.state.instances_of(service));
-                let checks = all.flat_map(|it| consul_rows(it, self.state.stands_in(it)));
-                let wanted = checks.filter(|check| ["any", check.status()].contains(&&*self.args.name));
-                self.list(wanted.map(Row::Check), meta)
+                let selected = all.filter(|it| self.is_selected(|| Machine::of(it, self.state)));
+                let checks = self.machines().flat_map(of_machine).chain(selected.flat_map(|it| self.checks_of(it)));
+                let name = &*self.args.name;
+                self.list(
+                    checks.filter(|row| matches!(row, Row::Check(it) if ["any", it.status()].contains(&name))),
+                    meta,
+                )
+            }
+            view::MEMBERS => {
+                let is_wan = self.args.name == view::WAN;
+                let is_member = |it: &Machine<'a>| it.server.is_some() || (!is_wan && it.node.is_some_and(has_agent));
+                self.list(self.machines().filter(is_member).map(|it| Row::Member(it, is_wan)), meta)
             }
             _ => Err(coded(400, "the catalog has no such view")),
         }
@@ -182,11 +225,14 @@ impl<'a> Catalog<'a> {
         for row in rows {
             kept.extend(self.passes(row)?.then_some(row));
         }
-        self.json_reply(meta, ["[", "]"], kept, |row, out| row.push(&self.args.datacenter, out))
+        self.json_reply(meta, ["[", "]"], kept, |row, out| self.writer.push(row, out))
     }
 
     fn health(&self, meta: &QueryMeta) -> HandlerResult {
-        let matches = |it: &Instance| self.passes(Row::Health(it, it.is_unconfirmed()));
+        let matches = |it: &Instance| {
+            let row = Row::Health(Provider::Instance(it), it.is_unconfirmed());
+            page::passes_as_consul(self.filter.as_ref(), || self.writer.to_msgpack(row))
+        };
         let fallback = if self.named_services().any(|service| service.counts.has_unconfirmed()) {
             Fallback::among(self.named_instances(), &matches)?
         } else {
@@ -196,22 +242,48 @@ impl<'a> Catalog<'a> {
         for instance in self.named_instances() {
             let stands_in = fallback.takes(instance, &matches)?;
             if !self.args.passing || instance.is_listed() || stands_in {
-                rows.push(Row::Health(instance, stands_in));
+                rows.push(Row::Health(Provider::Instance(instance), stands_in));
             }
         }
-        self.list(rows.into_iter(), meta)
+        self.list(rows.into_iter().chain(self.selected_servers().map(|it| Row::Health(it, false))), meta)
+    }
+
+    /// Replies with a node and its instances: by their IDs for `catalog/node`, and otherwise as a list.
+    fn node(&self, meta: &QueryMeta) -> HandlerResult {
+        let is_by_id = self.view == view::NODE;
+        let Some(machine) = self.machine_named(&self.args.name) else {
+            let unknown = if is_by_id { "null" } else { r#"{"Node":null,"Services":null}"# };
+            return self.json_reply(meta, [unknown, ""], None, |(), _| {});
+        };
+        let server = machine.server.filter(|_| self.is_visible(self.namespace, SERVERS_SERVICE));
+        let server = server.map(|_| Provider::Server(machine));
+        // An instance whose ID is `consul` takes the place of the server.
+        let mut by_id = BTreeMap::new();
+        for provider in server.into_iter().chain(self.instances_on(machine).map(Provider::Instance)) {
+            if self.passes(Row::Bare(provider))? {
+                by_id.insert(provider.shown(self.state).id, provider);
+            }
+        }
+        self.json_reply(meta, ["{", "}"], [by_id], |by_id, out| {
+            self.writer.push(Row::Node(machine), out.raw("\"Node\":"));
+            let brackets = if is_by_id { ["{", "}"] } else { ["[", "]"] };
+            push_joined(out.raw(",\"Services\":"), brackets, by_id, |(id, provider), out| {
+                self.writer.push(Row::Bare(provider), if is_by_id { out.text(id.as_bytes()).raw(":") } else { out });
+            });
+        })
     }
 
     fn names(&self, meta: &QueryMeta) -> HandlerResult {
         let mut names: BTreeMap<&str, BTreeSet<&Arc<str>>> = BTreeMap::new();
-        for service in self.services() {
-            if self.filter.is_none() {
-                names.insert(&service.name, service.tags.keys().collect());
-                continue;
-            }
-            for instance in self.state.instances_of(service) {
-                if self.passes(Row::Service(instance))? {
-                    names.entry(&service.name).or_default().extend(&instance.spec.tags);
+        if self.filter.is_none() && self.args.node_meta.is_empty() {
+            names.extend(self.is_visible(self.namespace, SERVERS_SERVICE).then(|| (SERVERS_SERVICE, BTreeSet::new())));
+            names.extend(self.services().map(|service| (&*service.name, service.tags.keys().collect())));
+        } else {
+            let instances = self.services().flat_map(|service| self.state.instances_of(service));
+            for provider in instances.map(Provider::Instance).chain(self.servers().into_iter().map(Provider::Server)) {
+                if self.is_selected(|| provider.machine(self.state)) && self.passes(Row::Service(provider))? {
+                    let shown = provider.shown(self.state);
+                    names.entry(shown.name).or_default().extend(shown.tags);
                 }
             }
         }
@@ -241,34 +313,6 @@ impl<'a> Catalog<'a> {
             JsonBuffer::write_into(e, |out| push_joined(out, brackets, items, push_if_fits));
         });
         fits.map(|()| outcome)
-    }
-
-    /// Replies with the instances that some question for the service gets, since the asker selects by tag.
-    fn endpoints(&self, meta: &QueryMeta) -> HandlerResult {
-        let (mut all, mut unconfirmed): (Vec<_>, Vec<_>) =
-            self.named_instances().filter(|it| it.may_be_returned()).partition(|it| it.is_listed());
-        if !all.is_empty() && !unconfirmed.is_empty() {
-            let tags: BTreeSet<&str> = all.iter().flat_map(|it| &it.spec.tags).map(|tag| &**tag).collect();
-            let lower: BTreeSet<_> = tags.iter().map(|tag| tag.to_ascii_lowercase()).collect();
-            let is_live = |tag: &Arc<str>| tags.contains(&**tag) || lower.contains(&tag.to_ascii_lowercase());
-            unconfirmed.retain(|it| !it.spec.tags.iter().all(is_live));
-        }
-        all.extend(&unconfirmed);
-        let bytes = all.iter().map(|it| it.spec.address.len() + it.spec.tag_bytes()).sum();
-        ListLimit::new().check(bytes, self.state, self.ctx)?;
-        Ok(reply(1 + usize::from(!unconfirmed.is_empty()), meta, |e| {
-            e.str(Endpoints::FIELD);
-            e.array(all.len() * Endpoints::VALUES);
-            for Instance { spec, .. } in all {
-                e.str(&spec.address);
-                spec.port.encode(e);
-                spec.tags.encode(e);
-            }
-            if !unconfirmed.is_empty() {
-                e.str(Endpoints::UNCONFIRMED_FIELD);
-                e.u64(unconfirmed.len() as u64);
-            }
-        }))
     }
 }
 

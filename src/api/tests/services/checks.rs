@@ -90,9 +90,9 @@ fn the_worst_check_of_instance_and_node_decides_and_a_warning_still_gets_traffic
         let (worst, strict) = (second.max(of_node), world.consul_health(true) != json!([]));
         assert_eq!((world.web(&[]).services.len() == 1, strict), (worst != Critical, worst == Passing));
         let checks = world.consul_health(false)[0]["Checks"].clone();
-        assert!(checks[1]["CheckID"].as_str().unwrap().ends_with(":2"), "{checks}");
-        assert_eq!((&checks[2]["ServiceID"], &checks[2]["Status"]), (&json!(""), &json!(of_node.as_str())));
-        assert_eq!(checks[0]["Status"] == "critical", of_node == Critical && second != Critical, "{checks}");
+        assert!(checks[3]["CheckID"].as_str().unwrap().ends_with(":2"), "{checks}");
+        assert_eq!((&checks[1]["ServiceID"], &checks[1]["Status"]), (&json!(""), &json!(of_node.as_str())));
+        assert_eq!([0, 2, 3].map(|nth| &checks[nth]["Status"]), ["passing", "passing", second.as_str()]);
     }
 }
 

@@ -1,7 +1,5 @@
 //! Tests of the lookups of unconfirmed instances. The agents are named by letters, and their ports count from 1.
 
-use std::net::SocketAddr;
-
 use serde_json::Value;
 
 use super::*;
@@ -71,13 +69,17 @@ impl World {
         self.call_bytes(CATALOG, &request.to_bytes())
     }
 
-    /// Returns the agents that Consul's health has, in upper case if their check passes.
+    /// Returns the agents that Consul's health has, in upper case if all checks of their row pass.
     fn by_consul(&mut self, request: CatalogRequest) -> String {
         let rows: Vec<Value> = serde_json::from_slice(&self.catalog(request).body::<CatalogResponse>().json.0).unwrap();
         let shown = |row: &Value| {
-            let check = row.get("Checks").map_or(row, |checks| &checks[0]);
-            let agent = check["ServiceID"].as_str().unwrap();
-            if check["Status"] == "passing" { agent.to_uppercase() } else { agent.to_owned() }
+            let checks = row["Checks"].as_array().map_or(std::slice::from_ref(row), Vec::as_slice);
+            let agent = row.pointer("/Service/ID").unwrap_or(&row["ServiceID"]).as_str().unwrap();
+            if checks.iter().all(|check| check["Status"] == "passing") {
+                agent.to_uppercase()
+            } else {
+                agent.to_owned()
+            }
         };
         rows.iter().map(shown).collect()
     }
@@ -88,8 +90,9 @@ impl World {
     }
 
     fn by_dns(&mut self, tag: Option<&str>) -> String {
-        let found = Endpoints::parse(&self.endpoints()).unwrap().with_tag(tag.map(str::as_bytes));
-        found.iter().map(SocketAddr::port).map(u64::from).map(agent_at).collect()
+        let body = self.endpoints();
+        let found = Endpoints::parse(&body).unwrap();
+        found.with_tag(tag.map(str::as_bytes)).iter().map(|it| agent_at(it.port.into())).collect()
     }
 }
 
@@ -160,7 +163,8 @@ fn consul_health_shows_unconfirmed_instances_as_passing_only_without_a_live_matc
         (health(false, &["blue"], ""), "AB"),
         (health(true, &[], "Service.Port == 2"), "B"),
         (health(true, &[], "Service.Port != 2"), "C"),
-        (of_view(view::CHECKS, "passing"), "C"),
+        // The live instance has no check.
+        (of_view(view::CHECKS, "passing"), ""),
         (of_view(view::CHECKS, "critical"), "abd"),
         (of_view(view::NODE_HEALTH, "a"), "a"),
     ] {
@@ -169,6 +173,9 @@ fn consul_health_shows_unconfirmed_instances_as_passing_only_without_a_live_matc
     world.set_contact("c", Contact::Silent);
     let requests = [health(true, &[], ""), of_view(view::CHECKS, "passing"), of_view(view::NODE_HEALTH, "a")];
     assert_eq!(requests.map(|request| world.by_consul(request)), ["ABD", "ABD", "A"]);
+    let failed = world.catalog(of_view(view::CHECKS, "critical")).body::<CatalogResponse>().json.0;
+    let failed: Vec<Value> = serde_json::from_slice(&failed).unwrap();
+    assert_eq!(failed.iter().map(|check| &check["Node"]).collect::<Vec<_>>(), ["c", "c"], "Fabio obeys serfHealth");
 }
 
 #[test]

@@ -1,0 +1,102 @@
+//! Decides which changes end the wait of a blocking query of the catalog.
+
+use crate::base::id::Index;
+use crate::state::service::Scope;
+use crate::state::watch::WatchKey;
+use crate::wire::body::catalog::view;
+
+use super::Catalog;
+use super::machines::Machine;
+
+/// Most instances whose nodes a query watches one by one. With more, any node's change makes it look at its own.
+const WATCHED_NODES_MAX: usize = 16;
+
+/// The data that a query shows.
+pub(super) struct Watched {
+    scopes: Vec<Scope>,
+    nodes: Nodes,
+    /// Whether it shows the liveness or the checks of nodes that may have no instance, and so are in no scope.
+    has_agents: bool,
+}
+
+/// The nodes whose addresses or metadata a query shows or selects by.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Nodes {
+    None,
+    OfInstances,
+    /// All nodes and the servers.
+    All,
+}
+
+impl Catalog<'_> {
+    pub(super) fn watched(&self) -> Watched {
+        let (namespace, name) = (self.namespace, &self.args.name);
+        let of_node = |machine: Machine<'_>| Some(Scope::node(&machine.node?.id));
+        let has_meta = !self.args.node_meta.is_empty();
+        let (scopes, nodes) = match self.view {
+            view::SERVICES if self.filter.is_none() && !has_meta => (vec![Scope::names(namespace)], Nodes::None),
+            view::SERVICES => (vec![Scope::all(namespace, "")], Nodes::All),
+            view::NODES | view::CHECKS | view::MEMBERS | view::NODE_ENDPOINTS => (Vec::new(), Nodes::All),
+            view::NODE | view::NODE_SERVICES | view::NODE_HEALTH => {
+                (self.named_machines().filter_map(of_node).collect(), Nodes::All)
+            }
+            _ => {
+                let own = if self.args.passing { Scope::listed(namespace, name) } else { Scope::all(namespace, name) };
+                let mut scopes = vec![own, Scope::capitalized(namespace, name)];
+                scopes.extend(self.named_servers().into_iter().filter_map(of_node));
+                let nodes = match self.view {
+                    _ if self.names_servers() => Nodes::All,
+                    view::ENDPOINTS | view::SERVICE_CHECKS if !has_meta => Nodes::None,
+                    _ => Nodes::OfInstances,
+                };
+                (scopes, nodes)
+            }
+        };
+        Watched { scopes, nodes, has_agents: matches!(self.view, view::CHECKS | view::NODE_HEALTH) }
+    }
+
+    /// Returns the index of a reply, which is the same for all names so that it never falls.
+    pub(super) fn index(&self, watched: &Watched) -> Index {
+        let state = self.state;
+        let index = state.services_index().max(self.access.changed_at(state));
+        let index = if watched.has_agents { index.max(state.liveness_index()) } else { index };
+        match watched.nodes {
+            Nodes::None if self.view == view::ENDPOINTS => index,
+            _ => index.max(state.nodes_index()).max(state.servers_index()),
+        }
+    }
+
+    pub(super) fn has_changed(&self, watched: &Watched, seen: Index) -> bool {
+        let state = self.state;
+        let is_newer = |id: &str| state.node(id).is_some_and(|node| node.modify_index > seen.0);
+        self.access.changed_at(state) > seen
+            || watched.scopes.iter().any(|scope| state.services_changed(scope, seen))
+            || (watched.has_agents && state.liveness_index() > seen)
+            || (self.view == view::CHECKS && state.services_index() > seen)
+            || match watched.nodes {
+                Nodes::None => false,
+                Nodes::OfInstances => {
+                    state.nodes_index() > seen && self.tagged_instances().any(|it| is_newer(&it.node.id))
+                }
+                Nodes::All => state.nodes_index().max(state.servers_index()) > seen,
+            }
+    }
+
+    pub(super) fn keys(&self, watched: &Watched) -> Vec<WatchKey> {
+        let mut keys: Vec<_> = match self.view {
+            view::SERVICES => vec![Scope::all(self.namespace, "").watch_key()],
+            _ => watched.scopes.iter().map(Scope::watch_key).collect(),
+        };
+        keys.extend(watched.has_agents.then(WatchKey::agents));
+        let count = || self.named_services().map(|service| service.counts.all()).sum::<usize>();
+        match watched.nodes {
+            Nodes::None => {}
+            Nodes::OfInstances if count() > WATCHED_NODES_MAX => keys.push(WatchKey::nodes()),
+            Nodes::OfInstances => keys.extend(self.tagged_instances().map(|it| WatchKey::node(&it.node.id))),
+            Nodes::All => keys.extend([WatchKey::nodes(), WatchKey::servers()]),
+        }
+        keys.sort_unstable();
+        keys.dedup();
+        keys
+    }
+}

@@ -1,0 +1,176 @@
+//! The replies for DNS. A host name in the zone is followed here, so that a question takes one read of one state.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use crate::api::answer::HandlerResult;
+use crate::api::dns::{Subject, Zone};
+use crate::api::memory::ListLimit;
+use crate::base::service::CheckStatus;
+use crate::state::service::Instance;
+use crate::wire::body::catalog::{Endpoints, FollowedHost, HostEndpoint, Hosts, SERVERS_SERVICE};
+use crate::wire::body::query::QueryMeta;
+use crate::wire::msgpack::Msg;
+
+use super::machines::Machine;
+use super::{Catalog, reply};
+
+/// Maximum number of host names that one reply follows, and of the addresses that it has for each.
+const FOLLOWED_MAX: usize = 16;
+const FOLLOWED_ADDRESSES_MAX: usize = 64;
+
+/// An instance, a server or a node, as DNS answers with it.
+#[derive(Clone, Copy)]
+struct Found<'a> {
+    /// An IP address, or else a host name.
+    address: &'a str,
+    is_host: bool,
+    port: u16,
+    weight: u16,
+    tags: &'a [Arc<str>],
+    is_unconfirmed: bool,
+}
+
+impl<'a> Found<'a> {
+    fn of(instance: &'a Instance) -> Found<'a> {
+        let weights = instance.details.as_deref().and_then(|details| details.extras.as_deref()?.weights);
+        let [passing, warning] = weights.unwrap_or([1; 2]);
+        let host = instance.unresolved_host();
+        Found {
+            address: host.unwrap_or(&instance.spec.address),
+            is_host: host.is_some(),
+            port: instance.spec.port,
+            weight: if instance.worst_check() == CheckStatus::Passing { passing } else { warning },
+            tags: &instance.spec.tags,
+            is_unconfirmed: !instance.is_listed(),
+        }
+    }
+
+    fn at((address, port): (&'a str, u16)) -> Option<Found<'a>> {
+        let is_host = address.parse::<IpAddr>().is_err();
+        (!address.is_empty()).then_some(Found { address, is_host, port, weight: 1, tags: &[], is_unconfirmed: false })
+    }
+}
+
+impl<'a> Catalog<'a> {
+    /// Replies with the instances that some question for the service gets, since the asker selects by tag.
+    pub(super) fn endpoints(&self, meta: &QueryMeta) -> HandlerResult {
+        let (mut unconfirmed, mut all): (Vec<_>, Vec<_>) =
+            self.found_instances(&self.args.name).partition(|it| it.is_unconfirmed);
+        if !all.is_empty() && !unconfirmed.is_empty() {
+            let tags: BTreeSet<&str> = all.iter().flat_map(|it| it.tags).map(|tag| &**tag).collect();
+            let lower: BTreeSet<_> = tags.iter().map(|tag| tag.to_ascii_lowercase()).collect();
+            let is_live = |tag: &Arc<str>| tags.contains(&**tag) || lower.contains(&tag.to_ascii_lowercase());
+            unconfirmed.retain(|it| !it.tags.iter().all(is_live));
+        }
+        all.append(&mut unconfirmed);
+        self.endpoints_reply(all, meta)
+    }
+
+    /// Replies with the address of a node, whatever its health.
+    pub(super) fn node_endpoints(&self, meta: &QueryMeta) -> HandlerResult {
+        self.endpoints_reply(self.found_node(&self.args.name).into_iter().collect(), meta)
+    }
+
+    fn found_instances(&self, name: &str) -> impl Iterator<Item = Found<'a>> {
+        let instances = self.services_named(name).flat_map(|service| self.state.instances_of(service));
+        let servers = if name == SERVERS_SERVICE { self.servers() } else { Vec::new() };
+        let is_up = |it: &Machine<'a>| !it.server_checks(self.state).any(|check| check.record.is_critical());
+        let servers = servers.into_iter().filter(is_up).filter_map(|it| Found::at(it.server_address()));
+        instances.filter(|it| it.may_be_returned()).map(Found::of).chain(servers)
+    }
+
+    fn found_node(&self, name: &str) -> Option<Found<'a>> {
+        Found::at((self.machine_named(name)?.address().0, 0))
+    }
+
+    /// Encodes instances of which the unconfirmed ones come last.
+    fn endpoints_reply(&self, mut all: Vec<Found<'a>>, meta: &QueryMeta) -> HandlerResult {
+        let bytes = |it: &Found<'_>| it.address.len() + it.tags.iter().map(|tag| tag.len()).sum::<usize>();
+        ListLimit::new().check(all.iter().map(bytes).sum(), self.state, self.ctx)?;
+        let hosts = self.hosts(all.iter().filter(|it| it.is_host));
+        all.retain(|it| !it.is_host);
+        let unconfirmed = all.iter().filter(|it| it.is_unconfirmed).count();
+        let optional = [!hosts.instances.is_empty(), unconfirmed > 0, all.iter().any(|it| it.weight != 1)];
+        let [has_hosts, has_unconfirmed, has_weights] = optional;
+        Ok(reply(1 + optional.into_iter().filter(|is_present| *is_present).count(), meta, |e| {
+            if has_hosts {
+                e.str(Endpoints::HOSTS_FIELD);
+                hosts.encode(e);
+            }
+            e.str(Endpoints::FIELD);
+            e.array(all.len() * Endpoints::VALUES);
+            for one in &all {
+                e.str(one.address);
+                one.port.encode(e);
+                e.array(one.tags.len());
+                one.tags.iter().for_each(|tag| e.str(tag));
+            }
+            if has_unconfirmed {
+                e.str(Endpoints::UNCONFIRMED_FIELD);
+                e.u64(unconfirmed as u64);
+            }
+            if has_weights {
+                e.str(Endpoints::WEIGHTS_FIELD);
+                e.array(all.len());
+                all.iter().for_each(|one| one.weight.encode(e));
+            }
+        }))
+    }
+
+    /// Returns the instances that have only a host name, and what those names mean in the zone.
+    fn hosts<'b>(&self, found: impl Iterator<Item = &'b Found<'b>>) -> Hosts {
+        let endpoint = |it: &Found<'_>| HostEndpoint {
+            host: canonical(it.address),
+            port: it.port,
+            weight: it.weight,
+            tags: it.tags.to_vec(),
+            is_unconfirmed: it.is_unconfirmed,
+        };
+        let (instances, mut followed) = (found.map(endpoint).collect::<Vec<_>>(), Vec::<FollowedHost>::new());
+        for instance in &instances {
+            let mut host = instance.host.clone();
+            while followed.len() < FOLLOWED_MAX
+                && followed.iter().all(|known| known.host != host)
+                && let Some(next) = self.follow(&host)
+            {
+                host.clone_from(&next.alias);
+                followed.push(next);
+            }
+        }
+        Hosts { instances, followed }
+    }
+
+    /// Returns the answer that the caller would get for a host name, or `None` if that is outside the zone.
+    fn follow(&self, host: &str) -> Option<FollowedHost> {
+        let zone = Zone { datacenter: &self.args.datacenter, region: &self.ctx.server.region, process: "" };
+        let mut followed = FollowedHost { host: host.to_owned(), ..FollowedHost::default() };
+        let mut found: Vec<_> = match zone.subject_of_host(host)? {
+            Subject::Apex | Subject::Branch => Vec::new(),
+            Subject::Address(address) => {
+                return Some(FollowedHost { addresses: vec![address.to_string()], ..followed });
+            }
+            Subject::Node(name) => self.found_node(&name).into_iter().collect(),
+            Subject::Service(name, tag) => {
+                let has =
+                    |it: &Found<'_>, tag: &[u8]| it.tags.iter().any(|own| own.as_bytes().eq_ignore_ascii_case(tag));
+                self.found_instances(&name).filter(|it| tag.as_deref().is_none_or(|tag| has(it, tag))).collect()
+            }
+        };
+        if found.iter().any(|it| !it.is_unconfirmed) {
+            found.retain(|it| !it.is_unconfirmed);
+        }
+        let addresses: BTreeSet<_> = found.iter().filter(|it| !it.is_host).map(|it| it.address).collect();
+        followed.addresses = addresses.into_iter().take(FOLLOWED_ADDRESSES_MAX).map(str::to_owned).collect();
+        if followed.addresses.is_empty() {
+            followed.alias = found.first().map(|it| canonical(it.address)).unwrap_or_default();
+        }
+        Some(followed)
+    }
+}
+
+/// Returns a host name in lower case and without a final dot.
+fn canonical(host: &str) -> String {
+    host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase()
+}

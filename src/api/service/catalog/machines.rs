@@ -1,0 +1,143 @@
+//! The nodes of Consul's view: the registered ones and the servers. A server and an agent with one name are one node.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use crate::api::service::checks::{CheckRow, node_rows, serf_row};
+use crate::api::{Ctx, ServerEntry, ServerStatus};
+use crate::state::State;
+use crate::state::node::{Node, NodeStatus};
+use crate::state::service::{Instance, Status};
+use crate::wire::entry::liveness::Contact;
+use crate::wire::msgpack::Decoder;
+
+/// Returns whether a node has an agent. Only such a node has the check `serfHealth`, and is in `agent/members`.
+pub(super) fn has_agent(node: &Node) -> bool {
+    !node.secret_id.is_empty()
+}
+
+/// A node, a server, or both.
+#[derive(Clone, Copy)]
+pub(super) struct Machine<'a> {
+    pub(super) node: Option<&'a Node>,
+    pub(super) server: Option<&'a ServerEntry>,
+}
+
+impl<'a> Machine<'a> {
+    pub(super) fn of(instance: &Instance, state: &'a State) -> Machine<'a> {
+        Machine { node: state.node(&instance.node.id).map(|node| &**node), server: None }
+    }
+
+    /// Returns the servers of the cluster, each with the node that has its name, if there is one.
+    pub(super) fn servers(state: &'a State, ctx: &'a Ctx) -> Vec<Machine<'a>> {
+        let members = ctx.servers.iter().filter(|it| it.is_member && !it.name.is_empty() && !it.may_be_foreign);
+        let mut servers: Vec<_> = members.map(|server| Machine { node: None, server: Some(server) }).collect();
+        for node in state.nodes_from("").filter(|node| has_agent(node)) {
+            let is_namesake = |it: &&mut Machine<'_>| it.name().eq_ignore_ascii_case(&node.name);
+            let new = Machine { node: Some(node), server: None };
+            for one in servers.iter_mut().filter(is_namesake) {
+                if one.node.is_none() || one.rank(state) < new.rank(state) {
+                    one.node = new.node;
+                }
+            }
+        }
+        servers
+    }
+
+    /// Returns every machine once.
+    pub(super) fn all(state: &'a State, ctx: &'a Ctx) -> impl Iterator<Item = Machine<'a>> + use<'a> {
+        let (paired, alone): (Vec<_>, Vec<_>) =
+            Machine::servers(state, ctx).into_iter().partition(|it| it.node.is_some());
+        let nodes = state.nodes_from("").map(move |node| {
+            let both = paired.iter().find(|it| it.id() == &*node.id);
+            both.copied().unwrap_or(Machine { node: Some(node), server: None })
+        });
+        nodes.chain(alone)
+    }
+
+    /// Orders the machines that share a name, as after a new installation: a live one is the best, then a new one.
+    pub(super) fn rank(self, state: &State) -> (bool, u64) {
+        (self.status(state) == ServerStatus::Alive, self.node.map_or(0, |node| node.create_index))
+    }
+
+    fn text(self, of_node: fn(&Node) -> &str, of_server: fn(&ServerEntry) -> &str) -> &'a str {
+        self.node.map(of_node).or(self.server.map(of_server)).unwrap_or_default()
+    }
+
+    pub(super) fn id(self) -> &'a str {
+        self.text(|node| &node.id, |server| &server.id)
+    }
+
+    pub(super) fn name(self) -> &'a str {
+        self.text(|node| &node.name, |server| &server.name)
+    }
+
+    /// Returns the address or the host name, and the port of the node's HTTP API or of the server's RPC.
+    pub(super) fn address(self) -> (&'a str, u16) {
+        split_port(self.text(|node| &node.http_addr, |server| &server.rpc_addr))
+    }
+
+    /// Returns the indexes at which the machine was added and last changed.
+    pub(super) fn indexes(self, state: &State) -> [u64; 2] {
+        let of_server = || state.server(&self.server?.id).map(|it| [it.create_index, it.modify_index]);
+        self.node.map(|node| [node.create_index, node.modify_index]).or_else(of_server).unwrap_or([1; 2])
+    }
+
+    pub(super) fn meta(self) -> impl Iterator<Item = (&'a str, &'a str)> {
+        let mut d = Decoder::new(self.node.and_then(|node| node.field("Meta")).unwrap_or_default());
+        (0..d.map().ok().flatten().unwrap_or(0)).map_while(move |_| Some((d.str().ok()?, d.str().ok()?)))
+    }
+
+    pub(super) fn has_meta(self, wanted: &BTreeMap<String, String>) -> bool {
+        wanted.iter().all(|(key, value)| self.meta().any(|pair| pair == (key, value)))
+    }
+
+    /// Returns the liveness of the agent or, if there is none, of the server.
+    pub(super) fn status(self, state: &State) -> ServerStatus {
+        let Some(node) = self.node else { return self.server.map_or(ServerStatus::Left, |server| server.status) };
+        match state.agent(&node.id).map_or(Contact::Heard, |agent| agent.contact) {
+            Contact::Heard if node.status == NodeStatus::Ready => ServerStatus::Alive,
+            Contact::Stopped => ServerStatus::Left,
+            _ => ServerStatus::Failed,
+        }
+    }
+
+    /// Returns `serfHealth` and the node's own checks.
+    ///
+    /// A silent node passes while one of its instances gets traffic. Fabio would otherwise drop the instances that are
+    /// kept during a mass silence.
+    pub(super) fn checks(self, state: &'a State) -> impl Iterator<Item = CheckRow<'a>> {
+        let (is_alive, [_, index]) = (self.status(state) == ServerStatus::Alive, self.indexes(state));
+        let instances = self.node.into_iter().filter(|_| !is_alive).flat_map(|node| state.instances_on(&node.id));
+        let kept = instances.map(|it| it.health(state.stands_in(it))).find(|(status, _)| *status == Status::Passing);
+        let serf = serf_row(self.name(), is_alive || kept.is_some(), kept.map_or("", |(_, reason)| reason));
+        let serf = self.node.is_none_or(has_agent).then_some(CheckRow { index: Some(index), ..serf });
+        serf.into_iter().chain(self.own_checks(state))
+    }
+
+    /// Returns the checks that the node's agent reports.
+    pub(super) fn own_checks(self, state: &'a State) -> impl Iterator<Item = CheckRow<'a>> {
+        let report = self.node.and_then(|node| Some((node, state.node_report(&node.id)?)));
+        report.into_iter().flat_map(|(node, report)| node_rows(&node.name, &report.checks, node.modify_index))
+    }
+
+    /// Returns the checks of the server as an instance of `consul`. Its `serfHealth` is its own, not the agent's.
+    pub(super) fn server_checks(self, state: &'a State) -> impl Iterator<Item = CheckRow<'a>> {
+        let is_alive = self.server.is_some_and(|server| server.status == ServerStatus::Alive);
+        [serf_row(self.name(), is_alive, "")].into_iter().chain(self.own_checks(state))
+    }
+
+    /// Returns the address and the port of the server as an instance of `consul`.
+    pub(super) fn server_address(self) -> (&'a str, u16) {
+        split_port(self.server.map_or("", |server| &server.rpc_addr))
+    }
+}
+
+/// Splits `host:port`. The port is 0 if there is none.
+fn split_port(text: &str) -> (&str, u16) {
+    match text.rsplit_once(':') {
+        Some((host, _)) if host.contains(':') && text.parse::<IpAddr>().is_ok() => (text, 0),
+        Some((host, port)) => (host.trim_matches(['[', ']']), port.parse().unwrap_or(0)),
+        None => (text, 0),
+    }
+}

@@ -13,7 +13,7 @@ use crate::wire::msgpack::Decoder;
 
 /// Returns whether a node has an agent. Only such a node has the check `serfHealth`, and is in `agent/members`.
 pub(super) fn has_agent(node: &Node) -> bool {
-    !node.secret_id.is_empty()
+    !node.is_agentless()
 }
 
 /// A node, a server, or both.
@@ -84,7 +84,16 @@ impl<'a> Machine<'a> {
     }
 
     pub(super) fn meta(self) -> impl Iterator<Item = (&'a str, &'a str)> {
-        let mut d = Decoder::new(self.node.and_then(|node| node.field("Meta")).unwrap_or_default());
+        self.pairs("Meta")
+    }
+
+    /// Returns the tagged addresses of a node without an agent, which are the ones that it was given.
+    pub(super) fn given_addresses(self) -> Option<impl Iterator<Item = (&'a str, &'a str)>> {
+        self.node.is_some_and(Node::is_agentless).then(|| self.pairs("TaggedAddresses"))
+    }
+
+    fn pairs(self, field: &'static str) -> impl Iterator<Item = (&'a str, &'a str)> {
+        let mut d = Decoder::new(self.node.and_then(|node| node.field(field)).unwrap_or_default());
         (0..d.map().ok().flatten().unwrap_or(0)).map_while(move |_| Some((d.str().ok()?, d.str().ok()?)))
     }
 

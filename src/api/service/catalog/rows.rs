@@ -140,15 +140,21 @@ impl<'a> Writer<'a> {
         let (address, _) = machine.address();
         out.raw("{\"ID\":").text(machine.id().as_bytes()).raw(",\"Node\":").text(machine.name().as_bytes());
         out.raw(",\"Address\":").text(address.as_bytes()).raw(",\"Datacenter\":").text(self.datacenter.as_bytes());
-        out.raw(",\"TaggedAddresses\":{\"lan\":").text(address.as_bytes()).raw(",\"wan\":").text(address.as_bytes());
-        if self.is_full
-            && let Ok(parsed) = address.parse::<IpAddr>()
-        {
-            for network in [",\"lan_ipv", ",\"wan_ipv"] {
-                out.raw(network).raw(if parsed.is_ipv4() { "4\":" } else { "6\":" }).text(address.as_bytes());
+        out.raw(",\"TaggedAddresses\":");
+        if let Some(given) = machine.given_addresses() {
+            push_pairs(out, given);
+        } else {
+            out.raw("{\"lan\":").text(address.as_bytes()).raw(",\"wan\":").text(address.as_bytes());
+            if self.is_full
+                && let Ok(parsed) = address.parse::<IpAddr>()
+            {
+                for network in [",\"lan_ipv", ",\"wan_ipv"] {
+                    out.raw(network).raw(if parsed.is_ipv4() { "4\":" } else { "6\":" }).text(address.as_bytes());
+                }
             }
+            out.raw("}");
         }
-        push_pairs(out.raw("}").raw(meta_field), machine.meta().take_while(|_| self.reads_nodes));
+        push_pairs(out.raw(meta_field), machine.meta().take_while(|_| self.reads_nodes));
     }
 
     /// Writes the fields of an instance after its name. `start` precedes the name of each.

@@ -10,7 +10,7 @@ use crate::rig::{Daemon, TIMEOUT, eventually, json};
 
 #[test]
 fn nodes_members_and_servers_are_read_as_in_consul() {
-    let server = Daemon::start(PORTS);
+    let server = Daemon::start(&format!("name = 'hf1'\n{PORTS}"));
     let agent = start_agent(&server, &format!("{PORTS}node.meta = {{ rack = 'r:1' }}"));
     let consul = Consul::of(&agent);
     register(&consul, ("web", 1), json!({ "Tags": ["a"], "Check": { "TTL": "1h", "Status": "passing" } }), 200);

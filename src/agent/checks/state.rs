@@ -64,16 +64,12 @@ fn describe(check: &CheckKind) -> (&'static str, String) {
     }
 }
 
-/// Returns the output with which a check begins.
-fn first_output(saved: &SavedResult) -> &str {
-    if saved.status == Some(CheckStatus::Critical) && saved.output.is_empty() { NOT_PASSED } else { &saved.output }
-}
-
 impl CheckState {
     pub(super) fn new(now: Instant, definition: CheckDefinition) -> CheckState {
         let (status, output) = match (&definition.kind, definition.saved.status) {
             (CheckKind::Maintenance(reason), _) => (Some(CheckStatus::Critical), reason.as_str()),
-            (_, status) => (status, first_output(&definition.saved)),
+            (CheckKind::Probe(_), status @ Some(CheckStatus::Critical)) => (status, NOT_PASSED),
+            (_, status) => (status, definition.saved.output.as_str()),
         };
         let ((kind, target), output) = (describe(&definition.kind), printable_output(output));
         CheckState {
@@ -108,7 +104,7 @@ impl CheckState {
     /// Takes the status of the check that a program has replaced with this one, so that the instance does not flap.
     pub(super) fn succeed(&mut self, old: CheckState) {
         (self.status, self.output) = match old.status {
-            None if self.definition.ttl().is_some() => (Some(CheckStatus::Critical), NOT_PASSED.to_owned()),
+            None if self.definition.ttl().is_some() => (Some(CheckStatus::Critical), String::new()),
             status => (status, old.output),
         };
         self.reported.clone_from(&self.output);
@@ -256,8 +252,7 @@ impl CheckState {
     pub(super) fn unsaved(&self) -> Option<SavedResult> {
         let (saved, status) = (&self.definition.saved, self.status);
         let output = if status == Some(CheckStatus::Passing) { "" } else { &self.reported };
-        let is_saved = status == saved.status && [&*saved.output, first_output(saved)].contains(&output);
-        let differs = self.definition.ttl().is_some() && !is_saved;
+        let differs = self.definition.ttl().is_some() && (status, output) != (saved.status, &*saved.output);
         differs.then(|| SavedResult { status, output: output.to_owned(), renewed_at: self.renewed_at })
     }
 }

@@ -97,6 +97,8 @@ pub(crate) struct Checks {
     outputs_at: Instant,
     has_new_outputs: bool,
     has_stale_alias: bool,
+    /// The registered IDs of the instances that the servers refuse.
+    refused: Vec<String>,
     /// See [`Checks::outdated_at`].
     outdated_at: Option<Instant>,
 }
@@ -160,6 +162,14 @@ impl Checks {
             it if it.is_maintenance() => CheckRecord { id: NODE_MAINTENANCE, name: "Node Maintenance Mode", ..it },
             it => it,
         }))
+    }
+
+    /// Notes the instances that the servers refuse, whose aliases are then critical.
+    pub(super) fn set_refused(&mut self, ids: &[String]) {
+        if self.refused != ids {
+            self.refused = ids.to_vec();
+            self.update_due();
+        }
     }
 
     /// Replaces the orders of maintenance.

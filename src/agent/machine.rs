@@ -276,6 +276,7 @@ impl Agent {
             Channel::Leave => {}
             Channel::Services => {
                 self.publisher.on_answer(step, result);
+                self.checks.set_refused(&self.publisher.refused_ids);
                 self.registration.on_published(step, result.map(drop));
             }
         }

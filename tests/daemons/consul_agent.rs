@@ -149,6 +149,30 @@ fn a_program_maintains_a_configured_service_but_needs_more_for_the_node() {
     }
     put(&with(&ssh), "check/deregister/disk", Value::Null, 403);
     assert_eq!([check_ids(&with(&own)).len(), check_ids(&with(&ssh)).len()], [1, 0]);
+
+    let delete = |secret: &str| {
+        let get = HttpClient::dial(server.http).request(
+            "GET",
+            "/v1/acl/token/self",
+            &[&format!("X-Nomad-Token: {secret}")],
+            b"",
+        );
+        let path = format!("/v1/acl/token/{}", get.json()["AccessorID"].as_str().unwrap());
+        assert_eq!(
+            HttpClient::dial(server.http).request("DELETE", &path, &[&format!("X-Nomad-Token: {root}")], b"").status,
+            200
+        );
+    };
+    register(&with(&db), ("db", 1), json!({}), 200);
+    register(&with(&ssh), ("ssh", 2), json!({ "Check": { "AliasService": "i/1" } }), 200);
+    assert_eq!(health(&with(&root), "id/i/2").0, 200);
+    delete(&db);
+    put(&with(&node), "check/warn/disk", Value::Null, 200);
+    for path in ["id/i/1", "id/i/2"] {
+        eventually("a refused instance and its alias fail", || (health(&with(&root), path).0 == 503).then_some(()));
+    }
+    delete(&own);
+    put(&with(&own), "maintenance?enable=true", Value::Null, 403);
 }
 
 #[test]

@@ -80,11 +80,11 @@ impl ProgramCall {
     fn authorize_for_node(&mut self, agent: &Agent, old: Option<&Definition>) -> Result<bool, String> {
         let is_agent = self.has_agents_token(agent);
         let Some(rights) = &self.rights else {
-            let known = agent.own_rights().filter(|own| if own.has_acls { is_agent } else { !self.peer.has_acls });
-            self.accessor = known.map(|own| own.accessor.clone());
+            let open = agent.own_rights().filter(|own| !own.has_acls && !self.peer.has_acls);
+            self.accessor = open.map(|own| own.accessor.clone());
             self.renews_own_check = self.request.action == action::SET_CHECK
                 && old.and_then(Definition::program).is_some_and(|own| self.has_token(&own.token.0));
-            return Ok(known.is_some_and(|own| own.has_acls || self.peer.is_loopback));
+            return Ok(open.is_some() && self.peer.is_loopback);
         };
         self.accessor = Some(rights.accessor.clone());
         match rights.has_acls {
@@ -101,7 +101,9 @@ impl ProgramCall {
     /// for everybody in a cluster without ACLs, and for the renewals of a node's check.
     pub(super) fn remembered_rights(&self, agent: &Agent) -> Option<ServiceRights> {
         let own = agent.own_rights()?;
-        let is_known = if own.has_acls { self.has_agents_token(agent) } else { !self.peer.has_acls };
+        // A token that the servers do not know has no accessor.
+        let is_known =
+            if own.has_acls { self.has_agents_token(agent) && !own.accessor.is_empty() } else { !self.peer.has_acls };
         let names = self.request.names.iter().filter(|name| publishes_by_rules(&own.rules, &own.namespace, name));
         let writable: Vec<String> = names.cloned().collect();
         // A list that lacked an instance would make its program believe that it is gone.

@@ -79,6 +79,8 @@ fn health(agent: &Agent, instance: &Instance, rights: &ServiceRights) -> Value {
         |field, word: &str| own.iter().chain(&of_node).any(|(_, row)| row.get(field).is_some_and(|it| it == word));
     let states = [("Type", kind::MAINTENANCE), ("Status", "critical"), ("Status", "warning")];
     let status = states.into_iter().find(|(field, word)| has(*field, word)).map_or("passing", |(_, word)| word);
+    let is_refused = instance.definition.registered_id().is_some_and(|id| agent.is_refused(id));
+    let status = if is_refused && own.is_empty() { "critical" } else { status };
     let shown = own.into_iter().chain(of_node.into_iter().filter(|_| rights.reads_node));
     let rows: Vec<_> = shown.map(|(_, row)| row).collect();
     json!({ "AggregatedStatus": status, "Service": service(agent, &instance.definition).1, "Checks": rows })

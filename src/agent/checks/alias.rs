@@ -30,6 +30,7 @@ impl Checks {
             let status = if is_ordered { CRITICAL } else { worst(instance.checks.iter()) };
             known.extend(instance.definition.registered_id().map(|id| (id, status)));
         }
+        known.extend(self.refused.iter().map(|id| (id.as_str(), CRITICAL)));
         let wanted = aliases.map(|(check, id)| (check, known.get(id).copied().unwrap_or(CRITICAL)));
         let stale = wanted.filter(|(check, status)| check.status != *status);
         stale.map(|(check, status)| (check.definition.id.clone(), status)).collect()

@@ -191,7 +191,10 @@ impl Dns {
             if service.is_some_and(|service| self.found.contains(service)) {
                 self.found.clear();
             }
-            self.denied_at = Some(cx.now);
+            // A token that reads only services is a valid choice.
+            if service.is_some() {
+                self.denied_at = Some(cx.now);
+            }
         } else if !read.waiting.is_empty() {
             self.unconfirmed_at = Some(cx.now);
         }

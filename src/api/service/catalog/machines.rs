@@ -1,6 +1,6 @@
 //! The nodes of Consul's view: the registered ones and the servers. A server and an agent with one name are one node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use crate::api::service::checks::{CheckRow, node_rows, serf_row};
@@ -44,20 +44,31 @@ impl<'a> Machine<'a> {
         servers
     }
 
-    /// Returns every machine once.
+    /// Returns every machine once, but no dead node whose name a live agent has. Clients join checks by that name.
     pub(super) fn all(state: &'a State, ctx: &'a Ctx) -> impl Iterator<Item = Machine<'a>> + use<'a> {
         let (paired, alone): (Vec<_>, Vec<_>) =
             Machine::servers(state, ctx).into_iter().partition(|it| it.node.is_some());
-        let nodes = state.nodes_from("").map(move |node| {
+        let is_alive =
+            move |node: &Node| Machine { node: Some(node), server: None }.status(state) == ServerStatus::Alive;
+        let dead: BTreeSet<&str> = state.nodes_from("").filter(|it| !is_alive(it)).map(|it| &*it.name).collect();
+        let heirs = state.nodes_from("").filter(|it| dead.contains(&*it.name) && has_agent(it) && is_alive(it));
+        let taken: BTreeSet<&str> = heirs.map(|it| &*it.name).collect();
+        let current = state.nodes_from("").filter(move |it| !taken.contains(&*it.name) || is_alive(it));
+        let nodes = current.map(move |node| {
             let both = paired.iter().find(|it| it.id() == &*node.id);
             both.copied().unwrap_or(Machine { node: Some(node), server: None })
         });
         nodes.chain(alone)
     }
 
-    /// Orders the machines that share a name, as after a new installation: a live one is the best, then a new one.
-    pub(super) fn rank(self, state: &State) -> (bool, u64) {
-        (self.status(state) == ServerStatus::Alive, self.node.map_or(0, |node| node.create_index))
+    /// Orders the machines that share a name, as after a new installation. One that runs holdfast is the best, then a
+    /// live one, then a new one.
+    pub(super) fn rank(self, state: &State) -> (bool, bool, u64) {
+        (
+            self.node.is_none_or(has_agent),
+            self.status(state) == ServerStatus::Alive,
+            self.node.map_or(0, |node| node.create_index),
+        )
     }
 
     fn text(self, of_node: fn(&Node) -> &str, of_server: fn(&ServerEntry) -> &str) -> &'a str {

@@ -265,3 +265,15 @@ fn a_page_token_can_name_a_service_with_a_dot() {
     let rest = world.instances(&[("NextToken", text(&first.meta.next_token))]);
     assert_eq!(rest.iter().map(|it| &*it.registration.service_name).collect::<Vec<_>>(), ["a.c"]);
 }
+
+#[test]
+fn a_dead_node_is_left_out_once_a_live_agent_has_its_name() {
+    let mut world = world();
+    world.silence("n1");
+    let critical = |world: &mut World| world.read_catalog(&ask(view::CHECKS, "critical")).as_array().unwrap().len();
+    assert_eq!(critical(&mut world), 1);
+    let head = [("ID", "new"), ("SecretID", "new"), ("Name", "n1"), ("Datacenter", "dc1"), ("Status", "ready")];
+    world.write(Command::NodeRegister { node: Raw(map(&head.map(|(key, value)| (key, text(value)))).into()) });
+    assert_eq!(critical(&mut world), 0);
+    assert_eq!(world.read_catalog(&ask(view::NODE, "n1"))["Node"]["ID"], "new");
+}

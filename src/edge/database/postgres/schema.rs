@@ -60,10 +60,12 @@ pub(super) struct Catalog {
 }
 
 impl Statements {
-    /// Looks the schema up in the catalog.
+    /// Looks the schema up in the catalog. `to_regclass` also finds a table that is newer than the statement's snapshot,
+    /// in which it would lack its indexes, so a table counts only if `pg_class` has it.
     pub(super) fn catalog(&self, connection: &mut Connection) -> Result<Catalog, Error> {
         let sql = format!(
-            "WITH t AS (SELECT name, to_regclass(quote_ident($1::text) || '.' || name) AS id \
+            "WITH t AS (SELECT name, \
+                          (SELECT oid FROM pg_class WHERE oid = to_regclass(quote_ident($1::text) || '.' || name)) AS id \
                         FROM unnest({TABLES} || 'history'::text) name) \
              SELECT bool_and(id IS NOT NULL OR name = 'history'), \
                bool_and(EXISTS (SELECT 1 FROM pg_index WHERE indrelid = id) OR name = 'history' AND id IS NULL), \

@@ -31,6 +31,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-82", 82),
     ("command-83", 83),
     ("command-84", 84),
+    ("command-86", 86),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

@@ -107,7 +107,7 @@ impl Checks {
     /// Returns the instances that programs have registered with an earlier process.
     pub(crate) fn resume(now: Instant, wall: WallTime, stored: &Registrations) -> Checks {
         let mut checks = Checks::default();
-        checks.replace(now, stored.0.iter().map(|one| Arc::new(definition_of(one))).collect());
+        checks.replace(now, stored.0.services.iter().map(|one| Arc::new(definition_of(one))).collect());
         checks.all_mut().for_each(|(_, check)| check.resume_ttl(now, wall));
         checks.recheck(now);
         checks

@@ -61,16 +61,27 @@ impl NodeSetup {
 /// The services that programs have registered at the agent. Those that are loaded at a start come with the stored
 /// permissions of the agent's own token.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Registrations(pub(crate) Vec<Arc<Registration>>, pub(crate) Option<Permissions>);
+pub struct Registrations(pub(crate) Saved);
+
+/// The contents of [`Registrations`].
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct Saved {
+    pub(crate) services: Vec<Arc<Registration>>,
+    pub(crate) permissions: Option<Permissions>,
+}
 
 /// The services that the agent's own token may publish.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permissions(pub(crate) Box<OwnRights>);
 
 impl Registrations {
+    pub(crate) fn new(services: Vec<Arc<Registration>>, permissions: Option<Permissions>) -> Registrations {
+        Registrations(Saved { services, permissions })
+    }
+
     /// Gives each TTL check the time that [`NodeOutput::SaveRenewals`] has stored for it, if that is later.
     pub(crate) fn with_renewals(mut self, times: &BTreeMap<String, i64>) -> Registrations {
-        let checks = self.0.iter_mut().flat_map(|one| &mut Arc::make_mut(one).checks);
+        let checks = self.0.services.iter_mut().flat_map(|one| &mut Arc::make_mut(one).checks);
         for check in checks.filter(|check| check.ttl_millis > 0) {
             check.renewed_at = check.renewed_at.max(times.get(&check.id).copied().unwrap_or(0));
         }
@@ -81,7 +92,7 @@ impl Registrations {
 impl std::fmt::Debug for Registrations {
     // A registration contains a token.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Registrations({})", self.0.len())
+        write!(f, "Registrations({})", self.0.services.len())
     }
 }
 

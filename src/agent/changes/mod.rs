@@ -400,7 +400,8 @@ impl Changes {
             self.saving = Some(Save::Registrations(draft));
             return self.on_saved(step, Some(agent), Ok(()));
         }
-        let all = Registrations(draft.all.iter().filter_map(|one| registration_of(one)).map(Arc::new).collect(), None);
+        let all =
+            Registrations::new(draft.all.iter().filter_map(|one| registration_of(one)).map(Arc::new).collect(), None);
         step.actions.push(Action::Io(NodeOutput::SaveRegistrations(agent.setup().id.clone(), all)));
         self.saving = Some(Save::Registrations(draft));
     }

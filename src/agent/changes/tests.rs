@@ -157,7 +157,7 @@ fn a_full_disk_refuses_changes_but_keeps_no_failed_instance_passing() {
     assert_eq!(rig.health(), Some(CheckStatus::Critical));
     rig.disk = Ok(());
     rig.run(6);
-    assert_eq!((rig.changes.fault(), rig.file.0[0].checks[0].is_passing), (None, false));
+    assert_eq!((rig.changes.fault(), rig.file.0.services[0].checks[0].is_passing), (None, false));
 }
 
 #[test]
@@ -256,16 +256,16 @@ fn a_host_name_is_resolved_again_and_keeps_its_address_when_that_fails() {
     let (mut rig, mut request) = (Rig::new(), register());
     (request.registration.extras.host, request.registration.checks) = ("db.example".into(), Vec::new());
     rig.call(request.clone()).unwrap();
-    assert!(rig.file.0[0].extras.is_unresolved);
+    assert!(rig.file.0.services[0].extras.is_unresolved);
     for (lookup, address, saves) in [("192.0.2.1", 1, 2), ("192.0.2.1", 1, 2), ("192.0.2.2", 2, 3), ("", 2, 3)] {
         rig.lookup = lookup.parse().map_err(|_| "no such host".to_owned());
         rig.run(11);
-        let stored = &rig.file.0[0];
+        let stored = &rig.file.0.services[0];
         assert_eq!((&stored.address, stored.extras.is_unresolved), (&format!("192.0.2.{address}"), false));
         assert_eq!(rig.saves, saves);
     }
     rig.call(request).unwrap();
-    assert_eq!((&*rig.file.0[0].address, rig.saves), ("192.0.2.2", 3));
+    assert_eq!((&*rig.file.0.services[0].address, rig.saves), ("192.0.2.2", 3));
 }
 
 #[test]
@@ -291,7 +291,11 @@ fn without_a_server_only_the_agents_own_token_registers_and_only_its_names() {
         let agent = Agent::new(rig.now, Default::default(), Arc::new(setup), Checks::default());
         (rig.agent, rig.has_leader) = (agent.with_permissions(Some(Permissions(Box::new(rights.clone())))), false);
         (request.query.auth_token, request.registration.name) = (token.into(), name.into());
-        assert_eq!((rig.call(request).is_ok(), rig.file.0.len()), (is_stored, is_stored.into()), "{token} {name}");
+        assert_eq!(
+            (rig.call(request).is_ok(), rig.file.0.services.len()),
+            (is_stored, is_stored.into()),
+            "{token} {name}"
+        );
     }
 }
 

@@ -79,23 +79,23 @@ fn fits_format_1(service: &Registration) -> bool {
 /// renewals.
 pub(in crate::edge) fn load(state_dir: &Path, node_id: &str, is_successor: bool) -> Result<Registrations, String> {
     let permissions = super::own_rights::read(state_dir).map(Box::new).map(Permissions);
-    let Some(stored) = read(state_dir)? else { return Ok(Registrations(Vec::new(), permissions)) };
+    let Some(stored) = read(state_dir)? else { return Ok(Registrations::new(Vec::new(), permissions)) };
     if stored.node_id == node_id {
         let mut renewals = super::renewals::read(state_dir);
         let checks = stored.services.iter().flat_map(|service| &service.checks).filter(|_| is_successor);
         renewals.extend(checks.map(|check| (check.id.clone(), clock::wall().unix_nanos() / 1_000_000)));
         let all = stored.services.into_iter().map(Arc::new).collect();
-        return Ok(Registrations(all, permissions).with_renewals(&renewals));
+        return Ok(Registrations::new(all, permissions).with_renewals(&renewals));
     }
     let path = state_dir.join(FILE);
     std::fs::remove_file(&path)
-        .map(|()| Registrations(Vec::new(), permissions))
+        .map(|()| Registrations::new(Vec::new(), permissions))
         .map_err(|error| unwritable("deleting", &path, &error))
 }
 
 /// Replaces the file and syncs it.
 pub(super) fn save(state_dir: &Path, node_id: String, all: Registrations) -> Result<(), String> {
-    let services: Vec<_> = all.0.into_iter().map(Arc::unwrap_or_clone).collect();
+    let services: Vec<_> = all.0.services.into_iter().map(Arc::unwrap_or_clone).collect();
     let format = if services.iter().all(fits_format_1) { 1 } else { FORMAT };
     let file = serde_json::to_value(Stored { format, node_id, services }).map_err(|error| error.to_string())?;
     write_json(&state_dir.join(FILE), &if format == 1 { to_format_1(file) } else { file })
@@ -110,7 +110,7 @@ pub(crate) fn replace_token(state_dir: &Path, old: &str, (secret, accessor): (&s
     for service in services.iter_mut().filter(|service| service.token == old && !old.is_empty()) {
         (service.token, service.accessor) = (secret.to_owned(), accessor.to_owned());
     }
-    save(state_dir, node_id, Registrations(services.into_iter().map(Arc::new).collect(), None))
+    save(state_dir, node_id, Registrations::new(services.into_iter().map(Arc::new).collect(), None))
 }
 
 #[cfg(test)]
@@ -130,10 +130,10 @@ mod tests {
             std::fs::write(folder.path().join(FILE), text).unwrap();
             load(folder.path(), node_id, false)
         };
-        let all = loaded(FORMAT_1, "n").unwrap().0;
+        let all = loaded(FORMAT_1, "n").unwrap().0.services;
         assert_eq!((&*all[0].id, &*all[0].token, all[0].checks[0].ttl_millis), ("a/1", "s", 5000));
         assert_eq!(all[0].extras.host, "h");
-        assert!(loaded(FORMAT_1, "clone").unwrap().0.is_empty() && !folder.path().join(FILE).exists());
+        assert!(loaded(FORMAT_1, "clone").unwrap().0.services.is_empty() && !folder.path().join(FILE).exists());
         for text in ["", &FORMAT_1.replacen('1', "3", 1)] {
             assert!(loaded(text, "n").unwrap_err().contains("registrations.json is damaged or from a newer version"));
         }
@@ -145,15 +145,18 @@ mod tests {
         let path = folder.path().join(FILE);
         std::fs::write(&path, include_bytes!("../../../tests/released/node/registrations-2")).unwrap();
         let mut all = load(folder.path(), "n", false).unwrap();
-        assert_eq!((all.0[0].checks.len(), all.0[0].extras.weights, &*all.0[1].id), (2, Some([3, 1]), ""));
+        assert_eq!(
+            (all.0.services[0].checks.len(), all.0.services[0].extras.weights, &*all.0.services[1].id),
+            (2, Some([3, 1]), "")
+        );
         let written = |all: &Registrations| -> Value {
             save(folder.path(), "n".to_owned(), all.clone()).unwrap();
             assert!(load(folder.path(), "n", false).unwrap() == *all);
             serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap()
         };
-        all.0.pop();
+        all.0.services.pop();
         assert_eq!(written(&all)["format"], 2);
-        Arc::make_mut(&mut all.0[0]).checks.pop();
+        Arc::make_mut(&mut all.0.services[0]).checks.pop();
         let file = written(&all);
         assert_eq!((&file["format"], &file["services"][0]["check"]["id"]), (&1.into(), &"c".into()));
     }

@@ -76,7 +76,7 @@ impl Process {
             NodeOutput::SaveRegistrations(_, all) => {
                 let is_lost = cx.fault(Mutant::ServiceLoseRegistrations, 100);
                 if let Some(machine) = cx.history.machines.on_host_mut(self.site).filter(|_| !is_lost) {
-                    machine.stored.0 = all.0;
+                    machine.stored.0.services = all.0.services;
                 }
                 (cx.a_while(SAVE_MAX), NodeInput::RegistrationsSaved(Ok(())))
             }
@@ -91,7 +91,7 @@ impl Process {
             }
             NodeOutput::SavePermissions(permissions) => {
                 if let Some(machine) = cx.history.machines.on_host_mut(self.site) {
-                    machine.stored.1 = Some(permissions);
+                    machine.stored.0.permissions = Some(permissions);
                 }
                 return;
             }

@@ -113,7 +113,7 @@ impl NodeAgent {
         let setup = settings.relay.as_ref().and_then(|relay| relay.node.clone());
         let checks = Checks::resume(now, wall, &settings.registrations);
         let agent = setup.map(|setup| Agent::new(now, host_settings(settings), setup, checks));
-        let agent = agent.map(|agent| agent.with_permissions(settings.registrations.1.clone()));
+        let agent = agent.map(|agent| agent.with_permissions(settings.registrations.0.permissions.clone()));
         NodeAgent { agent, ..NodeAgent::default() }
     }
 

@@ -1,6 +1,7 @@
 //! The instances of this machine and the checks of these and of the node: runs the checks, and collects their results.
 
 mod alias;
+mod remote;
 mod schedule;
 mod state;
 #[cfg(test)]
@@ -15,6 +16,7 @@ use crate::base::service::{CheckDefinition, CheckStatus, Definition, Maintenance
 use crate::base::time::{Instant, WallTime};
 use crate::wire::entry::check::{CheckList, CheckRecord, kind};
 
+use self::remote::Round;
 use self::state::CheckState;
 pub(super) use self::state::{NOT_PASSED, unix_millis};
 use super::formats::definition_of;
@@ -97,7 +99,8 @@ pub(crate) struct Checks {
     outputs_at: Instant,
     has_new_outputs: bool,
     has_stale_alias: bool,
-    /// The registered IDs of the instances that the servers refuse.
+    round: Round,
+    /// The IDs of the instances that the servers refuse.
     refused: Vec<String>,
     /// See [`Checks::outdated_at`].
     outdated_at: Option<Instant>,
@@ -190,6 +193,8 @@ impl Checks {
         self.outdated_at = self.all().filter_map(outdated_at).min();
         let has_new_outputs = self.all().any(CheckState::has_new_output);
         self.has_new_outputs = has_new_outputs;
+        let has_remote_aliases = self.all().any(|check| check.definition.is_remote_alias());
+        self.round.has_aliases = has_remote_aliases;
         self.has_stale_alias = !self.stale_aliases().is_empty();
     }
 
@@ -227,18 +232,22 @@ impl Checks {
     fn replace(&mut self, now: Instant, all: Vec<Arc<Definition>>) {
         let mut before = std::mem::take(&mut self.instances);
         before.extend(self.registered_node.take());
+        let mut replaced = Vec::new();
         for definition in all {
             let old = before.iter().position(|old| old.continues_as(&definition)).map(|at| before.swap_remove(at));
             let mut old = old.map(|old| old.checks).unwrap_or_default();
-            let mut checks = carry_over(now, &definition.checks, &mut old);
-            for old in old.into_iter().filter(|old| !old.definition.id.is_empty()) {
-                if let Some(new) = checks.iter_mut().find(|new| new.definition.id == old.definition.id) {
-                    new.succeed(old);
-                }
-            }
+            let checks = carry_over(now, &definition.checks, &mut old);
+            replaced.append(&mut old);
             match definition.is_node() {
                 true => self.registered_node = Some(Instance { definition, checks }),
                 false => self.instances.push(Instance { definition, checks }),
+            }
+        }
+        // A check may also have moved to another owner.
+        replaced.extend(before.into_iter().flat_map(|removed| removed.checks));
+        for old in replaced.into_iter().filter(|old| !old.definition.id.is_empty()) {
+            if let Some((_, new)) = self.all_mut().find(|(_, new)| new.definition.id == old.definition.id) {
+                new.succeed(old);
             }
         }
         self.place(now);

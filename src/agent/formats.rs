@@ -10,7 +10,7 @@ use crate::base::service::{
 use crate::wire::body::registration::{RegisteredCheck, Registration};
 
 /// Stands for the node in a stored alias, since its name may change.
-const OWN_NODE: &str = ".";
+pub(super) const OWN_NODE: &str = ".";
 
 pub(super) fn definition_of(registration: &Registration) -> Definition {
     let Registration { id, name, address, extras, port, tags, meta, checks, maintenance, namespace, token, accessor } =
@@ -29,6 +29,9 @@ pub(super) fn definition_of(registration: &Registration) -> Definition {
 
 pub(super) fn check_of(check: &RegisteredCheck) -> CheckDefinition {
     let kind = match check.ttl_millis {
+        0 if !["", OWN_NODE].contains(&&*check.alias_node) => {
+            CheckKind::RemoteAlias { node: check.alias_node.clone(), instance: check.alias_service.clone() }
+        }
         0 if check.is_alias() => CheckKind::Alias(check.alias_service.clone()),
         0 => CheckKind::Probe(Check {
             probe: probe_of(check),
@@ -66,6 +69,7 @@ fn probe_of(check: &RegisteredCheck) -> Probe {
         warns: true,
     });
     match (&*check.http, &*check.grpc) {
+        ("", "") if check.tcp_uses_tls => Probe::Tls(check.tcp.clone(), options),
         ("", "") => Probe::Tcp(check.tcp.clone()),
         ("", target) => Probe::Grpc(target.to_owned(), check.grpc_uses_tls.then_some(options)),
         (url, _) => Probe::HttpWith(url.to_owned(), options),
@@ -110,6 +114,9 @@ fn registered_check_of(definition: &CheckDefinition) -> RegisteredCheck {
         renewed_at: definition.saved.renewed_at,
         ..RegisteredCheck::default()
     };
+    if let CheckKind::RemoteAlias { node, instance } = &definition.kind {
+        (check.alias_node, check.alias_service) = (node.clone(), instance.clone());
+    }
     check.set_status(definition.saved.status.unwrap_or(CheckStatus::Critical));
     let Some(Check { probe, interval, timeout, failures, successes }) = definition.probe().cloned() else {
         return check;
@@ -118,6 +125,10 @@ fn registered_check_of(definition: &CheckDefinition) -> RegisteredCheck {
     (check.failures, check.successes) = (failures, successes);
     let (target, field, options) = match probe {
         Probe::Tcp(target) => (target, &mut check.tcp, None),
+        Probe::Tls(target, options) => {
+            check.tcp_uses_tls = true;
+            (target, &mut check.tcp, Some(options))
+        }
         Probe::Http(url) => (url, &mut check.http, None),
         Probe::HttpWith(url, options) => (url, &mut check.http, Some(options)),
         Probe::Grpc(target, options) => {
@@ -160,7 +171,9 @@ mod tests {
                 ..common.clone()
             },
             RegisteredCheck { alias_service: "other".into(), notes: "n".into(), ..common.clone() },
+            RegisteredCheck { alias_node: "db1".into(), alias_service: "db".into(), ..common.clone() },
             RegisteredCheck { alias_node: OWN_NODE.into(), ..common },
+            RegisteredCheck { tcp: "a:1".into(), tcp_uses_tls: true, tls_skip_verify: true, ..probe.clone() },
             RegisteredCheck { grpc: "a:1/s".into(), grpc_uses_tls: true, tls_skip_verify: true, ..probe.clone() },
             RegisteredCheck { http: http.clone(), method: "PUT".into(), body: "b".into(), ..probe.clone() },
             RegisteredCheck {

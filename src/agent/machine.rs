@@ -7,7 +7,6 @@ use std::time::Duration;
 use log::Level;
 
 use crate::agent::io::{NodeSetup, Permissions};
-use crate::api::service::write::instance_id;
 use crate::base::backoff::Backoff;
 use crate::base::health::Condition;
 use crate::base::service::{CheckStatus, Definition};
@@ -21,7 +20,7 @@ use crate::wire::msgpack::Msg;
 use super::checks::{Checks, Instance};
 use super::node::{Registration, not_registered};
 use super::publisher::Publisher;
-use super::requests::{HostInfo, HostSettings};
+use super::requests::{HostInfo, HostSettings, consul_id};
 use super::step::{Action, Channel, Step, UNAVAILABLE};
 
 /// Time after which a lookup of the address that has not been answered is repeated.
@@ -52,6 +51,8 @@ pub(crate) struct Agent {
     checks: Checks,
     registration: Registration,
     publisher: Publisher,
+    /// Whether the node is drained, as the servers have last told a program's call.
+    pub(super) is_drained: bool,
 }
 
 impl Agent {
@@ -66,6 +67,7 @@ impl Agent {
             checks,
             registration: Registration::default(),
             publisher: Publisher::new(),
+            is_drained: false,
         }
     }
 
@@ -108,12 +110,7 @@ impl Agent {
 
     /// Returns the ID by which Consul's API shows an instance.
     pub(crate) fn consul_id(&self, instance: &Definition) -> String {
-        if let Some(id) = instance.registered_id() {
-            return id.to_owned();
-        }
-        let Definition { namespace, name, address, port, .. } = instance;
-        let address = address.or(self.host.address).map(|address| address.to_string()).unwrap_or_default();
-        instance_id(&self.setup().id, namespace, name, &address, *port)
+        consul_id(instance, self.setup(), self.host.address)
     }
 
     /// Returns the instance of the configuration that has this ID.
@@ -122,7 +119,7 @@ impl Agent {
         configured.find(|one| id.starts_with(&one.name) && self.consul_id(one) == id)
     }
 
-    /// Whether the servers have refused this registered instance in the last publication.
+    /// Whether the servers have refused the instance with this ID in the last publication.
     pub(crate) fn is_refused(&self, id: &str) -> bool {
         self.publisher.refused_ids.iter().any(|refused| refused == id)
     }
@@ -171,8 +168,8 @@ impl Agent {
     /// Returns the time at which to call [`Agent::on_due`]. `can_call` is true while a leader is known.
     pub(crate) fn due(&self, can_call: bool) -> Option<Instant> {
         let of_services = self.publisher.due().filter(|_| self.is_holder());
-        let calls = [self.lookup_at, self.registration.due(), of_services].into_iter().flatten().filter(|_| can_call);
-        calls.chain(self.checks.due()).min()
+        let calls = [self.lookup_at, self.registration.due(), of_services, self.checks.alias_due()];
+        calls.into_iter().flatten().filter(|_| can_call).chain(self.checks.due()).min()
     }
 
     /// Starts the probes, the lookup and the calls that are due.
@@ -188,6 +185,7 @@ impl Agent {
             self.lookup_at = Some(step.now + LOOKUP_LIMIT);
             step.actions.push(Action::FindAddress);
         }
+        self.checks.ask_about_alias(step, &self.host.settings.region);
         let Some(info) = self.host.info() else { return };
         self.registration.on_due(step, info);
         if self.registration.is_holder() {
@@ -258,6 +256,9 @@ impl Agent {
 
     /// Handles the result of the call in a channel.
     pub(crate) fn on_answer(&mut self, step: &mut Step<'_>, channel: Channel, result: Result<&[u8], &Refusal>) {
+        if channel == Channel::Alias && self.checks.on_alias_answer(step, result) {
+            self.publisher.on_health_changed();
+        }
         let Some(info) = self.host.info() else { return };
         match channel {
             Channel::Node => {
@@ -273,7 +274,7 @@ impl Agent {
                     self.publisher.publish_now(step.now, registered.is_health_stale);
                 }
             }
-            Channel::Leave => {}
+            Channel::Leave | Channel::Alias => {}
             Channel::Services => {
                 self.publisher.on_answer(step, result);
                 self.checks.set_refused(&self.publisher.refused_ids);

@@ -24,8 +24,8 @@ use crate::wire::msgpack::{Msg, Raw};
 
 use super::checks::{Checks, NOT_PASSED, describe};
 use super::io::{NodeOutput, Permissions};
-use super::requests::{HostInfo, decode};
-use super::step::{Action, Channel, REFUSED, Step, UNAVAILABLE, wording};
+use super::requests::{HostInfo, consul_id, decode};
+use super::step::{Action, Channel, REFUSED, Step, UNAVAILABLE, is_lasting, wording};
 use super::token::ServiceToken;
 
 /// Time allowed for a publication.
@@ -68,14 +68,14 @@ pub(super) struct Publisher {
     /// Whether the last publication had a check, a condition or an optional field.
     has_sent_checks: bool,
     pub(super) token: ServiceToken,
-    /// What the servers have last said about the service token.
+    /// The rights of the service token, as the servers have last reported them.
     pub(super) permissions: Option<Permissions>,
     /// The error of the last publication.
     error: Option<Refusal>,
     /// The instances that the last publication was refused for, each with the wording of its reason.
     refused: Vec<(String, String)>,
-    /// The registered ID of each instance in the last publication that was sent, and those that were last refused.
-    sent_ids: Vec<Option<String>>,
+    /// The ID of each instance in the last publication that was sent, and those that were last refused.
+    sent_ids: Vec<String>,
     pub(super) refused_ids: Vec<String>,
 }
 
@@ -183,7 +183,7 @@ impl Publisher {
         }
         (self.due, self.is_sent) = (None, true);
         let definitions = || checks.instances().iter().map(|one| &*one.definition);
-        self.sent_ids = definitions().map(|one| one.registered_id().map(str::to_owned)).collect();
+        self.sent_ids = definitions().map(|one| consul_id(one, info.setup, Some(info.address))).collect();
         self.in_flight = Some(definitions().map(describe).collect());
         step.actions.push(Action::Call {
             channel: Channel::Services,
@@ -238,7 +238,7 @@ impl Publisher {
             step.log(Level::Error, format!("the servers refuse a service: {instance}{others} reason={reason:?}"));
         }
         let positions = refused.iter().filter_map(|one| usize::try_from(one.position).ok());
-        self.refused_ids = positions.filter_map(|at| self.sent_ids.get(at).cloned().flatten()).collect();
+        self.refused_ids = positions.filter_map(|at| self.sent_ids.get(at).cloned()).collect();
         self.is_current = self.is_sent;
         self.not_before = step.now + PAUSE;
         if self.due.is_some() {
@@ -268,8 +268,7 @@ impl Publisher {
             step.log(Level::Warn, format!("the services are not published: error={:?}", error.text));
         }
         // A failed check must not wait long after a shortage has ended.
-        let is_lasting = is_refused && !matches!(error.kind, ErrorKind::Overloaded | ErrorKind::OverBudget);
-        let at = step.back_off(&mut self.backoff, if is_lasting { REFUSED } else { UNAVAILABLE });
+        let at = step.back_off(&mut self.backoff, if is_lasting(&error) { REFUSED } else { UNAVAILABLE });
         (self.due, self.not_before, self.error) = (Some(at), at, Some(error));
     }
 

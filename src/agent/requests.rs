@@ -5,6 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use crate::agent::io::NodeSetup;
+use crate::api::service::write::instance_id;
+use crate::base::service::Definition;
 use crate::conn::Refusal;
 use crate::state::node::NodeStatus;
 use crate::wire::body::node_agent::{
@@ -56,6 +58,16 @@ wire_structs! {
 /// Decodes the reply to a call. A malformed reply counts as a broken call.
 pub(super) fn decode<T: Msg>(result: Result<&[u8], &Refusal>) -> Result<T, Refusal> {
     T::from_bytes(result.map_err(Refusal::clone)?).map_err(|error| Refusal::own(Class::Broken, error))
+}
+
+/// Returns the ID by which Consul's API shows an instance on the node with this setup and address.
+pub(super) fn consul_id(instance: &Definition, setup: &NodeSetup, node_address: Option<IpAddr>) -> String {
+    if let Some(id) = instance.registered_id() {
+        return id.to_owned();
+    }
+    let Definition { namespace, name, address, port, .. } = instance;
+    let address = address.or(node_address).map(|address| address.to_string()).unwrap_or_default();
+    instance_id(&setup.id, namespace, name, &address, *port)
 }
 
 /// The settings of the relay that describe its node. They change only with a restart.

@@ -9,6 +9,8 @@ use crate::agent::io::NodeOutput;
 use crate::base::backoff::{Backoff, Delays};
 use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
+use crate::conn::Refusal;
+use crate::wire::class::{Class, ErrorKind};
 
 /// A kind of call to the servers. Each channel has at most one call in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,6 +21,8 @@ pub(crate) enum Channel {
     Services,
     /// The heartbeat that says that the agent is stopping. A later one supersedes it.
     Leave,
+    /// Questions about the other nodes that aliases follow.
+    Alias,
 }
 
 /// An action that the agent asks its owner to perform.
@@ -70,6 +74,11 @@ impl Step<'_> {
 pub(crate) const UNAVAILABLE: Delays = Duration::from_millis(250)..=Duration::from_secs(4);
 /// Delays after a refusal, which lasts until an operator acts.
 pub(crate) const REFUSED: Delays = Duration::from_millis(250)..=Duration::from_secs(30);
+
+/// Whether the servers have refused a call for a cause that does not pass by itself, as a shortage does.
+pub(crate) fn is_lasting(error: &Refusal) -> bool {
+    error.class == Class::Refused && !matches!(error.kind, ErrorKind::Overloaded | ErrorKind::OverBudget)
+}
 
 /// Returns an error without its figures, such as the free bytes, which change while the cause stays the same.
 pub(crate) fn wording(error: &str) -> String {

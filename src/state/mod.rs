@@ -351,7 +351,10 @@ impl State {
                 self.update_services(at, update, details, Some((checks, report.as_deref())))
             }
             Command::CatalogRegister { registration, namespace, permitted } => {
-                self.register_in_catalog(at, registration, namespace, permitted.as_deref())
+                self.register_in_catalog(at, (registration, &[]), namespace, permitted.as_deref())
+            }
+            Command::CatalogRegisterDefined { registration, namespace, permitted, definitions } => {
+                self.register_in_catalog(at, (registration, definitions), namespace, permitted.as_deref())
             }
             Command::CatalogDeregister { removal, permitted } => {
                 self.carry_out(at, self.plan_removal(removal), permitted.as_deref())

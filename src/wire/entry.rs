@@ -504,10 +504,21 @@ commands! {
     },
     /// Removes a node without an agent, or one of its instances or checks (Holdfast.CatalogDeregister).
     86 "ServiceRegistrationDeleteByIDRequestType" CatalogDeregister {
-        /// What to remove.
+        /// The object to remove.
         removal: catalog::CatalogRemoval,
         /// As in [`Command::CatalogRegister`].
         permitted: Option<Vec<String>>,
+    },
+    /// Like [`Command::CatalogRegister`], and stores the definitions of the checks.
+    87 "ServiceRegistrationUpsertRequestType" CatalogRegisterDefined {
+        /// The changes.
+        registration: Box<catalog::CatalogRegistration> as boxed,
+        /// The namespace of the instance.
+        namespace: String,
+        /// As in [`Command::CatalogRegister`].
+        permitted: Option<Vec<String>>,
+        /// For each check, a JSON object or an empty text.
+        definitions: Vec<String>,
     },
 }
 

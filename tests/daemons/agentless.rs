@@ -24,7 +24,8 @@ fn a_database_without_an_agent_is_served_until_it_is_removed() {
         }
     });
     until_dig(&agent, "db", Ok(vec![1, 2, 3, 4]));
-    let check = json!({ "CheckID": "up", "ServiceID": "db4", "Status": "critical" });
+    let definition = json!({ "HTTP": "http://192.0.2.4/", "Header": { "A": ["b"] }, "Interval": "1m0s" });
+    let check = json!({ "CheckID": "up", "ServiceID": "db4", "Status": "critical", "Definition": definition });
     put(&consul, "register", json!({ "Node": "rds", "SkipNodeUpdate": true, "Check": check }));
     put(&consul, "deregister", json!({ "Node": "rds", "ServiceID": "db3" }));
     until_dig(&agent, "db", Ok(vec![1, 2]));
@@ -45,4 +46,5 @@ fn a_database_without_an_agent_is_served_until_it_is_removed() {
     until_dig(&server, "db", NXDOMAIN);
     server.holdfast(&["operator", "snapshot", "restore", &file]).ok();
     until_dig(&server, "db", Ok(vec![1, 2]));
+    assert_eq!(Consul::of(&server).get("health/checks/db").json()[0]["Definition"], definition);
 }

@@ -69,7 +69,6 @@ fn the_optional_fields_come_back_as_they_were_given_and_others_are_refused_by_na
         (json!({ "Checks": [{ "TTL": "1s" }, { "TTL": "soon" }] }), "check 2: TTL is an invalid duration"),
         (json!({ "Checks": vec![json!({ "TTL": "1s" }); 17] }), "at most 16 checks"),
         (json!({ "Check": { "CheckID": "serfHealth", "TTL": "1s" } }), "belongs to the agent"),
-        (json!({ "Check": { "AliasNode": "other" } }), "another node"),
         (probe("Args", json!(["/bin/true"])), "commands are never accepted over HTTP"),
         (probe("UDP", json!("127.0.0.1:1")), "UDP checks"),
         (probe("H2PING", json!("127.0.0.1:1")), "HTTP/2 ping"),
@@ -148,6 +147,7 @@ fn a_program_maintains_a_configured_service_but_needs_more_for_the_node() {
         put(&with(token), "maintenance?enable=false", Value::Null, status);
     }
     put(&with(&ssh), "check/deregister/disk", Value::Null, 403);
+    register(&with(&ssh), ("ssh", 2), json!({ "Check": { "CheckID": "disk", "TTL": "1h" } }), 403);
     assert_eq!([check_ids(&with(&own)).len(), check_ids(&with(&ssh)).len()], [1, 0]);
 
     let delete = |secret: &str| {
@@ -163,7 +163,11 @@ fn a_program_maintains_a_configured_service_but_needs_more_for_the_node() {
             200
         );
     };
-    register(&with(&db), ("db", 1), json!({}), 200);
+    let named = json!({ "Check": { "CheckID": "up", "TTL": "1h", "Status": "passing" } });
+    register(&with(&db), ("db", 1), named.clone(), 200);
+    assert!(register(&with(&ssh), ("ssh", 2), named, 403).contains("this CheckID"));
+    put(&with(&node), "check/register", json!({ "Name": "up", "TTL": "1h" }), 403);
+    put(&with(&own), "check/register", json!({ "Name": "far", "ServiceID": "i/1", "AliasNode": "rds" }), 403);
     register(&with(&ssh), ("ssh", 2), json!({ "Check": { "AliasService": "i/1" } }), 200);
     assert_eq!(health(&with(&root), "id/i/2").0, 200);
     delete(&db);
@@ -173,6 +177,79 @@ fn a_program_maintains_a_configured_service_but_needs_more_for_the_node() {
     }
     delete(&own);
     put(&with(&own), "maintenance?enable=true", Value::Null, 403);
+    put(&with(&node), "check/pass/disk", Value::Null, 200);
+    let path = format!("id/{id}");
+    eventually("a refused configured instance fails", || (health(&with(&root), &path).0 == 503).then_some(()));
+}
+
+#[test]
+fn a_check_moves_to_the_last_owner_that_registers_its_id_and_keeps_its_status() {
+    let server = Daemon::start("");
+    let agent = start_agent(&server, PORTS);
+    let consul = Consul::of(&agent);
+    let check = json!({ "CheckID": "up", "Name": "up", "TTL": "1h" });
+    let shown = || {
+        let all = consul.get("health/node/n1").json();
+        let rows = all.as_array().unwrap().iter().filter(|row| row["CheckID"] == "up");
+        json!(rows.map(|row| [&row["ServiceID"], &row["Status"]]).collect::<Vec<_>>())
+    };
+    register(&consul, ("web", 1), json!({ "Check": check }), 200);
+    put(&consul, "check/warn/up", Value::Null, 200);
+    put(&consul, "check/register", check.clone(), 200);
+    assert_eq!(shown(), json!([["", "warning"]]));
+    register(&consul, ("db", 2), json!({ "Check": check }), 200);
+    assert_eq!(shown(), json!([["i/2", "warning"]]));
+    agent.log.until("a check has moved to another owner");
+}
+
+#[test]
+fn the_agents_health_counts_a_drain_and_a_maintenance_keeps_its_first_reason() {
+    let server = Daemon::start("");
+    let agent = start_agent(&server, PORTS);
+    let consul = Consul::of(&agent);
+    register(&consul, ("web", 1), json!({ "Check": { "TTL": "1h", "Status": "passing" } }), 200);
+    server.holdfast(&["node", "drain", "n1"]).ok();
+    assert_eq!(health(&consul, "name/web"), (503, "critical".into()));
+    assert_eq!(consul.get("agent/checks").json()["service:i/1"]["Status"], "passing");
+    server.holdfast(&["node", "eligibility", "--enable", "n1"]).ok();
+    assert_eq!(health(&consul, "name/web").0, 200);
+
+    for query in ["", "&reason=later"] {
+        put(&consul, &format!("service/maintenance/i/1?enable=true{query}"), Value::Null, 200);
+        let notes = consul.get("agent/checks").json()["_service_maintenance:i/1"]["Notes"].to_string();
+        assert!(notes.contains("no reason was provided"), "{notes}");
+    }
+    let twice = [json!({ "CheckID": "a", "TTL": "1h" }), json!({ "CheckID": "a", "TTL": "1h", "Status": "passing" })];
+    let replacement = json!({ "ID": "i/1", "Name": "web", "Checks": twice });
+    put(&consul, "service/register?replace-existing-checks", replacement, 200);
+    assert_eq!((check_ids(&consul), health(&consul, "name/web").0), (vec!["a".to_owned()], 200));
+    let [by_name, by_id] = ["name", "id"].map(|kind| consul.get(&format!("agent/health/service/{kind}/db")));
+    assert_eq!((by_name.status, by_name.json()), (404, json!([])));
+    assert_eq!((by_id.status, &by_id.json()["AggregatedStatus"]), (404, &json!("critical")));
+}
+
+#[test]
+fn an_alias_follows_an_instance_on_another_node_across_a_restart() {
+    let server = Daemon::start("");
+    let agent = start_agent(&server, PORTS);
+    let set = |agent: &Daemon, status: &str| {
+        let check = json!({ "Name": "up", "ServiceID": "db", "Status": status });
+        let body = json!({ "Node": "rds", "Address": "192.0.2.9", "Service": { "Service": "db" }, "Check": check });
+        assert!(Consul::of(agent).done("PUT", "catalog/register", body.to_string()));
+    };
+    let until = |agent: &Daemon, status| {
+        eventually("the alias follows", || (health(&Consul::of(agent), "name/web").0 == status).then_some(()));
+    };
+    register(&Consul::of(&agent), ("web", 1), json!({ "Check": { "AliasNode": "RDS", "AliasService": "db" } }), 200);
+    assert_eq!(dig(&agent, "web"), NXDOMAIN);
+    set(&agent, "passing");
+    until_dig(&agent, "web", Ok(vec![1]));
+    let agent = agent.killed_and_again();
+    set(&agent, "warning");
+    until(&agent, 429);
+    let removal = json!({ "Node": "rds", "ServiceID": "db" });
+    assert!(Consul::of(&agent).done("PUT", "catalog/deregister", removal.to_string()));
+    until_dig(&agent, "web", NXDOMAIN);
 }
 
 #[test]

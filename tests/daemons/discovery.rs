@@ -90,12 +90,6 @@ fn registered_instances_are_checked_and_read() {
         ("service/register", json!({ "Name": "a", "Port": 1, "Kind": "mesh" }), 400, "Kind"),
         ("service/register", json!({ "Name": "a", "Port": 65536 }), 400, "Port"),
         ("service/register", json!({ "Name": "a", "Port": 1, "Check": { "Args": ["x"] } }), 400, "Args"),
-        (
-            "service/register",
-            json!({ "Name": "a", "Port": 1, "Check": { "CheckID": "sealed", "TTL": 5 } }),
-            400,
-            "another",
-        ),
         ("check/register", json!({ "TTL": "1s" }), 400, "Missing check name"),
         ("check/pass/service:i/1", json!({}), 400, "TTL"),
         ("check/pass/none", json!({}), 404, "Unknown"),

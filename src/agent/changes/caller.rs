@@ -10,7 +10,7 @@ use super::program::ProgramCall;
 
 pub(super) const NOT_LOCAL: &str = "Permission denied: without ACLs, services are registered only over loopback";
 
-/// What the agent knows about a caller without asking the servers.
+/// The facts about a caller that the agent knows without asking the servers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Peer {
     pub(crate) is_loopback: bool,
@@ -41,14 +41,23 @@ impl ProgramCall {
         agent.setup().service_token.as_ref().is_some_and(|token| !token.0.is_empty() && self.has_token(&token.0))
     }
 
-    /// Decides whether the caller may make its change to `old`. Returns `false` if the servers must be asked first.
-    pub(super) fn authorize(&mut self, agent: &Agent, old: Option<&Definition>) -> Result<bool, String> {
+    /// Decides whether the caller may make its change to `old`, and take checks from `losers`. Returns `false` if the
+    /// servers must be asked first.
+    pub(super) fn authorize(
+        &mut self,
+        agent: &Agent,
+        old: Option<&Definition>,
+        losers: &[&Definition],
+    ) -> Result<bool, String> {
         let is_new = self.request.action == action::REGISTER;
-        if old.map_or(self.request.id.is_empty(), Definition::is_node) {
+        let is_for_node = old.map_or(self.request.id.is_empty(), Definition::is_node);
+        if is_for_node && losers.is_empty() {
             return self.authorize_for_node(agent, old);
         }
         let new_name = is_new.then_some(&self.request.registration.name);
-        let mut names: Vec<String> = old.map(|old| &old.name).into_iter().chain(new_name).cloned().collect();
+        let instances = old.iter().chain(losers).filter(|one| !one.is_node());
+        let mut names: Vec<String> = instances.map(|one| &one.name).chain(new_name).cloned().collect();
+        names.sort_unstable();
         names.dedup();
         let Some(rights) = self.rights.as_ref().filter(|_| names.iter().all(|name| self.request.names.contains(name)))
         else {
@@ -56,7 +65,8 @@ impl ProgramCall {
             let own = old.and_then(Definition::program);
             let own = own.filter(|own| self.has_token(&own.token.0) && !agent.is_refused(&own.id));
             let has_token = self.peer.has_acls && !self.request.query.auth_token.is_empty();
-            let is_allowed = names.len() == usize::from(own.is_some()) && (self.peer.is_loopback || has_token);
+            let is_own = losers.is_empty() && names.len() == usize::from(own.is_some());
+            let is_allowed = is_own && (self.peer.is_loopback || has_token);
             (self.request.names, self.rights, self.accessor) = (names, None, own.map(|own| own.accessor.clone()));
             return Ok(is_allowed);
         };
@@ -67,12 +77,20 @@ impl ProgramCall {
         if !names.iter().all(|name| rights.writable.contains(name)) {
             let rule =
                 "service \"NAME\" { policy = \"write\" } in consul.namespace, for the old and the new name of this ID";
-            return Err(with_status(403, format_args!("{PERMISSION_DENIED}: the token needs {rule}")));
+            let more = if losers.is_empty() { "" } else { ", and for the instance that has a check with this CheckID" };
+            return Err(with_status(403, format_args!("{PERMISSION_DENIED}: the token needs {rule}{more}")));
         }
         if let Some(rule) = novelty(&self.request.registration).filter(|_| is_new && !rights.takes_no_port) {
             return Err(with_status(400, format_args!("{rule} until all servers run this version")));
         }
-        rights.obstacle.clone().filter(|_| is_new).map_or(Ok(true), Err)
+        if let Some(obstacle) = rights.obstacle.clone().filter(|_| is_new) {
+            return Err(obstacle);
+        }
+        if is_for_node || losers.iter().any(|one| one.is_node()) {
+            self.authorize_for_node(agent, None)
+        } else {
+            Ok(true)
+        }
     }
 
     /// Like [`ProgramCall::authorize`], for the node's checks and maintenance. No publication proves the token that has
@@ -117,6 +135,7 @@ impl ProgramCall {
             reads_node: is_known,
             writes_node: true,
             takes_no_port: true,
+            is_drained: agent.is_drained,
             obstacle: None,
         })
     }

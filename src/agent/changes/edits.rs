@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::agent::formats::{check_of, definition_of};
+use crate::agent::formats::{OWN_NODE, check_of, definition_of};
 use crate::base::service::{
     CHECKS_PER_OWNER_MAX, CheckDefinition, CheckKind, Definition, NODE_MAINTENANCE, OUTPUT_BYTES_MAX,
     REGISTERED_BYTES_MAX, REGISTERED_CHECKS_MAX, SERVICE_MAINTENANCE, SERVICES_PER_NODE_MAX,
 };
-use crate::wire::body::registration::{AgentServiceRequest, Registration, ServiceRights, action};
-use crate::wire::class::with_status;
+use crate::wire::body::registration::{AgentServiceRequest, Registration, ServiceRights, action, token_digest};
+use crate::wire::class::{PERMISSION_DENIED, with_status};
 
 /// Maximum number of tags, and of keys and values of metadata, in all registrations. The servers refuse a request with
 /// many more items, which would stop all publications of the node.
@@ -41,6 +41,17 @@ pub(super) fn target<'a>(
     })
 }
 
+/// Returns whether a request registers a check under the ID of this one.
+fn replaces(request: &AgentServiceRequest, check: &CheckDefinition) -> bool {
+    !check.is_maintenance() && request.registration.checks.iter().any(|new| new.id == check.id)
+}
+
+/// Returns the other instances, or the node, from which a request takes a check by using its ID.
+pub(super) fn losers<'a>(all: &'a [Arc<Definition>], request: &AgentServiceRequest) -> Vec<&'a Definition> {
+    let others = all.iter().map(Arc::as_ref).filter(|one| one.registered_id() != Some(&request.id));
+    others.filter(|one| one.checks.iter().any(|check| replaces(request, check))).collect()
+}
+
 /// Checks the reason for a program's maintenance.
 pub(super) fn check_reason(reason: &str) -> Result<(), String> {
     let fits = reason.len() <= OUTPUT_BYTES_MAX;
@@ -58,7 +69,7 @@ pub(super) fn apply(
     let new = match &*request.action {
         action::DEREGISTER => None,
         action::REMOVE_CHECK if old.is_none() => None,
-        _ => Some(edited(old, request, rights, machine)?).filter(|new| !new.is_node() || !new.checks.is_empty()),
+        _ => Some(edited(old, request, rights, machine)?),
     };
     let at = all.iter().position(|one| old.is_some_and(|old| old.registered_id() == one.registered_id()));
     let mut changed = all.clone();
@@ -66,6 +77,12 @@ pub(super) fn apply(
     let new_at = if request.id.is_empty() { 0 } else { all.len() };
     let place = at.map_or(new_at..new_at, |at| at..at + 1);
     changed.splice(place, new.map(Arc::new));
+    for other in changed.iter_mut().filter(|one| one.registered_id() != Some(&request.id)) {
+        if other.checks.iter().any(|check| replaces(request, check)) {
+            Arc::make_mut(other).checks.retain(|check| !replaces(request, check));
+        }
+    }
+    changed.retain(|one| !one.is_node() || !one.checks.is_empty());
     // No limit stands in the way of a removal.
     if matches!(&*request.action, action::REGISTER | action::ADD_CHECK) {
         check_limits(&changed, machine.configured)?;
@@ -76,10 +93,6 @@ pub(super) fn apply(
 
 fn check_limits(all: &[Arc<Definition>], configured: usize) -> Result<(), String> {
     let checks = || all.iter().flat_map(|one| &one.checks).filter(|check| !check.is_maintenance());
-    let mut ids = BTreeSet::new();
-    if let Some(CheckDefinition { id, .. }) = checks().find(|check| !ids.insert(&check.id)) {
-        return Err(invalid(format_args!("CheckID: another instance or the node has a check with the ID {id:?}")));
-    }
     let (mut items, mut bytes) = (0, checks().map(|check| check.notes.len()).sum());
     for (one, program) in all.iter().filter_map(|one| Some((one, one.program()?))) {
         let texts = one.tags.iter().chain(program.meta.keys()).chain(program.meta.values());
@@ -89,7 +102,7 @@ fn check_limits(all: &[Arc<Definition>], configured: usize) -> Result<(), String
     let instances = configured + all.iter().filter(|one| !one.is_node()).count();
     let limits = [
         (instances, SERVICES_PER_NODE_MAX, "instances"),
-        (ids.len(), REGISTERED_CHECKS_MAX, "registered checks"),
+        (checks().count(), REGISTERED_CHECKS_MAX, "registered checks"),
         (items, ITEMS_MAX, "tags, and keys and values of Meta"),
         (bytes, REGISTERED_BYTES_MAX, "bytes of tags, Meta, TaggedAddresses and Notes"),
     ];
@@ -138,18 +151,31 @@ fn edited(
     };
     match &*request.action {
         action::REGISTER | action::ADD_CHECK => {
-            checks.retain(|old| !(is_new && *is_on) || given.checks.iter().any(|check| check.id == old.id));
+            if is_new && *is_on {
+                // Consul counts a program's maintenance among the checks that are replaced.
+                checks.retain(|old| replaces(request, old));
+                maintenance = None;
+            }
             for check in &given.checks {
-                if !check.alias_node.is_empty() && !check.alias_node.eq_ignore_ascii_case(machine.name) {
-                    return Err(invalid("AliasNode: an alias of another node is not served"));
+                let mut check = check.clone();
+                if check.alias_node.eq_ignore_ascii_case(machine.name) {
+                    OWN_NODE.clone_into(&mut check.alias_node);
                 }
-                put(&mut checks, check_of(check), machine)?;
+                let (check, token) = (check_of(&check), new.program().map_or("", |it| &it.token.0));
+                // The agent follows such an alias with the instance's token, which may read more than the caller's.
+                if check.is_remote_alias() && token_digest(token) != token_digest(&query.auth_token) {
+                    let need = "an alias of another node needs the token that has registered its instance";
+                    return Err(with_status(403, format_args!("{PERMISSION_DENIED}: {need}")));
+                }
+                put(&mut checks, check, machine)?;
             }
         }
         action::REMOVE_CHECK => checks.retain(|check| check.id != *id),
         action::MAINTAIN => {
             check_reason(note)?;
-            maintenance = is_on.then(|| CheckDefinition::new(CheckKind::Maintenance(note.clone())));
+            // A maintenance keeps its first reason, as in Consul.
+            let begun = || CheckDefinition::new(CheckKind::Maintenance(note.clone()));
+            maintenance = is_on.then(|| maintenance.unwrap_or_else(begun));
         }
         _ => return Err(invalid("the agent knows no such operation")),
     }

@@ -301,6 +301,17 @@ impl Changes {
                 step.log(Level::Info, format!("service {verb}: service={} id={id:?} port={}", one.name, one.port));
             }
         }
+        for id in renewed {
+            let owner = |all: &[Arc<Definition>]| {
+                all.iter().find(|one| one.check(id).is_some()).and_then(|one| one.registered_id()).map(str::to_owned)
+            };
+            if let Some((from, to)) = owner(&before).zip(owner(all)).filter(|(from, to)| from != to) {
+                step.log(
+                    Level::Warn,
+                    format!("a check has moved to another owner: check={id:?} from={from:?} to={to:?}"),
+                );
+            }
+        }
         agent.change_checks(step.now, |checks| {
             checks.register(step, all, renewed);
             *all != before
@@ -414,8 +425,8 @@ impl Changes {
                 match stage {
                     Stage::Asking if !may_ask => return Err(BUSY.to_owned()),
                     Stage::Asking => {
-                        let registration = Registration::default();
-                        let question = AgentServiceRequest { registration, ..program.request.clone() };
+                        let (registration, node_id) = (Registration::default(), agent.setup().id.clone());
+                        let question = AgentServiceRequest { registration, node_id, ..program.request.clone() };
                         self.steps.push_back((program.id, CallStep::Ask(Box::new(question))));
                         call.goes_on_at = program.remembered_rights(agent).map(|_| step.now + PATIENCE);
                     }

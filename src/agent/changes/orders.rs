@@ -63,7 +63,8 @@ pub(super) fn changed_by_program(
     (order, is_on): (&Maintenance, bool),
 ) -> Vec<Maintenance> {
     let is_same = |it: &Maintenance| Maintenance { reason: order.reason.clone(), ..it.clone() } == *order;
-    pruned(before.iter().filter(|it| !is_same(it)).chain(is_on.then_some(order)).cloned().collect(), instances)
+    let begun = (is_on && !before.iter().any(is_same)).then_some(order);
+    pruned(before.iter().filter(|it| is_on || !is_same(it)).chain(begun).cloned().collect(), instances)
 }
 
 /// While there is room, an order outlasts its service, which may be reinstalled during the maintenance.

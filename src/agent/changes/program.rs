@@ -45,6 +45,9 @@ impl ProgramCall {
         agent: &mut Agent,
         draft: Option<&mut Draft>,
     ) -> Result<Stage, String> {
+        if let Some(rights) = &self.rights {
+            agent.is_drained = rights.is_drained;
+        }
         match &*self.request.action {
             read if action::READS.contains(&read) => return self.read(agent),
             action::SET_CHECK => return self.set_check(step, agent),
@@ -59,7 +62,8 @@ impl ProgramCall {
             _ => {}
         }
         let Some(draft) = draft else { return Ok(Stage::Queued) };
-        if !self.authorize(agent, edits::target(&draft.all, &self.request))? {
+        let (target, losers) = (edits::target(&draft.all, &self.request), edits::losers(&draft.all, &self.request));
+        if !self.authorize(agent, target, &losers)? {
             return Ok(Stage::Asking);
         }
         let is_configured = match &*self.request.action {
@@ -102,7 +106,7 @@ impl ProgramCall {
 
     /// Prepares the maintenance of a configured instance, which is saved with the operators' orders.
     fn maintain_configured(&mut self, agent: &Agent, instance: &Definition) -> Result<Stage, String> {
-        if !self.authorize(agent, Some(instance))? {
+        if !self.authorize(agent, Some(instance), &[])? {
             return Ok(Stage::Asking);
         }
         let AgentServiceRequest { id, note, .. } = &self.request;
@@ -118,7 +122,7 @@ impl ProgramCall {
     fn set_check(&mut self, step: &mut Step<'_>, agent: &mut Agent) -> Result<Stage, String> {
         let registered: Vec<_> = agent.checks().registered().cloned().collect();
         let target = edits::target(&registered, &self.request);
-        if !self.authorize(agent, target)? {
+        if !self.authorize(agent, target, &[])? {
             return Ok(Stage::Asking);
         }
         // Renewals are too frequent for the audit log.
@@ -153,7 +157,7 @@ impl ProgramCall {
         if self.request.action == action::MAINTAIN && is_ordered {
             return Some(with_status(409, ORDERED));
         }
-        (agent.is_published() && agent.is_refused(instance.registered_id()?)).then(|| lists::REFUSED.to_owned())
+        (agent.is_published() && agent.is_refused(&agent.consul_id(instance))).then(|| lists::REFUSED.to_owned())
     }
 }
 

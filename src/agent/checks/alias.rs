@@ -16,6 +16,15 @@ fn worst<'a>(checks: impl Iterator<Item = &'a CheckState>) -> Option<CheckStatus
     checks.map(|check| check.status).max_by_key(rank).unwrap_or(Some(CheckStatus::Passing))
 }
 
+/// Returns the output of an alias with this status.
+pub(super) fn output_of(status: Option<CheckStatus>) -> &'static str {
+    match status {
+        None | Some(CheckStatus::Passing) => "",
+        Some(CheckStatus::Warning) => "a check that the alias follows has a warning",
+        Some(CheckStatus::Critical) => "a check that the alias follows is critical, or its instance is not registered",
+    }
+}
+
 impl Checks {
     /// Returns the new status of each alias whose status is out of date, by the alias's ID. An alias of the node leaves
     /// out the node's own aliases, and no registration may close any other circle.
@@ -41,14 +50,7 @@ impl Checks {
         let stale = self.stale_aliases();
         for (owner, check) in self.all_mut().take_while(|_| !stale.is_empty()) {
             let Some(&status) = stale.get(&check.definition.id) else { continue };
-            let output = match status {
-                None | Some(CheckStatus::Passing) => "",
-                Some(CheckStatus::Warning) => "a check that the alias follows has a warning",
-                Some(CheckStatus::Critical) => {
-                    "a check that the alias follows is critical, or its instance is not registered"
-                }
-            };
-            check.set(step.now, status, output);
+            check.set(step.now, status, output_of(status));
             report(step, owner, check);
         }
         !stale.is_empty()

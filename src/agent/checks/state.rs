@@ -52,7 +52,9 @@ pub(in crate::agent) fn unix_millis(wall: WallTime) -> i64 {
 /// Returns the kind and the target of a check. A URL loses its credentials and its query, which may be secret.
 fn describe(check: &CheckKind) -> (&'static str, String) {
     match check {
-        CheckKind::Probe(Check { probe: Probe::Tcp(address), .. }) => (kind::TCP, address.clone()),
+        CheckKind::Probe(Check { probe: Probe::Tcp(address) | Probe::Tls(address, _), .. }) => {
+            (kind::TCP, address.clone())
+        }
         CheckKind::Probe(Check { probe: Probe::Http(url) | Probe::HttpWith(url, _), .. }) => {
             (kind::HTTP, CheckUrl::parse(url).map(|url| url.without_secrets()).unwrap_or_default())
         }
@@ -60,6 +62,8 @@ fn describe(check: &CheckKind) -> (&'static str, String) {
         CheckKind::Ttl(ttl) => (kind::TTL, format!("TTL {}", format_duration(*ttl))),
         CheckKind::Alias(id) if id.is_empty() => (kind::ALIAS, "this node".to_owned()),
         CheckKind::Alias(id) => (kind::ALIAS, id.clone()),
+        CheckKind::RemoteAlias { node, instance } if instance.is_empty() => (kind::ALIAS, format!("node {node}")),
+        CheckKind::RemoteAlias { node, instance } => (kind::ALIAS, format!("{instance} on {node}")),
         CheckKind::Maintenance(_) => (kind::MAINTENANCE, "program".to_owned()),
     }
 }
@@ -110,9 +114,9 @@ impl CheckState {
         self.reported.clone_from(&self.output);
     }
 
-    /// Forgets the results of a probe, after a start or a pause.
+    /// Forgets the results of a probe or of an alias of another node, after a start or a pause.
     pub(super) fn recheck(&mut self, now: Instant) {
-        if self.definition.probe().is_some() {
+        if self.definition.probe().is_some() || self.definition.is_remote_alias() {
             let fresh = CheckState::new(now, self.definition.clone());
             *self = CheckState { status: None, output: String::new(), reported: String::new(), ..fresh };
         }
@@ -150,7 +154,7 @@ impl CheckState {
         match self.definition.kind {
             CheckKind::Probe(_) => Some(self.probing.map_or(self.schedule.next_at(), |(_, deadline)| deadline)),
             CheckKind::Ttl(_) => (!self.is_critical()).then_some(self.expires_at),
-            CheckKind::Alias(_) | CheckKind::Maintenance(_) => None,
+            CheckKind::Alias(_) | CheckKind::RemoteAlias { .. } | CheckKind::Maintenance(_) => None,
         }
     }
 
@@ -240,7 +244,7 @@ impl CheckState {
         let output = if is_published && self.has_new_output() { &self.reported } else { &self.output };
         let (name, kind, target, status) = (&*self.definition.name, self.kind, &*self.target, self.status);
         let (id, notes) = (&*self.definition.id, &*self.definition.notes);
-        CheckRecord { id, name, number: 0, kind, target, status, output, notes }
+        CheckRecord { id, name, number: 0, kind, target, status, output, notes, definition: "" }
     }
 
     /// Returns the time at which the instance is removed if the check stays critical.

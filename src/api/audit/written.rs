@@ -82,7 +82,8 @@ impl WrittenObjects {
                 let instances = update.put.iter().map(|spec| &spec.name).chain(&update.remove);
                 named([&update.node_id].into_iter().chain(instances.map(|name| &name.service)))
             }
-            Command::CatalogRegister { registration: new, namespace, .. } => {
+            Command::CatalogRegister { registration: new, namespace, .. }
+            | Command::CatalogRegisterDefined { registration: new, namespace, .. } => {
                 let instance = new.instance.iter().flat_map(|instance| [&instance.name, &instance.details.id]);
                 let checks = new.checks.iter().map(|check| &check.id);
                 named([&new.node].into_iter().chain(instance).chain(checks)).within(namespace)

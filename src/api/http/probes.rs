@@ -1,6 +1,6 @@
 //! Keeps the probes of health checks from counting as local callers.
 //!
-//! Whoever registers a check, or answers one with a redirect, chooses a request that an agent then sends from loopback.
+//! A program that registers a check, or answers one with a redirect, chooses a request that an agent then sends from loopback.
 //! Every probe therefore has a header that a check cannot remove. A request with it may only read, and gets nothing for
 //! its address: neither `consul.token_file` nor a route that is only for the machine's own programs.
 //!

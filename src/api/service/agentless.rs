@@ -7,7 +7,7 @@ use crate::api::outcome::{Finish, Outcome};
 use crate::api::{Ctx, Request};
 use crate::base::host::Host;
 use crate::base::service::{
-    CheckStatus, check_id, check_meta, check_registered_name, check_registered_tags, parse_address,
+    CheckStatus, check_id, check_meta, check_registered_name, check_registered_tags, in_field, parse_address,
 };
 use crate::base::uuid::is_uuid;
 use crate::state::State;
@@ -24,6 +24,8 @@ pub(crate) const CATALOG_DEREGISTER: &str = "Holdfast.CatalogDeregister";
 
 /// Maximum size of a registration, in bytes. It holds any that fits into the body of an HTTP request.
 const REQUEST_BYTES_MAX: usize = 128 * 1024;
+/// Maximum size of the JSON that defines a check, in bytes.
+const DEFINITION_BYTES_MAX: usize = 2048;
 /// The ID of the check that stands for an agent's liveness.
 const SERF_HEALTH: &str = "serfHealth";
 
@@ -32,6 +34,8 @@ wire_structs! {
     pub struct RegisterRequest {
         /// Whether the HTTP request came over loopback.
         is_local: bool = "Local",
+        /// For each check, its definition as a JSON object, or an empty text.
+        definitions: Vec<String> = "Definitions",
         ..registration: CatalogRegistration,
         ..write: WriteRequest,
     }
@@ -47,13 +51,15 @@ wire_structs! {
 
 /// Holdfast.CatalogRegister.
 pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let RegisterRequest { is_local, registration: mut new, write } = arguments(request)?;
+    let RegisterRequest { is_local, definitions, registration: mut new, write } = arguments(request)?;
     let (access, namespace) = (admit(&write, is_local, state, ctx)?, &ctx.server.consul_namespace);
     access.require(new.instance.iter().all(|instance| access.acl.publishes_service(namespace, &instance.name)))?;
     if request.body.len() > REQUEST_BYTES_MAX {
         return Err(coded(413, format_args!("the registration is too large: the limit is {REQUEST_BYTES_MAX} bytes")));
     }
-    normalize(&mut new).map_err(|why| coded(400, why))?;
+    normalize(&mut new)
+        .and_then(|()| definitions.iter().try_for_each(|it| check_definition(it)))
+        .map_err(|why| coded(400, why))?;
     require_no_agent(&new.node, state, ctx)?;
     if new.node_id.is_empty() {
         new.node_id = secret_uuid(ctx, 0);
@@ -61,11 +67,15 @@ pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) 
         return Err(coded(400, "the node has another ID: leave ID out, or deregister the node first"));
     }
     new.datacenter.clone_from(&ctx.server.datacenter);
-    let plan = state.plan_registration(&new, namespace).map_err(|why| coded(400, why))?;
+    let plan = state.plan_registration(&new, &definitions, namespace).map_err(|why| coded(400, why))?;
     let permitted = permitted(&plan, &access)?;
     require_room(&plan, namespace, state)?;
     let (registration, namespace) = (Box::new(new), namespace.clone());
-    Ok(outcome(&plan, Command::CatalogRegister { registration, namespace, permitted }, state))
+    let command = match definitions.iter().all(String::is_empty) {
+        true => Command::CatalogRegister { registration, namespace, permitted },
+        false => Command::CatalogRegisterDefined { registration, namespace, permitted, definitions },
+    };
+    Ok(outcome(&plan, command, state))
 }
 
 /// Holdfast.CatalogDeregister. Succeeds also if there is nothing to remove.
@@ -136,10 +146,6 @@ fn outcome(plan: &Plan, command: Command, state: &State) -> Outcome {
     }
 }
 
-fn in_field(name: &str, result: Result<(), String>) -> Result<(), String> {
-    result.map_err(|why| format!("{name}: {why}"))
-}
-
 fn check_node_name(name: &str) -> Result<(), String> {
     if name.is_empty() { Err("Must provide node".to_owned()) } else { in_field("Node", check_id(name)) }
 }
@@ -173,6 +179,15 @@ fn validate_check(check: &CatalogCheck) -> Result<(), String> {
         return Err(format!("only a node with an agent has {SERF_HEALTH}"));
     }
     CheckStatus::parse(&check.status).map(drop).ok_or_else(|| "Status must be passing, warning or critical".to_owned())
+}
+
+/// Validates a definition, which replies repeat as it is.
+fn check_definition(json: &str) -> Result<(), String> {
+    if json.len() > DEFINITION_BYTES_MAX {
+        return Err(format!("Check: a Definition has at most {DEFINITION_BYTES_MAX} bytes"));
+    }
+    let is_valid = json.is_empty() || serde_json::from_str::<serde_json::Map<_, _>>(json).is_ok();
+    if is_valid { Ok(()) } else { Err("Check: Definition must be an object".to_owned()) }
 }
 
 fn normalize_address(address: &mut String) -> Result<(), String> {

@@ -15,6 +15,12 @@ use crate::wire::msgpack::{Encoder, Fields};
 
 use super::catalog::push_tags;
 
+/// The notes that Consul gives the maintenance of a node, and that of an instance, if it has no reason.
+const NO_REASON: [&str; 2] = [
+    "Maintenance mode is enabled for this node, but no reason was provided. This is a default message.",
+    "Maintenance mode is enabled for this service, but no reason was provided. This is a default message.",
+];
+
 /// The instance to which a check belongs.
 #[derive(Clone, Copy)]
 pub(crate) struct Owner<'a> {
@@ -71,15 +77,21 @@ impl<'a> CheckRow<'a> {
     /// Writes the check in the JSON of Consul 1.7.3.
     pub(super) fn push(&self, out: &mut JsonBuffer) {
         let Owner { id, service, tags } = self.owner.unwrap_or(Owner { id: "", service: "", tags: &[] });
-        let CheckRecord { notes, output, .. } = self.record;
-        let (notes, output) =
-            if self.record.is_maintenance() && notes.is_empty() { (output, "") } else { (notes, output) };
+        let CheckRecord { notes, output, definition, .. } = self.record;
+        let (notes, output) = match (self.record.is_maintenance() && notes.is_empty(), output) {
+            (false, _) => (notes, output),
+            (true, "") => (NO_REASON[usize::from(self.owner.is_some())], ""),
+            (true, reason) => (reason, ""),
+        };
         out.raw("{\"Node\":").text(self.node.as_bytes()).raw(",\"CheckID\":").text(self.id().as_bytes());
         out.raw(",\"Name\":").text(self.name().as_bytes()).raw(",\"Status\":").text(self.status().as_bytes());
         out.raw(",\"Notes\":").text(notes.as_bytes()).raw(",\"Output\":").text(output.as_bytes());
         out.raw(",\"ServiceID\":").text(id.as_bytes()).raw(",\"ServiceName\":").text(service.as_bytes());
         push_tags(out.raw(",\"ServiceTags\":"), tags);
         out.raw(",\"Type\":").text(self.record.kind.as_bytes());
+        if !definition.is_empty() {
+            out.raw(",\"Definition\":").raw(definition);
+        }
         if let Some(index) = self.index {
             out.raw(",\"ModifyIndex\":").unsigned(index);
         }

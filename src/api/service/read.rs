@@ -138,7 +138,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
 
 /// ServiceRegistration.GetService. Unlike Nomad's, it serves the namespace `*`, which Prometheus sends.
 ///
-/// It omits an instance whose host name did not resolve, because CoreDNS drops a service that has a host name.
+/// The lookup omits an instance whose host name did not resolve, because CoreDNS drops a service that has a host name.
 pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: ServiceByNameRequest = arguments(request)?;
     let reader = Reader::of_service(&args.service_name, &args.query, state, ctx)?;

@@ -43,6 +43,11 @@ pub(crate) enum CheckKind {
     Ttl(Duration),
     /// The check follows those of the registered instance with this ID, or those of the node if the ID is empty.
     Alias(String),
+    /// The check follows another node and, unless the ID is empty, one of its instances. The servers know their status.
+    RemoteAlias {
+        node: String,
+        instance: String,
+    },
     /// A program has begun a maintenance with this reason. The check is critical.
     Maintenance(String),
 }
@@ -89,6 +94,10 @@ impl CheckDefinition {
 
     pub(crate) fn alias(&self) -> Option<&str> {
         if let CheckKind::Alias(id) = &self.kind { Some(id) } else { None }
+    }
+
+    pub(crate) fn is_remote_alias(&self) -> bool {
+        matches!(self.kind, CheckKind::RemoteAlias { .. })
     }
 
     pub(crate) fn is_maintenance(&self) -> bool {

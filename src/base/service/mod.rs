@@ -109,6 +109,8 @@ pub enum Probe {
     /// Passes if gRPC's health call at `HOST:PORT` or `HOST:PORT/SERVICE` answers `SERVING`. It uses TLS if it has
     /// options, of which only those of TLS count.
     Grpc(String, Option<Box<HttpOptions>>),
+    /// Passes if `HOST:PORT` completes a TLS handshake. Only the options of TLS count.
+    Tls(String, Box<HttpOptions>),
 }
 
 /// The options of an HTTP probe. It has no `Debug`, because headers may be secret.
@@ -144,6 +146,7 @@ impl Probe {
     pub(crate) fn trust(&self) -> Option<&Trust> {
         let (url, trust) = match self {
             Probe::Tcp(_) => return None,
+            Probe::Tls(_, options) => return Some(&options.trust),
             Probe::Grpc(_, options) => return options.as_ref().map(|options| &options.trust),
             Probe::Http(url) => (url, &Trust::System),
             // A redirect may lead to `https`.
@@ -159,10 +162,16 @@ impl fmt::Debug for Probe {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Probe::Tcp(address) => write!(f, "Tcp({address})"),
+            Probe::Tls(address, _) => write!(f, "Tls({address})"),
             Probe::Grpc(target, _) => write!(f, "Grpc({target})"),
             Probe::Http(_) | Probe::HttpWith(..) => f.write_str("Http"),
         }
     }
+}
+
+/// Names the field of a request in the error of its validation.
+pub(crate) fn in_field<T>(name: &str, result: Result<T, String>) -> Result<T, String> {
+    result.map_err(|why| format!("{name}: {why}"))
 }
 
 /// Checks the name of a service. The rule is that of a DNS label, with inner underscores.

@@ -68,8 +68,9 @@ fn to_format_1(mut file: Value) -> Value {
 
 /// Whether version 0.1.1 would check the service, and publish its address, as this version does.
 fn fits_format_1(service: &Registration) -> bool {
-    let is_known =
-        |it: &RegisteredCheck| !it.is_alias() && [&it.grpc, &it.method, &it.body].iter().all(|it| it.is_empty());
+    let is_known = |it: &RegisteredCheck| {
+        !it.is_alias() && !it.tcp_uses_tls && [&it.grpc, &it.method, &it.body].iter().all(|it| it.is_empty())
+    };
     let has_known_check = service.checks.len() <= 1 && service.checks.iter().all(is_known);
     has_known_check && !service.id.is_empty() && !service.extras.is_unresolved
 }

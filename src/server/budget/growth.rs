@@ -93,7 +93,7 @@ impl Write<'_> {
             Command::KvTxn { ops } | Command::KvTransact { ops } => {
                 of_lock(ops.iter().any(|op| op.verb.takes_session()))
             }
-            Command::CatalogRegister { .. } => Purpose::Data,
+            Command::CatalogRegister { .. } | Command::CatalogRegisterDefined { .. } => Purpose::Data,
             Command::KvSessionCreate(_) | Command::KvSessionOpen { .. } => Purpose::Locks,
             Command::NodeRegister { .. }
             | Command::NodeUpdateStatus { .. }
@@ -159,7 +159,7 @@ impl Write<'_> {
             }
             Command::NodeRegister { node: raw } => vec![node(text_at(&raw.0, &["ID"]).unwrap_or_default())],
             Command::NodeUpdateStatus { node_id, .. } | Command::NodeUpdateDrain { node_id, .. } => vec![node(node_id)],
-            Command::CatalogRegister { registration, .. } => {
+            Command::CatalogRegister { registration, .. } | Command::CatalogRegisterDefined { registration, .. } => {
                 vec![Row::Agentless(registration.node.to_ascii_lowercase().into())]
             }
             Command::NodeEmitEvents { events } => events.keys().map(|id| node(id)).collect(),

@@ -53,7 +53,7 @@ pub struct Node {
     /// The node's ID.
     pub id: Arc<str>,
     /// Secret that authenticates the node or, once the state is converted, its digest. Never leaves the server.
-    /// It is empty only for a node without an agent.
+    /// The value is empty only for a node without an agent.
     pub secret_id: Arc<str>,
     /// The node's name.
     pub name: Arc<str>,

@@ -113,7 +113,7 @@ impl Contents {
     }
 
     /// Adds a check, and takes its ID from any other owner. Checks are kept in the order of their IDs.
-    fn put_check(&mut self, new: &CatalogCheck) -> Result<(), String> {
+    fn put_check(&mut self, new: &CatalogCheck, definition: &str) -> Result<(), String> {
         self.remove_check(&new.id);
         let list = match self.instances.get_mut(&new.service_id) {
             Some(owner) => &mut owner.checks,
@@ -122,7 +122,7 @@ impl Contents {
         };
         let CatalogCheck { id, name, kind, output, notes, .. } = new;
         let status = Some(CheckStatus::parse(&new.status).unwrap_or(CheckStatus::Critical));
-        let record = CheckRecord { id, name, kind, status, output, notes, ..CheckRecord::default() };
+        let record = CheckRecord { id, name, kind, status, output, notes, definition, ..CheckRecord::default() };
         let mut records: Vec<_> = list.iter().chain([record]).collect();
         if records.len() > CHECKS_PER_OWNER_MAX {
             return Err(format!("an instance or a node has at most {CHECKS_PER_OWNER_MAX} checks"));
@@ -174,11 +174,17 @@ fn instance_id(node_id: &str, given_id: &str, service: &str, has_address: bool) 
 }
 
 impl State {
-    /// Returns the changes that a registration makes. A new instance is in `namespace`.
+    /// Returns the changes that a registration makes. `definitions` are those of its first checks, and a new
+    /// instance is in `namespace`.
     ///
     /// # Errors
     /// The registration does not fit the node, or exceeds a limit.
-    pub(crate) fn plan_registration(&self, new: &CatalogRegistration, namespace: &str) -> Result<Plan, String> {
+    pub(crate) fn plan_registration(
+        &self,
+        new: &CatalogRegistration,
+        definitions: &[String],
+        namespace: &str,
+    ) -> Result<Plan, String> {
         let stored = self.agentless_node(&new.node).map(Arc::as_ref);
         if stored.is_none() && self.node(&new.node_id).is_some() {
             return Err(format!("the ID {} belongs to another node", new.node_id));
@@ -204,7 +210,9 @@ impl State {
             let name = InstanceName { namespace: namespace.into(), service: instance.name.as_str().into(), id };
             contents.put_instance(instance, name, address)?;
         }
-        new.checks.iter().try_for_each(|check| contents.put_check(check))?;
+        for (nth, check) in new.checks.iter().enumerate() {
+            contents.put_check(check, definitions.get(nth).map_or("", String::as_str))?;
+        }
         Ok(contents.into_plan(Plan { node_id, node, ..Plan::default() }, self))
     }
 
@@ -224,15 +232,15 @@ impl State {
         contents.into_plan(plan, self)
     }
 
-    /// Applies `CatalogRegister`.
+    /// Applies `CatalogRegister` and `CatalogRegisterDefined`.
     pub(in crate::state) fn register_in_catalog(
         &mut self,
         at: EntryPosition,
-        new: &CatalogRegistration,
+        (new, definitions): (&CatalogRegistration, &[String]),
         namespace: &str,
         permitted: Option<&[String]>,
     ) -> Applied {
-        match self.plan_registration(new, namespace) {
+        match self.plan_registration(new, definitions, namespace) {
             Ok(plan) => self.carry_out(at, plan, permitted),
             Err(why) => refused(with_status(400, why)),
         }

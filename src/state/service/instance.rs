@@ -12,6 +12,9 @@ use crate::wire::entry::liveness::Contact;
 use crate::wire::entry::service::{InstanceDetails, InstanceSpec};
 use crate::wire::msgpack::{Encoder, Fields, Msg};
 
+/// The reason why the instances of a drained node are not listed.
+pub(crate) const DRAINED: &str = "the node was drained and has not been made eligible again";
+
 /// The status of an instance. Only a passing one is listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Status {
@@ -242,7 +245,7 @@ impl Instance {
             Status::NodeDown if self.is_unconfirmed() => "unconfirmed: only for lookups that find no live instance",
             Status::NodeDown if self.node.contact == Contact::Stopped => "the node agent has stopped",
             Status::NodeDown => "the node sends no heartbeats",
-            Status::Draining => "the node was drained and has not been made eligible again",
+            Status::Draining => DRAINED,
             Status::Failing => self.spec.failure.as_deref().unwrap_or("a check is critical"),
             Status::Passing => "",
         };

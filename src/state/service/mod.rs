@@ -33,7 +33,7 @@ use crate::wire::entry::service::{InstanceName, InstanceSpec};
 
 use self::checks::Reports;
 use self::instance::NodeView;
-pub(crate) use self::instance::{Instance, Kept, Status};
+pub(crate) use self::instance::{DRAINED, Instance, Kept, Status};
 pub(crate) use self::scope::Scope;
 use self::unconfirmed::Unconfirmed;
 pub(crate) use self::writes::NOT_FOUND;

@@ -29,6 +29,8 @@ pub(crate) mod view {
     pub(crate) const ENDPOINTS: &str = "endpoints";
     /// The address of a node, in the same form.
     pub(crate) const NODE_ENDPOINTS: &str = "node-endpoints";
+    /// The word for the status of a node or of one of its instances; empty if there is none such.
+    pub(crate) const ALIAS: &str = "alias";
 
     /// The name for which [`MEMBERS`] has only the servers.
     pub(crate) const WAN: &str = "wan";
@@ -49,6 +51,8 @@ wire_structs! {
         view: String = "View",
         /// The service, node or state that the view is about.
         name: String = "Name",
+        /// The ID of the instance that [`view::ALIAS`] is about; empty for the node.
+        instance: String = "Instance",
         /// The tags that an instance must have.
         tags: Vec<String> = "Tags",
         /// Whether only listed instances are wanted.
@@ -94,13 +98,13 @@ wire_structs! {
 impl CatalogRequest {
     /// Encodes the fields that are set.
     pub(crate) fn to_sparse(&self) -> Arc<[u8]> {
-        let CatalogRequest { view, name, tags, passing, datacenter, node_meta, query } = self;
+        let CatalogRequest { view, name, instance, tags, passing, datacenter, node_meta, query } = self;
         shared(|e| {
             SparseMap::write(e, |map| {
                 map.text("View", view).text("Name", name).flag("Passing", *passing).text("Datacenter", datacenter);
                 map.text("Region", &query.region).text("AuthToken", &query.auth_token).text("Filter", &query.filter);
                 map.unsigned("MinQueryIndex", query.min_query_index).signed("MaxQueryTime", query.max_query_time);
-                map.flag("AllowStale", query.allow_stale);
+                map.flag("AllowStale", query.allow_stale).text("Instance", instance);
                 if !tags.is_empty() {
                     tags.encode(map.field("Tags"));
                 }

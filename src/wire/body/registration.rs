@@ -66,6 +66,7 @@ wire_structs! {
         ttl_millis: u64 = "TTL",
         http: String = "HTTP",
         tcp: String = "TCP",
+        tcp_uses_tls: bool = "TCPUseTLS",
         grpc: String = "GRPC",
         grpc_uses_tls: bool = "GRPCUseTLS",
         alias_service: String = "AliasService",
@@ -92,7 +93,7 @@ wire_structs! {
         renewed_at: i64 = "RenewedAt",
     }
 
-    /// Arguments of Holdfast.AgentService. A server reads only `names` and `query`.
+    /// Arguments of Holdfast.AgentService. A server reads only `names`, `node_id` and `query`.
     pub struct AgentServiceRequest {
         /// One of [`action`].
         action: String = "Op",
@@ -108,6 +109,8 @@ wire_structs! {
         note: String = "Note",
         /// The services for which the caller's permissions are wanted.
         names: Vec<String> = "Names",
+        /// The ID of the agent's node.
+        node_id: String = "NodeID",
         ..query: QueryOptions,
     }
 
@@ -125,11 +128,13 @@ wire_structs! {
         writes_node: bool = "WritesNode",
         /// Whether the servers store a service without a port, and whatever else version 0.1.1 refuses.
         takes_no_port: bool = "NoPort",
+        /// Whether the agent's node is drained.
+        is_drained: bool = "Drained",
         /// The reason why the servers cannot store registrations, if any.
         obstacle: Option<String> = "Obstacle",
     }
 
-    /// What the token of a publication may publish. The agent stores it for the times when no server answers.
+    /// The rights of a publication's token. The agent stores them for the times when no server answers.
     #[derive(Eq, Serialize, Deserialize)]
     pub struct OwnRights {
         /// The [`token_digest`] of the token.

@@ -44,7 +44,7 @@ wire_structs! {
         notes: String = "Notes",
     }
 
-    /// Adds to a node without an agent, which is created if need be. What it does not name stays.
+    /// Adds to a node without an agent, which is created if need be. The node keeps all else.
     #[non_exhaustive]
     pub struct CatalogRegistration {
         /// Name of the node, in any letter case.

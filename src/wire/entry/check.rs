@@ -19,7 +19,8 @@ pub(crate) mod kind {
     pub(crate) const MAINTENANCE: &str = "maintenance";
 }
 
-/// Number of values in an encoded record, apart from its notes. A reader skips those that a later version has appended.
+/// Number of values in an encoded record, apart from its notes and its definition.
+/// A reader skips those that a later version has appended.
 const RECORD_VALUES: usize = 7;
 /// Maximum length of a kind, and of a target.
 const KIND_BYTES_MAX: usize = 16;
@@ -34,7 +35,7 @@ pub(crate) struct CheckRecord<'a> {
     /// The position, from 1, among several checks without an ID; otherwise 0.
     pub(crate) number: u64,
     pub(crate) kind: &'a str,
-    /// What the check asks, without secrets. For a maintenance, who has begun it.
+    /// The target of the check, without secrets. For a maintenance, who has begun it.
     pub(crate) target: &'a str,
     /// `None` while the agent has no result. The servers store none such.
     pub(crate) status: Option<CheckStatus>,
@@ -42,6 +43,8 @@ pub(crate) struct CheckRecord<'a> {
     pub(crate) output: &'a str,
     /// The words of whoever has registered the check.
     pub(crate) notes: &'a str,
+    /// A JSON object that describes a check which no agent runs; empty for none.
+    pub(crate) definition: &'a str,
 }
 
 impl<'a> CheckRecord<'a> {
@@ -64,7 +67,8 @@ impl<'a> CheckRecord<'a> {
     }
 
     fn encode(&self, e: &mut Encoder) {
-        e.array(RECORD_VALUES + usize::from(!self.notes.is_empty()));
+        let later = if self.definition.is_empty() { usize::from(!self.notes.is_empty()) } else { 2 };
+        e.array(RECORD_VALUES + later);
         e.str(&printable(self.id, ID_BYTES_MAX));
         e.str(&printable(self.name, ID_BYTES_MAX));
         e.u64(self.number);
@@ -72,8 +76,11 @@ impl<'a> CheckRecord<'a> {
         e.str(&printable(self.target, TARGET_BYTES_MAX));
         self.status.map(|status| status as u64).encode(e);
         e.str(&printable_output(self.output));
-        if !self.notes.is_empty() {
+        if later > 0 {
             e.str(&printable_output(self.notes));
+        }
+        if later > 1 {
+            e.str(self.definition);
         }
     }
 
@@ -85,8 +92,9 @@ impl<'a> CheckRecord<'a> {
         let status = Option::<u64>::decode(d)?.map(|code| known(code).unwrap_or(CheckStatus::Critical));
         let output = d.str()?;
         let notes = if later > 0 { d.str()? } else { "" };
-        (1..later).try_for_each(|_| d.skip())?;
-        Ok(CheckRecord { id, name, number, kind, target, status, output, notes })
+        let definition = if later > 1 { d.str()? } else { "" };
+        (2..later).try_for_each(|_| d.skip())?;
+        Ok(CheckRecord { id, name, number, kind, target, status, output, notes, definition })
     }
 }
 
@@ -196,7 +204,7 @@ impl Msg for CheckList {
 }
 
 wire_structs! {
-    /// What an agent reports about its node as a whole.
+    /// An agent's report about its node as a whole.
     #[non_exhaustive]
     pub struct NodeReport {
         /// The node's checks, which count for each of its instances.

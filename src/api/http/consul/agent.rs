@@ -129,6 +129,7 @@ pub(super) fn health_reply(json: Vec<u8>, is_text: bool, pretty: bool) -> HttpRe
     let rows = value.as_array().map_or(std::slice::from_ref(&value), Vec::as_slice);
     let has = |word: &str| rows.iter().any(|row| row.get("AggregatedStatus").is_some_and(|status| status == word));
     let worst = [("maintenance", 503), ("critical", 503), ("warning", 429)].into_iter().find(|(word, _)| has(word));
-    let (word, status) = worst.unwrap_or(("passing", 200));
+    let is_unknown = rows.iter().all(|row| row.get("Service").is_none_or(Value::is_null));
+    let (word, status) = if is_unknown { ("not found", 404) } else { worst.unwrap_or(("passing", 200)) };
     if is_text { text_reply(status, word) } else { json_bytes_reply(status, json, pretty) }
 }

@@ -1,16 +1,19 @@
 //! Consul's routes that register and remove machines without an agent. The servers validate the values.
 
-use serde_json::Value;
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value};
 
 use crate::api::http::reply::{Refusal, refusal};
 use crate::api::http::routes::PlanResult;
 use crate::api::service::agentless::{CATALOG_DEREGISTER, CATALOG_REGISTER, DeregisterRequest, RegisterRequest};
-use crate::base::service::CheckStatus;
+use crate::base::service::{CheckStatus, in_field};
 use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval};
 use crate::wire::entry::check::kind;
 use crate::wire::entry::service::InstanceDetails;
+use crate::wire::json::go_duration_text;
 
-use super::registration::{Object, Parsed, extras, in_field, parse, refuse_mesh};
+use super::registration::{Object, Parsed, extras, parse, refuse_mesh};
 use super::{ConsulRendering, ConsulRequest};
 
 /// The fields of an instance and of a check that reads derive. Clients send back what they have read.
@@ -18,28 +21,19 @@ const DERIVED_OF_INSTANCE: [&str; 4] = ["CreateIndex", "ModifyIndex", "ContentHa
 const DERIVED_OF_CHECK: [&str; 4] = ["CreateIndex", "ModifyIndex", "ServiceName", "ServiceTags"];
 /// The fields of a check's definition that name its kind.
 const TARGETS: [(&str, &str); 3] = [("HTTP", kind::HTTP), ("TCP", kind::TCP), ("GRPC", kind::GRPC)];
-/// The other fields of a definition. They are not kept, because no agent runs the check and they may hold secrets.
-const PROBE_OPTIONS: [&str; 11] = [
-    "Header",
-    "Method",
-    "Body",
-    "DisableRedirects",
-    "TLSServerName",
-    "TLSSkipVerify",
-    "TCPUseTLS",
-    "GRPCUseTLS",
-    "Interval",
-    "Timeout",
-    "DeregisterCriticalServiceAfter",
-];
+/// The other fields of a definition, by their types.
+const TEXTS: [&str; 3] = ["Method", "Body", "TLSServerName"];
+const FLAGS: [&str; 4] = ["DisableRedirects", "TLSSkipVerify", "TCPUseTLS", "GRPCUseTLS"];
+const TIMES: [&str; 3] = ["Interval", "Timeout", "DeregisterCriticalServiceAfter"];
 
 impl ConsulRequest<'_> {
     /// Plans `catalog/register`.
     pub(super) fn catalog_register(&self) -> PlanResult {
         self.only("PUT")?;
-        let registration = parse(&self.request.body, registration)?;
+        let (registration, definitions) = parse(&self.request.body, registration)?;
         self.require_own_datacenter(&registration.datacenter)?;
-        let arguments = RegisterRequest { is_local: self.info.is_loopback, registration, write: self.write() };
+        let arguments =
+            RegisterRequest { is_local: self.info.is_loopback, definitions, registration, write: self.write() };
         self.call(CATALOG_REGISTER, &arguments, ConsulRendering::True)
     }
 
@@ -58,13 +52,14 @@ impl ConsulRequest<'_> {
     }
 }
 
-fn registration(object: &mut Object<'_>) -> Parsed<CatalogRegistration> {
+/// Reads the body of `catalog/register`. Also returns the definition of each check.
+fn registration(object: &mut Object<'_>) -> Parsed<(CatalogRegistration, Vec<String>)> {
     let node = object.text("Node")?;
     let list: Vec<Value> = object.get("Checks", "a list")?;
     let read_check = |value| in_field("Check", Object::read(value, "a check", |it| check(it, &node)));
-    let checks = object.take("Check").into_iter().chain(&list).map(read_check).collect::<Parsed<_>>()?;
+    let (checks, definitions) = object.take("Check").into_iter().chain(&list).map(read_check).collect::<Parsed<_>>()?;
     let instance = object.take("Service").map(|value| in_field("Service", Object::read(value, "it", instance)));
-    Ok(CatalogRegistration {
+    let registration = CatalogRegistration {
         node_id: object.text("ID")?,
         datacenter: object.text("Datacenter")?,
         address: object.text("Address")?,
@@ -74,7 +69,8 @@ fn registration(object: &mut Object<'_>) -> Parsed<CatalogRegistration> {
         instance: instance.transpose()?,
         checks,
         node,
-    })
+    };
+    Ok((registration, definitions))
 }
 
 /// Reads the body of `catalog/deregister`. Also returns the datacenter that it names.
@@ -99,31 +95,46 @@ fn instance(object: &mut Object<'_>) -> Parsed<CatalogInstance> {
     Ok(CatalogInstance { name, address, port: object.get("Port", "a number from 0 to 65535")?, tags, details })
 }
 
-fn check(object: &mut Object<'_>, node: &str) -> Parsed<CatalogCheck> {
+fn check(object: &mut Object<'_>, node: &str) -> Parsed<(CatalogCheck, String)> {
     DERIVED_OF_CHECK.into_iter().for_each(|name| _ = object.take(name));
     let own_node = object.text("Node")?;
     if !own_node.is_empty() && !own_node.eq_ignore_ascii_case(node) {
         return Err("its Node does not match that of the registration".to_owned());
     }
-    let defined = object.take("Definition").map(|value| Object::read(value, "Definition", kind_of)).transpose()?;
+    let defined = object.take("Definition").map(|value| Object::read(value, "Definition", definition));
+    let (defined_kind, definition) = defined.transpose()?.unwrap_or_default();
     let (id, name, kind) = (object.text("CheckID")?, object.text("Name")?, object.text("Type")?);
-    Ok(CatalogCheck {
+    let check = CatalogCheck {
         id: if id.is_empty() { name.clone() } else { id },
         name,
         service_id: object.text("ServiceID")?,
-        kind: if kind.is_empty() { defined.unwrap_or_default().to_owned() } else { kind },
+        kind: if kind.is_empty() { defined_kind.to_owned() } else { kind },
         status: object.status()?.unwrap_or(CheckStatus::Critical).as_str().to_owned(),
         output: object.text("Output")?,
         notes: object.text("Notes")?,
-    })
+    };
+    Ok((check, definition))
 }
 
-/// Reads a check's definition. Returns its kind, which is empty if it has no target.
-fn kind_of(definition: &mut Object<'_>) -> Parsed<&'static str> {
-    PROBE_OPTIONS.into_iter().for_each(|name| _ = definition.take(name));
-    let mut kinds = TARGETS.into_iter().filter(|(name, _)| definition.take(name).is_some()).map(|(_, kind)| kind);
+/// Reads a check's definition. Returns its kind and its JSON. Each is empty if it has nothing to say.
+fn definition(object: &mut Object<'_>) -> Parsed<(&'static str, String)> {
+    let mut fields = Map::new();
+    for name in TARGETS.map(|(name, _)| name).into_iter().chain(TEXTS) {
+        fields.extend(Some(object.text(name)?).filter(|it| !it.is_empty()).map(|text| (name.to_owned(), text.into())));
+    }
+    for name in FLAGS {
+        fields.extend(object.get::<bool>(name, "true or false")?.then(|| (name.to_owned(), true.into())));
+    }
+    for name in TIMES {
+        let nanos = i64::try_from(object.millis(name, 1..=u64::MAX)?.saturating_mul(1_000_000)).unwrap_or(i64::MAX);
+        fields.extend((nanos > 0).then(|| (name.to_owned(), go_duration_text(nanos).into())));
+    }
+    let headers: BTreeMap<String, Vec<String>> = object.get("Header", "an object of lists of strings")?;
+    fields.extend((!headers.is_empty()).then(|| ("Header".to_owned(), headers.into_iter().collect())));
+    let mut kinds = TARGETS.into_iter().filter(|(name, _)| fields.contains_key(*name)).map(|(_, kind)| kind);
     match (kinds.next(), kinds.next()) {
-        (kind, None) => Ok(kind.unwrap_or_default()),
-        _ => Err("a Definition has only one of HTTP, TCP and GRPC".to_owned()),
+        (_, Some(_)) => Err("a Definition has only one of HTTP, TCP and GRPC".to_owned()),
+        _ if fields.is_empty() => Ok(("", String::new())),
+        (kind, None) => Ok((kind.unwrap_or_default(), Value::from(fields).to_string())),
     }
 }

@@ -2,12 +2,12 @@
 
 use std::ops::RangeInclusive;
 
-use crate::base::service::{CheckStatus, ID_BYTES_MAX, OUTPUT_BYTES_MAX, check_id};
+use crate::base::service::{CheckStatus, ID_BYTES_MAX, OUTPUT_BYTES_MAX, check_id, in_field};
 use crate::config::node::url::CheckUrl;
 use crate::config::{check_headers, check_tcp_target, tls_server_name};
 use crate::wire::body::registration::RegisteredCheck;
 
-use super::registration::{Object, Parsed, in_field};
+use super::registration::{Object, Parsed};
 
 /// The bounds to which times are cut, in milliseconds.
 const INTERVAL: RangeInclusive<u64> = 100..=3_600_000;
@@ -70,6 +70,7 @@ pub(super) fn read(object: &mut Object<'_>) -> Parsed<RegisteredCheck> {
         ttl_millis: object.millis("TTL", TTL)?,
         http: object.text("HTTP")?,
         tcp: object.text("TCP")?,
+        tcp_uses_tls: object.get("TCPUseTLS", "true or false")?,
         grpc: object.text("GRPC")?,
         alias_service: object.text("AliasService")?,
         alias_node: object.text("AliasNode")?,

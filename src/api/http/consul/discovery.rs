@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::http::Plan;
 use crate::api::http::query::parse_bool;
 use crate::api::http::reply::{Refusal, json_reply, refusal};
 use crate::api::http::routes::PlanResult;
+use crate::api::http::{Plan, accepts_gzip};
 use crate::wire::body::catalog::{CATALOG, CatalogRequest, view};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::msgpack::Raw;
@@ -68,13 +68,19 @@ impl ConsulRequest<'_> {
         let arguments = CatalogRequest {
             view: [view, if node_meta.is_empty() { "" } else { view::BY_NODE_META }].concat(),
             name: name.to_owned(),
+            instance: String::new(),
             tags: values("tag").filter(|_| takes_tags).map(str::to_owned).collect(),
             passing: view == view::SERVICE_HEALTH && self.switch("passing")?,
             datacenter: self.info.agent.datacenter.clone(),
             node_meta,
             query: QueryOptions { filter: self.query.text("filter"), ..query },
         };
-        self.call(CATALOG, &Raw(arguments.to_sparse()), ConsulRendering::Catalog)
+        let mut plan = self.call(CATALOG, &Raw(arguments.to_sparse()), ConsulRendering::Catalog)?;
+        // One compressed response serves all watchers of a list, and is far cheaper to send to each.
+        if let Plan::Call { view, .. } = &mut plan {
+            view.gzip = arguments.query.min_query_index > 0 && accepts_gzip(self.request);
+        }
+        Ok(plan)
     }
 
     pub(super) fn constant(&self, json: String) -> PlanResult {

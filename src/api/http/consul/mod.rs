@@ -160,7 +160,7 @@ impl<'a> ConsulRequest<'a> {
         self.call_with_body(name, arguments.to_bytes(), kind)
     }
 
-    /// Plans a call. Responses are not compressed: Go's client always offers gzip, which would cost more than the call.
+    /// Plans a call without compression. Go's client always offers gzip, which would cost more than the call.
     fn call_with_body(&self, name: &str, body: Vec<u8>, kind: ConsulRendering) -> PlanResult {
         let method = api::method(name).map_err(|UnknownMethod(text)| refusal(500, &text))?;
         let (pretty, kind) = (self.query.has("pretty"), Rendering::Consul(kind));

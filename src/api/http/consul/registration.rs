@@ -14,7 +14,7 @@ use crate::api::http::query::go_duration;
 use crate::api::http::reply::{Refusal, refusal};
 use crate::base::host::Host;
 use crate::base::service::{
-    CheckStatus, Extras, check_id, check_meta, check_registered_name, check_registered_tags, parse_address,
+    CheckStatus, Extras, check_id, check_meta, check_registered_name, check_registered_tags, in_field, parse_address,
 };
 use crate::wire::body::registration::{RegisteredCheck, Registration};
 
@@ -106,10 +106,6 @@ pub(super) fn parse<T>(body: &[u8], read: fn(&mut Object<'_>) -> Parsed<T>) -> R
     value.and_then(|value: Value| Object::read(&value, "the body", read)).map_err(|why| refusal(400, &why))
 }
 
-pub(super) fn in_field<T>(name: &str, result: Parsed<T>) -> Parsed<T> {
-    result.map_err(|why| format!("{name}: {why}"))
-}
-
 /// Reads the body of `service/register`.
 pub(super) fn service(object: &mut Object<'_>) -> Parsed<Registration> {
     refuse_mesh(object)?;
@@ -172,7 +168,7 @@ pub(super) fn extras(object: &mut Object<'_>) -> Parsed<Extras> {
     Ok(extras)
 }
 
-/// Reads `Check` and `Checks`, and gives an ID to each that has none.
+/// Reads `Check` and `Checks`, and gives an ID to each that has none. Of several with one ID, the last counts.
 fn checks(object: &mut Object<'_>, service_id: &str) -> Parsed<Vec<RegisteredCheck>> {
     let list: Vec<Value> = object.get("Checks", "a list")?;
     let given: Vec<_> = object.take("Check").into_iter().chain(&list).filter(|value| !is_absent(value)).collect();
@@ -186,9 +182,7 @@ fn checks(object: &mut Object<'_>, service_id: &str) -> Parsed<Vec<RegisteredChe
         if check.id.is_empty() {
             check.id = format!("service:{service_id}{suffix}");
         }
-        if checks.iter().any(|other| other.id == check.id) {
-            return Err(format!("{place}: an earlier check has the same CheckID"));
-        }
+        checks.retain(|earlier| earlier.id != check.id);
         checks.push(check);
     }
     Ok(checks)

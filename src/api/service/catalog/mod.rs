@@ -2,6 +2,8 @@
 
 mod changes;
 mod endpoints;
+mod instance;
+mod json;
 mod machines;
 pub(in crate::api) mod member;
 mod rows;
@@ -26,10 +28,12 @@ use crate::wire::body::registration::{AgentServiceRequest, ServiceRights};
 use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::msgpack::{Encoder, Fields, shared};
 
+pub(crate) use self::instance::InstanceRow;
+pub(crate) use self::json::filter_object;
+use self::json::push_joined;
+pub(super) use self::json::push_tags;
 use self::machines::{Machine, has_agent};
-pub(crate) use self::rows::filter_object;
-pub(super) use self::rows::push_tags;
-use self::rows::{Provider, Row, Writer, push_joined};
+use self::rows::{Provider, Row, Writer};
 use super::checks::consul_rows;
 use super::fallback::Fallback;
 use super::freshness::dated;
@@ -39,7 +43,7 @@ const DATACENTER_BYTES_MAX: usize = 256;
 
 /// Holdfast.AgentService at a server: tells an agent what its caller may do.
 pub(in crate::api) fn rights(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let AgentServiceRequest { names, query, .. } = arguments(request)?;
+    let AgentServiceRequest { names, node_id, query, .. } = arguments(request)?;
     let (access, namespace) = (access(&query.auth_token, state, ctx)?, &ctx.server.consul_namespace);
     let allowed = |allows: fn(&Acl, &str, &str) -> bool| -> Vec<String> {
         let asked = names.iter().take(2 * SERVICES_PER_NODE_MAX);
@@ -59,6 +63,7 @@ pub(in crate::api) fn rights(request: &Request<'_>, state: &State, ctx: &Ctx) ->
         reads_node: access.acl.node_read(),
         writes_node: access.acl.node_write(),
         takes_no_port: ctx.supports_checks,
+        is_drained: state.node(&node_id).is_some_and(|node| state.is_drained(node)),
         obstacle,
     }))
 }
@@ -70,7 +75,7 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let (access, namespace) = (access(&args.query.auth_token, state, ctx)?, ctx.server.consul_namespace.as_str());
     let view = view::base(&args.view);
     access.require(view != view::ENDPOINTS || access.acl.reads_service(namespace, &args.name))?;
-    access.require(view != view::NODE_ENDPOINTS || access.acl.node_read())?;
+    access.require(!matches!(view, view::NODE_ENDPOINTS | view::ALIAS) || access.acl.node_read())?;
     check_tags(&args.tags).map_err(|why| coded(400, why))?;
     if args.datacenter.len() > DATACENTER_BYTES_MAX {
         return Err(coded(400, format_args!("the datacenter's name has over {DATACENTER_BYTES_MAX} bytes")));
@@ -188,6 +193,9 @@ impl<'a> Catalog<'a> {
         match self.view {
             view::ENDPOINTS => self.endpoints(meta),
             view::NODE_ENDPOINTS => self.node_endpoints(meta),
+            view::ALIAS => {
+                self.json_reply(meta, [self.aliased().map_or("", CheckStatus::as_str), ""], None, |(), _| {})
+            }
             view::SERVICES => self.names(meta),
             view::SERVICE => {
                 let providers = self.named_instances().map(Provider::Instance).chain(self.selected_servers());
@@ -195,7 +203,11 @@ impl<'a> Catalog<'a> {
             }
             view::SERVICE_HEALTH => self.health(meta),
             view::SERVICE_CHECKS => self.list(self.named_instances().flat_map(|it| self.checks_of(it)), meta),
-            view::NODES => self.list(self.machines().map(Row::Node), meta),
+            view::NODES => {
+                let mut all: Vec<_> = self.machines().collect();
+                all.sort_by_key(|it| it.name());
+                self.list(all.into_iter().map(Row::Node), meta)
+            }
             view::NODE | view::NODE_SERVICES => self.node(meta),
             view::NODE_HEALTH => {
                 let of_instances = |machine| self.instances_on(machine).flat_map(|it| self.checks_of(it));
@@ -248,6 +260,17 @@ impl<'a> Catalog<'a> {
         self.list(rows.into_iter().chain(self.selected_servers().map(|it| Row::Health(it, false))), meta)
     }
 
+    /// Returns the status of the node or the instance that an alias follows, unless the caller finds none.
+    fn aliased(&self) -> Option<CheckStatus> {
+        let machine = self.machine_named(&self.args.name)?;
+        let mut checks: Vec<_> = machine.checks(self.state).collect();
+        if !self.args.instance.is_empty() {
+            let instance = self.instances_on(machine).find(|it| it.consul_id() == self.args.instance)?;
+            checks.extend(consul_rows(instance, self.state.stands_in(instance), true));
+        }
+        Some(checks.iter().map(|it| it.record.status.unwrap_or(CheckStatus::Critical)).max().unwrap_or_default())
+    }
+
     /// Replies with a node and its instances: by their IDs for `catalog/node`, and otherwise as a list.
     fn node(&self, meta: &QueryMeta) -> HandlerResult {
         let is_by_id = self.view == view::NODE;
@@ -261,7 +284,7 @@ impl<'a> Catalog<'a> {
         let mut by_id = BTreeMap::new();
         for provider in server.into_iter().chain(self.instances_on(machine).map(Provider::Instance)) {
             if self.passes(Row::Bare(provider))? {
-                by_id.insert(provider.shown(self.state).id, provider);
+                by_id.insert(provider.shown().id, provider);
             }
         }
         self.json_reply(meta, ["{", "}"], [by_id], |by_id, out| {
@@ -282,7 +305,7 @@ impl<'a> Catalog<'a> {
             let instances = self.services().flat_map(|service| self.state.instances_of(service));
             for provider in instances.map(Provider::Instance).chain(self.servers().into_iter().map(Provider::Server)) {
                 if self.is_selected(|| provider.machine(self.state)) && self.passes(Row::Service(provider))? {
-                    let shown = provider.shown(self.state);
+                    let shown = provider.shown();
                     names.entry(shown.name).or_default().extend(shown.tags);
                 }
             }

@@ -1,19 +1,16 @@
 //! Writes instances, nodes and checks in the JSON of Consul 1.7.3.
 
-use std::net::IpAddr;
-use std::sync::Arc;
+use serde_json::Value;
 
-use serde_json::{Map, Value};
-
-use crate::api::list::filter::Filter;
 use crate::api::service::checks::{CheckRow, consul_rows, node_rows, serf_row};
 use crate::state::State;
 use crate::state::service::{Instance, Status};
 use crate::wire::body::catalog::SERVERS_SERVICE;
-use crate::wire::entry::service::InstanceDetails;
 use crate::wire::json::buffer::JsonBuffer;
-use crate::wire::msgpack::{Encoder, owned};
+use crate::wire::msgpack::owned;
 
+use super::instance::InstanceRow;
+use super::json::{derived_tags, pack, push_indexes, push_joined, push_pairs};
 use super::machines::{Machine, has_agent};
 use super::member::Member;
 
@@ -25,17 +22,6 @@ pub(super) enum Provider<'a> {
     Server(Machine<'a>),
 }
 
-/// The fields of a [`Provider`].
-pub(super) struct Shown<'a> {
-    pub(super) id: &'a str,
-    pub(super) name: &'a str,
-    pub(super) tags: &'a [Arc<str>],
-    address: &'a str,
-    port: u16,
-    details: Option<&'a InstanceDetails>,
-    indexes: [u64; 2],
-}
-
 impl<'a> Provider<'a> {
     pub(super) fn machine(self, state: &'a State) -> Machine<'a> {
         match self {
@@ -44,24 +30,25 @@ impl<'a> Provider<'a> {
         }
     }
 
-    pub(super) fn shown(self, state: &State) -> Shown<'a> {
+    /// Returns the fields that every list has.
+    pub(super) fn shown(self) -> InstanceRow<'a> {
         match self {
             Provider::Instance(instance @ Instance { spec, details, .. }) => {
                 let extras = details.as_deref().and_then(|details| details.extras.as_deref());
                 let host = extras.map(|extras| &*extras.host).filter(|host| !host.is_empty());
-                Shown {
+                InstanceRow {
                     id: instance.consul_id(),
                     name: &spec.name.service,
                     tags: &spec.tags,
                     address: host.unwrap_or(&spec.address),
                     port: spec.port,
                     details: details.as_deref(),
-                    indexes: [instance.create_index, instance.modify_index],
+                    ..InstanceRow::default()
                 }
             }
             Provider::Server(machine) => {
-                let ((address, port), indexes) = (machine.server_address(), machine.indexes(state));
-                Shown { id: SERVERS_SERVICE, name: SERVERS_SERVICE, tags: &[], address, port, details: None, indexes }
+                let (address, port) = machine.server_address();
+                InstanceRow { id: SERVERS_SERVICE, name: SERVERS_SERVICE, address, port, ..InstanceRow::default() }
             }
         }
     }
@@ -99,33 +86,44 @@ impl<'a> Writer<'a> {
         match row {
             Row::Service(provider) => {
                 self.open_node(provider.machine(self.state), ",\"NodeMeta\":", out);
-                let shown = provider.shown(self.state);
+                let shown = self.instance(provider);
                 out.raw(",\"ServiceID\":").text(shown.id.as_bytes());
                 out.raw(",\"ServiceName\":").text(shown.name.as_bytes());
-                self.push_service_fields(&shown, ",\"Service", out);
+                shown.push_rest(",\"Service", out);
             }
             Row::Health(provider, stands_in) => {
                 let machine = provider.machine(self.state);
                 self.push(Row::Node(machine), out.raw("{\"Node\":"));
-                self.push(Row::Bare(provider), out.raw(",\"Service\":"));
+                self.instance(provider).push(out.raw(",\"Service\":"));
                 self.push_checks((provider, machine), stands_in, out.raw(",\"Checks\":"));
+                out.raw("}");
             }
-            Row::Bare(provider) => {
-                let shown = provider.shown(self.state);
-                out.raw("{\"ID\":").text(shown.id.as_bytes()).raw(",\"Service\":").text(shown.name.as_bytes());
-                self.push_service_fields(&shown, ",\"", out);
-            }
-            Row::Check(check) => return check.push(out),
+            Row::Bare(provider) => self.instance(provider).push(out),
+            Row::Check(check) => check.push(out),
             Row::Node(machine) => {
                 self.open_node(machine, ",\"Meta\":", out);
-                self.push_indexes(|| machine.indexes(self.state), out);
+                push_indexes(self.is_full.then(|| machine.indexes(self.state)), out);
+                out.raw("}");
             }
-            Row::Member(machine, is_wan) => {
-                out.raw(&self.member(machine, is_wan).to_string());
-                return;
-            }
+            Row::Member(machine, is_wan) => _ = out.raw(&self.member(machine, is_wan).to_string()),
         }
-        out.raw("}");
+    }
+
+    fn instance(self, provider: Provider<'a>) -> InstanceRow<'a> {
+        let shown = provider.shown();
+        if !self.is_full {
+            return shown;
+        }
+        let machine = provider.machine(self.state);
+        let (indexes, is_own) = match provider {
+            Provider::Instance(instance) => {
+                let is_own = machine.node.is_some_and(has_agent) && shown.address != machine.address().0;
+                ([instance.create_index, instance.modify_index], is_own)
+            }
+            Provider::Server(_) => (machine.indexes(self.state), false),
+        };
+        let own_address = shown.address.parse().ok().filter(|_| is_own);
+        InstanceRow { is_full: true, own_address, indexes: Some(indexes), ..shown }
     }
 
     /// Returns a row in the form that a filter reads.
@@ -145,47 +143,12 @@ impl<'a> Writer<'a> {
             push_pairs(out, given);
         } else {
             out.raw("{\"lan\":").text(address.as_bytes()).raw(",\"wan\":").text(address.as_bytes());
-            if self.is_full
-                && let Ok(parsed) = address.parse::<IpAddr>()
-            {
-                for network in [",\"lan_ipv", ",\"wan_ipv"] {
-                    out.raw(network).raw(if parsed.is_ipv4() { "4\":" } else { "6\":" }).text(address.as_bytes());
-                }
+            for tag in self.is_full.then(|| address.parse().ok()).flatten().into_iter().flat_map(derived_tags) {
+                out.raw(",").text(tag.as_bytes()).raw(":").text(address.as_bytes());
             }
             out.raw("}");
         }
         push_pairs(out.raw(meta_field), machine.meta().take_while(|_| self.reads_nodes));
-    }
-
-    /// Writes the fields of an instance after its name. `start` precedes the name of each.
-    #[inline]
-    fn push_service_fields(self, shown: &Shown<'_>, start: &str, out: &mut JsonBuffer) {
-        let extras = shown.details.and_then(|details| details.extras.as_deref());
-        push_tags(out.raw(start).raw("Tags\":"), shown.tags);
-        out.raw(start).raw("Address\":").text(shown.address.as_bytes());
-        out.raw(start).raw("Port\":").unsigned(shown.port.into());
-        let meta = shown.details.into_iter().flat_map(|details| &details.meta);
-        push_pairs(out.raw(start).raw("Meta\":"), meta.map(|(key, value)| (&**key, &**value)));
-        if self.is_full || extras.is_some_and(|extras| !extras.tagged_addresses.is_empty()) {
-            let tagged = extras.into_iter().flat_map(|extras| &extras.tagged_addresses);
-            push_joined(out.raw(start).raw("TaggedAddresses\":"), ["{", "}"], tagged, |(tag, (address, port)), out| {
-                out.text(tag.as_bytes()).raw(":{\"Address\":").text(address.as_bytes());
-                out.raw(",\"Port\":").unsigned((*port).into()).raw("}");
-            });
-        }
-        let [passing, warning] = extras.and_then(|extras| extras.weights).unwrap_or([1; 2]);
-        out.raw(start).raw("Weights\":{\"Passing\":");
-        out.numbers(|out| out.unsigned(passing.into()).raw(",\"Warning\":").unsigned(warning.into()).raw("}"));
-        let overrides = extras.is_some_and(|extras| extras.enables_tag_override);
-        out.raw(start).raw("EnableTagOverride\":").raw(if overrides { "true" } else { "false" });
-        self.push_indexes(|| shown.indexes, out);
-    }
-
-    fn push_indexes(self, indexes: impl FnOnce() -> [u64; 2], out: &mut JsonBuffer) {
-        if self.is_full {
-            let [create, modify] = indexes();
-            out.raw(",\"CreateIndex\":").unsigned(create).raw(",\"ModifyIndex\":").unsigned(modify);
-        }
     }
 
     /// Writes the checks of the node, and then those of the instance.
@@ -210,65 +173,5 @@ impl<'a> Writer<'a> {
         let name = if is_wan { [machine.name(), self.datacenter].join(".") } else { machine.name().to_owned() };
         let (id, is_server) = (machine.id(), machine.server.is_some());
         Member { id, name: &name, address, port, datacenter: self.datacenter, is_server, status }.to_json()
-    }
-}
-
-/// Writes items between two brackets, with commas between them.
-pub(super) fn push_joined<T>(
-    out: &mut JsonBuffer,
-    [open, close]: [&str; 2],
-    items: impl IntoIterator<Item = T>,
-    mut push: impl FnMut(T, &mut JsonBuffer),
-) {
-    out.raw(open);
-    for (nth, item) in items.into_iter().enumerate() {
-        push(item, out.raw(if nth > 0 { "," } else { "" }));
-    }
-    out.raw(close);
-}
-
-pub(in crate::api::service) fn push_tags<'a>(out: &mut JsonBuffer, tags: impl IntoIterator<Item = &'a Arc<str>>) {
-    push_joined(out, ["[", "]"], tags, |tag, out| _ = out.text(tag.as_bytes()));
-}
-
-fn push_pairs<'a>(out: &mut JsonBuffer, pairs: impl Iterator<Item = (&'a str, &'a str)>) {
-    push_joined(out, ["{", "}"], pairs, |(key, value), out| {
-        _ = out.text(key.as_bytes()).raw(":").text(value.as_bytes())
-    });
-}
-
-/// Returns an object of the rows that pass a filter, which may be empty.
-///
-/// # Errors
-/// The filter is malformed, or does not fit the rows.
-pub(crate) fn filter_object(rows: impl Iterator<Item = (String, Value)>, filter: &str) -> Result<Value, String> {
-    let filter = Some(filter.trim()).filter(|text| !text.is_empty()).map(Filter::parse).transpose()?;
-    let mut kept = Map::new();
-    for (key, row) in rows {
-        if filter.as_ref().map_or(Ok(true), |filter| filter.matches_consul_row(&owned(|e| pack(&row, e))))? {
-            kept.insert(key, row);
-        }
-    }
-    Ok(kept.into())
-}
-
-/// Converts a row, whose numbers are unsigned, to msgpack.
-fn pack(value: &Value, e: &mut Encoder) {
-    match value {
-        Value::Null => e.nil(),
-        Value::Bool(flag) => e.bool(*flag),
-        Value::Number(number) => e.u64(number.as_u64().unwrap_or(0)),
-        Value::String(text) => e.str(text),
-        Value::Array(items) => {
-            e.array(items.len());
-            items.iter().for_each(|item| pack(item, e));
-        }
-        Value::Object(fields) => {
-            e.map(fields.len());
-            for (name, field) in fields {
-                e.str(name);
-                pack(field, e);
-            }
-        }
     }
 }

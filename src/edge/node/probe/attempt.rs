@@ -62,6 +62,10 @@ impl Attempt {
     ) -> Result<Attempt, String> {
         let (exchange, (host, port)) = match probe {
             Probe::Tcp(address) => (None, host_and_port(address)?),
+            Probe::Tls(address, options) => {
+                let peer = host_and_port(address)?;
+                (Some(Exchange::handshake(options.server_name.as_ref().unwrap_or(&peer.0), tls)), peer)
+            }
             Probe::Grpc(target, options) => {
                 let (address, service) = target.split_once('/').unwrap_or((target, ""));
                 let peer = host_and_port(address)?;

@@ -1,4 +1,4 @@
-//! Runs the protocol of an HTTP or gRPC probe on a connected socket.
+//! Runs the protocol of an HTTP, gRPC or TLS probe on a connected socket.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -18,6 +18,8 @@ enum Call {
     /// The configuration is that for any `https` URL to which the call is redirected.
     Http(Box<HttpCall>, Option<Arc<ClientConfig>>),
     Grpc(HealthCall),
+    /// The probe asks for nothing but a TLS handshake.
+    Handshake,
 }
 
 /// A call, and its current connection.
@@ -53,12 +55,18 @@ impl Exchange {
         Ok(Exchange { call: Call::Grpc(HealthCall::default()), transport: Transport::new(request, name.cloned(), tls) })
     }
 
+    /// Prepares a TLS handshake with the server of this name.
+    pub(super) fn handshake(name: &Host, tls: Option<Arc<ClientConfig>>) -> Exchange {
+        Exchange { call: Call::Handshake, transport: Transport::new(Vec::new(), Some(name.clone()), tls) }
+    }
+
     /// Returns the result of the probe once the answer decides it. A failure may wait for its output, unless the probe
     /// `is_over`.
     pub(super) fn verdict(&self, is_over: bool) -> Option<Verdict> {
         match &self.call {
             Call::Http(call, _) => call.verdict(is_over),
             Call::Grpc(call) => call.verdict(),
+            Call::Handshake => self.transport.is_secured().then_some(Verdict::Passed),
         }
     }
 
@@ -89,6 +97,7 @@ impl Exchange {
         match &mut self.call {
             Call::Http(call, _) => call.on_received(&received).map_err(io::Error::other),
             Call::Grpc(call) => Ok(call.on_received(&received, &mut self.transport.unsent)),
+            Call::Handshake => Ok(self.transport.is_secured()),
         }
     }
 

@@ -56,6 +56,11 @@ impl Transport {
         Ok(())
     }
 
+    /// Whether a TLS handshake is complete.
+    pub(super) fn is_secured(&self) -> bool {
+        self.tls.as_ref().is_some_and(|connection| !connection.is_handshaking())
+    }
+
     /// Sends the last bytes. The result of the probe does not depend on their delivery.
     pub(super) fn close(&mut self, socket: &mut TcpStream) {
         let _ = self.flush(socket);

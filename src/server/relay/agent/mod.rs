@@ -367,6 +367,7 @@ impl NodeAgent {
         let Some(agent) = self.agent.take() else { return };
         self.give_up(cx, links, Channel::Node);
         self.give_up(cx, links, Channel::Services);
+        self.give_up(cx, links, Channel::Alias);
         links.sessions.close_own(cx);
         let mut step = Step { now: cx.now, wall: cx.ctx.wall, rng: cx.rng, actions: Vec::new() };
         self.idle_checks = agent.stop(&mut step, leaves);

@@ -5,7 +5,7 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 
-/// What the health server of grpc-go 1.75.1 sends: settings, their acknowledgement, a window update and a ping, and then
+/// The frames of the health server of grpc-go 1.75.1: settings, their acknowledgement, a window update and a ping, and then
 /// the answer about a service that serves, one that does not, and an unknown one.
 const START: &str = "000006040000000000000500004000000000040100000000000004080000000000000000070000080600000000\
     0002041010090e0707";

@@ -255,3 +255,15 @@ fn a_grpc_probe_offers_h2_and_its_server_name() {
     assert_eq!(Rig::new().registered(probe, LONG), "the answer is not HTTP/2");
     assert_eq!(seen.recv().unwrap(), "PRI * HTTP/2.0 h2 shop");
 }
+
+#[test]
+fn a_tls_probe_passes_only_after_a_handshake() {
+    let probe = |port| Probe::Tls(format!("two:{port}"), Box::new(with_secrets("")));
+    let secure = serve(|stream| _ = StreamOwned::new(tls_server(&[]), stream).read_to_end(&mut Vec::new()));
+    assert_eq!(Rig::new().registered(probe(secure), LONG), "passes");
+    let plain = serve(|mut stream| {
+        stream.write_all(OK.as_bytes()).unwrap();
+        let _ = stream.read_to_end(&mut Vec::new());
+    });
+    assert_eq!(Rig::new().registered(probe(plain), LONG), "the answer is not TLS");
+}

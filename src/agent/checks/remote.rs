@@ -1,0 +1,81 @@
+//! Asks the servers for the status of the other nodes and instances that aliases follow, one alias after the other.
+
+use std::time::Duration;
+
+use crate::agent::requests::decode;
+use crate::agent::step::{Action, Channel, Step, is_lasting};
+use crate::base::service::{CheckKind, CheckStatus};
+use crate::base::time::Instant;
+use crate::conn::Refusal;
+use crate::wire::body::catalog::{CATALOG, CatalogRequest, CatalogResponse, view};
+use crate::wire::body::query::QueryOptions;
+
+use super::Checks;
+use super::alias::output_of;
+use super::state::CheckState;
+
+/// Pause between two rounds over all aliases.
+const PAUSE: Duration = Duration::from_secs(2);
+const REPLY_LIMIT: Duration = Duration::from_secs(10);
+
+/// The position in a round.
+#[derive(Debug, Default)]
+pub(super) struct Round {
+    pub(super) has_aliases: bool,
+    next_at: Instant,
+    /// The ID of the last check that was asked about in this round.
+    last: String,
+    /// That check's kind, while the call is in flight.
+    in_flight: Option<CheckKind>,
+}
+
+impl Checks {
+    /// Returns the time at which to call [`Checks::ask_about_alias`].
+    pub(in crate::agent) fn alias_due(&self) -> Option<Instant> {
+        (self.round.has_aliases && self.round.in_flight.is_none()).then_some(self.round.next_at)
+    }
+
+    /// Asks about the next alias, with the token that has registered it, or ends the round.
+    pub(in crate::agent) fn ask_about_alias(&mut self, step: &mut Step<'_>, region: &str) {
+        if self.alias_due().is_none_or(|at| at > step.now) {
+            return;
+        }
+        let all = self.registered().flat_map(|owner| owner.checks.iter().map(move |check| (check, owner)));
+        let left = all.filter(|(check, _)| check.is_remote_alias() && check.id > self.round.last);
+        let next = left.min_by_key(|(check, _)| &check.id).map(|(check, owner)| {
+            (check.id.clone(), check.kind.clone(), owner.program().map(|it| it.token.0.clone()).unwrap_or_default())
+        });
+        let Some((id, CheckKind::RemoteAlias { node, instance }, auth_token)) = next else {
+            return (self.round.next_at, self.round.last) = (step.now + PAUSE, String::new());
+        };
+        let query = QueryOptions { region: region.to_owned(), auth_token, ..QueryOptions::default() };
+        let (view, name) = (view::ALIAS.to_owned(), node.clone());
+        let body = CatalogRequest { view, name, instance: instance.clone(), query, ..Default::default() }.to_sparse();
+        (self.round.last, self.round.in_flight) = (id, Some(CheckKind::RemoteAlias { node, instance }));
+        step.actions.push(Action::Call { channel: Channel::Alias, method: CATALOG, body, limit: REPLY_LIMIT });
+    }
+
+    /// Handles the servers' answer. An alias keeps its status while they give none. Returns whether to publish.
+    pub(in crate::agent) fn on_alias_answer(&mut self, step: &mut Step<'_>, result: Result<&[u8], &Refusal>) -> bool {
+        let Some(kind) = self.round.in_flight.take() else { return false };
+        let (status, output) = match decode::<CatalogResponse>(result) {
+            Ok(reply) => match CheckStatus::parse(&String::from_utf8_lossy(&reply.json.0)) {
+                Some(status) => (status, output_of(Some(status))),
+                None => (CheckStatus::Critical, "the alias finds no such node or instance that its token may read"),
+            },
+            Err(error) if error.kind.rejects_token() => {
+                (CheckStatus::Critical, "the alias's token has ended or lacks node:read")
+            }
+            Err(error) if is_lasting(&error) => {
+                (CheckStatus::Critical, "the servers cannot follow an alias; upgrade them")
+            }
+            Err(_) => {
+                self.round.next_at = step.now + PAUSE;
+                return false;
+            }
+        };
+        let id = self.round.last.clone();
+        let is_meant = |check: &CheckState| check.definition.id == id && check.definition.kind == kind;
+        self.update(step, is_meant, |step, check| check.set(step.now, Some(status), output))
+    }
+}

@@ -1,8 +1,13 @@
 package main
 
-import "regexp"
+import (
+	"regexp"
+	"slices"
+	"strings"
+)
 
 // allowed lists where holdfast may differ from Consul 1.7.3. Every other difference is a fault.
+// The section DIFFERENCES of holdfast-discovery(7) has the same list.
 var allowed = []struct {
 	// where matches a route, a space and a field.
 	where *regexp.Regexp
@@ -22,13 +27,30 @@ var allowed = []struct {
 		"A server has its own port, and no versions of Consul's protocols."},
 	{re(` status$`), isCallersMistake,
 		"Consul 1.7.3 answers a caller's mistake with 500, where its documentation now has 400 or 404."},
+	{re(`^catalog/register status$`), func(d difference) bool { return strings.Contains(d.explanation, "Must provide address") },
+		"A new node needs an address, even with SkipNodeUpdate."},
+	{re(`^(catalog|health)/service/.*TaggedAddresses(\.[lw]an_ipv[46])?$`), lacksOnlyDerivedAddresses,
+		"The lists of a service's instances lack the tagged addresses that repeat another address."},
+	{re(`^agent/health/.*\.Type$`), func(d difference) bool { return d.want == "" },
+		"A check has its type in every list."},
+	{re(`^health/.*\.Output$`), func(d difference) bool { return d.history.lagging[d.checkField("CheckID")] },
+		"A new output without a new status reaches the servers late, or never if the check passes."},
+	{re(`\.(Name|ServiceName)$|^health/checks/\S* \[[^]]*]$`),
+		func(d difference) bool { return d.history.renamed[d.checkField("ServiceID")] },
+		"A check shows the present name of its instance, and not the one at its own registration."},
+	{re(`\.ServiceTags$`), func(d difference) bool { return d.history.retagged[d.checkField("ServiceID")] },
+		"A check shows the present tags of its instance."},
+	{re(`^dns A.* \.Records$`), isAliasBesideAddress,
+		"A name that has an address has no CNAME, not even for the other family of addresses."},
+	{re(`^dns A.* \.Records$`), hasOtherFamily,
+		"After a CNAME, an answer has only the addresses of the family that was asked for."},
 }
 
 var re = regexp.MustCompile
 
 func isAllowed(d difference) bool {
 	for _, row := range allowed {
-		if (row.when == nil || row.when(d)) && row.where.MatchString(d.route+" "+d.field) {
+		if row.where.MatchString(d.route+" "+d.field) && (row.when == nil || row.when(d)) {
 			return true
 		}
 	}
@@ -38,3 +60,38 @@ func isAllowed(d difference) bool {
 func isNodeAddressForEmpty(d difference) bool { return d.want == "" && d.got == d.nodeAddress }
 
 func isCallersMistake(d difference) bool { return d.want == 500 && (d.got == 400 || d.got == 404) }
+
+func lacksOnlyDerivedAddresses(d difference) bool {
+	if strings.HasSuffix(d.field, "TaggedAddresses") {
+		for tag := range entries(d.want) {
+			if !strings.Contains(tag, "an_ipv") {
+				return false
+			}
+		}
+	}
+	return d.got == nil
+}
+
+// question returns the type of records that a DNS question asks for, the other type of addresses, and the name.
+func question(d difference) (asked, other, name string) {
+	asked, name, _ = strings.Cut(strings.TrimPrefix(d.request, "DNS "), " ")
+	return asked, map[string]string{"A": "AAAA", "AAAA": "A"}[asked], name
+}
+
+func isAliasBesideAddress(d difference) bool {
+	if want, _ := d.want.(string); d.got != "" || !strings.Contains(want, "CNAME") {
+		return false
+	}
+	_, other, name := question(d)
+	answer, _ := d.history.got.read(read{path: name, recordType: other}).body.(object)
+	return !isEmpty(answer)
+}
+
+func hasOtherFamily(d difference) bool {
+	asked, _, _ := question(d)
+	want, _ := d.want.(string)
+	isOther := func(record string) bool {
+		return !strings.HasPrefix(record, "CNAME") && strings.Contains(record, ":") == (asked == "A")
+	}
+	return strings.Contains(want, "CNAME") && d.got == strings.Join(slices.DeleteFunc(strings.Split(want, ", "), isOther), ", ")
+}

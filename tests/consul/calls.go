@@ -35,8 +35,8 @@ type object = map[string]any
 // A call is a PUT request.
 type call struct {
 	// route is the path without its argument, and path is all that follows /v1/.
-	route, path string
-	body        object
+	route, argument, path string
+	body                  object
 }
 
 func put(route, argument, query string, body object) call {
@@ -47,7 +47,7 @@ func put(route, argument, query string, body object) call {
 	if query != "" {
 		path += "?" + query
 	}
-	return call{route, path, body}
+	return call{route, argument, path, body}
 }
 
 func (c call) String() string {
@@ -155,7 +155,8 @@ func (g *generator) service(nameKey string) (object, string) {
 		id = g.pick(oddNames...)
 	}
 	service := object{nameKey: id}
-	if g.chance(60) {
+	// IDs that differ only in case are two to Consul's agent, but one to its catalog.
+	if g.chance(60) || id == "Web" {
 		id = g.pick(serviceIDs...)
 		service["ID"] = id
 	}
@@ -221,7 +222,11 @@ func (g *generator) registerService() call {
 
 func (g *generator) registerCheck() call {
 	check := g.check("ID")
-	if check["Name"] == nil && g.chance(97) {
+	if g.chance(2) {
+		return put("agent/check/register", "", "", object{"TTL": "30m"})
+	}
+	// Consul needs a name even if the check has an ID or a service.
+	if check["Name"] == nil {
 		check["Name"] = g.pick(checkIDs...)
 	}
 	g.maybe(65, check, "ServiceID", g.known(g.services, serviceIDs))
@@ -251,6 +256,7 @@ func (g *generator) registerExternal() call {
 		g.maybe(65, check, "ServiceID", serviceID)
 		g.maybe(25, check, "Notes", g.pick(texts...))
 		g.maybe(25, check, "Output", g.pick(texts...))
+		g.maybe(15, check, "Definition", object{"TCP": closedTarget, "Interval": g.pick("10s", "90s")})
 		checks[nth] = check
 	}
 	if len(checks) == 1 {

@@ -130,10 +130,11 @@ func note(findings map[string]*finding, found []difference, seed uint64, calls [
 
 // run returns the differences that a sequence leads to, and leaves both programs empty.
 func (p *pair) run(calls []call, reads []read, patience time.Duration) ([]difference, error) {
-	found := p.send(calls)
+	h := newHistory(&p.got)
+	found, isComparable := p.send(h, calls)
 	// Once a status has differed, the reads would only show its consequences.
-	if found == nil {
-		found = p.awaitAgreement(reads, patience)
+	if isComparable {
+		found = p.awaitAgreement(h, reads, patience)
 	}
 	for _, one := range []*peer{&p.want, &p.got} {
 		left := one.clean(calls)
@@ -150,25 +151,27 @@ func (p *pair) run(calls []call, reads []read, patience time.Duration) ([]differ
 	return slices.DeleteFunc(found, func(d difference) bool { return !p.only.MatchString(d.route) }), nil
 }
 
-// send makes the calls until their statuses differ.
-func (p *pair) send(calls []call) []difference {
+// send makes the calls until their statuses differ, and reports whether both programs have taken the same ones.
+func (p *pair) send(h *history, calls []call) ([]difference, bool) {
 	for _, c := range calls {
+		h.note(c, &p.want)
 		want, got := p.want.send(c), p.got.send(c)
-		if found := differences(c.route, "PUT "+c.path, want, got); found != nil {
-			return found
+		found := h.differences(c.route, "PUT "+c.path, want, got)
+		if found != nil || (want.status == http.StatusOK) != (got.status == http.StatusOK) {
+			return found, false
 		}
 	}
-	return nil
+	return nil, true
 }
 
 // awaitAgreement repeats each read until it has agreed once. All at once might never agree, because Consul picks at random
 // among the host names of a service.
-func (p *pair) awaitAgreement(reads []read, patience time.Duration) (found []difference) {
+func (p *pair) awaitAgreement(h *history, reads []read, patience time.Duration) (found []difference) {
 	reads = slices.DeleteFunc(slices.Clone(reads), func(r read) bool { return !p.only.MatchString(r.route) })
 	await(patience, func() bool {
 		found = nil
 		reads = slices.DeleteFunc(reads, func(r read) bool {
-			more := differences(r.route, r.String(), p.want.read(r), p.got.read(r))
+			more := h.differences(r.route, r.String(), p.want.read(r), p.got.read(r))
 			found = append(found, more...)
 			return more == nil
 		})

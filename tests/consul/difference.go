@@ -20,6 +20,14 @@ type difference struct {
 	nodeAddress any
 	// explanation is the text that came with a status.
 	explanation string
+	// check is the check that has the value or is the value, if any.
+	check   object
+	history *history
+}
+
+func (d difference) checkField(name string) string {
+	text, _ := d.check[name].(string)
+	return text
 }
 
 var identityInField = regexp.MustCompile(`\[[^]]*]`)
@@ -53,7 +61,7 @@ func isEmpty(value any) bool {
 	case []any:
 		return len(value) == 0
 	}
-	return value == nil || value == "" || value == false || value == 0.0
+	return value == nil || value == "" || value == "0s" || value == false || value == 0.0
 }
 
 // identity tells an entry of a list from the others: by its node, and its service or check.
@@ -96,8 +104,8 @@ func entries(value any) object {
 }
 
 // differences compares two answers, and leaves out what is allowed. The text of an error is not compared.
-func differences(route, request string, want, got answer) []difference {
-	at := difference{route: route, request: request, want: want.body, got: got.body}
+func (h *history) differences(route, request string, want, got answer) []difference {
+	at := difference{history: h, route: route, request: request, want: want.body, got: got.body}
 	wantText, isWantText := want.body.(string)
 	gotText, isGotText := got.body.(string)
 	if want.status != got.status || want.status == -1 {
@@ -123,6 +131,11 @@ func (d difference) descend() (found []difference) {
 	_, isWantList := d.want.([]any)
 	_, isGotList := d.got.([]any)
 	want, got := entries(d.want), entries(d.got)
+	for _, fields := range []object{got, want} {
+		if fields["CheckID"] != nil {
+			d.check = fields
+		}
+	}
 	isEntry := d.field == "" || strings.HasSuffix(d.field, "]")
 	switch {
 	case d.want == nil && d.got == nil, !isEntry && isEmpty(d.want) && isEmpty(d.got):

@@ -17,7 +17,8 @@ var errMalformed = errors.New("malformed DNS answer")
 
 // lookUp returns the response code and the sorted answers. It asks over TCP, since Consul sends only a sample over UDP.
 //
-// The target of an SRV record is replaced by its address from the additional section, which is what a client connects to.
+// The target of an SRV record is replaced by that to which a client connects: its address from the additional section, or
+// else the host name that it stands for.
 func lookUp(server, recordType, name string) (answer, error) {
 	conn, err := net.DialTimeout("tcp", server, requestLimit)
 	if err != nil {
@@ -43,7 +44,7 @@ func lookUp(server, recordType, name string) (answer, error) {
 	if _, err := io.ReadFull(conn, m.bytes); err != nil {
 		return answer{}, err
 	}
-	return m.answer()
+	return m.answer(server)
 }
 
 // A message is a DNS answer and a position in it. Past the end it yields zeros, and err is set.
@@ -106,7 +107,7 @@ func (m *message) records(count int) (records []record) {
 	return records
 }
 
-func (m *message) answer() (answer, error) {
+func (m *message) answer(server string) (answer, error) {
 	m.take(2)
 	code, questions, answerCount, authorities, additions := m.number()&15, m.number(), m.number(), m.number(), m.number()
 	for range questions {
@@ -127,6 +128,14 @@ func (m *message) answer() (answer, error) {
 			if next, ok := additional[r.target]; ok {
 				r.target = next
 			}
+		}
+		if name, ok := strings.CutSuffix(r.target, ".consul."); ok {
+			next, err := lookUp(server, "A", name+".consul")
+			fields, _ := next.body.(object)
+			if host, ok := strings.CutPrefix(fmt.Sprint(fields["Records"]), "CNAME "); ok {
+				r.target = host
+			}
+			m.err = errors.Join(m.err, err)
 		}
 		lines = append(lines, strings.TrimSpace(r.data+" "+r.target))
 	}

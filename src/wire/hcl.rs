@@ -1,4 +1,4 @@
-//! Parses the subset of HCL 1 that policies and variables are written in, and the equivalent JSON, into a tree.
+//! Parses the subset of HCL 1 that policies, variables and Consul's files use, and the equivalent JSON, into a tree.
 //!
 //! Supports labelled blocks, attributes, strings with escapes, heredocs, lists, numbers, booleans and comments. It does
 //! not interpret names. Errors give the position in the text. Source: the syntax notes in the README of HCL 1; RFC
@@ -18,7 +18,7 @@ pub(crate) const MAX_NESTING: usize = 32;
 /// Any value.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Value {
-    /// A string, a heredoc, or the source text of a number. No caller needs numeric values.
+    /// A string, a heredoc, or the source text of a number.
     Text(String),
     /// A boolean.
     Bool(bool),
@@ -154,10 +154,8 @@ impl<'a> Parser<'a> {
                 Some(_) => items.push(self.item(depth)?),
             }
             self.skip_blank()?;
-            // Items of an object may be parted by commas.
-            if end.is_some() {
-                self.eat(",");
-            }
+            // Items may be parted by commas.
+            self.eat(",");
         }
     }
 
@@ -243,7 +241,8 @@ impl<'a> Parser<'a> {
             return Ok(Value::Text(number.to_owned()));
         }
         self.pos = at;
-        self.error(format_args!("{number:?} is no number"))
+        // The word may be a token without its quotes.
+        self.error("this is no number, and a string needs quotes")
     }
 
     fn list(&mut self, depth: usize) -> Parsed<Vec<Value>> {
@@ -276,6 +275,10 @@ impl<'a> Parser<'a> {
                     Some(escaped) => text.push(escaped),
                     None => return self.error("illegal char escape"),
                 },
+                Some('$') => {
+                    text.push('$');
+                    text.push_str(self.interpolation());
+                }
                 Some('\n') | None => {
                     self.pos = at;
                     return self.error("literal not terminated");
@@ -283,6 +286,16 @@ impl<'a> Parser<'a> {
                 Some(other) => text.push(other),
             }
         }
+    }
+
+    /// Reads the `{...}` after a dollar sign if it has pairs of bare quotes, which do not end the string.
+    fn interpolation(&mut self) -> &'a str {
+        let rest = self.rest();
+        let end = rest.find(['}', '$', '\\', '\n']).filter(|_| rest.starts_with('{'));
+        let is_whole = |it: &&str| it.ends_with('}') && it.matches('"').count().is_multiple_of(2);
+        let found = end.and_then(|end| rest.get(..=end)).filter(is_whole).unwrap_or_default();
+        self.pos += found.len();
+        found
     }
 
     /// Reads an escape sequence whose backslash has been consumed.

@@ -45,7 +45,7 @@ impl Instance {
     /// Whether `other` is a later definition of this instance.
     fn continues_as(&self, other: &Definition) -> bool {
         let own = &self.definition;
-        own.registered_id() == other.registered_id() && (own.program().is_some() || own.identity() == other.identity())
+        own.registered_id() == other.registered_id() && (own.details().is_some() || own.identity() == other.identity())
     }
 }
 
@@ -190,7 +190,7 @@ impl Checks {
     fn update_due(&mut self) {
         let outdated_at = |check: &CheckState| check.unsaved().map(|_| Instant::ZERO).or_else(|| check.removal_at());
         self.due = self.all().filter_map(CheckState::due).min();
-        self.outdated_at = self.all().filter_map(outdated_at).min();
+        self.outdated_at = self.of_programs().flat_map(|one| &one.checks).filter_map(outdated_at).min();
         let has_new_outputs = self.all().any(CheckState::has_new_output);
         self.has_new_outputs = has_new_outputs;
         let has_remote_aliases = self.all().any(|check| check.definition.is_remote_alias());
@@ -234,6 +234,11 @@ impl Checks {
         before.extend(self.registered_node.take());
         let mut replaced = Vec::new();
         for definition in all {
+            // A file takes the place of a program's instance with the same ID.
+            let id = definition.registered_id();
+            if id.is_some() && self.instances.iter().any(|one| one.definition.registered_id() == id) {
+                continue;
+            }
             let old = before.iter().position(|old| old.continues_as(&definition)).map(|at| before.swap_remove(at));
             let mut old = old.map(|old| old.checks).unwrap_or_default();
             let checks = carry_over(now, &definition.checks, &mut old);

@@ -131,6 +131,8 @@ fn registered_check_of(definition: &CheckDefinition) -> RegisteredCheck {
         }
         Probe::Http(url) => (url, &mut check.http, None),
         Probe::HttpWith(url, options) => (url, &mut check.http, Some(options)),
+        // No program can register a command, so the format has none.
+        Probe::Command(_) => return check,
         Probe::Grpc(target, options) => {
             check.grpc_uses_tls = options.is_some();
             (target, &mut check.grpc, options)

@@ -44,8 +44,10 @@ pub struct NodeSetup {
     pub services: Vec<Service>,
     /// The instances of `[[node.service]]` and of `node.services_dir`.
     pub(crate) instances: Vec<Arc<Definition>>,
-    /// The checks of `[[node.check]]`.
+    /// The node's checks, from `[[node.check]]` and from Consul's files.
     pub(crate) checks: Vec<CheckDefinition>,
+    /// A message for each file that is skipped, and for each check that cannot run.
+    pub(crate) faults: Vec<String>,
     /// The stored orders of maintenance, with which an agent starts.
     pub(crate) maintenance: Vec<Maintenance>,
 }

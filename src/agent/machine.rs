@@ -9,15 +9,17 @@ use log::Level;
 use crate::agent::io::{NodeSetup, Permissions};
 use crate::base::backoff::Backoff;
 use crate::base::health::Condition;
-use crate::base::service::{CheckStatus, Definition};
+use crate::base::service::{CheckStatus, Definition, Program, Source};
 use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::wire::body::health::HealthCondition;
 use crate::wire::body::node_agent::{AgentFields, AgentHeartbeatReply, Claimant, NodePingRequest};
 use crate::wire::body::registration::{OwnRights, token_digest};
+use crate::wire::entry::check::printable;
 use crate::wire::msgpack::Msg;
 
 use super::checks::{Checks, Instance};
+use super::files::FileFacts;
 use super::node::{Registration, not_registered};
 use super::publisher::Publisher;
 use super::requests::{HostInfo, HostSettings, consul_id};
@@ -25,6 +27,8 @@ use super::step::{Action, Channel, Step, UNAVAILABLE};
 
 /// Time after which a lookup of the address that has not been answered is repeated.
 const LOOKUP_LIMIT: Duration = Duration::from_secs(10);
+/// Maximum length of the message about a file that a health condition quotes, in bytes.
+const FAULT_BYTES_MAX: usize = 220;
 
 /// The machine's own description.
 #[derive(Debug)]
@@ -49,6 +53,7 @@ pub(crate) struct Agent {
     /// Counts the lookups of the address that have failed in a row.
     lookups: Backoff,
     checks: Checks,
+    files: FileFacts,
     registration: Registration,
     publisher: Publisher,
     /// Whether the node is drained, as the servers have last told a program's call.
@@ -58,13 +63,15 @@ pub(crate) struct Agent {
 impl Agent {
     /// Creates an agent that continues the tickets of `checks`, so that it takes no late result for its own.
     pub(crate) fn new(now: Instant, settings: HostSettings, setup: Arc<NodeSetup>, mut checks: Checks) -> Agent {
-        checks.configure(now, setup.configured(), &setup.checks);
+        let files = FileFacts::default();
+        checks.configure(now, files.configured(&setup), &setup.checks);
         checks.set_orders(setup.maintenance.clone());
         Agent {
             host: Host { settings, setup, address: None },
             lookup_at: Some(now),
             lookups: Backoff::default(),
             checks,
+            files,
             registration: Registration::default(),
             publisher: Publisher::new(),
             is_drained: false,
@@ -116,7 +123,42 @@ impl Agent {
     /// Returns the instance of the configuration that has this ID.
     pub(crate) fn configured(&self, id: &str) -> Option<&Definition> {
         let mut configured = self.instances().iter().map(|one| &*one.definition).filter(|one| one.program().is_none());
-        configured.find(|one| id.starts_with(&one.name) && self.consul_id(one) == id)
+        configured.find(|one| (one.details().is_some() || id.starts_with(&one.name)) && self.consul_id(one) == id)
+    }
+
+    /// Returns the instance or the node to which one of Consul's files gives the check with this ID.
+    pub(crate) fn owner_in_files(&self, check_id: &str) -> Option<Arc<Definition>> {
+        let checks = &self.setup().checks;
+        if checks.iter().any(|check| !check_id.is_empty() && check.id == check_id) {
+            let (source, checks) = (Source::ConsulFile(Program::default()), checks.clone());
+            return Some(Arc::new(Definition { source, checks, ..Definition::default() }));
+        }
+        let mut all = self.instances().iter().map(|one| &one.definition);
+        all.find(|one| one.program().is_none() && one.check(check_id).is_some()).cloned()
+    }
+
+    /// Gives the instances of Consul's files the address of their host name, where `None` is the node's.
+    pub(crate) fn on_resolved(&mut self, now: Instant, host: &str, address: Option<IpAddr>) {
+        if self.files.set_address(&self.host.setup, host, address) {
+            self.configure_checks(now);
+            self.publisher.publish_now(now, false);
+        }
+    }
+
+    /// Puts the instances of Consul's files into the namespace in which the servers store them.
+    fn follow_namespace(&mut self, now: Instant) {
+        let namespace = self.publisher.permissions.as_ref().map(|it| &it.0.namespace);
+        if namespace != self.files.namespace.as_ref() {
+            self.files.namespace = namespace.cloned();
+            if self.setup().instances.iter().any(|one| one.details().is_some()) {
+                self.configure_checks(now);
+                self.publisher.on_health_changed();
+            }
+        }
+    }
+
+    fn configure_checks(&mut self, now: Instant) {
+        self.checks.configure(now, self.files.configured(&self.host.setup), &self.host.setup.checks);
     }
 
     /// Whether the servers have refused the instance with this ID in the last publication.
@@ -174,6 +216,7 @@ impl Agent {
 
     /// Starts the probes, the lookup and the calls that are due.
     pub(crate) fn on_due(&mut self, step: &mut Step<'_>, can_call: bool) {
+        self.follow_namespace(step.now);
         if self.checks.due().is_some_and(|at| at <= step.now) && self.checks.on_due(step) {
             self.publisher.on_health_changed();
         }
@@ -197,8 +240,8 @@ impl Agent {
     pub(crate) fn configure(&mut self, now: Instant, setup: Arc<NodeSetup>) {
         self.lookup_at = Some(now);
         if setup != self.host.setup {
-            self.checks.configure(now, setup.configured(), &setup.checks);
             self.host.setup = setup;
+            self.configure_checks(now);
             self.on_info_changed(now);
         }
     }
@@ -310,7 +353,15 @@ impl Agent {
     /// Returns the conditions that will last until an operator acts.
     pub(crate) fn faults(&self, now: Instant) -> Vec<Condition> {
         let of_services = self.publisher.fault().filter(|_| self.has_services_to_publish());
-        self.registration.fault(now).into_iter().chain(of_services).chain(self.publisher.token.fault()).collect()
+        let others = [of_services, self.publisher.token.fault(), self.file_fault()];
+        self.registration.fault(now).into_iter().chain(others.into_iter().flatten()).collect()
+    }
+
+    fn file_fault(&self) -> Option<Condition> {
+        let (first, others) = self.setup().faults.split_first()?;
+        let more = if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
+        let remedy = "correct the file and reload; the log and \"holdfastd -t\" name every fault";
+        Some(Condition::degraded("service_files", printable(first, FAULT_BYTES_MAX) + &more, remedy))
     }
 
     /// Returns the condition that may end by itself, if any.

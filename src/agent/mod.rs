@@ -6,6 +6,7 @@
 
 pub(crate) mod changes;
 pub(crate) mod checks;
+pub(crate) mod files;
 mod formats;
 pub(crate) mod io;
 pub(crate) mod machine;

@@ -143,6 +143,7 @@ impl Publisher {
         if self.due().is_none_or(|at| at > step.now) {
             return;
         }
+        let tokens = self.token.offer(info.setup.service_token.as_ref());
         let node = NodeReport { checks: checks.node_records(true), conditions: self.conditions.clone() };
         let (mut configured, mut registered, mut stale, mut lists) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for (position, instance) in (0..).zip(checks.instances()) {
@@ -155,7 +156,7 @@ impl Publisher {
             let service = PublishedService {
                 namespace: definition.namespace.clone(),
                 name: definition.name.clone(),
-                address: match definition.program() {
+                address: match definition.details() {
                     Some(program) if program.extras.is_unresolved => String::new(),
                     _ => definition.address.unwrap_or(info.address).to_string(),
                 },
@@ -164,11 +165,12 @@ impl Publisher {
                 passing,
                 reason,
             };
-            match definition.program().cloned() {
+            match definition.details().cloned() {
                 None => configured.push(service),
                 Some(Program { id, meta, extras, token, .. }) => {
                     let extras = Some(extras).filter(|extras| !extras.is_empty());
-                    registered.push(RegisteredService { id, meta, extras, token: token.0, service });
+                    let token = if definition.program().is_some() { token.0 } else { tokens.0.clone() };
+                    registered.push(RegisteredService { id, meta, extras, token, service });
                 }
             }
             lists.push(records);
@@ -176,7 +178,6 @@ impl Publisher {
         let has_extras = registered.iter().any(|one| one.extras.is_some());
         self.has_sent_checks = has_extras || !node.is_empty() || lists.iter().any(|list| !list.is_empty());
         let published = PublishedChecks { instances: lists, node, is_stale: self.is_health_stale };
-        let tokens = self.token.offer(info.setup.service_token.as_ref());
         let body = info.publication(configured, registered, (stale, published), tokens);
         if std::mem::take(&mut self.has_new_conditions) {
             self.conditions_at = step.now + CONDITIONS_PAUSE;

@@ -8,6 +8,7 @@ pub mod args;
 mod checks;
 pub mod completion;
 mod connection;
+mod consul;
 mod debug;
 mod diagnosis;
 mod doctor;
@@ -142,7 +143,7 @@ fn execute(
         enrolment_dir: None,
         // `tls` may be about to create the files that the environment names.
         settings: match cli.command {
-            Command::Tls(_) => Settings::new(args::DEFAULT_ADDRESS),
+            Command::Tls(_) | Command::Consul(_) => Settings::new(args::DEFAULT_ADDRESS),
             _ => settings(&cli.global)?,
         },
         token: token(cli.global.token_file.as_deref())?,
@@ -192,6 +193,7 @@ fn execute(
         Command::Ca(command) => enrolment::rotation::ca(&mut context, (&cli.global, names_region), out, &command),
         Command::Profile(command) => profile::run(&context, out, &command),
         Command::Tls(command) => tls::run(&context, out, &command),
+        Command::Consul(command) => consul::run(&context, out, &command),
         Command::Doctor(args) => doctor::run(&context, out, &args),
         Command::Completion { shell } => {
             completion::write_script(out, shell)?;

@@ -27,6 +27,7 @@ pub(super) fn calls_server(command: &Command) -> bool {
             | Command::Ca(CaCommand::Rotate { compromised: true, .. })
             | Command::Profile(ProfileCommand::Admin { .. } | ProfileCommand::Show { .. })
             | Command::Doctor(_)
+            | Command::Consul(_)
             | Command::Var(VarCommand::Export(ExportArgs { snapshot: Some(_), .. }))
             | Command::Completion { .. }
             | Command::Operator(

@@ -38,8 +38,8 @@ use crate::base::network::Network;
 pub use assignment::Assignment;
 use node::NodeConfig;
 pub(crate) use reader::enrolment;
-pub(crate) use reader::node::check_tcp_target;
 pub(crate) use reader::node::http_options::{check_headers, tls_server_name};
+pub(crate) use reader::node::{check_command, check_tcp_target};
 use reader::{Reader, Values};
 
 /// Upper bound of `variables.max_size`, in bytes.
@@ -357,7 +357,7 @@ impl Config {
         })
         .chain(self.placeholders.iter().cloned())
         .chain(relay::warnings(self))
-        .chain(self.node.warning())
+        .chain(self.node.warnings())
         .chain(self.memory_warning())
         .collect()
     }

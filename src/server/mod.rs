@@ -138,6 +138,8 @@ pub struct Server {
     restores: Restores,
     /// The calls that wait for the result of a reload.
     reload_calls: Vec<CallId>,
+    /// Those that wait for a reload of only the services' files.
+    service_reload_calls: Vec<CallId>,
     top_calls: TopCalls,
     // Other servers.
     dials: Dials,
@@ -199,6 +201,7 @@ impl Server {
             jobs: Jobs::default(),
             lock_queue: LockQueue::default(),
             reload_calls: Vec::new(),
+            service_reload_calls: Vec::new(),
             top_calls: TopCalls::default(),
             writes: ConsensusQueue::default(),
             http,

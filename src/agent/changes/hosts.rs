@@ -1,4 +1,4 @@
-//! Keeps the addresses of the host names that programs have registered up to date.
+//! Keeps the addresses of the host names that programs have registered, or Consul's files name, up to date.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -30,7 +30,7 @@ pub(super) struct Hosts {
 }
 
 fn host_of(definition: &Definition) -> &str {
-    definition.program().map_or("", |program| &program.extras.host)
+    definition.details().map_or("", |program| &program.extras.host)
 }
 
 /// Whether an instance has this host name, and lacks its address.
@@ -52,12 +52,18 @@ impl Hosts {
         self.resolving.contains(host)
     }
 
+    /// Makes the next round of lookups due at once.
+    pub(super) fn hasten(&mut self) {
+        self.has_started = false;
+    }
+
     /// Looks up the names of all instances, if that is due.
     pub(super) fn refresh(&mut self, step: &mut Step<'_>, checks: &Checks) {
         if std::mem::replace(&mut self.has_started, true) && self.next_at.is_none_or(|at| at > step.now) {
             return;
         }
-        let hosts: BTreeSet<_> = checks.registered().map(|one| host_of(one)).filter(|host| !host.is_empty()).collect();
+        let hosts: BTreeSet<_> =
+            checks.instances().iter().map(|one| host_of(&one.definition)).filter(|host| !host.is_empty()).collect();
         self.failing.retain(|host| hosts.contains(&**host));
         self.next_at = (!hosts.is_empty()).then(|| step.now + INTERVAL);
         for host in hosts {

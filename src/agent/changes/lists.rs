@@ -22,7 +22,7 @@ pub(super) const REFUSED: &str = "the node agent has this instance, but the serv
 pub(super) fn render(agent: &Agent, request: &AgentServiceRequest, rights: &ServiceRights) -> Result<Vec<u8>, String> {
     let is_visible = |one: &&Instance| {
         let one = &one.definition;
-        (one.program().is_some() || one.namespace == rights.namespace) && rights.readable.contains(&one.name)
+        (one.details().is_some() || one.namespace == rights.namespace) && rights.readable.contains(&one.name)
     };
     let (visible, wanted) = (agent.instances().iter().filter(is_visible), &request.id);
     let with_id = || visible.clone().find(|one| agent.consul_id(&one.definition) == *wanted);
@@ -54,7 +54,7 @@ fn tags_of(instance: &Definition) -> Vec<Arc<str>> {
 }
 
 fn service(agent: &Agent, service: &Definition) -> (String, Value) {
-    let Program { meta, extras, .. } = service.program().cloned().unwrap_or_default();
+    let Program { meta, extras, .. } = service.details().cloned().unwrap_or_default();
     let own_address = service.address.filter(|_| extras.host.is_empty());
     let address = own_address.map_or_else(|| extras.host.clone(), |address| address.to_string());
     let details = InstanceDetails { id: agent.consul_id(service), meta, extras: Some(Box::new(extras)) };

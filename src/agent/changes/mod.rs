@@ -243,9 +243,23 @@ impl Changes {
         call.goes_on_at.is_none()
     }
 
+    /// Notes a reload, which may have brought new host names. Call [`Changes::advance`] next.
+    pub(crate) fn on_reload(&mut self) {
+        self.hosts.hasten();
+    }
+
     /// Handles the address of a host name.
-    pub(crate) fn on_resolved(&mut self, step: &mut Step<'_>, host: &str, result: Result<IpAddr, String>) {
+    pub(crate) fn on_resolved(
+        &mut self,
+        step: &mut Step<'_>,
+        agent: Option<&mut Agent>,
+        host: &str,
+        result: Result<IpAddr, String>,
+    ) {
         let address = self.hosts.on_resolved(step, host, result);
+        if let Some((agent, address)) = agent.zip(address.ok()) {
+            agent.on_resolved(step.now, host, address);
+        }
         for call in self.calls.iter_mut().filter(|call| call.stage == Stage::Resolving) {
             if let Change::Program(program) = &mut call.change
                 && program.request.registration.extras.host == host

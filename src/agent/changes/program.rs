@@ -70,7 +70,9 @@ impl ProgramCall {
             action::REMOVE_CHECK => is_configured_check(agent, &self.request.id),
             _ => agent.configured(&self.request.id).is_some(),
         };
-        if is_configured {
+        let has_configured_check =
+            self.request.registration.checks.iter().any(|it| agent.owner_in_files(&it.id).is_some());
+        if is_configured || has_configured_check {
             return Err(with_status(400, CONFIGURED));
         }
         if !self.request.registration.extras.host.is_empty() && !self.is_resolved {
@@ -121,7 +123,8 @@ impl ProgramCall {
 
     fn set_check(&mut self, step: &mut Step<'_>, agent: &mut Agent) -> Result<Stage, String> {
         let registered: Vec<_> = agent.checks().registered().cloned().collect();
-        let target = edits::target(&registered, &self.request);
+        let in_files = agent.owner_in_files(&self.request.id);
+        let target = in_files.as_deref().or_else(|| edits::target(&registered, &self.request));
         if !self.authorize(agent, target, &[])? {
             return Ok(Stage::Asking);
         }
@@ -164,5 +167,7 @@ impl ProgramCall {
 /// Whether this is the ID of a check in the configuration.
 fn is_configured_check(agent: &Agent, id: &str) -> bool {
     let instance_id = id.strip_prefix("service:").and_then(|rest| rest.split(':').next());
-    instance_id.is_some_and(|id| agent.configured(id).is_some()) || agent.setup().checks.iter().any(|it| it.name == id)
+    instance_id.is_some_and(|id| agent.configured(id).is_some_and(|one| one.details().is_none()))
+        || agent.setup().checks.iter().any(|it| it.name == id)
+        || agent.owner_in_files(id).is_some()
 }

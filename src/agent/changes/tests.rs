@@ -64,7 +64,7 @@ impl Rig {
                     Action::Io(NodeOutput::SaveMaintenance(..)) => saves += 1,
                     Action::Io(NodeOutput::SaveRenewals(times)) => self.file = self.file.clone().with_renewals(&times),
                     Action::Io(NodeOutput::Resolve(host)) => {
-                        self.changes.on_resolved(&mut step, &host, self.lookup.clone())
+                        self.changes.on_resolved(&mut step, Some(&mut self.agent), &host, self.lookup.clone())
                     }
                     Action::AnswerOrder { error, .. } => self.answers.push(error),
                     _ => {}

@@ -59,6 +59,11 @@ fn describe(check: &CheckKind) -> (&'static str, String) {
             (kind::HTTP, CheckUrl::parse(url).map(|url| url.without_secrets()).unwrap_or_default())
         }
         CheckKind::Probe(Check { probe: Probe::Grpc(target, _), .. }) => (kind::GRPC, target.clone()),
+        CheckKind::Probe(Check { probe: Probe::Command(command), .. }) => {
+            // The arguments may have a password, and so may a line that was meant for a shell.
+            (kind::SCRIPT, command.first().and_then(|it| it.split(' ').next()).unwrap_or_default().to_owned())
+        }
+        CheckKind::Unserved(_) => (kind::UNSERVED, String::new()),
         CheckKind::Ttl(ttl) => (kind::TTL, format!("TTL {}", format_duration(*ttl))),
         CheckKind::Alias(id) if id.is_empty() => (kind::ALIAS, "this node".to_owned()),
         CheckKind::Alias(id) => (kind::ALIAS, id.clone()),
@@ -71,7 +76,9 @@ fn describe(check: &CheckKind) -> (&'static str, String) {
 impl CheckState {
     pub(super) fn new(now: Instant, definition: CheckDefinition) -> CheckState {
         let (status, output) = match (&definition.kind, definition.saved.status) {
-            (CheckKind::Maintenance(reason), _) => (Some(CheckStatus::Critical), reason.as_str()),
+            (CheckKind::Maintenance(reason) | CheckKind::Unserved(reason), _) => {
+                (Some(CheckStatus::Critical), reason.as_str())
+            }
             (CheckKind::Probe(_), status @ Some(CheckStatus::Critical)) => (status, NOT_PASSED),
             (_, status) => (status, definition.saved.output.as_str()),
         };
@@ -108,6 +115,7 @@ impl CheckState {
     /// Takes the status of the check that a program has replaced with this one, so that the instance does not flap.
     pub(super) fn succeed(&mut self, old: CheckState) {
         (self.status, self.output) = match old.status {
+            _ if matches!(self.definition.kind, CheckKind::Unserved(_)) => return,
             None if self.definition.ttl().is_some() => (Some(CheckStatus::Critical), String::new()),
             status => (status, old.output),
         };
@@ -154,7 +162,10 @@ impl CheckState {
         match self.definition.kind {
             CheckKind::Probe(_) => Some(self.probing.map_or(self.schedule.next_at(), |(_, deadline)| deadline)),
             CheckKind::Ttl(_) => (!self.is_critical()).then_some(self.expires_at),
-            CheckKind::Alias(_) | CheckKind::RemoteAlias { .. } | CheckKind::Maintenance(_) => None,
+            CheckKind::Alias(_)
+            | CheckKind::RemoteAlias { .. }
+            | CheckKind::Maintenance(_)
+            | CheckKind::Unserved(_) => None,
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::{Check, Extras, Service};
+use super::{Check, Extras, Probe, Service};
 use crate::base::secret::Token;
 
 /// The status of a check. Of several, the greatest decides.
@@ -50,6 +50,8 @@ pub(crate) enum CheckKind {
     },
     /// A program has begun a maintenance with this reason. The check is critical.
     Maintenance(String),
+    /// A check of a file cannot run, for this reason. The check is critical.
+    Unserved(String),
 }
 
 /// A check of an instance or of a node.
@@ -88,6 +90,16 @@ impl CheckDefinition {
         if let CheckKind::Probe(check) = &self.kind { Some(check) } else { None }
     }
 
+    /// Returns the program that the check runs, followed by its arguments.
+    pub(crate) fn command(&self) -> Option<&[String]> {
+        if let Probe::Command(command) = &self.probe()?.probe { Some(command) } else { None }
+    }
+
+    /// Returns the check as one that cannot run.
+    pub(crate) fn unserved(self, why: &str) -> CheckDefinition {
+        CheckDefinition { kind: CheckKind::Unserved(why.to_owned()), ..self }
+    }
+
     pub(crate) fn ttl(&self) -> Option<Duration> {
         if let CheckKind::Ttl(ttl) = self.kind { Some(ttl) } else { None }
     }
@@ -110,10 +122,12 @@ impl CheckDefinition {
 pub(crate) enum Source {
     #[default]
     Configuration,
+    /// One of Consul's files. Such an instance is configured, but is published like a program's, with the node's token.
+    ConsulFile(Program),
     Program(Program),
 }
 
-/// The properties that an instance has only if a program has registered it.
+/// The properties that an instance has only if a program has registered it, or one of Consul's files defines it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Program {
     /// Identifies the instance on its machine. See [`Definition::is_node`] for the empty one.
@@ -149,9 +163,14 @@ impl Definition {
         if let Source::Program(program) = &self.source { Some(program) } else { None }
     }
 
-    /// Returns the ID that a program has given the instance.
+    /// Like [`Definition::program`], and also for an instance of Consul's files, which has no token.
+    pub(crate) fn details(&self) -> Option<&Program> {
+        if let Source::Program(it) | Source::ConsulFile(it) = &self.source { Some(it) } else { None }
+    }
+
+    /// Returns the ID that a program or one of Consul's files has given the instance.
     pub(crate) fn registered_id(&self) -> Option<&str> {
-        self.program().map(|program| program.id.as_str())
+        self.details().map(|program| program.id.as_str())
     }
 
     /// Whether this is no instance, but holds the checks and the maintenance that programs have given the node itself.

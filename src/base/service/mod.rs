@@ -111,6 +111,8 @@ pub enum Probe {
     Grpc(String, Option<Box<HttpOptions>>),
     /// Passes if `HOST:PORT` completes a TLS handshake. Only the options of TLS count.
     Tls(String, Box<HttpOptions>),
+    /// Runs a program with arguments, which passes with exit status 0 and warns with 1. Only a file can ask for this.
+    Command(Vec<String>),
 }
 
 /// The options of an HTTP probe. It has no `Debug`, because headers may be secret.
@@ -145,7 +147,7 @@ impl Probe {
     /// Returns the certificates that the probe accepts, or `None` if it cannot come to use TLS.
     pub(crate) fn trust(&self) -> Option<&Trust> {
         let (url, trust) = match self {
-            Probe::Tcp(_) => return None,
+            Probe::Tcp(_) | Probe::Command(_) => return None,
             Probe::Tls(_, options) => return Some(&options.trust),
             Probe::Grpc(_, options) => return options.as_ref().map(|options| &options.trust),
             Probe::Http(url) => (url, &Trust::System),
@@ -158,12 +160,13 @@ impl Probe {
 }
 
 impl fmt::Debug for Probe {
-    /// Hides the URL, which may contain a password or a token.
+    /// Hides the URL and the command, which may contain a password or a token.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Probe::Tcp(address) => write!(f, "Tcp({address})"),
             Probe::Tls(address, _) => write!(f, "Tls({address})"),
             Probe::Grpc(target, _) => write!(f, "Grpc({target})"),
+            Probe::Command(_) => f.write_str("Command"),
             Probe::Http(_) | Probe::HttpWith(..) => f.write_str("Http"),
         }
     }

@@ -12,6 +12,7 @@ use crate::base::time;
 
 mod access;
 mod acl;
+mod consul;
 mod doctor;
 mod enrolment;
 mod kv;
@@ -30,6 +31,7 @@ pub use crate::bench::args::{
 
 pub use self::access::AccessArgs;
 pub use self::acl::{AclCommand, PolicyCommand, RoleCommand, TokenCommand};
+pub use self::consul::ConsulCommand;
 pub use self::doctor::DoctorArgs;
 pub use self::enrolment::{
     CaCommand, EnrolmentCommand, InitArgs, JoinArgs, JoinTokenArgs, JoinTokenCommand, MachineArgs, ProfileCommand,
@@ -228,6 +230,9 @@ Example: sudo holdfast doctor || echo unhealthy")]
     /// Generate load on a server and measure its performance
     #[command(subcommand)]
     Bench(BenchCommand),
+    /// Prepare a machine's move from Consul
+    #[command(subcommand)]
+    Consul(ConsulCommand),
 }
 
 impl Command {

@@ -4,6 +4,7 @@
 //! cannot be inspected is reported as a note, not as a failure.
 
 mod certificates;
+mod commands;
 mod disk;
 mod finding;
 mod health;

@@ -35,6 +35,8 @@ pub(super) fn check(server: &InspectedServer) -> Vec<Finding> {
         },
     });
     found.extend(check_node(server));
+    let agent = server.user.as_ref().map_or_else(|| rustix::process::geteuid().as_raw(), |user| user.uid);
+    found.extend(super::commands::check(&server.config.node, agent));
     found
 }
 

@@ -1,5 +1,6 @@
 //! The settings of the node agent: the table `[node]`.
 
+pub(crate) mod consul;
 pub(crate) mod url;
 
 use std::collections::BTreeMap;
@@ -7,9 +8,13 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
+use self::consul::{ConsulFiles, Fate};
 use super::path_text;
 use crate::base::secret;
 use crate::base::service::{CheckDefinition, Definition, Trust};
+
+/// The reason why a check with a command cannot run.
+const NO_COMMANDS: &str = "a command runs only with node.allow_commands = true";
 
 /// `[node]`
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +35,11 @@ pub(crate) struct NodeConfig {
     pub(crate) intro_token_file: Option<PathBuf>,
     /// `node.services_dir`
     pub(crate) services_dir: Option<PathBuf>,
-    /// The files of that directory that describe a service.
+    /// `node.allow_commands`
+    pub(crate) allows_commands: bool,
+    /// The definitions in Consul's files in `node.services_dir`.
+    pub(crate) consul: ConsulFiles,
+    /// The TOML files of that directory that describe a service.
     pub(super) service_files: Vec<PathBuf>,
     /// Its files that may be meant to describe a service, but do not.
     pub(crate) unused_files: Vec<PathBuf>,
@@ -65,7 +74,44 @@ impl NodeConfig {
         format!("{} = {:?}: {why}", self.place_of("node.state_dir"), secret::path(&self.state_dir))
     }
 
-    /// Returns each check with its service, or with `None` if it is the node's.
+    /// Returns the instances of all files, and the checks of the node, as the agent runs them.
+    pub(crate) fn to_run(&self) -> (Vec<Definition>, Vec<CheckDefinition>) {
+        let mut services = [self.services.as_slice(), &self.consul.services].concat();
+        let mut checks = [self.checks.as_slice(), &self.consul.checks].concat();
+        let all = services.iter_mut().flat_map(|one| &mut one.checks).chain(&mut checks);
+        for check in all.filter(|check| !self.allows_commands && check.command().is_some()) {
+            *check = check.clone().unserved(NO_COMMANDS);
+        }
+        (services, checks)
+    }
+
+    /// Returns the command of each check that has one.
+    pub(crate) fn commands(&self) -> impl Iterator<Item = &[String]> {
+        let of_consul = self.consul.services.iter().flat_map(|one| &one.checks).chain(&self.consul.checks);
+        self.all_checks().map(|(_, check)| check).chain(of_consul).filter_map(CheckDefinition::command)
+    }
+
+    /// Returns the files of `node.services_dir` that are in use.
+    pub(crate) fn definition_files(&self) -> impl Iterator<Item = &PathBuf> {
+        self.service_files.iter().chain(self.consul.paths())
+    }
+
+    /// Returns a message for each file that is skipped, and for each check that cannot run.
+    pub(crate) fn faults(&self) -> Vec<String> {
+        let of_files = self.consul.notes.iter().filter_map(|note| match &note.fate {
+            Fate::Fault(why) => Some(note.message(why)),
+            Fate::Command if !self.allows_commands => Some(note.message(NO_COMMANDS)),
+            _ => None,
+        });
+        let refused = self.all_checks().filter(|(_, check)| !self.allows_commands && check.command().is_some());
+        let of_toml = refused.map(|(owner, check)| match owner {
+            Some(service) => format!("a check of the service {}: {NO_COMMANDS}", service.name),
+            None => format!("the node's check {}: {NO_COMMANDS}", check.name),
+        });
+        of_files.chain(of_toml).collect()
+    }
+
+    /// Returns each check in TOML with its service, or with `None` if it is the node's.
     pub(crate) fn all_checks(&self) -> impl Iterator<Item = (Option<&Definition>, &CheckDefinition)> {
         let of_services = self.services.iter().flat_map(|one| one.checks.iter().map(move |check| (Some(one), check)));
         of_services.chain(self.checks.iter().map(|check| (None, check)))
@@ -93,11 +139,21 @@ impl NodeConfig {
         *self = NodeConfig { enabled: self.enabled, state_dir, pool, ..new.clone() };
     }
 
-    /// Returns a warning if services are configured in vain.
-    pub(crate) fn warning(&self) -> Option<String> {
+    /// Returns the warnings about all that is configured in vain.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let lost = self.consul.notes.iter().filter_map(|note| match &note.fate {
+            Fate::Lost(why) => Some(note.message(&format!("{why}; it is left out"))),
+            _ => None,
+        });
+        self.faults().into_iter().chain(lost).chain(self.warning()).collect()
+    }
+
+    fn warning(&self) -> Option<String> {
         if !self.unused_files.is_empty() {
             let files = &self.unused_files;
-            return Some(format!("node.services_dir: ignoring files that are empty or not named *.toml: {files:?}"));
+            return Some(format!(
+                "node.services_dir: ignoring files that are empty or not named *.toml, *.json or *.hcl: {files:?}"
+            ));
         }
         let key = match () {
             () if !self.services.is_empty() => "[[node.service]]",
@@ -120,7 +176,8 @@ impl NodeConfig {
             "TokenFile": path_text(&self.token_file),
             "IntroTokenFile": path_text(&self.intro_token_file),
             "ServicesDir": path_text(&self.services_dir),
-            "Services": self.services.iter().map(|service| service.name.as_str()).collect::<Vec<_>>(),
+            "AllowCommands": self.allows_commands,
+            "Services": self.services.iter().chain(&self.consul.services).map(|service| service.name.as_str()).collect::<Vec<_>>(),
         })
     }
 }

@@ -15,6 +15,7 @@ use crate::base::service::{self, CONFIGURED_CHECKS_MAX, Definition, SERVICES_PER
 use crate::base::suggest::edit_distance;
 use crate::config::check::{Checked, check, check_text, wrong_type};
 use crate::config::keys::{self, Key, Kind, Unsupported, WhenUnset};
+use crate::config::node::consul::ConsulFiles;
 use crate::config::node::{NodeConfig, Places};
 use crate::config::relay::is_own_address;
 
@@ -27,6 +28,7 @@ const CHECK_KEYS: &[&str] = &[
     "name",
     "http",
     "tcp",
+    "command",
     "interval",
     "timeout",
     "failures",
@@ -211,6 +213,8 @@ impl Values {
                 _ => Vec::new(),
             },
             services_dir: self.path("node.services_dir"),
+            allows_commands: self.flag("node.allow_commands"),
+            consul: ConsulFiles::default(),
             service_files: Vec::new(),
             unused_files: Vec::new(),
             places: Places(of_node.map(|(name, set)| (name.clone(), place(set.line))).collect()),
@@ -236,6 +240,12 @@ pub(crate) fn check_tcp_target(target: &str) -> Result<(), String> {
         return Err("must be HOST:PORT; a URL belongs in http".to_owned());
     }
     check_text(Kind::Address, target).map(drop)
+}
+
+/// Checks the program and the arguments of a check.
+pub(crate) fn check_command(command: &[String]) -> Result<(), String> {
+    let is_valid = command.first().is_some_and(|it| !it.is_empty()) && !command.iter().any(|it| it.contains('\0'));
+    if is_valid { Ok(()) } else { Err("must begin with a program, and have no zero byte".to_owned()) }
 }
 
 /// Says what was probably meant by an unknown key of the table `name`.
@@ -264,11 +274,14 @@ fn text<'a>(value: &'a DeValue<'_>) -> Result<&'a str, String> {
     value.as_str().ok_or_else(|| wrong_type(Kind::Text, value.type_str()))
 }
 
-fn tags(value: &DeValue<'_>) -> Result<Vec<String>, String> {
-    let wrong = || "must be a list of strings such as [\"traefik.enable=true\"]".to_owned();
+fn strings(value: &DeValue<'_>, example: &str) -> Result<Vec<String>, String> {
+    let wrong = || format!("must be a list of strings such as {example}");
     let DeValue::Array(list) = value else { return Err(wrong()) };
-    let tags = list.iter().map(|tag| tag.get_ref().as_str().map(str::to_owned));
-    let tags = tags.collect::<Option<Vec<String>>>().ok_or_else(wrong)?;
+    list.iter().map(|one| one.get_ref().as_str().map(str::to_owned)).collect::<Option<_>>().ok_or_else(wrong)
+}
+
+fn tags(value: &DeValue<'_>) -> Result<Vec<String>, String> {
+    let tags = strings(value, "[\"traefik.enable=true\"]")?;
     service::check_tags(&tags).map(|()| tags)
 }
 

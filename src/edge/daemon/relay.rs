@@ -44,7 +44,8 @@ fn set_up_node(loaded: &mut LoadedConfig) -> Result<Option<StateDir>, String> {
     let predecessor = upgrade::is_successor().then(std::os::unix::process::parent_id);
     let state_dir = StateDir::open(&node.state_dir, predecessor).map_err(wrong)?;
     let identity = identity::load_or_create(&node.state_dir, &Fingerprint::of_this_machine()).map_err(wrong)?;
-    info!(target: LOG_TARGET, "node agent enabled: id={} services={}", identity.id, node.services.len());
+    let services = node.services.len() + node.consul.services.len();
+    info!(target: LOG_TARGET, "node agent enabled: id={} services={services}", identity.id);
     let boot_id = files.boot_id(&node.state_dir).map_err(|error| wrong(error.to_string()))?;
     relay.node = Some(files.setup(&loaded.config, identity.id, identity.secret, boot_id));
     relay.known_servers = Some(servers_file::load(&node.state_dir));

@@ -466,6 +466,7 @@ impl<M: Machine> EventLoop<M> {
             }
             InboxMessage::SigningKey { wanted, result: Err(error), .. } => self.retry_signing_key(wanted, &error),
             InboxMessage::Reloaded(result) => self.end_reload(result),
+            InboxMessage::ServicesRead(result) => self.end_services_reload(result),
             InboxMessage::Succeeded(result) => self.end_succession(result),
             InboxMessage::Renewed(result) => self.end_renewal(result),
             InboxMessage::BackedUp(report) => self.feed(Input::BackedUp(*report)),

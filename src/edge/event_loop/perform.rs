@@ -9,7 +9,7 @@ use super::{EventLoop, Services, Timer};
 use crate::edge::enrolment::renew::{self, RenewalResult};
 use crate::edge::workers::file_worker::FileRequest;
 use crate::edge::workers::logging;
-use crate::edge::workers::reload::{LoadedConfig, Reloader};
+use crate::edge::workers::reload::{LoadedConfig, Reloader, ServiceFiles};
 
 const LOG_TARGET: &str = "holdfast::edge::perform";
 
@@ -63,6 +63,7 @@ impl<M: Machine> EventLoop<M> {
             }
             Output::MakeSigningKey { key_id, fresh } => self.fetch_signing_key(key_id, fresh),
             Output::ForgetKey { key_id } => self.ask_files(FileRequest::SetKeyAside(key_id)),
+            Output::ReloadServices => self.start_services_reload(true),
             Output::Reload => {
                 self.reopen_audit();
                 self.reload_wanted = true;
@@ -216,7 +217,7 @@ impl<M: Machine> EventLoop<M> {
                 let mut warnings = new.tls.warnings.clone();
                 warnings.extend(new.tls.faults.iter().map(ToString::to_string));
                 warnings.extend(new.tls.overdue_list(self.clock.wall()));
-                warnings.extend(new.config.node.warning());
+                warnings.extend(new.config.node.warnings());
                 let wanted = new.config.clone();
                 let (reload, needs_restart) = reloader.take(*new);
                 let keys = reloader.unapplied(&wanted);
@@ -238,6 +239,36 @@ impl<M: Machine> EventLoop<M> {
         self.services.notifier.reloaded();
         self.notify_waiting();
         self.start_reload();
+        self.start_services_reload(false);
+    }
+
+    /// Starts a reload of the services' files that is newly wanted, or that has waited for another reload.
+    fn start_services_reload(&mut self, is_new: bool) {
+        let Some(reloader) = &mut self.services.reloader else { return };
+        reloader.wants_services |= is_new;
+        if let Err(error) = reloader.start_services(&self.services.post) {
+            self.follow_ups.push_back(Input::ServicesReloaded(Err(format!("services not reloaded: {error}"))));
+        }
+    }
+
+    pub(super) fn end_services_reload(&mut self, result: Result<Box<ServiceFiles>, Vec<String>>) {
+        let Some(reloader) = &mut self.services.reloader else { return };
+        self.reload_wanted |= reloader.ended();
+        // A caller that asked meanwhile may have changed the files after they were read.
+        if !reloader.wants_services {
+            let result = result.map_err(|errors| errors.join("; ")).and_then(|new| {
+                new.node.warnings().iter().for_each(|warning| log::warn!(target: LOG_TARGET, "{warning}"));
+                reloader.take_services(*new).ok_or_else(|| "this process has no node".to_owned())
+            });
+            let result = result.map_err(|why| format!("services not reloaded, the old ones stay in force: {why}"));
+            match &result {
+                Ok(_) => log::info!(target: LOG_TARGET, "services reloaded"),
+                Err(text) => log::error!(target: LOG_TARGET, "{text}"),
+            }
+            self.feed(Input::ServicesReloaded(result));
+        }
+        self.start_reload();
+        self.start_services_reload(false);
     }
 
     /// Tells the server the result of a reload, unless another follows: a caller that asked meanwhile may have changed

@@ -4,6 +4,7 @@
 //! performs each [`NodeOutput`].
 
 mod background_file;
+mod command;
 mod host_info;
 pub(crate) mod identity;
 mod maintenance;
@@ -12,7 +13,7 @@ mod probe;
 pub(crate) mod registrations;
 mod renewals;
 pub(in crate::edge) mod servers_file;
-pub(in crate::edge) mod services_dir;
+pub(crate) mod services_dir;
 pub(crate) mod state_dir;
 mod stats;
 
@@ -21,10 +22,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::base::service::Probe;
 use crate::config::Config;
 use crate::server::io::{KnownServers, NodeInput, NodeOutput, NodeSetup, Token};
 
 use self::background_file::BackgroundFile;
+use self::command::Commands;
 use self::host_info::HostInfo;
 pub(in crate::edge) use self::probe::CheckTls;
 use self::probe::Prober;
@@ -56,7 +59,7 @@ impl NodeFiles {
     /// # Errors
     /// One of them cannot be read. The message names the configuration key and its line.
     pub(in crate::edge) fn read(config: &Config) -> Result<NodeFiles, String> {
-        let (node, ca_file) = (&config.node, config.tls.ca_file.as_deref());
+        let node = &config.node;
         let token = |key: &str, file: &Option<PathBuf>, bytes_max: u64| {
             file.as_deref().map(|file| read_token(&node.place_of(key), file, bytes_max)).transpose()
         };
@@ -65,8 +68,14 @@ impl NodeFiles {
             intro_token: token("node.intro_token_file", &node.intro_token_file, INTRO_TOKEN_BYTES_MAX)?,
             host_info: HostInfo::read().map_err(|why| format!("{}: {why}", node.place_of("node.enabled")))?,
             maintenance: maintenance::Stored::read(&node.state_dir).map_err(|why| node.state_dir_error(&why))?,
-            check_tls: Arc::new(CheckTls::read(node, ca_file)?.with_registered(ca_file)),
+            check_tls: NodeFiles::read_check_tls(config)?,
         })
+    }
+
+    /// Reads the CAs that checks trust.
+    pub(in crate::edge) fn read_check_tls(config: &Config) -> Result<Arc<CheckTls>, String> {
+        let ca_file = config.tls.ca_file.as_deref();
+        Ok(Arc::new(CheckTls::read(&config.node, ca_file)?.with_registered(ca_file)))
     }
 
     /// Returns the value of [`NodeSetup::boot_id`]. Containers share the kernel's boot ID, so it is extended by the
@@ -79,6 +88,7 @@ impl NodeFiles {
     /// Returns the setup of the node with this identity.
     pub(in crate::edge) fn setup(&self, config: &Config, id: String, secret: Token, boot_id: String) -> Arc<NodeSetup> {
         let NodeFiles { host_info, service_token, intro_token, maintenance, .. } = self.clone();
+        let (instances, checks) = config.node.to_run();
         Arc::new(NodeSetup {
             maintenance: maintenance.of(&id),
             id,
@@ -95,8 +105,9 @@ impl NodeFiles {
             service_token,
             intro_token,
             services: Vec::new(),
-            instances: config.node.services.iter().cloned().map(Arc::new).collect(),
-            checks: config.node.checks.clone(),
+            instances: instances.into_iter().map(Arc::new).collect(),
+            checks,
+            faults: config.node.faults(),
         })
     }
 }
@@ -114,6 +125,7 @@ pub(crate) fn diagnose(config: &Config, user: Option<&ServiceUser>) -> Result<()
 #[derive(Default)]
 pub(in crate::edge) struct NodeWorkers {
     prober: Option<Prober>,
+    commands: Commands,
     sampler: Option<Sampler>,
     servers_file: BackgroundFile,
     renewals_file: BackgroundFile,
@@ -137,6 +149,10 @@ impl NodeWorkers {
             move |input: NodeInput| inbox.tell(InboxMessage::Node(input))
         };
         match output {
+            NodeOutput::Probe { ticket, probe: Probe::Command(command), timeout } => {
+                let queued = self.commands.run((ticket, command, timeout), reply());
+                queued.err().map(|why| NodeInput::Probed { ticket, result: Err(why) })
+            }
             NodeOutput::Probe { ticket, probe, timeout } => {
                 let prober = started(&mut self.prober, || Prober::start(Box::new(reply())));
                 let tls = tls.and_then(|tls| tls.of(&probe));

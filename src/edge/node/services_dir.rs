@@ -1,10 +1,12 @@
 //! Reads the files of `node.services_dir`.
 
-use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
 
+use crate::agent::files;
 use crate::base::{encoding, secret};
 use crate::config::node::NodeConfig;
+use crate::config::node::consul::Parts;
 use crate::edge::storage::files::read_start;
 
 /// Maximum size of a service's file.
@@ -12,23 +14,41 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Endings which suggest that a file is meant to be read.
 const MISTAKEN_ENDINGS: [&str; 7] = [".toml", ".toml.txt", ".conf", ".hcl", ".json", ".yaml", ".yml"];
 
-/// Adds the services of the directory to an enabled node, in order of file name.
+/// Returns the entries of a directory in order of name.
+pub(crate) fn list(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    // Locks and temporary files begin so. Backups and the copies of package managers have another ending.
+    paths.retain(|path| !path.file_name().unwrap_or_default().to_string_lossy().starts_with(['.', '#', '~']));
+    paths.sort();
+    Ok(paths)
+}
+
+fn is_consuls(path: &Path) -> bool {
+    path.extension().is_some_and(|ending| ending == "json" || ending == "hcl")
+}
+
+/// Reads those of `paths` that are Consul's files, for the node with this name.
+pub(crate) fn read_consul_files(paths: &[PathBuf], node_name: &str) -> Vec<(PathBuf, Result<Parts, String>)> {
+    let read = |path: &Path| {
+        let text = encoding::read(read_bytes(path)?).map_err(|wrong| format!("line {}: {wrong}", wrong.line))?;
+        files::parse(&text, node_name)
+    };
+    paths.iter().filter(|path| is_consuls(path) && !path.is_dir()).map(|path| (path.clone(), read(path))).collect()
+}
+
+/// Gives an enabled node the services of the directory, in order of file name. One of Consul's files that cannot be
+/// read keeps the version that the node has.
 ///
 /// # Errors
-/// Every problem found, each with its file. A missing directory is one, because it would withdraw all its services.
-pub(in crate::edge) fn read(node: &mut NodeConfig) -> Result<(), Vec<String>> {
+/// Every problem in TOML, each with its file. A missing directory is one, because it would withdraw all its services.
+pub(in crate::edge) fn read(node: &mut NodeConfig, node_name: &str) -> Result<(), Vec<String>> {
     let Some(folder) = node.services_dir.as_deref().filter(|_| node.enabled) else { return Ok(()) };
-    let paths = fs::read_dir(folder).and_then(|listing| listing.map(|entry| Ok(entry?.path())).collect());
     let place = node.place_of("node.services_dir");
-    let mut paths: Vec<_> = paths.map_err(|error| vec![format!("{place} = {:?}: {error}", secret::path(folder))])?;
-    paths.sort();
+    let paths = list(folder).map_err(|error| vec![format!("{place} = {:?}: {error}", secret::path(folder))])?;
+    node.forget_service_files();
     let mut errors = Vec::new();
-    for path in &paths {
+    for path in paths.iter().filter(|path| !is_consuls(path)) {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        // Locks and temporary files begin so. Backups and the copies of package managers have another ending.
-        if name.starts_with(['.', '#', '~']) {
-            continue;
-        }
         if name.ends_with(".toml") {
             match read_text(path).map(|text| node.add_service_file(path, &text)) {
                 Ok(added) => errors.extend(added.err().iter().flatten().map(ToString::to_string)),
@@ -38,17 +58,22 @@ pub(in crate::edge) fn read(node: &mut NodeConfig) -> Result<(), Vec<String>> {
             node.unused_files.push(path.clone());
         }
     }
+    node.consul = node.consul.updated(read_consul_files(&paths, node_name), (&node.services, &node.checks));
     if errors.is_empty() { Ok(()) } else { Err(errors) }
+}
+
+fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
+    // Opening a pipe would block.
+    let meta = fs::metadata(path).map_err(|error| error.to_string())?;
+    if !meta.is_file() || meta.len() > FILE_BYTES_MAX {
+        return Err(format!("must be a regular file of at most {FILE_BYTES_MAX} bytes"));
+    }
+    read_start(path, FILE_BYTES_MAX).map_err(|error| error.to_string())
 }
 
 fn read_text(path: &Path) -> Result<String, String> {
     let name = path.display();
-    // Opening a pipe would block.
-    let meta = fs::metadata(path).map_err(|error| format!("{name}: {error}"))?;
-    if !meta.is_file() || meta.len() > FILE_BYTES_MAX {
-        return Err(format!("{name}: must be a regular file of at most {FILE_BYTES_MAX} bytes"));
-    }
-    let bytes = read_start(path, FILE_BYTES_MAX).map_err(|error| format!("{name}: {error}"))?;
+    let bytes = read_bytes(path).map_err(|error| format!("{name}: {error}"))?;
     encoding::read(bytes).map_err(|wrong| format!("{name}:{}: {wrong}", wrong.line))
 }
 
@@ -66,18 +91,19 @@ mod tests {
         let head = "role = 'relay'\nrelay.servers = ['a:1']\nnode.enabled = true\nnode.service = [{name='db',port=1}]";
         let text = format!("{head}\nnode.services_dir = {:?}", folder.path());
         let mut node = Config::parse("main", &text, &Overrides::default(), "h").unwrap().node;
-        read(&mut node).map_err(|errors| errors.join("\n").replace(&format!("{}/", folder.path().display()), ""))?;
+        read(&mut node, "h")
+            .map_err(|errors| errors.join("\n").replace(&format!("{}/", folder.path().display()), ""))?;
         Ok(node)
     }
 
     #[test]
     fn leftovers_are_skipped_and_likely_mistakes_are_named() {
-        let names = ["a.toml", "a.toml~", ".#a.toml", "#a.toml#", "a.toml.dpkg-old", "a.toml.rpmnew", "a.json"];
+        let names = ["a.toml", "a.toml~", ".#a.toml", "#a.toml#", "a.toml.dpkg-old", "a.toml.rpmnew", "a.yaml"];
         let others = [("0.toml", "\u{feff}name = 'api'\r\nport = 2\r\n[check]\r\ntcp = 'a:1'"), ("b.toml", "# off")];
         let mut node = with(&[&names.map(|name| (name, WEB))[..], &others].concat()).unwrap();
         assert_eq!(node.services.iter().map(|one| &*one.name).collect::<Vec<_>>(), ["db", "api", "web"]);
-        assert!(node.unused_files.len() == 2 && node.warning().unwrap().contains("a.json"));
-        let missing = read(&mut node).unwrap_err().concat();
+        assert!(node.unused_files.len() == 2 && node.warnings().concat().contains("a.yaml"));
+        let missing = read(&mut node, "h").unwrap_err().concat();
         assert!(missing.starts_with("main:5: node.services_dir = "), "{missing}");
     }
 

@@ -19,7 +19,7 @@ use crate::server::tasks::backups::BackupReport;
 use crate::state::State;
 use crate::wire::raft::KeyFile;
 
-use super::reload::LoadedConfig;
+use super::reload::{LoadedConfig, ServiceFiles};
 
 /// Capacity of the inbox; further senders block. It is small because a message may hold a large reply, and one handler
 /// per core is enough to keep the loop busy.
@@ -124,6 +124,8 @@ pub enum InboxMessage {
     Renewed(RenewalResult),
     /// The configuration was reloaded, or had these errors, one per line.
     Reloaded(Result<Box<LoadedConfig>, Vec<String>>),
+    /// The files of `node.services_dir` were read again, or had these errors.
+    ServicesRead(Result<Box<ServiceFiles>, Vec<String>>),
 }
 
 /// Sender to the event loop's inbox. Each thread has its own clone.

@@ -9,6 +9,8 @@ use std::thread;
 use rustix::process::geteuid;
 
 use crate::base::{encoding, secret};
+use crate::config::node::NodeConfig;
+use crate::config::node::consul::ConsulFiles;
 use crate::config::{Config, Overrides, RelayConfig};
 use crate::server::io::{HeldCertificate, NodeSetup, Relay, Reload, Token};
 
@@ -58,6 +60,21 @@ pub struct LoadedConfig {
     pub(in crate::edge) enrolment: Option<HeldCertificate>,
 }
 
+/// The result of reading only `node.services_dir` again.
+#[derive(Debug)]
+pub struct ServiceFiles {
+    pub(in crate::edge) node: NodeConfig,
+    check_tls: Arc<node::CheckTls>,
+}
+
+impl ServiceFiles {
+    fn read(mut config: Config) -> Result<ServiceFiles, Vec<String>> {
+        node::services_dir::read(&mut config.node, &config.name)?;
+        let check_tls = NodeFiles::read_check_tls(&config).map_err(|why| vec![why])?;
+        Ok(ServiceFiles { node: config.node, check_tls })
+    }
+}
+
 impl LoadedConfig {
     /// Fails if a relay's token cannot be read, or if one of the TLS faults `counts`.
     fn refuse(self, counts: impl Fn(&Fault) -> bool) -> Result<LoadedConfig, Vec<String>> {
@@ -77,6 +94,11 @@ impl ConfigSource {
     /// # Errors
     /// Every problem found, one per line, with the file's name.
     pub fn read(&self) -> Result<Config, Vec<String>> {
+        self.read_after(&ConsulFiles::default())
+    }
+
+    /// Like [`ConfigSource::read`]. One of Consul's files that cannot be read keeps its version in `before`.
+    fn read_after(&self, before: &ConsulFiles) -> Result<Config, Vec<String>> {
         let name = self.name();
         let text = match &self.file {
             Some(path) => {
@@ -87,7 +109,10 @@ impl ConfigSource {
         };
         let mut config = Config::parse(&name, &text, &self.overrides, &self.host_name)
             .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>())?;
-        node::services_dir::read(&mut config.node)?;
+        if config.node.enabled && config.node.services_dir.is_some() {
+            config.node.consul.clone_from(before);
+        }
+        node::services_dir::read(&mut config.node, &config.name)?;
         Ok(config)
     }
 
@@ -113,7 +138,7 @@ impl ConfigSource {
     /// A single server works with a certificate that others would not admit, and must be able to renew it.
     fn read_again(&self, running: &Config, in_force: &[Fault]) -> Result<LoadedConfig, Vec<String>> {
         // A changed region takes effect only at a restart, so the certificate must fit the present one.
-        let read = Self::with_files(self.read()?, Some(&running.region))?;
+        let read = Self::with_files(self.read_after(&running.node.consul)?, Some(&running.region))?;
         if read.config.tls.enrolment_dir != running.tls.enrolment_dir {
             return Err(vec!["enrolment.dir has changed, which needs a restart".to_owned()]);
         }
@@ -228,12 +253,14 @@ pub struct Reloader {
     reading: bool,
     /// Whether another reload was requested during the current one.
     again: bool,
+    /// Whether a reload of only the services' files waits for its turn.
+    pub(in crate::edge) wants_services: bool,
 }
 
 impl Reloader {
     /// Creates a reloader, given the configuration currently in effect.
     pub fn new(source: ConfigSource, in_force: LoadedConfig) -> Reloader {
-        Reloader { source, in_force, reading: false, again: false }
+        Reloader { source, in_force, reading: false, again: false, wants_services: false }
     }
 
     /// Starts a reload and returns `true`. If one is in progress, notes that another is wanted and returns `false`.
@@ -252,6 +279,27 @@ impl Reloader {
         })?;
         self.reading = true;
         Ok(true)
+    }
+
+    /// Starts to read the files of `node.services_dir`, if that is wanted and no reload is in progress.
+    ///
+    /// # Errors
+    /// The thread cannot be spawned.
+    pub(in crate::edge) fn start_services(&mut self, inbox: &InboxSender) -> std::io::Result<()> {
+        if !self.reading && std::mem::take(&mut self.wants_services) {
+            let (config, inbox) = (self.in_force.config.clone(), inbox.clone());
+            let read = move || inbox.tell(InboxMessage::ServicesRead(ServiceFiles::read(config).map(Box::new)));
+            thread::Builder::new().name("reload".to_owned()).spawn(read)?;
+            self.reading = true;
+        }
+        Ok(())
+    }
+
+    /// Adopts the services, and returns the resulting setup of the agent.
+    pub(in crate::edge) fn take_services(&mut self, new: ServiceFiles) -> Option<Arc<NodeSetup>> {
+        self.in_force.node.as_mut()?.check_tls = new.check_tls;
+        self.in_force.config.node = new.node;
+        self.renew_setup()
     }
 
     /// Marks the current reload as finished. Returns whether another one is wanted.
@@ -284,11 +332,18 @@ impl Reloader {
     /// `node.enabled` has changed, the node stays as it is until a restart.
     fn take_node(&mut self, new: &LoadedConfig) -> Option<Arc<NodeSetup>> {
         let in_force = &mut self.in_force;
-        let relay = in_force.relay.as_mut().ok()?.as_mut()?;
+        in_force.relay.as_ref().ok()?.as_ref()?;
         if in_force.config.node.enabled == new.config.node.enabled {
             in_force.config.node.adopt(&new.config.node);
             in_force.node.clone_from(&new.node);
         }
+        self.renew_setup()
+    }
+
+    /// Returns the setup of the agent under the configuration in force.
+    fn renew_setup(&mut self) -> Option<Arc<NodeSetup>> {
+        let in_force = &mut self.in_force;
+        let relay = in_force.relay.as_mut().ok()?.as_mut()?;
         let NodeSetup { id, secret, boot_id, .. } = NodeSetup::clone(relay.node.as_ref()?);
         relay.node = Some(in_force.node.as_ref()?.setup(&in_force.config, id, secret, boot_id));
         relay.node.clone()

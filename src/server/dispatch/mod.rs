@@ -116,6 +116,7 @@ impl Server {
             Input::LogLine(line) => self.with_streams(now, |streams, cx| streams.on_log_line(cx, &line)),
             Input::Reload(reload) => self.on_reload(now, *reload),
             Input::ReloadEnded(result) => self.on_reload_ended(now, result),
+            Input::ServicesReloaded(result) => self.on_services_reloaded(now, result),
             Input::Renewed(result) => self.on_renewed(now, *result),
             Input::Stop => self.on_stop(now),
             Input::Node(input) => self.with_agent(now, |agent, cx, links| agent.on_input(cx, links, input)),

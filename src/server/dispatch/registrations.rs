@@ -12,7 +12,7 @@ use crate::server::context::{Next, context};
 use crate::server::tables::calls::{Call, Origin, Phase};
 use crate::server::tables::parked::Query;
 use crate::wire::body::catalog::CatalogResponse;
-use crate::wire::body::registration::{AgentServiceRequest, ServiceRights};
+use crate::wire::body::registration::{AgentServiceRequest, ServiceRights, action};
 use crate::wire::class::{Class, ErrorCode, OUTCOME_UNKNOWN};
 use crate::wire::msgpack::{Bytes, Msg};
 
@@ -23,6 +23,7 @@ impl Server {
         let is_loopback = active.query.caller.peer.ip().to_canonical().is_loopback();
         let peer = Peer { is_loopback, has_acls: relay.server_rules.has_acls() };
         match AgentServiceRequest::from_bytes(&active.query.body) {
+            Ok(request) if request.action == action::RELOAD => return self.reload_services(now, id, is_loopback),
             Ok(request) => relay.agent.changes.on_call(now, id, request, peer),
             Err(error) => self.answer_error(now, id, &error.to_string()),
         }

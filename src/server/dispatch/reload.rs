@@ -1,5 +1,6 @@
 //! Holds the calls that ask for a reload until its result is known.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::outcome::{Effect, Reply, ReplyResult};
@@ -9,8 +10,10 @@ use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::calls::audit;
 use crate::server::context::{Next, context};
+use crate::server::io::{NodeSetup, Output};
 use crate::server::tables::calls::{Calls, Step};
 use crate::wire::body::agent::ReloadResponse;
+use crate::wire::body::catalog::CatalogResponse;
 use crate::wire::class::with_status;
 use crate::wire::msgpack::Msg;
 
@@ -46,6 +49,40 @@ impl Server {
         for id in std::mem::take(&mut self.reload_calls) {
             if is_waiting(&mut self.calls, id) {
                 self.advance_call(now, id, Next::Answer(Reply::of(result.clone())));
+            }
+        }
+    }
+
+    /// Starts to read the files of `node.services_dir` for Consul's `agent/reload`, and leaves the call waiting. The
+    /// caller needs no token, because it cannot choose what the files say.
+    pub(super) fn reload_services(&mut self, now: Instant, id: CallId, is_loopback: bool) {
+        if !is_loopback {
+            let text = with_status(403, "Permission denied: the files of services are reloaded only over loopback");
+            return self.answer_error(now, id, &text);
+        }
+        self.outputs.output(Output::ReloadServices);
+        self.service_reload_calls.retain(|other| is_waiting(&mut self.calls, *other));
+        self.calls.enter(id, Step::Reloading { deadline: now + RELOAD_WAIT });
+        self.service_reload_calls.push(id);
+    }
+
+    /// Gives the agent its new services, and answers the waiting calls.
+    pub(super) fn on_services_reloaded(&mut self, now: Instant, result: Result<Arc<NodeSetup>, String>) {
+        if let Some((relay, setup)) = self.settings.relay.as_mut().zip(result.as_ref().ok()) {
+            relay.node = Some(Arc::clone(setup));
+            self.with_agent(now, |agent, cx, links| agent.reload(cx, links));
+            self.health.check_soon();
+        }
+        let error = result.err().map(|why| with_status(400, why));
+        for id in std::mem::take(&mut self.service_reload_calls) {
+            if is_waiting(&mut self.calls, id) {
+                audit::relay_command(context!(self, now), id, String::new(), error.as_deref().unwrap_or_default());
+                let done = || ReplyResult::Body(CatalogResponse::default().to_shared());
+                self.advance_call(
+                    now,
+                    id,
+                    Next::Answer(Reply::of(error.clone().map_or_else(done, ReplyResult::Error))),
+                );
             }
         }
     }

@@ -192,6 +192,8 @@ pub enum Input<'a> {
     /// Every reload that was asked for has ended. Holds the result of the last one: the changed keys that need a
     /// restart, or the reason for which it was refused.
     ReloadEnded(Result<Vec<String>, String>),
+    /// Every [`Output::ReloadServices`] has ended. Holds the node's new setup, or the reason why the old one stays.
+    ServicesReloaded(Result<Arc<NodeSetup>, String>),
     /// The result of [`Output::Renew`].
     Renewed(Box<Result<Renewed, RenewalError>>),
     /// SIGTERM or SIGINT: drain and stop; the second one ends at once.
@@ -470,6 +472,8 @@ pub enum Output {
     Backup(BackupRequest),
     /// Reloads the configuration, as SIGHUP does. Answered with [`Input::ReloadEnded`].
     Reload,
+    /// Reads only the files of `node.services_dir` again. Answered with [`Input::ServicesReloaded`].
+    ReloadServices,
     /// Begins a graceful shutdown, as SIGTERM does. Answered with [`Input::Stop`].
     Stop,
     /// Writes a line to the log.

@@ -264,7 +264,7 @@ impl Process {
             Output::RememberServers(_) | Output::Renew(_) | Output::NeedsOperator => {}
             Output::Audit(line) => cx.trace.bytes(line.as_bytes()),
             Output::Stop => self.follow_ups.push_back(Input::Stop),
-            Output::Reload => cx.trace.step("reload", &[]),
+            Output::Reload | Output::ReloadServices => cx.trace.step("reload", &[]),
             Output::Monitor(_) => cx.trace.step("monitor", &[]),
             Output::StopAccepting => {
                 cx.trace.step("stop accepting", &[]);

@@ -23,6 +23,8 @@ pub(crate) mod action {
     pub(crate) const ADD_CHECK: &str = "add-check";
     pub(crate) const REMOVE_CHECK: &str = "remove-check";
     pub(crate) const SET_CHECK: &str = "set-check";
+    /// Reads the files of `node.services_dir` again.
+    pub(crate) const RELOAD: &str = "reload";
     pub(crate) const LIST_SERVICES: &str = "list-services";
     pub(crate) const LIST_CHECKS: &str = "list-checks";
     pub(crate) const READ_SERVICE: &str = "read-service";

@@ -15,6 +15,9 @@ pub(crate) mod kind {
     pub(crate) const TCP: &str = "tcp";
     pub(crate) const GRPC: &str = "grpc";
     pub(crate) const ALIAS: &str = "alias";
+    pub(crate) const SCRIPT: &str = "script";
+    /// A check that cannot run. Consul has no such kind.
+    pub(crate) const UNSERVED: &str = "unserved";
     pub(crate) const TTL: &str = "ttl";
     pub(crate) const MAINTENANCE: &str = "maintenance";
 }

@@ -4,6 +4,7 @@
 //! A second each as part of the suite; `HOLDFAST_FUZZ_SECONDS` for longer, `HOLDFAST_SEED` to see a run again. The
 //! rooms have properties of their own beside their code; these are the bodies for long runs, over public functions.
 
+mod consul_files;
 mod http;
 mod links;
 mod server;

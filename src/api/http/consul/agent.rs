@@ -27,6 +27,7 @@ impl ConsulRequest<'_> {
             ("checks", "", "") => return self.agent_list(action::LIST_CHECKS),
             ("health", "service", _) => return self.agent_health(id),
             ("maintenance", "", "") | ("service", "maintenance", _) => action::MAINTAIN,
+            ("reload", "", "") => action::RELOAD,
             ("service", "register", "") => action::REGISTER,
             ("service", "deregister", _) => action::DEREGISTER,
             ("service", ..) => return self.agent_service(rest.strip_prefix("service/").unwrap_or_default()),
@@ -50,6 +51,7 @@ impl ConsulRequest<'_> {
                 let (id, check) = registration::parse(body, check::lone)?;
                 (call.id, call.registration.checks) = (id, vec![check]);
             }
+            action::RELOAD => {}
             _ if id.is_empty() && kind != "maintenance" => return Err(refusal(400, &format!("Missing {kind} ID"))),
             action::MAINTAIN if self.query.non_empty("enable").is_none() => {
                 return Err(refusal(400, "Missing value for enable"));

@@ -19,7 +19,7 @@ const METHOD_BYTES_MAX: usize = 32;
 
 const NO_COMMANDS: &str = "commands are never accepted over HTTP";
 /// The fields of the kinds of checks that are not served, each with the reason.
-const UNSERVED: [(&str, &str); 7] = [
+pub(super) const UNSERVED: [(&str, &str); 7] = [
     ("DockerContainerID", "Docker checks are not served"),
     ("Args", NO_COMMANDS),
     ("ScriptArgs", NO_COMMANDS),
@@ -32,7 +32,12 @@ const UNSERVED: [(&str, &str); 7] = [
 /// Reads the body of `check/register`. Also returns the ID of the instance, which is empty for a check of the node.
 pub(super) fn lone(object: &mut Object<'_>) -> Parsed<(String, RegisteredCheck)> {
     let (service_id, mut check) = (object.text("ServiceID")?, read(object)?);
-    match (&*check.id, &*check.name, &*service_id) {
+    name_lone(&service_id, &mut check).map(|()| (service_id, check))
+}
+
+/// Gives a check that stands outside of a service its default ID and name.
+pub(super) fn name_lone(service_id: &str, check: &mut RegisteredCheck) -> Parsed<()> {
+    match (&*check.id, &*check.name, service_id) {
         ("", "", "") => return Err("Missing check name".to_owned()),
         ("", "", _) => check.id = format!("service:{service_id}"),
         ("", name, _) => check.id = in_field("Name", check_id(name)).map(|()| name.to_owned())?,
@@ -42,7 +47,7 @@ pub(super) fn lone(object: &mut Object<'_>) -> Parsed<(String, RegisteredCheck)>
     if service_id.is_empty() {
         check.remove_after_millis = 0;
     }
-    Ok((service_id, check))
+    Ok(())
 }
 
 /// Reads the body of `check/update`: the status and the output.
@@ -60,6 +65,12 @@ pub(super) fn read(object: &mut Object<'_>) -> Parsed<RegisteredCheck> {
     if let Some((name, why)) = UNSERVED.into_iter().find(|(name, _)| object.take(name).is_some()) {
         return Err(format!("{name}: {why}"));
     }
+    let check = fields(object)?;
+    validate(&check).map(|()| check)
+}
+
+/// Reads the fields of a check, which [`validate`] has yet to accept.
+pub(super) fn fields(object: &mut Object<'_>) -> Parsed<RegisteredCheck> {
     let id = [object.text("ID")?, object.text("CheckID")?].into_iter().find(|id| !id.is_empty());
     in_field("CheckID", id.as_deref().map_or(Ok(()), check_id))?;
     let timeout = Some(object.millis("Timeout", TIMEOUT)?).filter(|millis| *millis > 0);
@@ -95,11 +106,10 @@ pub(super) fn read(object: &mut Object<'_>) -> Parsed<RegisteredCheck> {
     }
     object.take("OutputMaxSize");
     object.refuse_unless_default(&["Namespace", "Partition"])?;
-    object.refuse_rest()?;
-    validate(&check).map(|()| check)
+    object.refuse_rest().map(|()| check)
 }
 
-fn validate(check: &RegisteredCheck) -> Parsed<()> {
+pub(super) fn validate(check: &RegisteredCheck) -> Parsed<()> {
     let targets = [&check.http, &check.tcp, &check.grpc].into_iter().filter(|target| !target.is_empty()).count();
     let is_probe = check.interval_millis > 0;
     let kinds = [is_probe, check.ttl_millis > 0, check.is_alias()].into_iter().filter(|is| *is).count();

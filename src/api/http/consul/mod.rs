@@ -7,6 +7,7 @@ mod bodies;
 mod catalog;
 mod check;
 mod discovery;
+mod file;
 mod identity;
 mod paths;
 mod registration;
@@ -25,6 +26,7 @@ use crate::wire::entry::kv::KvVerb;
 use crate::wire::http::HttpRequest;
 use crate::wire::msgpack::{Bytes, Msg, SparseMap, owned};
 
+pub(crate) use self::file::{FileContext, read_file};
 pub(crate) use self::identity::{ConsulAgent, ConsulNode};
 pub(super) use self::paths::at_wrong_port;
 pub(crate) use self::paths::unserved_route;

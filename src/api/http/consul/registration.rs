@@ -25,11 +25,11 @@ pub(super) type Parsed<T> = Result<T, String>;
 /// The fields of an object that are present and have not been read, by their normalized names.
 pub(super) struct Object<'a>(BTreeMap<String, (&'a str, &'a Value)>);
 
-fn normalized(name: &str) -> String {
+pub(super) fn normalized(name: &str) -> String {
     name.replace('_', "").to_ascii_lowercase()
 }
 
-fn is_absent(value: &Value) -> bool {
+pub(super) fn is_absent(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::Bool(flag) => !flag,

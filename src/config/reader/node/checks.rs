@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use toml::de::DeValue;
 
-use super::{CHECK_KEYS, LineOf, NODE_CHECK, Reader, Table, check_tcp_target, count, span, text};
+use super::{
+    CHECK_KEYS, LineOf, NODE_CHECK, Reader, Table, check_command, check_tcp_target, count, span, strings, text,
+};
 use crate::base::service::{CHECKS_PER_OWNER_MAX, Check, CheckDefinition, CheckKind, Probe};
 use crate::base::time::format_duration;
 use crate::config::keys::Kind;
@@ -59,10 +61,16 @@ impl Reader {
     }
 
     fn read_probe(&mut self, table: &Table<'_>) -> Option<Check> {
-        match ["http", "tcp"].map(|key| table.entries.contains_key(key)) {
-            [true, true] => self.error(table.line, table.name, "has both http and tcp: keep one"),
-            [false, false] => self.error(table.line, table.name, "needs http = \"URL\" or tcp = \"HOST:PORT\""),
-            _ => {}
+        let kinds: Vec<_> =
+            ["http", "tcp", "command"].into_iter().filter(|key| table.entries.contains_key(key)).collect();
+        match kinds[..] {
+            [] => self.error(
+                table.line,
+                table.name,
+                "needs http = \"URL\", tcp = \"HOST:PORT\" or command = [\"PROGRAM\"]",
+            ),
+            [_] => {}
+            [one, other, ..] => self.error(table.line, table.name, format!("has both {one} and {other}: keep one")),
         }
         let http = self.field(table, "http", |value| {
             let url = text(value)?;
@@ -72,6 +80,10 @@ impl Reader {
             let target = text(value)?;
             check_tcp_target(target).map(|()| Probe::Tcp(target.to_owned()))
         });
+        let command = self.field(table, "command", |value| {
+            let command = strings(value, "[\"pg_isready\", \"-q\"]")?;
+            check_command(&command).map(|()| Probe::Command(command))
+        });
         let interval = self.field(table, "interval", |value| span(INTERVAL, value)).unwrap_or(DEFAULT_INTERVAL);
         let timeout = self.field(table, "timeout", |value| match span(TIMEOUT, value)? {
             timeout if timeout > interval => Err(format!("must be <= the interval, {}", format_duration(interval))),
@@ -80,7 +92,7 @@ impl Reader {
         let failures = self.field(table, "failures", |value| count(THRESHOLD, value)).unwrap_or(DEFAULT_FAILURES);
         let timeout = timeout.unwrap_or(DEFAULT_TIMEOUT.min(interval));
         let successes = self.field(table, "successes", |value| count(THRESHOLD, value)).unwrap_or(1);
-        let probe = self.add_http_options(table, http.or(tcp)?);
+        let probe = self.add_http_options(table, http.or(tcp).or(command)?);
         Some(Check { probe, interval, timeout, failures, successes })
     }
 }

@@ -27,9 +27,9 @@ impl Reader {
             Some(true) if ca_file.is_some() => Err("contradicts tls_ca_file: keep one".to_owned()),
             flag => flag.ok_or_else(|| wrong_type(Kind::Flag, value.type_str())),
         }) == Some(true);
-        let (is_tcp, is_plain) = (matches!(probe, Probe::Tcp(_)), probe.trust().is_none());
+        let (is_http, is_plain) = (matches!(probe, Probe::Http(_)), probe.trust().is_none());
         for (key, is_in_vain, scheme) in [
-            ("headers", is_tcp && !headers.is_empty(), "http"),
+            ("headers", !is_http && !headers.is_empty(), "http"),
             ("tls_server_name", is_plain && server_name.is_some(), "https"),
             ("tls_ca_file", is_plain && ca_file.is_some(), "https"),
             ("tls_skip_verify", is_plain && skips, "https"),

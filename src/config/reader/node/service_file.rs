@@ -44,6 +44,13 @@ impl NodeConfig {
         Err(reader.errors)
     }
 
+    /// Removes the services of TOML files, so that the directory can be read again.
+    pub(crate) fn forget_service_files(&mut self) {
+        self.services.truncate(self.services.len().saturating_sub(self.service_files.len()));
+        self.service_files.clear();
+        self.unused_files.clear();
+    }
+
     /// Returns the reason why a service cannot be added, if any.
     fn conflict_with(&self, new: &Definition) -> Option<String> {
         if self.services.len() >= SERVICES_PER_NODE_MAX {

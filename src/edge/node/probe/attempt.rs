@@ -66,6 +66,7 @@ impl Attempt {
                 let peer = host_and_port(address)?;
                 (Some(Exchange::handshake(options.server_name.as_ref().unwrap_or(&peer.0), tls)), peer)
             }
+            Probe::Command(_) => return Err("a command is not a request".to_owned()),
             Probe::Grpc(target, options) => {
                 let (address, service) = target.split_once('/').unwrap_or((target, ""));
                 let peer = host_and_port(address)?;

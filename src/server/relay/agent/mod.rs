@@ -291,7 +291,9 @@ impl NodeAgent {
                 self.step_with_changes(cx, links, |agent, changes, step| changes.on_saved(step, agent, result));
             }
             NodeInput::Resolved(host, result) => {
-                self.step_with_changes(cx, links, |_, changes, step| changes.on_resolved(step, &host, result));
+                self.step_with_changes(cx, links, |agent, changes, step| {
+                    changes.on_resolved(step, agent, &host, result)
+                });
             }
             NodeInput::Replaced => self.stop(cx, links, false),
         }
@@ -348,7 +350,9 @@ impl NodeAgent {
         let setup = cx.settings.relay.as_ref().and_then(|relay| relay.node.clone());
         let Some(setup) = setup.filter(|_| !cx.shutdown.is_stopping()) else { return self.stop(cx, links, true) };
         if let Some(agent) = self.agent.as_mut().filter(|agent| agent.setup().id == setup.id) {
-            return agent.configure(cx.now, setup);
+            agent.configure(cx.now, setup);
+            self.changes.on_reload();
+            return self.advance_changes(cx, links);
         }
         self.stop(cx, links, false);
         self.give_up(cx, links, Channel::Leave);

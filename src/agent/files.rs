@@ -1,0 +1,61 @@
+//! The instances of Consul's files: reads a file, and adds what only the running agent knows about them.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use crate::api::http::{FileContext, read_file};
+use crate::base::service::{Definition, Source};
+use crate::config::node::consul::Parts;
+
+use super::formats::{check_of, definition_of};
+use super::io::NodeSetup;
+
+/// Reads one of Consul's files for the node with this name.
+///
+/// # Errors
+/// The first problem, with its line.
+pub(crate) fn parse(text: &str, node: &str) -> Result<Parts, String> {
+    read_file(text, FileContext { node, service: definition_of, check: check_of })
+}
+
+/// The facts about the instances of Consul's files that the files lack.
+#[derive(Debug, Default)]
+pub(super) struct FileFacts {
+    /// The servers' `consul.namespace`, once it is known.
+    pub(super) namespace: Option<String>,
+    /// The last address of each host name. `None` is the node's.
+    addresses: BTreeMap<String, Option<IpAddr>>,
+}
+
+fn has_host(setup: &NodeSetup, host: &str) -> bool {
+    setup.instances.iter().filter_map(|one| one.details()).any(|details| details.extras.host == host)
+}
+
+impl FileFacts {
+    /// Notes the address of a host name. Returns whether that changes an instance.
+    pub(super) fn set_address(&mut self, setup: &NodeSetup, host: &str, address: Option<IpAddr>) -> bool {
+        self.addresses.retain(|host, _| has_host(setup, host));
+        has_host(setup, host) && self.addresses.insert(host.to_owned(), address) != Some(address)
+    }
+
+    /// Returns all instances that no program has registered.
+    pub(super) fn configured(&self, setup: &NodeSetup) -> Vec<Arc<Definition>> {
+        let mut all = setup.configured();
+        for one in all.iter_mut().filter(|one| one.details().is_some()) {
+            let Definition { source, namespace, address, .. } = Arc::make_mut(one);
+            *namespace = self.namespace.clone().unwrap_or_else(|| "default".to_owned());
+            if let Source::ConsulFile(details) = source
+                && let Some(found) = self.addresses.get(&details.extras.host)
+            {
+                (*address, details.extras.is_unresolved) = (*found, false);
+            }
+        }
+        // A publication has the instances with an ID last.
+        all.sort_by_key(|one| one.details().is_some());
+        all
+    }
+}

@@ -1,0 +1,310 @@
+//! Reads a file of Consul's configuration, in JSON or HCL. Each definition becomes the body that would register it, and
+//! is read as that. No error repeats a value that may be secret.
+
+use std::time::Duration;
+
+use serde_json::{Map, Value as Json};
+
+use crate::base::service::{
+    CheckDefinition, CheckKind, CheckStatus, Definition, NODE_MAINTENANCE, Probe, SERVICE_MAINTENANCE, Source, in_field,
+};
+use crate::config::check_command;
+use crate::config::node::consul::{Part, Parts};
+use crate::wire::body::registration::{RegisteredCheck, Registration};
+use crate::wire::hcl::{self, Item, Value};
+
+use super::check;
+use super::registration::{self, Object, Parsed, normalized};
+
+/// Maximum number of definitions and settings in one file. Finding the line of each takes a pass over the text.
+const PARTS_MAX: usize = 1024;
+/// The timeout of a command that has none, as in Consul 1.7.3.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+/// The fields that are numbers, and those whose keys the user chooses, by their normalized names.
+const NUMBERS: [&str; 6] =
+    ["port", "passing", "warning", "failuresbeforecritical", "failuresbeforewarning", "successbeforepassing"];
+const MAPS: [&str; 3] = ["meta", "header", "taggedaddresses"];
+/// The fields of a service that are left out, and those of a check that only files have and that keep it from running.
+const LOST: [(&str, &str); 2] =
+    [("socket_path", "a service has no Unix socket"), ("locality", "no lookup prefers near instances")];
+const UNSERVED: [(&str, &str); 1] = [("script", "a command is a list in args")];
+
+/// The name of the node, and the agent's conversions of what a program has registered.
+#[derive(Clone, Copy)]
+pub(crate) struct FileContext<'a> {
+    pub(crate) node: &'a str,
+    pub(crate) service: fn(&Registration) -> Definition,
+    pub(crate) check: fn(&RegisteredCheck) -> CheckDefinition,
+}
+
+/// Returns the definitions and the names of the settings in a file.
+///
+/// # Errors
+/// The first problem, with its line.
+pub(crate) fn read_file(text: &str, context: FileContext<'_>) -> Result<Parts, String> {
+    // A heredoc would keep the carriage returns.
+    let text = text.replace("\r\n", "\n");
+    let mut file = File { text: &text, context, parts: Vec::new() };
+    for item in &hcl::read(&text)? {
+        match &*name_of(item) {
+            "service" | "services" => file.blocks(item)?.into_iter().try_for_each(|block| file.service(block))?,
+            "check" | "checks" => file.blocks(item)?.into_iter().try_for_each(|block| file.check(block, None))?,
+            _ => file.push(item, Part::Setting(item.keys.first().cloned().unwrap_or_default()))?,
+        }
+    }
+    Ok(file.parts.into())
+}
+
+fn name_of(item: &Item) -> String {
+    item.keys.first().map(|key| normalized(key)).unwrap_or_default()
+}
+
+/// The fields of one definition, and the item at which it begins.
+#[derive(Clone, Copy)]
+struct Block<'a> {
+    start: &'a Item,
+    items: &'a [Item],
+}
+
+impl<'a> Block<'a> {
+    fn field(self, name: &str) -> Option<&'a Item> {
+        self.items.iter().rfind(|item| name_of(item) == name)
+    }
+}
+
+struct File<'a> {
+    text: &'a str,
+    context: FileContext<'a>,
+    parts: Vec<(usize, Part)>,
+}
+
+impl File<'_> {
+    fn error(&self, item: &Item, why: &str) -> String {
+        format!("line {}: {why}", hcl::line_of(self.text, item))
+    }
+
+    /// Puts an error at the first field that it names, or else at the start of the definition.
+    fn error_in(&self, block: Block<'_>, why: &str) -> String {
+        let mut words = why.split(|one: char| !one.is_alphanumeric() && one != '_').filter(|word| !word.is_empty());
+        self.error(words.find_map(|word| block.field(&normalized(word))).unwrap_or(block.start), why)
+    }
+
+    fn push(&mut self, item: &Item, part: Part) -> Parsed<()> {
+        if self.parts.len() == PARTS_MAX {
+            return Err(self.error(item, &format!("a file has at most {PARTS_MAX} definitions and settings")));
+        }
+        self.parts.push((hcl::line_of(self.text, item), part));
+        Ok(())
+    }
+
+    /// Returns the definitions of an item, which is one object or a list of them. Empty ones are left out.
+    fn blocks<'i>(&self, item: &'i Item) -> Parsed<Vec<Block<'i>>> {
+        let wrong = || self.error(item, &format!("{} must be an object without a label, or a list", name_of(item)));
+        let (values, is_list) = match &item.value {
+            _ if item.keys.len() > 1 => return Err(wrong()),
+            Value::List(values) => (values.as_slice(), true),
+            one => (std::slice::from_ref(one), false),
+        };
+        let mut blocks = Vec::new();
+        for value in values {
+            match value {
+                Value::Object(items) if registration::is_absent(&object_of("", items)) => {}
+                Value::Object(items) => {
+                    blocks.push(Block { start: items.first().filter(|_| is_list).unwrap_or(item), items });
+                }
+                Value::Null => {}
+                _ => return Err(wrong()),
+            }
+        }
+        Ok(blocks)
+    }
+
+    fn service(&mut self, block: Block<'_>) -> Parsed<()> {
+        let is_proxy = |kind: &Item| matches!(&kind.value, Value::Text(kind) if !["", "typical"].contains(&&**kind));
+        if block.field("kind").is_some_and(is_proxy) {
+            let lost = Part::Lost("a proxy or gateway".to_owned(), "the service mesh is not served".to_owned());
+            return self.push(block.start, lost);
+        }
+        let mut lost = Vec::new();
+        let registration = Object::read(&object_of("service", block.items), "a service", |object| {
+            object.text("Token")?;
+            object.take("Kind");
+            lost.extend(registration::refuse_mesh(object).err());
+            for name in ["Proxy", "Connect", "Check", "Checks"] {
+                object.take(name);
+            }
+            let given = LOST.into_iter().filter(|(name, _)| object.take(name).is_some());
+            lost.extend(given.map(|(name, why)| format!("{name}: {why}")));
+            registration::service(object)
+        });
+        let registration = registration.map_err(|why| self.error_in(block, &why))?;
+        let (mut service, id) = ((self.context.service)(&registration), registration.id);
+        if let Source::Program(mut details) = std::mem::take(&mut service.source) {
+            details.extras.is_unresolved = !details.extras.host.is_empty();
+            service.source = Source::ConsulFile(details);
+        }
+        self.push(block.start, Part::Service(Box::new(service)))?;
+        for why in lost {
+            self.push(block.start, Part::Lost(format!("a part of service {id:?}"), why))?;
+        }
+        let mut checks = Vec::new();
+        for name in ["check", "checks"] {
+            for item in block.items.iter().filter(|item| name_of(item) == name) {
+                checks.extend(self.blocks(item)?);
+            }
+        }
+        for (nth, block) in (1..).zip(&checks) {
+            let default_id = if checks.len() == 1 { format!("service:{id}") } else { format!("service:{id}:{nth}") };
+            self.check(*block, Some((&id, default_id)))?;
+        }
+        Ok(())
+    }
+
+    /// Reads a check. `within` has the ID of the service that contains it, if any, and the check's default ID there.
+    fn check(&mut self, block: Block<'_>, within: Option<(&str, String)>) -> Parsed<()> {
+        let read = Object::read(&object_of("check", block.items), "a check", |object| {
+            let (owner, mut given) = (object.text("ServiceID")?, GivenCheck::read(object)?);
+            let owner = match within {
+                Some((owner, default_id)) => {
+                    if given.fields.id.is_empty() {
+                        given.fields.id = default_id;
+                    }
+                    owner.to_owned()
+                }
+                None => check::name_lone(&owner, &mut given.fields).map(|()| owner)?,
+            };
+            let id = &given.fields.id;
+            if ["serfHealth", NODE_MAINTENANCE].contains(&&**id) || id.starts_with(SERVICE_MAINTENANCE) {
+                return Err(format!("ID: {id:?} belongs to the agent"));
+            }
+            Ok((owner, given))
+        });
+        let (owner, given) = read.map_err(|why| self.error_in(block, &why))?;
+        let check = given.into_definition(self.context, block.field("timeout").is_some());
+        self.push(block.start, Part::Check(owner, Box::new(check)))
+    }
+}
+
+/// A check whose fields have the right names and types.
+struct GivenCheck {
+    fields: RegisteredCheck,
+    command: Vec<String>,
+    /// The reason why checks of its kind do not run, if any.
+    unserved: Option<String>,
+}
+
+impl GivenCheck {
+    fn read(object: &mut Object<'_>) -> Parsed<GivenCheck> {
+        object.text("Token")?;
+        object.take("Shell");
+        object.take("H2PingUseTLS");
+        let status = CheckStatus::parse(&object.text("Status")?);
+        let commands: [Vec<String>; 2] =
+            [object.get("Args", "a list of strings")?, object.get("ScriptArgs", "a list of strings")?];
+        let command = commands.into_iter().find(|command| !command.is_empty()).unwrap_or_default();
+        let kinds = UNSERVED.into_iter().chain(check::UNSERVED);
+        let unserved: Vec<_> = kinds.filter(|(name, _)| object.take(name).is_some()).collect();
+        let mut fields = check::fields(object)?;
+        // Consul 1.7.3 takes any word here.
+        fields.set_status(status.unwrap_or(CheckStatus::Critical));
+        // Go connects to this machine if an address has only a port.
+        let targets = [(&mut fields.tcp, ""), (&mut fields.grpc, ""), (&mut fields.http, "http://")];
+        for (target, scheme) in targets {
+            if target.strip_prefix(scheme).is_some_and(|rest| rest.starts_with(':')) {
+                target.insert_str(scheme.len(), "localhost");
+            }
+        }
+        Ok(GivenCheck { fields, command, unserved: unserved.first().map(|(name, why)| format!("{name}: {why}")) })
+    }
+
+    /// Returns the reason why the check cannot run on this node, if any.
+    fn validate(&self, node: &str) -> Parsed<()> {
+        let GivenCheck { fields, command, unserved } = self;
+        let has_other_kind = [&fields.http, &fields.tcp, &fields.grpc].iter().any(|target| !target.is_empty())
+            || fields.ttl_millis > 0
+            || fields.is_alias();
+        match unserved {
+            Some(why) => Err(why.clone()),
+            None if !fields.alias_node.is_empty() && !fields.alias_node.eq_ignore_ascii_case(node) => {
+                Err("alias_node: an alias of another node is not served in a file".to_owned())
+            }
+            None if command.is_empty() => check::validate(fields),
+            None if has_other_kind || fields.interval_millis == 0 => {
+                Err("a check with args needs an interval, and has no other kind".to_owned())
+            }
+            None => in_field("args", check_command(command)),
+        }
+    }
+
+    fn into_definition(self, context: FileContext<'_>, has_timeout: bool) -> CheckDefinition {
+        // No reload would bring back a removed instance whose file has not changed.
+        let mut check = CheckDefinition { remove_after: None, ..(context.check)(&self.fields) };
+        // A check without a result keeps its stored status, so a restart of the agent unlists no instance.
+        check.saved.status.take_if(|status| *status == CheckStatus::Critical);
+        if let Err(why) = self.validate(context.node) {
+            return check.unserved(&why);
+        }
+        if self.fields.is_alias() {
+            check.kind = CheckKind::Alias(self.fields.alias_service);
+        }
+        if let CheckKind::Probe(probe) = &mut check.kind
+            && !self.command.is_empty()
+        {
+            probe.probe = Probe::Command(self.command);
+            probe.timeout = if has_timeout { probe.timeout } else { COMMAND_TIMEOUT };
+        }
+        check
+    }
+}
+
+/// Converts the fields of the object that has this normalized name.
+fn object_of(name: &str, items: &[Item]) -> Json {
+    let inner = |outer: &str, key: &str| if MAPS.contains(&outer) { String::new() } else { normalized(key) };
+    let mut fields = Map::new();
+    // In a file, each weight has its own default.
+    if name == "weights" {
+        let missing = ["passing", "warning"].into_iter().filter(|it| items.iter().all(|item| name_of(item) != *it));
+        fields.extend(missing.map(|weight| (weight.to_owned(), Json::from(1))));
+    }
+    for item in items {
+        let Some((key, labels)) = item.keys.split_first() else { continue };
+        let own = inner(name, key);
+        let value = match labels {
+            [] => json_of(&own, &item.value),
+            [label] => Json::Object(Map::from_iter([(label.clone(), json_of(&inner(&own, label), &item.value))])),
+            // No field has two labels, and none takes this value.
+            _ => Json::Array(vec![Json::Null]),
+        };
+        merge(fields.entry(key.clone()).or_insert(Json::Null), value);
+    }
+    Json::Object(fields)
+}
+
+/// Converts a value. `name` is that of its field, normalized, and is empty if the user has chosen it.
+fn json_of(name: &str, value: &Value) -> Json {
+    match value {
+        Value::Null => Json::Null,
+        Value::Bool(flag) if name.is_empty() => flag.to_string().into(),
+        Value::Bool(flag) => Json::Bool(*flag),
+        Value::Text(text) => {
+            let number = text.strip_prefix("0x").map_or_else(|| text.parse(), |hex| u64::from_str_radix(hex, 16));
+            number.ok().filter(|_| NUMBERS.contains(&name)).map_or_else(|| text.as_str().into(), Json::from)
+        }
+        // Programs that turn HCL into JSON write each block as a list.
+        Value::List(values) if matches!(values.first(), Some(Value::Object(_))) => {
+            let mut all = Json::Null;
+            values.iter().for_each(|value| merge(&mut all, json_of(name, value)));
+            all
+        }
+        Value::List(values) => values.iter().map(|value| json_of("", value)).collect(),
+        Value::Object(items) => object_of(name, items),
+    }
+}
+
+/// Adds a repeated block to the earlier one. Any other value replaces the earlier one.
+fn merge(old: &mut Json, new: Json) {
+    match (old, new) {
+        (Json::Object(old), Json::Object(new)) => old.extend(new),
+        (old, new) => *old = new,
+    }
+}

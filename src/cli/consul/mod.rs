@@ -1,0 +1,58 @@
+//! `holdfast consul check`: says what a node agent would make of a directory of Consul's files. Prints no value of a
+//! setting, since it may be secret.
+
+mod settings;
+
+use std::io::Write;
+
+use serde_json::{Value, json};
+
+use crate::base::secret;
+use crate::cli::args::ConsulCommand;
+use crate::cli::{Context, Exit, Failure, output};
+use crate::config::node::consul::{ConsulFiles, Fate, Note};
+use crate::edge::daemon::host_name;
+use crate::edge::node::services_dir;
+
+use self::settings::Verdict;
+
+fn judge(note: &Note) -> (Verdict, &str) {
+    match &note.fate {
+        Fate::Served => (Verdict::Served, ""),
+        Fate::Command => (Verdict::Served, "needs node.allow_commands = true"),
+        Fate::Lost(why) | Fate::Fault(why) => (Verdict::Lost, why.as_str()),
+        Fate::Setting => settings::judge(&note.subject),
+    }
+}
+
+/// Prints the verdict on each definition and setting.
+///
+/// # Errors
+/// The directory cannot be listed, or has none of Consul's files.
+pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &ConsulCommand) -> Result<Exit, Failure> {
+    let ConsulCommand::Check { dir } = command;
+    let wrong = |why: &dyn std::fmt::Display| Failure::Usage(format!("{}: {why}", secret::path(dir)));
+    let read = services_dir::read_consul_files(&services_dir::list(dir).map_err(|error| wrong(&error))?, &host_name());
+    if read.is_empty() {
+        return Err(wrong(&"the directory has no .json or .hcl file"));
+    }
+    let notes = ConsulFiles::default().updated(read, (&[], &[])).notes;
+    let lost = notes.iter().filter(|note| judge(note).0 == Verdict::Lost).count();
+    if context.json {
+        let item = |note: &Note| {
+            let (Note { file, line, subject, .. }, (verdict, detail)) = (note, judge(note));
+            json!({ "file": file, "line": line, "subject": subject, "verdict": verdict.word(), "detail": detail })
+        };
+        output::json(out, &json!({ "lost": lost, "items": notes.iter().map(item).collect::<Vec<Value>>() }))?;
+    } else {
+        output::list(out, &notes, ["Place", "Subject", "Verdict", "Detail"], |note| {
+            let (verdict, detail) = judge(note);
+            [note.place().as_str(), note.subject.as_str(), verdict.word(), detail].map(output::clean)
+        })?;
+        match lost {
+            0 => writeln!(out, "\nNothing is lost.")?,
+            _ => writeln!(out, "\nLost: {lost} of {}.", notes.len())?,
+        }
+    }
+    Ok(if lost == 0 { Exit::Done } else { Exit::Failed })
+}

@@ -1,0 +1,219 @@
+//! Combines Consul's files in `node.services_dir` into instances and checks, and says what becomes of each definition.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use crate::base::service::{
+    CHECKS_PER_OWNER_MAX, CONFIGURED_CHECKS_MAX, CheckDefinition, CheckKind, Definition, SERVICES_PER_NODE_MAX,
+};
+
+/// Maximum number of tags, and of keys and values of metadata, in all files. The servers refuse a publication with
+/// many more items.
+const ITEMS_MAX: usize = 8192;
+
+/// One thing that a file defines.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Part {
+    /// An instance, without its checks.
+    Service(Box<Definition>),
+    /// A check, after the ID of its instance, which is empty for the node.
+    Check(String, Box<CheckDefinition>),
+    /// The subject of something that is left out, and the reason.
+    Lost(String, String),
+    /// The name of a setting of Consul's agent. Its value may be secret, and is not kept.
+    Setting(String),
+}
+
+/// The parts of a file, each after its line.
+pub(crate) type Parts = Arc<[(usize, Part)]>;
+
+/// The fate of a part or of a whole file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Fate {
+    Served,
+    /// A check is served if `node.allow_commands` is set.
+    Command,
+    /// The part is left out, for this reason.
+    Lost(String),
+    /// A file is skipped, or a check does not run, for this reason.
+    Fault(String),
+    /// The part is a setting, which the node agent ignores.
+    Setting,
+}
+
+/// The fate of a part, with its place.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Note {
+    /// The name of the file, without its directory.
+    pub(crate) file: String,
+    /// `None` for the whole file.
+    pub(crate) line: Option<usize>,
+    pub(crate) subject: String,
+    pub(crate) fate: Fate,
+}
+
+impl Note {
+    pub(crate) fn place(&self) -> String {
+        self.line.map_or_else(|| self.file.clone(), |line| format!("{}:{line}", self.file))
+    }
+
+    /// Returns a message with the place, the subject and a reason.
+    pub(super) fn message(&self, why: &str) -> String {
+        match self.line {
+            Some(_) => format!("{}: {}: {why}", self.place(), self.subject),
+            None => format!("{}: {why}", self.file),
+        }
+    }
+}
+
+/// All that Consul's files define.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ConsulFiles {
+    /// The version of each file that is in use.
+    in_use: BTreeMap<PathBuf, Parts>,
+    pub(crate) services: Vec<Definition>,
+    /// The checks of the node.
+    pub(crate) checks: Vec<CheckDefinition>,
+    /// In the order of files and lines.
+    pub(crate) notes: Vec<Note>,
+}
+
+/// The numbers of instances, checks and items that have a limit.
+#[derive(Clone, Copy, Default)]
+struct Usage([usize; 3]);
+
+impl Usage {
+    /// Adds a file, unless that exceeds a limit.
+    fn add(&mut self, parts: &Parts) -> Result<(), String> {
+        let Usage([mut services, mut checks, mut items]) = *self;
+        for (_, part) in parts.iter() {
+            match part {
+                Part::Service(one) => {
+                    let pairs = one.details().map_or(0, |it| it.meta.len() + 2 * it.extras.tagged_addresses.len());
+                    (services, items) = (services + 1, items + one.tags.len() + 2 * pairs);
+                }
+                Part::Check(..) => checks += 1,
+                Part::Lost(..) | Part::Setting(_) => {}
+            }
+        }
+        let limits = [
+            (services, SERVICES_PER_NODE_MAX, "services"),
+            (checks, CONFIGURED_CHECKS_MAX, "checks in its files"),
+            (items, ITEMS_MAX, "tags, and keys and values of meta, in its files"),
+        ];
+        if let Some((_, most, what)) = limits.into_iter().find(|(count, most, _)| count > most) {
+            return Err(format!("a node has at most {most} {what}"));
+        }
+        *self = Usage([services, checks, items]);
+        Ok(())
+    }
+}
+
+impl ConsulFiles {
+    /// Returns the files that are in use.
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &PathBuf> {
+        self.in_use.keys()
+    }
+
+    /// Combines the files as they were read, in their order. One with an error keeps the version that `self` has.
+    /// `beside` are the instances from TOML, and `node_checks` the checks of the node from there.
+    pub(crate) fn updated(
+        &self,
+        read: Vec<(PathBuf, Result<Parts, String>)>,
+        (beside, node_checks): (&[Definition], &[CheckDefinition]),
+    ) -> ConsulFiles {
+        let mut new = ConsulFiles::default();
+        let mut usage = Usage([beside.len(), beside.iter().map(|one| one.checks.len()).sum(), 0]);
+        let mut all = Vec::new();
+        for (path, parts) in read {
+            let file = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            let parts = match parts.and_then(|parts| usage.add(&parts).map(|()| parts)) {
+                Ok(parts) => parts,
+                Err(why) => {
+                    let kept = self.in_use.get(&path).filter(|old| usage.add(old).is_ok());
+                    let result = if kept.is_some() { "its last good version stays in use" } else { "it is skipped" };
+                    let fate = Fate::Fault(format!("{why}; {result}"));
+                    new.notes.push(Note { file: file.clone(), line: None, subject: "the file".to_owned(), fate });
+                    let Some(kept) = kept else { continue };
+                    Arc::clone(kept)
+                }
+            };
+            all.extend(parts.iter().map(|(line, part)| (file.clone(), *line, part.clone())));
+            new.in_use.insert(path, parts);
+        }
+        new.combine(&all, node_checks);
+        new.notes.sort_by(|one, other| (&one.file, one.line).cmp(&(&other.file, other.line)));
+        new
+    }
+
+    /// Adds the parts. As in Consul 1.7.3, the last definition with an ID counts.
+    fn combine(&mut self, all: &[(String, usize, Part)], node_checks: &[CheckDefinition]) {
+        let (mut service_at, mut check_at, mut with_alias) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+        for (at, (_, _, part)) in all.iter().enumerate() {
+            match part {
+                Part::Service(one) => _ = service_at.insert(one.registered_id().unwrap_or_default(), at),
+                Part::Check(owner, check) => {
+                    check_at.insert((owner.as_str(), check.id.as_str()), at);
+                    with_alias.extend(check.alias().filter(|id| !id.is_empty()).map(|_| owner.as_str()));
+                }
+                Part::Lost(..) | Part::Setting(_) => {}
+            }
+        }
+        let is_last =
+            |at: usize, one: &Definition| service_at.get(one.registered_id().unwrap_or_default()) == Some(&at);
+        self.services.extend(all.iter().enumerate().filter_map(|(at, (_, _, part))| match part {
+            Part::Service(one) if is_last(at, one) => Some(Definition::clone(one)),
+            _ => None,
+        }));
+        let replaced = || Fate::Lost("a later definition has the same ID".to_owned());
+        let mut ids: BTreeSet<String> = node_checks.iter().map(|check| check.name.clone()).collect();
+        for (at, (file, line, part)) in all.iter().enumerate() {
+            let (subject, fate) = match part {
+                Part::Service(one) => {
+                    let subject = format!("service {:?}", one.registered_id().unwrap_or_default());
+                    (subject, if is_last(at, one) { Fate::Served } else { replaced() })
+                }
+                Part::Check(owner, check) if check_at.get(&(owner.as_str(), check.id.as_str())) != Some(&at) => {
+                    (format!("check {:?}", check.id), replaced())
+                }
+                Part::Check(owner, check) => {
+                    let (subject, mut check) = (format!("check {:?}", check.id), CheckDefinition::clone(check));
+                    // Consul would leave one of the owners unchecked.
+                    while !ids.insert(check.id.clone()) {
+                        check.id = format!("{}:{}", check.id, if owner.is_empty() { "node" } else { owner });
+                    }
+                    // This rule leaves no circle of aliases, whatever programs register.
+                    let is_followed = |id: &str| service_at.contains_key(id) && !with_alias.contains(id);
+                    if check.alias().is_some_and(|id| !id.is_empty() && !is_followed(id)) {
+                        let why = "alias_service must be a service of these files that has no alias_service itself";
+                        check = check.unserved(why);
+                    }
+                    (subject, self.add_check(owner, check))
+                }
+                Part::Lost(subject, why) => (subject.clone(), Fate::Lost(why.clone())),
+                Part::Setting(name) => (name.clone(), Fate::Setting),
+            };
+            self.notes.push(Note { file: file.clone(), line: Some(*line), subject, fate });
+        }
+    }
+
+    fn add_check(&mut self, owner: &str, mut check: CheckDefinition) -> Fate {
+        let checks = match self.services.iter_mut().find(|one| one.registered_id() == Some(owner)) {
+            Some(service) => &mut service.checks,
+            None if owner.is_empty() => &mut self.checks,
+            None => return Fate::Fault(format!("none of these files defines its service {owner:?}")),
+        };
+        if checks.len() == CHECKS_PER_OWNER_MAX {
+            checks.pop();
+            check = check.unserved(&format!("a service or a node has at most {CHECKS_PER_OWNER_MAX} checks"));
+        }
+        let fate = match &check.kind {
+            CheckKind::Unserved(why) => Fate::Fault(format!("{why}; the check is always critical")),
+            _ if check.command().is_some() => Fate::Command,
+            _ => Fate::Served,
+        };
+        checks.push(check);
+        fate
+    }
+}

@@ -1,0 +1,169 @@
+//! Consul's files in `node.services_dir`, commands as checks, and `holdfast consul check`.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use crate::discovery::{NXDOMAIN, PORTS, put};
+use crate::node_agent::start_agent;
+use crate::rig::cli::{Ran, program, until_gone};
+use crate::rig::consul::Consul;
+use crate::rig::dns::{dig, until_dig};
+use crate::rig::{Daemon, HttpClient, Value, eventually, json};
+
+/// Returns the service `name` at 192.0.2.`host` in HCL, with further fields.
+fn service(name: &str, host: u8, more: &str) -> String {
+    format!("service {{\n name = {name:?}\n address = \"192.0.2.{host}\"\n {more}\n}}\n")
+}
+
+fn start(server: &Daemon, folder: &Path, lines: &str) -> Daemon {
+    start_agent(server, &format!("{PORTS}node.services_dir = {folder:?}\n{lines}"))
+}
+
+fn reload(agent: &Daemon, status: u16) -> String {
+    put(&Consul::of(agent), "reload", Value::Null, status)
+}
+
+fn until_health(agent: &Daemon, text: &str, is_there: bool) {
+    let health = || HttpClient::dial(agent.http).get("/v1/holdfast/health").text();
+    eventually(text, || (health().contains(text) == is_there).then_some(()));
+}
+
+/// Waits until the servers show a check with this status, and returns its output.
+fn until_check(agent: &Daemon, id: &str, status: &str) -> String {
+    eventually(&format!("{id} is {status}"), || {
+        let all = Consul::of(agent).get(&format!("health/state/{status}")).json_or_null();
+        Some(all.as_array()?.iter().find(|check| check["CheckID"] == id)?["Output"].as_str()?.to_owned())
+    })
+}
+
+#[test]
+fn files_are_served_and_reloaded_and_a_broken_one_keeps_its_last_version() {
+    let (server, folder) = (Daemon::start(""), tempfile::tempdir().unwrap());
+    let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
+    write("consul.hcl", "datacenter = \"dc1\"\nencrypt = \"hunter2\"");
+    write("web.hcl", &service("web", 1, "id = \"web/1\" meta { v = \"7\" } token = \"hunter2\""));
+    write("ssh.toml", "name = 'ssh'\naddress = '192.0.2.9'\nport = 22");
+    let agent = start(&server, folder.path(), "");
+    let consul = Consul::of(&agent);
+    until_dig(&agent, "web", Ok(vec![1]));
+    let row = &consul.get("catalog/service/web").json()[0];
+    assert_eq!([&row["ServiceID"], &row["ServiceMeta"]["v"]], ["web/1", "7"]);
+    assert!(put(&consul, "service/deregister/web/1", Value::Null, 400).contains("agent's configuration"));
+
+    put(&consul, "service/register", json!({ "Name": "db", "Address": "192.0.2.3" }), 200);
+    write("db.json", "\u{feff}{\"service\": {\"name\": \"db\",\r\n\"address\": \"192.0.2.2\"}}");
+    write("local.hcl", "service { name = \"local\" address = \"localhost\" port = 1 }");
+    write("web.hcl", &service("web", 4, "prot = 80"));
+    // Only the files of services are read.
+    fs::write(agent.setup.config_file(), "broken").unwrap();
+    reload(&agent, 200);
+    until_dig(&agent, "db", Ok(vec![2]));
+    until_dig(&agent, "local", Ok(vec![1]));
+    until_health(&agent, "web.hcl: line 4: the field", true);
+    agent.setup.write_config();
+    agent.reload();
+    assert_eq!([dig(&agent, "web"), dig(&agent, "ssh")], [Ok(vec![1]), Ok(vec![9])]);
+
+    write("ssh.toml", "name = ");
+    assert!(reload(&agent, 400).contains("ssh.toml:1"));
+    write("ssh.toml", "");
+    assert_eq!(agent.log.count("hunter2"), 0);
+    let agent = agent.killed_and_again();
+    until_dig(&agent, "web", NXDOMAIN);
+    assert_eq!(dig(&agent, "db"), Ok(vec![2]));
+    write("web.hcl", &service("web", 4, ""));
+    reload(&agent, 200);
+    until_dig(&agent, "web", Ok(vec![4]));
+    until_health(&agent, "service_files", false);
+}
+
+#[test]
+fn the_nodes_token_publishes_the_files_and_programs_renew_their_ttls() {
+    let (server, folder) = (Daemon::start("acl.enabled = true"), tempfile::tempdir().unwrap());
+    let root = HttpClient::dial(server.http).request("PUT", "/v1/acl/bootstrap", &[], b"{}").json();
+    let (root, file) = (root["SecretID"].as_str().unwrap(), folder.path().join("token"));
+    let text = service("web", 1, "check { ttl = \"1h\" }") + "check { name = \"disk\" ttl = \"1h\" }";
+    fs::write(&file, root).and_then(|()| fs::write(folder.path().join("web.hcl"), text)).unwrap();
+    let tokens = ["relay", "node", "dns"].map(|table| format!("{table}.token_file = {file:?}\n")).concat();
+    let agent = start(&server, folder.path(), &tokens);
+    let (anybody, consul) = (Consul::of(&agent), Consul::of(&agent).with_token(root));
+    eventually("the instance", || consul.get("catalog/service/web").json_or_null().get(0).map(drop));
+    for id in ["service:web", "disk"] {
+        put(&anybody, &format!("check/pass/{id}"), Value::Null, 403);
+        assert_eq!(dig(&agent, "web"), NXDOMAIN);
+        put(&consul, &format!("check/pass/{id}"), Value::Null, 200);
+        put(&consul, &format!("check/deregister/{id}"), Value::Null, 400);
+        put(&consul, "check/register", json!({ "ID": id, "TTL": "1h" }), 400);
+    }
+    until_dig(&agent, "web", Ok(vec![1]));
+    reload(&agent, 200);
+    let agent = agent.killed_and_again();
+    let consul = Consul::of(&agent).with_token(root);
+    // The answer follows a publication of the new process.
+    put(&consul, "check/warn/disk", Value::Null, 200);
+    until_dig(&agent, "web", Ok(vec![1]));
+    put(&consul, "service/maintenance/web?enable=true", Value::Null, 200);
+    until_dig(&agent, "web", NXDOMAIN);
+}
+
+#[test]
+fn commands_run_only_if_allowed_and_end_with_the_agent() {
+    let (server, folder) = (Daemon::start(""), tempfile::tempdir().unwrap());
+    let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
+    let (script, pid_file) = (folder.path().join("check.sh"), folder.path().join("pid"));
+    write("check.sh", "echo $0 >>$0.ran");
+    write("web.hcl", &service("web", 1, &format!("check {{ args = [\"sh\", {script:?}] interval = \"100ms\" }}")));
+    write("db.toml", "name = 'db'\naddress = '192.0.2.2'\nport = 1\ncheck = { command = ['true'] }");
+    let mut agent = start(&server, folder.path(), "");
+    assert!(until_check(&agent, "service:web", "critical").contains("node.allow_commands = true"));
+    until_health(&agent, "web.hcl:4: check", true);
+    assert_eq!([dig(&agent, "web"), dig(&agent, "db")], [NXDOMAIN, NXDOMAIN]);
+    assert!(!folder.path().join("check.sh.ran").exists());
+
+    let config = fs::read_to_string(agent.setup.config_file()).unwrap();
+    fs::write(agent.setup.config_file(), format!("node.allow_commands = true\n{config}")).unwrap();
+    agent.reload();
+    until_dig(&agent, "web", Ok(vec![1]));
+    until_dig(&agent, "db", Ok(vec![2]));
+    let by_http = json!({ "Name": "x", "Args": ["true"], "Interval": "1s" });
+    assert!(put(&Consul::of(&agent), "check/register", by_http, 400).contains("never accepted"));
+    for (status, word) in [(1, "warning"), (2, "critical")] {
+        write("check.sh", &format!("echo lag; exit {status}"));
+        let output = until_check(&agent, "service:web", word);
+        assert!(output.starts_with(&format!("exit status {status}")) && output.ends_with(": lag"), "{output}");
+    }
+
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o666)).unwrap();
+    let doctor = Ran::of(program().args(["doctor", "--json", "-c"]).arg(agent.setup.config_file()).output().unwrap());
+    assert!(doctor.out.contains(&format!("every user can write {}", script.display())), "{}", doctor.out);
+
+    write("check.sh", &format!("sleep 99 & echo $! >{pid_file:?}; wait"));
+    let pid = eventually("the command", || fs::read_to_string(&pid_file).ok()?.trim().parse().ok());
+    agent.kill();
+    until_gone(pid);
+}
+
+#[test]
+fn consul_check_judges_each_definition_and_setting_without_a_cluster() {
+    let folder = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
+    let check =
+        |more: &[&str]| Ran::of(program().args(["consul", "check"]).arg(folder.path()).args(more).output().unwrap());
+    assert!(check(&[]).failed(2).contains("no .json or .hcl file"));
+    write("agent.json", r#"{"node_name": "a", "encrypt": "hunter2"}"#);
+    write("web.hcl", &service("web", 1, "token = \"hunter2\" check { args = [\"x\", \"hunter2\"] interval = \"1s\" }"));
+    let text = check(&[]).ok();
+    assert!(
+        text.ends_with("Nothing is lost.\n") && text.contains("allow_commands") && !text.contains("hunter2"),
+        "{text}"
+    );
+
+    write("x.hcl", "watches = []\nservice {");
+    write("y.hcl", "\nwatches = []");
+    let ran = check(&["--json"]);
+    let report: Value = serde_json::from_str(&ran.out).unwrap();
+    let verdicts: Vec<&Value> = report["items"].as_array().unwrap().iter().map(|item| &item["verdict"]).collect();
+    assert_eq!(verdicts, ["replaced", "unneeded", "served", "served", "lost", "lost"]);
+    assert_eq!((ran.status, &report["lost"], &report["items"][5]["line"]), (Some(1), &json!(2), &json!(2)));
+}

@@ -30,7 +30,8 @@ pub(super) fn definition_of(registration: &Registration) -> Definition {
 pub(super) fn check_of(check: &RegisteredCheck) -> CheckDefinition {
     let kind = match check.ttl_millis {
         0 if !["", OWN_NODE].contains(&&*check.alias_node) => {
-            CheckKind::RemoteAlias { node: check.alias_node.clone(), instance: check.alias_service.clone() }
+            let (node, instance) = (check.alias_node.clone(), check.alias_service.clone());
+            CheckKind::RemoteAlias { node, instance, token: Token(check.alias_token.clone()) }
         }
         0 if check.is_alias() => CheckKind::Alias(check.alias_service.clone()),
         0 => CheckKind::Probe(Check {
@@ -114,8 +115,8 @@ fn registered_check_of(definition: &CheckDefinition) -> RegisteredCheck {
         renewed_at: definition.saved.renewed_at,
         ..RegisteredCheck::default()
     };
-    if let CheckKind::RemoteAlias { node, instance } = &definition.kind {
-        (check.alias_node, check.alias_service) = (node.clone(), instance.clone());
+    if let CheckKind::RemoteAlias { node, instance, token } = definition.kind.clone() {
+        (check.alias_node, check.alias_service, check.alias_token) = (node, instance, token.0);
     }
     check.set_status(definition.saved.status.unwrap_or(CheckStatus::Critical));
     let Some(Check { probe, interval, timeout, failures, successes }) = definition.probe().cloned() else {
@@ -173,7 +174,12 @@ mod tests {
                 ..common.clone()
             },
             RegisteredCheck { alias_service: "other".into(), notes: "n".into(), ..common.clone() },
-            RegisteredCheck { alias_node: "db1".into(), alias_service: "db".into(), ..common.clone() },
+            RegisteredCheck {
+                alias_node: "db1".into(),
+                alias_service: "db".into(),
+                alias_token: "t".into(),
+                ..common.clone()
+            },
             RegisteredCheck { alias_node: OWN_NODE.into(), ..common },
             RegisteredCheck { tcp: "a:1".into(), tcp_uses_tls: true, tls_skip_verify: true, ..probe.clone() },
             RegisteredCheck { grpc: "a:1/s".into(), grpc_uses_tls: true, tls_skip_verify: true, ..probe.clone() },

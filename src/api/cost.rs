@@ -141,8 +141,10 @@ fn service_looked_up<'a>(method: &Method, body: &'a [u8]) -> Option<&'a str> {
     let name = match method.name {
         _ if body.len() > SMALL_BODY_BYTES => None,
         "ServiceRegistration.GetService" | "Holdfast.ServiceInstances" => text_at(body, &["ServiceName"]),
-        // The address of a node takes no more room than a service.
-        "Holdfast.Catalog" if views_one_service(view_of(body)) || view_of(body) == view::NODE_ENDPOINTS => {
+        // The address or the status of a node takes no more room than a service.
+        "Holdfast.Catalog"
+            if views_one_service(view_of(body)) || matches!(view_of(body), view::NODE_ENDPOINTS | view::ALIAS) =>
+        {
             text_at(body, &["Name"])
         }
         _ => None,

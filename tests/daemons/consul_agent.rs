@@ -130,6 +130,16 @@ fn a_program_maintains_a_configured_service_but_needs_more_for_the_node() {
     };
     let order = |switch| server.holdfast_as(&root, &["service", "maintenance", switch, "ssh", "n1"]);
 
+    let borrowed = json!({ "Check": { "CheckID": format!("service:{id}"), "TTL": "1h" } });
+    assert!(register(&with(&db), ("db", 1), borrowed, 400).contains("configuration"));
+    let rds = json!({ "Node": "rds", "Address": "192.0.2.8", "Service": { "Service": "far" } });
+    assert!(with(&root).done("PUT", "catalog/register", rds.to_string()));
+    let alias = json!({ "Name": "far", "AliasNode": "rds", "AliasService": "far" });
+    put(&with(&root), "check/register", alias, 200);
+    put(&with(&node), "maintenance?enable=false", Value::Null, 200);
+    until_dig(&agent, "ssh", Ok(vec![9]));
+    put(&with(&node), "check/deregister/far", Value::Null, 200);
+
     maintain(&db, true, 403);
     maintain(&ssh, true, 200);
     assert_eq!(dig(&agent, "ssh"), NXDOMAIN);
@@ -167,7 +177,6 @@ fn a_program_maintains_a_configured_service_but_needs_more_for_the_node() {
     register(&with(&db), ("db", 1), named.clone(), 200);
     assert!(register(&with(&ssh), ("ssh", 2), named, 403).contains("this CheckID"));
     put(&with(&node), "check/register", json!({ "Name": "up", "TTL": "1h" }), 403);
-    put(&with(&own), "check/register", json!({ "Name": "far", "ServiceID": "i/1", "AliasNode": "rds" }), 403);
     register(&with(&ssh), ("ssh", 2), json!({ "Check": { "AliasService": "i/1" } }), 200);
     assert_eq!(health(&with(&root), "id/i/2").0, 200);
     delete(&db);
@@ -200,6 +209,9 @@ fn a_check_moves_to_the_last_owner_that_registers_its_id_and_keeps_its_status() 
     register(&consul, ("db", 2), json!({ "Check": check }), 200);
     assert_eq!(shown(), json!([["i/2", "warning"]]));
     agent.log.until("a check has moved to another owner");
+    let unnamed = json!({ "TTL": "1h" });
+    put(&consul, "service/register", json!({ "Name": "api", "Checks": [unnamed, unnamed] }), 200);
+    assert!(put(&consul, "service/register", json!({ "Name": "api:1", "Check": unnamed }), 400).contains("default ID"));
 }
 
 #[test]

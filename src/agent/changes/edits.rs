@@ -8,8 +8,8 @@ use crate::base::service::{
     CHECKS_PER_OWNER_MAX, CheckDefinition, CheckKind, Definition, NODE_MAINTENANCE, OUTPUT_BYTES_MAX,
     REGISTERED_BYTES_MAX, REGISTERED_CHECKS_MAX, SERVICE_MAINTENANCE, SERVICES_PER_NODE_MAX,
 };
-use crate::wire::body::registration::{AgentServiceRequest, Registration, ServiceRights, action, token_digest};
-use crate::wire::class::{PERMISSION_DENIED, with_status};
+use crate::wire::body::registration::{AgentServiceRequest, RegisteredCheck, Registration, ServiceRights, action};
+use crate::wire::class::with_status;
 
 /// Maximum number of tags, and of keys and values of metadata, in all registrations. The servers refuse a request with
 /// many more items, which would stop all publications of the node.
@@ -21,9 +21,8 @@ const TOKEN_BYTES_MAX: usize = 1024;
 #[derive(Clone, Copy)]
 pub(super) struct Machine<'a> {
     pub(super) name: &'a str,
-    /// The number of configured instances, and the configured checks of the node.
+    /// The number of configured instances.
     pub(super) configured: usize,
-    pub(super) checks: &'a [CheckDefinition],
 }
 
 fn invalid(why: impl std::fmt::Display) -> String {
@@ -44,6 +43,12 @@ pub(super) fn target<'a>(
 /// Returns whether a request registers a check under the ID of this one.
 fn replaces(request: &AgentServiceRequest, check: &CheckDefinition) -> bool {
     !check.is_maintenance() && request.registration.checks.iter().any(|new| new.id == check.id)
+}
+
+/// Whether a check has an ID that its instance gives unnamed ones. The instances `a` and `a:1` can generate the same.
+fn has_default_id(check: &CheckDefinition, owner: &Definition) -> bool {
+    let rest = check.id.strip_prefix("service:").zip(owner.registered_id()).and_then(|(id, own)| id.strip_prefix(own));
+    rest.is_some_and(|rest| rest.is_empty() || rest.strip_prefix(':').is_some_and(|nth| nth.parse::<u8>().is_ok()))
 }
 
 /// Returns the other instances, or the node, from which a request takes a check by using its ID.
@@ -78,6 +83,9 @@ pub(super) fn apply(
     let place = at.map_or(new_at..new_at, |at| at..at + 1);
     changed.splice(place, new.map(Arc::new));
     for other in changed.iter_mut().filter(|one| one.registered_id() != Some(&request.id)) {
+        if let Some(own) = other.checks.iter().find(|check| replaces(request, check) && has_default_id(check, other)) {
+            return Err(invalid(format_args!("CheckID: {:?} is the default ID of another instance's check", own.id)));
+        }
         if other.checks.iter().any(|check| replaces(request, check)) {
             Arc::make_mut(other).checks.retain(|check| !replaces(request, check));
         }
@@ -157,17 +165,15 @@ fn edited(
                 maintenance = None;
             }
             for check in &given.checks {
-                let mut check = check.clone();
+                let mut check = RegisteredCheck { alias_token: query.auth_token.clone(), ..check.clone() };
                 if check.alias_node.eq_ignore_ascii_case(machine.name) {
                     OWN_NODE.clone_into(&mut check.alias_node);
                 }
-                let (check, token) = (check_of(&check), new.program().map_or("", |it| &it.token.0));
-                // The agent follows such an alias with the instance's token, which may read more than the caller's.
-                if check.is_remote_alias() && token_digest(token) != token_digest(&query.auth_token) {
-                    let need = "an alias of another node needs the token that has registered its instance";
-                    return Err(with_status(403, format_args!("{PERMISSION_DENIED}: {need}")));
+                let check = check_of(&check);
+                if check.is_remote_alias() && rights.is_some_and(|rights| !rights.takes_no_port) {
+                    return Err(invalid("AliasNode must name this node until all servers run this version"));
                 }
-                put(&mut checks, check, machine)?;
+                put(&mut checks, check)?;
             }
         }
         action::REMOVE_CHECK => checks.retain(|check| check.id != *id),
@@ -211,11 +217,11 @@ fn owned_by_caller(
 }
 
 /// Adds a check. One that is registered again keeps its place and its status.
-fn put(checks: &mut Vec<CheckDefinition>, new: CheckDefinition, machine: Machine<'_>) -> Result<(), String> {
+fn put(checks: &mut Vec<CheckDefinition>, new: CheckDefinition) -> Result<(), String> {
     let is_reserved =
         ["", "serfHealth", NODE_MAINTENANCE].contains(&&*new.id) || new.id.starts_with(SERVICE_MAINTENANCE);
-    if is_reserved || machine.checks.iter().any(|configured| configured.name == new.id) {
-        return Err(invalid(format_args!("CheckID: {:?} belongs to the agent or to its configuration", new.id)));
+    if is_reserved {
+        return Err(invalid(format_args!("CheckID: {:?} belongs to the agent", new.id)));
     }
     let has_room = checks.len() < CHECKS_PER_OWNER_MAX;
     match checks.iter_mut().find(|old| old.id == new.id) {

@@ -70,8 +70,7 @@ impl ProgramCall {
             action::REMOVE_CHECK => is_configured_check(agent, &self.request.id),
             _ => agent.configured(&self.request.id).is_some(),
         };
-        let has_configured_check =
-            self.request.registration.checks.iter().any(|it| agent.owner_in_files(&it.id).is_some());
+        let has_configured_check = self.request.registration.checks.iter().any(|it| is_configured_check(agent, &it.id));
         if is_configured || has_configured_check {
             return Err(with_status(400, CONFIGURED));
         }
@@ -82,7 +81,7 @@ impl ProgramCall {
             check.renewed_at = if check.ttl_millis > 0 { unix_millis(step.wall) } else { 0 };
         }
         let configured = agent.instances().iter().filter(|one| one.definition.program().is_none()).count();
-        let machine = edits::Machine { name: &agent.setup().name, configured, checks: &agent.setup().checks };
+        let machine = edits::Machine { name: &agent.setup().name, configured };
         edits::apply(&mut draft.all, &self.request, self.rights.as_ref(), machine)?;
         draft.renewed.extend(self.request.registration.checks.iter().map(|check| check.id.clone()));
         Ok(Stage::Saving)

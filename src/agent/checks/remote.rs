@@ -40,18 +40,18 @@ impl Checks {
         if self.alias_due().is_none_or(|at| at > step.now) {
             return;
         }
-        let all = self.registered().flat_map(|owner| owner.checks.iter().map(move |check| (check, owner)));
-        let left = all.filter(|(check, _)| check.is_remote_alias() && check.id > self.round.last);
-        let next = left.min_by_key(|(check, _)| &check.id).map(|(check, owner)| {
-            (check.id.clone(), check.kind.clone(), owner.program().map(|it| it.token.0.clone()).unwrap_or_default())
-        });
-        let Some((id, CheckKind::RemoteAlias { node, instance }, auth_token)) = next else {
-            return (self.round.next_at, self.round.last) = (step.now + PAUSE, String::new());
+        let all = self.all().map(|check| &check.definition);
+        let next = all.filter(|check| check.is_remote_alias() && check.id > self.round.last).min_by_key(|it| &it.id);
+        let kind = next.map(|check| check.kind.clone());
+        self.round.last = next.map(|check| check.id.clone()).unwrap_or_default();
+        let Some(CheckKind::RemoteAlias { node: name, instance, token }) = kind.clone() else {
+            self.round.next_at = step.now + PAUSE;
+            return;
         };
-        let query = QueryOptions { region: region.to_owned(), auth_token, ..QueryOptions::default() };
-        let (view, name) = (view::ALIAS.to_owned(), node.clone());
-        let body = CatalogRequest { view, name, instance: instance.clone(), query, ..Default::default() }.to_sparse();
-        (self.round.last, self.round.in_flight) = (id, Some(CheckKind::RemoteAlias { node, instance }));
+        let query = QueryOptions { region: region.to_owned(), auth_token: token.0, ..QueryOptions::default() };
+        let view = view::ALIAS.to_owned();
+        let body = CatalogRequest { view, name, instance, query, ..CatalogRequest::default() }.to_sparse();
+        self.round.in_flight = kind;
         step.actions.push(Action::Call { channel: Channel::Alias, method: CATALOG, body, limit: REPLY_LIMIT });
     }
 

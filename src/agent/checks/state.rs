@@ -67,8 +67,8 @@ fn describe(check: &CheckKind) -> (&'static str, String) {
         CheckKind::Ttl(ttl) => (kind::TTL, format!("TTL {}", format_duration(*ttl))),
         CheckKind::Alias(id) if id.is_empty() => (kind::ALIAS, "this node".to_owned()),
         CheckKind::Alias(id) => (kind::ALIAS, id.clone()),
-        CheckKind::RemoteAlias { node, instance } if instance.is_empty() => (kind::ALIAS, format!("node {node}")),
-        CheckKind::RemoteAlias { node, instance } => (kind::ALIAS, format!("{instance} on {node}")),
+        CheckKind::RemoteAlias { node, instance, .. } if instance.is_empty() => (kind::ALIAS, format!("node {node}")),
+        CheckKind::RemoteAlias { node, instance, .. } => (kind::ALIAS, format!("{instance} on {node}")),
         CheckKind::Maintenance(_) => (kind::MAINTENANCE, "program".to_owned()),
     }
 }

@@ -47,6 +47,8 @@ pub(crate) enum CheckKind {
     RemoteAlias {
         node: String,
         instance: String,
+        /// The token that has registered the check, with which the agent asks.
+        token: Token,
     },
     /// A program has begun a maintenance with this reason. The check is critical.
     Maintenance(String),

@@ -111,6 +111,10 @@ pub(crate) fn replace_token(state_dir: &Path, old: &str, (secret, accessor): (&s
     for service in services.iter_mut().filter(|service| service.token == old && !old.is_empty()) {
         (service.token, service.accessor) = (secret.to_owned(), accessor.to_owned());
     }
+    let checks = services.iter_mut().flat_map(|service| &mut service.checks);
+    for check in checks.filter(|check| check.alias_token == old && !old.is_empty()) {
+        secret.clone_into(&mut check.alias_token);
+    }
     save(state_dir, node_id, Registrations::new(services.into_iter().map(Arc::new).collect(), None))
 }
 

@@ -73,6 +73,8 @@ wire_structs! {
         grpc_uses_tls: bool = "GRPCUseTLS",
         alias_service: String = "AliasService",
         alias_node: String = "AliasNode",
+        /// The token that has registered an alias of another node.
+        alias_token: String = "AliasToken",
         method: String = "Method",
         body: String = "Body",
         disables_redirects: bool = "DisableRedirects",

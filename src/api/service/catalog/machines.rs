@@ -16,6 +16,10 @@ pub(super) fn has_agent(node: &Node) -> bool {
     !node.is_agentless()
 }
 
+fn members(ctx: &Ctx) -> impl Iterator<Item = &ServerEntry> {
+    ctx.servers.iter().filter(|it| it.is_member && !it.name.is_empty() && !it.may_be_foreign)
+}
+
 /// A node, a server, or both.
 #[derive(Clone, Copy)]
 pub(super) struct Machine<'a> {
@@ -30,8 +34,7 @@ impl<'a> Machine<'a> {
 
     /// Returns the servers of the cluster, each with the node that has its name, if there is one.
     pub(super) fn servers(state: &'a State, ctx: &'a Ctx) -> Vec<Machine<'a>> {
-        let members = ctx.servers.iter().filter(|it| it.is_member && !it.name.is_empty() && !it.may_be_foreign);
-        let mut servers: Vec<_> = members.map(|server| Machine { node: None, server: Some(server) }).collect();
+        let mut servers: Vec<_> = members(ctx).map(|server| Machine { node: None, server: Some(server) }).collect();
         for node in state.nodes_from("").filter(|node| has_agent(node)) {
             let is_namesake = |it: &&mut Machine<'_>| it.name().eq_ignore_ascii_case(&node.name);
             let new = Machine { node: Some(node), server: None };
@@ -42,6 +45,15 @@ impl<'a> Machine<'a> {
             }
         }
         servers
+    }
+
+    /// Returns the best machine with this name, in one pass over the nodes.
+    pub(super) fn named(name: &str, state: &'a State, ctx: &'a Ctx) -> Option<Machine<'a>> {
+        let server = members(ctx).find(|it| it.name.eq_ignore_ascii_case(name));
+        let nodes = state.nodes_from("").filter(|it| it.name.eq_ignore_ascii_case(name));
+        let nodes = nodes.filter(|it| server.is_none() || has_agent(it));
+        let best = nodes.map(|node| Machine { node: Some(node), server }).max_by_key(|it| it.rank(state));
+        best.or(server.map(|_| Machine { node: None, server }))
     }
 
     /// Returns every machine once, but no dead node whose name a live agent has. Clients join checks by that name.

@@ -172,7 +172,7 @@ impl<'a> Catalog<'a> {
     }
 
     fn machine_named(&self, name: &str) -> Option<Machine<'a>> {
-        self.machines().filter(|it| it.name().eq_ignore_ascii_case(name)).max_by_key(|it| it.rank(self.state))
+        self.writer.reads_nodes.then(|| Machine::named(name, self.state, self.ctx)).flatten()
     }
 
     fn instances_on(&self, machine: Machine<'a>) -> impl Iterator<Item = &'a Instance> {

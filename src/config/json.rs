@@ -1,6 +1,7 @@
 //! Shows the settings as JSON.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -32,6 +33,9 @@ impl Config {
             "ConsulMaxValueSize": self.consul_max_value_bytes,
             "ConsulNamespace": self.consul_namespace,
             "DNSAddress": self.listen_dns.map(|address| address.to_string()),
+            "DNSDomain": self.zone.domain,
+            "DNSTTL": format_duration(Duration::from_secs(self.zone.ttl_seconds.into())),
+            "DNSTruncate": self.zone.truncates,
             "DNSTokenFile": path_text(&self.dns_token_file),
             "VariablesPerNamespace": self.variables_per_namespace,
             "VariableBytesPerNamespace": self.variable_bytes_per_namespace,

@@ -54,7 +54,7 @@ pub const KEYS: &[Key] = &[
     key("listen.rpc", Kind::Listen, "\"127.0.0.1:4647\"", "Where the RPC port listens"),
     key("listen.http", Kind::Listen, "\"127.0.0.1:4646\"", "Where the HTTP port listens"),
     unset("listen.consul", Kind::Listen, "none", "Where the port for Consul's API listens"),
-    unset("listen.dns", Kind::Listen, "none", "Where DNS for the zone consul. listens"),
+    unset("listen.dns", Kind::Listen, "none", "Where DNS listens"),
     key(
         "listen.proxy_protocol_from",
         Kind::Networks,
@@ -204,6 +204,9 @@ pub const KEYS: &[Key] = &[
         "\"default\"",
         "The namespace whose policies and quotas apply to Consul's keys",
     ),
+    key("dns.domain", Kind::Text, "\"consul\"", "The zone that DNS serves"),
+    key("dns.ttl", Kind::Span(secs(0), DAY), "\"0s\"", "How long resolvers may keep the records of DNS"),
+    key("dns.truncate", Kind::Flag, "false", "Whether a partial DNS answer over UDP has the truncation flag"),
     unset("dns.token_file", Kind::Path, "none", "The file with the token with which DNS reads services"),
     unset("consul.token_file", Kind::Path, "none", "The file with the token of local Consul clients that send none"),
     unset("enrolment.dir", Kind::Path, "none", "The directory of the key and certificates that are renewed"),

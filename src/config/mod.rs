@@ -35,6 +35,7 @@ pub(crate) mod tests;
 
 use crate::base::host::TrustedOrigin;
 use crate::base::network::Network;
+use crate::base::service::zone::{ZoneOptions, parse_domain};
 pub use assignment::Assignment;
 use node::NodeConfig;
 pub(crate) use reader::enrolment;
@@ -70,6 +71,8 @@ pub struct Config {
     pub listen_consul: Option<SocketAddr>,
     /// `listen.dns`
     pub listen_dns: Option<SocketAddr>,
+    /// `dns.domain`, `dns.ttl` and `dns.truncate`
+    pub(crate) zone: ZoneOptions,
     /// `dns.token_file`
     pub dns_token_file: Option<PathBuf>,
     /// `consul.token_file`
@@ -407,6 +410,11 @@ fn assemble(file: &str, values: &Values, overrides: &Overrides, host_name: &str)
         listen_http: values.listen("listen.http"),
         listen_consul: values.set_listen("listen.consul"),
         listen_dns: values.set_listen("listen.dns"),
+        zone: ZoneOptions {
+            domain: parse_domain(&values.text("dns.domain").unwrap_or_default()).unwrap_or_default(),
+            ttl_seconds: u32::try_from(values.span("dns.ttl").as_secs()).unwrap_or(0),
+            truncates: values.flag("dns.truncate"),
+        },
         dns_token_file: values.path("dns.token_file"),
         consul_token_file: values.path("consul.token_file"),
         listen_unix: values.path("listen.unix"),

@@ -260,6 +260,10 @@ impl Reader {
             let what = "must name one address, because a reply must come from the address that was asked";
             self.error(self.values.last_line(&["listen.dns"]), "listen.dns", what);
         }
+        if let Some(Err(what)) = self.values.text("dns.domain").as_deref().map(crate::base::service::zone::parse_domain)
+        {
+            self.error(self.values.last_line(&["dns.domain"]), "dns.domain", what);
+        }
     }
 
     /// Refuses a raised limit on Consul's values that forwarding could not carry.

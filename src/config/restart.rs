@@ -14,7 +14,7 @@ impl Config {
             "listen.rpc" listen_rpc, "listen.http" listen_http, "listen.unix" listen_unix,
             "listen.consul" listen_consul, "consul.namespace" consul_namespace,
             "consul.max_value_size" consul_max_value_bytes,
-            "listen.http_origins" http_origins, "listen.ui" ui, "listen.dns" listen_dns,
+            "listen.http_origins" http_origins, "listen.ui" ui, "listen.dns" listen_dns, "dns." zone,
             "advertise.rpc" advertise_rpc, "advertise.http" advertise_http,
             "cluster." postgres bootstrap_expect join secret_file election_timeout dead_server_after stalled_sync
                 min_free_bytes digest_entries,

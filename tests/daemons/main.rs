@@ -70,3 +70,4 @@ mod variables;
 mod vectors;
 mod watchers;
 mod wrapping_key;
+mod zone;

@@ -1,6 +1,6 @@
-//! Builds DNS responses. Every record has TTL 0, so that no cache keeps it.
+//! Builds DNS responses. A negative one has TTL 0, so that no cache hides a service that has just appeared.
 //!
-//! Sizes are computed in advance, because an SRV record goes only together with its address.
+//! Sizes are computed in advance, because the records that fit are chosen before they are shuffled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -10,13 +10,14 @@ use domain::base::message_builder::{AdditionalBuilder, AnswerBuilder, PushError}
 use domain::base::rdata::ComposeRecordData;
 use domain::base::record::ComposeRecord;
 use domain::base::wire::{Compose, Composer};
-use domain::base::{Header, MessageBuilder, Name, Serial, Ttl};
-use domain::rdata::{A, Aaaa, Cname, Soa, Srv};
+use domain::base::{Header, MessageBuilder, Name, Serial, ToName, Ttl};
+use domain::rdata::{A, Aaaa, Cname, Ns, Soa, Srv};
 
 use crate::base::rng::Rng;
+use crate::base::service::zone::is_label;
 use crate::wire::body::catalog::{Endpoint, FollowedHost, Target};
 
-use super::{Question, UDP_BYTES_MAX, UDP_BYTES_MIN, Zone, is_label};
+use super::{Question, UDP_BYTES_MAX, UDP_BYTES_MIN, Zone};
 
 /// Sizes of the header, and of the fixed fields of a question, a record, SRV data and an OPT record.
 const HEADER_BYTES: usize = 12;
@@ -27,7 +28,6 @@ const OPT_BYTES: usize = 11;
 /// The largest offset that a compressed name can point to, and the pointer to the question's name.
 const POINTER_MAX: usize = 0x3fff;
 const ASKED: &[u8] = &pointer(HEADER_BYTES);
-const APEX: &[u8] = b"\x06consul\0";
 /// Maximum length of a host name without its final dot, in bytes, and of a chain of CNAME records.
 const HOST_BYTES_MAX: usize = 253;
 const ALIASES_MAX: usize = 8;
@@ -38,27 +38,27 @@ const fn pointer(offset: usize) -> [u8; 2] {
     (0xc000 | offset as u16).to_be_bytes()
 }
 
-/// A record whose owner is already encoded, which saves the search for a name to point to.
-struct Record<'a, D>(&'a [u8], D);
+/// A record with its TTL. Its owner is already encoded, which saves the search for a name to point to.
+struct Record<'a, D>(&'a [u8], D, u32);
 
 impl<D: ComposeRecordData> ComposeRecord for Record<'_, D> {
     fn compose_record<T: Composer + ?Sized>(&self, target: &mut T) -> Result<(), T::AppendError> {
         target.append_slice(self.0)?;
         self.1.rtype().compose(target)?;
         Class::IN.compose(target)?;
-        0_u32.compose(target)?;
+        self.2.compose(target)?;
         self.1.compose_len_rdata(target)
     }
 }
 
-/// An A or AAAA record with its encoded owner.
-struct AddressRecord<'a>(&'a [u8], IpAddr);
+/// An A or AAAA record with its encoded owner and its TTL.
+struct AddressRecord<'a>(&'a [u8], IpAddr, u32);
 
 impl ComposeRecord for AddressRecord<'_> {
     fn compose_record<T: Composer + ?Sized>(&self, target: &mut T) -> Result<(), T::AppendError> {
         match self.1 {
-            IpAddr::V4(address) => Record(self.0, A::new(address)).compose_record(target),
-            IpAddr::V6(address) => Record(self.0, Aaaa::new(address)).compose_record(target),
+            IpAddr::V4(address) => Record(self.0, A::new(address), self.2).compose_record(target),
+            IpAddr::V6(address) => Record(self.0, Aaaa::new(address), self.2).compose_record(target),
         }
     }
 }
@@ -91,12 +91,6 @@ fn glue<'a>(target: Target<'a>, followed: &'a [FollowedHost]) -> impl Iterator<I
     own.into_iter().chain(host.into_iter().flat_map(move |host| addresses_of(host, followed)).take(GLUE_MAX))
 }
 
-fn soa() -> impl ComposeRecord {
-    let [refresh, retry, expire, minimum] = [3600, 600, 86_400, 0].map(Ttl::from_secs);
-    let (server, mailbox) = (name(b"\x02ns\x06consul\0"), name(b"\x0ahostmaster\x06consul\0"));
-    Record(APEX, Soa::new(server, mailbox, Serial(1), refresh, retry, expire, minimum))
-}
-
 fn address_bytes(address: IpAddr) -> usize {
     if address.is_ipv4() { 4 } else { 16 }
 }
@@ -124,7 +118,7 @@ pub(super) fn header_only(asked: Header, code: OptRcode) -> Vec<u8> {
 }
 
 impl Zone<'_> {
-    /// Returns the encoded `addr.DC.consul`, without the datacenter if its name cannot stand there.
+    /// Returns the encoded `addr.DC.DOMAIN`, without the datacenter if its name cannot stand there.
     fn address_suffix(self) -> Vec<u8> {
         let label = self.datacenter.to_ascii_lowercase();
         let mut suffix = b"\x04addr".to_vec();
@@ -132,22 +126,51 @@ impl Zone<'_> {
             suffix.push(label.len() as u8);
             suffix.extend(label.bytes());
         }
-        suffix.extend(APEX);
+        suffix.extend(encode_host(self.domain));
         suffix
     }
 
-    /// Sorts instances by this process's rendezvous hashing.
-    fn rank(self, instances: &mut [Endpoint<'_>]) {
-        let mix = |hash: u64, word: u64| Rng::from_seed(hash ^ word).next_u64();
-        let seed = self.process.bytes().map(u64::from).fold(0, mix);
-        instances.sort_by_cached_key(|instance| {
-            let bits: u128 = match instance.target {
-                Target::Address(IpAddr::V4(address)) => address.to_bits().into(),
-                Target::Address(IpAddr::V6(address)) => address.to_bits(),
-                Target::Host(host) => host.bytes().map(u64::from).fold(0, mix).into(),
-            };
-            [(bits >> 64) as u64, bits as u64, u64::from(instance.port)].into_iter().fold(seed, mix)
-        });
+    /// Returns the encoded name of a label in the zone.
+    fn child(self, label: &str) -> Vec<u8> {
+        encode_host(&[label, self.domain].join("."))
+    }
+
+    fn soa(self, owner: &[u8]) -> impl ComposeRecord {
+        let [refresh, retry, expire, minimum] = [3600, 600, 86_400, 0].map(Ttl::from_secs);
+        let [server, mailbox] = ["ns", "hostmaster"].map(|label| name(&self.child(label)).to_vec());
+        Record(owner, Soa::new(server, mailbox, Serial(1), refresh, retry, expire, minimum), 0)
+    }
+
+    /// Keeps the items that `fitting` counts, and shuffles them. Returns whether some are left out.
+    ///
+    /// Rendezvous hashing gives each process its own subset. That is steady, because HAProxy would replace its servers
+    /// whenever the subset changed.
+    fn select<'t, T>(
+        self,
+        all: &mut Vec<T>,
+        place: impl Fn(&T) -> (Target<'t>, u16),
+        fitting: impl Fn(&[T]) -> usize,
+        rng: Option<&mut Rng>,
+    ) -> bool {
+        let is_partial = fitting(all) < all.len();
+        if is_partial {
+            let mix = |hash: u64, word: u64| Rng::from_seed(hash ^ word).next_u64();
+            let seed = self.process.bytes().map(u64::from).fold(0, mix);
+            all.sort_by_cached_key(|item| {
+                let (target, port) = place(item);
+                let bits: u128 = match target {
+                    Target::Address(IpAddr::V4(address)) => address.to_bits().into(),
+                    Target::Address(IpAddr::V6(address)) => address.to_bits(),
+                    Target::Host(host) => host.bytes().map(u64::from).fold(0, mix).into(),
+                };
+                [(bits >> 64) as u64, bits as u64, u64::from(port)].into_iter().fold(seed, mix)
+            });
+            all.truncate(fitting(all));
+        }
+        if let Some(rng) = rng {
+            shuffle(all, rng);
+        }
+        is_partial
     }
 }
 
@@ -166,21 +189,21 @@ impl Question {
         instances.dedup_by_key(|it| (it.target, it.port));
         instances.retain(|it| !matches!(it.target, Target::Host(host) if !is_host(host)));
         match instances.first().map(|it| it.target) {
-            None => self.negative(OptRcode::NXDOMAIN),
+            None => self.negative(zone, OptRcode::NXDOMAIN),
             Some(_) if self.kind == Rtype::SRV && !self.is_of_node => self.services(zone, instances, followed, rng),
             Some(Target::Address(_)) => {
                 let address = |it: &Endpoint<'_>| if let Target::Address(ip) = it.target { Some(ip) } else { None };
-                self.addresses(instances.iter().filter_map(address).collect(), Some(rng))
+                self.addresses(zone, instances.iter().filter_map(address).collect(), Some(rng))
             }
             Some(Target::Host(first)) => match instances[rng.below(instances.len() as u64) as usize].target {
-                Target::Host(any) => self.aliases(any, followed, rng),
-                Target::Address(_) => self.aliases(first, followed, rng),
+                Target::Host(any) => self.aliases(zone, any, followed, rng),
+                Target::Address(_) => self.aliases(zone, first, followed, rng),
             },
         }
     }
 
     /// Returns a chain of CNAME records that begins with `host`, and the addresses at its end if that is in the zone.
-    fn aliases(&self, host: &str, followed: &[FollowedHost], rng: &mut Rng) -> Vec<u8> {
+    fn aliases(&self, zone: Zone<'_>, host: &str, followed: &[FollowedHost], rng: &mut Rng) -> Vec<u8> {
         let (mut chain, mut last) = (vec![encode_host(host)], host);
         while self.kind != Rtype::CNAME
             && chain.len() < ALIASES_MAX
@@ -197,13 +220,12 @@ impl Question {
         let of_aliases = owners().zip(&chain).map(|(owner, alias)| owner.len() + RECORD_BYTES + alias.len());
         let count =
             self.fitting(of_aliases.chain(addresses.iter().map(|it| end.len() + RECORD_BYTES + address_bytes(*it))));
-        self.respond(OptRcode::NOERROR, |mut answers| {
-            answers.header_mut().set_tc(count < chain.len() + addresses.len());
+        self.records(zone, count < chain.len() + addresses.len(), |mut answers| {
             for (owner, alias) in owners().zip(&chain).take(count) {
-                answers.push(Record(owner, Cname::new(name(alias))))?;
+                answers.push(Record(owner, Cname::new(name(alias)), zone.ttl_seconds))?;
             }
             for address in addresses.iter().take(count.saturating_sub(chain.len())) {
-                answers.push(AddressRecord(&end, *address))?;
+                answers.push(AddressRecord(&end, *address, zone.ttl_seconds))?;
             }
             Ok(answers.additional())
         })
@@ -222,35 +244,56 @@ impl Question {
         self.respond(code, |answers| Ok(answers.additional()))
     }
 
-    /// Returns NXDOMAIN or NODATA.
-    pub(super) fn negative(&self, code: OptRcode) -> Vec<u8> {
+    /// Returns NXDOMAIN or NODATA. The SOA record is left out if a long name leaves no room for it.
+    pub(super) fn negative(&self, zone: Zone<'_>, code: OptRcode) -> Vec<u8> {
         self.respond(code, |answers| {
             let mut authority = answers.authority();
-            authority.push(soa()).map(|()| authority.additional())
+            authority.set_push_limit(self.response_bytes_max - OPT_BYTES);
+            let _ = authority.push(zone.soa(&encode_host(zone.domain)));
+            authority.clear_push_limit();
+            Ok(authority.additional())
         })
     }
 
-    pub(super) fn apex(&self) -> Vec<u8> {
-        self.respond(OptRcode::NOERROR, |mut answers| answers.push(soa()).map(|()| answers.additional()))
+    /// Returns the response for a name that exists, but has no record of the type that was asked for.
+    pub(crate) fn no_data(&self, zone: Zone<'_>) -> Vec<u8> {
+        self.negative(zone, OptRcode::NOERROR)
     }
 
-    pub(super) fn addresses(&self, mut all: Vec<IpAddr>, rng: Option<&mut Rng>) -> Vec<u8> {
+    pub(super) fn apex(&self, zone: Zone<'_>) -> Vec<u8> {
+        match self.kind {
+            Rtype::SOA | Rtype::ANY => {
+                self.records(zone, false, |mut answers| answers.push(zone.soa(ASKED)).map(|()| answers.additional()))
+            }
+            Rtype::NS => self.records(zone, false, |mut answers| {
+                // A resolver that kept this record would ask port 53 of the address, instead of the port that it was given.
+                let server = zone.child("ns");
+                answers.push(Record(ASKED, Ns::new(name(&server)), 0))?;
+                let mut additional = answers.additional();
+                zone.address.iter().try_for_each(|address| additional.push(AddressRecord(&server, *address, 0)))?;
+                Ok(additional)
+            }),
+            _ => self.no_data(zone),
+        }
+    }
+
+    pub(super) fn addresses(&self, zone: Zone<'_>, mut all: Vec<IpAddr>, rng: Option<&mut Rng>) -> Vec<u8> {
         all.retain(|address| self.asks_for(*address));
         all.dedup();
         if all.is_empty() {
-            return self.negative(OptRcode::NOERROR);
+            return self.no_data(zone);
         }
-        if let Some(rng) = rng {
-            shuffle(&mut all, rng);
-        }
-        let count = self.fitting(all.iter().map(|address| ASKED.len() + RECORD_BYTES + address_bytes(*address)));
-        self.respond(OptRcode::NOERROR, |mut answers| {
-            answers.header_mut().set_tc(count < all.len());
-            all.iter().take(count).try_for_each(|address| answers.push(AddressRecord(ASKED, *address)))?;
+        let fitting =
+            |all: &[IpAddr]| self.fitting(all.iter().map(|it| ASKED.len() + RECORD_BYTES + address_bytes(*it)));
+        let is_partial = zone.select(&mut all, |address| (Target::Address(*address), 0), fitting, rng);
+        self.records(zone, is_partial, |mut answers| {
+            all.iter().try_for_each(|address| answers.push(AddressRecord(ASKED, *address, zone.ttl_seconds)))?;
             Ok(answers.additional())
         })
     }
 
+    /// Returns SRV records, and the addresses of their targets as far as there is room (RFC 2181, section 9). Only a
+    /// subset over UDP, which is partial in any case, keeps room for the address of each.
     fn services(
         &self,
         zone: Zone<'_>,
@@ -258,30 +301,23 @@ impl Question {
         followed: &[FollowedHost],
         rng: &mut Rng,
     ) -> Vec<u8> {
-        let (suffix, can_point) = (zone.address_suffix(), self.response_bytes_max <= POINTER_MAX);
-        let fitting = |all: &[Endpoint<'_>]| {
+        let suffix = zone.address_suffix();
+        let fitting = |all: &[Endpoint<'_>], has_glue: bool| {
             let mut seen = BTreeSet::new();
             self.fitting(all.iter().map(|instance| {
                 let target = match instance.target {
                     Target::Address(address) => 1 + 2 * address_bytes(address) + suffix.len(),
                     Target::Host(host) => host.len() + 2,
                 };
-                let record =
-                    |address| if can_point { ASKED.len() } else { target } + RECORD_BYTES + address_bytes(address);
-                let is_new = seen.insert(instance.target);
+                let record = |address| ASKED.len() + RECORD_BYTES + address_bytes(address);
+                let is_new = has_glue && seen.insert(instance.target);
                 let additional: usize = glue(instance.target, followed).filter(|_| is_new).map(record).sum();
                 ASKED.len() + RECORD_BYTES + SRV_BYTES + target + additional
             }))
         };
-        let is_truncated = fitting(&all) < all.len();
-        if is_truncated {
-            // HAProxy would replace its servers whenever the subset changed.
-            zone.rank(&mut all);
-            all.truncate(fitting(&all));
-        }
-        shuffle(&mut all, rng);
-        self.respond(OptRcode::NOERROR, |mut answers| {
-            answers.header_mut().set_tc(is_truncated);
+        let has_glue = self.is_over_udp && fitting(&all, false) < all.len();
+        let is_partial = zone.select(&mut all, |it| (it.target, it.port), |all| fitting(all, has_glue), Some(rng));
+        self.records(zone, is_partial, |mut answers| {
             let mut targets = BTreeMap::new();
             for instance in &all {
                 let of_digits = |digits: String| [&[digits.len() as u8][..], digits.as_bytes(), &suffix].concat();
@@ -290,16 +326,36 @@ impl Question {
                     Target::Address(IpAddr::V6(address)) => of_digits(hex::encode(address.octets())),
                     Target::Host(host) => encode_host(host),
                 };
-                answers.push(Record(ASKED, Srv::new(1, instance.weight, instance.port, name(&target))))?;
-                targets.insert(instance.target, (pointer(answers.as_slice().len() - target.len()), target));
+                let data = Srv::new(1, instance.weight, instance.port, name(&target));
+                answers.push(Record(ASKED, data, zone.ttl_seconds))?;
+                let offset = answers.as_slice().len() - target.len();
+                let owner = || if offset <= POINTER_MAX { pointer(offset).to_vec() } else { target };
+                targets.entry(instance.target).or_insert_with(owner);
             }
+            let mut room = self.response_bytes_max - answers.as_slice().len() - self.edns.map_or(0, |_| OPT_BYTES);
             let mut additional = answers.additional();
-            for (target, (pointer, encoded)) in &targets {
-                for address in glue(*target, followed) {
-                    additional.push(AddressRecord(if can_point { &pointer[..] } else { encoded }, address))?;
-                }
+            for (target, owner) in &targets {
+                let bytes = glue(*target, followed).map(|it| owner.len() + RECORD_BYTES + address_bytes(it)).sum();
+                let Some(left) = room.checked_sub(bytes) else { continue };
+                room = left;
+                glue(*target, followed)
+                    .try_for_each(|it| additional.push(AddressRecord(owner, it, zone.ttl_seconds)))?;
             }
             Ok(additional)
+        })
+    }
+
+    /// Returns a response with answers. A partial one is flagged only if `dns.truncate` asks for that, because some
+    /// clients and resolvers then discard it. Over TCP, the flag would leave them no way to get any.
+    fn records(
+        &self,
+        zone: Zone<'_>,
+        is_partial: bool,
+        fill: impl FnOnce(AnswerBuilder<Vec<u8>>) -> Result<AdditionalBuilder<Vec<u8>>, PushError>,
+    ) -> Vec<u8> {
+        self.respond(OptRcode::NOERROR, |mut answers| {
+            answers.header_mut().set_tc(is_partial && zone.truncates && self.is_over_udp);
+            fill(answers)
         })
     }
 

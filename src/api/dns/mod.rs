@@ -1,4 +1,4 @@
-//! The zone `consul.`: decides what a DNS message asks for. `answer` builds the responses.
+//! The zone of services and nodes: decides what a DNS message asks for. `answer` builds the responses.
 
 mod answer;
 
@@ -8,8 +8,8 @@ use domain::base::iana::{Class, Opcode, OptRcode, Rtype};
 use domain::base::{Header, Message, Name, ToName};
 use smallvec::SmallVec;
 
-/// Maximum length of a label in bytes (RFC 1035, section 2.3.4).
-const LABEL_BYTES_MAX: usize = 63;
+use crate::base::service::zone::is_label;
+
 /// Bounds of the size of a response over UDP: for any caller, for one beyond loopback, and for one on loopback.
 const UDP_BYTES_MIN: u16 = 512;
 const UDP_BYTES_MAX: u16 = 1232;
@@ -22,13 +22,20 @@ pub(crate) enum Transport {
     Tcp,
 }
 
-/// The names by which the zone depends on its process.
-#[derive(Clone, Copy)]
+/// The settings of the zone in one process.
+#[derive(Clone, Copy, Default)]
 pub(crate) struct Zone<'a> {
+    /// The zone's name, in lower case and without a final dot.
+    pub(crate) domain: &'a str,
     pub(crate) datacenter: &'a str,
     pub(crate) region: &'a str,
-    /// The name of the process, which selects the SRV records if not all fit.
+    /// The name of the process, which selects the records if not all fit.
     pub(crate) process: &'a str,
+    /// The address of the zone's name server, which is this process.
+    pub(crate) address: Option<IpAddr>,
+    pub(crate) ttl_seconds: u32,
+    /// Whether a response over UDP that lacks answers has the truncation flag.
+    pub(crate) truncates: bool,
 }
 
 /// A well-formed question.
@@ -40,6 +47,7 @@ pub(crate) struct Question {
     /// The DO bit, if the caller uses EDNS.
     edns: Option<bool>,
     response_bytes_max: usize,
+    is_over_udp: bool,
     /// The tag that the instances must have.
     pub(crate) tag: Option<Vec<u8>>,
     /// Whether the name is that of a node, which has no SRV record.
@@ -70,10 +78,10 @@ pub(super) enum Subject {
     Node(String),
 }
 
-/// Returns whether a name can be one label of the zone. A service whose name has a dot or a space is not in DNS.
-fn is_label(name: &[u8]) -> bool {
-    let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    (1..=LABEL_BYTES_MAX).contains(&name.len()) && name.iter().all(is_allowed)
+/// Returns whether a name is `parent` after a dot, in any letter case.
+pub(crate) fn is_below(name: &[u8], parent: &[u8]) -> bool {
+    let parts = name.len().checked_sub(parent.len()).map(|at| name.split_at(at));
+    parts.is_some_and(|(start, end)| start.ends_with(b".") && end.eq_ignore_ascii_case(parent))
 }
 
 impl Zone<'_> {
@@ -88,48 +96,65 @@ impl Zone<'_> {
         let lower = question.name.to_canonical_name::<Vec<u8>>();
         let labels: SmallVec<[&[u8]; 8]> = lower.iter().map(|label| label.as_slice()).collect();
         let is_served = question.class == Class::IN && ![Rtype::AXFR, Rtype::IXFR].contains(&question.kind);
-        Plan::Reply(match labels.as_slice() {
+        Plan::Reply(match labels.split_last().and_then(|(_root, labels)| self.inside(labels)).filter(|_| is_served) {
             _ if !is_query => question.error(OptRcode::NOTIMP),
             _ if version > 0 => question.error(OptRcode::BADVERS),
-            [inner @ .., b"consul", b""] if is_served => match self.subject(inner) {
+            Some(inner) => match self.subject(inner) {
                 Some(Subject::Service(name, tag)) => {
                     return Plan::Lookup(Lookup::Service(name), Question { tag, ..question });
                 }
                 Some(Subject::Node(name)) => {
                     return Plan::Lookup(Lookup::Node(name), Question { is_of_node: true, ..question });
                 }
-                Some(Subject::Address(address)) => question.addresses(vec![address], None),
-                Some(Subject::Apex) if [Rtype::SOA, Rtype::ANY].contains(&question.kind) => question.apex(),
-                Some(Subject::Apex | Subject::Branch) => question.negative(OptRcode::NOERROR),
-                None => question.negative(OptRcode::NXDOMAIN),
+                Some(Subject::Address(address)) => question.addresses(self, vec![address], None),
+                Some(Subject::Apex) => question.apex(self),
+                Some(Subject::Branch) => question.no_data(self),
+                None => question.negative(self, OptRcode::NXDOMAIN),
             },
-            _ => question.error(OptRcode::REFUSED),
+            None => question.error(OptRcode::REFUSED),
         })
+    }
+
+    /// Returns the labels before the zone's name, unless they end with another.
+    fn inside<'l>(self, labels: &'l [&'l [u8]]) -> Option<&'l [&'l [u8]]> {
+        self.domain.rsplit('.').try_fold(labels, |labels, own| labels.strip_suffix(&[own.as_bytes()]))
     }
 
     /// Interprets a host name in lower case without a final dot. Returns `None` if it cannot exist in the zone.
     pub(super) fn subject_of_host(self, host: &str) -> Option<Subject> {
-        let labels: SmallVec<[&[u8]; 8]> = host.strip_suffix(".consul")?.split('.').map(str::as_bytes).collect();
-        self.subject(&labels)
+        let labels: SmallVec<[&[u8]; 8]> = host.split('.').map(str::as_bytes).collect();
+        self.subject(self.inside(&labels)?)
     }
 
-    /// Interprets the labels before `consul`, in lower case. Returns `None` if the name cannot exist.
-    fn subject(self, labels: &[&[u8]]) -> Option<Subject> {
+    /// Interprets the labels before the zone's name, in lower case. Returns `None` if the name cannot exist.
+    fn subject(self, mut labels: &[&[u8]]) -> Option<Subject> {
         let is_own =
             |label: &[u8]| [self.datacenter, self.region].iter().any(|it| label.eq_ignore_ascii_case(it.as_bytes()));
-        let labels = match labels {
+        match labels {
             [] => return Some(Subject::Apex),
-            [.., b"service" | b"addr" | b"node"] => labels,
-            [rest @ .., last] => is_own(last).then_some(rest)?,
-        };
+            [b"ns"] => return Some(self.address.map_or(Subject::Branch, Subject::Address)),
+            _ => {}
+        }
+        // Consul's names may end with the datacenter, and with its only namespace and partition.
+        loop {
+            labels = match labels {
+                [] | [b"dc" | b"ns" | b"ap"] => return Some(Subject::Branch),
+                [.., b"service" | b"addr" | b"node"] => break,
+                [rest @ .., b"default", b"ns" | b"ap"] => rest,
+                [rest @ .., name, b"dc"] if is_own(name) => rest,
+                [rest @ .., name] if is_own(name) => rest,
+                _ => break,
+            };
+        }
         let service = |name: &[u8], tag| {
             let name = str::from_utf8(name).ok().filter(|name| is_label(name.as_bytes()))?;
             Some(Subject::Service(name.to_owned(), tag))
         };
         match labels {
-            [] | [b"service" | b"addr" | b"node"] | [[b'_', ..], b"service"] => Some(Subject::Branch),
-            [[b'_', name @ ..], b"_tcp", b"service"] => service(name, None),
-            [[b'_', name @ ..], [b'_', tag @ ..], b"service"] => service(name, Some(tag.to_vec())),
+            [b"service" | b"addr" | b"node"] | [[b'_', ..]] | [[b'_', ..], b"service"] => Some(Subject::Branch),
+            [[b'_', name @ ..], [b'_', tag @ ..]] | [[b'_', name @ ..], [b'_', tag @ ..], b"service"] => {
+                service(name, Some(tag.to_vec()).filter(|tag| tag != b"tcp"))
+            }
             [tag @ .., name, b"service"] => service(name, (!tag.is_empty()).then(|| tag.join(&b'.'))),
             [name @ .., b"node"] => String::from_utf8(name.join(&b'.')).ok().map(Subject::Node),
             [digits, b"addr"] => {
@@ -167,6 +192,7 @@ impl Question {
             class: asked.qclass(),
             edns: options.map(|_| flags & 0x80 != 0),
             response_bytes_max: limit.into(),
+            is_over_udp: transport != Transport::Tcp,
             tag: None,
             is_of_node: false,
         };

@@ -9,7 +9,15 @@ use super::*;
 use crate::base::rng::Rng;
 use crate::wire::body::catalog::{Endpoint, FollowedHost, Target};
 
-const ZONE: Zone<'_> = Zone { datacenter: "dc1", region: "global", process: "n1" };
+const ZONE: Zone<'_> = Zone {
+    domain: "consul",
+    datacenter: "dc1",
+    region: "global",
+    process: "n1",
+    address: Some(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST)),
+    ttl_seconds: 0,
+    truncates: false,
+};
 const LOCAL: Transport = Transport::Udp { is_loopback: true };
 
 fn question(name: &str, kind: Rtype, size: Option<u16>) -> Vec<u8> {
@@ -28,12 +36,16 @@ fn question(name: &str, kind: Rtype, size: Option<u16>) -> Vec<u8> {
 
 /// Returns the response if every service has `count` instances, two on each address.
 fn respond(bytes: &[u8], transport: Transport, count: u16, seed: u64) -> Option<Message<Vec<u8>>> {
+    respond_in(ZONE, bytes, transport, count, seed)
+}
+
+fn respond_in(zone: Zone<'_>, bytes: &[u8], transport: Transport, count: u16, seed: u64) -> Option<Message<Vec<u8>>> {
     let target = |nth: u16| Target::Address([10, 0, (nth >> 9) as u8, (nth >> 1) as u8].into());
     let instances = (0..count).map(|nth| Endpoint { target: target(nth), port: 1 + nth, weight: 1 });
-    let response = match ZONE.plan(bytes, transport) {
+    let response = match zone.plan(bytes, transport) {
         Plan::Ignore => return None,
         Plan::Reply(response) => response,
-        Plan::Lookup(_, question) => question.answer(ZONE, instances.collect(), &[], &mut Rng::from_seed(seed)),
+        Plan::Lookup(_, question) => question.answer(zone, instances.collect(), &[], &mut Rng::from_seed(seed)),
     };
     let message = Message::from_octets(response).unwrap();
     assert!(message.iter().all(|record| record.is_ok()) && message.header().qr() && !message.header().ra());
@@ -46,6 +58,11 @@ fn names_select_a_service_and_a_tag() {
         ("Main_DB.Service.Consul", None),
         ("v1.2.main_db.service.DC1.consul", Some("v1.2")),
         ("_main_db._tcp.service.global.consul", None),
+        ("_main_db._tcp.consul", None),
+        ("_main_db._v1.dc1.consul", Some("v1")),
+        ("main_db.service.dc1.dc.consul", None),
+        ("v1.main_db.service.default.ns.default.ap.dc1.dc.consul", Some("v1")),
+        ("main_db.service.default.ns.dc1.consul", None),
         ("_main_db._Primary.service.consul", Some("primary")),
     ] {
         let Plan::Lookup(service, found) = ZONE.plan(&question(name, Rtype::A, None), LOCAL) else { panic!("{name}") };
@@ -69,7 +86,17 @@ fn each_question_gets_its_code_and_records() {
         ("0a00.addr.consul", Rtype::A, missing),
         ("consul", Rtype::SOA, found(1)),
         ("consul", Rtype::A, nodata),
+        ("consul", Rtype::NS, found(1)),
+        ("ns.consul", Rtype::A, found(1)),
         ("dc1.consul", Rtype::A, nodata),
+        ("dc.consul", Rtype::A, nodata),
+        ("dc1.dc.consul", Rtype::A, nodata),
+        ("ns.dc1.dc.consul", Rtype::A, nodata),
+        ("default.ap.consul", Rtype::A, nodata),
+        ("_tcp.dc1.consul", Rtype::A, nodata),
+        ("n1.node.dc1.dc.consul", Rtype::A, found(2)),
+        ("web.service.dc2.dc.consul", Rtype::A, missing),
+        ("web.service.shop.ns.consul", Rtype::A, missing),
         ("service.dc1.consul", Rtype::A, nodata),
         ("_tcp.service.consul", Rtype::A, nodata),
         ("web.service.dc2.consul", Rtype::A, missing),
@@ -147,26 +174,54 @@ fn a_host_name_is_an_alias_only_without_an_address_and_is_followed_in_the_zone()
 }
 
 #[test]
-fn a_truncated_answer_is_full_and_steady_and_has_every_address() {
+fn a_partial_answer_is_full_and_steady_and_flagged_only_on_request_over_udp() {
     let remote = Transport::Udp { is_loopback: false };
     for (size, transport, limit) in
         [(None, LOCAL, 512), (Some(9000), LOCAL, 8192), (Some(9000), remote, 1232), (None, Transport::Tcp, 65_535)]
     {
-        let full = |kind, seed| {
-            let got = respond(&question("web.service.consul", kind, size), transport, 9000, seed).unwrap();
-            assert!(got.header().tc() && (limit - 84..=limit).contains(&got.as_slice().len()), "{limit}");
-            got
-        };
-        full(Rtype::A, 1);
-        let [first, second] = [1, 2].map(|seed| {
-            let got = full(Rtype::SRV, seed);
-            let owners: BTreeSet<_> = got.additional().unwrap().map(|it| it.unwrap().owner().to_string()).collect();
-            let records = got.answer().unwrap().limit_to::<Srv<ParsedName<_>>>().map(|it| it.unwrap().into_data());
-            let checked = records.inspect(|srv| assert!(owners.contains(&srv.target().to_string())));
-            checked.map(|srv| srv.port()).collect::<Vec<_>>()
-        });
-        assert!(first != second && BTreeSet::from_iter(first) == BTreeSet::from_iter(second));
+        for kind in [Rtype::A, Rtype::SRV] {
+            let answers = |zone: Zone<'_>, seed| {
+                let got = respond_in(zone, &question("web.service.consul", kind, size), transport, 9000, seed).unwrap();
+                assert!((limit - 84..=limit).contains(&got.as_slice().len()), "{limit}");
+                assert_eq!(got.header().tc(), zone.truncates && transport != Transport::Tcp);
+                let owners: BTreeSet<_> = got.additional().unwrap().map(|it| it.unwrap().owner().to_string()).collect();
+                let mut targets = got.answer().unwrap().limit_to::<Srv<ParsedName<_>>>().map(Result::unwrap);
+                assert!(
+                    transport == Transport::Tcp || targets.all(|it| owners.contains(&it.data().target().to_string()))
+                );
+                let all = got.answer().unwrap().into_records::<AllRecordData<_, ParsedName<_>>>();
+                all.map(|it| it.unwrap().data().to_string()).collect::<Vec<_>>()
+            };
+            let (first, second) = (answers(ZONE, 1), answers(Zone { truncates: true, ..ZONE }, 2));
+            let (own, other) = (BTreeSet::from_iter(&first), answers(Zone { process: "n2", ..ZONE }, 1));
+            assert!(first != second && own == BTreeSet::from_iter(&second) && own != BTreeSet::from_iter(&other));
+        }
     }
+}
+
+#[test]
+fn additional_records_are_dropped_before_answers() {
+    for (transport, count) in [(Transport::Tcp, 1400), (LOCAL, 10)] {
+        let asked = question("web.service.consul", Rtype::SRV, None);
+        let got = respond_in(Zone { truncates: true, ..ZONE }, &asked, transport, count, 1).unwrap();
+        assert_eq!((got.header_counts().ancount(), got.header().tc()), (count, false));
+        assert!((1..count / 2).contains(&got.header_counts().arcount()));
+    }
+}
+
+#[test]
+fn another_domain_replaces_the_default_and_only_records_have_the_ttl() {
+    let domain = format!("{0}.{0}", "a".repeat(63));
+    let zone = Zone { domain: &domain, ttl_seconds: 5, ..ZONE };
+    let ask = |name: &str, kind| respond_in(zone, &question(name, kind, None), LOCAL, 1, 1).unwrap();
+    assert_eq!(ask("web.service.consul", Rtype::A).opt_rcode(), OptRcode::REFUSED);
+    let ttls = |name: &str, kind| {
+        let got = ask(&format!("{name}{domain}"), kind);
+        assert!(got.as_slice().len() <= 512);
+        got.iter().map(|it| it.unwrap().0.ttl().as_secs()).collect::<Vec<_>>()
+    };
+    assert_eq!([ttls("web.service.", Rtype::SRV), ttls("", Rtype::NS)], [[5, 5], [0, 0]]);
+    assert!(ttls("web.service.", Rtype::TXT).iter().all(|ttl| *ttl == 0));
 }
 
 #[test]

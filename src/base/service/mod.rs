@@ -2,6 +2,7 @@
 
 mod definition;
 mod extras;
+pub(crate) mod zone;
 
 use std::collections::BTreeMap;
 use std::fmt;

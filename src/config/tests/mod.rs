@@ -108,6 +108,7 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         consul_max_conns_per_client: 1000,
         listen_consul: None,
         listen_dns: None,
+        zone: ZoneOptions::default(),
         dns_token_file: None,
         consul_token_file: None,
         variables_per_namespace: 1_000_000,
@@ -193,6 +194,9 @@ fn every_key_of_this_build_reaches_its_setting() {
         [locks]
         min_ttl = "2s"
         [dns]
+        domain = "Shop.Internal."
+        ttl = "5s"
+        truncate = true
         token_file = "/etc/dns.token"
         [consul]
         max_value_size = "513KiB"
@@ -286,6 +290,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         http_max_conns_per_client: 26,
         consul_max_conns_per_client: 30,
         listen_dns: Some("127.0.0.1:4653".parse().unwrap()),
+        zone: ZoneOptions { domain: "shop.internal".into(), ttl_seconds: 5, truncates: true },
         dns_token_file: Some("/etc/dns.token".into()),
         consul_token_file: None,
         listen_consul: Some("127.0.0.1:4650".parse().unwrap()),

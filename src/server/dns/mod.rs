@@ -13,11 +13,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api::dns::{Lookup, Plan, Question, Transport, Zone};
+use crate::api::dns::{Lookup, Plan, Question, Transport, Zone, is_below};
 use crate::api::{self, Caller};
 use crate::base::health::Condition;
 use crate::base::id::{CallId, ConnId};
 use crate::base::metric::Id;
+use crate::base::service::zone::DEFAULT_DOMAIN;
 use crate::base::time::Instant;
 use crate::base::timers::Timers;
 use crate::wire::body::catalog::{CATALOG, CatalogRequest, Endpoints, view};
@@ -81,7 +82,9 @@ pub(super) struct Dns {
 }
 
 fn zone(settings: &Settings) -> Zone<'_> {
-    Zone { datacenter: &settings.datacenter, region: &settings.region, process: &settings.name }
+    let Settings { zone, datacenter, region, name: process, dns_address: address, .. } = settings;
+    let (domain, ttl_seconds, truncates) = (&*zone.domain, zone.ttl_seconds, zone.truncates);
+    Zone { domain, datacenter, region, process, address: *address, ttl_seconds, truncates }
 }
 
 /// Returns the read of a service or a node.
@@ -91,7 +94,8 @@ fn query(settings: &Settings, token: &Token, lookup: Lookup) -> Query {
         Lookup::Node(name) => (view::NODE_ENDPOINTS.to_owned(), name),
     };
     let (datacenter, query) = (settings.datacenter.clone(), options(settings, token));
-    let body = CatalogRequest { view, name, datacenter, query, ..CatalogRequest::default() }.to_sparse();
+    let domain = Some(&settings.zone.domain).filter(|it| *it != DEFAULT_DOMAIN).cloned().unwrap_or_default();
+    let body = CatalogRequest { view, name, datacenter, domain, query, ..CatalogRequest::default() }.to_sparse();
     own_call(settings, CATALOG, body)
 }
 
@@ -129,7 +133,7 @@ impl Dns {
         match (zone(cx.settings).plan(bytes, transport), client) {
             (Plan::Lookup(lookup, question), _) => return self.look_up(cx, lookup, (client, question)),
             (Plan::Reply(response), _) => self.send(cx, client, response, "other"),
-            (Plan::Ignore, Client::Tcp(conn)) => self.streams.close(cx, conn),
+            (Plan::Ignore, Client::Tcp(conn)) => self.streams.reject(cx, conn),
             (Plan::Ignore, Client::Udp(_)) => {}
         }
         None
@@ -247,7 +251,13 @@ impl Dns {
             }
             self.unconfirmed_at = Some(cx.now);
         }
-        let response = question.answer(zone(cx.settings), instances, &from.hosts.followed, cx.rng);
+        // A resolver that gets NXDOMAIN for a name asks for none below it (RFC 8020).
+        let has_child = |tag: &[u8]| from.has_tag(|other| is_below(other, tag));
+        let response = if instances.is_empty() && (from.is_parent || question.tag.as_deref().is_some_and(has_child)) {
+            question.no_data(zone(cx.settings))
+        } else {
+            question.answer(zone(cx.settings), instances, &from.hosts.followed, cx.rng)
+        };
         self.send(cx, *client, response, if from.known_leader { "current" } else { "old" });
         true
     }

@@ -26,6 +26,8 @@ struct Stream {
     open_questions: usize,
     /// Whether the connection closes once they are.
     is_ending: bool,
+    /// Whether the client has sent something that is no question. Its further bytes are dropped.
+    is_broken: bool,
     idle_at: Instant,
 }
 
@@ -60,24 +62,27 @@ impl Streams {
         }
         let (received, unsent, idle_at) = (Vec::new(), Vec::new(), cx.now + IDLE_LIMIT);
         self.timers.set(idle_at, conn);
-        self.all.insert(conn, Stream { peer, received, unsent, open_questions: 0, is_ending: false, idle_at });
+        let (open_questions, is_ending, is_broken) = Default::default();
+        self.all.insert(conn, Stream { peer, received, unsent, open_questions, is_ending, is_broken, idle_at });
     }
 
-    /// Returns the messages that these bytes complete. Each needs a call of [`Streams::send`] or [`Streams::close`].
+    /// Returns the messages that these bytes complete. Each needs a call of [`Streams::send`] or [`Streams::reject`].
     pub(in crate::server) fn receive(
         &mut self,
         cx: &mut ServerContext<'_>,
         conn: ConnId,
         bytes: &[u8],
     ) -> Vec<Vec<u8>> {
-        let Some(stream) = self.all.get_mut(&conn) else { return Vec::new() };
+        let Some(stream) = self.all.get_mut(&conn).filter(|it| !it.is_broken) else { return Vec::new() };
         stream.received.extend_from_slice(bytes);
         let (mut rest, mut messages) = (stream.received.as_slice(), Vec::new());
         while let Some((length, after)) = rest.split_first_chunk() {
             let length = usize::from(u16::from_be_bytes(*length));
             if !(1..=QUESTION_BYTES_MAX).contains(&length) {
-                self.close(cx, conn);
-                return Vec::new();
+                // An empty message is rejected in its turn, after the questions before it.
+                messages.push(Vec::new());
+                rest = &[];
+                break;
             }
             let Some((message, after)) = after.split_at_checked(length) else { break };
             messages.push(message.to_vec());
@@ -101,6 +106,13 @@ impl Streams {
         stream.unsent.extend(length.to_be_bytes().iter().chain(message));
         self.unsent_bytes += size_of::<u16>() + message.len();
         cx.outputs.output(Output::Flush(conn));
+    }
+
+    /// Drops a message that is no question, and closes the connection once the others have been answered.
+    pub(super) fn reject(&mut self, cx: &mut ServerContext<'_>, conn: ConnId) {
+        let Some(stream) = self.all.get_mut(&conn) else { return };
+        (stream.open_questions, stream.is_broken) = (stream.open_questions - 1, true);
+        self.end(cx, conn);
     }
 
     pub(in crate::server) fn to_send(&self, conn: ConnId) -> Option<&[u8]> {

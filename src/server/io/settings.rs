@@ -12,6 +12,7 @@ use crate::base::host::{Host, TrustedOrigin};
 use crate::base::id::ReplicaId;
 use crate::base::network::Network;
 use crate::base::secret::Token;
+use crate::base::service::zone::ZoneOptions;
 use crate::config::{Config, Overrides};
 use crate::conn::tls::TlsClient;
 use crate::conn::{self, Security};
@@ -83,6 +84,9 @@ pub struct Settings {
     pub relay: Option<Relay>,
     /// The stored registrations, with which a node agent starts.
     pub registrations: super::Registrations,
+    /// The zone that DNS serves, and the address at which it does.
+    pub(crate) zone: ZoneOptions,
+    pub(crate) dns_address: Option<std::net::IpAddr>,
     /// The token of `dns.token_file`; empty for none.
     pub dns_token: Token,
     /// The token of `consul.token_file`; empty for none.
@@ -264,6 +268,8 @@ impl Settings {
             advertise_http: String::new(),
             relay: None,
             registrations: super::Registrations::default(),
+            zone: config.zone.clone(),
+            dns_address: config.listen_dns.map(|address| address.ip()),
             dns_token: Token::default(),
             consul_token: Token::default(),
             enrolment: None,

@@ -59,6 +59,8 @@ wire_structs! {
         passing: bool = "Passing",
         /// The name by which the reply calls the region.
         datacenter: String = "Datacenter",
+        /// The zone in which DNS follows host names; empty for the default.
+        domain: String = "Domain",
         /// The metadata that a node must have. See [`view::BY_NODE_META`].
         node_meta: BTreeMap<String, String> = "NodeMeta",
         ..query: QueryOptions,
@@ -98,13 +100,13 @@ wire_structs! {
 impl CatalogRequest {
     /// Encodes the fields that are set.
     pub(crate) fn to_sparse(&self) -> Arc<[u8]> {
-        let CatalogRequest { view, name, instance, tags, passing, datacenter, node_meta, query } = self;
+        let CatalogRequest { view, name, instance, tags, passing, datacenter, domain, node_meta, query } = self;
         shared(|e| {
             SparseMap::write(e, |map| {
                 map.text("View", view).text("Name", name).flag("Passing", *passing).text("Datacenter", datacenter);
                 map.text("Region", &query.region).text("AuthToken", &query.auth_token).text("Filter", &query.filter);
                 map.unsigned("MinQueryIndex", query.min_query_index).signed("MaxQueryTime", query.max_query_time);
-                map.flag("AllowStale", query.allow_stale).text("Instance", instance);
+                map.flag("AllowStale", query.allow_stale).text("Instance", instance).text("Domain", domain);
                 if !tags.is_empty() {
                     tags.encode(map.field("Tags"));
                 }
@@ -144,16 +146,25 @@ pub(crate) struct Endpoints<'a> {
     /// The unconfirmed instances in the same form.
     unconfirmed: Vec<(Endpoint<'a>, &'a [u8])>,
     pub(crate) hosts: Hosts,
+    /// Whether no node has the name, but the name of one ends with it.
+    pub(crate) is_parent: bool,
     /// False if a relay has replaced the leader's reply.
     pub(crate) known_leader: bool,
     /// Size of the reply.
     pub(crate) bytes: usize,
 }
 
+/// Returns whether an encoded list has a tag that `is_meant` accepts.
+fn any_tag(tags: &[u8], is_meant: impl Fn(&[u8]) -> bool) -> bool {
+    let mut d = Decoder::new(tags);
+    (0..d.array().ok().flatten().unwrap_or(0)).any(|_| d.bytes().is_ok_and(&is_meant))
+}
+
 impl<'a> Endpoints<'a> {
     pub(crate) const FIELD: &'static str = "Endpoints";
     pub(crate) const UNCONFIRMED_FIELD: &'static str = "Unconfirmed";
     pub(crate) const WEIGHTS_FIELD: &'static str = "Weights";
+    pub(crate) const PARENT_FIELD: &'static str = "Parent";
     pub(crate) const HOSTS_FIELD: &'static str = "Hosts";
     /// Number of values for each instance.
     pub(crate) const VALUES: usize = 3;
@@ -179,6 +190,7 @@ impl<'a> Endpoints<'a> {
                 Endpoints::UNCONFIRMED_FIELD => unconfirmed = usize::try_from(d.u64()?).unwrap_or(usize::MAX),
                 Endpoints::WEIGHTS_FIELD => weights = Msg::decode(&mut d)?,
                 Endpoints::HOSTS_FIELD => found.hosts = Msg::decode(&mut d)?,
+                Endpoints::PARENT_FIELD => found.is_parent = d.bool()?,
                 "KnownLeader" => found.known_leader = d.bool()?,
                 _ => d.skip()?,
             }
@@ -190,14 +202,16 @@ impl<'a> Endpoints<'a> {
         Ok(found)
     }
 
+    /// Returns whether an instance has a tag that `is_meant` accepts.
+    pub(crate) fn has_tag(&self, is_meant: impl Fn(&[u8]) -> bool) -> bool {
+        self.live.iter().chain(&self.unconfirmed).any(|(_, tags)| any_tag(tags, &is_meant))
+            || self.hosts.instances.iter().flat_map(|one| &one.tags).any(|tag| is_meant(tag.as_bytes()))
+    }
+
     /// Returns the instances that have a tag in any letter case, or all for `None`, in order. They are the unconfirmed
     /// ones if no live one qualifies.
     pub(crate) fn with_tag(&self, tag: Option<&[u8]>) -> Vec<Endpoint<'_>> {
-        let has = |tags: &[u8], wanted: &[u8]| {
-            let mut d = Decoder::new(tags);
-            (0..d.array().ok().flatten().unwrap_or(0))
-                .any(|_| d.bytes().is_ok_and(|it| it.eq_ignore_ascii_case(wanted)))
-        };
+        let has = |tags: &[u8], wanted: &[u8]| any_tag(tags, |it| it.eq_ignore_ascii_case(wanted));
         let select = |is_unconfirmed: bool| {
             let from = if is_unconfirmed { &self.unconfirmed } else { &self.live };
             let tagged = from.iter().filter(|(_, tags)| tag.is_none_or(|tag| has(tags, tag)));

@@ -72,6 +72,7 @@ impl ConsulRequest<'_> {
             tags: values("tag").filter(|_| takes_tags).map(str::to_owned).collect(),
             passing: view == view::SERVICE_HEALTH && self.switch("passing")?,
             datacenter: self.info.agent.datacenter.clone(),
+            domain: String::new(),
             node_meta,
             query: QueryOptions { filter: self.query.text("filter"), ..query },
         };

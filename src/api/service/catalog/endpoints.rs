@@ -5,9 +5,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::api::answer::HandlerResult;
-use crate::api::dns::{Subject, Zone};
+use crate::api::dns::{Subject, Zone, is_below};
 use crate::api::memory::ListLimit;
 use crate::base::service::CheckStatus;
+use crate::base::service::zone::DEFAULT_DOMAIN;
 use crate::state::service::Instance;
 use crate::wire::body::catalog::{Endpoints, FollowedHost, HostEndpoint, Hosts, SERVERS_SERVICE};
 use crate::wire::body::query::QueryMeta;
@@ -70,7 +71,16 @@ impl<'a> Catalog<'a> {
 
     /// Replies with the address of a node, whatever its health.
     pub(super) fn node_endpoints(&self, meta: &QueryMeta) -> HandlerResult {
-        self.endpoints_reply(self.found_node(&self.args.name).into_iter().collect(), meta)
+        let (name, found) = (&self.args.name, self.found_node(&self.args.name));
+        if found.is_none() && self.machines().any(|it| is_below(it.name().as_bytes(), name.as_bytes())) {
+            return Ok(reply(2, meta, |e| {
+                e.str(Endpoints::FIELD);
+                e.array(0);
+                e.str(Endpoints::PARENT_FIELD);
+                e.bool(true);
+            }));
+        }
+        self.endpoints_reply(found.into_iter().collect(), meta)
     }
 
     fn found_instances(&self, name: &str) -> impl Iterator<Item = Found<'a>> {
@@ -144,7 +154,9 @@ impl<'a> Catalog<'a> {
 
     /// Returns the answer that the caller would get for a host name, or `None` if that is outside the zone.
     fn follow(&self, host: &str) -> Option<FollowedHost> {
-        let zone = Zone { datacenter: &self.args.datacenter, region: &self.ctx.server.region, process: "" };
+        let domain = if self.args.domain.is_empty() { DEFAULT_DOMAIN } else { &self.args.domain };
+        let zone =
+            Zone { domain, datacenter: &self.args.datacenter, region: &self.ctx.server.region, ..Zone::default() };
         let mut followed = FollowedHost { host: host.to_owned(), ..FollowedHost::default() };
         let mut found: Vec<_> = match zone.subject_of_host(host)? {
             Subject::Apex | Subject::Branch => Vec::new(),

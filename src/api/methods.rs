@@ -254,6 +254,7 @@ methods! {
     "Holdfast.KVRead" Light small(cost::kv_read) => kv::read::read, "variables:read" (nomad "no such call"),
         Audit::with(&[Name("Key")]);
     "Holdfast.KVSessionCreate" Light => kv::session::create, "variables:write" (nomad "no such call"), COMMON;
+    "Holdfast.KVSessionCreateChecked" Heavy => kv::session::create, "variables:write" (nomad "no such call"), COMMON;
     "Holdfast.KVSessionDestroy" Light => kv::session::destroy, "own session" (nomad "no such call"), COMMON;
     "Holdfast.KVSessionList" Heavy => kv::session::list, "filtered" (nomad "no such call"), COMMON;
     "Holdfast.KVSessionNode" Heavy => kv::session::list_of_node, "filtered" (nomad "no such call"), COMMON;

@@ -308,7 +308,7 @@ fn is_result_of(method: &Method, kept: &Finish, answered: &StoredResult) -> bool
         Finish::OneTimeToken(_) => &["ACL.UpsertOneTimeToken"],
         Finish::Exchanged(_) => &["ACL.ExchangeOneTimeToken"],
         Finish::KvWrite => &["Holdfast.KVApply", "Holdfast.KVTxn"],
-        Finish::KvSessionCreated(_) => &["Holdfast.KVSessionCreate"],
+        Finish::KvSessionCreated(_) => &["Holdfast.KVSessionCreate", "Holdfast.KVSessionCreateChecked"],
         Finish::Decided(_) => return true,
         // A write of variables stores no continuation, so it cannot be the origin of this one.
         _ => return !matches!(method.name, "Variables.Apply" | "Holdfast.VariablesTxn"),

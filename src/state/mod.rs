@@ -215,7 +215,8 @@ impl State {
         self.drop_ended_copies(command.inner());
         self.liveness.follow_nodes(at.index, &applied);
         self.review_ties(at, command.inner(), &applied, had_mass_silence);
-        let applied = self.follow_nodes(at, applied);
+        let mut applied = self.follow_nodes(at, applied);
+        self.review_bindings(at, &mut applied);
         debug_assert!(
             applied.events.is_empty() || self.events_index() >= at.index,
             "a restart would hide these events"
@@ -341,6 +342,7 @@ impl State {
             Command::KvReseal { items } => self.kv.reencrypt(items),
             Command::KvTombstonesStart => self.kv.start_tombstones(at.index),
             Command::KvSessionOpen { spec, node_id } => self.open_kv_session(at, spec, node_id.as_ref()),
+            Command::KvSessionBind { spec, checks, is_tied } => self.bind_kv_session(at, spec, checks, *is_tied),
             Command::KvTransact { ops } => self.kv.transact(at, ops),
             Command::KvDeleteTree { op, permitted } => self.kv.apply_delete_tree(at, op, permitted),
 

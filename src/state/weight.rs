@@ -14,7 +14,7 @@ use crate::wire::body::namespace::Namespace;
 use crate::wire::body::node::NodeEvent;
 use crate::wire::body::node_pool::NodePool;
 use crate::wire::entry::check::{CheckList, NodeReport};
-use crate::wire::entry::kv::KvSessionSpec;
+use crate::wire::entry::kv::{KvSessionChecks, KvSessionSpec};
 use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec};
 use crate::wire::entry::{Command, Entry};
 
@@ -81,7 +81,9 @@ impl Row {
             Row::Key(key) => {
                 state.kv(key).map(|row| stored(row.usage()) + row.session.as_ref().map_or(0, |_| LOCK_BYTES))
             }
-            Row::Session(id) => state.kv_session(id).map(|session| ROW_BYTES + session.spec.weight()),
+            Row::Session(id) => state.kv_session(id).map(|session| {
+                ROW_BYTES + session.spec.weight() + state.kv_session_checks(id).map_or(0, Weight::weight)
+            }),
             Row::Node(id) => state.node(id).map(|node| ROW_BYTES + node.weight()),
             Row::Agentless(name) => state.agentless_node(name).map(|node| {
                 let instances = state.instances_on(&node.id).map(|it| {
@@ -179,6 +181,13 @@ impl Weight for KvSessionSpec {
     }
 }
 
+impl Weight for KvSessionChecks {
+    /// Counts the whole row, since no client lists it apart from its session.
+    fn weight(&self) -> usize {
+        ROW_BYTES + self.ids().map(|id| ENTRY_BYTES + id.len()).sum::<usize>()
+    }
+}
+
 impl Weight for NodePool {
     fn weight(&self) -> usize {
         self.name.len() + self.description.len() + self.meta.weight() + self.scheduler_configuration.0.len()
@@ -224,7 +233,7 @@ impl Weight for Token {
 impl State {
     /// Returns the weight of all nodes, settings and sessions of Consul.
     pub(crate) fn weight(&self) -> usize {
-        self.node_weight() + self.settings_weight() + self.kv.session_weight
+        self.node_weight() + self.settings_weight() + self.kv.session_weight + self.kv_checks_weight()
     }
 
     fn settings_weight(&self) -> usize {

@@ -509,8 +509,17 @@ commands! {
         /// As in [`Command::CatalogRegister`].
         permitted: Option<Vec<String>>,
     },
+    /// Creates a Consul session that ends when a check fails or is removed (Holdfast.KVSessionCreateChecked).
+    87 "KVSessionRequestType" KvSessionBind {
+        /// The session. The highest lifetime stands for no TTL.
+        spec: KvSessionSpec,
+        /// The checks, each of which must exist and not be critical.
+        checks: Box<kv::KvSessionChecks> as boxed,
+        /// Whether the loss of the checks' node also ends a session without a TTL, as in [`Command::KvSessionOpen`].
+        is_tied: bool,
+    },
     /// Like [`Command::CatalogRegister`], and stores the definitions of the checks.
-    87 "ServiceRegistrationUpsertRequestType" CatalogRegisterDefined {
+    88 "ServiceRegistrationUpsertRequestType" CatalogRegisterDefined {
         /// The changes.
         registration: Box<catalog::CatalogRegistration> as boxed,
         /// The namespace of the instance.

@@ -118,6 +118,7 @@ pub(crate) const METHODS: &[MethodSpec] = &[
     read("Holdfast.KVList"),
     read("Holdfast.KVRead"),
     write("Holdfast.KVSessionCreate"),
+    write("Holdfast.KVSessionCreateChecked"),
     write("Holdfast.KVSessionDestroy"),
     read("Holdfast.KVSessionList"),
     read("Holdfast.KVSessionNode"),

@@ -83,7 +83,7 @@ fn bad_requests_are_refused_and_change_nothing() {
         ("GET", "kv/k?index=1&wait=5", "", 400, "Invalid wait"),
         ("PUT", "session/create", r#"{"TTL":"1s"}"#, 500, "Invalid Session TTL"),
         ("PUT", "session/create", r#"{"TTL":"soon"}"#, 400, "TTL"),
-        ("PUT", "session/create", r#"{"TTL":"1h","Checks":["web"]}"#, 400, "serfHealth"),
+        ("PUT", "session/create", r#"{"TTL":"1h","Checks":["web"]}"#, 500, "Missing node registration"),
         ("PUT", "session/create", r#"{"TTL":"1h","Behavior":"keep"}"#, 400, "Behavior"),
         ("PUT", "session/renew/x", "", 404, "not found"),
         ("PUT", "txn", &large, 413, "is too large"),

@@ -46,8 +46,8 @@ func TestConsulSessionsAreCreatedShownAndDestroyed(t *testing.T) {
 		{consul.SessionEntry{TTL: "24h1s"}, 500, "Invalid Session TTL"},
 		{consul.SessionEntry{TTL: "soon"}, 400, "TTL"},
 		{consul.SessionEntry{TTL: "10s", Behavior: "keep"}, 400, "Behavior"},
-		{consul.SessionEntry{TTL: "10s", NodeChecks: []string{"disk"}}, 400, "health checks"},
-		{consul.SessionEntry{TTL: "10s", ServiceChecks: []consul.ServiceCheck{{ID: "web"}}}, 400, "health checks"},
+		{consul.SessionEntry{TTL: "10s", NodeChecks: []string{"disk"}}, 500, "Missing node registration"},
+		{consul.SessionEntry{TTL: "10s", ServiceChecks: []consul.ServiceCheck{{ID: "web"}}}, 500, "Missing node registration"},
 	} {
 		_, _, err := c.Session().Create(&wrong.entry, nil)
 		c.refused(err, wrong.status, wrong.text)

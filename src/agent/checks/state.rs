@@ -255,7 +255,7 @@ impl CheckState {
         let output = if is_published && self.has_new_output() { &self.reported } else { &self.output };
         let (name, kind, target, status) = (&*self.definition.name, self.kind, &*self.target, self.status);
         let (id, notes) = (&*self.definition.id, &*self.definition.notes);
-        CheckRecord { id, name, number: 0, kind, target, status, output, notes, definition: "" }
+        CheckRecord { id, name, kind, target, status, output, notes, ..CheckRecord::default() }
     }
 
     /// Returns the time at which the instance is removed if the check stays critical.

@@ -16,8 +16,9 @@ use crate::base::time::parse_go_duration;
 use crate::state::State;
 use crate::state::acl::rules::VarCapability;
 use crate::state::kv::{KvSession, NEVER, session_not_found};
-use crate::state::node::Node;
+use crate::state::node::{Node, NodeStatus};
 use crate::state::watch::WatchKey;
+use crate::state::weight::Weight;
 use crate::wire::body::kv::{
     KvSessionAgent, KvSessionCreateRequest, KvSessionCreateResponse, KvSessionNodeRequest, KvSessionReadRequest,
     KvSessionRequest, KvSessionStub, KvSessionsResponse,
@@ -25,7 +26,8 @@ use crate::wire::body::kv::{
 use crate::wire::body::node_agent::AgentFields;
 use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions, WriteMeta};
 use crate::wire::entry::Command;
-use crate::wire::entry::kv::KvSessionSpec;
+use crate::wire::entry::kv::{KvSessionChecks, KvSessionSpec, SERF_HEALTH};
+use crate::wire::entry::liveness::Contact;
 use crate::wire::json::go_duration_text;
 
 use super::Permissions;
@@ -41,6 +43,8 @@ const TTLS_PER_LIFETIME: u32 = 2;
 const MAX_NAME_BYTES: usize = 512;
 /// Maximum length of a session ID and of the text of a TTL, in bytes.
 const MAX_WORD_BYTES: usize = 64;
+/// Maximum number of checks that a session names.
+const MAX_CHECKS: usize = 64;
 /// Approximate size of a session in a reply, without its names.
 const STUB_BYTES: usize = 200;
 
@@ -53,7 +57,9 @@ pub(super) fn check_id(id: &str) -> Result<(), String> {
     }
 }
 
-/// Holdfast.KVSessionCreate. Requires the permission to write some key.
+/// Holdfast.KVSessionCreate and Holdfast.KVSessionCreateChecked. Requires the permission to write some key.
+///
+/// The second name is for requests with checks, which an older server must refuse rather than ignore.
 pub(in crate::api) fn create(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvSessionCreateRequest = arguments(request)?;
     let Permissions { access, namespace } = Permissions::of(&args.write.auth_token, state, ctx)?;
@@ -71,6 +77,8 @@ pub(in crate::api) fn create(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     }
     let lifetime = if args.without_ttl && is_no_ttl(&args.ttl) { NEVER } else { lifetime(&args.ttl, ctx)? };
     let node = args.agent.as_ref().filter(|_| lifetime == NEVER).map(|agent| node_of(agent, state)).transpose()?;
+    let checks = args.checks.filter(|checks| checks.ids().next().is_some());
+    let checks = checks.map(|checks| located(checks, &args.node, node, state)).transpose()?;
     let id: Arc<str> = secret_uuid(ctx, 0).into();
     let spec = KvSessionSpec {
         id: Arc::clone(&id),
@@ -82,11 +90,46 @@ pub(in crate::api) fn create(request: &Request<'_>, state: &State, ctx: &Ctx) ->
         deletes,
         owner: if ctx.server.acl_enabled { access.owner().to_string() } else { address_of(request) }.into(),
     };
-    let command = match lifetime {
-        NEVER => Command::KvSessionOpen { spec, node_id: node.map(|node| Arc::clone(&node.id)) },
-        _ => Command::KvSessionCreate(spec),
+    let command = match (checks, lifetime) {
+        (Some(checks), _) => Command::KvSessionBind { spec, checks: Box::new(checks), is_tied: node.is_some() },
+        (None, NEVER) => Command::KvSessionOpen { spec, node_id: node.map(|node| Arc::clone(&node.id)) },
+        (None, _) => Command::KvSessionCreate(spec),
     };
     Ok(Outcome::Propose { command, finish: Finish::KvSessionCreated(id) })
+}
+
+/// Validates the checks of a new session, and sets their node: the one that it is `tied` to, that of the calling agent,
+/// or the one with this name. `serfHealth` stays only if it ends the session.
+fn located(
+    mut checks: KvSessionChecks,
+    name: &str,
+    tied: Option<&Arc<Node>>,
+    state: &State,
+) -> Result<KvSessionChecks, HandlerError> {
+    if checks.ids().count() > MAX_CHECKS || checks.ids().any(|id| id.len() > MAX_NAME_BYTES) {
+        let limits = format!("at most {MAX_CHECKS} checks, each with an ID of at most {MAX_NAME_BYTES} bytes");
+        return Err(coded(400, format_args!("a session may name {limits}")));
+    }
+    let node = match tied {
+        None if checks.node_id.is_empty() => node_named(name, state),
+        None => state.node(&checks.node_id),
+        Some(_) => tied,
+    };
+    checks.node_id = Arc::clone(&node.ok_or("Missing node registration")?.id);
+    for list in [&mut checks.checks, &mut checks.node_checks, &mut checks.service_checks] {
+        let mut keeps_one = tied.is_some();
+        list.retain(|id| id != SERF_HEALTH || std::mem::take(&mut keeps_one));
+    }
+    Ok(checks)
+}
+
+/// Returns the node that the catalog shows under a name. One with an agent is the best, then a live one, then a
+/// new one.
+fn node_named<'a>(name: &str, state: &'a State) -> Option<&'a Arc<Node>> {
+    state.nodes_from("").filter(|node| node.name.eq_ignore_ascii_case(name)).max_by_key(|node| {
+        let is_heard = state.agent(&node.id).is_none_or(|agent| agent.contact == Contact::Heard);
+        (!node.is_agentless(), is_heard && node.status == NodeStatus::Ready, node.create_index)
+    })
 }
 
 /// Whether the text of a TTL means that there is none.
@@ -186,6 +229,7 @@ fn show<'a>(
         let (mut stubs, mut bytes, mut limit) = (Vec::new(), 0, ListLimit::new());
         for session in sessions.filter(|session| sees_all || permissions.may_use(session, state)) {
             bytes += STUB_BYTES + session.spec.name.len() + session.spec.node.len();
+            bytes += state.kv_session_checks(&session.spec.id).map_or(0, Weight::weight);
             limit.check(bytes, state, ctx)?;
             stubs.push(stub(session, state));
         }
@@ -205,6 +249,7 @@ fn stub(session: &KvSession, state: &State) -> KvSessionStub {
         owner: Arc::clone(&spec.owner),
         deadline: if session.deadline == NEVER { 0 } else { state.date_of(session.deadline) },
         node_id: state.kv_session_node(&spec.id).cloned(),
+        checks: state.kv_session_checks(&spec.id).cloned(),
         held_keys: state.kv_held_count(Some(&spec.id)) as u64,
         create_index: session.create_index,
     }

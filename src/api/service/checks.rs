@@ -50,14 +50,7 @@ impl<'a> CheckRow<'a> {
 
     /// Returns the ID that the check was given, or the one that Consul would give it.
     pub(crate) fn id(&self) -> Cow<'a, str> {
-        let CheckRecord { id, name, number, .. } = self.record;
-        match self.owner {
-            _ if !id.is_empty() => id.into(),
-            None => name.into(),
-            Some(owner) if self.record.is_maintenance() => ["_service_maintenance:", owner.id].concat().into(),
-            Some(owner) if number > 0 => format!("service:{}:{number}", owner.id).into(),
-            Some(owner) => ["service:", owner.id].concat().into(),
-        }
+        self.record.consul_id(self.owner.map(|owner| owner.id))
     }
 
     /// Like [`CheckRow::id`], for the name.

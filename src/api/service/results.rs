@@ -44,7 +44,8 @@ fn settled(published: &CheckList, before: Option<(&CheckList, bool)>) -> CheckLi
             _ if !record.output.is_empty() => record.output,
             _ => old.map_or(NO_RESULT, |old| old.output),
         };
-        CheckRecord { status: Some(status), output, ..record }
+        let is_presumed = status == CheckStatus::Critical && old.is_none_or(|old| old.is_presumed);
+        CheckRecord { status: Some(status), is_presumed, output, ..record }
     }))
 }
 

@@ -1,5 +1,6 @@
 //! Consul's keys and sessions, through the handlers and the state.
 
+mod checks;
 mod ties;
 mod tombstones;
 mod txn;

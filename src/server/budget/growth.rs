@@ -94,7 +94,9 @@ impl Write<'_> {
                 of_lock(ops.iter().any(|op| op.verb.takes_session()))
             }
             Command::CatalogRegister { .. } | Command::CatalogRegisterDefined { .. } => Purpose::Data,
-            Command::KvSessionCreate(_) | Command::KvSessionOpen { .. } => Purpose::Locks,
+            Command::KvSessionCreate(_) | Command::KvSessionOpen { .. } | Command::KvSessionBind { .. } => {
+                Purpose::Locks
+            }
             Command::NodeRegister { .. }
             | Command::NodeUpdateStatus { .. }
             | Command::NodeUpdateDrain { .. }
@@ -154,7 +156,9 @@ impl Write<'_> {
             }
             Command::KvApply(op) => vec![key(op)],
             Command::KvTxn { ops } | Command::KvTransact { ops } => ops.iter().map(key).collect(),
-            Command::KvSessionCreate(spec) | Command::KvSessionOpen { spec, .. } => {
+            Command::KvSessionCreate(spec)
+            | Command::KvSessionOpen { spec, .. }
+            | Command::KvSessionBind { spec, .. } => {
                 vec![Row::Session(Arc::clone(&spec.id))]
             }
             Command::NodeRegister { node: raw } => vec![node(text_at(&raw.0, &["ID"]).unwrap_or_default())],

@@ -171,7 +171,11 @@ impl LockExpiry {
                 // Programs routinely leave a session without keys to expire.
                 let level = if *keys > 0 { Level::Info } else { Level::Debug };
                 let KvSessionSpec { id, name, node, .. } = &session.spec;
-                let how = if session.spec.lifetime == NEVER { "ended with its node" } else { "expired" };
+                let how = match session.spec.lifetime {
+                    _ if session.deadline > at.state.time_unix_nanos() => "ended with its checks",
+                    NEVER => "ended with its node",
+                    _ => "expired",
+                };
                 let text = format!("Consul session {how}: id={id} name={name:?} node={node:?} held_keys={keys}");
                 actions.extend([TaskAction::Count(Id::KvSessionsExpired, 1), TaskAction::Log(level, text)]);
             }

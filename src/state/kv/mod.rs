@@ -5,6 +5,7 @@
 //! **Invariants:** a key's holder is a session that exists, and the index of held keys has exactly those pairs; every
 //! session is in the index of deadlines; the usage and the counts per keyring key match the rows.
 
+pub(super) mod checks;
 mod restore;
 pub(super) mod rows;
 mod sessions;
@@ -104,6 +105,7 @@ pub(super) struct Kv {
     sessions: Table<KvSession>,
     deadlines: Locks,
     ties: ties::Ties,
+    bindings: checks::Bindings,
     /// The held keys, by session. Sessions that hold none are absent.
     held: OrdMap<Arc<str>, OrdSet<Arc<str>>>,
     held_count: usize,
@@ -248,14 +250,18 @@ impl State {
         self.kv.sessions.index()
     }
 
-    /// Returns the earliest log time at which a Consul session or a lock delay ends, in nanoseconds.
+    /// Returns the earliest log time at which a Consul session, its grace or a lock delay ends, in nanoseconds.
     pub(crate) fn next_kv_due(&self) -> Option<i64> {
-        self.kv.deadlines.next_due().filter(|due| *due != NEVER).into_iter().chain(self.kv.delays.next_due()).min()
+        let Kv { deadlines, delays, bindings, .. } = &self.kv;
+        [deadlines, delays, &bindings.graces].into_iter().filter_map(Locks::next_due).filter(|due| *due != NEVER).min()
     }
 
-    /// Returns the IDs of up to `most` Consul sessions that are due at `unix_nanos`, earliest first.
+    /// Returns the IDs of up to `most` Consul sessions that are due at `unix_nanos`, by their deadline or their grace.
     pub(crate) fn kv_sessions_due(&self, unix_nanos: i64, most: usize) -> Vec<Arc<str>> {
-        self.kv.deadlines.due(unix_nanos).take(most).cloned().collect()
+        let Kv { deadlines, bindings, .. } = &self.kv;
+        let is_only_graced = |id: &&Arc<str>| deadlines.due_of(id).is_some_and(|due| due > unix_nanos);
+        let graced = bindings.graces.due(unix_nanos).filter(is_only_graced);
+        deadlines.due(unix_nanos).chain(graced).take(most).cloned().collect()
     }
 }
 

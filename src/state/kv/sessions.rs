@@ -115,7 +115,8 @@ impl Kv {
     pub(in crate::state) fn expire(&mut self, at: EntryPosition, ids: &[Arc<str>]) -> Applied {
         let mut applied = Applied::default();
         for id in ids {
-            if self.sessions.row(id).is_some_and(|session| session.deadline <= at.time_unix_nanos) {
+            let ends = [self.sessions.row(id).map(|session| session.deadline), self.bindings.graces.due_of(id)];
+            if ends.into_iter().flatten().any(|end| end <= at.time_unix_nanos) {
                 self.end_session(at, id, &mut applied);
             }
         }
@@ -125,7 +126,7 @@ impl Kv {
         applied
     }
 
-    fn end_session(&mut self, at: EntryPosition, id: &str, applied: &mut Applied) {
+    pub(super) fn end_session(&mut self, at: EntryPosition, id: &str, applied: &mut Applied) {
         let Some(session) = self.remove_session(at.index, id) else { return };
         let delay = session.spec.lock_delay.min(MAX_LOCK_DELAY);
         for key in self.free_keys(at.index, &session.spec) {
@@ -134,7 +135,7 @@ impl Kv {
                 self.delays.put(key, at.time_unix_nanos.saturating_add(delay));
             }
         }
-        if applied.touched.keys.is_empty() {
+        if !applied.touched.keys.contains(&WatchKey::kv_sessions()) {
             applied.touched.keys.push(WatchKey::kv_sessions());
         }
     }
@@ -145,6 +146,7 @@ impl Kv {
         self.session_weight -= session.spec.weight();
         self.deadlines.remove(id);
         self.ties.remove(index, id);
+        self.bindings.remove(index, id);
         match self.by_owner.get_mut(&session.spec.owner) {
             Some(count) if *count > 1 => *count -= 1,
             _ => drop(self.by_owner.remove(&session.spec.owner)),

@@ -22,8 +22,8 @@ use crate::wire_structs;
 
 /// The lifetime and the deadline of a session that does not expire.
 pub(crate) const NEVER: i64 = i64::MAX;
-/// Time that an agent has to register again if a restored snapshot lacks its node or has it down, in nanoseconds.
-const RESTORE_GRACE: i64 = 300_000_000_000;
+/// Time in which a session's node or checks must be back if a restore has lost or failed them, in nanoseconds.
+pub(super) const RESTORE_GRACE: i64 = 300_000_000_000;
 
 wire_structs! {
     /// The tie of a session to a node. This is also its form in snapshots.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use crate::base::id::Index;
+use crate::state::kv::checks::{self as bindings, Binding};
 use crate::state::kv::rows::{ROW_KEY, ROW_SESSION};
 use crate::state::kv::ties::Tie;
 use crate::state::kv::{KvRow, KvSession};
@@ -70,6 +71,11 @@ impl RowChecker {
                 let Tie { session, .. } = Tie::decode(d)?;
                 let is_valid = follows(&mut self.last, &session) && !self.references.lacks(Kind::KvSession, &session);
                 (is_valid, "the node of a Consul session is out of order, or the session is unknown")
+            }
+            tag::KV_CHECKS => {
+                let Binding { session, .. } = Binding::decode(d)?;
+                let is_valid = follows(&mut self.last, &session) && !self.references.lacks(Kind::KvSession, &session);
+                (is_valid, bindings::MALFORMED)
             }
             tag::SERVICES => (
                 self.add_publisher(&PublisherRow::decode(d)?),

@@ -66,6 +66,7 @@ sections! {
     service::unconfirmed::SECTION,
     service::checks::SECTION,
     node::agentless::SECTION,
+    kv::checks::SECTION,
 }
 
 // Checks the list at compile time.

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use crate::wire::entry::kv::KvSessionChecks;
 use crate::wire::msgpack::Bytes;
 use crate::wire_structs;
 
@@ -149,11 +150,11 @@ wire_structs! {
         boot_id: String = "BootID",
     }
 
-    /// Arguments of Holdfast.KVSessionCreate.
+    /// Arguments of Holdfast.KVSessionCreate and Holdfast.KVSessionCreateChecked.
     pub struct KvSessionCreateRequest {
         /// The client's name for the session.
         name: String = "Name",
-        /// The client's host; only stored.
+        /// The client's host, or the name of the node that has the checks.
         node: String = "Node",
         /// The TTL as a Go duration string. The session ends twice this time after its last renewal.
         ttl: String = "TTL",
@@ -165,6 +166,8 @@ wire_structs! {
         without_ttl: bool = "WithoutTTL",
         /// With `without_ttl`: the agent whose node's loss ends the session.
         agent: Option<KvSessionAgent> = "Agent",
+        /// The checks that end the session. An agent sets their node's ID if it is its own.
+        checks: Option<KvSessionChecks> = "HealthChecks",
         ..write: WriteRequest,
     }
 
@@ -211,6 +214,8 @@ wire_structs! {
         held_keys: u64 = "HeldKeys",
         /// ID of the node whose loss ends the session, if any.
         node_id: Option<Arc<str>> = "NodeID",
+        /// The checks that end the session, if it names a stored one.
+        checks: Option<KvSessionChecks> = "HealthChecks",
         /// Index of the entry that created the session.
         create_index: u64 = "CreateIndex",
     }

@@ -1,5 +1,6 @@
 //! The results of checks, as agents publish them and as the log and the state keep them.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
@@ -25,6 +26,8 @@ pub(crate) mod kind {
 /// Number of values in an encoded record, apart from its notes and its definition.
 /// A reader skips those that a later version has appended.
 const RECORD_VALUES: usize = 7;
+/// The code of a status that is [presumed](CheckRecord::is_presumed). A reader that lacks a code takes it as critical.
+const PRESUMED_CODE: u64 = 3;
 /// Maximum length of a kind, and of a target.
 const KIND_BYTES_MAX: usize = 16;
 const TARGET_BYTES_MAX: usize = 128;
@@ -42,6 +45,8 @@ pub(crate) struct CheckRecord<'a> {
     pub(crate) target: &'a str,
     /// `None` while the agent has no result. The servers store none such.
     pub(crate) status: Option<CheckStatus>,
+    /// Whether the status is critical only because the agent has no result yet.
+    pub(crate) is_presumed: bool,
     /// Text from the checked program, or the reason for a maintenance.
     pub(crate) output: &'a str,
     /// The words of whoever has registered the check.
@@ -57,6 +62,18 @@ impl<'a> CheckRecord<'a> {
 
     pub(crate) fn is_critical(&self) -> bool {
         self.status == Some(CheckStatus::Critical)
+    }
+
+    /// Returns the ID that the check was given, or the one that Consul would give it. `owner` is Consul's ID of the
+    /// check's instance, or `None` for the node. The state finds the checks of sessions by it, so it must never change.
+    pub(crate) fn consul_id(&self, owner: Option<&str>) -> Cow<'a, str> {
+        match owner {
+            _ if !self.id.is_empty() => self.id.into(),
+            None => self.name.into(),
+            Some(owner) if self.is_maintenance() => ["_service_maintenance:", owner].concat().into(),
+            Some(owner) if self.number > 0 => format!("service:{owner}:{}", self.number).into(),
+            Some(owner) => ["service:", owner].concat().into(),
+        }
     }
 
     /// Whether both records are results of the same check.
@@ -77,7 +94,7 @@ impl<'a> CheckRecord<'a> {
         e.u64(self.number);
         e.str(&printable(self.kind, KIND_BYTES_MAX));
         e.str(&printable(self.target, TARGET_BYTES_MAX));
-        self.status.map(|status| status as u64).encode(e);
+        self.status.map(|status| if self.is_presumed { PRESUMED_CODE } else { status as u64 }).encode(e);
         e.str(&printable_output(self.output));
         if later > 0 {
             e.str(&printable_output(self.notes));
@@ -92,12 +109,13 @@ impl<'a> CheckRecord<'a> {
         let later = d.array()?.and_then(|count| count.checked_sub(RECORD_VALUES)).ok_or(short)?;
         let (id, name, number, kind, target) = (d.str()?, d.str()?, d.u64()?, d.str()?, d.str()?);
         let known = |code: u64| CheckStatus::ALL.into_iter().find(|status| *status as u64 == code);
-        let status = Option::<u64>::decode(d)?.map(|code| known(code).unwrap_or(CheckStatus::Critical));
+        let code = Option::<u64>::decode(d)?;
+        let status = code.map(|code| known(code).unwrap_or(CheckStatus::Critical));
         let output = d.str()?;
         let notes = if later > 0 { d.str()? } else { "" };
-        let definition = if later > 1 { d.str()? } else { "" };
+        let (definition, is_presumed) = (if later > 1 { d.str()? } else { "" }, code == Some(PRESUMED_CODE));
         (2..later).try_for_each(|_| d.skip())?;
-        Ok(CheckRecord { id, name, number, kind, target, status, output, notes, definition })
+        Ok(CheckRecord { id, name, number, kind, target, status, is_presumed, output, notes, definition })
     }
 }
 

@@ -145,6 +145,19 @@ wire_structs! {
         owner: Arc<str> = "w",
     }
 
+    /// The checks that a session names, in the lists of Consul's API. A check of any kind may be in any list.
+    #[non_exhaustive]
+    pub struct KvSessionChecks {
+        /// ID of the node that has the checks.
+        node_id: Arc<str> = "NodeID",
+        /// The IDs in Consul's oldest list.
+        checks: Vec<String> = "Checks",
+        /// The IDs that were given as those of the node's checks.
+        node_checks: Vec<String> = "NodeChecks",
+        /// The IDs that were given as those of its instances' checks.
+        service_checks: Vec<String> = "ServiceChecks",
+    }
+
     /// A key's value, re-encrypted under a new keyring key. Nothing else about the key changes.
     pub struct ReencryptedKey {
         /// The key.
@@ -153,5 +166,20 @@ wire_structs! {
         modify_index: u64 = "m",
         /// The value, encrypted under the new keyring key.
         sealed: EncryptedItems = "v",
+    }
+}
+
+/// ID of the check that stands for the liveness of a node's agent. No record of it is stored.
+pub(crate) const SERF_HEALTH: &str = "serfHealth";
+
+impl KvSessionChecks {
+    /// Returns the IDs in all lists.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &str> {
+        self.checks.iter().chain(&self.node_checks).chain(&self.service_checks).map(String::as_str)
+    }
+
+    /// Returns the IDs of the stored checks, which are all but [`SERF_HEALTH`].
+    pub(crate) fn ids(&self) -> impl Iterator<Item = &str> {
+        self.all().filter(|id| *id != SERF_HEALTH)
     }
 }

@@ -29,7 +29,7 @@ use holdfast::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegis
 use holdfast::wire::entry::check::{CheckList, NodeReport};
 use holdfast::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord, NewAuthority, Renewal};
 use holdfast::wire::entry::key::RootKey;
-use holdfast::wire::entry::kv::{KvOp, KvSessionSpec, KvVerb, ReencryptedKey};
+use holdfast::wire::entry::kv::{KvOp, KvSessionChecks, KvSessionSpec, KvVerb, ReencryptedKey};
 use holdfast::wire::entry::liveness::{Contact, LivenessUpdate};
 use holdfast::wire::entry::object::ObjectWrite;
 use holdfast::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
@@ -159,6 +159,7 @@ pub fn entries() -> Vec<Entry> {
     unconfirmed_instances(&mut log);
     check_results(&mut log);
     agentless_nodes(&mut log);
+    sessions_with_checks(&mut log);
     log.entries
 }
 
@@ -968,4 +969,38 @@ fn agentless_nodes(log: &mut Log) {
         (removal.node, removal.service_id, removal.check_id) = (node.into(), service_id.into(), check_id.into());
         log.push(Command::CatalogDeregister { removal, permitted: None });
     }
+}
+
+/// Sessions that name checks. One ends with its check. After a restore, one gets its check back and one waits for it.
+fn sessions_with_checks(log: &mut Log) {
+    let set = |log: &mut Log, node: &str, status: &str| {
+        let registration = catalog_registration(node, "192.0.2.87", status);
+        log.push(Command::CatalogRegister { registration, namespace: "default".into(), permitted: None });
+    };
+    let bytes = snapshot_bytes(&log.state);
+    for (node, check, lifetime, is_tied) in [
+        ("fails", "missing", i64::MAX, false),
+        ("fails", "alive", 3_600 * SECOND, false),
+        ("returns", "answers", i64::MAX, true),
+        ("vanishes", "answers", i64::MAX, false),
+    ] {
+        set(log, node, "warning");
+        let spec = KvSessionSpec { id: node.into(), lifetime, lock_delay: SECOND, ..KvSessionSpec::default() };
+        let mut checks = Box::<KvSessionChecks>::default();
+        (checks.node_id, checks.node_checks) = (format!("id-of-{node}").into(), names(&["serfHealth", check]));
+        log.push(Command::KvSessionBind { spec, checks, is_tied });
+        log.push(Command::KvApply(KvOp {
+            verb: KvVerb::Lock,
+            key: node.into(),
+            session: node.into(),
+            ..KvOp::default()
+        }));
+    }
+    set(log, "fails", "critical");
+    let end = RestoreEnd { id: 87, sha256: Bytes(digest(&SHA256, &bytes).as_ref().into()) };
+    log.push(Command::RestoreBegin(RestoreBegin { id: 87, total_bytes: bytes.len() as u64 }));
+    log.push(Command::RestoreChunk(RestoreChunk { id: 87, offset: 0, bytes: Bytes(bytes) }));
+    log.push(Command::RestoreFinish { end, min_index: 0 });
+    set(log, "returns", "passing");
+    log.push(Command::KvSessionsExpire { ids: vec!["returns".into(), "vanishes".into()] });
 }

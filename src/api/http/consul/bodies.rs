@@ -13,6 +13,7 @@ use crate::api::kv::session::is_no_ttl;
 use crate::api::kv::txn::too_many_operations;
 use crate::wire::body::kv::{KvOperation, KvSessionAgent, KvSessionCreateRequest, MAX_TXN_OPS};
 use crate::wire::body::query::WriteRequest;
+use crate::wire::entry::kv::{KvSessionChecks, SERF_HEALTH};
 use crate::wire::msgpack::Bytes;
 
 use super::ConsulAgent;
@@ -63,15 +64,13 @@ pub(super) fn session(
         return Err(refusal(413, &format!("the request body is too large: the limit is {SMALL_BODY_BYTES} bytes")));
     }
     let mut session = KvSessionCreateRequest { lock_delay: DEFAULT_LOCK_DELAY, write, ..Default::default() };
-    let mut checks_node = None;
-    if !body.trim_ascii().is_empty() {
-        checks_node = read_session(&decode(body)?, &mut session).map_err(|why| refusal(400, &why))?;
-    }
+    let object = decode(if body.trim_ascii().is_empty() { b"{}" } else { body })?;
+    let mut named = read_session(&object, &mut session).map_err(|why| refusal(400, &why))?;
     if session.node.is_empty() {
         agent.node_name().clone_into(&mut session.node);
     }
     session.without_ttl = is_no_ttl(&session.ttl);
-    if let Some(node) = agent.node.as_ref().filter(|_| session.without_ttl && checks_node != Some(false)) {
+    if let Some(node) = agent.node.as_ref().filter(|_| session.without_ttl && named.all().any(|id| id == SERF_HEALTH)) {
         if !session.node.eq_ignore_ascii_case(&node.name) {
             let text = format!("Node must be {:?}: an agent can tie a session only to its own node", node.name);
             return Err(refusal(400, &text));
@@ -79,12 +78,16 @@ pub(super) fn session(
         let (node_id, secret_id, boot_id) = (node.id.clone(), node.secret.0.clone(), node.boot_id.clone());
         session.agent = Some(KvSessionAgent { node_id, secret_id, boot_id });
     }
+    if let Some(own) = agent.node.as_ref().filter(|own| own.name.eq_ignore_ascii_case(&session.node)) {
+        named.node_id = own.id.as_str().into();
+    }
+    session.checks = Some(named).filter(|named| named.ids().next().is_some());
     Ok(session)
 }
 
-/// Reads a session's fields. Returns whether they ask for `serfHealth`, or `None` if they list no checks of the node.
-fn read_session(object: &Value, session: &mut KvSessionCreateRequest) -> Result<Option<bool>, String> {
-    let mut checks_node = None;
+/// Reads a session's fields. Returns the checks that they name, with the default.
+fn read_session(object: &Value, session: &mut KvSessionCreateRequest) -> Result<KvSessionChecks, String> {
+    let (mut named, mut checks, mut node_checks) = (KvSessionChecks::default(), None, None);
     for (lower, name, value) in fields(object, "the body")? {
         match lower.as_str() {
             "name" => session.name = text(name, value)?,
@@ -95,19 +98,36 @@ fn read_session(object: &Value, session: &mut KvSessionCreateRequest) -> Result<
                 let wrong = || format!("{name} must be a duration such as \"15s\", or a number");
                 session.lock_delay = lock_delay(value).ok_or_else(wrong)?;
             }
-            "checks" | "nodechecks" | "servicechecks" => {
-                let checks = value.as_array().filter(|checks| checks.iter().all(|check| *check == "serfHealth"));
-                let wrong =
-                    || format!("{name} may list only serfHealth: other health checks end no session, use a TTL");
-                let has_check = !checks.ok_or_else(wrong)?.is_empty();
-                if lower != "servicechecks" {
-                    checks_node = checks_node.max(Some(has_check));
-                }
-            }
+            "checks" => checks = Some(list(name, value, text)?),
+            "nodechecks" => node_checks = Some(list(name, value, text)?),
+            "servicechecks" => named.service_checks = list(name, value, service_check)?,
             _ => unknown(name, value)?,
         }
     }
-    Ok(checks_node)
+    // As in Consul 1.7.3, an empty `Checks` turns the default off, but one with other checks does not.
+    let has_default = checks.as_ref().is_none_or(|ids| !ids.is_empty());
+    named.node_checks =
+        node_checks.unwrap_or_else(|| has_default.then(|| SERF_HEALTH.to_owned()).into_iter().collect());
+    named.checks = checks.unwrap_or_default();
+    Ok(named)
+}
+
+fn list(name: &str, value: &Value, read: fn(&str, &Value) -> Result<String, String>) -> Result<Vec<String>, String> {
+    let (items, what) = (value.as_array().ok_or_else(|| format!("{name} must be a list"))?, format!("each of {name}"));
+    items.iter().map(|item| read(&what, item)).collect()
+}
+
+/// Returns the ID in an element of `ServiceChecks`.
+fn service_check(what: &str, item: &Value) -> Result<String, String> {
+    let mut id = String::new();
+    for (lower, name, value) in fields(item, what)? {
+        match lower.as_str() {
+            "id" => id = text(name, value)?,
+            "namespace" if *value == "default" => {}
+            _ => unknown(name, value)?,
+        }
+    }
+    Ok(id)
 }
 
 /// Returns a lock delay in nanoseconds.

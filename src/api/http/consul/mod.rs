@@ -295,7 +295,9 @@ impl<'a> ConsulRequest<'a> {
             ("create", "") => {
                 self.only("PUT")?;
                 let arguments = bodies::session(&self.request.body, &self.info.agent, self.write())?;
-                self.call("Holdfast.KVSessionCreate", &arguments, ConsulRendering::SessionId)
+                let has_checks = arguments.checks.is_some();
+                let method = if has_checks { "Holdfast.KVSessionCreateChecked" } else { "Holdfast.KVSessionCreate" };
+                self.call(method, &arguments, ConsulRendering::SessionId)
             }
             ("renew", _) => {
                 self.only("PUT")?;

@@ -14,6 +14,7 @@ use crate::wire::body::query::QueryMeta;
 use crate::wire::class::{
     Class, ErrorCode, ErrorKind, OUTCOME_UNKNOWN, unknown_method, without_hops, without_prefixes,
 };
+use crate::wire::entry::kv::KvSessionChecks;
 use crate::wire::http::HttpReply;
 use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::json::push_json_string;
@@ -264,9 +265,28 @@ fn push_session(session: &KvSessionStub, out: &mut JsonBuffer) {
         out.raw("\"").raw(name).raw("\":").text(value.as_bytes()).raw(",");
     }
     out.numbers(|out| out.raw("\"LockDelay\":").signed(session.lock_delay));
-    out.raw(",\"NodeChecks\":").raw(if session.node_id.is_some() { "[\"serfHealth\"]" } else { "[]" });
-    out.raw(",\"ServiceChecks\":null");
+    if let Some(checks) = &session.checks {
+        push_checks(checks, out);
+    } else {
+        out.raw(",\"NodeChecks\":").raw(if session.node_id.is_some() { "[\"serfHealth\"]" } else { "[]" });
+        out.raw(",\"ServiceChecks\":null");
+    }
     push_indexes(session.create_index, session.create_index, out);
+}
+
+fn push_checks(named: &KvSessionChecks, out: &mut JsonBuffer) {
+    push_list(&named.node_checks, out.raw(",\"NodeChecks\":"), |id, out| _ = out.text(id.as_bytes()));
+    out.raw(",\"ServiceChecks\":");
+    if named.service_checks.is_empty() {
+        out.raw("null");
+    } else {
+        push_list(&named.service_checks, out, |id, out| {
+            out.raw("{\"ID\":").text(id.as_bytes()).raw(",\"Namespace\":\"\"}");
+        });
+    }
+    if !named.checks.is_empty() {
+        push_list(&named.checks, out.raw(",\"Checks\":"), |id, out| _ = out.text(id.as_bytes()));
+    }
 }
 
 #[cfg(test)]

@@ -241,6 +241,7 @@ const NOT_OVER_HTTP: &[&str] = &[
     "Holdfast.JoinTokenRevoke",
     "Holdfast.KVApply",
     "Holdfast.KVSessionCreate",
+    "Holdfast.KVSessionCreateChecked",
     "Holdfast.KVSessionNode",
     "Holdfast.KVSessionRead",
     "Holdfast.KVSessionRenew",

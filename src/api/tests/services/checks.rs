@@ -173,3 +173,31 @@ fn conditions_wake_only_the_queries_that_show_them_and_go_with_their_node() {
     world.write(Command::NodeDeregister { node_ids: vec![NODE.into()] });
     assert_eq!(world.node_health(), ShownHealth::default());
 }
+
+#[test]
+fn a_session_outlasts_a_silent_agent_and_a_missing_result_but_not_a_failure() {
+    use crate::wire::body::kv::{KvSessionCreateRequest, KvSessionCreateResponse};
+    use crate::wire::entry::kv::KvSessionChecks;
+    use crate::wire::entry::liveness::{Contact, LivenessUpdate};
+
+    for is_of_node in [false, true] {
+        let mut world = world();
+        world.report(&[(Some(Passing), "")], &[(Some(Passing), "")]);
+        let of_instance = format!("service:{}:1", world.state.instances_on(NODE).next().unwrap().consul_id());
+        let checks = vec![if is_of_node { "up".to_owned() } else { of_instance }];
+        let checks = Some(KvSessionChecks { node_id: NODE.into(), checks, ..KvSessionChecks::default() });
+        let create = KvSessionCreateRequest { ttl: "1h".into(), checks, ..Default::default() }.to_bytes();
+        let id = world.call_bytes("Holdfast.KVSessionCreateChecked", &create).body::<KvSessionCreateResponse>().id;
+        let (node_index, contact) = (world.state.node(NODE).unwrap().create_index, Contact::Silent);
+        let updates = vec![LivenessUpdate { node_id: NODE.into(), node_index, contact, ..Default::default() }];
+        world.write(Command::LivenessSetAny { updates });
+        world.report(&[(None, "")], &[(None, "")]);
+        assert_eq!(world.shown().matches("critical:").count(), 2);
+        assert!(world.state.kv_session(&id).is_some());
+        world.ctx.seed += 1;
+        assert!(world.call_bytes("Holdfast.KVSessionCreateChecked", &create).error().contains("critical"));
+        let [own, of_node] = if is_of_node { [Passing, Critical] } else { [Critical, Passing] };
+        world.report(&[(Some(own), "")], &[(Some(of_node), "")]);
+        assert!(world.state.kv_session(&id).is_none());
+    }
+}

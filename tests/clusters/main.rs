@@ -32,6 +32,7 @@ mod relay_outages;
 mod relay_trust;
 mod restores;
 mod service_watch;
+mod session_checks;
 mod sessions;
 mod slow_disks;
 mod space;

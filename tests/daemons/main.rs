@@ -61,6 +61,7 @@ mod proxy;
 mod regions;
 mod relay_operators;
 mod services;
+mod session_checks;
 mod small_log;
 mod stopped_holders;
 mod unread;

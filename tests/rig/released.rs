@@ -21,6 +21,11 @@ pub fn before_secret_digests() -> PathBuf {
     build("9a46b5d")
 }
 
+/// Returns the last release whose Consul sessions name no checks.
+pub fn before_session_checks() -> PathBuf {
+    build("4222412")
+}
+
 fn build(commit: &str) -> PathBuf {
     let features = if cfg!(feature = "postgres") { "--features postgres" } else { "" };
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/build");

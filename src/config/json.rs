@@ -33,9 +33,6 @@ impl Config {
             "ConsulMaxValueSize": self.consul_max_value_bytes,
             "ConsulNamespace": self.consul_namespace,
             "DNSAddress": self.listen_dns.map(|address| address.to_string()),
-            "DNSDomain": self.zone.domain,
-            "DNSTTL": format_duration(Duration::from_secs(self.zone.ttl_seconds.into())),
-            "DNSTruncate": self.zone.truncates,
             "DNSTokenFile": path_text(&self.dns_token_file),
             "VariablesPerNamespace": self.variables_per_namespace,
             "VariableBytesPerNamespace": self.variable_bytes_per_namespace,
@@ -58,6 +55,9 @@ impl Config {
             "Regions": self.regions.iter().cloned().collect::<BTreeMap<_, _>>(),
         });
         // More fields in the macro would exceed the compiler's limit on recursion.
+        json["DNSDomain"] = self.zone.domain.as_str().into();
+        json["DNSTTL"] = format_duration(Duration::from_secs(self.zone.ttl_seconds.into())).into();
+        json["DNSTruncate"] = self.zone.truncates.into();
         json["ConsulTokenFile"] = json!(path_text(&self.consul_token_file));
         json["EnrolmentDir"] = json!(path_text(&self.tls.enrolment_dir));
         json

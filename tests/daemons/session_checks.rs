@@ -51,6 +51,7 @@ fn a_session_ends_with_the_check_that_a_program_has_just_registered() {
     assert_eq!([consul.renew(&web), consul.renew(&disk)], [200, 200]);
     put(&consul, "check/fail/disk", Value::Null, 200);
     assert_eq!([consul.renew(&web), consul.renew(&disk)], [200, 404]);
+    assert!(server.log.until("Consul session ended with its checks").contains("'disk' is in critical state"));
     let rival = consul.session("");
     assert!(consul.entry("disk")["Session"].is_null() && !consul.put(&format!("disk?acquire={rival}"), ""));
     put(&consul, "service/deregister/i/1", Value::Null, 200);

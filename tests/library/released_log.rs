@@ -32,7 +32,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-83", 83),
     ("command-84", 84),
     ("command-86", 86),
-    ("command-87", 87),
+    ("command-88", 88),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

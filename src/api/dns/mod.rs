@@ -117,7 +117,10 @@ impl Zone<'_> {
 
     /// Returns the labels before the zone's name, unless they end with another.
     fn inside<'l>(self, labels: &'l [&'l [u8]]) -> Option<&'l [&'l [u8]]> {
-        self.domain.rsplit('.').try_fold(labels, |labels, own| labels.strip_suffix(&[own.as_bytes()]))
+        self.domain.rsplit('.').try_fold(labels, |labels, own| match labels {
+            [rest @ .., last] if *last == own.as_bytes() => Some(rest),
+            _ => None,
+        })
     }
 
     /// Interprets a host name in lower case without a final dot. Returns `None` if it cannot exist in the zone.

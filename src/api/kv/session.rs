@@ -1,5 +1,6 @@
 //! Handlers that create, renew, destroy and show Consul sessions.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,8 +15,8 @@ use crate::api::{Ctx, Request};
 use crate::base::id::Index;
 use crate::base::time::parse_go_duration;
 use crate::state::State;
-use crate::state::acl::rules::VarCapability;
-use crate::state::kv::{KvSession, NEVER, session_not_found};
+use crate::state::acl::rules::{Acl, VarCapability};
+use crate::state::kv::{KvSession, NEVER, missing_check, session_not_found};
 use crate::state::node::{Node, NodeStatus};
 use crate::state::watch::WatchKey;
 use crate::state::weight::Weight;
@@ -28,6 +29,7 @@ use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions, Wr
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::{KvSessionChecks, KvSessionSpec, SERF_HEALTH};
 use crate::wire::entry::liveness::Contact;
+use crate::wire::entry::service::InstanceName;
 use crate::wire::json::go_duration_text;
 
 use super::Permissions;
@@ -79,6 +81,7 @@ pub(in crate::api) fn create(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     let node = args.agent.as_ref().filter(|_| lifetime == NEVER).map(|agent| node_of(agent, state)).transpose()?;
     let checks = args.checks.filter(|checks| checks.ids().next().is_some());
     let checks = checks.map(|checks| located(checks, &args.node, node, state)).transpose()?;
+    checks.iter().try_for_each(|checks| require_readable(checks, &access.acl, namespace, state))?;
     let id: Arc<str> = secret_uuid(ctx, 0).into();
     let spec = KvSessionSpec {
         id: Arc::clone(&id),
@@ -121,6 +124,18 @@ fn located(
         list.retain(|id| id != SERF_HEALTH || std::mem::take(&mut keeps_one));
     }
     Ok(checks)
+}
+
+/// Refuses a check that the caller may not read like a missing one, since the other errors would reveal its status.
+fn require_readable(checks: &KvSessionChecks, acl: &Acl, namespace: &str, state: &State) -> Result<(), String> {
+    let of_node = state.node_report(&checks.node_id).filter(|_| acl.node_read()).map(|report| (None, &report.checks));
+    let is_readable =
+        |name: &InstanceName| *name.namespace == *namespace && acl.reads_service(namespace, &name.service);
+    let instances = state.instances_on(&checks.node_id).filter(|it| is_readable(&it.spec.name));
+    let lists = of_node.into_iter().chain(instances.map(|it| (Some(it.consul_id()), &it.checks)));
+    let readable: BTreeSet<_> =
+        lists.flat_map(|(owner, list)| list.iter().map(move |it| it.consul_id(owner))).collect();
+    checks.ids().find(|id| !readable.contains(*id)).map_or(Ok(()), |id| Err(missing_check(id)))
 }
 
 /// Returns the node that the catalog shows under a name. One with an agent is the best, then a live one, then a

@@ -32,6 +32,8 @@ pub(super) fn keeps_health(stored: &Instance, is_stale: bool, state: &State) -> 
 /// passed: a check that a reload adds must not unlist an instance before its first result.
 fn settled(published: &CheckList, before: Option<(&CheckList, bool)>) -> CheckList {
     CheckList::of(published.iter().map(|record| {
+        // Only the catalog validates a definition, which replies repeat as it is.
+        let record = CheckRecord { definition: "", ..record };
         if record.status.is_some() {
             return record;
         }
@@ -101,8 +103,11 @@ impl<'a> Results<'a> {
             return (stored.clone(), false);
         }
         self.is_complete = false;
-        let bare = CheckList::of(new.iter().map(|record| CheckRecord { output: "", ..record }));
-        let fitted = if bare.bytes() <= stored.bytes() { bare } else { CheckList::default() };
+        let bare = || new.iter().map(|record| CheckRecord { output: "", ..record });
+        // The stored checks stay if they can, because a session ends with the removal of a check that it names.
+        let known = bare().filter(|record| stored.iter().any(|old| old.is_of_same_check(record)));
+        let mut choices = [CheckList::of(bare()), CheckList::of(known)].into_iter();
+        let fitted = choices.find(|list| list.bytes() <= stored.bytes()).unwrap_or_default();
         let differs = fitted.differs_from(stored);
         (fitted, differs)
     }

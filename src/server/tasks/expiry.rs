@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::base::id::Index;
 use crate::base::metric::Id;
 use crate::base::time::{Instant, SteadyTime, WallTime};
 use crate::consensus::Resolution;
@@ -46,6 +47,8 @@ pub(in crate::server) struct LockExpiry {
     grace: Grace,
     /// Whether any lock is held or any Consul session exists, so that a renewal may be expected.
     has_holders: bool,
+    /// The API index at the last check.
+    seen: Index,
 }
 
 /// Progress of this leadership's grace entry. No lock is expired before that entry is in the log.
@@ -55,6 +58,14 @@ enum Grace {
     Wanted,
     InFlight,
     Given,
+}
+
+/// Logs and counts the end of a Consul session that its program has not asked for.
+fn report(KvSessionSpec { id, name, node, .. }: &KvSessionSpec, how: &str, keys: usize, actions: &mut TaskActions) {
+    // Programs routinely leave a session without keys to expire.
+    let level = if keys > 0 { Level::Info } else { Level::Debug };
+    let text = format!("Consul session {how}: id={id} name={name:?} node={node:?} held_keys={keys}");
+    actions.extend([TaskAction::Count(Id::KvSessionsExpired, 1), TaskAction::Log(level, text)]);
 }
 
 impl LockExpiry {
@@ -91,6 +102,7 @@ impl LockExpiry {
     /// Proposes the expiries that are due and schedules the next check. Cheap if nothing is due.
     pub(super) fn check(&mut self, at: &TaskContext<'_>, actions: &mut TaskActions) {
         self.next = None;
+        let seen = std::mem::replace(&mut self.seen, at.state.api_index());
         // This need not wait for the keys: nothing is encrypted here.
         if !at.leads() {
             self.grace = Grace::Wanted;
@@ -100,6 +112,10 @@ impl LockExpiry {
         self.has_holders = state.lock_count() + state.kv_session_count() > 0;
         if self.grace == Grace::Wanted {
             self.give_grace(now, state, actions);
+        } else {
+            for ending in state.kv_endings_after(seen) {
+                report(&ending.spec, &format!("ended with its checks ({:?})", ending.cause), ending.held_keys, actions);
+            }
         }
         let Some(due) = state.next_lock_due().into_iter().chain(state.next_kv_due()).min() else { return };
         let time = self.time.read(now, WallTime::default(), state.time_unix_nanos(), false);
@@ -168,16 +184,12 @@ impl LockExpiry {
         if matches!(resolution, Resolution::Applied { .. }) {
             self.time = SteadyTime::default();
             for (session, keys) in due.iter().filter(|(session, _)| at.state.kv_session(&session.spec.id).is_none()) {
-                // Programs routinely leave a session without keys to expire.
-                let level = if *keys > 0 { Level::Info } else { Level::Debug };
-                let KvSessionSpec { id, name, node, .. } = &session.spec;
                 let how = match session.spec.lifetime {
                     _ if session.deadline > at.state.time_unix_nanos() => "ended with its checks",
                     NEVER => "ended with its node",
                     _ => "expired",
                 };
-                let text = format!("Consul session {how}: id={id} name={name:?} node={node:?} held_keys={keys}");
-                actions.extend([TaskAction::Count(Id::KvSessionsExpired, 1), TaskAction::Log(level, text)]);
+                report(&session.spec, how, *keys, actions);
             }
         } else {
             self.locks_not_before = at.now + LONG_PAUSE;

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use imbl::{OrdMap, OrdSet};
+use imbl::{OrdMap, OrdSet, Vector};
 
 use crate::base::id::Index;
 use crate::state::restore::Restoring;
@@ -29,6 +29,23 @@ use super::ties::{NEVER, RESTORE_GRACE};
 
 pub(in crate::state) const MALFORMED: &str =
     "the checks of a Consul session are out of order, or the session is unknown";
+
+/// Number of ended sessions that are kept for the leader's log.
+const ENDINGS_MAX: usize = 256;
+
+/// Returns Consul's error for a check that a node lacks.
+pub(crate) fn missing_check(id: &str) -> String {
+    format!("Missing check '{id}' registration")
+}
+
+/// The end of a session by one of its checks.
+#[derive(Clone, Debug)]
+pub(crate) struct Ending {
+    index: Index,
+    pub(crate) spec: KvSessionSpec,
+    pub(crate) held_keys: usize,
+    pub(crate) cause: String,
+}
 
 wire_structs! {
     /// The binding of a session to checks. This is also its form in snapshots.
@@ -51,6 +68,8 @@ pub(super) struct Bindings {
     /// The ends of the grace periods, by session.
     pub(super) graces: Locks,
     weight: usize,
+    /// The last sessions that their checks have ended. No snapshot has them, and no command depends on them.
+    endings: Vector<Ending>,
 }
 
 impl Bindings {
@@ -106,7 +125,7 @@ impl<'a> NodeChecks<'a> {
     /// Returns Consul's error for the first of the named checks that is missing or has failed.
     fn fault(&self, named: &KvSessionChecks) -> Option<String> {
         named.ids().find_map(|id| match self.0.get(id) {
-            None => Some(format!("Missing check '{id}' registration")),
+            None => Some(missing_check(id)),
             Some(true) => Some(format!("Check '{id}' is in critical state")),
             Some(false) => None,
         })
@@ -156,25 +175,42 @@ impl State {
             applied.touched.keys.iter().filter_map(|key| by_node.get(key)).flatten().collect();
         let verdicts = self.judge(touched.into_iter().filter_map(|id| by_session.row(id)));
         let floor = self.kv.highest_floor();
-        for (binding, holds) in verdicts {
-            match (holds, binding.grace_end) {
-                (false, None) => self.kv.end_session(at, &binding.session, applied),
-                (true, Some(_)) => {
+        for (binding, fault) in verdicts {
+            match (fault, binding.grace_end) {
+                (Some(cause), None) => {
+                    self.note_ending(at.index, &binding.session, cause);
+                    self.kv.end_session(at, &binding.session, applied);
+                }
+                (None, Some(_)) => {
                     self.kv.bindings.put(at.index, Binding { grace_end: None, ..Binding::clone(&binding) });
                 }
-                (true, None) | (false, Some(_)) => {}
+                (None, None) | (Some(_), Some(_)) => {}
             }
         }
         self.kv.wake_if_floor_rose(floor, applied);
     }
 
-    /// Returns each binding with whether its checks let the session live.
-    fn judge<'a>(&self, bindings: impl Iterator<Item = &'a Arc<Binding>>) -> Vec<(Arc<Binding>, bool)> {
+    fn note_ending(&mut self, index: Index, id: &Arc<str>, cause: String) {
+        let (spec, held_keys) = (self.kv_session(id).map(|it| it.spec.clone()), self.kv_held_count(Some(id)));
+        let endings = &mut self.kv.bindings.endings;
+        endings.extend(spec.map(|spec| Ending { index, spec, held_keys, cause }));
+        if endings.len() > ENDINGS_MAX {
+            endings.pop_front();
+        }
+    }
+
+    /// Returns the sessions that their checks have ended after an index, the last one first.
+    pub(crate) fn kv_endings_after(&self, index: Index) -> impl Iterator<Item = &Ending> {
+        self.kv.bindings.endings.iter().rev().take_while(move |ending| ending.index > index)
+    }
+
+    /// Returns each binding with the reason why its checks end the session, if they do.
+    fn judge<'a>(&self, bindings: impl Iterator<Item = &'a Arc<Binding>>) -> Vec<(Arc<Binding>, Option<String>)> {
         let (mut nodes, mut verdicts) = (BTreeMap::new(), Vec::new());
         for binding in bindings {
             let node_id = &binding.checks.node_id;
             let checks = nodes.entry(node_id).or_insert_with(|| NodeChecks::for_review(node_id, self));
-            verdicts.push((Arc::clone(binding), checks.fault(&binding.checks).is_none()));
+            verdicts.push((Arc::clone(binding), checks.fault(&binding.checks)));
         }
         verdicts
     }
@@ -198,8 +234,8 @@ pub(in crate::state) const SECTION: Section = Section {
 /// Adds the bindings of the live sessions, which the section of the keys has carried over, and starts grace periods.
 fn reconcile(restored: &mut State, current: &State, Restoring { at, .. }: Restoring) {
     let bindings = restored.kv.bindings.by_session.rows().chain(current.kv.bindings.by_session.rows());
-    for (binding, holds) in restored.judge(bindings) {
-        let grace_end = (!holds).then(|| at.time_unix_nanos.saturating_add(RESTORE_GRACE));
+    for (binding, fault) in restored.judge(bindings) {
+        let grace_end = fault.map(|_| at.time_unix_nanos.saturating_add(RESTORE_GRACE));
         restored.kv.bindings.put(at.index, Binding { grace_end, ..Binding::clone(&binding) });
     }
 }

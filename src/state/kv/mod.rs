@@ -31,6 +31,7 @@ use crate::wire::entry::var::EncryptedItems;
 use crate::wire::msgpack::Bytes;
 use crate::wire_structs;
 
+pub(crate) use self::checks::missing_check;
 pub(crate) use self::sessions::session_not_found;
 pub(crate) use self::ties::NEVER;
 

@@ -160,6 +160,7 @@ pub fn entries() -> Vec<Entry> {
     check_results(&mut log);
     agentless_nodes(&mut log);
     sessions_with_checks(&mut log);
+    defined_checks(&mut log);
     log.entries
 }
 
@@ -1003,4 +1004,16 @@ fn sessions_with_checks(log: &mut Log) {
     log.push(Command::RestoreFinish { end, min_index: 0 });
     set(log, "returns", "passing");
     log.push(Command::KvSessionsExpire { ids: vec!["returns".into(), "vanishes".into()] });
+}
+
+/// A node without an agent, of whose two checks only the second has a definition.
+fn defined_checks(log: &mut Log) {
+    let registration = catalog_registration("defined", "192.0.2.88", "passing");
+    let definitions = names(&["", r#"{"Interval":"10s","TCP":"192.0.2.88:5432"}"#]);
+    log.push(Command::CatalogRegisterDefined {
+        registration,
+        namespace: "default".into(),
+        permitted: None,
+        definitions,
+    });
 }

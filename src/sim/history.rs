@@ -188,7 +188,7 @@ impl Request {
         match self {
             Request::Var(request) => request.writes(),
             Request::Kv(request) => !matches!(request, KvRequest::Read { .. }),
-            Request::Service(request) => matches!(request, ServiceRequest::Delete(_)),
+            Request::Service(request) => !matches!(request, ServiceRequest::Read { .. }),
             Request::Ping | Request::Get { .. } | Request::List { .. } | Request::CallNode { .. } => false,
             // These requests change who is a member, and nothing that anybody reads.
             Request::Transfer { .. } | Request::Remove { .. } | Request::Session(_) => false,

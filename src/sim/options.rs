@@ -92,6 +92,8 @@ pub struct Options {
     pub small_disk: Option<SmallDisk>,
     /// Whether a client fills the memory of the initial servers.
     pub has_full_memory: bool,
+    /// Whether a client registers services without an agent, and creates sessions that name checks.
+    pub has_catalog: bool,
     /// Bytes of a yamux window.
     pub window_bytes: u32,
     /// Percentage of jobs that find the handler queue full.
@@ -144,6 +146,7 @@ impl Options {
             chunk_bytes: 64 * 1024,
             small_disk: None,
             has_full_memory: false,
+            has_catalog: false,
             sync_delays: Vec::new(),
         }
     }

@@ -486,6 +486,9 @@ fn clients(cx: &mut SimContext) -> Vec<Client> {
         clients.push(Client::new(clients.len(), &ANY, vec![Role::Service(ServiceRole::Operator(None))]));
         clients.push(Client::new(clients.len(), &EVENTS, vec![Role::ServiceSubscriber { from: 0 }]));
     }
+    if cx.options.has_catalog {
+        clients.push(Client::new(clients.len(), &ANY, vec![Role::Service(ServiceRole::Catalog)]));
+    }
     if cx.options.restores {
         clients.push(Client::new(clients.len(), &EVENTS, vec![Role::Restorer(false)]));
     }

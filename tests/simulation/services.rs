@@ -10,7 +10,8 @@ const SERVICES: Worlds = Worlds { seeds: 7, of: Options::with_services, with_mut
 /// Returns one of the quickest worlds: it uses the database, and loses its leaders only if the mutant needs that.
 fn with_mutant(seed: u64, mutant: Mutant) -> Options {
     let kind = if mutant == Mutant::ServiceNoFailoverTtl { 8 } else { 1 };
-    Options { fault: Some(mutant), ..Options::with_services(21 * seed + kind) }
+    let has_catalog = matches!(mutant, Mutant::ServicePurgeAgentless | Mutant::ServiceDropSessionChecks);
+    Options { fault: Some(mutant), has_catalog, ..Options::with_services(21 * seed + kind) }
 }
 
 #[test]
@@ -35,13 +36,17 @@ fn programs_use_every_request_and_dns_answers() {
     for kind in ["registrations", "deregistrations", "renewals of TTLs", "failures reported", "DNS answers"] {
         assert!(report.injected.contains_key(kind), "no {kind}: {:?}", report.injected);
     }
+    for kind in ["changes without an agent", "sessions with checks"] {
+        assert!(report.injected.contains_key(kind), "no {kind}: {:?}", report.injected);
+    }
 }
 
 // These worlds kill their leaders again and again. In the first, DNS preferred its last result to a stale read. In the
 // last, the agents have the servers' setting for PostgreSQL, which kept them from sending stale reads.
 #[test]
 fn dns_keeps_up_with_the_servers_that_outlive_their_leader() {
-    try_all([8, 29, 71, 218].into_iter(), Options::with_services, run, drop);
+    let as_found = |seed| Options { has_catalog: false, ..Options::with_services(seed) };
+    try_all([8, 29, 71, 218].into_iter(), as_found, run, drop);
 }
 
 /// Runs seeds with a mutant until each finding has been made. A finding is a list of parts of one violation.
@@ -94,6 +99,16 @@ fn an_agent_that_loses_its_registrations_is_caught() {
 #[test]
 fn a_ttl_that_never_runs_out_is_caught() {
     catch(Mutant::ServiceRepeatRenewal, &[&["outlasts its bound in the registry"], &["outlasts its bound in DNS"]]);
+}
+
+#[test]
+fn a_purged_instance_without_an_agent_is_caught() {
+    catch(Mutant::ServicePurgeAgentless, &[&["the instances without an agent are"]]);
+}
+
+#[test]
+fn a_session_that_outlives_its_check_is_caught() {
+    catch(Mutant::ServiceDropSessionChecks, &[&["a session outlives its check"]]);
 }
 
 #[test]

@@ -261,7 +261,7 @@ impl Options {
             5 => Options::with_database(seed),
             _ => Options::with_restores(seed),
         };
-        Options { agents: 3, nodes: 1, others: 2, keepers: 0, lockers: 0, sessions: 0, ..usual }
+        Options { agents: 3, has_catalog: true, nodes: 1, others: 2, keepers: 0, lockers: 0, sessions: 0, ..usual }
     }
 
     fn only_loses_servers(&self) -> bool {

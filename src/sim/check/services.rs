@@ -3,6 +3,7 @@
 //! The timing of blocking queries is checked in `queries.rs`, and the order of events in `events.rs`.
 
 mod answers;
+mod catalog;
 mod listing;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +12,7 @@ use std::time::Duration;
 use crate::base::time::Instant;
 use crate::sim::agents::registrants::FIRST_PORT;
 use crate::sim::agents::{FAILURES, INTERVAL, Machine, PROBE_TIMEOUT, STEADY_PORT, UNLIST_AFTER};
+use crate::sim::clients::catalog::SERVICE as AGENTLESS_SERVICE;
 use crate::sim::clients::services::{Listed, ServiceReply, ServiceRequest};
 use crate::sim::history::{Outcome, Reply, Request};
 use crate::sim::oracle::{Oracle, Step, listed};
@@ -55,6 +57,8 @@ const OF_PROGRAMS: &[Check] = &[
     listing::expired_ttls,
     answers::order,
     answers::freshness,
+    catalog::agentless_instances,
+    catalog::sessions,
 ];
 
 pub(super) fn check(case: &Case<'_>, oracle: &Oracle, violations: &mut Vec<String>) {
@@ -171,6 +175,8 @@ fn replies(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
                 expected == *services
             }
             (ServiceRequest::Delete(id), ServiceReply::Deleted(index)) => listed(*index).all(|(other, _)| other != id),
+            // `catalog` checks these against the log.
+            (ServiceRequest::Catalog(_), _) => true,
             _ => false,
         };
         if !is_right {
@@ -291,6 +297,7 @@ fn convergence(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> 
         }
         // `listing` checks the registered instances while their machines are on.
         let found = version.listed.values().filter(|one| one.port < FIRST_PORT.into() || time == case.end);
+        let found = found.filter(|one| one.service != AGENTLESS_SERVICE);
         let count = found.clone().count();
         let found: BTreeSet<_> =
             found.map(|one| (&*one.node_id, &*one.service, one.address.clone(), one.port, &one.tags)).collect();

@@ -1,5 +1,6 @@
 //! Simulated clients and their workloads.
 
+pub(crate) mod catalog;
 pub(crate) mod client;
 pub(crate) mod keepers;
 mod keys;

@@ -252,7 +252,8 @@ pub fn answer(request: &Request, body: &[u8], fleet: &[FleetNode]) -> std::resul
         Request::List { prefix, .. } => {
             let reply = NodeListResponse::from_bytes(body).map_err(undecodable)?;
             let mut nodes = BTreeMap::new();
-            for stub in reply.nodes {
+            let is_agentless = |id: &str| super::catalog::NODES.contains(&id) && id.starts_with(prefix);
+            for stub in reply.nodes.into_iter().filter(|stub| !is_agentless(&stub.id)) {
                 let number = fleet.iter().position(|node| node.id == stub.id && node.id.starts_with(prefix));
                 let number = number.ok_or_else(|| format!("a list of {prefix:?} holds {}", stub.id))?;
                 let status = NodeStatus::from_word(&stub.status).ok_or("a stub's status is no word of ours")?;

@@ -1,4 +1,5 @@
-//! Clients that watch services, and an operator who drains and purges their nodes and deletes their instances.
+//! Clients that watch services, and an operator who drains and purges their nodes and deletes their instances,
+//! and a caller of the catalog.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,12 +7,14 @@ use std::time::Duration;
 use crate::sim::agents::SERVICES;
 use crate::sim::context::SimContext;
 use crate::sim::history::{Outcome, Reply, Request};
+use crate::wire::body::kv::KvSessionCreateResponse;
 use crate::wire::body::query::{GenericRequest, WriteMeta, WriteRequest};
 use crate::wire::body::service::{
     ServiceByNameRequest, ServiceByNameResponse, ServiceDeleteRequest, ServiceListResponse, ServiceRegistration,
 };
 use crate::wire::msgpack::{self, Msg};
 
+use super::catalog::CatalogRequest;
 use super::requests::options;
 use super::workload::{LaneAction, pick};
 
@@ -30,6 +33,8 @@ pub enum ServiceRequest {
     },
     /// ServiceRegistration.DeleteByID of the instance with this ID.
     Delete(String),
+    /// A change to a service without an agent, or a new session that names a check.
+    Catalog(CatalogRequest),
 }
 
 /// A listed instance.
@@ -60,6 +65,10 @@ pub enum ServiceReply {
     List(u64, BTreeMap<String, BTreeSet<String>>),
     /// The index of a deletion.
     Deleted(u64),
+    /// A service without an agent is as it was requested.
+    Changed,
+    /// The ID of a new session.
+    Session(String),
 }
 
 impl ServiceRequest {
@@ -77,6 +86,7 @@ impl ServiceRequest {
             ServiceRequest::Delete(id) => {
                 ("ServiceRegistration.DeleteByID", ServiceDeleteRequest { id: id.clone(), write }.to_bytes())
             }
+            ServiceRequest::Catalog(request) => request.encode(write),
         }
     }
 
@@ -97,6 +107,10 @@ impl ServiceRequest {
                 ServiceReply::List(reply.meta.index, tags.collect())
             }
             ServiceRequest::Delete(_) => ServiceReply::Deleted(WriteMeta::from_bytes(body)?.index),
+            ServiceRequest::Catalog(CatalogRequest::Session { .. }) => {
+                ServiceReply::Session(KvSessionCreateResponse::from_bytes(body)?.id.to_string())
+            }
+            ServiceRequest::Catalog(_) => ServiceReply::Changed,
         })
     }
 }
@@ -115,6 +129,8 @@ pub enum ServiceRole {
     /// Drains and purges all machines but the first. Deletes the instance with this ID next, if the run waits
     /// long enough for its agent to publish it again.
     Operator(Option<String>),
+    /// Changes the services without an agent, and creates sessions that name checks.
+    Catalog,
 }
 
 impl ServiceRole {
@@ -130,6 +146,9 @@ impl ServiceRole {
         let target = match self {
             ServiceRole::Watcher { name, seen } => {
                 return LaneAction::Ask(read(*name, *seen, 2 + cx.rng.below(19)));
+            }
+            ServiceRole::Catalog => {
+                return LaneAction::Ask(Request::Service(ServiceRequest::Catalog(CatalogRequest::next(cx))));
             }
             ServiceRole::Operator(target) => target,
         };
@@ -161,6 +180,14 @@ impl ServiceRole {
                     *seen = *index;
                 }
                 cx.rng.jitter(Duration::from_millis(300))
+            }
+            ServiceRole::Catalog => {
+                match reply {
+                    Some(ServiceReply::Session(_)) => cx.inject("sessions with checks"),
+                    Some(_) => cx.inject("changes without an agent"),
+                    None => {}
+                }
+                cx.rng.jitter(Duration::from_secs(2))
             }
             ServiceRole::Operator(target) => {
                 if let Some(ServiceReply::Instances(_, instances)) = reply {

@@ -199,6 +199,10 @@ pub enum Mutant {
     DnsOldAnswer,
     /// Most DNS answers are replaced by the previous one, as by a cache that ignores their TTL.
     DnsCachedAnswer,
+    /// A node without an agent is purged in place of a silent agent's node.
+    ServicePurgeAgentless,
+    /// A new session loses the checks that it names.
+    ServiceDropSessionChecks,
 }
 
 impl Mutant {

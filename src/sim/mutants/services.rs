@@ -1,6 +1,7 @@
-//! The mutant of services that alters a server's proposals. The others are in `agents`.
+//! The mutants of services that alter a server's proposals. The others are in `agents`.
 
 use crate::consensus::Proposal;
+use crate::sim::clients::catalog::NODES;
 use crate::sim::context::SimContext;
 use crate::wire::entry::Command;
 
@@ -15,6 +16,17 @@ pub(super) fn proposals(cx: &mut SimContext, proposals: &mut [Proposal]) {
         {
             *command =
                 Command::NodeUpdateEligibility { node_id: node_id.clone(), eligibility: "ineligible".to_owned() };
+        }
+        if matches!(command, Command::NodeUpdateStatus { expected_modify_index: Some(_), .. })
+            && cx.options.has_catalog
+            && cx.fault(Mutant::ServicePurgeAgentless, 30)
+        {
+            *command = Command::NodeDeregister { node_ids: vec![NODES[0].to_owned()] };
+        }
+        if let Command::KvSessionBind { spec, .. } = command
+            && cx.fault(Mutant::ServiceDropSessionChecks, 100)
+        {
+            *command = Command::KvSessionCreate(spec.clone());
         }
     }
 }

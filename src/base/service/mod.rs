@@ -2,7 +2,7 @@
 
 mod definition;
 mod extras;
-pub(crate) mod zone;
+pub mod zone;
 
 use std::collections::BTreeMap;
 use std::fmt;

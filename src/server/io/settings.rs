@@ -84,9 +84,10 @@ pub struct Settings {
     pub relay: Option<Relay>,
     /// The stored registrations, with which a node agent starts.
     pub registrations: super::Registrations,
-    /// The zone that DNS serves, and the address at which it does.
-    pub(crate) zone: ZoneOptions,
-    pub(crate) dns_address: Option<std::net::IpAddr>,
+    /// The zone that DNS serves.
+    pub zone: ZoneOptions,
+    /// The address of `listen.dns`.
+    pub dns_address: Option<std::net::IpAddr>,
     /// The token of `dns.token_file`; empty for none.
     pub dns_token: Token,
     /// The token of `consul.token_file`; empty for none.

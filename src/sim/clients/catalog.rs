@@ -69,7 +69,10 @@ impl CatalogRequest {
                     checks: vec![check],
                     ..CatalogRegistration::default()
                 };
-                (CATALOG_REGISTER, RegisterRequest { is_local: true, registration, write }.to_bytes())
+                (
+                    CATALOG_REGISTER,
+                    RegisterRequest { is_local: true, definitions: Vec::new(), registration, write }.to_bytes(),
+                )
             }
             CatalogRequest::Deregister { node, instance, check } => {
                 let removal = CatalogRemoval { node: node.into(), service_id: instance.into(), check_id: check.into() };

@@ -1,6 +1,8 @@
 package main
 
 import (
+	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -38,6 +40,8 @@ var allowed = []struct {
 	{re(`\.(Name|ServiceName)$|^health/checks/\S* \[[^]]*]$`),
 		func(d difference) bool { return d.history.renamed[d.checkField("ServiceID")] },
 		"A check shows the present name of its instance, and not the one at its own registration."},
+	{re(`^dns SRV .* \.Records$`), isWeightAfterRenaming,
+		"A check from before its instance got another name counts for the weight."},
 	{re(`\.ServiceTags$`), func(d difference) bool { return d.history.retagged[d.checkField("ServiceID")] },
 		"A check shows the present tags of its instance."},
 	{re(`^dns A.* \.Records$`), isAliasBesideAddress,
@@ -70,6 +74,17 @@ func lacksOnlyDerivedAddresses(d difference) bool {
 		}
 	}
 	return d.got == nil
+}
+
+var weights = re(`SRV 1 \d+`)
+
+func isWeightAfterRenaming(d difference) bool {
+	bare := func(records any) []string {
+		all := strings.Split(weights.ReplaceAllString(fmt.Sprint(records), ""), ", ")
+		slices.Sort(all)
+		return slices.Compact(all)
+	}
+	return slices.Contains(slices.Collect(maps.Values(d.history.renamed)), true) && slices.Equal(bare(d.want), bare(d.got))
 }
 
 // question returns the type of records that a DNS question asks for, the other type of addresses, and the name.

@@ -186,7 +186,7 @@ impl Question {
         followed: &[FollowedHost],
         rng: &mut Rng,
     ) -> Vec<u8> {
-        instances.dedup_by_key(|it| (it.target, it.port));
+        instances.dedup();
         instances.retain(|it| !matches!(it.target, Target::Host(host) if !is_host(host)));
         match instances.first().map(|it| it.target) {
             None => self.negative(zone, OptRcode::NXDOMAIN),

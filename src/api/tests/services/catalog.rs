@@ -187,7 +187,7 @@ fn the_servers_are_the_service_consul_and_share_the_node_of_their_name() {
         world.read_catalog(&ask(view, "consul")).as_array().unwrap().iter().map(|row| row[field].clone()).collect()
     };
     assert_eq!(world.read_catalog(&ask(view::SERVICES, "")), json!({ "consul": [] }));
-    assert_eq!(names(&mut world, view::NODES, "Address"), json!(["10.0.0.1", "127.0.0.1"]));
+    assert_eq!(names(&mut world, view::NODES, "Address"), json!(["127.0.0.1", "10.0.0.1"]));
     assert_eq!(world.statuses(&ask(view::NODE_HEALTH, "golden")), "serfHealth:passing");
     assert_eq!(world.listed(ROOT, &[]), [""; 0]);
 

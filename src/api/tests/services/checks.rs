@@ -149,11 +149,21 @@ fn a_shortage_lets_no_check_grow_and_keeps_the_status_right() {
     for (own, of_node, shown) in [
         (&[(Some(Warning), "slow")][..], &[(Some(Passing), "")][..], "passing warning: passing:"),
         (&[(Some(Critical), "dead")], &[(Some(Passing), "")], "failing critical: passing:"),
-        (&[(Some(Passing), ""); 2], &[(Some(Critical), ""); 2], "failing critical:the check fails"),
+        (&[(Some(Passing), ""); 2], &[(Some(Critical), ""); 2], "failing passing: critical:"),
     ] {
         assert_eq!([(); 2].map(|()| world.send(&publication(own, of_node))), [(true, false), (false, false)]);
         assert_eq!((world.shown().as_str(), world.state.bytes_about() <= before), (shown, true));
     }
+}
+
+#[test]
+fn a_publication_cannot_carry_a_definition() {
+    let (mut world, mut publication) = (world(), publication(&[], &[]));
+    let record = CheckRecord { name: "disk", status: Some(Passing), definition: "{}}", ..CheckRecord::default() };
+    publication.checks.as_mut().unwrap().node.checks = CheckList::of([record]);
+    world.send(&publication);
+    let stored = &world.state.node_report(NODE).unwrap().checks;
+    assert_eq!(stored.iter().map(|it| it.definition).collect::<Vec<_>>(), [""]);
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +28,8 @@ use super::step::{Action, Step};
 const STALL_MIN: Duration = Duration::from_millis(100);
 /// Pause between two publications of a node that change only outputs.
 const OUTPUT_PAUSE: Duration = Duration::from_secs(60);
+
+const ID_TAKEN: &str = "a file of the agent has a check with this ID; remove that, or register the instance anew";
 
 /// An instance with the states of its checks.
 #[derive(Debug)]
@@ -104,12 +107,16 @@ pub(crate) struct Checks {
     refused: Vec<String>,
     /// See [`Checks::outdated_at`].
     outdated_at: Option<Instant>,
+    /// Whether a file has replaced a program's instance that is still saved.
+    pub(super) has_dropped: bool,
+    /// The time of the start and the stored renewals, until the first configuration has come.
+    inherited: Option<(WallTime, BTreeMap<String, i64>)>,
 }
 
 impl Checks {
     /// Returns the instances that programs have registered with an earlier process.
     pub(crate) fn resume(now: Instant, wall: WallTime, stored: &Registrations) -> Checks {
-        let mut checks = Checks::default();
+        let mut checks = Checks { inherited: Some((wall, stored.0.renewals.clone())), ..Checks::default() };
         checks.replace(now, stored.0.services.iter().map(|one| Arc::new(definition_of(one))).collect());
         checks.all_mut().for_each(|(_, check)| check.resume_ttl(now, wall));
         checks.recheck(now);
@@ -191,6 +198,7 @@ impl Checks {
         let outdated_at = |check: &CheckState| check.unsaved().map(|_| Instant::ZERO).or_else(|| check.removal_at());
         self.due = self.all().filter_map(CheckState::due).min();
         self.outdated_at = self.of_programs().flat_map(|one| &one.checks).filter_map(outdated_at).min();
+        self.outdated_at = self.has_dropped.then_some(Instant::ZERO).or(self.outdated_at);
         let has_new_outputs = self.all().any(CheckState::has_new_output);
         self.has_new_outputs = has_new_outputs;
         let has_remote_aliases = self.all().any(|check| check.definition.is_remote_alias());
@@ -210,12 +218,25 @@ impl Checks {
         self.of_node = carry_over(now, of_node, &mut self.of_node);
         let all = configured.into_iter().chain(self.registered().cloned()).collect();
         self.replace(now, all);
+        let Some((wall, renewals)) = self.inherited.take() else { return };
+        let of_files = self.instances.iter_mut().filter(|one| one.definition.program().is_none());
+        for check in of_files.flat_map(|one| &mut one.checks).chain(&mut self.of_node) {
+            // The servers have the status that its program last reported, and the file has only the first.
+            if let Some(&at) =
+                renewals.get(&check.definition.id).filter(|at| **at > 0 && check.definition.ttl().is_some())
+            {
+                (check.status, check.renewed_at) = (None, at);
+                check.resume_ttl(now, wall);
+            }
+        }
+        self.update_due();
     }
 
     /// Replaces the registered instances. The checks whose IDs are in `renewed` start anew.
     pub(super) fn register(&mut self, step: &mut Step<'_>, registered: &[Arc<Definition>], renewed: &[String]) {
         let configured = self.instances.iter().map(|one| &one.definition).filter(|one| one.program().is_none());
         let all = configured.chain(registered).cloned().collect();
+        self.has_dropped = false;
         self.replace(step.now, all);
         let mut has_ttl = false;
         for (_, check) in self.all_mut().filter(|(_, check)| renewed.contains(&check.definition.id)) {
@@ -233,26 +254,40 @@ impl Checks {
         let mut before = std::mem::take(&mut self.instances);
         before.extend(self.registered_node.take());
         let mut replaced = Vec::new();
+        let of_files = all.iter().filter(|one| one.program().is_none()).flat_map(|one| &one.checks);
+        let of_files = of_files.chain(self.of_node.iter().map(|check| &check.definition));
+        let taken: BTreeSet<String> = of_files.map(|check| check.id.clone()).filter(|id| !id.is_empty()).collect();
         for definition in all {
             // A file takes the place of a program's instance with the same ID.
             let id = definition.registered_id();
             if id.is_some() && self.instances.iter().any(|one| one.definition.registered_id() == id) {
+                self.has_dropped = true;
                 continue;
             }
             let old = before.iter().position(|old| old.continues_as(&definition)).map(|at| before.swap_remove(at));
             let mut old = old.map(|old| old.checks).unwrap_or_default();
-            let checks = carry_over(now, &definition.checks, &mut old);
-            replaced.append(&mut old);
+            // No two checks may have one ID. Without its check, a program's instance would pass unchecked.
+            let runnable = |check: &CheckDefinition| match definition.program().filter(|_| taken.contains(&check.id)) {
+                Some(owner) => {
+                    let id = format!("{}:{}", check.id, owner.id);
+                    CheckDefinition { id, remove_after: None, ..check.clone() }.unserved(ID_TAKEN)
+                }
+                None => check.clone(),
+            };
+            let checks = carry_over(now, &definition.checks.iter().map(runnable).collect::<Vec<_>>(), &mut old);
+            replaced.push(Instance { definition: Arc::clone(&definition), checks: old });
             match definition.is_node() {
                 true => self.registered_node = Some(Instance { definition, checks }),
                 false => self.instances.push(Instance { definition, checks }),
             }
         }
-        // A check may also have moved to another owner.
-        replaced.extend(before.into_iter().flat_map(|removed| removed.checks));
-        for old in replaced.into_iter().filter(|old| !old.definition.id.is_empty()) {
-            if let Some((_, new)) = self.all_mut().find(|(_, new)| new.definition.id == old.definition.id) {
-                new.succeed(old);
+        // A check may also have moved to another owner, but takes no status between a file and a program.
+        for Instance { definition, checks } in replaced.into_iter().chain(before) {
+            let continues = |id: &String| !id.is_empty() && taken.contains(id) == definition.program().is_none();
+            for old in checks.into_iter().filter(|old| continues(&old.definition.id)) {
+                if let Some((_, new)) = self.all_mut().find(|(_, new)| new.definition.id == old.definition.id) {
+                    new.succeed(old);
+                }
             }
         }
         self.place(now);

@@ -70,6 +70,8 @@ pub struct Registrations(pub(crate) Saved);
 pub(crate) struct Saved {
     pub(crate) services: Vec<Arc<Registration>>,
     pub(crate) permissions: Option<Permissions>,
+    /// The last renewal of each TTL check by its ID, for the checks in Consul's files.
+    pub(crate) renewals: BTreeMap<String, i64>,
 }
 
 /// The services that the agent's own token may publish.
@@ -78,7 +80,7 @@ pub struct Permissions(pub(crate) Box<OwnRights>);
 
 impl Registrations {
     pub(crate) fn new(services: Vec<Arc<Registration>>, permissions: Option<Permissions>) -> Registrations {
-        Registrations(Saved { services, permissions })
+        Registrations(Saved { services, permissions, renewals: BTreeMap::new() })
     }
 
     /// Gives each TTL check the time that [`NodeOutput::SaveRenewals`] has stored for it, if that is later.
@@ -87,6 +89,7 @@ impl Registrations {
         for check in checks.filter(|check| check.ttl_millis > 0) {
             check.renewed_at = check.renewed_at.max(times.get(&check.id).copied().unwrap_or(0));
         }
+        self.0.renewals.clone_from(times);
         self
     }
 }

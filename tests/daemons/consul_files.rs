@@ -167,3 +167,40 @@ fn consul_check_judges_each_definition_and_setting_without_a_cluster() {
     assert_eq!(verdicts, ["replaced", "unneeded", "served", "served", "lost", "lost"]);
     assert_eq!((ran.status, &report["lost"], &report["items"][5]["line"]), (Some(1), &json!(2), &json!(2)));
 }
+
+#[test]
+fn a_ttl_in_a_file_passes_only_by_its_programs_last_report() {
+    let (server, folder) = (Daemon::start(""), tempfile::tempdir().unwrap());
+    let write = |more: &str| fs::write(folder.path().join("web.hcl"), service("web", 1, more)).unwrap();
+    write("check { id = \"a\" ttl = \"1h\" status = \"passing\" }");
+    let agent = start(&server, folder.path(), "");
+    until_dig(&agent, "web", Ok(vec![1]));
+    write("check { id = \"a\" ttl = \"1h\" status = \"passing\" } check { id = \"b\" ttl = \"1h\" }");
+    reload(&agent, 200);
+    until_check(&agent, "b", "critical");
+    put(&Consul::of(&agent), "check/fail/a", Value::Null, 200);
+    let renewals = server.setup.folder().join("state/renewals.json");
+    eventually("the stored renewal", || renewals.exists().then_some(()));
+    let agent = agent.killed_and_again();
+    put(&Consul::of(&agent), "check/pass/b", Value::Null, 200);
+    until_check(&agent, "b", "passing");
+    assert_eq!(dig(&agent, "web"), NXDOMAIN);
+}
+
+#[test]
+fn a_file_takes_the_ids_of_a_programs_instance_and_check_for_good() {
+    let (server, folder) = (Daemon::start(""), tempfile::tempdir().unwrap());
+    let agent = start(&server, folder.path(), "");
+    let check = json!({ "CheckID": "alive", "TTL": "1h", "Status": "passing" });
+    put(&Consul::of(&agent), "service/register", json!({ "Name": "db", "Check": check }), 200);
+    put(&Consul::of(&agent), "service/register", json!({ "Name": "web", "Tags": ["replaced"] }), 200);
+    fs::write(folder.path().join("web.hcl"), service("web", 1, "check { id = \"alive\" ttl = \"1h\" }")).unwrap();
+    reload(&agent, 200);
+    assert!(until_check(&agent, "alive:db", "critical").contains("a file of the agent"));
+    until_check(&agent, "alive", "critical");
+    let file = server.setup.folder().join("state/registrations.json");
+    eventually("the replaced instance", || (!fs::read_to_string(&file).ok()?.contains("replaced")).then_some(()));
+    fs::remove_file(folder.path().join("web.hcl")).unwrap();
+    reload(&agent, 200);
+    until_check(&agent, "alive", "passing");
+}

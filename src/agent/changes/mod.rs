@@ -421,7 +421,7 @@ impl Changes {
             return;
         }
         // After a failure, the contents of the file are unknown.
-        if self.failed_at.is_none() && draft.all.iter().eq(agent.checks().registered()) {
+        if self.failed_at.is_none() && !agent.checks().has_dropped && draft.all.iter().eq(agent.checks().registered()) {
             self.saving = Some(Save::Registrations(draft));
             return self.on_saved(step, Some(agent), Ok(()));
         }

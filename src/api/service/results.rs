@@ -11,7 +11,7 @@ use crate::state::State;
 use crate::state::service::{Instance, Kept};
 use crate::wire::body::health::HealthCondition;
 use crate::wire::body::node_agent::PublishedChecks;
-use crate::wire::entry::check::{CheckList, CheckRecord, NodeReport};
+use crate::wire::entry::check::{CheckList, CheckRecord, NodeReport, kind};
 use crate::wire::entry::liveness::Contact;
 
 /// The output of a new check that has no result.
@@ -38,8 +38,9 @@ fn settled(published: &CheckList, before: Option<(&CheckList, bool)>) -> CheckLi
             return record;
         }
         let old = before.and_then(|(stored, _)| stored.iter().find(|old| old.is_of_same_check(&record)));
-        let assumed =
-            if before.is_some_and(|(_, passed)| passed) { CheckStatus::Passing } else { CheckStatus::Critical };
+        // The first result of a TTL check may never come.
+        let is_trusted = before.is_some_and(|(_, passed)| passed) && record.kind != kind::TTL;
+        let assumed = if is_trusted { CheckStatus::Passing } else { CheckStatus::Critical };
         let status = old.and_then(|old| old.status).unwrap_or(assumed);
         let output = match status {
             CheckStatus::Passing => "",

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::base::service::{
-    CHECKS_PER_OWNER_MAX, CONFIGURED_CHECKS_MAX, CheckDefinition, CheckKind, Definition, SERVICES_PER_NODE_MAX,
+    CHECKS_PER_OWNER_MAX, CONFIGURED_CHECKS_MAX, CheckDefinition, CheckKind, Definition, REGISTERED_BYTES_MAX,
+    SERVICES_PER_NODE_MAX,
 };
 
 /// Maximum number of tags, and of keys and values of metadata, in all files. The servers refuse a publication with
@@ -79,19 +80,22 @@ pub(crate) struct ConsulFiles {
     pub(crate) notes: Vec<Note>,
 }
 
-/// The numbers of instances, checks and items that have a limit.
+/// The numbers of instances, checks, items and bytes that have a limit.
 #[derive(Clone, Copy, Default)]
-struct Usage([usize; 3]);
+struct Usage([usize; 4]);
 
 impl Usage {
     /// Adds a file, unless that exceeds a limit.
     fn add(&mut self, parts: &Parts) -> Result<(), String> {
-        let Usage([mut services, mut checks, mut items]) = *self;
+        let Usage([mut services, mut checks, mut items, mut bytes]) = *self;
         for (_, part) in parts.iter() {
             match part {
                 Part::Service(one) => {
                     let pairs = one.details().map_or(0, |it| it.meta.len() + 2 * it.extras.tagged_addresses.len());
                     (services, items) = (services + 1, items + one.tags.len() + 2 * pairs);
+                    let meta = one.details().into_iter().flat_map(|it| it.meta.keys().chain(it.meta.values()));
+                    bytes += one.tags.iter().chain(meta).map(String::len).sum::<usize>();
+                    bytes += one.details().map_or(0, |it| it.extras.tagged_bytes());
                 }
                 Part::Check(..) => checks += 1,
                 Part::Lost(..) | Part::Setting(_) => {}
@@ -101,11 +105,13 @@ impl Usage {
             (services, SERVICES_PER_NODE_MAX, "services"),
             (checks, CONFIGURED_CHECKS_MAX, "checks in its files"),
             (items, ITEMS_MAX, "tags, and keys and values of meta, in its files"),
+            // The servers have one limit for files and programs, and the other half is left to the latter.
+            (bytes, REGISTERED_BYTES_MAX / 2, "bytes of tags, meta and tagged addresses in its files"),
         ];
         if let Some((_, most, what)) = limits.into_iter().find(|(count, most, _)| count > most) {
             return Err(format!("a node has at most {most} {what}"));
         }
-        *self = Usage([services, checks, items]);
+        *self = Usage([services, checks, items, bytes]);
         Ok(())
     }
 }
@@ -124,7 +130,7 @@ impl ConsulFiles {
         (beside, node_checks): (&[Definition], &[CheckDefinition]),
     ) -> ConsulFiles {
         let mut new = ConsulFiles::default();
-        let mut usage = Usage([beside.len(), beside.iter().map(|one| one.checks.len()).sum(), 0]);
+        let mut usage = Usage([beside.len(), beside.iter().map(|one| one.checks.len()).sum(), 0, 0]);
         let mut all = Vec::new();
         for (path, parts) in read {
             let file = path.file_name().unwrap_or_default().to_string_lossy().into_owned();

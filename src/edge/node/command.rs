@@ -44,7 +44,7 @@ struct Job {
     deadline: Instant,
 }
 
-/// The threads that run commands. They end when this is dropped.
+/// The threads that run commands. They and their commands end when this is dropped.
 pub(super) struct Commands {
     queue: (Sender<Job>, Receiver<Job>),
     threads: usize,
@@ -55,6 +55,14 @@ pub(super) struct Commands {
 impl Default for Commands {
     fn default() -> Commands {
         Commands { queue: crossbeam_channel::bounded(WAITING_MAX), threads: 0, open: Arc::default() }
+    }
+}
+
+impl Drop for Commands {
+    fn drop(&mut self) {
+        if self.open.load(Ordering::SeqCst) > 0 {
+            kill_marked(&format!("{}.", std::process::id()));
+        }
     }
 }
 
@@ -134,7 +142,7 @@ fn supervise(job: &Job, output: &mut Vec<u8>) -> Result<Option<ExitStatus>, Stri
     guard.args(["-c", GUARD]).env_clear().stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
     let guard = guard.process_group(0).spawn().map(Guard);
     let guard = guard.map_err(|error| format!("cannot run /bin/sh, which guards the command: {error}"))?;
-    let mark = format!("{}.{}.{}", std::process::id(), guard.0.id(), job.ticket);
+    let mark = format!("{}.{}.{}.", std::process::id(), guard.0.id(), job.ticket);
     let start = || -> io::Result<(Child, PipeReader)> {
         let (reader, writer) = io::pipe()?;
         rustix::io::ioctl_fionbio(&reader, true)?;
@@ -144,10 +152,13 @@ fn supervise(job: &Job, output: &mut Vec<u8>) -> Result<Option<ExitStatus>, Stri
         command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
         Ok((command.process_group(Pid::from_child(&guard.0).as_raw_pid()).spawn()?, reader))
     };
-    let (mut child, reader) = start().map_err(|error| format!("cannot run {program}: {error}"))?;
-    let ended = wait(&mut child, reader, job.deadline, output);
+    // A line that was meant for a shell may have a password.
+    let program = program.split(' ').next().unwrap_or_default();
+    let (mut child, mut reader) = start().map_err(|error| format!("cannot run {program}: {error}"))?;
+    let ended = wait(&mut child, &mut reader, job.deadline, output);
     drop(guard);
-    if !matches!(ended, Ok(Some(_))) {
+    // The output has not ended if the command has left a process behind.
+    if !matches!(ended, Ok(Some(_))) || !matches!(reader.read(&mut [0]), Ok(0)) {
         let _ = child.kill();
         kill_marked(&mark);
         // A process that hangs in the kernel holds this thread, so such processes cannot pile up.
@@ -158,7 +169,7 @@ fn supervise(job: &Job, output: &mut Vec<u8>) -> Result<Option<ExitStatus>, Stri
 
 fn wait(
     child: &mut Child,
-    mut reader: PipeReader,
+    reader: &mut PipeReader,
     deadline: Instant,
     output: &mut Vec<u8>,
 ) -> io::Result<Option<ExitStatus>> {
@@ -183,18 +194,18 @@ fn wait(
             None => {
                 let limit = Timespec::try_from(LOOK_PAUSE.min(left)).map_err(io::Error::other)?;
                 // A signal only shortens the wait.
-                let _ = poll(&mut [PollFd::new(&reader, PollFlags::IN)], Some(&limit));
+                let _ = poll(&mut [PollFd::new(&*reader, PollFlags::IN)], Some(&limit));
             }
         }
     }
 }
 
-/// Kills the processes of a run that have left its group, as those of timeout(1) and setsid(1) do.
+/// Kills the processes whose mark begins with this one. Those of timeout(1) and setsid(1) leave their run's group.
 fn kill_marked(mark: &str) {
     let variable = format!("{MARK}={mark}");
     let is_marked = |pid: &i32| {
         let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-        environment.split(|byte| *byte == 0).any(|one| one == variable.as_bytes())
+        environment.split(|byte| *byte == 0).any(|one| one.starts_with(variable.as_bytes()))
     };
     for _ in 0..SWEEPS_MAX {
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
@@ -244,7 +255,7 @@ mod tests {
         ] {
             assert_eq!(run(&["sh", "-c", script], LONG), result, "{script}");
         }
-        assert!(run(&["echo a; true"], LONG).starts_with("cannot run echo a; true: No such file"));
+        assert!(run(&["echo a; true"], LONG).starts_with("cannot run echo: No such file"));
         let long = run(&["sh", "-c", "yes | head -c 1000000; exit 2"], LONG);
         assert!((OUTPUT_BYTES_MAX..OUTPUT_BYTES_MAX + 20).contains(&long.len()), "{long}");
     }
@@ -263,6 +274,8 @@ mod tests {
         assert_eq!(pids.len(), 2);
         pids.into_iter().for_each(until_gone);
         until_gone(run(&["sh", "-c", "sleep 99 & echo $!; exit 2"], LONG).strip_prefix("exit status 2: ").unwrap());
+        let escaping = "setsid sleep 99 & echo $!; until [ $(cut -d' ' -f6 /proc/$!/stat) = $! ]; do :; done; exit 2";
+        until_gone(run(&["sh", "-c", escaping], LONG).strip_prefix("exit status 2: ").unwrap());
     }
 
     #[test]

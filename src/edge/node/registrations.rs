@@ -80,9 +80,11 @@ fn fits_format_1(service: &Registration) -> bool {
 /// renewals.
 pub(in crate::edge) fn load(state_dir: &Path, node_id: &str, is_successor: bool) -> Result<Registrations, String> {
     let permissions = super::own_rights::read(state_dir).map(Box::new).map(Permissions);
-    let Some(stored) = read(state_dir)? else { return Ok(Registrations::new(Vec::new(), permissions)) };
+    let mut renewals = super::renewals::read(state_dir);
+    let Some(stored) = read(state_dir)? else {
+        return Ok(Registrations::new(Vec::new(), permissions).with_renewals(&renewals));
+    };
     if stored.node_id == node_id {
-        let mut renewals = super::renewals::read(state_dir);
         let checks = stored.services.iter().flat_map(|service| &service.checks).filter(|_| is_successor);
         renewals.extend(checks.map(|check| (check.id.clone(), clock::wall().unix_nanos() / 1_000_000)));
         let all = stored.services.into_iter().map(Arc::new).collect();

@@ -58,6 +58,8 @@ pub(crate) struct Agent {
     publisher: Publisher,
     /// Whether the node is drained, as the servers have last told a program's call.
     pub(super) is_drained: bool,
+    /// Whether there was no leader to call at the last [`Agent::on_due`].
+    pub(super) is_cut_off: bool,
 }
 
 impl Agent {
@@ -75,6 +77,7 @@ impl Agent {
             registration: Registration::default(),
             publisher: Publisher::new(),
             is_drained: false,
+            is_cut_off: false,
         }
     }
 
@@ -216,6 +219,7 @@ impl Agent {
 
     /// Starts the probes, the lookup and the calls that are due.
     pub(crate) fn on_due(&mut self, step: &mut Step<'_>, can_call: bool) {
+        self.is_cut_off = !can_call;
         self.follow_namespace(step.now);
         if self.checks.due().is_some_and(|at| at <= step.now) && self.checks.on_due(step) {
             self.publisher.on_health_changed();

@@ -26,7 +26,7 @@ use crate::base::id::CallId;
 use crate::base::service::{Definition, Maintenance, SERVICES_PER_NODE_MAX};
 use crate::base::time::Instant;
 use crate::wire::body::node_agent::MaintenanceRequest;
-use crate::wire::body::registration::{AgentServiceRequest, Registration, ServiceRights};
+use crate::wire::body::registration::{AgentServiceRequest, Registration, ServiceRights, action};
 use crate::wire::class::with_status;
 
 pub(crate) use self::caller::Peer;
@@ -46,6 +46,8 @@ const PROGRAM_LIMIT: Duration = Duration::from_secs(10);
 const PUBLICATION_WAIT: Duration = Duration::from_secs(1);
 /// Time after which a call goes on without the servers' verdict if the agent remembers one, or without an address.
 const PATIENCE: Duration = Duration::from_secs(2);
+/// The same for a read while no leader is known. A load balancer takes a slow answer for a failed instance.
+const READ_PATIENCE: Duration = Duration::from_millis(100);
 /// Time allowed until an operator's change is published.
 const ORDER_LIMIT: Duration = Duration::from_secs(8);
 /// Pause after a failed save of the registrations, unless a caller asks for another.
@@ -442,7 +444,9 @@ impl Changes {
                         let (registration, node_id) = (Registration::default(), agent.setup().id.clone());
                         let question = AgentServiceRequest { registration, node_id, ..program.request.clone() };
                         self.steps.push_back((program.id, CallStep::Ask(Box::new(question))));
-                        call.goes_on_at = program.remembered_rights(agent).map(|_| step.now + PATIENCE);
+                        let is_urgent = agent.is_cut_off && action::READS.contains(&&*program.request.action);
+                        let patience = if is_urgent { READ_PATIENCE } else { PATIENCE };
+                        call.goes_on_at = program.remembered_rights(agent).map(|_| step.now + patience);
                     }
                     Stage::Resolving if self.hosts.resolve(step, &program.request.registration.extras.host) => {
                         call.goes_on_at = Some(step.now + PATIENCE);

@@ -3,7 +3,7 @@
 use super::caller::NOT_LOCAL;
 use super::*;
 use crate::agent::checks::Checks;
-use crate::agent::io::Permissions;
+use crate::agent::io::{NodeSetup, Permissions};
 use crate::agent::tests::setup;
 use crate::base::rng::Rng;
 use crate::base::secret::Token;
@@ -266,6 +266,26 @@ fn a_host_name_is_resolved_again_and_keeps_its_address_when_that_fails() {
     }
     rig.call(request).unwrap();
     assert_eq!((&*rig.file.0.services[0].address, rig.saves), ("192.0.2.2", 3));
+}
+
+#[test]
+fn a_read_does_not_wait_for_servers_that_are_known_to_be_gone() {
+    let rules = vec![OwnRule { namespace: "*".into(), name: "*".into(), may_write: true }];
+    let rights =
+        OwnRights { token_digest: token_digest("own"), namespace: "default".into(), rules, ..Default::default() };
+    let setup = Arc::new(NodeSetup { service_token: Some(Token("own".into())), ..setup() });
+    let agent = Agent::new(Instant::ZERO, Default::default(), setup, Checks::default());
+    let agent = agent.with_permissions(Some(Permissions(Box::new(rights))));
+    let mut rig = Rig { agent, has_leader: false, ..Rig::new() };
+    rig.changes.on_call(
+        rig.now,
+        CallId(1),
+        AgentServiceRequest { action: action::LIST_CHECKS.into(), ..Default::default() },
+        rig.peer,
+    );
+    rig.run(1);
+    assert!(matches!(rig.changes.poll_step(), Some((_, CallStep::Ask(_)))));
+    assert!(matches!(rig.changes.poll_step(), Some((_, CallStep::Answer(Ok(_), _)))));
 }
 
 #[test]

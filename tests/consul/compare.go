@@ -17,6 +17,9 @@ import (
 // shrinkPatience is how long a difference must last while a sequence is shrunk. The result is confirmed with full patience.
 const shrinkPatience = 100 * time.Millisecond
 
+// aliasDraws is how often a question is repeated while both programs answer it with different host names.
+const aliasDraws = 30
+
 // A pair is Consul and the program that is compared with it.
 type pair struct {
 	want, got peer
@@ -164,14 +167,26 @@ func (p *pair) send(h *history, calls []call) ([]difference, bool) {
 	return nil, true
 }
 
-// awaitAgreement repeats each read until it has agreed once. All at once might never agree, because Consul picks at random
-// among the host names of a service.
+// compareRead returns the differences of one read. Both programs pick at random among the host names of a service, so
+// two CNAME records get a number of further draws that does not depend on the speed of the machine.
+func (p *pair) compareRead(h *history, r read) (found []difference) {
+	for range aliasDraws {
+		want, got := p.want.read(r), p.got.read(r)
+		found = h.differences(r.route, r.String(), want, got)
+		if found == nil || !strings.Contains(toJSON(want.body), "CNAME") || !strings.Contains(toJSON(got.body), "CNAME") {
+			break
+		}
+	}
+	return found
+}
+
+// awaitAgreement repeats each read until it has agreed once.
 func (p *pair) awaitAgreement(h *history, reads []read, patience time.Duration) (found []difference) {
 	reads = slices.DeleteFunc(slices.Clone(reads), func(r read) bool { return !p.only.MatchString(r.route) })
 	await(patience, func() bool {
 		found = nil
 		reads = slices.DeleteFunc(reads, func(r read) bool {
-			more := h.differences(r.route, r.String(), p.want.read(r), p.got.read(r))
+			more := p.compareRead(h, r)
 			found = append(found, more...)
 			return more == nil
 		})

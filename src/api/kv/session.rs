@@ -81,7 +81,10 @@ pub(in crate::api) fn create(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     let node = args.agent.as_ref().filter(|_| lifetime == NEVER).map(|agent| node_of(agent, state)).transpose()?;
     let checks = args.checks.filter(|checks| checks.ids().next().is_some());
     let checks = checks.map(|checks| located(checks, &args.node, node, state)).transpose()?;
-    checks.iter().try_for_each(|checks| require_readable(checks, &access.acl, namespace, state))?;
+    // Beside servers that store no checks, the refusal of the command names the cause.
+    if let Some(checks) = checks.as_ref().filter(|_| ctx.supports_checks) {
+        require_readable(checks, &access.acl, namespace, state)?;
+    }
     let id: Arc<str> = secret_uuid(ctx, 0).into();
     let spec = KvSessionSpec {
         id: Arc::clone(&id),

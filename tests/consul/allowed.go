@@ -42,6 +42,8 @@ var allowed = []struct {
 		"A check shows the present name of its instance, and not the one at its own registration."},
 	{re(`^dns SRV .* \.Records$`), isWeightAfterRenaming,
 		"A check from before its instance got another name counts for the weight."},
+	{re(`^dns SRV .* \.Records$`), hasFurtherWeights,
+		"Instances on one node with the same address and port have an SRV record for each weight, of which Consul picks one."},
 	{re(`\.ServiceTags$`), func(d difference) bool { return d.history.retagged[d.checkField("ServiceID")] },
 		"A check shows the present tags of its instance."},
 	{re(`^dns A.* \.Records$`), isAliasBesideAddress,
@@ -78,13 +80,23 @@ func lacksOnlyDerivedAddresses(d difference) bool {
 
 var weights = re(`SRV 1 \d+`)
 
-func isWeightAfterRenaming(d difference) bool {
+func differsOnlyInWeights(d difference) bool {
 	bare := func(records any) []string {
 		all := strings.Split(weights.ReplaceAllString(fmt.Sprint(records), ""), ", ")
 		slices.Sort(all)
 		return slices.Compact(all)
 	}
-	return slices.Contains(slices.Collect(maps.Values(d.history.renamed)), true) && slices.Equal(bare(d.want), bare(d.got))
+	return slices.Equal(bare(d.want), bare(d.got))
+}
+
+func isWeightAfterRenaming(d difference) bool {
+	return slices.Contains(slices.Collect(maps.Values(d.history.renamed)), true) && differsOnlyInWeights(d)
+}
+
+func hasFurtherWeights(d difference) bool {
+	got := strings.Split(fmt.Sprint(d.got), ", ")
+	isMissing := func(record string) bool { return !slices.Contains(got, record) }
+	return !slices.ContainsFunc(strings.Split(fmt.Sprint(d.want), ", "), isMissing) && differsOnlyInWeights(d)
 }
 
 // question returns the type of records that a DNS question asks for, the other type of addresses, and the name.

@@ -216,7 +216,7 @@ impl State {
         self.liveness.follow_nodes(at.index, &applied);
         self.review_ties(at, command.inner(), &applied, had_mass_silence);
         let mut applied = self.follow_nodes(at, applied);
-        self.review_bindings(at, &mut applied);
+        self.review_bindings(at, command.inner(), &mut applied);
         debug_assert!(
             applied.events.is_empty() || self.events_index() >= at.index,
             "a restart would hide these events"
@@ -334,7 +334,7 @@ impl State {
             Command::KvSessionCreate(spec) => self.kv.create_session(at, spec),
             Command::KvSessionRenew { id } => self.kv.renew_session(at, id),
             Command::KvSessionDestroy { id } => self.kv.destroy_session(at, id),
-            Command::KvSessionsExpire { ids } => self.kv.expire(at, ids),
+            Command::KvSessionsExpire { ids } => self.expire_kv_sessions(at, ids),
             Command::KvGrace { grace } => {
                 self.kv.grace(at, *grace);
                 self.vars.grace(at, *grace)

@@ -185,7 +185,8 @@ impl LockExpiry {
             self.time = SteadyTime::default();
             for (session, keys) in due.iter().filter(|(session, _)| at.state.kv_session(&session.spec.id).is_none()) {
                 let how = match session.spec.lifetime {
-                    _ if session.deadline > at.state.time_unix_nanos() => "ended with its checks",
+                    // Its grace period is over, and `check` names the cause.
+                    _ if session.deadline > at.state.time_unix_nanos() => continue,
                     NEVER => "ended with its node",
                     _ => "expired",
                 };

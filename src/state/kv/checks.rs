@@ -1,6 +1,7 @@
 //! Consul sessions that name checks of one node. The entry that makes such a check critical, or removes it, ends them.
 //!
-//! A snapshot has the checks of an earlier time. A session whose checks a restore fails gets a grace period instead.
+//! A snapshot has the checks of an earlier time. A session whose checks a restore fails gets a grace period instead, which
+//! ends early if one of them is reported as critical.
 //!
 //! **Invariant:** a binding's session exists. Outside a grace period, all of its checks exist and none has failed.
 
@@ -19,9 +20,9 @@ use crate::state::var::locks::Locks;
 use crate::state::watch::WatchKey;
 use crate::state::weight::Weight;
 use crate::state::{Applied, State, refused};
-use crate::wire::entry::CommandTag;
 use crate::wire::entry::check::CheckRecord;
 use crate::wire::entry::kv::{KvSessionChecks, KvSessionSpec};
+use crate::wire::entry::{Command, CommandTag};
 use crate::wire::msgpack::{Decoder, Msg, Result as Decoded};
 use crate::wire_structs;
 
@@ -36,6 +37,10 @@ const ENDINGS_MAX: usize = 256;
 /// Returns Consul's error for a check that a node lacks.
 pub(crate) fn missing_check(id: &str) -> String {
     format!("Missing check '{id}' registration")
+}
+
+fn critical_check(id: &str) -> String {
+    format!("Check '{id}' is in critical state")
 }
 
 /// The end of a session by one of its checks.
@@ -126,7 +131,7 @@ impl<'a> NodeChecks<'a> {
     fn fault(&self, named: &KvSessionChecks) -> Option<String> {
         named.ids().find_map(|id| match self.0.get(id) {
             None => Some(missing_check(id)),
-            Some(true) => Some(format!("Check '{id}' is in critical state")),
+            Some(true) => Some(critical_check(id)),
             Some(false) => None,
         })
     }
@@ -169,25 +174,53 @@ impl State {
     }
 
     /// Ends the sessions whose checks an entry has failed or removed, and the grace of those whose checks are back.
-    pub(in crate::state) fn review_bindings(&mut self, at: EntryPosition, applied: &mut Applied) {
+    pub(in crate::state) fn review_bindings(&mut self, at: EntryPosition, command: &Command, applied: &mut Applied) {
         let Bindings { by_session, by_node, .. } = &self.kv.bindings;
         let touched: BTreeSet<&Arc<str>> =
             applied.touched.keys.iter().filter_map(|key| by_node.get(key)).flatten().collect();
         let verdicts = self.judge(touched.into_iter().filter_map(|id| by_session.row(id)));
         let floor = self.kv.highest_floor();
         for (binding, fault) in verdicts {
-            match (fault, binding.grace_end) {
-                (Some(cause), None) => {
-                    self.note_ending(at.index, &binding.session, cause);
-                    self.kv.end_session(at, &binding.session, applied);
-                }
+            let cause = match (fault, binding.grace_end) {
+                (fault, None) => fault,
+                (Some(_), Some(_)) => self.reported_failure(command, &binding.checks),
                 (None, Some(_)) => {
                     self.kv.bindings.put(at.index, Binding { grace_end: None, ..Binding::clone(&binding) });
+                    None
                 }
-                (None, None) | (Some(_), Some(_)) => {}
+            };
+            if let Some(cause) = cause {
+                self.note_ending(at.index, &binding.session, cause);
+                self.kv.end_session(at, &binding.session, applied);
             }
         }
         self.kv.wake_if_floor_rose(floor, applied);
+    }
+
+    /// Returns Consul's error for the first of the named checks that is critical by the word of this command.
+    fn reported_failure(&self, command: &Command, named: &KvSessionChecks) -> Option<String> {
+        let is_reported = |id: &&str| match command {
+            // An agent publishes all its checks together.
+            Command::ServicesCheck { update, .. } => update.node_id == named.node_id,
+            Command::CatalogRegister { registration: new, .. }
+            | Command::CatalogRegisterDefined { registration: new, .. } => new.checks.iter().any(|it| it.id == *id),
+            _ => false,
+        };
+        let checks = NodeChecks::for_review(&named.node_id, self);
+        named.ids().filter(is_reported).find(|id| checks.0.get(*id) == Some(&true)).map(critical_check)
+    }
+
+    /// Applies `KvSessionsExpire`, and notes the sessions whose grace periods end them.
+    pub(in crate::state) fn expire_kv_sessions(&mut self, at: EntryPosition, ids: &[Arc<str>]) -> Applied {
+        for id in ids {
+            let is_over = |it: &&Arc<Binding>| it.grace_end.is_some_and(|end| end <= at.time_unix_nanos);
+            if let Some((_, Some(cause))) =
+                self.judge(self.kv.bindings.by_session.row(id).filter(is_over).into_iter()).pop()
+            {
+                self.note_ending(at.index, id, cause);
+            }
+        }
+        self.kv.expire(at, ids)
     }
 
     fn note_ending(&mut self, index: Index, id: &Arc<str>, cause: String) {

@@ -111,8 +111,11 @@ fn after_a_restore_without_its_checks_a_session_waits_for_them() {
         let id = session(&mut world, json!({ "Checks": ["answers"] }));
         world.restore(&world.state.clone());
         assert_eq!(world.state.next_kv_due(), None);
-        world.restore(&State::new());
-        set_checks(&mut world, "passing", "critical");
+        let mut failed = self::world();
+        set_checks(&mut failed, "passing", "critical");
+        world.restore(&if returns { failed.state } else { State::new() });
+        let other = json!({ "Node": "rds", "Address": "192.0.2.9", "Check": { "CheckID": "alive" } });
+        world.change_catalog("register", other);
         world.reload_kv();
         assert!(!world.expires(&id, 299 * SECOND));
         if returns {
@@ -123,8 +126,21 @@ fn after_a_restore_without_its_checks_a_session_waits_for_them() {
         } else {
             assert_eq!(world.state.kv_sessions_due(world.state.next_kv_due().unwrap(), 9), [Arc::from(&*id)]);
             assert!(world.expires(&id, 300 * SECOND) && world.state.next_kv_due().is_none());
+            assert_eq!(
+                world.state.kv_endings_after(Index(0)).next().unwrap().cause,
+                "Missing check 'answers' registration"
+            );
         }
     }
+}
+
+#[test]
+fn a_check_that_fails_after_a_restore_ends_its_session_at_once() {
+    let mut world = world_with_checks();
+    let id = session(&mut world, json!({ "Checks": ["answers"] }));
+    world.restore(&State::new());
+    set_checks(&mut world, "passing", "critical");
+    assert!(world.state.kv_session(&id).is_none());
 }
 
 #[test]

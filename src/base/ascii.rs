@@ -29,6 +29,14 @@ pub(crate) fn percent_decoded(text: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
+/// Percent-encodes the bytes that no part of a URL may have: spaces, control characters and those beyond ASCII.
+#[cfg(feature = "server")]
+pub(crate) fn percent_encoded(bytes: &[u8]) -> String {
+    let encode =
+        |byte: &u8| if byte.is_ascii_graphic() { char::from(*byte).to_string() } else { format!("%{byte:02X}") };
+    bytes.iter().map(encode).collect()
+}
+
 /// Appends a number in decimal digits.
 #[cfg(feature = "server")]
 pub(crate) fn push_decimal(out: &mut Vec<u8>, number: usize) {

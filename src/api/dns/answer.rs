@@ -179,10 +179,10 @@ impl Question {
     ///
     /// A CNAME cannot stand beside other records, so as in Consul 1.7.3 it is the answer only if no instance has an
     /// address.
-    pub(crate) fn answer(
+    pub(crate) fn answer<'e>(
         &self,
         zone: Zone<'_>,
-        mut instances: Vec<Endpoint<'_>>,
+        mut instances: Vec<Endpoint<'e>>,
         followed: &[FollowedHost],
         rng: &mut Rng,
     ) -> Vec<u8> {
@@ -195,10 +195,15 @@ impl Question {
                 let address = |it: &Endpoint<'_>| if let Target::Address(ip) = it.target { Some(ip) } else { None };
                 self.addresses(zone, instances.iter().filter_map(address).collect(), Some(rng))
             }
-            Some(Target::Host(first)) => match instances[rng.below(instances.len() as u64) as usize].target {
-                Target::Host(any) => self.aliases(zone, any, followed, rng),
-                Target::Address(_) => self.aliases(zone, first, followed, rng),
-            },
+            Some(Target::Host(first)) => {
+                let host = |it: &Endpoint<'e>| if let Target::Host(host) = it.target { Some(host) } else { None };
+                // A reply follows only some names, and no client could follow the others in this zone.
+                let is_useful =
+                    |host: &&str| zone.subject_of_host(host).is_none() || followed.iter().any(|it| it.host == *host);
+                let hosts: Vec<&str> = instances.iter().filter_map(host).filter(is_useful).collect();
+                let drawn = hosts.get(rng.below(hosts.len().max(1) as u64) as usize);
+                self.aliases(zone, drawn.unwrap_or(&first), followed, rng)
+            }
         }
     }
 

@@ -168,6 +168,9 @@ fn a_host_name_is_an_alias_only_without_an_address_and_is_followed_in_the_zone()
             "n.node.consul fd00::1"
         ]
     );
+    let unfollowed: Vec<String> = (0..40).map(|nth| format!("m{nth}.node.consul")).collect();
+    let many: Vec<_> = unfollowed.iter().map(String::as_str).chain(["n.node.consul"]).map(Target::Host).collect();
+    assert_eq!(records(Rtype::A, &many), ["db.service.consul n.node.consul", "n.node.consul 10.0.0.1"]);
     for malformed in ["", "a..b", &"a".repeat(64), &["a"; 128].join(".")] {
         assert_eq!([Rtype::A, Rtype::SRV].map(|kind| records(kind, &[Target::Host(malformed)]).len()), [0; 2]);
     }

@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use crate::base::ascii::percent_encoded;
 use crate::base::service::{CheckStatus, ID_BYTES_MAX, OUTPUT_BYTES_MAX, check_id, in_field};
 use crate::config::node::url::CheckUrl;
 use crate::config::{check_headers, check_tcp_target, tls_server_name};
@@ -60,6 +61,22 @@ fn cut(mut text: String, bytes_max: usize) -> String {
     text
 }
 
+/// Replaces an empty or unspecified host at the start of a target with loopback, which Consul 1.7.3 then connects to.
+fn dialled(target: &str) -> String {
+    let local = [(":", "localhost:"), ("0.0.0.0:", "127.0.0.1:"), ("0.0.0.0/", "127.0.0.1/"), ("[::]", "[::1]")];
+    let found = local.into_iter().find_map(|(any, own)| Some([own, target.strip_prefix(any)?].concat()));
+    found.unwrap_or_else(|| target.to_owned())
+}
+
+/// Like [`dialled`], for a URL. Also encodes the spaces and the bytes beyond ASCII that follow its host.
+fn usual_url(url: &str) -> String {
+    let Some((scheme, rest)) = url.split_once("://").map(|(scheme, rest)| (scheme, dialled(rest))) else {
+        return url.to_owned();
+    };
+    let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    format!("{scheme}://{authority}{}", percent_encoded(target.as_bytes()))
+}
+
 /// Reads a check. Its ID is empty if it has none.
 pub(super) fn read(object: &mut Object<'_>) -> Parsed<RegisteredCheck> {
     if let Some((name, why)) = UNSERVED.into_iter().find(|(name, _)| object.take(name).is_some()) {
@@ -79,10 +96,10 @@ pub(super) fn fields(object: &mut Object<'_>) -> Parsed<RegisteredCheck> {
         name: cut(object.text("Name")?, ID_BYTES_MAX),
         notes: cut(object.text("Notes")?, OUTPUT_BYTES_MAX),
         ttl_millis: object.millis("TTL", TTL)?,
-        http: object.text("HTTP")?,
-        tcp: object.text("TCP")?,
+        http: usual_url(&object.text("HTTP")?),
+        tcp: dialled(&object.text("TCP")?),
         tcp_uses_tls: object.get("TCPUseTLS", "true or false")?,
-        grpc: object.text("GRPC")?,
+        grpc: dialled(&object.text("GRPC")?),
         alias_service: object.text("AliasService")?,
         alias_node: object.text("AliasNode")?,
         interval_millis: object.millis("Interval", INTERVAL)?,
@@ -104,6 +121,8 @@ pub(super) fn fields(object: &mut Object<'_>) -> Parsed<RegisteredCheck> {
     if check.method == "GET" {
         check.method.clear();
     }
+    // The probe writes these itself.
+    check.headers.retain(|name, _| !["connection", "content-length"].iter().any(|own| name.eq_ignore_ascii_case(own)));
     object.take("OutputMaxSize");
     object.refuse_unless_default(&["Namespace", "Partition"])?;
     object.refuse_rest().map(|()| check)
@@ -138,4 +157,26 @@ pub(super) fn validate(check: &RegisteredCheck) -> Parsed<()> {
         return Err("FailuresBeforeWarning must not exceed FailuresBeforeCritical".to_owned());
     }
     in_field("Header", check_headers(&check.header_list()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn targets_that_consul_dials_are_accepted() {
+        for (field, given, dialled) in [
+            ("TCP", ":9080", "localhost:9080"),
+            ("TCP", "0.0.0.0:9080", "127.0.0.1:9080"),
+            ("GRPC", "[::]:9080/a.B", "[::1]:9080/a.B"),
+            ("HTTP", "https://:9080/a b?\u{fc}=%41", "https://localhost:9080/a%20b?%C3%BC=%41"),
+            ("HTTP", "http://0.0.0.0/", "http://127.0.0.1/"),
+        ] {
+            let body = json!({ field: given, "Interval": "1s", "Header": { "Connection": ["close"] } });
+            let check = Object::read(&body, "a check", read).unwrap();
+            assert_eq!([check.tcp, check.grpc, check.http].concat(), dialled);
+        }
+    }
 }

@@ -129,7 +129,10 @@ pub(super) fn service(object: &mut Object<'_>) -> Parsed<Registration> {
     let address = object.text("Address")?;
     match Host::parse(&address) {
         _ if address.is_empty() => {}
-        Some(Host::Name(_)) => service.extras.host = address,
+        // The system's resolver would read a number with a leading zero as octal.
+        Some(Host::Name(name)) if name.contains(|it: char| !it.is_ascii_digit() && it != '.') => {
+            service.extras.host = address
+        }
         _ => service.address = in_field("Address", parse_address(address.trim_matches(['[', ']'])))?.to_string(),
     }
     service.extras.check()?;

@@ -1,5 +1,6 @@
 //! Resolves the Location of a redirect against the URL of its request. Section numbers are those of RFC 3986.
 
+use crate::base::ascii::percent_encoded;
 use crate::config::node::url::CheckUrl;
 
 /// The parts of a URI reference (section 4.1). It has no `Debug`, because they may be secret.
@@ -14,11 +15,7 @@ pub(super) struct Location {
 impl Location {
     /// Splits the value of a Location field. Spaces and bytes beyond ASCII are percent-encoded.
     pub(super) fn new(value: &[u8]) -> Location {
-        let encode = |byte: &u8| match byte {
-            b'!'..=b'~' => char::from(*byte).to_string(),
-            _ => format!("%{byte:02X}"),
-        };
-        let text: String = value.iter().map(encode).collect();
+        let text = percent_encoded(value);
         let (start, rest) = text.split_at(text.find(['?', '#']).unwrap_or(text.len()));
         let (scheme, start) = match start.split_once(':') {
             Some((scheme, after)) if !scheme.contains('/') => (Some(scheme.to_owned()), after),

@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::base::service::{CheckDefinition, CheckStatus, Definition, Maintenance, NODE_MAINTENANCE};
+use crate::base::service::{
+    CheckDefinition, CheckKind, CheckStatus, Definition, Maintenance, NODE_MAINTENANCE, UNCHECKED,
+};
 use crate::base::time::{Instant, WallTime};
 use crate::wire::entry::check::{CheckList, CheckRecord, kind};
 
@@ -35,7 +37,7 @@ const ID_TAKEN: &str = "a file of the agent has a check with this ID; remove tha
 #[derive(Debug)]
 pub(crate) struct Instance {
     pub(crate) definition: Arc<Definition>,
-    /// In the order of the definition's checks.
+    /// In the order of the definition's checks, which a stand-in for a check of a file may follow.
     pub(super) checks: Vec<CheckState>,
 }
 
@@ -95,6 +97,8 @@ pub(crate) struct Checks {
     registered_node: Option<Instance>,
     /// The maintenances that are no part of a registration. One may outlast its instance.
     pub(super) orders: Vec<Maintenance>,
+    /// The instances that get a critical check in place of one that a file has for them, by ID, each with the reason.
+    pub(super) unchecked: BTreeMap<String, String>,
     last_ticket: u64,
     /// The earliest time at which a check is due, which is asked for after every input of the relay.
     due: Option<Instant>,
@@ -157,7 +161,7 @@ impl Checks {
             ..CheckRecord::default()
         });
         let registered_id = instance.definition.registered_id();
-        let are_numbered = registered_id.is_none() && instance.checks.len() > 1;
+        let are_numbered = registered_id.is_none() && instance.definition.checks.len() > 1;
         let own = (1..).zip(&instance.checks).map(|(nth, check)| {
             let id = check.definition.id.as_str();
             let id = if id.strip_prefix("service:") == registered_id && registered_id.is_some() { "" } else { id };
@@ -266,23 +270,38 @@ impl Checks {
             }
             let old = before.iter().position(|old| old.continues_as(&definition)).map(|at| before.swap_remove(at));
             let mut old = old.map(|old| old.checks).unwrap_or_default();
-            // No two checks may have one ID. Without its check, a program's instance would pass unchecked.
-            let runnable = |check: &CheckDefinition| match definition.program().filter(|_| taken.contains(&check.id)) {
-                Some(owner) => {
-                    let id = format!("{}:{}", check.id, owner.id);
-                    CheckDefinition { id, remove_after: None, ..check.clone() }.unserved(ID_TAKEN)
-                }
-                None => check.clone(),
-            };
-            let checks = carry_over(now, &definition.checks.iter().map(runnable).collect::<Vec<_>>(), &mut old);
+            let checks = carry_over(now, &self.checks_to_run(&definition, &taken), &mut old);
             replaced.push(Instance { definition: Arc::clone(&definition), checks: old });
             match definition.is_node() {
                 true => self.registered_node = Some(Instance { definition, checks }),
                 false => self.instances.push(Instance { definition, checks }),
             }
         }
-        // A check may also have moved to another owner, but takes no status between a file and a program.
-        for Instance { definition, checks } in replaced.into_iter().chain(before) {
+        self.follow_moved_checks(replaced.into_iter().chain(before), &taken);
+        self.place(now);
+    }
+
+    /// Returns the checks that an instance gets, so that it never passes unchecked. `taken` has the IDs of the checks in
+    /// files, which no other check may have.
+    fn checks_to_run(&self, instance: &Definition, taken: &BTreeSet<String>) -> Vec<CheckDefinition> {
+        let runnable = |check: &CheckDefinition| match instance.program().filter(|_| taken.contains(&check.id)) {
+            Some(owner) => {
+                let id = format!("{}:{}", check.id, owner.id);
+                CheckDefinition { id, remove_after: None, ..check.clone() }.unserved(ID_TAKEN)
+            }
+            None => check.clone(),
+        };
+        let id = instance.registered_id().unwrap_or(&instance.name);
+        let stand_in = self.unchecked.get(id).filter(|_| !instance.is_node()).map(|why| CheckDefinition {
+            id: format!("{UNCHECKED}{id}"),
+            ..CheckDefinition::new(CheckKind::Unserved(why.clone()))
+        });
+        instance.checks.iter().map(runnable).chain(stand_in).collect()
+    }
+
+    /// Passes the status of each former check to the one that now has its ID, but never between a file and a program.
+    fn follow_moved_checks(&mut self, former: impl Iterator<Item = Instance>, taken: &BTreeSet<String>) {
+        for Instance { definition, checks } in former {
             let continues = |id: &String| !id.is_empty() && taken.contains(id) == definition.program().is_none();
             for old in checks.into_iter().filter(|old| continues(&old.definition.id)) {
                 if let Some((_, new)) = self.all_mut().find(|(_, new)| new.definition.id == old.definition.id) {
@@ -290,7 +309,6 @@ impl Checks {
                 }
             }
         }
-        self.place(now);
     }
 
     /// Removes all instances and checks. The tickets continue.

@@ -8,8 +8,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::api::http::{FileContext, read_file};
-use crate::base::service::{Definition, Source};
-use crate::config::node::consul::Parts;
+use crate::base::service::{CONFIGURED_CHECKS_MAX, Definition, Source, check_id};
+use crate::config::node::consul::{Parts, Unusable};
 
 use super::formats::{check_of, definition_of};
 use super::io::NodeSetup;
@@ -18,8 +18,23 @@ use super::io::NodeSetup;
 ///
 /// # Errors
 /// The first problem, with its line.
-pub(crate) fn parse(text: &str, node: &str) -> Result<Parts, String> {
-    read_file(text, FileContext { node, service: definition_of, check: check_of })
+pub(crate) fn parse(text: &str, node: &str) -> Result<Parts, Unusable> {
+    let read = read_file(text, FileContext { node, service: definition_of, check: check_of });
+    read.map_err(|why| Unusable { why, checked: mentioned_owners(text) })
+}
+
+/// Returns the value of each `service_id` in a text that may have any error of syntax.
+pub(crate) fn mentioned_owners(text: &str) -> Vec<String> {
+    let of_line = |line: &str| {
+        let lower = line.to_ascii_lowercase();
+        let ends = ["service_id", "serviceid"].map(|key| lower.match_indices(key).map(move |(at, _)| at + key.len()));
+        let values = ends.into_iter().flatten().filter_map(|end| line.get(end..));
+        let values = values.filter_map(|rest| rest.trim_start_matches(['"', ' ', '\t']).strip_prefix(['=', ':']));
+        let ids = values.filter_map(|value| value.trim_start().strip_prefix('"')?.split('"').next());
+        ids.filter(|id| check_id(id).is_ok()).take(CONFIGURED_CHECKS_MAX).map(str::to_owned).collect::<Vec<_>>()
+    };
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with(['#', '/']));
+    lines.flat_map(of_line).take(CONFIGURED_CHECKS_MAX).collect()
 }
 
 /// The facts about the instances of Consul's files that the files lack.

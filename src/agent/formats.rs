@@ -31,7 +31,7 @@ pub(super) fn check_of(check: &RegisteredCheck) -> CheckDefinition {
     let kind = match check.ttl_millis {
         0 if !["", OWN_NODE].contains(&&*check.alias_node) => {
             let (node, instance) = (check.alias_node.clone(), check.alias_service.clone());
-            CheckKind::RemoteAlias { node, instance, token: Token(check.alias_token.clone()) }
+            CheckKind::RemoteAlias { node, instance, token: Some(Token(check.alias_token.clone())) }
         }
         0 if check.is_alias() => CheckKind::Alias(check.alias_service.clone()),
         0 => CheckKind::Probe(Check {
@@ -116,7 +116,7 @@ fn registered_check_of(definition: &CheckDefinition) -> RegisteredCheck {
         ..RegisteredCheck::default()
     };
     if let CheckKind::RemoteAlias { node, instance, token } = definition.kind.clone() {
-        (check.alias_node, check.alias_service, check.alias_token) = (node, instance, token.0);
+        (check.alias_node, check.alias_service, check.alias_token) = (node, instance, token.unwrap_or_default().0);
     }
     check.set_status(definition.saved.status.unwrap_or(CheckStatus::Critical));
     let Some(Check { probe, interval, timeout, failures, successes }) = definition.probe().cloned() else {

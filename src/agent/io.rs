@@ -46,6 +46,8 @@ pub struct NodeSetup {
     pub(crate) instances: Vec<Arc<Definition>>,
     /// The node's checks, from `[[node.check]]` and from Consul's files.
     pub(crate) checks: Vec<CheckDefinition>,
+    /// For each instance that has a check in a file which the agent cannot give it, by its ID, the reason.
+    pub(crate) unchecked: BTreeMap<String, String>,
     /// A message for each file that is skipped, and for each check that cannot run.
     pub(crate) faults: Vec<String>,
     /// The stored orders of maintenance, with which an agent starts.

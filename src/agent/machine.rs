@@ -56,8 +56,6 @@ pub(crate) struct Agent {
     files: FileFacts,
     registration: Registration,
     publisher: Publisher,
-    /// Whether the node is drained, as the servers have last told a program's call.
-    pub(super) is_drained: bool,
     /// Whether there was no leader to call at the last [`Agent::on_due`].
     pub(super) is_cut_off: bool,
 }
@@ -66,6 +64,7 @@ impl Agent {
     /// Creates an agent that continues the tickets of `checks`, so that it takes no late result for its own.
     pub(crate) fn new(now: Instant, settings: HostSettings, setup: Arc<NodeSetup>, mut checks: Checks) -> Agent {
         let files = FileFacts::default();
+        checks.unchecked.clone_from(&setup.unchecked);
         checks.configure(now, files.configured(&setup), &setup.checks);
         checks.set_orders(setup.maintenance.clone());
         Agent {
@@ -76,7 +75,6 @@ impl Agent {
             files,
             registration: Registration::default(),
             publisher: Publisher::new(),
-            is_drained: false,
             is_cut_off: false,
         }
     }
@@ -91,6 +89,13 @@ impl Agent {
     pub(crate) fn own_rights(&self) -> Option<&OwnRights> {
         let token = self.setup().service_token.as_ref().map_or("", |token| &token.0);
         self.publisher.permissions.as_ref().map(|it| &*it.0).filter(|it| it.token_digest == token_digest(token))
+    }
+
+    /// Notes whether the node is drained, as the servers have just told a program's call.
+    pub(super) fn on_drain_known(&mut self, step: &mut Step<'_>, is_drained: bool) {
+        if let Some(old) = self.publisher.permissions.as_ref().filter(|it| it.0.is_drained != is_drained) {
+            self.publisher.store(step, OwnRights { is_drained, ..OwnRights::clone(&old.0) });
+        }
     }
 
     pub(crate) fn node_address(&self) -> Option<IpAddr> {
@@ -161,6 +166,7 @@ impl Agent {
     }
 
     fn configure_checks(&mut self, now: Instant) {
+        self.checks.unchecked.clone_from(&self.host.setup.unchecked);
         self.checks.configure(now, self.files.configured(&self.host.setup), &self.host.setup.checks);
     }
 
@@ -232,7 +238,7 @@ impl Agent {
             self.lookup_at = Some(step.now + LOOKUP_LIMIT);
             step.actions.push(Action::FindAddress);
         }
-        self.checks.ask_about_alias(step, &self.host.settings.region);
+        self.checks.ask_about_alias(step, &self.host.settings.region, self.host.setup.service_token.as_ref());
         let Some(info) = self.host.info() else { return };
         self.registration.on_due(step, info);
         if self.registration.is_holder() {

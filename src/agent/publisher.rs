@@ -169,8 +169,9 @@ impl Publisher {
                 None => configured.push(service),
                 Some(Program { id, meta, extras, token, .. }) => {
                     let extras = Some(extras).filter(|extras| !extras.is_empty());
-                    let token = if definition.program().is_some() { token.0 } else { tokens.0.clone() };
-                    registered.push(RegisteredService { id, meta, extras, token, service });
+                    let is_of_file = definition.program().is_none();
+                    let token = if is_of_file { tokens.0.clone() } else { token.0 };
+                    registered.push(RegisteredService { id, meta, extras, token, is_of_file, service });
                 }
             }
             lists.push(records);
@@ -212,8 +213,14 @@ impl Publisher {
     }
 
     fn remember(&mut self, step: &mut Step<'_>, rights: &Raw) {
-        let rights = OwnRights::from_bytes(&rights.0).ok().filter(|_| !rights.is_nil()).map(Box::new).map(Permissions);
-        if let Some(new) = rights.filter(|new| self.permissions.as_ref() != Some(new)) {
+        if let Some(rights) = OwnRights::from_bytes(&rights.0).ok().filter(|_| !rights.is_nil()) {
+            self.store(step, rights);
+        }
+    }
+
+    pub(super) fn store(&mut self, step: &mut Step<'_>, rights: OwnRights) {
+        let new = Permissions(Box::new(rights));
+        if self.permissions.as_ref() != Some(&new) {
             step.actions.push(Action::Io(NodeOutput::SavePermissions(new.clone())));
             self.permissions = Some(new);
         }

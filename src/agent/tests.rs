@@ -62,6 +62,7 @@ pub(super) fn setup() -> NodeSetup {
         maintenance: Vec::new(),
         instances: Vec::new(),
         checks: Vec::new(),
+        unchecked: BTreeMap::new(),
         faults: Vec::new(),
         services: vec![Service { namespace, name, address: None, port: 80, tags: Vec::new(), check: Some(check) }],
     }

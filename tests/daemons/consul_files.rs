@@ -204,3 +204,38 @@ fn a_file_takes_the_ids_of_a_programs_instance_and_check_for_good() {
     reload(&agent, 200);
     until_check(&agent, "alive", "passing");
 }
+
+#[test]
+fn no_instance_passes_without_the_check_that_a_file_has_for_it() {
+    let (server, folder) = (Daemon::start(""), tempfile::tempdir().unwrap());
+    let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
+    let check =
+        |id: &str| format!("check {{ name = \"of {id}\" service_id = {id:?} ttl = \"1h\" status = \"passing\" }}");
+    write("web.hcl", &service("web", 1, ""));
+    write("ssh.toml", "name = 'ssh'\naddress = '192.0.2.9'\nport = 22");
+    write("broken.hcl", &(check("web") + "}"));
+    write("others.hcl", &(check("db") + &check("ssh")));
+    let agent = start(&server, folder.path(), "");
+    put(&Consul::of(&agent), "service/register", json!({ "Name": "db", "Address": "192.0.2.2" }), 200);
+    for (id, cause) in [("web", "broken.hcl"), ("db", "of db"), ("ssh", "of ssh")] {
+        assert!(until_check(&agent, &format!("_unchecked:{id}"), "critical").contains(cause));
+        assert_eq!(dig(&agent, id), NXDOMAIN);
+    }
+    write("broken.hcl", &check("web"));
+    write("others.hcl", "");
+    reload(&agent, 200);
+    for (id, host) in [("web", 1), ("db", 2), ("ssh", 9)] {
+        until_dig(&agent, id, Ok(vec![host]));
+    }
+}
+
+#[test]
+fn an_alias_in_a_file_follows_another_node() {
+    let (server, folder) = (Daemon::start(""), tempfile::tempdir().unwrap());
+    fs::write(folder.path().join("web.hcl"), service("web", 1, "check { alias_node = \"rds\" }")).unwrap();
+    let agent = start(&server, folder.path(), "");
+    until_check(&agent, "service:web", "critical");
+    let node = json!({ "Node": "rds", "Address": "192.0.2.9" });
+    assert!(Consul::of(&agent).done("PUT", "catalog/register", node.to_string()));
+    until_dig(&agent, "web", Ok(vec![1]));
+}

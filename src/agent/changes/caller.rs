@@ -135,7 +135,7 @@ impl ProgramCall {
             reads_node: is_known,
             writes_node: true,
             takes_no_port: true,
-            is_drained: agent.is_drained,
+            is_drained: own.is_drained,
             obstacle: None,
         })
     }

@@ -5,15 +5,12 @@ use std::sync::Arc;
 
 use crate::agent::formats::{OWN_NODE, check_of, definition_of};
 use crate::base::service::{
-    CHECKS_PER_OWNER_MAX, CheckDefinition, CheckKind, Definition, NODE_MAINTENANCE, OUTPUT_BYTES_MAX,
-    REGISTERED_BYTES_MAX, REGISTERED_CHECKS_MAX, SERVICE_MAINTENANCE, SERVICES_PER_NODE_MAX,
+    CHECKS_PER_OWNER_MAX, CheckDefinition, CheckKind, Definition, OUTPUT_BYTES_MAX, REGISTERED_CHECKS_MAX,
+    SERVICES_PER_NODE_MAX, Usage, check_unreserved, in_field,
 };
 use crate::wire::body::registration::{AgentServiceRequest, RegisteredCheck, Registration, ServiceRights, action};
 use crate::wire::class::with_status;
 
-/// Maximum number of tags, and of keys and values of metadata, in all registrations. The servers refuse a request with
-/// many more items, which would stop all publications of the node.
-const ITEMS_MAX: usize = 8192;
 /// Maximum length of a stored token. Without ACLs any text is accepted, and every publication repeats it.
 const TOKEN_BYTES_MAX: usize = 1024;
 
@@ -21,8 +18,8 @@ const TOKEN_BYTES_MAX: usize = 1024;
 #[derive(Clone, Copy)]
 pub(super) struct Machine<'a> {
     pub(super) name: &'a str,
-    /// The number of configured instances.
-    pub(super) configured: usize,
+    /// The number of configured instances, and their size.
+    pub(super) configured: (usize, Usage),
 }
 
 fn invalid(why: impl std::fmt::Display) -> String {
@@ -99,22 +96,13 @@ pub(super) fn apply(
     Ok(())
 }
 
-fn check_limits(all: &[Arc<Definition>], configured: usize) -> Result<(), String> {
-    let checks = || all.iter().flat_map(|one| &one.checks).filter(|check| !check.is_maintenance());
-    let (mut items, mut bytes) = (0, checks().map(|check| check.notes.len()).sum());
-    for (one, program) in all.iter().filter_map(|one| Some((one, one.program()?))) {
-        let texts = one.tags.iter().chain(program.meta.keys()).chain(program.meta.values());
-        items += texts.clone().count() + 4 * program.extras.tagged_addresses.len();
-        bytes += texts.map(String::len).sum::<usize>() + program.extras.tagged_bytes();
-    }
+fn check_limits(all: &[Arc<Definition>], (configured, of_files): (usize, Usage)) -> Result<(), String> {
+    let checks = all.iter().flat_map(|one| &one.checks).filter(|check| !check.is_maintenance());
+    let usage: Usage = all.iter().map(|one| Usage::of(one)).chain([of_files]).sum();
     let instances = configured + all.iter().filter(|one| !one.is_node()).count();
-    let limits = [
-        (instances, SERVICES_PER_NODE_MAX, "instances"),
-        (checks().count(), REGISTERED_CHECKS_MAX, "registered checks"),
-        (items, ITEMS_MAX, "tags, and keys and values of Meta"),
-        (bytes, REGISTERED_BYTES_MAX, "bytes of tags, Meta, TaggedAddresses and Notes"),
-    ];
-    match limits.into_iter().find(|(count, most, _)| count > most) {
+    let limits =
+        [(instances, SERVICES_PER_NODE_MAX, "instances"), (checks.count(), REGISTERED_CHECKS_MAX, "registered checks")];
+    match limits.into_iter().chain(usage.against(Usage::MAX)).find(|(count, most, _)| count > most) {
         Some((_, most, what)) => Err(invalid(format_args!("a node has at most {most} {what}"))),
         None if has_alias_cycle(all) => Err(invalid("AliasService: the check would depend on itself")),
         None => Ok(()),
@@ -218,11 +206,7 @@ fn owned_by_caller(
 
 /// Adds a check. One that is registered again keeps its place and its status.
 fn put(checks: &mut Vec<CheckDefinition>, new: CheckDefinition) -> Result<(), String> {
-    let is_reserved =
-        ["", "serfHealth", NODE_MAINTENANCE].contains(&&*new.id) || new.id.starts_with(SERVICE_MAINTENANCE);
-    if is_reserved {
-        return Err(invalid(format_args!("CheckID: {:?} belongs to the agent", new.id)));
-    }
+    in_field("CheckID", check_unreserved(&new.id)).map_err(invalid)?;
     let has_room = checks.len() < CHECKS_PER_OWNER_MAX;
     match checks.iter_mut().find(|old| old.id == new.id) {
         Some(old) => *old = CheckDefinition { saved: old.saved.clone(), ..new },

@@ -46,8 +46,9 @@ const PROGRAM_LIMIT: Duration = Duration::from_secs(10);
 const PUBLICATION_WAIT: Duration = Duration::from_secs(1);
 /// Time after which a call goes on without the servers' verdict if the agent remembers one, or without an address.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// The same for a read while no leader is known. A load balancer takes a slow answer for a failed instance.
-const READ_PATIENCE: Duration = Duration::from_millis(100);
+/// The same for a read, and for one while no leader is known. A load balancer takes a slow answer for a failed instance.
+const READ_PATIENCE: Duration = Duration::from_millis(500);
+const CUT_OFF_PATIENCE: Duration = Duration::from_millis(100);
 /// Time allowed until an operator's change is published.
 const ORDER_LIMIT: Duration = Duration::from_secs(8);
 /// Pause after a failed save of the registrations, unless a caller asks for another.
@@ -444,8 +445,9 @@ impl Changes {
                         let (registration, node_id) = (Registration::default(), agent.setup().id.clone());
                         let question = AgentServiceRequest { registration, node_id, ..program.request.clone() };
                         self.steps.push_back((program.id, CallStep::Ask(Box::new(question))));
-                        let is_urgent = agent.is_cut_off && action::READS.contains(&&*program.request.action);
-                        let patience = if is_urgent { READ_PATIENCE } else { PATIENCE };
+                        let of_read = if agent.is_cut_off { CUT_OFF_PATIENCE } else { READ_PATIENCE };
+                        let is_read = action::READS.contains(&&*program.request.action);
+                        let patience = if is_read { of_read } else { PATIENCE };
                         call.goes_on_at = program.remembered_rights(agent).map(|_| step.now + patience);
                     }
                     Stage::Resolving if self.hosts.resolve(step, &program.request.registration.extras.host) => {

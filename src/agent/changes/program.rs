@@ -6,7 +6,7 @@ use crate::agent::checks::unix_millis;
 use crate::agent::machine::Agent;
 use crate::agent::step::Step;
 use crate::base::id::CallId;
-use crate::base::service::{CheckStatus, Definition, Maintenance};
+use crate::base::service::{CheckStatus, Definition, Maintenance, Usage};
 use crate::wire::body::registration::{AgentServiceRequest, ServiceRights, action};
 use crate::wire::class::with_status;
 
@@ -46,7 +46,7 @@ impl ProgramCall {
         draft: Option<&mut Draft>,
     ) -> Result<Stage, String> {
         if let Some(rights) = &self.rights {
-            agent.is_drained = rights.is_drained;
+            agent.on_drain_known(step, rights.is_drained);
         }
         match &*self.request.action {
             read if action::READS.contains(&read) => return self.read(agent),
@@ -80,7 +80,8 @@ impl ProgramCall {
         for check in &mut self.request.registration.checks {
             check.renewed_at = if check.ttl_millis > 0 { unix_millis(step.wall) } else { 0 };
         }
-        let configured = agent.instances().iter().filter(|one| one.definition.program().is_none()).count();
+        let configured = agent.instances().iter().map(|one| &*one.definition).filter(|one| one.program().is_none());
+        let configured = (configured.clone().count(), configured.map(Usage::of).sum());
         let machine = edits::Machine { name: &agent.setup().name, configured };
         edits::apply(&mut draft.all, &self.request, self.rights.as_ref(), machine)?;
         draft.renewed.extend(self.request.registration.checks.iter().map(|check| check.id.clone()));

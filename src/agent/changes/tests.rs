@@ -297,6 +297,7 @@ fn without_a_server_only_the_agents_own_token_registers_and_only_its_names() {
         has_acls: true,
         accessor: "a".into(),
         rules: vec![rule("v*", true), rule("vault-a*", false)],
+        is_drained: false,
     };
     for (in_file, token, name, is_stored) in [
         ("own", "own", "Vault", true),
@@ -343,4 +344,21 @@ fn an_alias_follows_its_instance_and_no_circle_is_accepted() {
     for request in [alias("v", "a"), alias("x", "x")] {
         assert!(rig.call(request).unwrap_err().contains("depend on itself"));
     }
+}
+
+#[test]
+fn a_drain_is_remembered_across_a_restart_without_servers() {
+    let rules = vec![OwnRule { namespace: "*".into(), name: "*".into(), may_write: true }];
+    let (token_digest, namespace) = (token_digest(&setup().service_token.unwrap().0), "default".into());
+    let rights = Permissions(Box::new(OwnRights { token_digest, namespace, rules, ..Default::default() }));
+    let (mut rig, mut rng) = (Rig::new(), Rng::from_seed(1));
+    rig.agent = rig.agent.with_permissions(Some(rights));
+    let mut step = Step { now: rig.now, wall: rig.wall(), rng: &mut rng, actions: Vec::new() };
+    rig.agent.on_drain_known(&mut step, true);
+    let Some(Action::Io(NodeOutput::SavePermissions(saved))) = step.actions.pop() else { panic!("nothing is saved") };
+    rig.restart_after(1);
+    (rig.agent, rig.has_leader) = (rig.agent.with_permissions(Some(saved)), false);
+    let read = AgentServiceRequest { action: action::HEALTH_BY_NAME.into(), id: "web".into(), ..Default::default() };
+    let health = String::from_utf8(rig.call(read).unwrap()).unwrap();
+    assert!(health.contains(crate::state::service::DRAINED), "{health}");
 }

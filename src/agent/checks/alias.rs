@@ -10,25 +10,31 @@ use super::{Checks, report};
 
 const CRITICAL: Option<CheckStatus> = Some(CheckStatus::Critical);
 
-/// Returns the worst status. There is none while a check has no result, unless another is critical.
-fn worst<'a>(checks: impl Iterator<Item = &'a CheckState>) -> Option<CheckStatus> {
-    let rank = |status: &Option<CheckStatus>| (*status == CRITICAL, status.is_none(), *status);
-    checks.map(|check| check.status).max_by_key(rank).unwrap_or(Some(CheckStatus::Passing))
+/// The status that an alias takes, and the ID of the check that has it. The ID is empty if no check is the cause.
+type Followed<'a> = (Option<CheckStatus>, &'a str);
+
+/// Returns the worst check. It has no status while a check has no result, unless another is critical.
+fn worst<'a>(checks: impl Iterator<Item = &'a CheckState>) -> Followed<'a> {
+    let rank = |(status, _): &Followed<'_>| (*status == CRITICAL, status.is_none(), *status);
+    let results = checks.map(|CheckState { status, definition: it, .. }| {
+        (*status, if it.id.is_empty() { it.name.as_str() } else { it.id.as_str() })
+    });
+    results.max_by_key(rank).unwrap_or((Some(CheckStatus::Passing), ""))
 }
 
-/// Returns the output of an alias with this status.
-pub(super) fn output_of(status: Option<CheckStatus>) -> &'static str {
+/// Returns the output of an alias that has its status from this check.
+pub(super) fn output_of(status: Option<CheckStatus>, check: &str) -> String {
     match status {
-        None | Some(CheckStatus::Passing) => "",
-        Some(CheckStatus::Warning) => "a check that the alias follows has a warning",
-        Some(CheckStatus::Critical) => "a check that the alias follows is critical, or its instance is not registered",
+        None | Some(CheckStatus::Passing) => String::new(),
+        Some(_) if check.is_empty() => "the alias follows something that is missing, refused or in maintenance".into(),
+        Some(status) => format!("the alias follows the check {check:?}, whose status is {}", status.as_str()),
     }
 }
 
 impl Checks {
-    /// Returns the new status of each alias whose status is out of date, by the alias's ID. An alias of the node leaves
-    /// out the node's own aliases, and no registration may close any other circle.
-    pub(super) fn stale_aliases(&self) -> BTreeMap<String, Option<CheckStatus>> {
+    /// Returns the new status and output of each alias whose status is out of date, by the alias's ID. An alias of the
+    /// node leaves out the node's own aliases, and no registration may close any other circle.
+    pub(super) fn stale_aliases(&self) -> BTreeMap<String, (Option<CheckStatus>, String)> {
         let mut aliases = self.all().filter_map(|check| Some((check, check.definition.alias()?))).peekable();
         if aliases.peek().is_none() {
             return BTreeMap::new();
@@ -36,21 +42,21 @@ impl Checks {
         let mut known = BTreeMap::from([("", worst(self.node_checks().filter(|it| it.definition.alias().is_none())))]);
         for instance in &self.instances {
             let is_ordered = self.orders.iter().any(|order| order.covers(&instance.definition));
-            let status = if is_ordered { CRITICAL } else { worst(instance.checks.iter()) };
+            let status = if is_ordered { (CRITICAL, "") } else { worst(instance.checks.iter()) };
             known.extend(instance.definition.registered_id().map(|id| (id, status)));
         }
-        known.extend(self.refused.iter().map(|id| (id.as_str(), CRITICAL)));
-        let wanted = aliases.map(|(check, id)| (check, known.get(id).copied().unwrap_or(CRITICAL)));
-        let stale = wanted.filter(|(check, status)| check.status != *status);
-        stale.map(|(check, status)| (check.definition.id.clone(), status)).collect()
+        known.extend(self.refused.iter().map(|id| (id.as_str(), (CRITICAL, ""))));
+        let wanted = aliases.map(|(check, id)| (check, known.get(id).copied().unwrap_or((CRITICAL, ""))));
+        let stale = wanted.filter(|(check, (status, _))| check.status != *status);
+        stale.map(|(check, (status, id))| (check.definition.id.clone(), (status, output_of(status, id)))).collect()
     }
 
     /// Updates the aliases. Returns whether one has changed.
     pub(super) fn follow_aliases(&mut self, step: &mut Step<'_>) -> bool {
         let stale = self.stale_aliases();
         for (owner, check) in self.all_mut().take_while(|_| !stale.is_empty()) {
-            let Some(&status) = stale.get(&check.definition.id) else { continue };
-            check.set(step.now, status, output_of(status));
+            let Some((status, output)) = stale.get(&check.definition.id) else { continue };
+            check.set(step.now, *status, output);
             report(step, owner, check);
         }
         !stale.is_empty()

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::agent::requests::decode;
 use crate::agent::step::{Action, Channel, Step, is_lasting};
+use crate::base::secret::Token;
 use crate::base::service::{CheckKind, CheckStatus};
 use crate::base::time::Instant;
 use crate::conn::Refusal;
@@ -35,8 +36,8 @@ impl Checks {
         (self.round.has_aliases && self.round.in_flight.is_none()).then_some(self.round.next_at)
     }
 
-    /// Asks about the next alias, with the token that has registered it, or ends the round.
-    pub(in crate::agent) fn ask_about_alias(&mut self, step: &mut Step<'_>, region: &str) {
+    /// Asks about the next alias, with the token that has registered it or else the node's, or ends the round.
+    pub(in crate::agent) fn ask_about_alias(&mut self, step: &mut Step<'_>, region: &str, own: Option<&Token>) {
         if self.alias_due().is_none_or(|at| at > step.now) {
             return;
         }
@@ -48,7 +49,8 @@ impl Checks {
             self.round.next_at = step.now + PAUSE;
             return;
         };
-        let query = QueryOptions { region: region.to_owned(), auth_token: token.0, ..QueryOptions::default() };
+        let auth_token = token.or_else(|| own.cloned()).unwrap_or_default().0;
+        let query = QueryOptions { region: region.to_owned(), auth_token, ..QueryOptions::default() };
         let view = view::ALIAS.to_owned();
         let body = CatalogRequest { view, name, instance, query, ..CatalogRequest::default() }.to_sparse();
         self.round.in_flight = kind;
@@ -58,17 +60,16 @@ impl Checks {
     /// Handles the servers' answer. An alias keeps its status while they give none. Returns whether to publish.
     pub(in crate::agent) fn on_alias_answer(&mut self, step: &mut Step<'_>, result: Result<&[u8], &Refusal>) -> bool {
         let Some(kind) = self.round.in_flight.take() else { return false };
+        let failed = |why: &str| (CheckStatus::Critical, why.to_owned());
         let (status, output) = match decode::<CatalogResponse>(result) {
-            Ok(reply) => match CheckStatus::parse(&String::from_utf8_lossy(&reply.json.0)) {
-                Some(status) => (status, output_of(Some(status))),
-                None => (CheckStatus::Critical, "the alias finds no such node or instance that its token may read"),
-            },
-            Err(error) if error.kind.rejects_token() => {
-                (CheckStatus::Critical, "the alias's token has ended or lacks node:read")
+            Ok(reply) => {
+                let text = String::from_utf8_lossy(&reply.json.0);
+                let found = text.split_once(' ').and_then(|(status, check)| Some((CheckStatus::parse(status)?, check)));
+                let missing = || failed("the alias finds no such node or instance that its token may read");
+                found.map_or_else(missing, |(status, check)| (status, output_of(Some(status), check)))
             }
-            Err(error) if is_lasting(&error) => {
-                (CheckStatus::Critical, "the servers cannot follow an alias; upgrade them")
-            }
+            Err(error) if error.kind.rejects_token() => failed("the alias's token has ended or lacks node:read"),
+            Err(error) if is_lasting(&error) => failed(&format!("the servers cannot follow the alias: {}", error.text)),
             Err(_) => {
                 self.round.next_at = step.now + PAUSE;
                 return false;
@@ -76,6 +77,6 @@ impl Checks {
         };
         let id = self.round.last.clone();
         let is_meant = |check: &CheckState| check.definition.id == id && check.definition.kind == kind;
-        self.update(step, is_meant, |step, check| check.set(step.now, Some(status), output))
+        self.update(step, is_meant, |step, check| check.set(step.now, Some(status), &output))
     }
 }

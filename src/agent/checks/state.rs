@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::agent::io::NodeOutput;
 use crate::agent::step::{Action, Step};
-use crate::base::service::{Check, CheckDefinition, CheckKind, CheckStatus, Probe, SavedResult};
+use crate::base::service::{Check, CheckDefinition, CheckKind, CheckStatus, Probe, SavedResult, shown_program};
 use crate::base::time::{Instant, WallTime, format_duration};
 use crate::config::node::url::CheckUrl;
 use crate::wire::entry::check::{CheckRecord, kind, printable_output};
@@ -59,10 +59,7 @@ fn describe(check: &CheckKind) -> (&'static str, String) {
             (kind::HTTP, CheckUrl::parse(url).map(|url| url.without_secrets()).unwrap_or_default())
         }
         CheckKind::Probe(Check { probe: Probe::Grpc(target, _), .. }) => (kind::GRPC, target.clone()),
-        CheckKind::Probe(Check { probe: Probe::Command(command), .. }) => {
-            // The arguments may have a password, and so may a line that was meant for a shell.
-            (kind::SCRIPT, command.first().and_then(|it| it.split(' ').next()).unwrap_or_default().to_owned())
-        }
+        CheckKind::Probe(Check { probe: Probe::Command(command), .. }) => (kind::SCRIPT, shown_program(command).into()),
         CheckKind::Unserved(_) => (kind::UNSERVED, String::new()),
         CheckKind::Ttl(ttl) => (kind::TTL, format!("TTL {}", format_duration(*ttl))),
         CheckKind::Alias(id) if id.is_empty() => (kind::ALIAS, "this node".to_owned()),

@@ -83,7 +83,6 @@ fn a_check_that_cannot_run_stays_with_its_service() {
         (r#"tcp = "a:1" status = "passing""#, "Interval"),
         (r#"args = ["x"] ttl = "1s""#, "needs an interval"),
         (r#"http = "u:hunter2@a" interval = "1s""#, "HTTP: "),
-        (r#"alias_node = "n2""#, "another node"),
         (r#"alias_service = "web""#, "has no alias_service itself"),
     ] {
         let files = one(&format!("service {{ name = \"web\"\n check {{ {fields} }} }}"));
@@ -145,4 +144,18 @@ fn an_instance_gets_the_address_of_its_host_and_the_namespace_of_the_servers() {
     let changes = ["other", "shop.example.org", "shop.example.org"].map(|it| facts.set_address(&setup, it, address));
     facts.namespace = Some("shop".to_owned());
     assert_eq!((changes, state(&facts)), ([false, true, false], ("shop".to_owned(), address, false)));
+}
+
+#[test]
+fn a_skipped_file_names_the_instances_that_lose_a_check() {
+    let files = after(
+        &ConsulFiles::default(),
+        &[
+            ("a", "check { service_id = \"web\" name = \"x\" ttl = 1 }\n# service_id = \"old\""),
+            ("b", r#"{"checks": [{"ServiceID": "db", "TTL": "1s"}, {"serviceId" : "api",}]"#),
+            ("c", "check { service_id = \"vault\" name = \"y\" ttl = \"1s\" }"),
+        ],
+    );
+    assert_eq!(files.unchecked.keys().collect::<Vec<_>>(), ["api", "db", "vault", "web"]);
+    assert_eq!(after(&files, &[("c", "check { ttl = ")]).unchecked.keys().collect::<Vec<_>>(), ["vault"]);
 }

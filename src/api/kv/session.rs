@@ -10,6 +10,7 @@ use crate::api::auth::secrets::secret_uuid;
 use crate::api::memory::ListLimit;
 use crate::api::node::holder::require_holder;
 use crate::api::outcome::{Finish, Outcome};
+use crate::api::service::catalog::node_named;
 use crate::api::session::address_of;
 use crate::api::{Ctx, Request};
 use crate::base::id::Index;
@@ -17,7 +18,7 @@ use crate::base::time::parse_go_duration;
 use crate::state::State;
 use crate::state::acl::rules::{Acl, VarCapability};
 use crate::state::kv::{KvSession, NEVER, missing_check, session_not_found};
-use crate::state::node::{Node, NodeStatus};
+use crate::state::node::Node;
 use crate::state::watch::WatchKey;
 use crate::state::weight::Weight;
 use crate::wire::body::kv::{
@@ -28,7 +29,6 @@ use crate::wire::body::node_agent::AgentFields;
 use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions, WriteMeta};
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::{KvSessionChecks, KvSessionSpec, SERF_HEALTH};
-use crate::wire::entry::liveness::Contact;
 use crate::wire::entry::service::InstanceName;
 use crate::wire::json::go_duration_text;
 
@@ -80,7 +80,7 @@ pub(in crate::api) fn create(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     let lifetime = if args.without_ttl && is_no_ttl(&args.ttl) { NEVER } else { lifetime(&args.ttl, ctx)? };
     let node = args.agent.as_ref().filter(|_| lifetime == NEVER).map(|agent| node_of(agent, state)).transpose()?;
     let checks = args.checks.filter(|checks| checks.ids().next().is_some());
-    let checks = checks.map(|checks| located(checks, &args.node, node, state)).transpose()?;
+    let checks = checks.map(|checks| located(checks, &args.node, node, state, ctx)).transpose()?;
     // Beside servers that store no checks, the refusal of the command names the cause.
     if let Some(checks) = checks.as_ref().filter(|_| ctx.supports_checks) {
         require_readable(checks, &access.acl, namespace, state)?;
@@ -111,15 +111,16 @@ fn located(
     name: &str,
     tied: Option<&Arc<Node>>,
     state: &State,
+    ctx: &Ctx,
 ) -> Result<KvSessionChecks, HandlerError> {
     if checks.ids().count() > MAX_CHECKS || checks.ids().any(|id| id.len() > MAX_NAME_BYTES) {
         let limits = format!("at most {MAX_CHECKS} checks, each with an ID of at most {MAX_NAME_BYTES} bytes");
         return Err(coded(400, format_args!("a session may name {limits}")));
     }
     let node = match tied {
-        None if checks.node_id.is_empty() => node_named(name, state),
-        None => state.node(&checks.node_id),
-        Some(_) => tied,
+        None if checks.node_id.is_empty() => node_named(name, state, ctx),
+        None => state.node(&checks.node_id).map(Arc::as_ref),
+        Some(node) => Some(&**node),
     };
     checks.node_id = Arc::clone(&node.ok_or("Missing node registration")?.id);
     for list in [&mut checks.checks, &mut checks.node_checks, &mut checks.service_checks] {
@@ -139,15 +140,6 @@ fn require_readable(checks: &KvSessionChecks, acl: &Acl, namespace: &str, state:
     let readable: BTreeSet<_> =
         lists.flat_map(|(owner, list)| list.iter().map(move |it| it.consul_id(owner))).collect();
     checks.ids().find(|id| !readable.contains(*id)).map_or(Ok(()), |id| Err(missing_check(id)))
-}
-
-/// Returns the node that the catalog shows under a name. One with an agent is the best, then a live one, then a
-/// new one.
-fn node_named<'a>(name: &str, state: &'a State) -> Option<&'a Arc<Node>> {
-    state.nodes_from("").filter(|node| node.name.eq_ignore_ascii_case(name)).max_by_key(|node| {
-        let is_heard = state.agent(&node.id).is_none_or(|agent| agent.contact == Contact::Heard);
-        (!node.is_agentless(), is_heard && node.status == NodeStatus::Ready, node.create_index)
-    })
 }
 
 /// Whether the text of a TTL means that there is none.

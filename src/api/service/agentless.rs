@@ -21,6 +21,8 @@ use super::write::NAMESPACE_MAX;
 
 pub(crate) const CATALOG_REGISTER: &str = "Holdfast.CatalogRegister";
 pub(crate) const CATALOG_DEREGISTER: &str = "Holdfast.CatalogDeregister";
+/// The error for a remote caller that uses one of these methods itself, and so could call itself local.
+pub(crate) const NOT_OVER_RPC: &str = "Permission denied: another machine changes the catalog at the Consul port";
 
 /// Maximum size of a registration, in bytes. It holds any that fits into the body of an HTTP request.
 const REQUEST_BYTES_MAX: usize = 128 * 1024;
@@ -47,6 +49,11 @@ wire_structs! {
         ..removal: CatalogRemoval,
         ..write: WriteRequest,
     }
+}
+
+/// Whether a method is one of the two that change the catalog.
+pub(crate) fn is_write(method: &str) -> bool {
+    matches!(method, CATALOG_REGISTER | CATALOG_DEREGISTER)
 }
 
 /// Holdfast.CatalogRegister.
@@ -107,9 +114,8 @@ fn admit(write: &WriteRequest, is_local: bool, state: &State, ctx: &Ctx) -> Resu
 }
 
 fn require_no_agent(name: &str, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
-    let agents = state.nodes_from("").filter(|node| !node.is_agentless()).map(|node| &*node.name);
-    let mut taken = agents.chain(ctx.servers.iter().map(|server| server.name.as_str()));
-    if taken.any(|other| other.eq_ignore_ascii_case(name)) {
+    let is_server = ctx.servers.iter().any(|server| server.name.eq_ignore_ascii_case(name));
+    if is_server || state.nodes_named(name).any(|node| !node.is_agentless()) {
         let remedy = "use agent/service/register and deregister on that machine, or another name";
         return Err(coded(400, format_args!("the node {name:?} has an agent or is a server: {remedy}")));
     }

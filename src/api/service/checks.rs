@@ -3,9 +3,10 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use crate::base::service::CheckStatus;
+use crate::config::node::url::CheckUrl;
 use crate::state::State;
 use crate::state::service::{Instance, Status};
 use crate::wire::body::node_agent::{CheckedInstance, ShownCheck, ShownHealth};
@@ -13,7 +14,7 @@ use crate::wire::entry::check::{CheckList, CheckRecord};
 use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::msgpack::{Encoder, Fields};
 
-use super::catalog::push_tags;
+use super::catalog::{push_tags, to_value};
 
 /// The notes that Consul gives the maintenance of a node, and that of an instance, if it has no reason.
 const NO_REASON: [&str; 2] = [
@@ -67,8 +68,8 @@ impl<'a> CheckRow<'a> {
         self.record.status.unwrap_or(CheckStatus::Critical).as_str()
     }
 
-    /// Writes the check in the JSON of Consul 1.7.3.
-    pub(super) fn push(&self, out: &mut JsonBuffer) {
+    /// Writes the check in the JSON of Consul 1.7.3. `has_secrets` is whether its definition is written whole.
+    pub(super) fn push(&self, has_secrets: bool, out: &mut JsonBuffer) {
         let Owner { id, service, tags } = self.owner.unwrap_or(Owner { id: "", service: "", tags: &[] });
         let CheckRecord { notes, output, definition, .. } = self.record;
         let (notes, output) = match (self.record.is_maintenance() && notes.is_empty(), output) {
@@ -83,7 +84,8 @@ impl<'a> CheckRow<'a> {
         push_tags(out.raw(",\"ServiceTags\":"), tags);
         out.raw(",\"Type\":").text(self.record.kind.as_bytes());
         if !definition.is_empty() {
-            out.raw(",\"Definition\":").raw(definition);
+            let shown: Cow<'_, str> = if has_secrets { definition.into() } else { without_secrets(definition).into() };
+            out.raw(",\"Definition\":").raw(&shown);
         }
         if let Some(index) = self.index {
             out.raw(",\"ModifyIndex\":").unsigned(index);
@@ -92,9 +94,7 @@ impl<'a> CheckRow<'a> {
     }
 
     pub(crate) fn to_json(self) -> Value {
-        let mut out = JsonBuffer::for_value(&[]);
-        self.push(&mut out);
-        serde_json::from_slice(&out.into_bytes()).unwrap_or_default()
+        to_value(|out| self.push(false, out))
     }
 
     fn shown(self) -> ShownCheck {
@@ -103,6 +103,17 @@ impl<'a> CheckRow<'a> {
         let (id, name) = (self.id().into_owned(), self.name().into_owned());
         ShownCheck { id, name, kind, target, status, output, is_of_node: self.owner.is_none() }
     }
+}
+
+/// Returns the JSON of a check's definition without its headers, its body, and its URL's credentials and query.
+fn without_secrets(definition: &str) -> String {
+    let mut fields: Map<String, Value> = serde_json::from_str(definition).unwrap_or_default();
+    fields.retain(|name, _| !matches!(&**name, "Header" | "Body"));
+    if let Some(url) = fields.get_mut("HTTP") {
+        let parsed = url.as_str().and_then(|text| CheckUrl::parse(text).ok());
+        *url = parsed.map(|url| url.without_secrets()).unwrap_or_default().into();
+    }
+    Value::from(fields).to_string()
 }
 
 /// Returns the rows of a node's checks.

@@ -28,7 +28,7 @@ const ID_DIGEST_BYTES: usize = 12;
 const OWN_RULES_MAX: usize = 256;
 
 /// Returns the encoded [`OwnRights`] of a token, whose permissions are `None` if it is invalid.
-pub(super) fn own_rights(token: &str, grant: Option<&Authorization>, state: &State, ctx: &Ctx) -> Raw {
+pub(super) fn own_rights(token: &str, grant: Option<&Authorization>, node: &Node, state: &State, ctx: &Ctx) -> Raw {
     let namespace = &ctx.server.consul_namespace;
     let rules = grant.filter(|_| state.namespace(namespace).is_some()).map(|it| it.acl.service_rules(namespace));
     let rights = OwnRights {
@@ -37,6 +37,7 @@ pub(super) fn own_rights(token: &str, grant: Option<&Authorization>, state: &Sta
         has_acls: ctx.server.acl_enabled,
         accessor: grant.map(|grant| grant.owner().to_string()).unwrap_or_default(),
         rules: rules.filter(|rules| rules.len() <= OWN_RULES_MAX).unwrap_or_default(),
+        is_drained: state.is_drained(node),
     };
     Raw(rights.to_shared())
 }

@@ -59,16 +59,17 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
     require_proof(prove(node, &PresentedToken::new(&args.write.auth_token), request.caller, state, ctx))?;
     require_holder(node, &agent)?;
+    registered.iter_mut().for_each(|one| one.service.namespace.clone_from(&ctx.server.consul_namespace));
     let old = identify(&args.service_token, state, ctx);
+    let of_files = registered.iter().filter(|one| one.is_of_file).map(|one| &one.service);
     let (grant, token_refusal) = match new_token.as_ref().map(|token| identify(token, state, ctx)) {
-        Some(new) => match shortfall(&new, &old, &args.services) {
+        Some(new) => match shortfall(&new, &old, args.services.iter().chain(of_files)) {
             Some(reason) => (old, Some(reason)),
             None => (new, Some(String::new())),
         },
         None => (old, None),
     };
     let (stale, has_checks, checks) = (BTreeSet::from_iter(stale), checks.is_some(), checks.unwrap_or_default());
-    registered.iter_mut().for_each(|one| one.service.namespace.clone_from(&ctx.server.consul_namespace));
     let compare = |reserve| {
         let mut difference = Difference::new(node, grant.clone(), reserve, &checks, state, ctx);
         let refused = difference.add_all(&args.services, &registered, &stale);
@@ -91,7 +92,7 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
         (std::mem::take(&mut difference.details), std::mem::take(&mut difference.results.by_instance));
     let stores_checks = has_checks && difference.results.is_complete;
     let token = new_token.filter(|_| token_refusal.as_deref() == Some("")).unwrap_or(args.service_token);
-    let rights = stores_checks.then(|| own_rights(&token, grant.as_ref().ok(), state, ctx));
+    let rights = stores_checks.then(|| own_rights(&token, grant.as_ref().ok(), node, state, ctx));
     let update = difference.into_update();
     if update.put.is_empty() && update.remove.is_empty() && report.is_none() {
         return finish_publish(&refused, token_refusal, rights, Index(0));
@@ -192,13 +193,13 @@ impl<'a> Difference<'a> {
         }
         let mut bytes = 0;
         for (position, one) in (configured.len() as u64..).zip(registered) {
-            let RegisteredService { id, meta, extras, token, service } = one;
+            let RegisteredService { id, meta, extras, token, is_of_file, service } = one;
             // The optional fields wait until every server stores them.
             let extras = extras.clone().filter(|it| !it.is_empty() && self.ctx.supports_checks).map(Box::new);
             let texts = service.tags.iter().chain(meta.keys()).chain(meta.values());
             bytes += texts.map(String::len).sum::<usize>() + extras.as_ref().map_or(0, |it| it.tagged_bytes());
-            let own =
-                (InstanceDetails { id: id.clone(), meta: meta.clone(), extras }, identify(token, self.state, self.ctx));
+            let grant = if *is_of_file { self.grant.clone() } else { identify(token, self.state, self.ctx) };
+            let own = (InstanceDetails { id: id.clone(), meta: meta.clone(), extras }, grant);
             let added = match bytes {
                 ..=REGISTERED_BYTES_MAX => self.add(position, service, Some(own), stale.contains(&position)),
                 _ => Err(format!("a node has at most {REGISTERED_BYTES_MAX} bytes of tags and metadata")),
@@ -403,9 +404,9 @@ fn denial(grant: &Grant, namespace: &str, name: &str) -> Option<String> {
 
 /// Returns the reason why a new token must not replace the old one, if any: it would lose a service, or is invalid
 /// while the old one is valid.
-fn shortfall(new: &Grant, old: &Grant, services: &[PublishedService]) -> Option<String> {
+fn shortfall<'a>(new: &Grant, old: &Grant, services: impl Iterator<Item = &'a PublishedService>) -> Option<String> {
     let denied = |grant, one: &PublishedService| denial(grant, namespace_or_default(&one.namespace), &one.name);
-    let lost = services.iter().filter(|one| denied(old, one).is_none()).find_map(|one| denied(new, one));
+    let lost = services.filter(|one| denied(old, one).is_none()).find_map(|one| denied(new, one));
     let is_old_valid = old.as_ref().is_ok_and(|old| !matches!(old.identity, Identity::Anonymous));
     lost.or_else(|| (new.is_err() && is_old_valid).then(|| UNKNOWN_TOKEN.to_owned()))
 }

@@ -12,7 +12,7 @@ use crate::api::RefusalScope;
 use crate::state::events::{Event, Payload};
 use crate::state::service::Scope;
 use crate::wire::body::namespace::Namespace;
-use crate::wire::body::node_agent::{AgentPublication, RegisteredService};
+use crate::wire::body::node_agent::{AgentPublication, AgentPublicationReply, RegisteredService};
 use crate::wire::body::query::WriteRequest;
 use crate::wire::body::service::*;
 use crate::wire::entry::service::{InstanceName, InstanceSpec, ServicesUpdate};
@@ -433,5 +433,21 @@ fn a_query_waits_for_a_change_in_its_own_scope() {
                 other => assert!(is_answered && matches!(other, CallResult::Body(_)), "{method} {services:?}"),
             }
         }
+    }
+}
+
+#[test]
+fn a_new_token_of_the_node_must_publish_the_instances_of_its_files() {
+    let mut world = World::with_acls().for_services();
+    let narrow = world.token_with(1, &rule("shop", "submit-job"));
+    for is_of_file in [true, false] {
+        let write = WriteRequest { auth_token: SECRET.to_owned(), ..WriteRequest::default() };
+        let request =
+            ServicePublishRequest { node_id: NODE.into(), service_token: ROOT.into(), write, ..Default::default() };
+        let (id, token, service) = ("db".to_owned(), ROOT.to_owned(), service("db", 1, &[]));
+        let registered = vec![RegisteredService { id, token, is_of_file, service, ..Default::default() }];
+        let request = AgentPublication { registered, request, new_token: Some(narrow.clone()), ..Default::default() };
+        let reply = world.call_bytes(PUBLISH, &request.to_bytes()).body::<AgentPublicationReply>();
+        assert_eq!(reply.token_refusal.unwrap().contains("lacks the permission"), is_of_file);
     }
 }

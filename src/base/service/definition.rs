@@ -47,8 +47,8 @@ pub(crate) enum CheckKind {
     RemoteAlias {
         node: String,
         instance: String,
-        /// The token that has registered the check, with which the agent asks.
-        token: Token,
+        /// The token that has registered the check, with which the agent asks. A check of a file has the node's.
+        token: Option<Token>,
     },
     /// A program has begun a maintenance with this reason. The check is critical.
     Maintenance(String),

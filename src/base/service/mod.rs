@@ -2,6 +2,7 @@
 
 mod definition;
 mod extras;
+mod usage;
 pub mod zone;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 pub(crate) use self::definition::{CheckDefinition, CheckKind, CheckStatus, Definition, Program, SavedResult, Source};
 pub(crate) use self::extras::Extras;
+pub(crate) use self::usage::Usage;
 use super::host::Host;
 
 /// Maximum number of instances that one node publishes.
@@ -28,6 +30,8 @@ pub(crate) const REGISTERED_CHECKS_MAX: usize = 2 * SERVICES_PER_NODE_MAX;
 /// The ID of a node's maintenance as a check, and the prefix of that of an instance.
 pub(crate) const NODE_MAINTENANCE: &str = "_node_maintenance";
 pub(crate) const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
+/// The prefix of the ID of the check that stands in for one that a file has for an instance.
+pub(crate) const UNCHECKED: &str = "_unchecked:";
 const NAME_BYTES_MAX: usize = 63;
 /// Maximum length of the ID of an instance, and of the ID and the name of a check, in bytes.
 pub(crate) const ID_BYTES_MAX: usize = 256;
@@ -217,6 +221,19 @@ pub(crate) fn check_tags(tags: &[String]) -> Result<(), String> {
 pub(crate) fn check_id(id: &str) -> Result<(), String> {
     let is_valid = (1..=ID_BYTES_MAX).contains(&id.len()) && !id.contains(char::is_control);
     if is_valid { Ok(()) } else { Err(format!("an ID has 1 to {ID_BYTES_MAX} bytes and no control character")) }
+}
+
+/// Refuses the ID of a check that only the agent may have.
+pub(crate) fn check_unreserved(id: &str) -> Result<(), String> {
+    let is_reserved = ["", "serfHealth", NODE_MAINTENANCE].contains(&id)
+        || [SERVICE_MAINTENANCE, UNCHECKED].iter().any(|prefix| id.starts_with(prefix));
+    if is_reserved { Err(format!("{id:?} belongs to the agent")) } else { Ok(()) }
+}
+
+/// Returns the name under which a command is shown. The arguments may have a password, and so may a line that was meant
+/// for a shell.
+pub(crate) fn shown_program(command: &[String]) -> &str {
+    command.first().and_then(|program| program.split(' ').next()).unwrap_or_default()
 }
 
 /// Checks the name of a service that a program registers. DNS serves it only if [`check_name`] accepts it too.

@@ -5,13 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::base::service::{
-    CHECKS_PER_OWNER_MAX, CONFIGURED_CHECKS_MAX, CheckDefinition, CheckKind, Definition, REGISTERED_BYTES_MAX,
-    SERVICES_PER_NODE_MAX,
+    CHECKS_PER_OWNER_MAX, CONFIGURED_CHECKS_MAX, CheckDefinition, CheckKind, Definition, SERVICES_PER_NODE_MAX, Usage,
 };
-
-/// Maximum number of tags, and of keys and values of metadata, in all files. The servers refuse a publication with
-/// many more items.
-const ITEMS_MAX: usize = 8192;
 
 /// One thing that a file defines.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +23,14 @@ pub(crate) enum Part {
 
 /// The parts of a file, each after its line.
 pub(crate) type Parts = Arc<[(usize, Part)]>;
+
+/// A file that cannot be used.
+#[derive(Debug)]
+pub(crate) struct Unusable {
+    pub(crate) why: String,
+    /// The IDs of the instances to which the file seems to give a check.
+    pub(crate) checked: Vec<String>,
+}
 
 /// The fate of a part or of a whole file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,44 +79,39 @@ pub(crate) struct ConsulFiles {
     pub(crate) services: Vec<Definition>,
     /// The checks of the node.
     pub(crate) checks: Vec<CheckDefinition>,
+    /// For each instance that has a check which the agent cannot give it, by its ID, the reason.
+    pub(crate) unchecked: BTreeMap<String, String>,
     /// In the order of files and lines.
     pub(crate) notes: Vec<Note>,
 }
 
-/// The numbers of instances, checks, items and bytes that have a limit.
-#[derive(Clone, Copy, Default)]
-struct Usage([usize; 4]);
+/// The numbers of instances and checks, and the size of the instances, which have limits.
+struct Totals(usize, usize, Usage);
 
-impl Usage {
+impl Totals {
     /// Adds a file, unless that exceeds a limit.
     fn add(&mut self, parts: &Parts) -> Result<(), String> {
-        let Usage([mut services, mut checks, mut items, mut bytes]) = *self;
-        for (_, part) in parts.iter() {
-            match part {
-                Part::Service(one) => {
-                    let pairs = one.details().map_or(0, |it| it.meta.len() + 2 * it.extras.tagged_addresses.len());
-                    (services, items) = (services + 1, items + one.tags.len() + 2 * pairs);
-                    let meta = one.details().into_iter().flat_map(|it| it.meta.keys().chain(it.meta.values()));
-                    bytes += one.tags.iter().chain(meta).map(String::len).sum::<usize>();
-                    bytes += one.details().map_or(0, |it| it.extras.tagged_bytes());
-                }
-                Part::Check(..) => checks += 1,
-                Part::Lost(..) | Part::Setting(_) => {}
-            }
+        let services =
+            parts.iter().filter_map(|(_, part)| if let Part::Service(one) = part { Some(&**one) } else { None });
+        let count = self.0 + services.clone().count();
+        let checks = self.1 + parts.iter().filter(|(_, part)| matches!(part, Part::Check(..))).count();
+        let usage: Usage = services.map(Usage::of).chain([self.2]).sum();
+        let limits = [(count, SERVICES_PER_NODE_MAX, "services"), (checks, CONFIGURED_CHECKS_MAX, "checks")];
+        let mut limits = limits.into_iter().chain(usage.against(Usage::OF_FILES_MAX));
+        if let Some((_, most, what)) = limits.find(|(count, most, _)| count > most) {
+            return Err(format!("a node has at most {most} {what} in its files"));
         }
-        let limits = [
-            (services, SERVICES_PER_NODE_MAX, "services"),
-            (checks, CONFIGURED_CHECKS_MAX, "checks in its files"),
-            (items, ITEMS_MAX, "tags, and keys and values of meta, in its files"),
-            // The servers have one limit for files and programs, and the other half is left to the latter.
-            (bytes, REGISTERED_BYTES_MAX / 2, "bytes of tags, meta and tagged addresses in its files"),
-        ];
-        if let Some((_, most, what)) = limits.into_iter().find(|(count, most, _)| count > most) {
-            return Err(format!("a node has at most {most} {what}"));
-        }
-        *self = Usage([services, checks, items, bytes]);
+        *self = Totals(count, checks, usage);
         Ok(())
     }
+}
+
+/// Returns the IDs of the instances that these parts give a check.
+fn owners_of_checks(parts: &Parts) -> Vec<String> {
+    parts
+        .iter()
+        .filter_map(|(_, part)| if let Part::Check(owner, _) = part { Some(owner.clone()) } else { None })
+        .collect()
 }
 
 impl ConsulFiles {
@@ -126,22 +124,30 @@ impl ConsulFiles {
     /// `beside` are the instances from TOML, and `node_checks` the checks of the node from there.
     pub(crate) fn updated(
         &self,
-        read: Vec<(PathBuf, Result<Parts, String>)>,
+        read: Vec<(PathBuf, Result<Parts, Unusable>)>,
         (beside, node_checks): (&[Definition], &[CheckDefinition]),
     ) -> ConsulFiles {
         let mut new = ConsulFiles::default();
-        let mut usage = Usage([beside.len(), beside.iter().map(|one| one.checks.len()).sum(), 0, 0]);
+        let mut usage = Totals(beside.len(), beside.iter().map(|one| one.checks.len()).sum(), Usage::default());
         let mut all = Vec::new();
         for (path, parts) in read {
             let file = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            let parts = match parts.and_then(|parts| usage.add(&parts).map(|()| parts)) {
+            let fitting = parts.and_then(|parts| match usage.add(&parts) {
+                Ok(()) => Ok(parts),
+                Err(why) => Err(Unusable { why, checked: owners_of_checks(&parts) }),
+            });
+            let parts = match fitting {
                 Ok(parts) => parts,
-                Err(why) => {
+                Err(Unusable { why, checked }) => {
                     let kept = self.in_use.get(&path).filter(|old| usage.add(old).is_ok());
                     let result = if kept.is_some() { "its last good version stays in use" } else { "it is skipped" };
                     let fate = Fate::Fault(format!("{why}; {result}"));
                     new.notes.push(Note { file: file.clone(), line: None, subject: "the file".to_owned(), fate });
-                    let Some(kept) = kept else { continue };
+                    let Some(kept) = kept else {
+                        let why = format!("the file {file} has a check for this instance, but cannot be used");
+                        new.unchecked.extend(checked.into_iter().map(|id| (id, why.clone())));
+                        continue;
+                    };
                     Arc::clone(kept)
                 }
             };
@@ -208,7 +214,12 @@ impl ConsulFiles {
         let checks = match self.services.iter_mut().find(|one| one.registered_id() == Some(owner)) {
             Some(service) => &mut service.checks,
             None if owner.is_empty() => &mut self.checks,
-            None => return Fate::Fault(format!("none of these files defines its service {owner:?}")),
+            None => {
+                let why =
+                    format!("a file has the check {:?} for this instance; define the instance there too", check.id);
+                self.unchecked.insert(owner.to_owned(), why);
+                return Fate::Fault(format!("none of these files defines its service {owner:?}"));
+            }
         };
         if checks.len() == CHECKS_PER_OWNER_MAX {
             checks.pop();

@@ -15,7 +15,7 @@ use crossbeam_channel::{Receiver, Sender};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
-use crate::base::service::{CONFIGURED_CHECKS_MAX, OUTPUT_BYTES_MAX};
+use crate::base::service::{CONFIGURED_CHECKS_MAX, OUTPUT_BYTES_MAX, shown_program};
 use crate::base::time::format_duration;
 use crate::server::io::NodeInput;
 
@@ -152,8 +152,7 @@ fn supervise(job: &Job, output: &mut Vec<u8>) -> Result<Option<ExitStatus>, Stri
         command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
         Ok((command.process_group(Pid::from_child(&guard.0).as_raw_pid()).spawn()?, reader))
     };
-    // A line that was meant for a shell may have a password.
-    let program = program.split(' ').next().unwrap_or_default();
+    let program = shown_program(&job.command);
     let (mut child, mut reader) = start().map_err(|error| format!("cannot run {program}: {error}"))?;
     let ended = wait(&mut child, &mut reader, job.deadline, output);
     drop(guard);

@@ -37,7 +37,7 @@ use super::net::own_address;
 use super::sys::service_user::ServiceUser;
 use super::workers::inbox::{InboxMessage, InboxSender};
 use super::workers::reload::{TOKEN_BYTES_MAX, read_token};
-use super::workers::resolver::system_lookup;
+use super::workers::resolver::{STACK_BYTES, system_lookup};
 
 /// Maximum size of the file of an introduction token, which is a JWT, in bytes.
 const INTRO_TOKEN_BYTES_MAX: u64 = 16 * 1024;
@@ -107,6 +107,7 @@ impl NodeFiles {
             services: Vec::new(),
             instances: instances.into_iter().map(Arc::new).collect(),
             checks,
+            unchecked: config.node.consul.unchecked.clone(),
             faults: config.node.faults(),
         })
     }
@@ -216,8 +217,10 @@ fn first_address(host: &str) -> Result<IpAddr, String> {
 /// Runs blocking work on a new thread, which sends the result to `inbox`.
 fn on_thread(name: &str, inbox: &InboxSender, work: impl FnOnce() -> NodeInput + Send + 'static) -> Result<(), String> {
     let inbox = inbox.clone();
-    let started =
-        std::thread::Builder::new().name(name.to_owned()).spawn(move || inbox.tell(InboxMessage::Node(work())));
+    let started = std::thread::Builder::new()
+        .name(name.to_owned())
+        .stack_size(STACK_BYTES)
+        .spawn(move || inbox.tell(InboxMessage::Node(work())));
     started.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
 }
 

@@ -52,5 +52,6 @@ mod tests {
         assert_eq!((rights.has_acls, &*rights.rules[0].name), (true, "web*"));
         assert_eq!(to_bytes(rights), FORMAT_1.trim_ascii_end());
         assert!(stored(&FORMAT_1[..20]).is_none());
+        assert!(stored(&to_bytes(OwnRights { is_drained: true, ..OwnRights::default() })).unwrap().is_drained);
     }
 }

@@ -156,6 +156,8 @@ mod tests {
             (all.0.services[0].checks.len(), all.0.services[0].extras.weights, &*all.0.services[1].id),
             (2, Some([3, 1]), "")
         );
+        let of_node = &all.0.services[1].checks;
+        assert_eq!((&*of_node[1].alias_token, of_node[2].tcp_uses_tls), ("t", true));
         let written = |all: &Registrations| -> Value {
             save(folder.path(), "n".to_owned(), all.clone()).unwrap();
             assert!(load(folder.path(), "n", false).unwrap() == *all);

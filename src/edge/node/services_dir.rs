@@ -6,7 +6,7 @@ use std::{fs, io};
 use crate::agent::files;
 use crate::base::{encoding, secret};
 use crate::config::node::NodeConfig;
-use crate::config::node::consul::Parts;
+use crate::config::node::consul::{Parts, Unusable};
 use crate::edge::storage::files::read_start;
 
 /// Maximum size of a service's file.
@@ -28,9 +28,13 @@ fn is_consuls(path: &Path) -> bool {
 }
 
 /// Reads those of `paths` that are Consul's files, for the node with this name.
-pub(crate) fn read_consul_files(paths: &[PathBuf], node_name: &str) -> Vec<(PathBuf, Result<Parts, String>)> {
+pub(crate) fn read_consul_files(paths: &[PathBuf], node_name: &str) -> Vec<(PathBuf, Result<Parts, Unusable>)> {
     let read = |path: &Path| {
-        let text = encoding::read(read_bytes(path)?).map_err(|wrong| format!("line {}: {wrong}", wrong.line))?;
+        let bytes = read_bytes(path).map_err(|why| Unusable { why, checked: Vec::new() })?;
+        let text = encoding::read(bytes.clone()).map_err(|wrong| Unusable {
+            why: format!("line {}: {wrong}", wrong.line),
+            checked: files::mentioned_owners(&String::from_utf8_lossy(&bytes)),
+        })?;
         files::parse(&text, node_name)
     };
     paths.iter().filter(|path| is_consuls(path) && !path.is_dir()).map(|path| (path.clone(), read(path))).collect()

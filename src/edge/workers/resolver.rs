@@ -16,7 +16,7 @@ use crate::edge::sys::panics::lock;
 /// Maximum number of names that are being resolved, and so of threads. Each service of a node may have its own name.
 const NAMES_MAX: usize = SERVICES_PER_NODE_MAX;
 /// Stack of a thread. While DNS hangs there is one for each name, and each counts towards `RLIMIT_AS` in full.
-const STACK_BYTES: usize = 256 * 1024;
+pub(in crate::edge) const STACK_BYTES: usize = 256 * 1024;
 
 /// The addresses of a name, or the reason why it has none.
 pub(in crate::edge) type Addresses = Result<Vec<SocketAddr>, String>;

@@ -9,7 +9,8 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crate::api::outcome::{Effect, Finish, Outcome, ReplyResult, Resolved};
-use crate::api::{self, Access, cost};
+use crate::api::service::agentless;
+use crate::api::{self, Access, Caller, cost};
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::Id;
 use crate::base::time::Instant;
@@ -40,7 +41,8 @@ use crate::server::usage::Usage;
 use crate::server::waiting::holding;
 use crate::state::secret::commands::has_secret;
 use crate::state::session::results::StoredResult;
-use crate::wire::class::{ErrorCode, ErrorKind};
+use crate::wire::caller::CallerNote;
+use crate::wire::class::{ErrorCode, ErrorKind, with_status};
 use crate::wire::entry::Command;
 use crate::wire::http::HttpRequest;
 use crate::wire::raft::disk::Shortage;
@@ -70,6 +72,7 @@ impl Server {
         };
         let Some(caller) = self.conns.caller_of(conn) else { return };
         let origin = Origin::Rpc { conn, stream: call.stream, seq: call.seq };
+        let is_misplaced = agentless::is_write(method.name) && !self.is_local_or_forwarded(&caller, &call.body);
         let (body, large) = match call.body.len() {
             ..=SCANNED_BYTES_MAX => (call.body.into(), None),
             _ => {
@@ -80,12 +83,20 @@ impl Server {
         let id = handlers::begin(context!(self, now), origin, method, body, call.base, caller);
         self.conns.set_busy(conn, call.stream, Some(StreamUse::Call(id)));
         match large {
+            _ if is_misplaced => self.answer_error(now, id, &with_status(403, agentless::NOT_OVER_RPC)),
             Some((body, claim)) => {
                 self.calls.set_claim(id, Some(claim));
                 self.parse_rpc(id, body.into());
             }
             None => self.admit_call(now, id),
         }
+    }
+
+    /// Whether an RPC comes over loopback or from a forwarder, so that its word about its origin counts.
+    fn is_local_or_forwarded(&self, caller: &Caller, body: &[u8]) -> bool {
+        let has_note = || CallerNote::find(body.get(..SCANNED_BYTES_MAX).unwrap_or(body)).is_some();
+        // Nothing forwards calls to a relay.
+        caller.peer.ip().to_canonical().is_loopback() || (self.relay.is_none() && has_note())
     }
 
     /// Routes a new call, unless it exceeds the memory budget or its address's quota.

@@ -1,4 +1,6 @@
 //! The inputs and outputs of the server state machine: its whole interface to the I/O layer.
+//!
+//! The file is long because an input is understood only beside the output that it answers.
 
 mod cluster;
 mod enrolment;

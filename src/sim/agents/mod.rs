@@ -168,6 +168,7 @@ impl Machine {
             intro_token: None,
             maintenance: Vec::new(),
             instances: Vec::new(),
+            unchecked: BTreeMap::new(),
             faults: Vec::new(),
             checks: Vec::new(),
             services: self.now.programs.iter().filter(|program| program.is_configured).map(service).collect(),

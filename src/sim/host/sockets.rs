@@ -46,6 +46,8 @@ impl Process {
             return;
         }
         let ip = match from {
+            // Without ACLs, only a local caller may change the catalog.
+            Party::Client(client) if cx.options.has_catalog => [127, 0, 1, (client % 250) as u8],
             Party::Client(client) => [10, 0, 1, (client % 250) as u8],
             Party::Site(host) => {
                 let wait = cx.latency_of(link);

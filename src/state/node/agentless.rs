@@ -64,7 +64,7 @@ impl Node {
 impl State {
     /// Returns the node without an agent that has this name in any letter case. There is at most one.
     pub(crate) fn agentless_node(&self, name: &str) -> Option<&Arc<Node>> {
-        self.node(self.nodes.agentless.get(&name.to_ascii_lowercase())?)
+        self.nodes_named(name).find(|node| node.is_agentless())
     }
 }
 

@@ -3,6 +3,7 @@
 //! Source: Nomad `nomad/structs/structs.go`.
 
 pub(super) mod agentless;
+mod names;
 pub(super) mod pools;
 mod purge;
 pub(super) mod registration;

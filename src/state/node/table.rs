@@ -2,17 +2,17 @@
 //!
 //! A command is applied or refused as a whole, identically on every replica. Source: Nomad `nomad/node_endpoint.go`.
 //!
-//! **Invariant:** the secret index has exactly the nodes with an agent, and the index of names all others.
+//! **Invariant:** the secret index has exactly the nodes with an agent, and the index of names has all nodes.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use imbl::OrdMap;
 use smallvec::smallvec;
 
 use crate::base::id::Index;
 use crate::state::events::{self, Event};
+use crate::state::node::names::Names;
 use crate::state::node::registration::Registration;
 use crate::state::node::{MAX_EVENTS, Node, NodeStatus};
 use crate::state::restore::Restoring;
@@ -66,7 +66,7 @@ pub(in crate::state) struct DrainUpdate<'a> {
     pub(in crate::state) accessor_id: &'a str,
 }
 
-/// The nodes, with an index by secret.
+/// The nodes, with indexes by secret and by name.
 #[derive(Clone, Debug)]
 pub(in crate::state) struct Nodes {
     table: Table<Node>,
@@ -74,15 +74,15 @@ pub(in crate::state) struct Nodes {
     pub(in crate::state) deleted: Tombstones,
     /// Number of nodes whose status is `ready`.
     ready_count: usize,
-    /// The IDs of the nodes without an agent by their names in lower case, and the index at which one was last written.
-    pub(super) agentless: OrdMap<String, Arc<str>>,
+    pub(super) names: Names,
+    /// The index at which a node without an agent was last written.
     pub(super) agentless_index: Index,
 }
 
 impl Default for Nodes {
     fn default() -> Nodes {
-        let (secrets, deleted, agentless, agentless_index) = Default::default();
-        Nodes { table: Table::weighed(), secrets, deleted, ready_count: 0, agentless, agentless_index }
+        let (secrets, deleted, names, agentless_index) = Default::default();
+        Nodes { table: Table::weighed(), secrets, deleted, ready_count: 0, names, agentless_index }
     }
 }
 
@@ -111,7 +111,7 @@ impl Nodes {
 
     /// Inserts a node read from a snapshot.
     pub(in crate::state) fn restore(&mut self, node: Node) {
-        self.add_to_indexes(&node);
+        self.index_secret(&node);
         // A node's own index may be below that of the table, which is restored apart.
         self.store(Index(node.modify_index), Arc::new(node));
     }
@@ -174,7 +174,7 @@ impl Nodes {
             Some(stored) => known_node(at, &registration, stored),
             None => new_node(at, &registration),
         };
-        self.add_to_indexes(&node);
+        self.index_secret(&node);
         self.put(at, node, events::NODE_REGISTRATION)
     }
 
@@ -184,14 +184,11 @@ impl Nodes {
         let stored = self.table.row(registration.id);
         let node = stored.map_or_else(|| new_node(at, &registration), |stored| known_node(at, &registration, stored));
         self.agentless_index = at.index;
-        self.add_to_indexes(&node);
         self.put(at, node, events::NODE_REGISTRATION)
     }
 
-    fn add_to_indexes(&mut self, node: &Node) {
-        if node.is_agentless() {
-            self.agentless.insert(node.name.to_ascii_lowercase(), Arc::clone(&node.id));
-        } else {
+    fn index_secret(&mut self, node: &Node) {
+        if !node.is_agentless() {
             self.secrets.add(&node.secret_id, &node.id);
         }
     }
@@ -241,9 +238,7 @@ impl Nodes {
         for id in ids {
             if let Some(node) = self.table.remove(at.index, id) {
                 self.secrets.remove(&node.secret_id, id);
-                if node.is_agentless() {
-                    self.agentless.remove(&node.name.to_ascii_lowercase());
-                }
+                self.names.remove(&node);
                 self.deleted.add(Arc::clone(&node.id), at.index);
                 self.ready_count -= usize::from(node.status == NodeStatus::Ready);
                 applied.touched.keys.push(WatchKey::node(id));
@@ -364,9 +359,14 @@ impl Nodes {
         applied
     }
 
-    /// Adds or replaces a row, and keeps the count of ready nodes.
+    /// Adds or replaces a row, and keeps the index of names and the count of ready nodes.
     fn store(&mut self, index: Index, node: Arc<Node>) {
-        let was_ready = self.table.row(&node.id).is_some_and(|old| old.status == NodeStatus::Ready);
+        let old = self.table.row(&node.id);
+        let was_ready = old.is_some_and(|old| old.status == NodeStatus::Ready);
+        if old.is_none_or(|old| old.name != node.name) {
+            old.into_iter().for_each(|old| self.names.remove(old));
+            self.names.add(&node);
+        }
         self.ready_count = self.ready_count + usize::from(node.status == NodeStatus::Ready) - usize::from(was_ready);
         self.table.put(index, Arc::clone(&node.id), node);
     }
@@ -374,7 +374,8 @@ impl Nodes {
     /// Panics unless the secrets and the table fit together.
     #[cfg(test)]
     pub(in crate::state) fn check_invariants(&self) {
-        assert_eq!(self.secrets.pairs() + self.agentless.len(), self.table.len());
+        let agentless = self.table.rows_from("").filter(|node| node.is_agentless()).count();
+        assert_eq!([self.secrets.pairs() + agentless, self.names.len()], [self.table.len(); 2]);
         assert_eq!(self.ready_count, self.table.rows_from("").filter(|node| node.status == NodeStatus::Ready).count());
         for node in self.table.rows_from("") {
             assert!(node.is_agentless() || self.secrets.candidates(&node.secret_id).contains(&node.id));

@@ -121,6 +121,8 @@ wire_structs! {
         extras: Option<Extras> = "Extras",
         /// The program's token.
         token: String = "Token",
+        /// Whether one of Consul's files defines the instance, so that its token is the node's.
+        is_of_file: bool = "OfFile",
         ..service: PublishedService,
     }
     /// Reply of Holdfast.ServicePublish.

@@ -148,6 +148,9 @@ wire_structs! {
         has_acls: bool = "ACLs",
         accessor: String = "Accessor",
         rules: Vec<OwnRule> = "Rules",
+        /// Whether the agent's node is drained.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_drained: bool = "Drained",
     }
 
     /// A rule for services. The namespace and the name may have wildcards.

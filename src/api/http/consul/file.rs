@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Map, Value as Json};
 
 use crate::base::service::{
-    CheckDefinition, CheckKind, CheckStatus, Definition, NODE_MAINTENANCE, Probe, SERVICE_MAINTENANCE, Source, in_field,
+    CheckDefinition, CheckKind, CheckStatus, Definition, Probe, Source, check_unreserved, in_field,
 };
 use crate::config::check_command;
 use crate::config::node::consul::{Part, Parts};
@@ -173,10 +173,7 @@ impl File<'_> {
                 }
                 None => check::name_lone(&owner, &mut given.fields).map(|()| owner)?,
             };
-            let id = &given.fields.id;
-            if ["serfHealth", NODE_MAINTENANCE].contains(&&**id) || id.starts_with(SERVICE_MAINTENANCE) {
-                return Err(format!("ID: {id:?} belongs to the agent"));
-            }
+            in_field("ID", check_unreserved(&given.fields.id))?;
             Ok((owner, given))
         });
         let (owner, given) = read.map_err(|why| self.error_in(block, &why))?;
@@ -207,27 +204,17 @@ impl GivenCheck {
         let mut fields = check::fields(object)?;
         // Consul 1.7.3 takes any word here.
         fields.set_status(status.unwrap_or(CheckStatus::Critical));
-        // Go connects to this machine if an address has only a port.
-        let targets = [(&mut fields.tcp, ""), (&mut fields.grpc, ""), (&mut fields.http, "http://")];
-        for (target, scheme) in targets {
-            if target.strip_prefix(scheme).is_some_and(|rest| rest.starts_with(':')) {
-                target.insert_str(scheme.len(), "localhost");
-            }
-        }
         Ok(GivenCheck { fields, command, unserved: unserved.first().map(|(name, why)| format!("{name}: {why}")) })
     }
 
-    /// Returns the reason why the check cannot run on this node, if any.
-    fn validate(&self, node: &str) -> Parsed<()> {
+    /// Returns the reason why the check cannot run, if any.
+    fn validate(&self) -> Parsed<()> {
         let GivenCheck { fields, command, unserved } = self;
         let has_other_kind = [&fields.http, &fields.tcp, &fields.grpc].iter().any(|target| !target.is_empty())
             || fields.ttl_millis > 0
             || fields.is_alias();
         match unserved {
             Some(why) => Err(why.clone()),
-            None if !fields.alias_node.is_empty() && !fields.alias_node.eq_ignore_ascii_case(node) => {
-                Err("alias_node: an alias of another node is not served in a file".to_owned())
-            }
             None if command.is_empty() => check::validate(fields),
             None if has_other_kind || fields.interval_millis == 0 => {
                 Err("a check with args needs an interval, and has no other kind".to_owned())
@@ -241,11 +228,15 @@ impl GivenCheck {
         let mut check = CheckDefinition { remove_after: None, ..(context.check)(&self.fields) };
         // A check without a result keeps its stored status, so a restart of the agent unlists no instance.
         check.saved.status.take_if(|status| *status == CheckStatus::Critical);
-        if let Err(why) = self.validate(context.node) {
+        if let Err(why) = self.validate() {
             return check.unserved(&why);
         }
         if self.fields.is_alias() {
-            check.kind = CheckKind::Alias(self.fields.alias_service);
+            let (node, instance) = (self.fields.alias_node, self.fields.alias_service);
+            check.kind = match node.is_empty() || node.eq_ignore_ascii_case(context.node) {
+                true => CheckKind::Alias(instance),
+                false => CheckKind::RemoteAlias { node, instance, token: None },
+            };
         }
         if let CheckKind::Probe(probe) = &mut check.kind
             && !self.command.is_empty()

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::api::answer::HandlerResult;
-use crate::api::dns::{Subject, Zone, is_below};
+use crate::api::dns::{Subject, Zone};
 use crate::api::memory::ListLimit;
 use crate::base::service::CheckStatus;
 use crate::base::service::zone::DEFAULT_DOMAIN;
@@ -72,7 +72,7 @@ impl<'a> Catalog<'a> {
     /// Replies with the address of a node, whatever its health.
     pub(super) fn node_endpoints(&self, meta: &QueryMeta) -> HandlerResult {
         let (name, found) = (&self.args.name, self.found_node(&self.args.name));
-        if found.is_none() && self.machines().any(|it| is_below(it.name().as_bytes(), name.as_bytes())) {
+        if found.is_none() && Machine::exists_below(name, self.state, self.ctx) {
             return Ok(reply(2, meta, |e| {
                 e.str(Endpoints::FIELD);
                 e.array(0);

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::wire::entry::service::InstanceDetails;
 use crate::wire::json::buffer::JsonBuffer;
 
-use super::json::{derived_tags, push_indexes, push_joined, push_pairs, push_tags};
+use super::json::{derived_tags, push_indexes, push_joined, push_pairs, push_tags, to_value};
 
 /// The fields of an instance.
 #[derive(Default)]
@@ -34,9 +34,7 @@ impl InstanceRow<'_> {
     }
 
     pub(crate) fn to_json(&self) -> Value {
-        let mut out = JsonBuffer::for_value(&[]);
-        self.push(&mut out);
-        serde_json::from_slice(&out.into_bytes()).unwrap_or_default()
+        to_value(|out| self.push(out))
     }
 
     /// Writes the fields after the name, and the closing brace. `start` precedes the name of each field.

@@ -14,6 +14,13 @@ pub(super) fn derived_tags(address: IpAddr) -> [&'static str; 2] {
     if address.is_ipv4() { ["lan_ipv4", "wan_ipv4"] } else { ["lan_ipv6", "wan_ipv6"] }
 }
 
+/// Returns the JSON that `push` writes.
+pub(in crate::api::service) fn to_value(push: impl FnOnce(&mut JsonBuffer)) -> Value {
+    let mut out = JsonBuffer::for_value(&[]);
+    push(&mut out);
+    serde_json::from_slice(&out.into_bytes()).unwrap_or_default()
+}
+
 pub(super) fn push_indexes(indexes: Option<[u64; 2]>, out: &mut JsonBuffer) {
     if let Some([create, modify]) = indexes {
         out.raw(",\"CreateIndex\":").unsigned(create).raw(",\"ModifyIndex\":").unsigned(modify);

@@ -1,8 +1,9 @@
 //! The nodes of Consul's view: the registered ones and the servers. A server and an agent with one name are one node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use crate::api::dns::is_below;
 use crate::api::service::checks::{CheckRow, node_rows, serf_row};
 use crate::api::{Ctx, ServerEntry, ServerStatus};
 use crate::state::State;
@@ -34,43 +35,42 @@ impl<'a> Machine<'a> {
 
     /// Returns the servers of the cluster, each with the node that has its name, if there is one.
     pub(super) fn servers(state: &'a State, ctx: &'a Ctx) -> Vec<Machine<'a>> {
-        let mut servers: Vec<_> = members(ctx).map(|server| Machine { node: None, server: Some(server) }).collect();
-        for node in state.nodes_from("").filter(|node| has_agent(node)) {
-            let is_namesake = |it: &&mut Machine<'_>| it.name().eq_ignore_ascii_case(&node.name);
-            let new = Machine { node: Some(node), server: None };
-            for one in servers.iter_mut().filter(is_namesake) {
-                if one.node.is_none() || one.rank(state) < new.rank(state) {
-                    one.node = new.node;
-                }
-            }
-        }
-        servers
+        members(ctx).map(|server| Machine::best(&server.name, Some(server), state)).collect()
     }
 
-    /// Returns the best machine with this name, in one pass over the nodes.
+    /// Returns the best machine with this name.
     pub(super) fn named(name: &str, state: &'a State, ctx: &'a Ctx) -> Option<Machine<'a>> {
-        let server = members(ctx).find(|it| it.name.eq_ignore_ascii_case(name));
-        let nodes = state.nodes_from("").filter(|it| it.name.eq_ignore_ascii_case(name));
-        let nodes = nodes.filter(|it| server.is_none() || has_agent(it));
-        let best = nodes.map(|node| Machine { node: Some(node), server }).max_by_key(|it| it.rank(state));
-        best.or(server.map(|_| Machine { node: None, server }))
+        let best = Machine::best(name, members(ctx).find(|it| it.name.eq_ignore_ascii_case(name)), state);
+        (best.node.is_some() || best.server.is_some()).then_some(best)
     }
 
-    /// Returns every machine once, but no dead node whose name a live agent has. Clients join checks by that name.
+    /// Pairs a server, if there is one, with the best node of this name. A server has only a node with an agent.
+    fn best(name: &str, server: Option<&'a ServerEntry>, state: &'a State) -> Machine<'a> {
+        let nodes = state.nodes_named(name).filter(|it| server.is_none() || has_agent(it));
+        let best = nodes.map(|node| Machine { node: Some(node), server }).max_by_key(|it| it.rank(state));
+        best.unwrap_or(Machine { node: None, server })
+    }
+
+    /// Whether the name of a machine is below this one in DNS.
+    pub(super) fn exists_below(name: &str, state: &State, ctx: &Ctx) -> bool {
+        members(ctx).any(|it| is_below(it.name.as_bytes(), name.as_bytes()))
+            || state.has_node_ending_in(&format!(".{name}"))
+    }
+
+    /// Whether the node is dead and a better one has its name, as after a new installation. Clients join checks and
+    /// instances by that name, so no list has such a node or its instances.
+    pub(super) fn is_replaced(self, state: &'a State) -> bool {
+        let is_better = |node: &Node| Machine { node: Some(node), server: None }.rank(state) > self.rank(state);
+        self.status(state) != ServerStatus::Alive && state.nodes_named(self.name()).any(|node| is_better(node))
+    }
+
+    /// Returns every machine once, apart from the replaced ones.
     pub(super) fn all(state: &'a State, ctx: &'a Ctx) -> impl Iterator<Item = Machine<'a>> + use<'a> {
         let (paired, alone): (Vec<_>, Vec<_>) =
             Machine::servers(state, ctx).into_iter().partition(|it| it.node.is_some());
-        let is_alive =
-            move |node: &Node| Machine { node: Some(node), server: None }.status(state) == ServerStatus::Alive;
-        let dead: BTreeSet<&str> = state.nodes_from("").filter(|it| !is_alive(it)).map(|it| &*it.name).collect();
-        let heirs = state.nodes_from("").filter(|it| dead.contains(&*it.name) && has_agent(it) && is_alive(it));
-        let taken: BTreeSet<&str> = heirs.map(|it| &*it.name).collect();
-        let current = state.nodes_from("").filter(move |it| !taken.contains(&*it.name) || is_alive(it));
-        let nodes = current.map(move |node| {
-            let both = paired.iter().find(|it| it.id() == &*node.id);
-            both.copied().unwrap_or(Machine { node: Some(node), server: None })
-        });
-        nodes.chain(alone)
+        let nodes = state.nodes_from("").map(|node| Machine { node: Some(node), server: None });
+        let current = nodes.filter(|it| !it.is_replaced(state));
+        current.map(move |one| paired.iter().find(|it| it.id() == one.id()).copied().unwrap_or(one)).chain(alone)
     }
 
     /// Orders the machines that share a name, as after a new installation. One that runs holdfast is the best, then a

@@ -8,6 +8,7 @@ mod machines;
 pub(in crate::api) mod member;
 mod rows;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -21,6 +22,7 @@ use crate::api::{Ctx, Request};
 use crate::base::service::{CheckStatus, SERVICES_PER_NODE_MAX, check_tags};
 use crate::state::State;
 use crate::state::acl::rules::Acl;
+use crate::state::node::Node;
 use crate::state::service::{Instance, Service, service_key};
 use crate::wire::body::catalog::{CatalogRequest, SERVERS_SERVICE, view};
 use crate::wire::body::query::QueryMeta;
@@ -31,7 +33,7 @@ use crate::wire::msgpack::{Encoder, Fields, shared};
 pub(crate) use self::instance::InstanceRow;
 pub(crate) use self::json::filter_object;
 use self::json::push_joined;
-pub(super) use self::json::push_tags;
+pub(super) use self::json::{push_tags, to_value};
 use self::machines::{Machine, has_agent};
 use self::rows::{Provider, Row, Writer};
 use super::checks::consul_rows;
@@ -40,6 +42,11 @@ use super::freshness::dated;
 
 /// Maximum length of the datacenter's name, which every row repeats.
 const DATACENTER_BYTES_MAX: usize = 256;
+
+/// Returns the node that the catalog shows under a name.
+pub(in crate::api) fn node_named<'a>(name: &str, state: &'a State, ctx: &'a Ctx) -> Option<&'a Node> {
+    Machine::named(name, state, ctx)?.node
+}
 
 /// Holdfast.AgentService at a server: tells an agent what its caller may do.
 pub(in crate::api) fn rights(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
@@ -81,7 +88,8 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         return Err(coded(400, format_args!("the datacenter's name has over {DATACENTER_BYTES_MAX} bytes")));
     }
     let is_full = !matches!(view, view::SERVICE | view::SERVICE_HEALTH);
-    let writer = Writer { state, datacenter: &args.datacenter, reads_nodes: access.acl.node_read(), is_full };
+    let (reads_nodes, writes_nodes) = (access.acl.node_read(), access.acl.node_write());
+    let writer = Writer { state, datacenter: &args.datacenter, reads_nodes, writes_nodes, is_full };
     let filter = page::filter(&args.query)?;
     let catalog = Catalog { args: &args, view, state, ctx, access, namespace, filter, writer };
     let watched = catalog.watched();
@@ -126,9 +134,15 @@ impl<'a> Catalog<'a> {
         self.services_named(&self.args.name)
     }
 
+    /// Returns the instances of a service, without the unhealthy ones of replaced nodes.
+    fn instances_of(&self, service: &'a Service) -> impl Iterator<Item = &'a Instance> + use<'a> {
+        let state = self.state;
+        state.instances_of(service).filter(move |it| it.may_be_returned() || !Machine::of(it, state).is_replaced(state))
+    }
+
     /// Returns the instances that the query selects, apart from its `node-meta` and its filter.
     fn tagged_instances(&self) -> impl Iterator<Item = &'a Instance> {
-        self.named_services().flat_map(|service| self.state.instances_of(service)).filter(|instance| {
+        self.named_services().flat_map(|service| self.instances_of(service)).filter(|instance| {
             let has = |wanted: &String| instance.spec.tags.iter().any(|tag| tag.eq_ignore_ascii_case(wanted));
             let passes = || instance.may_be_returned() && instance.worst_check() == CheckStatus::Passing;
             (!self.args.passing || passes()) && self.args.tags.iter().all(has)
@@ -167,8 +181,15 @@ impl<'a> Catalog<'a> {
         all.into_iter().flatten().filter(|it| self.is_selected(|| *it))
     }
 
+    /// Returns the name of the node that the query names, which it may also do by its ID.
+    fn node_name(&self) -> &'a str {
+        let by_id = self.state.node(&self.args.name).filter(|_| self.view != view::NODE_HEALTH);
+        by_id.map_or(&self.args.name, |node| &node.name)
+    }
+
     fn named_machines(&self) -> impl Iterator<Item = Machine<'a>> {
-        self.machines().filter(|it| it.name().eq_ignore_ascii_case(&self.args.name))
+        let name = self.node_name();
+        self.machines().filter(move |it| it.name().eq_ignore_ascii_case(name))
     }
 
     fn machine_named(&self, name: &str) -> Option<Machine<'a>> {
@@ -193,9 +214,9 @@ impl<'a> Catalog<'a> {
         match self.view {
             view::ENDPOINTS => self.endpoints(meta),
             view::NODE_ENDPOINTS => self.node_endpoints(meta),
-            view::ALIAS => {
-                self.json_reply(meta, [self.aliased().map_or("", CheckStatus::as_str), ""], None, |(), _| {})
-            }
+            view::ALIAS => self.json_reply(meta, ["", ""], self.aliased(), |(status, check), out| {
+                out.raw(status.as_str()).raw(" ").raw(&check);
+            }),
             view::SERVICES => self.names(meta),
             view::SERVICE => {
                 let providers = self.named_instances().map(Provider::Instance).chain(self.selected_servers());
@@ -214,7 +235,7 @@ impl<'a> Catalog<'a> {
                 self.list(self.named_machines().flat_map(|it| of_machine(it).chain(of_instances(it))), meta)
             }
             view::CHECKS => {
-                let all = self.services().flat_map(|service| self.state.instances_of(service));
+                let all = self.services().flat_map(|service| self.instances_of(service));
                 let selected = all.filter(|it| self.is_selected(|| Machine::of(it, self.state)));
                 let checks = self.machines().flat_map(of_machine).chain(selected.flat_map(|it| self.checks_of(it)));
                 let name = &*self.args.name;
@@ -228,7 +249,7 @@ impl<'a> Catalog<'a> {
                 let is_member = |it: &Machine<'a>| it.server.is_some() || (!is_wan && it.node.is_some_and(has_agent));
                 self.list(self.machines().filter(is_member).map(|it| Row::Member(it, is_wan)), meta)
             }
-            _ => Err(coded(400, "the catalog has no such view")),
+            _ => Err(coded(400, "the catalog has no such view; upgrade the servers")),
         }
     }
 
@@ -260,21 +281,23 @@ impl<'a> Catalog<'a> {
         self.list(rows.into_iter().chain(self.selected_servers().map(|it| Row::Health(it, false))), meta)
     }
 
-    /// Returns the status of the node or the instance that an alias follows, unless the caller finds none.
-    fn aliased(&self) -> Option<CheckStatus> {
+    /// Returns the status and the ID of the worst check that an alias follows, unless the caller finds no such node or
+    /// instance.
+    fn aliased(&self) -> Option<(CheckStatus, Cow<'a, str>)> {
         let machine = self.machine_named(&self.args.name)?;
         let mut checks: Vec<_> = machine.checks(self.state).collect();
         if !self.args.instance.is_empty() {
             let instance = self.instances_on(machine).find(|it| it.consul_id() == self.args.instance)?;
             checks.extend(consul_rows(instance, self.state.stands_in(instance), true));
         }
-        Some(checks.iter().map(|it| it.record.status.unwrap_or(CheckStatus::Critical)).max().unwrap_or_default())
+        let results = checks.iter().map(|it| (it.record.status.unwrap_or(CheckStatus::Critical), it.id()));
+        Some(results.max().unwrap_or_default())
     }
 
     /// Replies with a node and its instances: by their IDs for `catalog/node`, and otherwise as a list.
     fn node(&self, meta: &QueryMeta) -> HandlerResult {
         let is_by_id = self.view == view::NODE;
-        let Some(machine) = self.machine_named(&self.args.name) else {
+        let Some(machine) = self.machine_named(self.node_name()) else {
             let unknown = if is_by_id { "null" } else { r#"{"Node":null,"Services":null}"# };
             return self.json_reply(meta, [unknown, ""], None, |(), _| {});
         };
@@ -302,7 +325,7 @@ impl<'a> Catalog<'a> {
             names.extend(self.is_visible(self.namespace, SERVERS_SERVICE).then(|| (SERVERS_SERVICE, BTreeSet::new())));
             names.extend(self.services().map(|service| (&*service.name, service.tags.keys().collect())));
         } else {
-            let instances = self.services().flat_map(|service| self.state.instances_of(service));
+            let instances = self.services().flat_map(|service| self.instances_of(service));
             for provider in instances.map(Provider::Instance).chain(self.servers().into_iter().map(Provider::Server)) {
                 if self.is_selected(|| provider.machine(self.state)) && self.passes(Row::Service(provider))? {
                     let shown = provider.shown();

@@ -6,11 +6,12 @@ use crate::api::service::checks::{CheckRow, consul_rows, node_rows, serf_row};
 use crate::state::State;
 use crate::state::service::{Instance, Status};
 use crate::wire::body::catalog::SERVERS_SERVICE;
+use crate::wire::entry::kv::SERF_HEALTH;
 use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::msgpack::owned;
 
 use super::instance::InstanceRow;
-use super::json::{derived_tags, pack, push_indexes, push_joined, push_pairs};
+use super::json::{derived_tags, pack, push_indexes, push_joined, push_pairs, to_value};
 use super::machines::{Machine, has_agent};
 use super::member::Member;
 
@@ -76,6 +77,8 @@ pub(super) struct Writer<'a> {
     pub(super) datacenter: &'a str,
     /// Whether the caller may see the metadata of nodes.
     pub(super) reads_nodes: bool,
+    /// Whether the caller could have stored the definitions of checks, and so may see their secrets.
+    pub(super) writes_nodes: bool,
     /// Whether rows have their indexes, and the tagged addresses that only repeat others. The lists of a service's
     /// instances lack them, because every change sends such a list to each of its watchers.
     pub(super) is_full: bool,
@@ -99,7 +102,7 @@ impl<'a> Writer<'a> {
                 out.raw("}");
             }
             Row::Bare(provider) => self.instance(provider).push(out),
-            Row::Check(check) => check.push(out),
+            Row::Check(check) => check.push(self.writes_nodes, out),
             Row::Node(machine) => {
                 self.open_node(machine, ",\"Meta\":", out);
                 push_indexes(self.is_full.then(|| machine.indexes(self.state)), out);
@@ -128,9 +131,7 @@ impl<'a> Writer<'a> {
 
     /// Returns a row in the form that a filter reads.
     pub(super) fn to_msgpack(self, row: Row<'a>) -> Vec<u8> {
-        let mut out = JsonBuffer::for_value(&[]);
-        Writer { is_full: true, ..self }.push(row, &mut out);
-        owned(|e| pack(&serde_json::from_slice(&out.into_bytes()).unwrap_or_default(), e))
+        owned(|e| pack(&to_value(|out| Writer { is_full: true, ..self }.push(row, out)), e))
     }
 
     /// Writes a node without its indexes and its closing brace.
@@ -153,7 +154,13 @@ impl<'a> Writer<'a> {
 
     /// Writes the checks of the node, and then those of the instance.
     fn push_checks(self, (provider, machine): (Provider<'a>, Machine<'a>), stands_in: bool, out: &mut JsonBuffer) {
-        let push = |check: CheckRow<'_>, out: &mut JsonBuffer| check.push(out);
+        let push = |mut check: CheckRow<'_>, out: &mut JsonBuffer| {
+            // Every reader of the service needs the status of the node's checks, but not their texts.
+            if !self.reads_nodes && check.owner.is_none() && check.record.id != SERF_HEALTH {
+                (check.record.notes, check.record.output, check.record.definition) = ("", "", "");
+            }
+            check.push(self.writes_nodes, out);
+        };
         let Provider::Instance(instance @ Instance { node, .. }) = provider else {
             return push_joined(out, ["[", "]"], machine.server_checks(self.state), push);
         };

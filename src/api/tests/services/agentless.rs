@@ -262,3 +262,22 @@ fn a_restore_brings_the_node_back_and_older_builds_get_no_snapshot() {
     world.change_catalog("deregister", rds(json!({ "ServiceID": "db" })));
     assert!(world.on_rds("db").is_none());
 }
+
+#[test]
+fn only_a_caller_that_could_have_stored_a_definition_sees_its_secrets() {
+    let mut world = World::with_acls();
+    let reads =
+        "namespace \"default\" {\n service \"db\" {\n policy = \"read\"\n }\n}\nnode {\n policy = \"read\"\n}\n";
+    let reader = world.token_with(1, reads);
+    let definition =
+        json!({ "HTTP": "http://u:hunter2@db/up?hunter2", "Header": { "A": ["hunter2"] }, "Body": "hunter2" });
+    let checks = ["db", ""].map(|id| json!({ "Name": format!("of {id}"), "ServiceID": id, "Definition": definition }));
+    world.change_catalog("register", rds(json!({ "Service": { "Service": "db" }, "Checks": checks })));
+    for path in ["service/db", "checks/db", "node/rds", "state/any"] {
+        let [whole, cut] = [ROOT, reader.as_str()].map(|token| {
+            world.ask_consul_port(&consul_port(), &format!("GET health/{path}?token={token}"), &json!({})).1
+        });
+        assert!(whole.contains(&definition.to_string()), "{whole}");
+        assert!(cut.contains(r#"{"HTTP":"http://db/up"}"#) && !cut.contains("hunter2"), "{cut}");
+    }
+}

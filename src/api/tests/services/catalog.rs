@@ -269,11 +269,43 @@ fn a_page_token_can_name_a_service_with_a_dot() {
 #[test]
 fn a_dead_node_is_left_out_once_a_live_agent_has_its_name() {
     let mut world = world();
+    world.add_instance("web", Extras::default(), checked(CheckStatus::Passing));
     world.silence("n1");
-    let critical = |world: &mut World| world.read_catalog(&ask(view::CHECKS, "critical")).as_array().unwrap().len();
-    assert_eq!(critical(&mut world), 1);
+    let critical = |world: &mut World| {
+        let lists = [(view::CHECKS, "critical"), (view::SERVICE, "web"), (view::SERVICE_CHECKS, "web")];
+        lists.map(|(view, name)| world.read_catalog(&ask(view, name)).as_array().unwrap().len())
+    };
+    assert_eq!(critical(&mut world), [2, 1, 1]);
     let head = [("ID", "new"), ("SecretID", "new"), ("Name", "n1"), ("Datacenter", "dc1"), ("Status", "ready")];
     world.write(Command::NodeRegister { node: Raw(map(&head.map(|(key, value)| (key, text(value)))).into()) });
-    assert_eq!(critical(&mut world), 0);
-    assert_eq!(world.read_catalog(&ask(view::NODE, "n1"))["Node"]["ID"], "new");
+    assert_eq!(critical(&mut world), [0; 3]);
+    for name_or_id in ["n1", "new"] {
+        assert_eq!(world.read_catalog(&ask(view::NODE, name_or_id))["Node"]["ID"], "new");
+    }
+}
+
+#[test]
+fn nodes_are_found_by_their_present_names_and_by_their_domains() {
+    let mut world = world();
+    ["a.Rack.example", "rack.example.org", "xrack.example"].into_iter().for_each(|name| world.add_node(name, "r1"));
+    let head = [("ID", "n1"), ("SecretID", "n1"), ("Name", "N2"), ("Datacenter", "dc1"), ("Status", "ready")];
+    world.write(Command::NodeRegister { node: Raw(map(&head.map(|(key, value)| (key, text(value)))).into()) });
+    let counts = ["n1", "n2", "A.rack.example", "rack.example"].map(|name| world.state.nodes_named(name).count());
+    assert_eq!(counts, [0, 1, 1, 0]);
+    assert_eq!([".rack.example", ".org", ".rack"].map(|end| world.state.has_node_ending_in(end)), [true, true, false]);
+    world.write(Command::NodeDeregister { node_ids: vec!["a.Rack.example".into()] });
+    assert!(!world.state.has_node_ending_in(".rack.example"));
+}
+
+#[test]
+fn a_reader_of_a_service_sees_no_text_of_its_nodes_checks() {
+    let mut world = world();
+    world.add_instance("web", Extras::default(), CheckList::default());
+    let report = NodeReport { checks: checked(CheckStatus::Warning), ..NodeReport::default() };
+    world.update_n1(Vec::new(), BTreeMap::new(), BTreeMap::new(), Some(report));
+    let mut request = ask(view::SERVICE_HEALTH, "web");
+    assert!(world.read_catalog(&request).to_string().contains("a note"));
+    request.query.auth_token = world.token_with(1, &rule("default", "read-job"));
+    assert!(!world.read_catalog(&request).to_string().contains("a note"));
+    assert_eq!(world.statuses(&request), "serfHealth:passing up:warning");
 }

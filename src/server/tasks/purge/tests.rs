@@ -9,8 +9,10 @@ use crate::server::io::{Input, Settings};
 use crate::server::tests::rig::{Log, Rig, node_id, registration, settings, write};
 use crate::state::State;
 use crate::wire::body::node::DrainStrategy;
+use crate::wire::caller::CallerNote;
 use crate::wire::entry::catalog::CatalogRegistration;
-use crate::wire::msgpack::Raw;
+use crate::wire::msgpack::{Msg, Raw};
+use crate::wire::patch::Patch;
 
 const SECOND: Duration = Duration::from_secs(1);
 const AFTER: Duration = Duration::from_secs(20);
@@ -134,6 +136,7 @@ fn a_node_without_an_agent_waits_for_older_members_and_is_never_down_or_purged()
     let mut rig = with_down_nodes(0, AFTER);
     let registration = CatalogRegistration { node: "rds".into(), address: "192.0.2.9".into(), ..Default::default() };
     let request = RegisterRequest { is_local: true, definitions: Vec::new(), registration, write: write() };
+    let request = Raw(CallerNote::default().attach(&request.to_bytes(), &Patch::default()).unwrap().into());
     for (learners, is_accepted) in [(vec![ReplicaId(99)], false), (Vec::new(), true)] {
         set_learners(&mut rig, learners);
         let conn = rig.call(CATALOG_REGISTER, &request);

@@ -264,7 +264,7 @@ fn an_alias_follows_an_instance_on_another_node_across_a_restart() {
     let agent = agent.killed_and_again();
     set(&agent, "warning");
     until(&agent, 429);
-    let output = Consul::of(&agent).get("agent/checks").json()["service:web"]["Output"].clone();
+    let output = Consul::of(&agent).get("agent/health/service/name/web").json()[0]["Checks"][0]["Output"].clone();
     assert_eq!(output, "the alias follows the check \"up\", whose status is warning");
     let removal = json!({ "Node": "rds", "ServiceID": "db" });
     assert!(Consul::of(&agent).done("PUT", "catalog/deregister", removal.to_string()));

@@ -43,6 +43,8 @@ pub(super) fn value<'a>(kind: Kind, texts: &[&'a str]) -> DeValue<'a> {
         Kind::Addresses | Kind::Networks | Kind::Origins | Kind::Names => {
             DeValue::Array(texts.iter().copied().flat_map(items).collect())
         }
+        // A later address replaces an earlier one, as for the other listeners.
+        Kind::Listens => DeValue::Array(items(last).into_iter().collect()),
         Kind::Services => DeValue::Array(texts.iter().copied().flat_map(tables).collect()),
         Kind::Flag | Kind::Count(..) | Kind::Conns | Kind::Rate(..) => toml(last).unwrap_or_else(|| string(last)),
         Kind::Size(..) if is_number => toml(last).unwrap_or_else(|| string(last)),

@@ -17,6 +17,8 @@ use crate::base::time::parse_duration;
 const CONNS_TOO_FEW_MAX: i64 = 25;
 /// Beyond any number of sockets a process can hold.
 const CONNS_MAX: i64 = 1_000_000;
+/// Maximum number of addresses of one listener.
+const LISTENS_MAX: usize = 16;
 /// Maximum number of networks. Every accepted connection is matched against all of them.
 const NETWORKS_MAX: usize = 256;
 /// Maximum number of origins. Every request from a web page is matched against all of them.
@@ -34,6 +36,7 @@ pub(super) enum Checked {
     Text(String),
     Path(PathBuf),
     Listen(SocketAddr),
+    Listens(Vec<SocketAddr>),
     List(Vec<String>),
     Networks(Vec<Network>),
     Origins(Vec<TrustedOrigin>),
@@ -63,6 +66,7 @@ pub(super) fn check(key: &Key, value: &DeValue<'_>) -> Result<Checked, String> {
         (Kind::Rate(..), DeValue::Integer(number)) => rate(key.kind, integer(number)? as f64),
         (Kind::Flag, DeValue::Boolean(flag)) => Ok(Checked::Flag(*flag)),
         (Kind::Addresses, DeValue::Array(list)) => addresses(list),
+        (Kind::Listens, DeValue::Array(list)) => listens(list),
         (Kind::Networks, DeValue::Array(list)) => networks(list),
         (Kind::Origins, DeValue::Array(list)) => origins(list),
         (Kind::Names, DeValue::Array(list)) => names(list),
@@ -91,9 +95,8 @@ pub(super) fn check_text(kind: Kind, text: &str) -> Result<Checked, String> {
         }
         Kind::Path if text.is_empty() => Err("must not be empty".to_owned()),
         Kind::Path => Ok(Checked::Path(PathBuf::from(text))),
-        Kind::Listen => text.parse().map(Checked::Listen).map_err(|_| {
-            format!("{shown} is not an address to listen on: write IP:PORT, for example \"127.0.0.1:4647\"")
-        }),
+        Kind::Listen => listen(text).map(Checked::Listen),
+        Kind::Listens => listen(text).map(|address| Checked::Listens(vec![address])),
         Kind::Address => address(text).map(|()| Checked::Text(text.to_owned())),
         Kind::Url if text.starts_with("postgres://") || text.starts_with("postgresql://") => {
             Ok(Checked::Text(text.to_owned()))
@@ -135,6 +138,7 @@ pub(super) fn wrong_type(kind: Kind, found: &str) -> String {
         Kind::Services => "an array of tables, each under a header in double brackets",
         Kind::Path => "a path in quotes",
         Kind::Listen | Kind::Address => "an address such as \"127.0.0.1:4647\"",
+        Kind::Listens => "an address such as \"127.0.0.1:4650\", or a list of them",
         Kind::Networks => "a list of addresses and networks such as [\"10.0.0.10\", \"fd00:1::/64\"]",
         Kind::Origins => "a list of origins such as [\"https://tools.example.org\"]",
         Kind::Names => "a list of names such as [\"relay.global.nomad\"]",
@@ -244,6 +248,18 @@ fn addresses(list: &DeArray<'_>) -> Result<Checked, String> {
         other => Err(format!("{} in the list", wrong_type(Kind::Address, other.type_str()))),
     });
     texts.collect::<Result<_, _>>().map(Checked::List)
+}
+
+fn listen(text: &str) -> Result<SocketAddr, String> {
+    let wrong = "is not an address to listen on: write IP:PORT, for example \"127.0.0.1:4647\"";
+    text.parse().map_err(|_| format!("{} {wrong}", quoted(text)))
+}
+
+fn listens(list: &DeArray<'_>) -> Result<Checked, String> {
+    if list.len() > LISTENS_MAX {
+        return Err(format!("must not name more than {LISTENS_MAX} addresses; found: {}", list.len()));
+    }
+    strings(list, "an address", listen).map(Checked::Listens)
 }
 
 fn networks(list: &DeArray<'_>) -> Result<Checked, String> {

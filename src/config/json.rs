@@ -55,6 +55,9 @@ impl Config {
             "Regions": self.regions.iter().cloned().collect::<BTreeMap<_, _>>(),
         });
         // More fields in the macro would exceed the compiler's limit on recursion.
+        json["ConsulAddresses"] = self.consul_addresses().iter().map(ToString::to_string).collect();
+        json["ConsulLocalNetworks"] = self.local_networks.iter().map(ToString::to_string).collect();
+        json["DNSAddresses"] = self.dns_addresses().iter().map(ToString::to_string).collect();
         json["DNSDomain"] = self.zone.domain.as_str().into();
         json["DNSTTL"] = format_duration(Duration::from_secs(self.zone.ttl_seconds.into())).into();
         json["DNSTruncate"] = self.zone.truncates.into();

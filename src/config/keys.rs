@@ -53,8 +53,8 @@ pub const KEYS: &[Key] = &[
     key("role", Kind::Choice(&["server", "relay"]), "\"server\"", "Whether the daemon keeps state or only relays"),
     key("listen.rpc", Kind::Listen, "\"127.0.0.1:4647\"", "Where the RPC port listens"),
     key("listen.http", Kind::Listen, "\"127.0.0.1:4646\"", "Where the HTTP port listens"),
-    unset("listen.consul", Kind::Listen, "none", "Where the port for Consul's API listens"),
-    unset("listen.dns", Kind::Listen, "none", "Where DNS listens"),
+    unset("listen.consul", Kind::Listens, "none", "Where the port for Consul's API listens"),
+    unset("listen.dns", Kind::Listens, "none", "Where DNS listens"),
     key(
         "listen.proxy_protocol_from",
         Kind::Networks,
@@ -209,6 +209,12 @@ pub const KEYS: &[Key] = &[
     key("dns.truncate", Kind::Flag, "false", "Whether a partial DNS answer over UDP has the truncation flag"),
     unset("dns.token_file", Kind::Path, "none", "The file with the token with which DNS reads services"),
     unset("consul.token_file", Kind::Path, "none", "The file with the token of local Consul clients that send none"),
+    key(
+        "consul.local_networks",
+        Kind::Networks,
+        "[]",
+        "Networks whose callers register and get that token as local ones do",
+    ),
     unset("enrolment.dir", Kind::Path, "none", "The directory of the key and certificates that are renewed"),
     key(
         "consul.max_value_size",

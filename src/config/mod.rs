@@ -25,6 +25,7 @@ mod check;
 mod compat;
 mod json;
 pub mod keys;
+mod listeners;
 pub(crate) mod node;
 mod placeholder;
 mod reader;
@@ -67,10 +68,16 @@ pub struct Config {
     pub listen_rpc: SocketAddr,
     /// `listen.http`
     pub listen_http: SocketAddr,
-    /// `listen.consul`; `None`: there is no such listener.
+    /// The first address of `listen.consul`; `None`: there is no such listener.
     pub listen_consul: Option<SocketAddr>,
-    /// `listen.dns`
+    /// The other addresses of `listen.consul`.
+    pub(crate) more_consul: Vec<SocketAddr>,
+    /// The first address of `listen.dns`.
     pub listen_dns: Option<SocketAddr>,
+    /// The other addresses of `listen.dns`.
+    pub(crate) more_dns: Vec<SocketAddr>,
+    /// `consul.local_networks`
+    pub(crate) local_networks: Vec<Network>,
     /// `dns.domain`, `dns.ttl` and `dns.truncate`
     pub(crate) zone: ZoneOptions,
     /// `dns.token_file`
@@ -343,26 +350,12 @@ impl Config {
 
     /// Returns warnings about settings that are valid but risky.
     pub fn warnings(&self) -> Vec<String> {
-        let listeners = [
-            ("listen.rpc", self.listen_rpc, "tls.rpc", self.tls.rpc && !self.tls.rpc_upgrade_mode),
-            ("listen.http", self.listen_http, "tls.http", self.tls.http),
-        ];
-        let consul = self.listen_consul.map(|address| ("listen.consul", address, "tls.http", self.tls.http));
-        let open = listeners
-            .into_iter()
-            .chain(consul)
-            .filter(|(_, address, _, has_tls)| !has_tls && !address.ip().is_loopback());
-        open.map(|(key, address, switch, _)| {
-            format!(
-                "{key} = \"{address}\" is reached by other machines, and without {switch} whoever is between them reads \
-                 tokens, variables and keys: see holdfast-tls(1)"
-            )
-        })
-        .chain(self.placeholders.iter().cloned())
-        .chain(relay::warnings(self))
-        .chain(self.node.warnings())
-        .chain(self.memory_warning())
-        .collect()
+        self.plaintext_warnings()
+            .chain(self.placeholders.iter().cloned())
+            .chain(relay::warnings(self))
+            .chain(self.node.warnings())
+            .chain(self.memory_warning())
+            .collect()
     }
 
     fn memory_warning(&self) -> Option<String> {
@@ -408,8 +401,11 @@ fn assemble(file: &str, values: &Values, overrides: &Overrides, host_name: &str)
         node: values.node(file),
         listen_rpc: values.listen("listen.rpc"),
         listen_http: values.listen("listen.http"),
-        listen_consul: values.set_listen("listen.consul"),
-        listen_dns: values.set_listen("listen.dns"),
+        listen_consul: values.listens("listen.consul").first().copied(),
+        more_consul: values.listens("listen.consul").into_iter().skip(1).collect(),
+        listen_dns: values.listens("listen.dns").first().copied(),
+        more_dns: values.listens("listen.dns").into_iter().skip(1).collect(),
+        local_networks: values.networks("consul.local_networks"),
         zone: ZoneOptions {
             domain: parse_domain(&values.text("dns.domain").unwrap_or_default()).unwrap_or_default(),
             ttl_seconds: u32::try_from(values.span("dns.ttl").as_secs()).unwrap_or(0),

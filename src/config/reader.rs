@@ -250,14 +250,17 @@ impl Reader {
         }
         let mut taken: Vec<_> = names.into_iter().zip([rpc, http]).collect();
         for key in ["listen.consul", "listen.dns"] {
-            let Some(address) = self.values.set_listen(key).filter(|address| address.port() != 0) else { continue };
-            if let Some((name, _)) = taken.iter().find(|(_, other)| *other == address) {
-                self.error(self.values.last_line(&[name, key]), key, format!("is the same as {name}, {address}"));
+            for address in self.values.listens(key).into_iter().filter(|address| address.port() != 0) {
+                if let Some((name, _)) = taken.iter().find(|(_, other)| *other == address) {
+                    let what =
+                        if *name == key { "has an address twice".to_owned() } else { format!("is the same as {name}") };
+                    self.error(self.values.last_line(&[name, key]), key, format!("{what}, {address}"));
+                }
+                taken.push((key, address));
             }
-            taken.push((key, address));
         }
-        if self.values.set_listen("listen.dns").is_some_and(|dns| dns.ip().to_canonical().is_unspecified()) {
-            let what = "must name one address, because a reply must come from the address that was asked";
+        if self.values.listens("listen.dns").iter().any(|dns| dns.ip().to_canonical().is_unspecified()) {
+            let what = "must not be a wildcard, because a reply must come from the address that was asked";
             self.error(self.values.last_line(&["listen.dns"]), "listen.dns", what);
         }
         if let Some(Err(what)) = self.values.text("dns.domain").as_deref().map(crate::base::service::zone::parse_domain)
@@ -424,13 +427,16 @@ impl Values {
     }
 
     pub(super) fn listen(&self, name: &str) -> SocketAddr {
-        self.set_listen(name).unwrap_or(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0))
+        match self.value(name) {
+            Some(Checked::Listen(address)) => address,
+            _ => SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0),
+        }
     }
 
-    pub(super) fn set_listen(&self, name: &str) -> Option<SocketAddr> {
+    pub(super) fn listens(&self, name: &str) -> Vec<SocketAddr> {
         match self.value(name) {
-            Some(Checked::Listen(address)) => Some(address),
-            _ => None,
+            Some(Checked::Listens(addresses)) => addresses,
+            _ => Vec::new(),
         }
     }
 

@@ -12,9 +12,9 @@ impl Config {
         let keys = differing! {
             "name" name, "region" region, "datacenter" datacenter, "data_dir" data_dir,
             "listen.rpc" listen_rpc, "listen.http" listen_http, "listen.unix" listen_unix,
-            "listen.consul" listen_consul, "consul.namespace" consul_namespace,
-            "consul.max_value_size" consul_max_value_bytes,
-            "listen.http_origins" http_origins, "listen.ui" ui, "listen.dns" listen_dns, "dns." zone,
+            "listen.consul" listen_consul more_consul, "consul.namespace" consul_namespace,
+            "consul.max_value_size" consul_max_value_bytes, "consul.local_networks" local_networks,
+            "listen.http_origins" http_origins, "listen.ui" ui, "listen.dns" listen_dns more_dns, "dns." zone,
             "advertise.rpc" advertise_rpc, "advertise.http" advertise_http,
             "cluster." postgres bootstrap_expect join secret_file election_timeout dead_server_after stalled_sync
                 min_free_bytes digest_entries,

@@ -42,6 +42,7 @@ mod kill_nine;
 mod kill_sync_order;
 mod kill_torn_log;
 mod limits;
+mod listeners;
 mod locks;
 mod memory_budget;
 mod memory_filling;

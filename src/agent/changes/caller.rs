@@ -8,11 +8,13 @@ use crate::wire::class::{PERMISSION_DENIED, with_status};
 
 use super::program::ProgramCall;
 
-pub(super) const NOT_LOCAL: &str = "Permission denied: without ACLs, services are registered only over loopback";
+pub(super) const NOT_LOCAL: &str =
+    "Permission denied: without ACLs, services are registered only over loopback or from consul.local_networks";
 
 /// The facts about a caller that the agent knows without asking the servers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Peer {
+    /// Whether the caller is on loopback or in `consul.local_networks`.
     pub(crate) is_loopback: bool,
     pub(crate) has_acls: bool,
 }

@@ -122,6 +122,8 @@ pub struct HttpInfo {
     pub visitors: Arc<OriginPolicy>,
     /// Whether the request came over a loopback address, without TLS.
     pub is_loopback: bool,
+    /// Whether the request came to the Consul listener from `consul.local_networks`, without TLS.
+    pub(crate) is_in_local_network: bool,
     /// Whether the web UI is enabled.
     pub ui: bool,
     /// Whether this process is a relay in front of Nomad servers.
@@ -134,8 +136,8 @@ pub struct HttpInfo {
     pub(crate) has_valid_token: bool,
     /// The names by which that API describes this process.
     pub(crate) agent: Arc<ConsulAgent>,
-    /// The token of `consul.token_file`, for requests to the Consul listener that come over loopback without one
-    /// and are not probes.
+    /// The token of `consul.token_file`, for requests to the Consul listener that come over loopback or from a local
+    /// network without one, and are not probes.
     pub(crate) consul_token: Redacted,
 }
 
@@ -153,7 +155,7 @@ pub(crate) fn plan_without_body(request: &HttpRequest, info: &HttpInfo) -> (Plan
 /// Plans a request under the origin policy. Also returns whether the plan is the outline of a call.
 fn admitted(request: &HttpRequest, info: &HttpInfo, reads_body: bool) -> (Plan, bool) {
     let forbidden = |text| (Plan::Reply(text_reply(403, text)), false);
-    let verdict = match info.visitors.admit(request, info.is_loopback) {
+    let verdict = match info.visitors.admit(request, info) {
         Err(text) if !info.visitors.acl_enabled => return forbidden(text),
         verdict => verdict,
     };

@@ -32,18 +32,21 @@ impl OriginPolicy {
     ///
     /// # Errors
     /// The text of the 403 for a rejected request.
-    pub(super) fn admit(&self, request: &HttpRequest, is_loopback: bool) -> Result<bool, &'static str> {
+    pub(super) fn admit(&self, request: &HttpRequest, info: &HttpInfo) -> Result<bool, &'static str> {
+        // A page that has rebound its name would get all that the browser's address grants.
+        let checks_host = info.is_loopback || info.is_in_local_network;
         let origin = request.header("origin");
         // HTTP/1.0 may leave it out, and no browser speaks that.
         let host = request.header("host");
         // Most calls over loopback use one of these two hosts, and need not pay for parsing it.
         let is_usual = |host: &str| host.starts_with("127.0.0.1:") || host.starts_with("localhost:");
-        if origin.is_none() && (!is_loopback || host.is_some_and(is_usual)) {
+        if origin.is_none() && (!checks_host || host.is_some_and(is_usual)) {
             return Ok(false);
         }
         let called = host.and_then(Host::parse_with_port);
         if let Some((host, _)) = &called
-            && is_loopback
+            && checks_host
+            && (info.is_loopback || matches!(host, Host::Name(_)))
             && !self.is_own_name(host)
         {
             return Err("Host is not a name of this server; send a token, or add the name to listen.http_origins");
@@ -106,7 +109,7 @@ pub(super) fn is_exempt(request: &HttpRequest, plan: &Plan, info: &HttpInfo) -> 
 /// Returns the request's token if the request depends on it to pass the origin policy. The server then checks the token
 /// for [`HttpInfo::has_valid_token`].
 pub(crate) fn token_to_verify(request: &HttpRequest, info: &HttpInfo) -> Option<String> {
-    let is_refused = info.visitors.acl_enabled && info.visitors.admit(request, info.is_loopback).is_err();
+    let is_refused = info.visitors.acl_enabled && info.visitors.admit(request, info).is_err();
     is_refused.then(|| token_of(request, info))
 }
 

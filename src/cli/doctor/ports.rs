@@ -8,6 +8,7 @@ use std::path::Path;
 use serde_json::Value;
 
 use crate::cli::web;
+use crate::edge::net::listener::is_absent;
 use crate::edge::net::own_address;
 use crate::edge::storage::files::read_server_id;
 use crate::edge::sys::service_user;
@@ -16,7 +17,7 @@ use super::finding::Finding;
 use super::peers::TOKEN_HINT;
 use super::{InspectedServer, WAIT_MAX, relay};
 
-/// Checks the RPC and HTTP ports.
+/// Checks the RPC and HTTP ports, and that the machine has the addresses of the others.
 pub(super) fn check(server: &InspectedServer) -> Vec<Finding> {
     let (config, tls) = (&server.config, &server.config.tls);
     // Without usable TLS files, the process on the port cannot be identified.
@@ -24,6 +25,12 @@ pub(super) fn check(server: &InspectedServer) -> Vec<Finding> {
     let rpc = listener("listen.rpc", config.listen_rpc, blind(tls.rpc), |address| answers_rpc(server, address));
     let http = listener("listen.http", config.listen_http, blind(tls.http), |address| answers_http(server, address));
     let mut found = vec![rpc, http];
+    for (key, addresses) in [("listen.consul", config.consul_addresses()), ("listen.dns", config.dns_addresses())] {
+        found.extend(addresses.into_iter().filter(|address| is_absent(*address)).map(|address| {
+            let what = format!("{address}: this machine has no such address; it is served once it appears");
+            Finding::warn(key, what, "see ip -brief address")
+        }));
+    }
     found.extend(own_address::implicit_advertised(config).into_iter().map(|(key, advertised)| {
         match advertised.is_doubtful() {
             false => Finding::ok(key, format!("not set: other machines connect to {}", advertised.address)),

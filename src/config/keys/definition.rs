@@ -59,6 +59,8 @@ pub enum Kind {
     Text,
     /// An array of tables, each of which describes a service.
     Services,
+    /// One `IP:PORT` or a list of them.
+    Listens,
 }
 
 impl Key {
@@ -80,7 +82,7 @@ impl Kind {
             Kind::Name | Kind::Choice(_) | Kind::Url | Kind::Text => "string",
             Kind::Path => "path",
             Kind::Listen | Kind::Address => "address",
-            Kind::Addresses => "addresses",
+            Kind::Addresses | Kind::Listens => "addresses",
             Kind::Networks => "networks",
             Kind::Origins => "origins",
             Kind::Names => "names",

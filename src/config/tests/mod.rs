@@ -4,6 +4,7 @@
 
 mod assignments;
 pub(crate) mod keys;
+mod listeners;
 mod node;
 mod placeholders;
 
@@ -108,6 +109,9 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         consul_max_conns_per_client: 1000,
         listen_consul: None,
         listen_dns: None,
+        more_consul: Vec::new(),
+        more_dns: Vec::new(),
+        local_networks: Vec::new(),
         zone: ZoneOptions::default(),
         dns_token_file: None,
         consul_token_file: None,
@@ -159,7 +163,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         rpc = "[::1]:14647"
         http = "0.0.0.0:0"
         consul = "127.0.0.1:4650"
-        dns = "127.0.0.1:4653"
+        dns = ["127.0.0.1:4653", "[::1]:53"]
         proxy_protocol_from = ["10.0.0.10", "::ffff:10.1.0.0/112", "fd00:1::/64"]
         http_origins = ["https://Tools.example.org:443", "hf.example.org"]
         ui = false
@@ -290,6 +294,9 @@ fn every_key_of_this_build_reaches_its_setting() {
         http_max_conns_per_client: 26,
         consul_max_conns_per_client: 30,
         listen_dns: Some("127.0.0.1:4653".parse().unwrap()),
+        more_consul: Vec::new(),
+        more_dns: vec!["[::1]:53".parse().unwrap()],
+        local_networks: Vec::new(),
         zone: ZoneOptions { domain: "shop.internal".into(), ttl_seconds: 5, truncates: true },
         dns_token_file: Some("/etc/dns.token".into()),
         consul_token_file: None,

@@ -14,7 +14,7 @@ use crate::edge::workers::reload::{ConfigSource, LoadedConfig};
 use super::{BAD_CONFIGURATION, LOST, STOPPED, relay, report, run_with, serve};
 
 /// The beginnings of the keys that `--set` gives the agent instead of the server.
-const AGENT_KEYS: [&str; 5] = ["listen.consul", "listen.dns", "dns.", "node.", "relay."];
+const AGENT_KEYS: [&str; 6] = ["listen.consul", "listen.dns", "consul.local_networks", "dns.", "node.", "relay."];
 const AGENT_DEFAULTS: [&str; 6] = [
     "role=relay",
     "node.enabled=true",

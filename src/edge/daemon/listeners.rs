@@ -1,7 +1,7 @@
 //! Collects the process's listening sockets, whether inherited or opened here.
 
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 
 use crate::config::Config;
 use crate::server::io::Listener;
@@ -13,26 +13,33 @@ use crate::edge::sys::systemd;
 const LOG_TARGET: &str = "holdfast::edge::daemon";
 /// Number of ports that are tried for `listen.dns` with port 0, since a free TCP port may be taken for UDP.
 const DNS_PORT_TRIES: usize = 8;
+/// The port of `holdfast-relay-dns.socket`.
+const DNS_PORT: u16 = 53;
 
 /// Returns the sockets inherited from a predecessor or the service manager, and opens the configured ones that are
 /// still missing.
 pub(super) fn open_listeners(config: &Config) -> Result<Vec<(Listener, ListenSocket)>, String> {
-    let mut listeners = match upgrade::inherited()? {
+    let (mut listeners, is_handed_over) = match upgrade::inherited()? {
         Some(_) if config.relay.is_none() => return Err("a relay cannot hand over to a server: see role".to_owned()),
         Some(handed_over) => {
             warn_of_kept_addresses(config, &handed_over);
-            handed_over
+            (handed_over, true)
         }
-        None => systemd::inherited_listeners()?,
+        None => (systemd::inherited_listeners()?, false),
     };
     let always =
         [(Listener::Rpc, config.listen_rpc, "listen.rpc"), (Listener::Http, config.listen_http, "listen.http")];
-    let consul = config.listen_consul.map(|address| (Listener::Consul, address, "listen.consul"));
-    for (listener, address, key) in always.into_iter().chain(consul) {
+    for (listener, address, key) in always {
         if listeners.iter().all(|(held, _)| *held != listener) {
             let socket = listener::listen(address).map_err(|error| format!("{key} = \"{address}\": {error}"))?;
             listeners.push((listener, socket.into()));
         }
+    }
+    let inherited = addresses_of(&listeners, Listener::Consul);
+    for address in to_open("listen.consul", config.consul_addresses(), &inherited, |_| true) {
+        let socket =
+            listener::listen_early(address).map_err(|error| format!("listen.consul = \"{address}\": {error}"))?;
+        listeners.push((Listener::Consul, socket.into()));
     }
     if let Some(path) = &config.listen_unix
         && listeners.iter().all(|(held, _)| *held != Listener::Local)
@@ -40,26 +47,45 @@ pub(super) fn open_listeners(config: &Config) -> Result<Vec<(Listener, ListenSoc
         let socket = listener::listen_at(path).map_err(|error| format!("listen.unix = {path:?}: {error}"))?;
         listeners.push((Listener::Local, ListenSocket::Unix(socket)));
     }
-    match (address_of(&listeners, Listener::Dns), config.listen_dns) {
-        (Ok(inherited), _) if inherited.ip().is_unspecified() => {
-            return Err(format!("the socket named dns must have one address, not {inherited}"));
-        }
-        (Err(_), Some(address)) => {
-            let opened = (1..DNS_PORT_TRIES).fold(open_dns(address), |last, _| last.or_else(|_| open_dns(address)));
-            let sockets = opened.map_err(|error| format!("listen.dns = \"{address}\": {error}"))?;
-            listeners.extend(sockets.map(|socket| (Listener::Dns, socket)));
-        }
-        _ => {}
+    let inherited = addresses_of(&listeners, Listener::Dns);
+    if let Some(wildcard) = inherited.iter().find(|address| address.ip().is_unspecified()) {
+        return Err(format!("the socket named dns must have one address, not {wildcard}"));
     }
-    if listeners.iter().filter(|(_, socket)| matches!(socket, ListenSocket::Udp(_))).count() > 1 {
-        return Err("only one UDP socket may be named dns".to_owned());
+    // The unit for port 53 leaves the other ports open, since the machine's resolver may forward to one.
+    let is_replaced = |address: SocketAddr| {
+        is_handed_over || inherited.iter().any(|held| held.port() != DNS_PORT) || address.port() == DNS_PORT
+    };
+    for address in to_open("listen.dns", config.dns_addresses(), &inherited, is_replaced) {
+        let opened = (1..DNS_PORT_TRIES).fold(open_dns(address), |last, _| last.or_else(|_| open_dns(address)));
+        let sockets = opened.map_err(|error| format!("listen.dns = \"{address}\": {error}"))?;
+        listeners.extend(sockets.map(|socket| (Listener::Dns, socket)));
     }
     Ok(listeners)
 }
 
+/// Returns the configured addresses that inherited sockets do not replace. Warns of each address that will get no
+/// callers for now.
+fn to_open(
+    key: &str,
+    mut configured: Vec<SocketAddr>,
+    inherited: &[SocketAddr],
+    is_replaced: impl Fn(SocketAddr) -> bool,
+) -> Vec<SocketAddr> {
+    configured.retain(|address| {
+        let is_opened = inherited.is_empty() || !is_replaced(*address);
+        if !is_opened && address.port() != 0 && !inherited.contains(address) {
+            log::warn!(target: LOG_TARGET, "{key}: {address} is not served, because inherited sockets take its place");
+        } else if listener::is_absent(*address) {
+            log::warn!(target: LOG_TARGET, "{key}: this machine has no address {} yet; it is served once it appears", address.ip());
+        }
+        is_opened
+    });
+    configured
+}
+
 fn open_dns(address: SocketAddr) -> io::Result<[ListenSocket; 2]> {
-    let tcp = listener::listen(address)?;
-    Ok([ListenSocket::Udp(UdpSocket::bind(tcp.local_addr()?)?), tcp.into()])
+    let tcp = listener::listen_early(address)?;
+    Ok([ListenSocket::Udp(listener::bind_udp_early(tcp.local_addr()?)?), tcp.into()])
 }
 
 /// Warns of each socket from a predecessor that is not at the configured address.
@@ -73,8 +99,9 @@ fn warn_of_kept_addresses(config: &Config, listeners: &[(Listener, ListenSocket)
                 ("listen.unix", socket.local_addr().is_ok_and(is_configured))
             }
             (Listener::Http, _) => ("listen.http", is_at(config.listen_http)),
-            (Listener::Consul, _) => ("listen.consul", config.listen_consul.is_some_and(is_at)),
-            (Listener::Dns, _) => ("listen.dns", config.listen_dns.is_some_and(is_at)),
+            (Listener::Consul, _) => ("listen.consul", config.consul_addresses().into_iter().any(is_at)),
+            (Listener::Dns, _) if systemd::address_of(socket).is_ok_and(|at| at.port() == DNS_PORT) => continue,
+            (Listener::Dns, _) => ("listen.dns", config.dns_addresses().into_iter().any(is_at)),
             _ => ("listen.rpc", is_at(config.listen_rpc)),
         };
         if !is_current {
@@ -86,9 +113,20 @@ fn warn_of_kept_addresses(config: &Config, listeners: &[(Listener, ListenSocket)
 /// Returns the addresses of the TCP listeners, for the log.
 pub(super) fn addresses(listeners: &[(Listener, ListenSocket)]) -> Result<String, String> {
     let (rpc, http) = (address_of(listeners, Listener::Rpc)?, address_of(listeners, Listener::Http)?);
-    let consul = address_of(listeners, Listener::Consul).map(|address| format!(" consul={address}"));
-    let dns = address_of(listeners, Listener::Dns).map(|address| format!(" dns={address}"));
-    Ok(format!("rpc={rpc} http={http}{}{}", consul.unwrap_or_default(), dns.unwrap_or_default()))
+    let mut text = format!("rpc={rpc} http={http}");
+    for listener in [Listener::Consul, Listener::Dns] {
+        let name = systemd::name_of(listener);
+        text.extend(addresses_of(listeners, listener).iter().map(|address| format!(" {name}={address}")));
+    }
+    Ok(text)
+}
+
+/// Returns the addresses of a listener's sockets. A pair for UDP and TCP counts once.
+fn addresses_of(listeners: &[(Listener, ListenSocket)], wanted: Listener) -> Vec<SocketAddr> {
+    let sockets = listeners.iter().filter(|(listener, _)| *listener == wanted);
+    let mut addresses: Vec<SocketAddr> = sockets.filter_map(|(_, socket)| systemd::address_of(socket).ok()).collect();
+    addresses.dedup();
+    addresses
 }
 
 pub(in crate::edge) fn address_of(

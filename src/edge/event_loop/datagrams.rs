@@ -1,4 +1,4 @@
-//! UDP I/O of the DNS port. Its socket is among the listeners, so it is paused, handed over and closed with them.
+//! UDP I/O of the DNS port. Its sockets are among the listeners, so they are paused, handed over and closed with them.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -17,9 +17,11 @@ impl<M: Machine> EventLoop<M> {
     pub(super) fn receive_datagrams(&mut self, number: usize) {
         let mut buffer = [0; QUESTION_BYTES_MAX];
         for _ in 0..DATAGRAMS_PER_TURN {
-            let Some((acceptor, socket)) = self.acceptors.get_mut(number).zip(self.dns_socket.as_ref()) else { return };
+            let Some((acceptor, socket)) = self.acceptors.get_mut(number).zip(self.dns_sockets.get(&number)) else {
+                return;
+            };
             match socket.recv_from(&mut buffer) {
-                Ok((count, peer)) => self.feed(Input::Datagram { peer, bytes: &buffer[..count] }),
+                Ok((count, peer)) => self.feed(Input::Datagram { socket: number, peer, bytes: &buffer[..count] }),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(_) => {
                     acceptor.ready = false;
@@ -29,9 +31,9 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    /// Sends a datagram. One that cannot be sent counts as lost, and the caller asks again.
-    pub(super) fn send_datagram(&self, to: SocketAddr, bytes: &[u8]) {
-        if let Some(socket) = &self.dns_socket {
+    /// Sends a datagram from the listener with this number. One that cannot be sent counts as lost, and the caller asks again.
+    pub(super) fn send_datagram(&self, number: usize, to: SocketAddr, bytes: &[u8]) {
+        if let Some(socket) = self.dns_sockets.get(&number) {
             let _ = socket.send_to(bytes, to);
         }
     }

@@ -41,7 +41,7 @@ use self::read_progress::ReadProgress;
 use self::upgrade::Succession;
 use super::consensus::channel::ConsensusChannel;
 use super::consensus::proposals::Proposals;
-use super::net::connections::Connections;
+use super::net::connections::{Connections, FIRST_TOKEN};
 use super::net::listener::{Acceptor, ListenSocket};
 use super::net::read_batch::ReadBatch;
 use super::node::NodeWorkers;
@@ -186,8 +186,8 @@ pub struct EventLoop<M> {
     waker: Arc<LoopWaker>,
     pub(super) clock: SystemClock,
     pub(super) acceptors: Vec<Acceptor>,
-    /// The UDP socket of the DNS port, which outlasts its listener for the last responses.
-    dns_socket: Option<std::net::UdpSocket>,
+    /// The UDP sockets of the DNS port by the numbers of their listeners, which they outlast for the last responses.
+    dns_sockets: std::collections::BTreeMap<usize, std::net::UdpSocket>,
     signals: Option<Signals>,
     channels: Channels,
     pub(super) services: Services,
@@ -233,13 +233,22 @@ impl<M: Machine> EventLoop<M> {
     /// Builds a loop. No connection is accepted before [`EventLoop::run`].
     ///
     /// # Errors
-    /// A socket cannot be registered with the poll.
+    /// There are too many sockets, or one cannot be registered with the poll.
     pub fn new(mut parts: LoopParts<M>) -> io::Result<EventLoop<M>> {
-        let mut acceptors = Vec::new();
+        if FIRST_LISTENER_TOKEN + parts.listeners.len() > FIRST_TOKEN {
+            return Err(io::Error::other(format!(
+                "more than {} listening sockets",
+                FIRST_TOKEN - FIRST_LISTENER_TOKEN
+            )));
+        }
+        let (mut acceptors, mut dns_sockets) = (Vec::new(), std::collections::BTreeMap::new());
         for (number, (listener, socket)) in parts.listeners.into_iter().enumerate() {
             let acceptor = Acceptor::new(listener, socket)?;
             let token = Token(FIRST_LISTENER_TOKEN + number);
             acceptor.register(parts.poll.registry(), token)?;
+            if let Some(socket) = acceptor.udp() {
+                dns_sockets.insert(number, socket.try_clone()?);
+            }
             acceptors.push(acceptor);
         }
         if let Some(signals) = &mut parts.signals {
@@ -256,7 +265,7 @@ impl<M: Machine> EventLoop<M> {
             poll: parts.poll,
             waker: parts.bell,
             clock: parts.clock,
-            dns_socket: acceptors.iter().find_map(Acceptor::udp).map(std::net::UdpSocket::try_clone).transpose()?,
+            dns_sockets,
             acceptors,
             signals: parts.signals,
             channels: parts.channels,

@@ -19,7 +19,7 @@ use super::read_order::ReadOrder;
 use super::socket::Socket;
 
 /// Tokens below this are not connections.
-pub(super) const FIRST_TOKEN: usize = 16;
+pub(in crate::edge) const FIRST_TOKEN: usize = 128;
 
 /// All open connections.
 #[derive(Default)]

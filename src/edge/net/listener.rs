@@ -41,7 +41,37 @@ const OVERFLOW_UID: u32 = 65_534;
 /// # Errors
 /// Any I/O error. The caller adds the address and its configuration key.
 pub fn listen(address: SocketAddr) -> io::Result<std::net::TcpListener> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    listen_on(Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?, address)
+}
+
+/// Like [`listen`], but also for an address that this machine gets only later, as a bridge does.
+pub(in crate::edge) fn listen_early(address: SocketAddr) -> io::Result<std::net::TcpListener> {
+    listen_on(early_socket(address, Type::STREAM)?, address)
+}
+
+/// Opens a UDP socket, also at an address that this machine gets only later.
+pub(in crate::edge) fn bind_udp_early(address: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = early_socket(address, Type::DGRAM)?;
+    socket.bind(&address.into())?;
+    Ok(socket.into())
+}
+
+/// Whether no interface of this machine has the IP address at present.
+pub(crate) fn is_absent(mut address: SocketAddr) -> bool {
+    address.set_port(0);
+    UdpSocket::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
+}
+
+fn early_socket(address: SocketAddr, kind: Type) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(address), kind, None)?;
+    if is_absent(address) {
+        // Linux applies IP_FREEBIND to IPv6 sockets too.
+        socket.set_freebind_v4(true)?;
+    }
+    Ok(socket)
+}
+
+fn listen_on(socket: Socket, address: SocketAddr) -> io::Result<std::net::TcpListener> {
     socket.set_reuse_address(true)?;
     if address.is_ipv6() {
         socket.set_only_v6(!address.ip().is_unspecified())?;
@@ -58,7 +88,7 @@ pub enum ListenSocket {
     Tcp(std::net::TcpListener),
     /// A Unix domain socket.
     Unix(UnixListener),
-    /// The UDP socket of the DNS port.
+    /// A UDP socket of the DNS port.
     Udp(UdpSocket),
 }
 

@@ -128,11 +128,16 @@ impl Connections {
         if self.is_draining {
             conn.drain(now);
         }
-        self.table.insert(
-            id,
-            conn.budgeted(self.answer_bytes_max),
-            ConnInfo::new(ConnOrigin::Accepted(listener), peer, Some(place)),
-        );
+        let is_in_local_network = listener == Listener::Consul
+            && !proxied
+            && settings.local_networks.iter().any(|network| network.contains(peer.ip()));
+        let info = ConnInfo { is_in_local_network, ..ConnInfo::new(ConnOrigin::Accepted(listener), peer, Some(place)) };
+        self.table.insert(id, conn.budgeted(self.answer_bytes_max), info);
+    }
+
+    /// Whether `consul.local_networks` applies to a connection.
+    pub(in crate::server) fn is_in_local_network(&self, id: ConnId) -> bool {
+        self.table.own(id).is_some_and(|info| info.is_in_local_network)
     }
 
     /// Handles a load balancer's PROXY header. From here on the connection is attributed to the client that it names.
@@ -289,10 +294,12 @@ impl Connections {
 
     /// Replaces the details of the previous request's connection with those of this one.
     pub(in crate::server) fn fill_http_info(&mut self, id: ConnId, http: &mut HttpInfo) {
-        (http.is_loopback, http.is_consul) = self.table.get(id).map_or((false, false), |(conn, info)| {
-            // With TLS, the certificate already tells a browser which server it has reached.
-            let is_loopback = info.peer.ip().to_canonical().is_loopback() && !conn.is_tls();
-            (is_loopback, info.via == ConnOrigin::Accepted(Listener::Consul))
+        let found = self.table.get(id);
+        http.is_consul = found.as_ref().is_some_and(|(_, info)| info.via == ConnOrigin::Accepted(Listener::Consul));
+        // With TLS, the certificate already tells a browser which server it has reached.
+        let plain = found.filter(|(conn, _)| !conn.is_tls());
+        (http.is_loopback, http.is_in_local_network) = plain.map_or((false, false), |(_, info)| {
+            (info.peer.ip().to_canonical().is_loopback(), info.is_in_local_network)
         });
     }
 

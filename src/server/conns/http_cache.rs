@@ -40,6 +40,7 @@ impl HttpState {
                 region: region.into(),
                 visitors: Arc::new(visitors),
                 is_loopback: false,
+                is_in_local_network: false,
                 ui,
                 fronts_nomad: false,
                 is_consul: false,

@@ -69,6 +69,8 @@ pub(super) struct ConnInfo {
     caller: Arc<Caller>,
     /// The peer's user ID, if it is root or this process's user on the Unix socket.
     owner_uid: Option<u32>,
+    /// Whether the peer has come to the Consul port from `consul.local_networks`, and not through a balancer.
+    is_in_local_network: bool,
     pub(super) node: Option<Arc<str>>,
     pub(super) busy: BusyStreams,
     /// The key that the connection is counted under; `None` for dialled and local connections.
@@ -98,6 +100,7 @@ impl ConnInfo {
             peer,
             caller: Arc::new(Caller::at(peer)),
             owner_uid: None,
+            is_in_local_network: false,
             node: None,
             busy: BusyStreams::default(),
             client_key: place,

@@ -69,7 +69,7 @@ impl Server {
         self.detect_stall(now);
         let effect = HealthEffect::of(&input);
         match input {
-            Input::Datagram { peer, bytes } => self.on_dns_message(now, Client::Udp(peer), bytes),
+            Input::Datagram { socket, peer, bytes } => self.on_dns_message(now, Client::Udp(socket, peer), bytes),
             Input::Accepted { conn, listener, peer } if !self.has_room_for_conn(listener, peer) => {
                 self.refuse_conn(now, conn, peer)
             }

@@ -84,6 +84,8 @@ pub enum Input<'a> {
     },
     /// A datagram arrived at the DNS port.
     Datagram {
+        /// Number of the socket, which the response must name.
+        socket: usize,
         /// Address of the sender.
         peer: SocketAddr,
         /// The datagram.
@@ -428,6 +430,8 @@ pub enum Output {
     },
     /// Sends a datagram from the DNS port.
     Datagram {
+        /// Number of the socket at which the question arrived.
+        socket: usize,
         /// Address of the receiver.
         to: SocketAddr,
         /// The datagram.

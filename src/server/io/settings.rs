@@ -86,7 +86,9 @@ pub struct Settings {
     pub registrations: super::Registrations,
     /// The zone that DNS serves.
     pub zone: ZoneOptions,
-    /// The address of `listen.dns`.
+    /// `consul.local_networks`
+    pub local_networks: Vec<Network>,
+    /// The first address of `listen.dns`.
     pub dns_address: Option<std::net::IpAddr>,
     /// The token of `dns.token_file`; empty for none.
     pub dns_token: Token,
@@ -270,6 +272,7 @@ impl Settings {
             relay: None,
             registrations: super::Registrations::default(),
             zone: config.zone.clone(),
+            local_networks: config.local_networks.clone(),
             dns_address: config.listen_dns.map(|address| address.ip()),
             dns_token: Token::default(),
             consul_token: Token::default(),

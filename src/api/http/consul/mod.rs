@@ -130,7 +130,8 @@ impl<'a> ConsulRequest<'a> {
 
     fn token(&self) -> String {
         let token = token_in(self.request, &self.query);
-        let is_local = || self.info.is_loopback && !super::probes::is_probe(self.request);
+        let is_local =
+            || (self.info.is_loopback || self.info.is_in_local_network) && !super::probes::is_probe(self.request);
         if token.is_empty() && is_local() { self.info.consul_token.0.clone() } else { token }
     }
 

@@ -1,0 +1,38 @@
+//! The Consul port and DNS at several addresses. `tests/package/resolver` has the callers from another network.
+
+use std::net::{SocketAddr, UdpSocket};
+
+use crate::discovery::register;
+use crate::node_agent::start_agent;
+use crate::rig::consul::Consul;
+use crate::rig::dns::{question, until_dig};
+use crate::rig::{Daemon, HttpClient, TIMEOUT, json};
+
+#[test]
+fn every_address_answers_for_itself_and_an_absent_one_is_reported() {
+    // No interface has the first address, which is only bound.
+    let list = "['203.0.113.77:0', '127.0.0.2:0', '127.0.0.1:0']";
+    let server = Daemon::start("");
+    let agent = start_agent(&server, &format!("listen.consul = {list}\nlisten.dns = {list}"));
+    for key in ["listen.consul", "listen.dns"] {
+        agent.log.until(&format!("{key}: this machine has no address 203.0.113.77 yet"));
+    }
+    let line = agent.log.until(" dns=");
+    let present = |prefix: &str| -> [SocketAddr; 2] {
+        let all = line.split_whitespace().filter_map(|word| word.strip_prefix(prefix)?.parse().ok());
+        all.skip(1).collect::<Vec<_>>().try_into().unwrap()
+    };
+    let mut consul = Consul::of(&agent);
+    consul.address = present("consul=")[0];
+    register(&consul, ("web", 1), json!({}), 200);
+    until_dig(&agent, "web", Ok(vec![1]));
+    assert!(HttpClient::dial(present("consul=")[1]).get("/v1/agent/services").text().contains("web"));
+
+    let (socket, mut response) = (UdpSocket::bind("127.0.0.1:0").unwrap(), [0; 512]);
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    for address in present("dns=") {
+        socket.send_to(&question("web"), address).unwrap();
+        let (length, from) = socket.recv_from(&mut response).unwrap();
+        assert_eq!((from, &response[length - 4..length]), (address, &[192, 0, 2, 1][..]));
+    }
+}

@@ -114,3 +114,26 @@ fn connections_awaiting_a_proxy_header_have_their_own_cap() {
     assert_eq!(rig.server.conns.table.len(), 0);
     assert!(rig.server.conns.rpc_counts.is_empty());
 }
+
+#[test]
+fn only_direct_callers_of_the_consul_port_are_in_a_local_network() {
+    let mut rig = Rig::new();
+    rig.server.settings.local_networks = ["10.0.0.0/24", "192.0.2.0/24"].map(|it| Network::parse(it).unwrap()).into();
+    let callers = [
+        (Listener::Consul, "192.0.2.7:1", true),
+        (Listener::Consul, "[::ffff:192.0.2.7]:1", true),
+        (Listener::Consul, "198.51.100.7:1", false),
+        (Listener::Http, "192.0.2.7:1", false),
+        (Listener::Rpc, "192.0.2.7:1", false),
+        // Both the balancer and the client in its header are in the networks.
+        (Listener::Consul, "10.0.0.9:1", false),
+    ];
+    for (number, (listener, from, is_local)) in (0..).zip(callers) {
+        let (conn, peer) = (ConnId(number), from.parse::<SocketAddr>().unwrap());
+        rig.feed(Input::Accepted { conn, listener, peer });
+        if rig.server.settings.proxy_protocol_from[0].contains(peer.ip()) {
+            rig.feed(Input::Received { conn, bytes: HEADER });
+        }
+        assert_eq!((rig.server.conns.is_in_local_network(conn), rig.closed), (is_local, 0), "{listener:?} {from}");
+    }
+}

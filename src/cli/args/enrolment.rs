@@ -76,6 +76,9 @@ pub struct JoinArgs {
     /// Time limit for each step that waits for the cluster or for this machine's process [default: 1m]
     #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
     pub wait: Option<Duration>,
+    /// Have systemd-resolved or dnsmasq ask this agent, so that names such as web.service.consul work for every program
+    #[arg(long)]
+    pub resolver: bool,
     /// The join token, a file that contains it, or "-" for standard input; an enrolled machine needs none
     #[arg(value_name = "TOKEN")]
     pub token: Option<String>,

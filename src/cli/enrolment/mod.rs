@@ -10,6 +10,7 @@ pub(super) mod profile;
 pub(super) mod profile_use;
 mod quorum;
 mod rebuild;
+mod resolver;
 mod revoke;
 pub(super) mod rotation;
 mod unit;

@@ -27,7 +27,7 @@ use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::join_token::JoinToken;
 
 use super::machine::{Machine, Plan};
-use super::{POLL_INTERVAL, TWO_SERVERS, WAIT_MAX, quorum};
+use super::{POLL_INTERVAL, TWO_SERVERS, WAIT_MAX, quorum, resolver};
 
 /// Longest pause between two attempts. The machines behind one address share two calls a second.
 const RETRY_MAX: Duration = Duration::from_secs(3);
@@ -49,6 +49,7 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
     let server = Machine::find(true, dir)?;
     let is_server = token.as_ref().map_or_else(|| server.is_configured(), |token| token.role == EnrolledRole::Server);
     let machine = Machine::find(is_server, dir)?;
+    resolver::check_option(args, &machine)?;
     // A damaged enrolment does not stand in the way of a new one.
     let is_anew = args.machine.reset && token.is_some();
     let stored = machine.credentials().or_else(|failure| if is_anew { Ok(None) } else { Err(failure) })?;
@@ -77,6 +78,7 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
     }
     // Without a unit, a process that runs has not taken up the new files, or those of an earlier run.
     let needs_restart = command.is_some() && join.machine.is_running() && (has_changed || !join.is_healthy(&held));
+    let has_changed = (args.resolver && resolver::set_up(&join.machine)?) || has_changed;
     print(context, out, &join, (has_changed, needs_restart), command.as_deref())
 }
 
@@ -258,6 +260,7 @@ fn print(
     if is_server {
         writeln!(out, "\nFor commands on this machine, \"holdfast profile admin\" makes a profile.")?;
     }
+    resolver::advise(out, machine)?;
     if let Some(command) = command.filter(|_| needs_restart || !machine.is_running()) {
         let what =
             if needs_restart { "The running process must be restarted. Stop it, and start it" } else { "Start it" };

@@ -1,0 +1,107 @@
+//! `join --resolver`: has the machine's resolver forward the agent's zone, and checks that programs get its names.
+//!
+//! The package's script `packaging/resolver` makes the change, because the package's removal must undo it.
+
+use std::io::Write;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use crate::cli::args::JoinArgs;
+use crate::cli::{Failure, config_source, output};
+
+use super::machine::Machine;
+use super::wait_within;
+
+const SCRIPT: &str = "/usr/share/holdfast/resolver";
+/// Time after which no further lookup through the changed resolver is begun.
+const CHECK_WAIT: Duration = Duration::from_secs(10);
+
+/// The zone that an agent serves.
+struct Zone {
+    domain: String,
+    /// The address to which the resolver forwards.
+    server: SocketAddr,
+    /// The first address of `listen.dns`, which the zone gives for its name server.
+    first: SocketAddr,
+}
+
+/// Refuses `--resolver` where it cannot work, before anything has changed.
+pub(super) fn check_option(args: &JoinArgs, machine: &Machine) -> Result<(), Failure> {
+    if args.resolver && (machine.is_server || !machine.has_unit()) {
+        return Err(Failure::Usage(
+            "--resolver is only for the package's agent under systemd, without --dir".to_owned(),
+        ));
+    }
+    Ok(())
+}
+
+/// Makes the names of a running agent work for every program. Returns whether anything has changed.
+pub(super) fn set_up(machine: &Machine) -> Result<bool, Failure> {
+    let failed =
+        |why: &str| Failure::Other(format!("this machine has joined, but its programs cannot resolve services: {why}"));
+    let zone =
+        Zone::of(machine).ok_or_else(|| failed("its configuration has an error, or no fixed port in listen.dns"))?;
+    let was_set = zone.script("has").is_ok();
+    if was_set && zone.resolves() {
+        return Ok(false);
+    }
+    let added = zone.script("add").and_then(|()| {
+        wait_within(CHECK_WAIT, || zone.resolves().then_some(())).ok_or_else(|| {
+            format!("ns.{} does not resolve; restart the agent if its configuration has changed", zone.domain)
+        })
+    });
+    let Err(mut why) = added else { return Ok(true) };
+    if !was_set && let Err(left) = zone.script("remove") {
+        why = format!("{why}; {left}");
+    }
+    Err(failed(&format!("{why}; {}", zone.by_hand())))
+}
+
+/// Prints that the names of an agent resolve, or what to do about them.
+pub(super) fn advise(out: &mut dyn Write, machine: &Machine) -> Result<(), Failure> {
+    let Some(zone) = Zone::of(machine) else { return Ok(()) };
+    let (example, by_hand) = (format!("web.service.{}", zone.domain), zone.by_hand());
+    if !machine.has_unit() {
+        writeln!(out, "\nFor names such as {example}, {by_hand}.")?;
+    } else if zone.script("has").is_ok() {
+        writeln!(out, "\nThe machine's resolver asks the agent for names such as {example}.")?;
+    } else {
+        writeln!(
+            out,
+            "\nFor names such as {example}, \"holdfast join --resolver\" sets up systemd-resolved or dnsmasq."
+        )?;
+        writeln!(out, "With another resolver, {by_hand}.")?;
+    }
+    Ok(())
+}
+
+impl Zone {
+    /// Returns `None` for a server, and for an agent without a fixed address for DNS.
+    fn of(machine: &Machine) -> Option<Zone> {
+        let config = config_source(&machine.config_file, &[]).read().ok().filter(|_| !machine.is_server)?;
+        let fixed = config.dns_addresses().into_iter().filter(|address| address.port() != 0);
+        let server = fixed.min_by_key(|address| !address.ip().is_loopback())?;
+        Some(Zone { server, first: config.listen_dns?, domain: config.zone.domain })
+    }
+
+    fn by_hand(&self) -> String {
+        let (ip, port) = (self.server.ip(), self.server.port());
+        format!("have the resolver forward the zone {} to {ip}, port {port}: see holdfast-discovery(7)", self.domain)
+    }
+
+    /// Whether the C library gets a name that the agent answers without a token or a server.
+    fn resolves(&self) -> bool {
+        let found = (format!("ns.{}.", self.domain), 0).to_socket_addrs();
+        found.is_ok_and(|mut found| found.any(|address| address.ip().to_canonical() == self.first.ip().to_canonical()))
+    }
+
+    /// Runs the script, whose jobs have the time limits of their units. Fails with its message.
+    fn script(&self, verb: &str) -> Result<(), String> {
+        let (ip, port) = (self.server.ip().to_string(), self.server.port().to_string());
+        let ended = Command::new(SCRIPT).args([verb, &self.domain, &ip, &port]).stdin(Stdio::null()).output();
+        let ended = ended.map_err(|error| format!("{SCRIPT}: {error}"))?;
+        let said = String::from_utf8_lossy(&ended.stderr);
+        if ended.status.success() { Ok(()) } else { Err(output::clean(&said.trim().replace('\n', " "))) }
+    }
+}

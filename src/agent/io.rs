@@ -42,6 +42,8 @@ pub struct NodeSetup {
     pub intro_token: Option<Token>,
     /// Services with at most one check, which the agent publishes beside those of the configuration.
     pub services: Vec<Service>,
+    /// `node.address`, which takes the place of the machine's address towards the servers.
+    pub(crate) address: Option<IpAddr>,
     /// The instances of `[[node.service]]` and of `node.services_dir`.
     pub(crate) instances: Vec<Arc<Definition>>,
     /// The node's checks, from `[[node.check]]` and from Consul's files.

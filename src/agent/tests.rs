@@ -49,6 +49,7 @@ pub(super) fn setup() -> NodeSetup {
         id: "node".into(),
         secret: Token(SECRET.into()),
         name: "web-1".into(),
+        address: None,
         class: String::new(),
         pool: "default".into(),
         meta: BTreeMap::new(),

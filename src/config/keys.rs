@@ -370,6 +370,7 @@ pub const KEYS: &[Key] = &[
     key("relay.stale_lookups", Kind::Flag, "true", "Whether lookups of services get old results during an outage"),
     key("node.enabled", Kind::Flag, "false", "Whether the relay registers its machine as a node"),
     key("node.state_dir", Kind::Path, "\"/var/lib/holdfast-relay\"", "The directory of the node's ID and secret"),
+    unset("node.address", Kind::Text, "the machine's address towards the servers", "The node's IP address"),
     unset("node.class", Kind::Name, "none", "The node's class"),
     key("node.pool", Kind::Name, "\"default\"", "The node's pool"),
     unset("node.meta.*", Kind::Text, "none", "The node's metadata of that name"),

@@ -39,6 +39,7 @@ impl Config {
         let node = [
             ("node.enabled", self.node.enabled != other.node.enabled),
             ("node.state_dir", self.node.state_dir != other.node.state_dir),
+            ("node.address", self.node.address != other.node.address),
             ("node.pool", self.node.pool != other.node.pool),
         ];
         keys.into_iter().chain([role]).chain(node).filter(|(_, differs)| *differs).map(|(key, _)| key).collect()

@@ -4,6 +4,7 @@ pub(crate) mod consul;
 pub(crate) mod url;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
@@ -23,6 +24,8 @@ pub(crate) struct NodeConfig {
     pub(crate) enabled: bool,
     /// `node.state_dir`
     pub(crate) state_dir: PathBuf,
+    /// `node.address`
+    pub(crate) address: Option<IpAddr>,
     /// `node.class`; may be empty.
     pub(crate) class: String,
     /// `node.pool`
@@ -136,7 +139,7 @@ impl NodeConfig {
     /// Takes the keys that a reload applies from `new`.
     pub(crate) fn adopt(&mut self, new: &NodeConfig) {
         let (state_dir, pool) = (self.state_dir.clone(), self.pool.clone());
-        *self = NodeConfig { enabled: self.enabled, state_dir, pool, ..new.clone() };
+        *self = NodeConfig { enabled: self.enabled, address: self.address, state_dir, pool, ..new.clone() };
     }
 
     /// Returns the warnings about all that is configured in vain.

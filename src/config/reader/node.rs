@@ -5,7 +5,7 @@ pub(in crate::config) mod http_options;
 mod service_file;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use toml::de::DeValue;
@@ -165,11 +165,15 @@ impl Reader {
         }
     }
 
-    /// Checks the role, the pool and the metadata.
+    /// Checks the role, the address, the pool and the metadata.
     pub(super) fn check_node(&mut self) {
         if self.values.flag("node.enabled") && !crate::config::is_relay(&self.values) && !self.is_refused(&["role"]) {
             let what = "needs role = \"relay\": a server does not register itself as a node, so run a relay beside it";
             self.error(self.values.last_line(&["node.enabled"]), "node.enabled", what);
+        }
+        if self.values.text("node.address").is_some() && self.values.node_address().is_none() {
+            let what = "must be one IP address without a port, such as \"10.0.0.5\"";
+            self.error(self.values.last_line(&["node.address"]), "node.address", what);
         }
         let pool = match self.values.text("node.pool").unwrap_or_default().as_str() {
             "all" => Err("\"all\" stands for every node: choose another pool".to_owned()),
@@ -199,6 +203,7 @@ impl Values {
         NodeConfig {
             enabled: self.flag("node.enabled"),
             state_dir: self.path("node.state_dir").unwrap_or_default(),
+            address: self.node_address(),
             class: self.text("node.class").unwrap_or_default(),
             pool: self.text("node.pool").unwrap_or_default(),
             meta: self.meta(),
@@ -219,6 +224,11 @@ impl Values {
             unused_files: Vec::new(),
             places: Places(of_node.map(|(name, set)| (name.clone(), place(set.line))).collect()),
         }
+    }
+
+    fn node_address(&self) -> Option<IpAddr> {
+        let address = self.text("node.address")?.parse::<IpAddr>().ok()?.to_canonical();
+        (!address.is_unspecified() && !address.is_multicast()).then_some(address)
     }
 
     fn meta(&self) -> BTreeMap<String, String> {

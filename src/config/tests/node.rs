@@ -62,6 +62,8 @@ fn errors_name_the_line_and_the_key() {
     let https = |keys: &str| web(&format!("check = {{ http = 'https://a', {keys} }}"));
     let many_keys: String = (10..75).map(|n| format!("meta.k{n} = ''\n")).collect();
     for (lines, start) in [
+        ("address = '10.0.0.5:80'".to_owned(), "5: node.address: must be one IP address"),
+        ("address = '0.0.0.0'".to_owned(), "5: node.address: must be one IP address"),
         ("[[node.service]]\nport = 1".to_owned(), "5: node.service.name: is needed"),
         ("[[node.check]]\ntcp = 'a:1'".to_owned(), "5: node.check.name: is needed"),
         ("[[node.check]]\nname = 'a'\ntcp = 'a:1'\n".repeat(2), "9: node.check.name: an earlier check has this name"),

@@ -67,6 +67,9 @@ pub(in crate::edge) fn settings(
 /// Returns the host at which other machines reach this one, given the advertised RPC address. A relay usually listens
 /// on loopback, so its address is the one from which it reaches its servers.
 fn reachable_host(config: &Config, rpc: &str) -> String {
+    if let Some(address) = config.node.address {
+        return address.to_string();
+    }
     let parse = |address: &str| address.parse::<SocketAddr>().ok().map(|address| address.ip().to_canonical());
     let Some(own) = parse(rpc) else { return rpc.rsplit_once(':').map_or(rpc, |(host, _)| host).to_owned() };
     let relay = config.relay.as_ref().filter(|_| own.is_loopback() && config.advertise_rpc.is_none());

@@ -94,6 +94,7 @@ impl NodeFiles {
             id,
             secret,
             name: config.name.clone(),
+            address: config.node.address,
             class: config.node.class.clone(),
             pool: config.node.pool.clone(),
             meta: config.node.meta.clone(),

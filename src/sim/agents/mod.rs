@@ -156,6 +156,7 @@ impl Machine {
             id: node.id.clone(),
             secret: Token(node.secret.clone()),
             name: node.name.clone(),
+            address: None,
             class: String::new(),
             pool: "default".to_owned(),
             meta: BTreeMap::new(),

@@ -185,6 +185,7 @@ impl NodeAgent {
     }
 
     fn perform(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>, action: Action) {
+        let given = self.agent.as_ref().and_then(|agent| agent.setup().address);
         match action {
             Action::Call { channel, method, body, limit } => {
                 let Some(to) = self.pings.best_server(cx, links.forwarding) else { return };
@@ -192,9 +193,12 @@ impl NodeAgent {
                 let ticket = links.forwarding.call(cx, &to, Purpose::Agent, request, Some(deadline));
                 self.calls.insert(channel, InFlight { ticket, to });
             }
-            Action::FindAddress => match server_address(cx, links.forwarding) {
-                Some(towards) => cx.outputs.output(Output::Node(NodeOutput::FindAddress { towards })),
-                None => {
+            Action::FindAddress => match (given, server_address(cx, links.forwarding)) {
+                (Some(address), _) => {
+                    self.step(cx, links, |agent, step| agent.on_address(step, Ok(address)));
+                }
+                (None, Some(towards)) => cx.outputs.output(Output::Node(NodeOutput::FindAddress { towards })),
+                (None, None) => {
                     let error = "the IP address of no server is known".to_owned();
                     self.step(cx, links, |agent, step| agent.on_address(step, Err(error)));
                 }

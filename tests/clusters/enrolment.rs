@@ -1,6 +1,7 @@
 //! Clusters that `holdfast init` and `holdfast join` make, each machine in a directory of its own.
 
 mod fleet;
+mod from_consul;
 mod full_memory;
 mod lost_keys;
 mod one_server;

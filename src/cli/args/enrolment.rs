@@ -79,6 +79,12 @@ pub struct JoinArgs {
     /// Have systemd-resolved or dnsmasq ask this agent, so that names such as web.service.consul work for every program
     #[arg(long)]
     pub resolver: bool,
+    /// Take the place of the Consul agent whose files are in this directory: its services, names and ports
+    #[arg(long, value_name = "DIR")]
+    pub from_consul: Option<PathBuf>,
+    /// Leave Consul's ports alone, so that both agents can run; repeat the command without this to take them
+    #[arg(long, requires = "from_consul")]
+    pub side_by_side: bool,
     /// The join token, a file that contains it, or "-" for standard input; an enrolled machine needs none
     #[arg(value_name = "TOKEN")]
     pub token: Option<String>,

@@ -2,6 +2,7 @@
 //! setting, since it may be secret.
 
 mod settings;
+pub(in crate::cli) mod values;
 
 use std::io::Write;
 
@@ -15,6 +16,7 @@ use crate::edge::daemon::host_name;
 use crate::edge::node::services_dir;
 
 use self::settings::Verdict;
+use self::values::{ConsulSettings, Loss};
 
 fn judge(note: &Note) -> (Verdict, &str) {
     match &note.fate {
@@ -32,11 +34,19 @@ fn judge(note: &Note) -> (Verdict, &str) {
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &ConsulCommand) -> Result<Exit, Failure> {
     let ConsulCommand::Check { dir } = command;
     let wrong = |why: &dyn std::fmt::Display| Failure::Usage(format!("{}: {why}", secret::path(dir)));
-    let read = services_dir::read_consul_files(&services_dir::list(dir).map_err(|error| wrong(&error))?, &host_name());
+    let paths = services_dir::list(dir).map_err(|error| wrong(&error))?;
+    let ConsulSettings { name, losses, .. } = ConsulSettings::read(&paths);
+    let read = services_dir::read_consul_files(&paths, &name.unwrap_or_else(host_name));
     if read.is_empty() {
         return Err(wrong(&"the directory has no .json or .hcl file"));
     }
-    let notes = ConsulFiles::default().updated(read, (&[], &[])).notes;
+    let mut notes = ConsulFiles::default().updated(read, (&[], &[])).notes;
+    // A file that cannot be read has its note already.
+    for Loss { note, .. } in losses.into_iter().filter(|loss| loss.note.line.is_some()) {
+        notes.retain(|old| (&old.file, old.line, &old.subject) != (&note.file, note.line, &note.subject));
+        notes.push(note);
+    }
+    notes.sort_by(|one, other| (&one.file, one.line).cmp(&(&other.file, other.line)));
     let lost = notes.iter().filter(|note| judge(note).0 == Verdict::Lost).count();
     if context.json {
         let item = |note: &Note| {

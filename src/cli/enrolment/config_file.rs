@@ -4,7 +4,10 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use crate::base::crc32c::crc32c;
+use crate::cli::consul::values::quoted;
 use crate::edge::enrolment::store::{AUTHORITIES, CERTIFICATE, KEY, TOKEN};
+
+use super::agent_settings::AgentSettings;
 
 /// The start of the last line, which has a checksum of the others.
 const SEAL: &str = "# holdfast replaces this file only while it is unedited: ";
@@ -23,11 +26,6 @@ pub(super) fn is_replaceable(text: &str) -> bool {
 
 fn sealed(body: &str) -> String {
     format!("{body}{SEAL}{:08x}\n", crc32c(body.as_bytes()))
-}
-
-/// Returns a TOML string.
-fn quoted(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
 }
 
 fn path(path: &Path) -> String {
@@ -99,31 +97,39 @@ impl Common<'_> {
         ))
     }
 
-    /// Returns an agent's configuration.
+    /// Returns an agent's configuration. `services` is the directory of its services unless `more` names another.
     pub(super) fn agent(
         &self,
         [rpc, http, consul, dns]: [SocketAddr; 4],
         servers: &[String],
         services: &Path,
+        more: &AgentSettings,
     ) -> String {
+        let listed = |own: SocketAddr, further: &[SocketAddr]| {
+            let further: String = further.iter().filter(|one| **one != own).map(|one| format!(", \"{one}\"")).collect();
+            if further.is_empty() { format!("\"{own}\"") } else { format!("[\"{own}\"{further}]") }
+        };
+        let (consul, dns) = (listed(consul, &more.consul), listed(dns, &more.dns));
+        let [of_top, of_node, of_dns] = ["", "node.", "dns."].map(|table| more.lines_of(table));
         let servers: Vec<String> = servers.iter().map(|address| quoted(address)).collect();
         sealed(&format!(
-            "{head}role = \"relay\"\n\n\
+            "{head}{of_top}role = \"relay\"\n\n\
              # These ports have no TLS, so keep them on loopback.\n\
-             [listen]\nrpc = \"{rpc}\"\nhttp = \"{http}\"\nconsul = \"{consul}\"\ndns = \"{dns}\"\n\n\
+             [listen]\nrpc = \"{rpc}\"\nhttp = \"{http}\"\nconsul = {consul}\ndns = {dns}\n\n\
              [relay]\nservers = [{servers}]\ntoken_file = {token}\n\n\
              {certificates}\n\
              # This machine's node, and the services that it publishes: holdfast-services(7).\n\
-             [node]\nenabled = true\nstate_dir = {state_dir}\nservices_dir = {services}\ntoken_file = {token}\n\n\
+             [node]\nenabled = true\nstate_dir = {state_dir}\nservices_dir = {services}\ntoken_file = {token}\n\
+             {of_node}\n\
              # Every local program may look up services, and register those that the agent may publish.\n\
-             [dns]\ntoken_file = {token}\n\n\
+             [dns]\ntoken_file = {token}\n{of_dns}\n\
              [consul]\ntoken_file = {token}\n\n",
             head = self.head("an agent"),
             servers = servers.join(", "),
             token = path(&self.enrolment_dir.join(TOKEN)),
             certificates = self.certificates(),
             state_dir = path(self.data_dir),
-            services = path(services),
+            services = path(more.services_dir.as_deref().unwrap_or(services)),
         ))
     }
 }
@@ -139,8 +145,10 @@ mod tests {
         let common = Common { name: "hf1", region: "global", data_dir: dir, enrolment_dir: dir };
         let ports = [4647, 4646, 4650, 4653].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let advertised = ["a:4647".to_owned(), "a:4646".to_owned()];
-        let written =
-            [common.server([ports[0], ports[1]], &advertised, dir, dir), common.agent(ports, &advertised, dir)];
+        let written = [
+            common.server([ports[0], ports[1]], &advertised, dir, dir),
+            common.agent(ports, &advertised, dir, &AgentSettings::default()),
+        ];
         for text in &written {
             let config = Config::parse("", text, &Overrides::default(), "host").unwrap();
             assert_eq!((config.tls.enrolment_dir.as_deref(), config.warnings()), (Some(dir), Vec::new()));

@@ -3,6 +3,8 @@
 //! All files but the configuration are handled as the service's user. No file of an operator's is ever overwritten:
 //! data is set aside, and an edited configuration stays.
 
+mod consul_files;
+mod consul_ports;
 mod set_aside;
 
 use std::fs;
@@ -29,8 +31,11 @@ use crate::edge::storage::files::{SERVER_ID_FILE, make_private_folder, sync_fold
 use crate::edge::sys::as_user::as_user;
 use crate::edge::sys::service_user;
 
+use super::agent_settings::AgentSettings;
 use super::config_file::{Common, is_replaceable};
 use super::unit::Unit;
+
+pub(super) use self::consul_ports::ConsulPort;
 
 /// The enrolment of the package's server. It is outside the data directory, so that it outlasts a loss of the data.
 const SERVER_ENROLMENT: &str = "/var/lib/holdfast-enrolment";
@@ -64,6 +69,7 @@ pub(super) struct Plan {
     pub(super) advertised: [String; 2],
     /// The addresses to listen on: RPC and HTTP, and for an agent Consul and DNS.
     pub(super) listen: Vec<SocketAddr>,
+    pub(super) agent: AgentSettings,
 }
 
 impl Machine {
@@ -183,14 +189,15 @@ impl Machine {
             let ip = loopback_of(host).unwrap_or(Ipv4Addr::LOCALHOST.into());
             !self.is_server && port.is_none() && old.is_some_and(|old| old.listen_rpc.ip() == ip)
         };
+        let agent = old.map(AgentSettings::of).unwrap_or_default();
         let plan = match (given.transpose()?.filter(|given| !is_unmoved(given)), old) {
             (None, Some(old)) => {
                 let advertised = [&old.advertise_rpc, &old.advertise_http].map(|one| one.clone().unwrap_or_default());
-                Plan { name, advertised, listen: listen_addresses(old).collect() }
+                Plan { name, advertised, listen: listen_addresses(old).collect(), agent }
             }
             (given, _) if self.is_server => server_plan(name, given)?,
             (given, _) => {
-                Plan { name, advertised: Default::default(), listen: agent_ports(given, &self.server_ports()?) }
+                Plan { name, advertised: Default::default(), listen: agent_ports(given, &self.server_ports()?), agent }
             }
         };
         let differs = |old: &Config| self.is_moved(&plan) || old.name != plan.name || old.region != region;
@@ -250,6 +257,7 @@ impl Machine {
         self.path("audit.json", "/var/log/holdfast/audit.json")
     }
 
+    /// Returns the default directory of an agent's services.
     pub(super) fn services_dir(&self) -> PathBuf {
         self.path("services.d", "/etc/holdfast/services.d")
     }
@@ -258,7 +266,7 @@ impl Machine {
         let common = Common { name: &plan.name, region, data_dir: &self.data_dir, enrolment_dir: &self.enrolment_dir };
         match plan.listen[..] {
             [rpc, http, consul, dns] if !self.is_server => {
-                common.agent([rpc, http, consul, dns], servers, &self.services_dir())
+                common.agent([rpc, http, consul, dns], servers, &self.services_dir(), &plan.agent)
             }
             _ => common.server(
                 [plan.listen[0], plan.listen[1]],
@@ -467,7 +475,8 @@ fn server_plan(name: String, given: Option<(Host, Option<u16>)>) -> Result<Plan,
         Host::Address(ip) => SocketAddr::new(*ip, port).to_string(),
         Host::Name(name) => format!("{name}:{port}"),
     });
-    Ok(Plan { name, advertised, listen: ports.map(|port| SocketAddr::new(ip, port)).to_vec() })
+    let listen = ports.map(|port| SocketAddr::new(ip, port)).to_vec();
+    Ok(Plan { name, advertised, listen, agent: AgentSettings::default() })
 }
 
 /// Returns an agent's addresses for RPC, HTTP, Consul and DNS. Without a given port, each is the first of the usual one

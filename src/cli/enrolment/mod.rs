@@ -1,6 +1,7 @@
 //! The commands of a cluster that has its own CA: `init`, `join`, `join-token`, `enrolment`, `ca` and `profile`.
 
 pub(super) mod admin;
+mod agent_settings;
 mod config_file;
 pub(super) mod init;
 pub(super) mod join;

@@ -1,6 +1,7 @@
 //! Controls the systemd unit of the package's server or relay.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -49,6 +50,14 @@ impl Unit {
         self.sockets().iter().map(shown).collect::<String>().lines().filter_map(port).collect()
     }
 
+    /// Returns the addresses of the socket unit with this ending, such as `-dns`, if it is active.
+    pub(super) fn socket_addresses(self, ending: &str) -> Vec<SocketAddr> {
+        let name = format!("{}{ending}.socket", self.name.trim_end_matches(".service"));
+        let shown = systemctl(&["is-active", &name]).and_then(|_| systemctl(&["show", "--property=Listen", &name]));
+        let address = |line: &str| line.strip_prefix("Listen=")?.split(' ').next()?.parse().ok();
+        shown.unwrap_or_default().lines().filter_map(address).collect()
+    }
+
     pub(super) fn stop(self) -> Result<(), Failure> {
         systemctl(&["stop", self.name]).map(drop)
     }
@@ -67,6 +76,11 @@ impl Unit {
         }
         // If the unit has been started since, it was the operator who stopped it.
         self.stop().map(|()| fs::read_to_string(&file).is_ok_and(|paused| paused == start))
+    }
+
+    /// Returns the value of one of the unit's settings; empty if it cannot be read.
+    pub(super) fn setting(self, name: &str) -> String {
+        systemctl(&["show", "--value", "--property", name, self.name]).unwrap_or_default().trim().to_owned()
     }
 
     fn state(self) -> Result<String, Failure> {

@@ -60,7 +60,7 @@ impl Note {
     }
 
     /// Returns a message with the place, the subject and a reason.
-    pub(super) fn message(&self, why: &str) -> String {
+    pub(crate) fn message(&self, why: &str) -> String {
         match self.line {
             Some(_) => format!("{}: {}: {why}", self.place(), self.subject),
             None => format!("{}: {why}", self.file),

@@ -81,7 +81,7 @@ pub(in crate::edge) fn route_source(far: IpAddr) -> io::Result<IpAddr> {
 }
 
 /// Returns this machine's addresses, sorted, without loopback and link-local ones.
-pub(in crate::edge) fn machine_addresses() -> Vec<IpAddr> {
+pub(crate) fn machine_addresses() -> Vec<IpAddr> {
     interface_addresses(&table("/proc/net/fib_trie"), &table("/proc/net/if_inet6"))
 }
 

@@ -23,17 +23,20 @@ pub(crate) fn list(folder: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-fn is_consuls(path: &Path) -> bool {
+/// Whether a file is named as one of Consul's.
+pub(crate) fn is_consuls(path: &Path) -> bool {
     path.extension().is_some_and(|ending| ending == "json" || ending == "hcl")
 }
 
 /// Reads those of `paths` that are Consul's files, for the node with this name.
 pub(crate) fn read_consul_files(paths: &[PathBuf], node_name: &str) -> Vec<(PathBuf, Result<Parts, String>)> {
-    let read = |path: &Path| {
-        let text = encoding::read(read_bytes(path)?).map_err(|wrong| format!("line {}: {wrong}", wrong.line))?;
-        files::parse(&text, node_name)
-    };
+    let read = |path: &Path| files::parse(&read_consul_text(path)?, node_name);
     paths.iter().filter(|path| is_consuls(path) && !path.is_dir()).map(|path| (path.clone(), read(path))).collect()
+}
+
+/// Returns the text of one of Consul's files.
+pub(crate) fn read_consul_text(path: &Path) -> Result<String, String> {
+    encoding::read(read_bytes(path)?).map_err(|wrong| format!("line {}: {wrong}", wrong.line))
 }
 
 /// Gives an enabled node the services of the directory, in order of file name. One of Consul's files that cannot be
@@ -41,7 +44,7 @@ pub(crate) fn read_consul_files(paths: &[PathBuf], node_name: &str) -> Vec<(Path
 ///
 /// # Errors
 /// Every problem in TOML, each with its file. A missing directory is one, because it would withdraw all its services.
-pub(in crate::edge) fn read(node: &mut NodeConfig, node_name: &str) -> Result<(), Vec<String>> {
+pub(crate) fn read(node: &mut NodeConfig, node_name: &str) -> Result<(), Vec<String>> {
     let Some(folder) = node.services_dir.as_deref().filter(|_| node.enabled) else { return Ok(()) };
     let place = node.place_of("node.services_dir");
     let paths = list(folder).map_err(|error| vec![format!("{place} = {:?}: {error}", secret::path(folder))])?;

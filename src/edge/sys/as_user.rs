@@ -14,9 +14,19 @@ pub(crate) fn as_user<T: Send>(
     user: Option<(u32, u32)>,
     work: impl FnOnce() -> Result<T, String> + Send,
 ) -> Result<T, String> {
+    as_member(user, &[], work)
+}
+
+/// Like [`as_user`], with these supplementary groups.
+pub(crate) fn as_member<T: Send>(
+    user: Option<(u32, u32)>,
+    groups: &[u32],
+    work: impl FnOnce() -> Result<T, String> + Send,
+) -> Result<T, String> {
+    let groups: Vec<Gid> = groups.iter().copied().map(Gid::from_raw).collect();
     let Some((uid, gid)) = user.map(|(uid, gid)| (Uid::from_raw(uid), Gid::from_raw(gid))) else { return work() };
     let run = || {
-        let changed = set_thread_groups(&[]).and_then(|()| set_thread_res_gid(gid, gid, gid));
+        let changed = set_thread_groups(&groups).and_then(|()| set_thread_res_gid(gid, gid, gid));
         let changed = changed.and_then(|()| set_thread_res_uid(uid, uid, uid));
         changed.map_err(|error| format!("cannot act as user {}: {error}", uid.as_raw()))?;
         work()

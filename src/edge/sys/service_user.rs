@@ -200,7 +200,7 @@ pub(crate) fn by_name(name: &str) -> Option<ServiceUser> {
 }
 
 /// The name of a user or a group, or its number.
-fn named(table: &str, id: u32) -> String {
+pub(crate) fn named(table: &str, id: u32) -> String {
     let (text, id) = (fs::read_to_string(table).unwrap_or_default(), id.to_string());
     let line = text.lines().find(|line| line.split(':').nth(2) == Some(&id));
     line.and_then(|line| line.split(':').next()).map_or(id.clone(), str::to_owned)

@@ -5,6 +5,7 @@
 
 mod checks;
 mod comparison;
+mod from_consul;
 mod new_key;
 
 use std::io::Write;
@@ -26,6 +27,7 @@ use crate::server::io::{RenewalError, RenewalErrorKind};
 use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::join_token::JoinToken;
 
+use self::from_consul::TakeOver;
 use super::machine::{Machine, Plan};
 use super::{POLL_INTERVAL, TWO_SERVERS, WAIT_MAX, quorum, resolver};
 
@@ -47,15 +49,24 @@ struct Join<'a> {
 pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArgs) -> Result<Exit, Failure> {
     let (token, dir) = (args.token.as_deref().map(read_token).transpose()?, args.machine.dir.as_deref());
     let server = Machine::find(true, dir)?;
-    let is_server = token.as_ref().map_or_else(|| server.is_configured(), |token| token.role == EnrolledRole::Server);
+    let is_server = match &token {
+        Some(token) => token.role == EnrolledRole::Server,
+        None => server.is_configured() && args.from_consul.is_none(),
+    };
     let machine = Machine::find(is_server, dir)?;
     resolver::check_option(args, &machine)?;
+    let take_over = args.from_consul.as_deref().map(|dir| TakeOver::read(&machine, args, dir)).transpose()?;
+    let args = take_over.as_ref().map_or(args, |it| &it.args);
     // A damaged enrolment does not stand in the way of a new one.
     let is_anew = args.machine.reset && token.is_some();
     let stored = machine.credentials().or_else(|failure| if is_anew { Ok(None) } else { Err(failure) })?;
     let kept = stored.as_ref().filter(|_| !is_anew);
     let region = kept.map(|kept| &kept.record.region).or(token.as_ref().map(|token| &token.region));
-    let plan = machine.plan(&args.machine, region.ok_or_else(needs_token)?)?;
+    let region = region.ok_or_else(needs_token)?;
+    let mut plan = machine.plan(&args.machine, region)?;
+    if let Some(take_over) = &take_over {
+        take_over.apply(&machine, kept, region, &mut plan)?;
+    }
     if let Some(former) = stored.as_ref().filter(|_| is_server && is_anew) {
         quorum::check_left(&machine, former, &plan)?;
     }
@@ -114,6 +125,11 @@ impl Join<'_> {
         }
     }
 
+    /// Returns the plan with the ports that are free by now.
+    fn plan_again(&self, region: &str) -> Result<Plan, Failure> {
+        Ok(Plan { agent: self.plan.agent.clone(), ..self.machine.plan(&self.args.machine, region)? })
+    }
+
     /// Whether `--name` differs from the name of an enrolment.
     fn renames(&self, held: &Credentials) -> bool {
         self.args.machine.name.as_ref().is_some_and(|name| *name != held.record.name)
@@ -143,7 +159,7 @@ impl Join<'_> {
                 log_line("programs that have registered services over HTTP must register them again");
             } else if self.args.machine.advertise.is_none() {
                 // The package's server may have had the usual ports.
-                self.plan = machine.plan(&self.args.machine, &held.record.region)?;
+                self.plan = self.plan_again(&held.record.region)?;
             }
         }
         machine.write_config(&self.plan, &held.record.region, &held.record.servers)?;
@@ -163,7 +179,7 @@ impl Join<'_> {
         if !self.machine.is_configured() {
             // A running agent's own ports have counted as taken.
             self.machine.stop()?;
-            self.plan = self.machine.plan(&self.args.machine, &record.region)?;
+            self.plan = self.plan_again(&record.region)?;
         }
         let Join { machine, plan, args, .. } = &*self;
         if machine.is_server && args.machine.reset {
@@ -189,11 +205,15 @@ impl Join<'_> {
         let listed = machine.configured_servers();
         let is_listing_current = listed.iter().all(|address| record.servers.contains(address));
         let is_given = args.machine.name.is_some() || args.machine.advertise.is_some();
-        if is_given || !machine.is_configured() || !is_listing_current {
+        let has_new_settings = machine.has_other_settings(plan);
+        let stop = || if has_new_settings { machine.stop() } else { Ok(()) };
+        stop()?;
+        if is_given || has_new_settings || !machine.is_configured() || !is_listing_current {
             let servers = if is_listing_current && !listed.is_empty() { listed } else { &record.servers };
             has_changed |= machine.write_config(plan, &record.region, servers)?;
         }
-        Ok(has_changed)
+        // A socket unit may have started the agent again, with the old file.
+        stop().map(|()| has_changed)
     }
 
     /// Gives an agent a new ACL token if its own is of no use. Returns whether it has done so.
@@ -245,6 +265,15 @@ fn print(
     let addresses = if is_server { &plan.advertised[..] } else { &listen[..] };
     let mut pairs: Vec<(&str, String)> =
         ["RPC", "HTTP", "Consul", "DNS"].into_iter().zip(addresses.iter().cloned()).collect();
+    let of_consul = [("Consul", &plan.agent.consul), ("DNS", &plan.agent.dns)].into_iter().filter(|_| !is_server);
+    for (name, further) in of_consul {
+        if let Some((_, own)) = pairs.iter_mut().find(|pair| pair.0 == name) {
+            let further = further.iter().map(ToString::to_string).filter(|one| one != own);
+            let all: Vec<String> = further.chain([own.clone()]).collect();
+            // A field of JSON has one address.
+            *own = if context.json { all[0].clone() } else { all.join(", ") };
+        }
+    }
     if context.json {
         let mut value = json!({
             "name": plan.name, "role": role, "config": machine.config_file.to_string_lossy(), "start": command,
@@ -255,7 +284,8 @@ fn print(
     }
     writeln!(out, "This machine is the {role} {} of the cluster.\n", plan.name)?;
     pairs.push(("Configuration", shell_path(&machine.config_file)));
-    pairs.extend((!is_server).then(|| ("Services", shell_path(&machine.services_dir()))));
+    let services = plan.agent.services_dir.clone().unwrap_or_else(|| machine.services_dir());
+    pairs.extend((!is_server).then(|| ("Services", shell_path(&services))));
     output::pairs(out, &pairs)?;
     if is_server {
         writeln!(out, "\nFor commands on this machine, \"holdfast profile admin\" makes a profile.")?;

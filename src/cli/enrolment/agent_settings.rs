@@ -1,0 +1,86 @@
+//! The settings of an agent that `join --from-consul` chooses, and that every later `join` keeps.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use crate::base::service::zone::ZoneOptions;
+use crate::cli::consul::values::quoted;
+use crate::config::Config;
+
+/// The default of `datacenter`, in holdfast as in Consul.
+pub(super) const DEFAULT_DATACENTER: &str = "dc1";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct AgentSettings {
+    pub(super) datacenter: String,
+    pub(super) zone: ZoneOptions,
+    pub(super) address: Option<IpAddr>,
+    pub(super) meta: BTreeMap<String, String>,
+    /// `None` for the machine's default directory.
+    pub(super) services_dir: Option<PathBuf>,
+    pub(super) allows_commands: bool,
+    /// The addresses of `listen.consul` and of `listen.dns` that follow the agent's own.
+    pub(super) consul: Vec<SocketAddr>,
+    pub(super) dns: Vec<SocketAddr>,
+}
+
+impl Default for AgentSettings {
+    fn default() -> AgentSettings {
+        AgentSettings {
+            datacenter: DEFAULT_DATACENTER.to_owned(),
+            zone: ZoneOptions::default(),
+            address: None,
+            meta: BTreeMap::new(),
+            services_dir: None,
+            allows_commands: false,
+            consul: Vec::new(),
+            dns: Vec::new(),
+        }
+    }
+}
+
+impl AgentSettings {
+    pub(super) fn of(config: &Config) -> AgentSettings {
+        AgentSettings {
+            datacenter: config.datacenter.clone(),
+            zone: config.zone.clone(),
+            address: config.node.address,
+            meta: config.node.meta.clone(),
+            services_dir: config.node.services_dir.clone(),
+            allows_commands: config.node.allows_commands,
+            consul: config.more_consul.clone(),
+            dns: config.more_dns.clone(),
+        }
+    }
+
+    /// Returns the keys that have a value, other than those for the directory and the ports, with the values in TOML.
+    fn keys(&self) -> Vec<(String, String)> {
+        let ZoneOptions { domain, ttl_seconds, truncates } = &self.zone;
+        let keys = [
+            ("datacenter", quoted(&self.datacenter)),
+            ("node.allow_commands", self.allows_commands.to_string()),
+            ("dns.domain", quoted(domain)),
+            ("dns.ttl", format!("\"{ttl_seconds}s\"")),
+            ("dns.truncate", truncates.to_string()),
+        ];
+        let keys = keys.into_iter().chain(self.address.map(|address| ("node.address", format!("\"{address}\""))));
+        let meta = self.meta.iter().map(|(key, value)| (format!("node.meta.{}", quoted(key)), quoted(value)));
+        keys.map(|(key, value)| (key.to_owned(), value)).chain(meta).collect()
+    }
+
+    /// Returns `KEY = VALUE` for each of [`AgentSettings::keys`] that `other` lacks, or has with another value.
+    pub(super) fn missing_in(&self, other: &AgentSettings) -> Vec<String> {
+        let others = other.keys();
+        let missing = self.keys().into_iter().filter(|pair| !others.contains(pair));
+        missing.map(|(key, value)| format!("{key} = {value}")).collect()
+    }
+
+    /// Returns the lines of a table that differ from the defaults. `table` ends with a dot, or is empty for the top.
+    pub(super) fn lines_of(&self, table: &str) -> String {
+        let is_in_table = |line: &str| line.split(' ').next().is_some_and(|key| key.contains('.'));
+        let missing = self.missing_in(&AgentSettings::default());
+        let lines = missing.iter().filter(|line| !table.is_empty() || !is_in_table(line));
+        lines.filter_map(|line| line.strip_prefix(table)).map(|line| format!("{line}\n")).collect()
+    }
+}

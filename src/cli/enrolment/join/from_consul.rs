@@ -1,0 +1,126 @@
+//! `holdfast join --from-consul`: turns the settings of Consul's agent into a plan. Everything here comes before the
+//! join uses its token or changes a file.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use crate::base::host::Host;
+use crate::base::suggest::{shell_path, shell_word};
+use crate::cli::args::JoinArgs;
+use crate::cli::consul::values::{ConsulSettings, Loss};
+use crate::cli::enrolment::agent_settings::{AgentSettings, DEFAULT_DATACENTER};
+use crate::cli::enrolment::machine::{ConsulPort, Machine, Plan};
+use crate::cli::{Failure, output};
+use crate::config::node::consul::Fate;
+use crate::console::log_line;
+use crate::edge::enrolment::store::Credentials;
+use crate::edge::node::services_dir;
+
+/// Consul's settings, and the command line that they complete.
+pub(super) struct TakeOver {
+    /// The arguments, with Consul's name of the node unless they have one.
+    pub(super) args: JoinArgs,
+    /// Whether the name is from Consul's files.
+    has_consuls_name: bool,
+    dir: PathBuf,
+    consul: ConsulSettings,
+    warnings: Vec<String>,
+}
+
+/// Takes an address other than loopback out of `--advertise`, and leaves its port there.
+fn take_node_address(advertise: &mut Option<String>) -> Option<IpAddr> {
+    let text = advertise.as_deref()?;
+    match Host::parse(text).map(|host| (host, None)).or_else(|| Host::parse_with_port(text))? {
+        (Host::Address(ip), port) if !ip.is_loopback() && !ip.is_unspecified() => {
+            *advertise = port.map(|port| format!("127.0.0.1:{port}"));
+            Some(ip.to_canonical())
+        }
+        _ => None,
+    }
+}
+
+impl TakeOver {
+    /// Reads Consul's directory.
+    ///
+    /// # Errors
+    /// The machine is to be a server, the agent cannot read a file, or a value that matters cannot be taken over.
+    pub(super) fn read(machine: &Machine, args: &JoinArgs, dir: &Path) -> Result<TakeOver, Failure> {
+        if machine.is_server {
+            let why = "--from-consul makes an agent, but this token is for a server; join with it alone, and then \
+                       with --from-consul and a token from \"holdfast join-token --agent\"";
+            return Err(Failure::Usage(why.to_owned()));
+        }
+        // Collecting the components drops a final slash, which would count as a change.
+        let dir: PathBuf = std::path::absolute(dir).map_err(|error| Failure::in_file(dir, error))?.iter().collect();
+        let paths = machine.list_for_agent(&dir)?;
+        let (mut args, mut consul) = (args.clone(), ConsulSettings::read(&paths));
+        let address = take_node_address(&mut args.machine.advertise);
+        let is_overridden = |loss: &Loss| match &*loss.note.subject {
+            "node_name" => args.machine.name.is_some(),
+            "advertise_addr" | "bind_addr" => address.is_some(),
+            _ => false,
+        };
+        let (mut refusals, mut warnings) = (Vec::new(), Vec::new());
+        for Loss { note, is_fatal } in consul.losses.iter().filter(|loss| !is_overridden(loss)) {
+            if let Fate::Lost(why) = &note.fate {
+                if *is_fatal { &mut refusals } else { &mut warnings }.push(note.message(why));
+            }
+        }
+        if !refusals.is_empty() {
+            return Err(Failure::Other(output::clean(&format!("in {}: {}", shell_path(&dir), refusals.join("; ")))));
+        }
+        if !paths.iter().any(|path| services_dir::is_consuls(path)) {
+            warnings.push(format!("{} has no .json or .hcl file, so Consul's defaults apply", shell_path(&dir)));
+        }
+        if consul.is_server {
+            let text = "these are the files of a Consul server, but this machine joins as an agent; keep a majority \
+                        of Consul's servers running until no program asks them";
+            warnings.push(text.to_owned());
+        }
+        consul.address = address.or(consul.address);
+        let has_consuls_name = args.machine.name.is_none() && consul.name.is_some();
+        args.machine.name = args.machine.name.or(consul.name.take());
+        Ok(TakeOver { args, has_consuls_name, dir, consul, warnings })
+    }
+
+    /// Puts the settings into the plan, and prints the warnings. `kept` is the enrolment that the machine keeps.
+    ///
+    /// # Errors
+    /// The agent could not run with them, or would lose something that it has.
+    pub(super) fn apply(
+        &self,
+        machine: &Machine,
+        kept: Option<&Credentials>,
+        region: &str,
+        plan: &mut Plan,
+    ) -> Result<(), Failure> {
+        if let Some(name) = kept.map(|it| &it.record.name).filter(|name| self.has_consuls_name && **name != plan.name) {
+            return Err(Failure::Other(output::clean(&format!(
+                "this machine is enrolled as {name}, but Consul's node_name is {}; keep the former with --name {}, or \
+                 give a token and add --reset",
+                plan.name,
+                shell_word(name)
+            ))));
+        }
+        let (consul, mut warnings) = (&self.consul, self.warnings.clone());
+        let mut further = |port: ConsulPort, addresses: &[SocketAddr]| {
+            machine.further_addresses(plan, port, addresses, self.args.side_by_side, &mut warnings)
+        };
+        let (http, dns) = (further(ConsulPort::Http, &consul.http)?, further(ConsulPort::Dns, &consul.dns)?);
+        plan.agent = AgentSettings {
+            datacenter: consul.datacenter.clone().unwrap_or_else(|| DEFAULT_DATACENTER.to_owned()),
+            zone: consul.zone.clone(),
+            address: consul.address,
+            meta: consul.meta.clone(),
+            services_dir: Some(self.dir.clone()),
+            allows_commands: consul.allows_commands,
+            consul: http,
+            dns,
+        };
+        machine.check_edited(plan)?;
+        machine.check_default_services(&self.dir)?;
+        warnings.extend(machine.check_services(plan, region)?);
+        warnings.iter().for_each(|text| log_line(&format!("warning: {}", output::clean(text))));
+        Ok(())
+    }
+}

@@ -1,0 +1,162 @@
+//! Chooses the addresses that this machine's agent takes over from Consul's, and checks that it can listen there.
+
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+
+use crate::cli::Failure;
+use crate::edge::net::own_address::machine_addresses;
+
+use super::{Machine, Plan};
+
+/// Maximum number of addresses of a listener beside the agent's own.
+const FURTHER_MAX: usize = 15;
+/// The port of `holdfast-relay-dns.socket`, which leaves the other ports of `listen.dns` open.
+const DNS_PORT: u16 = 53;
+/// The lowest port that every user may open.
+const UNPRIVILEGED_PORT: u16 = 1024;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::cli::enrolment) enum ConsulPort {
+    Http,
+    Dns,
+}
+
+impl ConsulPort {
+    /// Returns the port's name in `[listen]` and in its socket unit.
+    fn name(self) -> &'static str {
+        if self == ConsulPort::Http { "consul" } else { "dns" }
+    }
+
+    fn bind(self, address: SocketAddr) -> io::Result<()> {
+        TcpListener::bind(address)?;
+        if self == ConsulPort::Dns { UdpSocket::bind(address).map(drop) } else { Ok(()) }
+    }
+}
+
+/// Returns the addresses that stand for a wildcard in `listen.dns`. Those of `present` stay, since a bridge may be down
+/// for now. IPv6 addresses are left out, since many are temporary.
+fn in_place_of(wildcard: SocketAddr, present: &[SocketAddr], of_machine: Vec<IpAddr>) -> Vec<SocketAddr> {
+    let present = present.iter().filter(|address| address.port() == wildcard.port()).map(SocketAddr::ip);
+    let all = [Ipv4Addr::LOCALHOST.into()].into_iter().chain(present).chain(of_machine);
+    let mut addresses = Vec::new();
+    for address in all.filter(IpAddr::is_ipv4).map(|ip| SocketAddr::new(ip, wildcard.port())) {
+        if addresses.len() < FURTHER_MAX && !addresses.contains(&address) {
+            addresses.push(address);
+        }
+    }
+    addresses
+}
+
+impl Machine {
+    /// Returns the addresses that a listener is to have beside the agent's own, given those of Consul.
+    ///
+    /// With `is_side_by_side`, the listener stays as it is, so that a playbook's repeated first step takes no port from
+    /// an agent. A refusal that the later step would meet is then a warning.
+    pub(in crate::cli::enrolment) fn further_addresses(
+        &self,
+        plan: &Plan,
+        port: ConsulPort,
+        of_consul: &[SocketAddr],
+        is_side_by_side: bool,
+        warnings: &mut Vec<String>,
+    ) -> Result<Vec<SocketAddr>, Failure> {
+        let (own, present) = match port {
+            ConsulPort::Http => (plan.listen.get(2), &plan.agent.consul),
+            ConsulPort::Dns => (plan.listen.get(3), &plan.agent.dns),
+        };
+        let mut wanted = of_consul.to_vec();
+        if port == ConsulPort::Dns
+            && let Some(wildcard) = of_consul.iter().find(|address| address.ip().is_unspecified())
+        {
+            wanted = in_place_of(*wildcard, present, machine_addresses());
+            warnings
+                .push(format!("DNS takes no wildcard, so {wildcard} stands for the machine's present IPv4 addresses"));
+        }
+        if port == ConsulPort::Http && wanted.iter().any(|address| !address.ip().is_loopback()) {
+            let text = "beyond loopback, callers of Consul's API need a token of holdfast, unless they are in \
+                        consul.local_networks";
+            warnings.push(text.to_owned());
+        }
+        wanted.retain(|address| Some(address) != own);
+        match self.check_addresses(port, wanted, is_side_by_side, warnings)? {
+            Ok(further) if !is_side_by_side => return Ok(further),
+            Err(why) if !is_side_by_side => return Err(Failure::Other(why)),
+            checked => warnings.extend(checked.err()),
+        }
+        Ok(present.clone())
+    }
+
+    /// Returns those of the addresses that the agent must open itself, or the reason why it cannot.
+    fn check_addresses(
+        &self,
+        port: ConsulPort,
+        wanted: Vec<SocketAddr>,
+        is_side_by_side: bool,
+        warnings: &mut Vec<String>,
+    ) -> Result<Result<Vec<SocketAddr>, String>, Failure> {
+        let socket_unit = format!("holdfast-relay-{}.socket", port.name());
+        let of_unit = self.unit.map(|unit| unit.socket_addresses(&format!("-{}", port.name()))).unwrap_or_default();
+        let replaces_all = of_unit.iter().any(|address| port == ConsulPort::Http || address.port() != DNS_PORT);
+        let running = self.config.as_ref().filter(|_| self.is_running());
+        let held =
+            running.map(|config| [config.consul_addresses(), config.dns_addresses()].concat()).unwrap_or_default();
+        let mut further = Vec::new();
+        for address in wanted.into_iter().filter(|address| !of_unit.contains(address)) {
+            let lacking = format!("{socket_unit} lacks {address}; add it with \"systemctl edit {socket_unit}\"");
+            if of_unit.iter().any(|other| other.port() == address.port()) {
+                warnings.push(lacking);
+                continue;
+            }
+            if replaces_all {
+                return Ok(Err(lacking));
+            }
+            further.push(address);
+            // Consul may be starting, and must not find its port taken by this test.
+            let is_consuls = is_side_by_side && address.port() >= UNPRIVILEGED_PORT;
+            if is_consuls || held.iter().any(|own| own.port() == address.port()) {
+                continue;
+            }
+            let Err(error) = self.as_agent(|| port.bind(address))? else { continue };
+            match error.kind() {
+                ErrorKind::AddrNotAvailable => {
+                    warnings
+                        .push(format!("this machine has no address {}; it is served once it appears", address.ip()));
+                }
+                ErrorKind::AddrInUse if is_side_by_side => {}
+                _ => return Ok(Err(refusal(port, address, &error))),
+            }
+        }
+        Ok(Ok(further))
+    }
+}
+
+fn refusal(port: ConsulPort, address: SocketAddr, error: &io::Error) -> String {
+    match error.kind() {
+        ErrorKind::AddrInUse => format!(
+            "{address} is taken; stop Consul with \"systemctl disable --now consul\", or add --side-by-side to leave \
+             its ports alone"
+        ),
+        ErrorKind::PermissionDenied if port == ConsulPort::Dns && address.port() == DNS_PORT => format!(
+            "the agent's user may not listen at {address}; once Consul has stopped, run \"systemctl stop \
+             holdfast-relay && systemctl enable --now holdfast-relay-dns.socket\", and join again"
+        ),
+        _ => format!("the agent cannot listen at {address}: {error}; choose another port or address in Consul's files"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_becomes_loopback_the_listed_addresses_and_the_machines() {
+        let at = |text: &str| text.parse::<SocketAddr>().unwrap();
+        let present = [at("172.17.0.1:8600"), at("127.0.0.1:8600"), at("10.9.9.9:8601")];
+        let of_machine = [at("10.0.0.2:0").ip(), at("[fd00::2]:0").ip()];
+        let chosen = in_place_of(at("0.0.0.0:8600"), &present, of_machine.to_vec());
+        assert_eq!(format!("{chosen:?}"), "[127.0.0.1:8600, 172.17.0.1:8600, 10.0.0.2:8600]");
+        assert_eq!(in_place_of(at("[::]:8600"), &chosen, of_machine.to_vec()), chosen);
+        let many = (1..99).map(|last| [10, 0, 0, last].into()).collect();
+        assert_eq!(in_place_of(at("0.0.0.0:8600"), &[], many).len(), FURTHER_MAX);
+    }
+}

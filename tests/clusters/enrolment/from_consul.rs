@@ -1,0 +1,190 @@
+//! `holdfast join --from-consul`. The script `tests/consul/move` has the parts that need Consul and systemd.
+
+use std::fs;
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use super::fleet::{Fleet, Machine};
+use crate::rig::cli::Ran;
+use crate::rig::{TIMEOUT, Value, http, json, own_address, require, until};
+
+/// The directory and the ports of a Consul agent.
+struct ConsulDir {
+    folder: TempDir,
+    http: SocketAddr,
+    dns: SocketAddr,
+}
+
+impl ConsulDir {
+    fn new(settings: &str) -> ConsulDir {
+        let consul = ConsulDir { folder: tempfile::tempdir().unwrap(), http: own_address(), dns: own_address() };
+        let (ip, http, dns) = (consul.http.ip(), consul.http.port(), consul.dns.port());
+        let ports = format!("client_addr = \"{ip}\"\nports {{ http = {http} dns = {dns} }}");
+        consul.write("consul.hcl", &format!("{ports}\nencrypt = \"hunter2\"\n{settings}"));
+        consul.write("web.json", r#"{"service": {"name": "web", "port": 80}}"#);
+        consul
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.folder.path().join(name), text).unwrap();
+    }
+
+    fn remove(&self, name: &str) {
+        fs::remove_file(self.folder.path().join(name)).unwrap();
+    }
+
+    fn command(&self, fleet: &Fleet, machine: &Machine, more: &[&str]) -> Command {
+        let mut command = fleet.cli();
+        command.args(["join", "--json", "--advertise", &machine.rpc.to_string(), "--dir"]).arg(machine.dir());
+        command.arg("--from-consul").arg(self.folder.path()).args(more);
+        command
+    }
+
+    fn join(&self, fleet: &Fleet, machine: &Machine, more: &[&str]) -> Ran {
+        let ran = Ran::of(self.command(fleet, machine, more).output().unwrap());
+        assert!(!format!("{ran:?}").contains("hunter2"), "{ran:?}");
+        ran
+    }
+}
+
+/// Waits until a DNS port answers a name with one address, and returns that record's TTL.
+fn until_resolved(server: SocketAddr, name: &str, address: [u8; 4]) -> u8 {
+    let labels = name.split('.').chain([""]).flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
+    let question: Vec<u8> =
+        [0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0].into_iter().chain(labels).chain([0, 1, 0, 1]).collect();
+    let (socket, mut response) = (UdpSocket::bind("127.0.0.1:0").unwrap(), [0; 512]);
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    until(name, || {
+        socket.send_to(&question, server).unwrap();
+        let length = socket.recv(&mut response).unwrap();
+        require(response[..length].ends_with(&address), response[..length].to_vec()).map(|()| response[length - 7])
+    })
+}
+
+fn get(server: SocketAddr, target: &str) -> Value {
+    http::try_once(server, "GET", target, &[], b"", TIMEOUT).unwrap().json()
+}
+
+#[test]
+fn an_agent_runs_beside_consul_and_then_takes_its_ports() {
+    let (fleet, _hf1) = Fleet::init(&[]);
+    let consul = ConsulDir::new(
+        "node_name = \"web-7\"\nnode_meta { rack = \"r4\" }\ndatacenter = \"east\"\ndomain = \"shop.\"\n\
+         bind_addr = \"0.0.0.0\"\nadvertise_addr = \"192.0.2.7\"\nenable_local_script_checks = true\n\
+         dns_config { service_ttl { \"*\" = \"9s\" } }",
+    );
+    consul.write("db.hcl", "service { name = \"db\" check { args = [\"true\"] interval = \"100ms\" } }");
+    let (mut web, token) = (Machine::new(""), fleet.agent_token.as_str());
+    let own_dns = SocketAddr::new(web.rpc.ip(), web.rpc.port() + 6);
+    let running_consul = TcpListener::bind(consul.http).unwrap();
+    assert_eq!(consul.join(&fleet, &web, &["--side-by-side", token]).json()["name"], "web-7");
+    web.start();
+    assert_eq!(until_resolved(own_dns, "db.service.east.shop", [192, 0, 2, 7]), 9);
+    assert!(consul.join(&fleet, &web, &[]).failed(1).contains(&format!("{} is taken; stop Consul", consul.http)));
+
+    drop(running_consul);
+    let moved = consul.join(&fleet, &web, &[]).json();
+    assert_eq!([&moved["changed"], &moved["restart"]], [true, true]);
+    assert_eq!([&moved["consul"], &moved["dns"]], [&json!(consul.http), &json!(consul.dns)]);
+    web.kill();
+    web.start();
+    for (server, name) in [(consul.dns, "web.service.shop"), (own_dns, "web-7.node.east.shop")] {
+        until_resolved(server, name, [192, 0, 2, 7]);
+    }
+    let row = &get(consul.http, "/v1/catalog/service/web?dc=east")[0];
+    let shown = [&row["Node"], &row["Address"], &row["Datacenter"], &row["NodeMeta"]["rack"]];
+    assert_eq!(shown, ["web-7", "192.0.2.7", "east", "r4"]);
+    assert_eq!(get(consul.http, "/v1/agent/self")["Member"]["Addr"], "192.0.2.7");
+
+    // No step of a playbook changes anything when it is repeated.
+    let config = fs::read_to_string(web.config()).unwrap();
+    web.name = "web-7".to_owned();
+    assert_eq!(web.holdfast(&fleet, &["join", token]).json()["changed"], false);
+    for more in [&["--side-by-side", token][..], &[token], &[]] {
+        assert_eq!(consul.join(&fleet, &web, more).json()["changed"], false, "{more:?}");
+    }
+    assert_eq!(fs::read_to_string(web.config()).unwrap(), config);
+
+    // An edited configuration stays, and is accepted while it agrees with Consul's files.
+    let edited = format!("{config}# a note\n");
+    fs::write(web.config(), &edited).unwrap();
+    assert_eq!(consul.join(&fleet, &web, &[]).json()["changed"], false);
+    consul.write("z.hcl", "datacenter = \"west\"");
+    assert!(consul.join(&fleet, &web, &[]).failed(1).contains("restart the agent: datacenter = \\\"west\\\""));
+    assert_eq!(fs::read_to_string(web.config()).unwrap(), edited);
+}
+
+#[test]
+fn a_refusal_names_its_remedy_and_leaves_the_token_and_the_machine_alone() {
+    let (fleet, _hf1) = Fleet::init(&[]);
+    let (consul, web, token) = (ConsulDir::new(""), Machine::new(""), fleet.token(&["--agent"]));
+    let refused = |status: i32, text: &str| {
+        let said = consul.join(&fleet, &web, &[&token]).failed(status);
+        assert!(said.contains(text), "{said}");
+    };
+    let taken = UdpSocket::bind(consul.dns).unwrap();
+    refused(1, "or add --side-by-side");
+    drop(taken);
+    for (name, text, remedy) in [
+        ("z.hcl", "client_addr = \"{{ hunter2 }}\"", "z.hcl:1: client_addr: no template is evaluated; write the IP"),
+        ("z.hcl", "node_name = \"a b\"", "node_name: name takes no such value"),
+        ("z.json", "{\"node_name\": ", "correct the file"),
+        ("z.toml", "port = 1", "z.toml:1: name: "),
+    ] {
+        consul.write(name, text);
+        refused(1, remedy);
+        consul.remove(name);
+    }
+    assert!(consul.join(&fleet, &web, &[&fleet.server_tokens[0]]).failed(2).contains("join-token --agent"));
+    assert!(fleet.holdfast(&["join", "--side-by-side", &token]).failed(2).contains("--from-consul"));
+
+    // Root reads every file unless it gives up its capabilities.
+    let secret = consul.folder.path().join("web.json");
+    fs::set_permissions(&secret, fs::Permissions::from_mode(0o000)).unwrap();
+    let mut join = consul.command(&fleet, &web, &[&token]);
+    if fs::metadata(&secret).unwrap().uid() == 0 {
+        let mut limited = Command::new("setpriv");
+        limited.args(["--bounding-set=-all", "--inh-caps=-all"]).arg(join.get_program()).args(join.get_args());
+        join = limited;
+    }
+    let said = Ran::of(join.output().unwrap()).failed(1);
+    assert!(said.contains(&format!("may not read {}; run ", secret.display())) && said.contains("setfacl"), "{said}");
+    fs::set_permissions(&secret, fs::Permissions::from_mode(0o644)).unwrap();
+    assert_eq!(fs::read_dir(web.dir()).unwrap().count(), 0);
+
+    let (services, ssh) = (web.dir().join("services.d"), "name = 'ssh'\nport = 22");
+    fs::create_dir(&services).and_then(|()| fs::write(services.join("ssh.toml"), ssh)).unwrap();
+    refused(1, "would no longer publish the services in");
+    consul.write("ssh.toml", ssh);
+    assert_eq!(consul.join(&fleet, &web, &[&token]).json()["changed"], true);
+    consul.write("z.hcl", "node_name = \"renamed\"");
+    refused(1, "Consul's node_name is renamed; keep the former with --name");
+}
+
+#[test]
+fn options_win_and_the_join_warns_of_the_losses_that_consul_check_lists() {
+    let (fleet, _hf1) = Fleet::init(&[]);
+    let consul = ConsulDir::new("node_name = \"a b\"\nbind_addr = \"{{ hunter2 }}\"\nserver = true");
+    consul.write("z.hcl", "ports { dns = -1 https = 8501 }\ndns_config { only_passing = true }");
+    let checked = fleet.holdfast(&["consul", "check", "--json", consul.folder.path().to_str().unwrap()]);
+    let report: Value = serde_json::from_str(&checked.out).unwrap();
+    let lost = report["items"].as_array().unwrap().iter().filter(|item| item["verdict"] == "lost");
+    let lost: Vec<&str> = lost.map(|item| item["subject"].as_str().unwrap()).collect();
+    assert_eq!(lost, ["node_name", "bind_addr", "ports.https", "dns_config.only_passing"]);
+
+    let mut web = Machine::new("");
+    web.rpc.set_ip([192, 0, 2, 9].into());
+    let ran = consul.join(&fleet, &web, &["--name", "web", &fleet.agent_token]);
+    let warned: Vec<&str> = lost.into_iter().filter(|subject| ran.err.contains(subject)).collect();
+    assert_eq!((ran.status, warned), (Some(0), vec!["ports.https", "dns_config.only_passing"]), "{ran:?}");
+    assert!(ran.err.contains("the files of a Consul server"), "{ran:?}");
+    let config = fs::read_to_string(web.config()).unwrap();
+    let own_dns = format!("\ndns = \"127.0.0.1:{}\"\n", web.rpc.port() + 6);
+    for line in ["\nname = \"web\"\n", "\naddress = \"192.0.2.9\"\n", &own_dns] {
+        assert!(config.contains(line), "{line} in {config}");
+    }
+    assert!(!config.contains("allow_commands"), "{config}");
+}

@@ -14,7 +14,7 @@ use std::time::Duration;
 use log::Level;
 
 use crate::base::service::{
-    CheckDefinition, CheckKind, CheckStatus, Definition, Maintenance, NODE_MAINTENANCE, UNCHECKED,
+    CheckDefinition, CheckStatus, Definition, Maintenance, NODE_MAINTENANCE,
 };
 use crate::base::time::{Instant, WallTime};
 use crate::wire::entry::check::{CheckList, CheckRecord, kind};
@@ -292,10 +292,7 @@ impl Checks {
             None => check.clone(),
         };
         let id = instance.registered_id().unwrap_or(&instance.name);
-        let stand_in = self.unchecked.get(id).filter(|_| !instance.is_node()).map(|why| CheckDefinition {
-            id: format!("{UNCHECKED}{id}"),
-            ..CheckDefinition::new(CheckKind::Unserved(why.clone()))
-        });
+        let stand_in = self.unchecked.get(id).map(|why| CheckDefinition::stand_in(id, why.clone()));
         instance.checks.iter().map(runnable).chain(stand_in).collect()
     }
 

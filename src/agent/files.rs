@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::api::http::{FileContext, read_file};
+use crate::api::http::{FileContext, owners_of_lone_checks, read_file};
 use crate::base::service::{CONFIGURED_CHECKS_MAX, Definition, Source, check_id};
 use crate::config::node::consul::{Parts, Unusable};
 
@@ -20,11 +20,17 @@ use super::io::NodeSetup;
 /// The first problem, with its line.
 pub(crate) fn parse(text: &str, node: &str) -> Result<Parts, Unusable> {
     let read = read_file(text, FileContext { node, service: definition_of, check: check_of });
-    read.map_err(|why| Unusable { why, checked: mentioned_owners(text) })
+    read.map_err(|why| unusable(why, text))
 }
 
-/// Returns the value of each `service_id` in a text that may have any error of syntax.
-pub(crate) fn mentioned_owners(text: &str) -> Vec<String> {
+/// Describes a file with this error and this text.
+pub(crate) fn unusable(why: String, text: &str) -> Unusable {
+    Unusable { why, checked: owners_of_lone_checks(text).unwrap_or_else(|| mentioned_owners(text)) }
+}
+
+/// Returns the value of each `service_id` in a text with an error of syntax. If there is none and the text begins with a
+/// check, that is the node's.
+fn mentioned_owners(text: &str) -> Vec<String> {
     let of_line = |line: &str| {
         let lower = line.to_ascii_lowercase();
         let ends = ["service_id", "serviceid"].map(|key| lower.match_indices(key).map(move |(at, _)| at + key.len()));
@@ -34,7 +40,10 @@ pub(crate) fn mentioned_owners(text: &str) -> Vec<String> {
         ids.filter(|id| check_id(id).is_ok()).take(CONFIGURED_CHECKS_MAX).map(str::to_owned).collect::<Vec<_>>()
     };
     let lines = text.lines().filter(|line| !line.trim_start().starts_with(['#', '/']));
-    lines.flat_map(of_line).take(CONFIGURED_CHECKS_MAX).collect()
+    let named: Vec<String> = lines.clone().flat_map(of_line).take(CONFIGURED_CHECKS_MAX).collect();
+    let first_word = lines.flat_map(|line| line.split(|it: char| !it.is_alphanumeric() && it != '_')).find(|word| !word.is_empty());
+    let is_check = first_word.is_some_and(|word| ["check", "checks"].iter().any(|it| word.eq_ignore_ascii_case(it)));
+    if named.is_empty() && is_check { vec![String::new()] } else { named }
 }
 
 /// The facts about the instances of Consul's files that the files lack.

@@ -158,4 +158,12 @@ fn a_skipped_file_names_the_instances_that_lose_a_check() {
     );
     assert_eq!(files.unchecked.keys().collect::<Vec<_>>(), ["api", "db", "vault", "web"]);
     assert_eq!(after(&files, &[("c", "check { ttl = ")]).unchecked.keys().collect::<Vec<_>>(), ["vault"]);
+    for (text, of_node) in [
+        ("service { name = \"a\" }\ncheck { name = \"disk\" tiemout = \"1s\" }", 1),
+        ("// The disk.\n{ \"Checks\": [{", 1),
+        ("service { name = \"a\" check { tiemout = \"1s\" } }", 0),
+        ("service { name = \"a\" check {", 0),
+    ] {
+        assert_eq!(ids(&one(text).checks), vec!["_unchecked:"; of_node], "{text}");
+    }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::{Check, Extras, Probe, Service};
+use super::{Check, Extras, Probe, Service, UNCHECKED};
 use crate::base::secret::Token;
 
 /// The status of a check. Of several, the greatest decides.
@@ -100,6 +100,11 @@ impl CheckDefinition {
     /// Returns the check as one that cannot run.
     pub(crate) fn unserved(self, why: &str) -> CheckDefinition {
         CheckDefinition { kind: CheckKind::Unserved(why.to_owned()), ..self }
+    }
+
+    /// Returns the critical check that takes the place of those which a file has for the instance with this ID.
+    pub(crate) fn stand_in(owner: &str, why: String) -> CheckDefinition {
+        CheckDefinition { id: format!("{UNCHECKED}{owner}"), ..CheckDefinition::new(CheckKind::Unserved(why)) }
     }
 
     pub(crate) fn ttl(&self) -> Option<Duration> {

@@ -31,7 +31,7 @@ pub(crate) const REGISTERED_CHECKS_MAX: usize = 2 * SERVICES_PER_NODE_MAX;
 pub(crate) const NODE_MAINTENANCE: &str = "_node_maintenance";
 pub(crate) const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
 /// The prefix of the ID of the check that stands in for one that a file has for an instance.
-pub(crate) const UNCHECKED: &str = "_unchecked:";
+const UNCHECKED: &str = "_unchecked:";
 const NAME_BYTES_MAX: usize = 63;
 /// Maximum length of the ID of an instance, and of the ID and the name of a check, in bytes.
 pub(crate) const ID_BYTES_MAX: usize = 256;

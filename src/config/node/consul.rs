@@ -28,7 +28,7 @@ pub(crate) type Parts = Arc<[(usize, Part)]>;
 #[derive(Debug)]
 pub(crate) struct Unusable {
     pub(crate) why: String,
-    /// The IDs of the instances to which the file seems to give a check.
+    /// The IDs of the instances to which the file seems to give a check. The node's is empty.
     pub(crate) checked: Vec<String>,
 }
 
@@ -63,7 +63,7 @@ impl Note {
     }
 
     /// Returns a message with the place, the subject and a reason.
-    pub(super) fn message(&self, why: &str) -> String {
+    pub(crate) fn message(&self, why: &str) -> String {
         match self.line {
             Some(_) => format!("{}: {}: {why}", self.place(), self.subject),
             None => format!("{}: {why}", self.file),
@@ -144,7 +144,7 @@ impl ConsulFiles {
                     let fate = Fate::Fault(format!("{why}; {result}"));
                     new.notes.push(Note { file: file.clone(), line: None, subject: "the file".to_owned(), fate });
                     let Some(kept) = kept else {
-                        let why = format!("the file {file} has a check for this instance, but cannot be used");
+                        let why = format!("the file {file} has this check, but cannot be used");
                         new.unchecked.extend(checked.into_iter().map(|id| (id, why.clone())));
                         continue;
                     };
@@ -155,6 +155,7 @@ impl ConsulFiles {
             new.in_use.insert(path, parts);
         }
         new.combine(&all, node_checks);
+        new.checks.extend(new.unchecked.remove("").map(|why| CheckDefinition::stand_in("", why)));
         new.notes.sort_by(|one, other| (&one.file, one.line).cmp(&(&other.file, other.line)));
         new
     }

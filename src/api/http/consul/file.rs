@@ -55,6 +55,24 @@ pub(crate) fn read_file(text: &str, context: FileContext<'_>) -> Result<Parts, S
     Ok(file.parts.into())
 }
 
+/// Returns the owner of each check that stands outside of a service, whatever its fields. The node's ID is empty.
+/// Returns `None` for an error of syntax.
+pub(crate) fn owners_of_lone_checks(text: &str) -> Option<Vec<String>> {
+    let items = hcl::read(text).ok()?;
+    let values = items.iter().filter(|item| matches!(&*name_of(item), "check" | "checks")).flat_map(|item| match &item.value {
+        Value::List(values) => values.as_slice(),
+        one => std::slice::from_ref(one),
+    });
+    let owner = |value: &Value| match value {
+        Value::Object(fields) if !fields.is_empty() => match fields.iter().rfind(|it| name_of(it) == "serviceid") {
+            Some(Item { value: Value::Text(id), .. }) => Some(id.clone()),
+            _ => Some(String::new()),
+        },
+        _ => None,
+    };
+    Some(values.filter_map(owner).take(PARTS_MAX).collect())
+}
+
 fn name_of(item: &Item) -> String {
     item.keys.first().map(|key| normalized(key)).unwrap_or_default()
 }

@@ -13,9 +13,7 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::base::service::{
-    CheckDefinition, CheckStatus, Definition, Maintenance, NODE_MAINTENANCE,
-};
+use crate::base::service::{CheckDefinition, CheckStatus, Definition, Maintenance, NODE_MAINTENANCE};
 use crate::base::time::{Instant, WallTime};
 use crate::wire::entry::check::{CheckList, CheckRecord, kind};
 

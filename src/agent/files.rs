@@ -41,7 +41,8 @@ fn mentioned_owners(text: &str) -> Vec<String> {
     };
     let lines = text.lines().filter(|line| !line.trim_start().starts_with(['#', '/']));
     let named: Vec<String> = lines.clone().flat_map(of_line).take(CONFIGURED_CHECKS_MAX).collect();
-    let first_word = lines.flat_map(|line| line.split(|it: char| !it.is_alphanumeric() && it != '_')).find(|word| !word.is_empty());
+    let first_word =
+        lines.flat_map(|line| line.split(|it: char| !it.is_alphanumeric() && it != '_')).find(|word| !word.is_empty());
     let is_check = first_word.is_some_and(|word| ["check", "checks"].iter().any(|it| word.eq_ignore_ascii_case(it)));
     if named.is_empty() && is_check { vec![String::new()] } else { named }
 }

@@ -138,8 +138,8 @@ pub struct Server {
     restores: Restores,
     /// The calls that wait for the result of a reload.
     reload_calls: Vec<CallId>,
-    /// Those that wait for a reload of only the services' files.
-    service_reload_calls: Vec<CallId>,
+    /// Those that wait for the reload of only the services' files that is in progress, if any, and for the next one.
+    service_reload_calls: (Option<Vec<CallId>>, Vec<CallId>),
     top_calls: TopCalls,
     // Other servers.
     dials: Dials,
@@ -201,7 +201,7 @@ impl Server {
             jobs: Jobs::default(),
             lock_queue: LockQueue::default(),
             reload_calls: Vec::new(),
-            service_reload_calls: Vec::new(),
+            service_reload_calls: (None, Vec::new()),
             top_calls: TopCalls::default(),
             writes: ConsensusQueue::default(),
             http,

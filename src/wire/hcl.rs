@@ -125,9 +125,9 @@ impl<'a> Parser<'a> {
             let rest = self.rest();
             if rest.starts_with('#') || rest.starts_with("//") {
                 self.pos += rest.find('\n').unwrap_or(rest.len());
-            } else if rest.starts_with("/*") {
-                match rest.find("*/") {
-                    Some(end) => self.pos += end + 2,
+            } else if let Some(inner) = rest.strip_prefix("/*") {
+                match inner.find("*/") {
+                    Some(end) => self.pos += end + 4,
                     None => return self.error("comment not terminated"),
                 }
             } else if blank == 0 {
@@ -309,18 +309,22 @@ impl<'a> Parser<'a> {
             't' => Some('\t'),
             'v' => Some('\u{b}'),
             same @ ('"' | '\\') => Some(same),
-            'x' => self.code(2),
-            'u' => self.code(4),
-            'U' => self.code(8),
+            'x' => self.code(2, 16),
+            'u' => self.code(4, 16),
+            'U' => self.code(8, 16),
+            '0'..='3' => {
+                self.pos -= 1;
+                self.code(3, 8)
+            }
             _ => None,
         }
     }
 
-    /// Reads a code point of `digits` hexadecimal digits.
-    fn code(&mut self, digits: usize) -> Option<char> {
+    /// Reads a code point of so many digits.
+    fn code(&mut self, digits: usize, radix: u32) -> Option<char> {
         let code = self.rest().get(..digits).filter(|code| code.bytes().all(|digit| digit.is_ascii_hexdigit()))?;
         self.pos += digits;
-        char::from_u32(u32::from_str_radix(code, 16).ok()?)
+        char::from_u32(u32::from_str_radix(code, radix).ok()?)
     }
 
     /// `<<NAME` and lines up to one that is NAME. After `<<-` the lines lose the indentation of the last.

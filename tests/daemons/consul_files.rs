@@ -134,9 +134,13 @@ fn commands_run_only_if_allowed_and_end_with_the_agent() {
         assert!(output.starts_with(&format!("exit status {status}")) && output.ends_with(": lag"), "{output}");
     }
 
-    fs::set_permissions(&script, fs::Permissions::from_mode(0o666)).unwrap();
+    let (skipped, is_open) = (folder.path().join("skipped.hcl"), fs::Permissions::from_mode(0o666));
+    write("skipped.hcl", "}");
+    [&script, &skipped].into_iter().for_each(|file| fs::set_permissions(file, is_open.clone()).unwrap());
     let doctor = Ran::of(program().args(["doctor", "--json", "-c"]).arg(agent.setup.config_file()).output().unwrap());
-    assert!(doctor.out.contains(&format!("every user can write {}", script.display())), "{}", doctor.out);
+    for file in [&script, &skipped] {
+        assert!(doctor.out.contains(&format!("every user can write {}", file.display())), "{}", doctor.out);
+    }
 
     write("check.sh", &format!("sleep 99 & echo $! >{pid_file:?}; wait"));
     let pid = eventually("the command", || fs::read_to_string(&pid_file).ok()?.trim().parse().ok());
@@ -151,7 +155,7 @@ fn consul_check_judges_each_definition_and_setting_without_a_cluster() {
     let check =
         |more: &[&str]| Ran::of(program().args(["consul", "check"]).arg(folder.path()).args(more).output().unwrap());
     assert!(check(&[]).failed(2).contains("no .json or .hcl file"));
-    write("agent.json", r#"{"node_name": "a", "encrypt": "hunter2"}"#);
+    write("agent.json", r#"{"node_name": "a", "encrypt": "hunter2", "connect": {"enabled": false}}"#);
     write("web.hcl", &service("web", 1, "token = \"hunter2\" check { args = [\"x\", \"hunter2\"] interval = \"1s\" }"));
     let text = check(&[]).ok();
     assert!(
@@ -161,11 +165,12 @@ fn consul_check_judges_each_definition_and_setting_without_a_cluster() {
 
     write("x.hcl", "watches = []\nservice {");
     write("y.hcl", "\nwatches = []");
+    write("~z.hcl", "");
     let ran = check(&["--json"]);
     let report: Value = serde_json::from_str(&ran.out).unwrap();
     let verdicts: Vec<&Value> = report["items"].as_array().unwrap().iter().map(|item| &item["verdict"]).collect();
-    assert_eq!(verdicts, ["replaced", "unneeded", "served", "served", "lost", "lost"]);
-    assert_eq!((ran.status, &report["lost"], &report["items"][5]["line"]), (Some(1), &json!(2), &json!(2)));
+    assert_eq!(verdicts, ["replaced", "unneeded", "unneeded", "served", "served", "lost", "lost", "lost"]);
+    assert_eq!((ran.status, &report["lost"], &report["items"][6]["line"]), (Some(1), &json!(3), &json!(2)));
 }
 
 #[test]
@@ -238,4 +243,23 @@ fn an_alias_in_a_file_follows_another_node() {
     let node = json!({ "Node": "rds", "Address": "192.0.2.9" });
     assert!(Consul::of(&agent).done("PUT", "catalog/register", node.to_string()));
     until_dig(&agent, "web", Ok(vec![1]));
+}
+
+#[test]
+fn overlapping_reloads_are_each_answered_with_their_own_change() {
+    let (server, folder) = (Daemon::start(""), tempfile::tempdir().unwrap());
+    fs::write(folder.path().join("slow.hcl"), "log_level = \"info\"\n".repeat(1000)).unwrap();
+    let agent = start(&server, folder.path(), "");
+    std::thread::scope(|scope| {
+        for nth in 0..8 {
+            let (consul, folder) = (Consul::of(&agent), folder.path());
+            scope.spawn(move || {
+                for name in (0..4).map(|round| format!("s{nth}-{round}")) {
+                    fs::write(folder.join(format!("{name}.hcl")), service(&name, 1, "")).unwrap();
+                    put(&consul, "reload", Value::Null, 200);
+                    assert_eq!(consul.get(&format!("agent/service/{name}")).status, 200);
+                }
+            });
+        }
+    });
 }

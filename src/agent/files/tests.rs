@@ -44,7 +44,7 @@ fn all_spellings_give_the_same_service() {
             "EnableTagOverride": true, "Weights": {"Warning": 3}, "Check": {}, "Connect": null,
             "TaggedAddresses": [{"lan": [{"Address": "192.0.2.1", "Port": 81}]}],
             "Checks": [{"HTTP": "http://:80/", "Interval": "5s", "Header": {"Port": ["1"]}, "Status": "failing"}]}]}"#,
-        "# The shop.\r\nservices {\r\n name = \"web\"\r\n port = 0x50\r\n tags = [\"a\",]\r\n meta { port = 1 }\r\n\
+        "# The shop.\r\nservices { /*/ */\r\n name = \"w\\145b\"\r\n port = 0x50\r\n tags = [\"a\",]\r\n meta { port = 1 }\r\n\
          meta { b = true }\r\n enableTagOverride = true\r\n weights = { warning = 3 }\r\n\
          tagged_addresses \"lan\" { address = \"192.0.2.1\", port = 81 }\r\n\
          \"check\" = { service_id = \"x\", http = \"http://localhost:80/\", interval = \"5s\"\r\n\

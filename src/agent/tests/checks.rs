@@ -22,9 +22,7 @@ fn older_servers_get_the_sum_of_the_instances_and_the_nodes_checks() {
     let checks = vec![check("app", "http://u:hunter2@a/up?key=hunter2"), check("db", "http://b")];
     let instances = vec![Arc::new(Definition { name: "web".into(), checks, ..Definition::default() })];
     let setup = NodeSetup { services: Vec::new(), instances, checks: vec![check("disk", "http://c")], ..setup() };
-    for (failing, passing, reason) in
-        [(0, true, ""), (2, false, "db: status 503"), (3, false, "node check disk: status 503")]
-    {
+    for (failing, passing, reason) in [(0, true, ""), (2, false, "db: status 503"), (3, false, "node check disk")] {
         let mut rig = Rig::new(setup.clone());
         rig.probe = None;
         for ticket in 1..=3 {

@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 use crate::base::service::CheckStatus;
 use crate::config::node::url::CheckUrl;
 use crate::state::State;
+use crate::state::acl::rules::Acl;
 use crate::state::service::{Instance, Status};
 use crate::wire::body::node_agent::{CheckedInstance, ShownCheck, ShownHealth};
 use crate::wire::entry::check::{CheckList, CheckRecord};
@@ -165,9 +166,14 @@ pub(super) fn node_health(node_id: &str, state: &State) -> ShownHealth {
     })
 }
 
-/// Writes an instance as a [`CheckedInstance`]. `stands_in` is as in [`Instance::health`].
-pub(super) fn encode_checked(instance: &Instance, stands_in: bool, state: &State, e: &mut Encoder) {
+/// Writes an instance as a [`CheckedInstance`]. `stands_in` is as in [`Instance::health`]. A caller that may not read
+/// nodes gets only the names and the statuses of the node's checks.
+pub(super) fn encode_checked(instance: &Instance, stands_in: bool, acl: &Acl, state: &State, e: &mut Encoder) {
     let mut health = node_health(&instance.node.id, state);
+    if !acl.node_read() {
+        health.conditions.clear();
+        health.checks.iter_mut().for_each(|check| (check.target, check.output) = Default::default());
+    }
     health.checks.splice(..0, instance.own_checks().map(|record| CheckRow::of_instance(instance, record).shown()));
     e.map(CheckedInstance::COUNT);
     instance.encode_health_fields(stands_in, e);

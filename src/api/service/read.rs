@@ -187,7 +187,7 @@ pub(in crate::api) fn instances(request: &Request<'_>, state: &State, ctx: &Ctx)
         let rows = rows.filter(|instance| instance.spec.name.service.starts_with(&query.prefix));
         let rows = page::in_order(&query, rows, |instance| instance_key(&instance.spec.name) > first);
         let passes = |it: &Instance, stands_in| {
-            page::passes(filter.as_ref(), || owned(|e| encode_checked(it, stands_in, state, e)))
+            page::passes(filter.as_ref(), || owned(|e| encode_checked(it, stands_in, &reader.access.acl, state, e)))
         };
         let matches = |it: &Instance| passes(it, it.is_unconfirmed());
         // A node's list is no lookup of its services, so it shows what their plain lookups return.
@@ -205,7 +205,7 @@ pub(in crate::api) fn instances(request: &Request<'_>, state: &State, ctx: &Ctx)
         instances_reply(
             "Instances",
             &shown,
-            |(row, stands_in), e| encode_checked(row, *stands_in, state, e),
+            |(row, stands_in), e| encode_checked(row, *stands_in, &reader.access.acl, state, e),
             &meta,
             (state, ctx),
         )

@@ -4,7 +4,9 @@
 mod settings;
 pub(in crate::cli) mod values;
 
+use std::fs;
 use std::io::Write;
+use std::path::Path;
 
 use serde_json::{Value, json};
 
@@ -27,6 +29,16 @@ fn judge(note: &Note) -> (Verdict, &str) {
     }
 }
 
+/// Returns a note for each file that Consul reads, and that the agent takes for a temporary one.
+fn hidden_files(dir: &Path) -> impl Iterator<Item = Note> {
+    let paths = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.filter(|path| services_dir::is_consuls(path) && services_dir::is_hidden(path) && path.is_file()).map(|path| {
+        let file = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let fate = Fate::Lost("a name that begins with ., # or ~ is not read; rename the file".to_owned());
+        Note { file, line: None, subject: "the file".to_owned(), fate }
+    })
+}
+
 /// Prints the verdict on each definition and setting.
 ///
 /// # Errors
@@ -35,7 +47,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &ConsulComman
     let ConsulCommand::Check { dir } = command;
     let wrong = |why: &dyn std::fmt::Display| Failure::Usage(format!("{}: {why}", secret::path(dir)));
     let paths = services_dir::list(dir).map_err(|error| wrong(&error))?;
-    let ConsulSettings { name, losses, .. } = ConsulSettings::read(&paths);
+    let ConsulSettings { name, losses, disables_mesh, .. } = ConsulSettings::read(&paths);
     let read = services_dir::read_consul_files(&paths, &name.unwrap_or_else(host_name));
     if read.is_empty() {
         return Err(wrong(&"the directory has no .json or .hcl file"));
@@ -46,6 +58,10 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &ConsulComman
         notes.retain(|old| (&old.file, old.line, &old.subject) != (&note.file, note.line, &note.subject));
         notes.push(note);
     }
+    for note in notes.iter_mut().filter(|note| disables_mesh && note.subject.eq_ignore_ascii_case("connect")) {
+        note.subject.push_str(".enabled");
+    }
+    notes.extend(hidden_files(dir));
     notes.sort_by(|one, other| (&one.file, one.line).cmp(&(&other.file, other.line)));
     let lost = notes.iter().filter(|note| judge(note).0 == Verdict::Lost).count();
     if context.json {

@@ -67,6 +67,7 @@ const SETTINGS: &[(&str, Verdict, &str)] = &[
     ("dns_config", Replaced, "dns.ttl and dns.truncate, the only options of DNS"),
     ("recursors recursor", Lost, "DNS forwards no question; let the machine's resolver ask it for its domain only"),
     ("watches", Lost, "the agent runs no watch; \"consul watch\" works as a service of its own"),
+    ("connect.enabled", Unneeded, "the service mesh is turned off"),
     ("connect config_entries enable_central_service_config", Lost, "the service mesh is not served"),
     (
         "retry_join_wan start_join_wan retry_interval_wan retry_max_wan advertise_addr_wan* translate_wan_addrs peering",

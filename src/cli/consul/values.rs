@@ -21,7 +21,8 @@ const TTL_MAX: Duration = Duration::from_secs(86_400);
 /// Maximum number of values of settings in one file. Finding the line of each setting takes a pass over the text.
 const VALUES_MAX: usize = 4096;
 /// The settings whose values matter.
-const READ: [&str; 13] = [
+const READ: [&str; 14] = [
+    "connect",
     "node_name",
     "node_meta",
     "datacenter",
@@ -58,6 +59,8 @@ pub(in crate::cli) struct ConsulSettings {
     pub(in crate::cli) dns: Vec<SocketAddr>,
     pub(in crate::cli) allows_commands: bool,
     pub(in crate::cli) is_server: bool,
+    /// Whether the files set `connect.enabled` to false.
+    pub(super) disables_mesh: bool,
     pub(in crate::cli) losses: Vec<Loss>,
 }
 
@@ -219,6 +222,7 @@ impl Reader {
             dns: self.listeners("dns", DNS_PORT),
             allows_commands: self.flag("enable_script_checks").or(self.flag("enable_local_script_checks")).is_some(),
             is_server: self.flag("server").is_some(),
+            disables_mesh: self.get("connect.enabled").is_some() && self.flag("connect.enabled").is_none(),
             losses: self.losses,
         }
     }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use crate::base::secret;
 use crate::config::node::NodeConfig;
+use crate::edge::node::services_dir;
 
 use super::finding::Finding;
 
@@ -18,7 +19,11 @@ pub(super) fn check(node: &NodeConfig, agent: u32) -> Vec<Finding> {
     if !node.allows_commands {
         return Vec::new();
     }
-    let mut files: Vec<PathBuf> = node.services_dir.iter().chain(node.definition_files()).cloned().collect();
+    // A file that is skipped or empty today is read again at the next reload.
+    let mut files: Vec<PathBuf> =
+        node.services_dir.iter().flat_map(|it| services_dir::list(it).unwrap_or_default()).collect();
+    files.retain(|path| services_dir::is_consuls(path) || path.extension().is_some_and(|ending| ending == "toml"));
+    files.extend(node.services_dir.clone());
     for (program, arguments) in node.commands().filter_map(<[String]>::split_first) {
         let search = std::env::var_os("PATH").unwrap_or_default();
         let found = std::env::split_paths(&search).map(|folder| folder.join(program)).find(|path| path.is_file());

@@ -115,11 +115,6 @@ fn owners_of_checks(parts: &Parts) -> Vec<String> {
 }
 
 impl ConsulFiles {
-    /// Returns the files that are in use.
-    pub(crate) fn paths(&self) -> impl Iterator<Item = &PathBuf> {
-        self.in_use.keys()
-    }
-
     /// Combines the files as they were read, in their order. One with an error keeps the version that `self` has.
     /// `beside` are the instances from TOML, and `node_checks` the checks of the node from there.
     pub(crate) fn updated(

@@ -94,11 +94,6 @@ impl NodeConfig {
         self.all_checks().map(|(_, check)| check).chain(of_consul).filter_map(CheckDefinition::command)
     }
 
-    /// Returns the files of `node.services_dir` that are in use.
-    pub(crate) fn definition_files(&self) -> impl Iterator<Item = &PathBuf> {
-        self.service_files.iter().chain(self.consul.paths())
-    }
-
     /// Returns a message for each file that is skipped, and for each check that cannot run.
     pub(crate) fn faults(&self) -> Vec<String> {
         let of_files = self.consul.notes.iter().filter_map(|note| match &note.fate {

@@ -254,19 +254,16 @@ impl<M: Machine> EventLoop<M> {
     pub(super) fn end_services_reload(&mut self, result: Result<Box<ServiceFiles>, Vec<String>>) {
         let Some(reloader) = &mut self.services.reloader else { return };
         self.reload_wanted |= reloader.ended();
-        // A caller that asked meanwhile may have changed the files after they were read.
-        if !reloader.wants_services {
-            let result = result.map_err(|errors| errors.join("; ")).and_then(|new| {
-                new.node.warnings().iter().for_each(|warning| log::warn!(target: LOG_TARGET, "{warning}"));
-                reloader.take_services(*new).ok_or_else(|| "this process has no node".to_owned())
-            });
-            let result = result.map_err(|why| format!("services not reloaded, the old ones stay in force: {why}"));
-            match &result {
-                Ok(_) => log::info!(target: LOG_TARGET, "services reloaded"),
-                Err(text) => log::error!(target: LOG_TARGET, "{text}"),
-            }
-            self.feed(Input::ServicesReloaded(result));
+        let result = result.map_err(|errors| errors.join("; ")).and_then(|new| {
+            new.node.warnings().iter().for_each(|warning| log::warn!(target: LOG_TARGET, "{warning}"));
+            reloader.take_services(*new).ok_or_else(|| "this process has no node".to_owned())
+        });
+        let result = result.map_err(|why| format!("services not reloaded, the old ones stay in force: {why}"));
+        match &result {
+            Ok(_) => log::info!(target: LOG_TARGET, "services reloaded"),
+            Err(text) => log::error!(target: LOG_TARGET, "{text}"),
         }
+        self.feed(Input::ServicesReloaded(result));
         self.start_reload();
         self.start_services_reload(false);
     }

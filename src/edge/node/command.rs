@@ -27,10 +27,12 @@ const LOOK_PAUSE: Duration = Duration::from_millis(50);
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 /// Number of searches for the processes that have left a command's group. Each may miss one that is just starting.
 const SWEEPS_MAX: usize = 8;
+/// Least time between two such searches of a thread that has no sign of such a process. A search reads all of `/proc`.
+const SWEEP_PAUSE: Duration = Duration::from_secs(60);
 
 /// The only variables of the agent's environment that a command gets.
 const INHERITED: [&str; 7] = ["PATH", "HOME", "USER", "LOGNAME", "LANG", "LC_ALL", "TZ"];
-/// The variable by which the processes of one run are found.
+/// The variable by which the processes that one thread has started are found.
 const MARK: &str = "HOLDFAST_CHECK";
 /// The guard ignores the signals with which scripts end their own group.
 const GUARD: &str = "trap '' HUP INT QUIT TERM; read _; kill -s KILL 0";
@@ -48,20 +50,24 @@ struct Job {
 pub(super) struct Commands {
     queue: (Sender<Job>, Receiver<Job>),
     threads: usize,
+    /// The start of the marks of all its threads.
+    mark: String,
     /// Number of jobs that wait or run.
     open: Arc<AtomicUsize>,
 }
 
 impl Default for Commands {
     fn default() -> Commands {
-        Commands { queue: crossbeam_channel::bounded(WAITING_MAX), threads: 0, open: Arc::default() }
+        static COUNT: AtomicUsize = AtomicUsize::new(0);
+        let mark = format!("{}.{}.", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+        Commands { queue: crossbeam_channel::bounded(WAITING_MAX), threads: 0, mark, open: Arc::default() }
     }
 }
 
 impl Drop for Commands {
     fn drop(&mut self) {
-        if self.open.load(Ordering::SeqCst) > 0 {
-            kill_marked(&format!("{}.", std::process::id()));
+        if self.threads > 0 {
+            kill_marked(&self.mark);
         }
     }
 }
@@ -78,11 +84,16 @@ impl Commands {
     ) -> Result<(), String> {
         if self.threads < RUNNING_MAX && self.threads <= self.open.load(Ordering::SeqCst) {
             let (jobs, open) = (self.queue.1.clone(), Arc::clone(&self.open));
+            let (mark, mut swept_at) = (format!("{}{}.", self.mark, self.threads), Instant::now());
             let work = move || {
                 for job in jobs {
-                    let result = result_of(&job);
+                    let result = result_of(&job, &mark);
                     open.fetch_sub(1, Ordering::SeqCst);
                     reply(result);
+                    if swept_at.elapsed() >= SWEEP_PAUSE {
+                        kill_marked(&mark);
+                        swept_at = Instant::now();
+                    }
                 }
             };
             let started = thread::Builder::new().name("command".to_owned()).spawn(work);
@@ -98,12 +109,12 @@ impl Commands {
 }
 
 /// Runs a command to its end, and returns the input that reports it.
-fn result_of(job: &Job) -> NodeInput {
+fn result_of(job: &Job, mark: &str) -> NodeInput {
     let (ticket, mut output) = (job.ticket, Vec::new());
     if job.deadline <= Instant::now() {
         return NodeInput::Probed { ticket, result: Err(TOO_MANY.to_owned()) };
     }
-    let ended = supervise(job, &mut output);
+    let ended = supervise(job, mark, &mut output);
     let cause = match &ended {
         Ok(Some(status)) => match status.code() {
             Some(0) => return NodeInput::Probed { ticket, result: Ok(()) },
@@ -136,18 +147,17 @@ impl Drop for Guard {
 }
 
 /// Returns the command's exit status, or `None` after its timeout, and collects the start of its output.
-fn supervise(job: &Job, output: &mut Vec<u8>) -> Result<Option<ExitStatus>, String> {
+fn supervise(job: &Job, mark: &str, output: &mut Vec<u8>) -> Result<Option<ExitStatus>, String> {
     let (program, arguments) = job.command.split_first().ok_or("the command is empty")?;
     let mut guard = Command::new("/bin/sh");
     guard.args(["-c", GUARD]).env_clear().stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
     let guard = guard.process_group(0).spawn().map(Guard);
     let guard = guard.map_err(|error| format!("cannot run /bin/sh, which guards the command: {error}"))?;
-    let mark = format!("{}.{}.{}.", std::process::id(), guard.0.id(), job.ticket);
     let start = || -> io::Result<(Child, PipeReader)> {
         let (reader, writer) = io::pipe()?;
         rustix::io::ioctl_fionbio(&reader, true)?;
         let mut command = Command::new(program);
-        command.args(arguments).current_dir("/").env_clear().env(MARK, &mark);
+        command.args(arguments).current_dir("/").env_clear().env(MARK, mark);
         command.envs(INHERITED.into_iter().filter_map(|name| Some((name, env::var_os(name)?))));
         command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
         Ok((command.process_group(Pid::from_child(&guard.0).as_raw_pid()).spawn()?, reader))
@@ -159,7 +169,7 @@ fn supervise(job: &Job, output: &mut Vec<u8>) -> Result<Option<ExitStatus>, Stri
     // The output has not ended if the command has left a process behind.
     if !matches!(ended, Ok(Some(_))) || !matches!(reader.read(&mut [0]), Ok(0)) {
         let _ = child.kill();
-        kill_marked(&mark);
+        kill_marked(mark);
         // A process that hangs in the kernel holds this thread, so such processes cannot pile up.
         let _ = child.wait();
     }
@@ -275,6 +285,8 @@ mod tests {
         until_gone(run(&["sh", "-c", "sleep 99 & echo $!; exit 2"], LONG).strip_prefix("exit status 2: ").unwrap());
         let escaping = "setsid sleep 99 & echo $!; until [ $(cut -d' ' -f6 /proc/$!/stat) = $! ]; do :; done; exit 2";
         until_gone(run(&["sh", "-c", escaping], LONG).strip_prefix("exit status 2: ").unwrap());
+        let silent = escaping.replace("99", "99 >/dev/null 2>&1");
+        until_gone(run(&["sh", "-c", &silent], LONG).strip_prefix("exit status 2: ").unwrap());
     }
 
     #[test]

@@ -17,10 +17,14 @@ const MISTAKEN_ENDINGS: [&str; 7] = [".toml", ".toml.txt", ".conf", ".hcl", ".js
 /// Returns the entries of a directory in order of name.
 pub(crate) fn list(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-    // Locks and temporary files begin so. Backups and the copies of package managers have another ending.
-    paths.retain(|path| !path.file_name().unwrap_or_default().to_string_lossy().starts_with(['.', '#', '~']));
+    paths.retain(|path| !is_hidden(path));
     paths.sort();
     Ok(paths)
+}
+
+/// Whether a file is named as a lock or a temporary file. Backups and the copies of package managers have another ending.
+pub(crate) fn is_hidden(path: &Path) -> bool {
+    path.file_name().unwrap_or_default().to_string_lossy().starts_with(['.', '#', '~'])
 }
 
 /// Whether a file is named as one of Consul's.

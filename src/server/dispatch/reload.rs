@@ -60,10 +60,19 @@ impl Server {
             let text = with_status(403, "Permission denied: the files of services are reloaded only over loopback");
             return self.answer_error(now, id, &text);
         }
-        self.outputs.output(Output::ReloadServices);
-        self.service_reload_calls.retain(|other| is_waiting(&mut self.calls, *other));
+        self.service_reload_calls.1.retain(|other| is_waiting(&mut self.calls, *other));
         self.calls.enter(id, Step::Reloading { deadline: now + RELOAD_WAIT });
-        self.service_reload_calls.push(id);
+        self.service_reload_calls.1.push(id);
+        self.start_services_reload();
+    }
+
+    /// Starts a reload for the calls that have come since the last one began, which may have missed their changes.
+    fn start_services_reload(&mut self) {
+        let (served, next) = &mut self.service_reload_calls;
+        if served.is_none() && !next.is_empty() {
+            *served = Some(std::mem::take(next));
+            self.outputs.output(Output::ReloadServices);
+        }
     }
 
     /// Gives the agent its new services, and answers the waiting calls.
@@ -74,7 +83,9 @@ impl Server {
             self.health.check_soon();
         }
         let error = result.err().map(|why| with_status(400, why));
-        for id in std::mem::take(&mut self.service_reload_calls) {
+        let served = self.service_reload_calls.0.take();
+        self.start_services_reload();
+        for id in served.into_iter().flatten() {
             if is_waiting(&mut self.calls, id) {
                 audit::relay_command(context!(self, now), id, String::new(), error.as_deref().unwrap_or_default());
                 let done = || ReplyResult::Body(CatalogResponse::default().to_shared());

@@ -196,7 +196,7 @@ pub enum Input<'a> {
     /// Every reload that was asked for has ended. Holds the result of the last one: the changed keys that need a
     /// restart, or the reason for which it was refused.
     ReloadEnded(Result<Vec<String>, String>),
-    /// Every [`Output::ReloadServices`] has ended. Holds the node's new setup, or the reason why the old one stays.
+    /// An [`Output::ReloadServices`] has ended. Holds the node's new setup, or the reason why the old one stays.
     ServicesReloaded(Result<Arc<NodeSetup>, String>),
     /// The result of [`Output::Renew`].
     Renewed(Box<Result<Renewed, RenewalError>>),

@@ -187,12 +187,13 @@ impl CheckList {
         Some(self.reason_of(first, is_of_node))
     }
 
-    /// Returns the output of one of the checks as a reason. It names the check unless that is an instance's only one.
+    /// Returns the output of one of the checks as a reason. It names the check unless that is an instance's only one. Of
+    /// a node's check it has only the name, because readers of a service may lack `node:read`.
     pub(crate) fn reason_of(&self, record: CheckRecord<'_>, is_of_node: bool) -> String {
         let label = [record.name, record.id].into_iter().find(|text| !text.is_empty()).unwrap_or(record.target);
         let subject = match () {
             () if record.is_maintenance() => IN_MAINTENANCE.to_owned(),
-            () if is_of_node => format!("node check {label}"),
+            () if is_of_node => return printable(&format!("node check {label}"), REASON_BYTES_MAX),
             () if self.iter().filter(|one| !one.is_maintenance()).count() > 1 => label.to_owned(),
             () => String::new(),
         };
@@ -260,7 +261,7 @@ mod tests {
             (vec![up], false, None),
             (vec![down], false, Some("status 503")),
             (vec![up, down], false, Some("http://a/: status 503")),
-            (vec![CheckRecord { name: "disk", ..down }], true, Some("node check disk: status 503")),
+            (vec![CheckRecord { name: "disk", ..down }], true, Some("node check disk")),
             (vec![down, maintenance], false, Some("in maintenance: why")),
         ] {
             assert_eq!(CheckList::of(records).failure(is_of_node).as_deref(), reason);

@@ -70,11 +70,10 @@ fn dialled(target: &str) -> String {
 
 /// Like [`dialled`], for a URL. Also encodes the spaces and the bytes beyond ASCII that follow its host.
 fn usual_url(url: &str) -> String {
-    let Some((scheme, rest)) = url.split_once("://").map(|(scheme, rest)| (scheme, dialled(rest))) else {
-        return url.to_owned();
-    };
+    let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
     let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-    format!("{scheme}://{authority}{}", percent_encoded(target.as_bytes()))
+    let (user, host) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
+    format!("{scheme}://{user}{}", dialled(&[host, &percent_encoded(target.as_bytes())].concat()))
 }
 
 /// Reads a check. Its ID is empty if it has none.
@@ -172,7 +171,8 @@ mod tests {
             ("TCP", "0.0.0.0:9080", "127.0.0.1:9080"),
             ("GRPC", "[::]:9080/a.B", "[::1]:9080/a.B"),
             ("HTTP", "https://:9080/a b?\u{fc}=%41", "https://localhost:9080/a%20b?%C3%BC=%41"),
-            ("HTTP", "http://0.0.0.0/", "http://127.0.0.1/"),
+            ("HTTP", "http://u:p@0.0.0.0/", "http://u:p@127.0.0.1/"),
+            ("HTTP", "http://:token@db/", "http://:token@db/"),
         ] {
             let body = json!({ field: given, "Interval": "1s", "Header": { "Connection": ["close"] } });
             let check = Object::read(&body, "a check", read).unwrap();

@@ -59,10 +59,11 @@ pub(crate) fn read_file(text: &str, context: FileContext<'_>) -> Result<Parts, S
 /// Returns `None` for an error of syntax.
 pub(crate) fn owners_of_lone_checks(text: &str) -> Option<Vec<String>> {
     let items = hcl::read(text).ok()?;
-    let values = items.iter().filter(|item| matches!(&*name_of(item), "check" | "checks")).flat_map(|item| match &item.value {
-        Value::List(values) => values.as_slice(),
-        one => std::slice::from_ref(one),
-    });
+    let values =
+        items.iter().filter(|item| matches!(&*name_of(item), "check" | "checks")).flat_map(|item| match &item.value {
+            Value::List(values) => values.as_slice(),
+            one => std::slice::from_ref(one),
+        });
     let owner = |value: &Value| match value {
         Value::Object(fields) if !fields.is_empty() => match fields.iter().rfind(|it| name_of(it) == "serviceid") {
             Some(Item { value: Value::Text(id), .. }) => Some(id.clone()),

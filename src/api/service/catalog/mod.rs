@@ -181,15 +181,10 @@ impl<'a> Catalog<'a> {
         all.into_iter().flatten().filter(|it| self.is_selected(|| *it))
     }
 
-    /// Returns the name of the node that the query names, which it may also do by its ID.
-    fn node_name(&self) -> &'a str {
-        let by_id = self.state.node(&self.args.name).filter(|_| self.view != view::NODE_HEALTH);
-        by_id.map_or(&self.args.name, |node| &node.name)
-    }
-
+    /// Returns the machines that have the query's name or, except for health, its ID.
     fn named_machines(&self) -> impl Iterator<Item = Machine<'a>> {
-        let name = self.node_name();
-        self.machines().filter(move |it| it.name().eq_ignore_ascii_case(name))
+        let is_id = |it: Machine<'_>| self.view != view::NODE_HEALTH && it.id() == self.args.name;
+        self.machines().filter(move |it| it.name().eq_ignore_ascii_case(&self.args.name) || is_id(*it))
     }
 
     fn machine_named(&self, name: &str) -> Option<Machine<'a>> {
@@ -297,7 +292,7 @@ impl<'a> Catalog<'a> {
     /// Replies with a node and its instances: by their IDs for `catalog/node`, and otherwise as a list.
     fn node(&self, meta: &QueryMeta) -> HandlerResult {
         let is_by_id = self.view == view::NODE;
-        let Some(machine) = self.machine_named(self.node_name()) else {
+        let Some(machine) = self.machine_named(&self.args.name).or_else(|| self.named_machines().next()) else {
             let unknown = if is_by_id { "null" } else { r#"{"Node":null,"Services":null}"# };
             return self.json_reply(meta, [unknown, ""], None, |(), _| {});
         };

@@ -301,11 +301,19 @@ fn nodes_are_found_by_their_present_names_and_by_their_domains() {
 fn a_reader_of_a_service_sees_no_text_of_its_nodes_checks() {
     let mut world = world();
     world.add_instance("web", Extras::default(), CheckList::default());
-    let report = NodeReport { checks: checked(CheckStatus::Warning), ..NodeReport::default() };
+    let (status, notes, output) = (Some(CheckStatus::Critical), "a note", "a note");
+    let checks =
+        CheckList::of([CheckRecord { id: "up", kind: kind::TTL, status, notes, output, ..Default::default() }]);
+    assert_eq!(checks.failure(true).unwrap(), "node check up");
+    let report = NodeReport { checks, ..NodeReport::default() };
     world.update_n1(Vec::new(), BTreeMap::new(), BTreeMap::new(), Some(report));
     let mut request = ask(view::SERVICE_HEALTH, "web");
     assert!(world.read_catalog(&request).to_string().contains("a note"));
     request.query.auth_token = world.token_with(1, &rule("default", "read-job"));
     assert!(!world.read_catalog(&request).to_string().contains("a note"));
-    assert_eq!(world.statuses(&request), "serfHealth:passing up:warning");
+    assert!(world.statuses(&request).starts_with("serfHealth:passing up:critical"));
+    for (token, is_shown) in [(ROOT, true), (&*request.query.auth_token, false)] {
+        let CallResult::Body(body) = world.call_as(token, INSTANCES, &[]) else { panic!("no body") };
+        assert_eq!(String::from_utf8_lossy(&body).contains("a note"), is_shown);
+    }
 }

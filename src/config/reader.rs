@@ -256,6 +256,19 @@ impl Reader {
                         if *name == key { "has an address twice".to_owned() } else { format!("is the same as {name}") };
                     self.error(self.values.last_line(&[name, key]), key, format!("{what}, {address}"));
                 }
+                let overlaps = |(name, other): &(&str, SocketAddr)| {
+                    let covers = |one: &SocketAddr, it: &SocketAddr| {
+                        one.ip().is_unspecified() && (one.is_ipv6() || it.is_ipv4())
+                    };
+                    *name == key
+                        && *other != address
+                        && other.port() == address.port()
+                        && (covers(other, &address) || covers(&address, other))
+                };
+                if taken.iter().any(overlaps) {
+                    let what = format!("has a wildcard beside another address with the port {}", address.port());
+                    self.error(self.values.last_line(&[key]), key, what);
+                }
                 taken.push((key, address));
             }
         }

@@ -10,11 +10,15 @@ use super::program::ProgramCall;
 
 pub(super) const NOT_LOCAL: &str =
     "Permission denied: without ACLs, services are registered only over loopback or from consul.local_networks";
+const NOT_LOOPBACK: &str =
+    "Permission denied: without ACLs, the node and its files' services change only over loopback";
 
 /// The facts about a caller that the agent knows without asking the servers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Peer {
     /// Whether the caller is on loopback or in `consul.local_networks`.
+    pub(crate) is_local: bool,
+    /// Only such a local caller may change the node itself, or withdraw a configured instance.
     pub(crate) is_loopback: bool,
     pub(crate) has_acls: bool,
 }
@@ -68,13 +72,18 @@ impl ProgramCall {
             let own = own.filter(|own| self.has_token(&own.token.0) && !agent.is_refused(&own.id));
             let has_token = self.peer.has_acls && !self.request.query.auth_token.is_empty();
             let is_own = losers.is_empty() && names.len() == usize::from(own.is_some());
-            let is_allowed = is_own && (self.peer.is_loopback || has_token);
+            let is_allowed = is_own && (self.peer.is_local || has_token);
             (self.request.names, self.rights, self.accessor) = (names, None, own.map(|own| own.accessor.clone()));
             return Ok(is_allowed);
         };
         self.accessor = Some(rights.accessor.clone());
-        if !rights.has_acls && !self.peer.is_loopback {
+        if !rights.has_acls && !self.peer.is_local {
             return Err(with_status(403, NOT_LOCAL));
+        }
+        let withdraws_configured =
+            self.request.action == action::MAINTAIN && old.is_some_and(|it| it.program().is_none());
+        if !rights.has_acls && !self.peer.is_loopback && withdraws_configured {
+            return Err(with_status(403, NOT_LOOPBACK));
         }
         if !names.iter().all(|name| rights.writable.contains(name)) {
             let rule =
@@ -108,7 +117,7 @@ impl ProgramCall {
         };
         self.accessor = Some(rights.accessor.clone());
         match rights.has_acls {
-            false if !self.peer.is_loopback => Err(with_status(403, NOT_LOCAL)),
+            false if !self.peer.is_loopback => Err(with_status(403, NOT_LOOPBACK)),
             true if !is_agent && !rights.writes_node => {
                 let need = "the node's checks and maintenance need the agent's token or node:write";
                 Err(with_status(403, format_args!("{PERMISSION_DENIED}: {need}")))

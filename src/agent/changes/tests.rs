@@ -30,7 +30,7 @@ struct Rig {
 
 impl Rig {
     fn new() -> Rig {
-        let (now, peer) = (Instant::ZERO, Peer { is_loopback: true, has_acls: false });
+        let (now, peer) = (Instant::ZERO, Peer { is_local: true, is_loopback: true, has_acls: false });
         let agent = Agent::new(now, Default::default(), Arc::new(setup()), Checks::default());
         Rig {
             changes: Changes::default(),
@@ -164,7 +164,7 @@ fn a_full_disk_refuses_changes_but_keeps_no_failed_instance_passing() {
 fn without_acls_only_local_callers_write() {
     let mut rig = Rig::new();
     rig.call(register()).unwrap();
-    rig.peer.is_loopback = false;
+    (rig.peer.is_local, rig.peer.is_loopback) = (false, false);
     for request in [register(), set(true)] {
         assert_eq!(rig.call(request), Err(with_status(403, NOT_LOCAL)));
     }
@@ -361,4 +361,19 @@ fn a_drain_is_remembered_across_a_restart_without_servers() {
     let read = AgentServiceRequest { action: action::HEALTH_BY_NAME.into(), id: "web".into(), ..Default::default() };
     let health = String::from_utf8(rig.call(read).unwrap()).unwrap();
     assert!(health.contains(crate::state::service::DRAINED), "{health}");
+}
+
+#[test]
+fn a_local_network_registers_instances_but_cannot_withdraw_the_machine() {
+    let mut rig = Rig::new();
+    rig.peer.is_loopback = false;
+    rig.call(register()).unwrap();
+    let configured = rig.agent.consul_id(&rig.agent.instances()[0].definition);
+    for (id, is_allowed) in [(register().id, true), (String::new(), false), (configured, false)] {
+        let request = AgentServiceRequest { action: action::MAINTAIN.into(), id, is_on: true, ..Default::default() };
+        assert_eq!(
+            rig.call(request).err().map(|why| why.ends_with("only over loopback")),
+            (!is_allowed).then_some(true)
+        );
+    }
 }

@@ -189,7 +189,9 @@ impl Machine {
             let ip = loopback_of(host).unwrap_or(Ipv4Addr::LOCALHOST.into());
             !self.is_server && port.is_none() && old.is_some_and(|old| old.listen_rpc.ip() == ip)
         };
-        let agent = old.map(AgentSettings::of).unwrap_or_default();
+        let mut agent = old.map(AgentSettings::of).unwrap_or_default();
+        // A copy of a machine must not publish the address of its original.
+        agent.address.take_if(|_| args.reset && old.is_some_and(|old| old.name != name));
         let plan = match (given.transpose()?.filter(|given| !is_unmoved(given)), old) {
             (None, Some(old)) => {
                 let advertised = [&old.advertise_rpc, &old.advertise_http].map(|one| one.clone().unwrap_or_default());

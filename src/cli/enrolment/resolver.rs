@@ -33,6 +33,10 @@ pub(super) fn check_option(args: &JoinArgs, machine: &Machine) -> Result<(), Fai
             "--resolver is only for the package's agent under systemd, without --dir".to_owned(),
         ));
     }
+    if args.resolver && args.side_by_side {
+        let why = "add --resolver once Consul has stopped: Consul could take the address of a new link for its own";
+        return Err(Failure::Usage(why.to_owned()));
+    }
     Ok(())
 }
 
@@ -42,10 +46,10 @@ pub(super) fn set_up(machine: &Machine) -> Result<bool, Failure> {
         |why: &str| Failure::Other(format!("this machine has joined, but its programs cannot resolve services: {why}"));
     let zone =
         Zone::of(machine).ok_or_else(|| failed("its configuration has an error, or no fixed port in listen.dns"))?;
-    let was_set = zone.script("has").is_ok();
-    if was_set && zone.resolves() {
+    if zone.script("has").is_ok() && zone.resolves() {
         return Ok(false);
     }
+    let was_set = zone.script("exists").is_ok();
     let added = zone.script("add").and_then(|()| {
         wait_within(CHECK_WAIT, || zone.resolves().then_some(())).ok_or_else(|| {
             format!("ns.{} does not resolve; restart the agent if its configuration has changed", zone.domain)

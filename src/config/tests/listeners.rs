@@ -41,4 +41,7 @@ fn every_address_of_a_list_is_checked() {
         let found = parse(&format!("listen.dns = {list}"), &[]).unwrap_err();
         assert!(found.contains(error), "{list}: {found}");
     }
+    for list in ["['0.0.0.0:1', '127.0.0.1:1']", "['0.0.0.0:1', '[::]:1']"] {
+        assert!(parse(&format!("listen.consul = {list}"), &[]).unwrap_err().contains("has a wildcard beside"));
+    }
 }

@@ -36,7 +36,7 @@ pub(super) fn open_listeners(config: &Config) -> Result<Vec<(Listener, ListenSoc
         }
     }
     let inherited = addresses_of(&listeners, Listener::Consul);
-    for address in to_open("listen.consul", config.consul_addresses(), &inherited, |_| true) {
+    for address in to_open("listen.consul", config.consul_addresses(), &inherited, is_handed_over) {
         let socket =
             listener::listen_early(address).map_err(|error| format!("listen.consul = \"{address}\": {error}"))?;
         listeners.push((Listener::Consul, socket.into()));
@@ -51,11 +51,7 @@ pub(super) fn open_listeners(config: &Config) -> Result<Vec<(Listener, ListenSoc
     if let Some(wildcard) = inherited.iter().find(|address| address.ip().is_unspecified()) {
         return Err(format!("the socket named dns must have one address, not {wildcard}"));
     }
-    // The unit for port 53 leaves the other ports open, since the machine's resolver may forward to one.
-    let is_replaced = |address: SocketAddr| {
-        is_handed_over || inherited.iter().any(|held| held.port() != DNS_PORT) || address.port() == DNS_PORT
-    };
-    for address in to_open("listen.dns", config.dns_addresses(), &inherited, is_replaced) {
+    for address in to_open("listen.dns", config.dns_addresses(), &inherited, is_handed_over) {
         let opened = (1..DNS_PORT_TRIES).fold(open_dns(address), |last, _| last.or_else(|_| open_dns(address)));
         let sockets = opened.map_err(|error| format!("listen.dns = \"{address}\": {error}"))?;
         listeners.extend(sockets.map(|socket| (Listener::Dns, socket)));
@@ -65,14 +61,21 @@ pub(super) fn open_listeners(config: &Config) -> Result<Vec<(Listener, ListenSoc
 
 /// Returns the configured addresses that inherited sockets do not replace. Warns of each address that will get no
 /// callers for now.
+///
+/// The sockets of a predecessor replace all. Those of a socket unit replace the addresses with their ports and, unless
+/// they only add port 53, the first one: the machine's resolver may forward to it.
 fn to_open(
     key: &str,
     mut configured: Vec<SocketAddr>,
     inherited: &[SocketAddr],
-    is_replaced: impl Fn(SocketAddr) -> bool,
+    is_handed_over: bool,
 ) -> Vec<SocketAddr> {
+    let first = configured.first().copied();
     configured.retain(|address| {
-        let is_opened = inherited.is_empty() || !is_replaced(*address);
+        let replaces = |held: &SocketAddr| {
+            is_handed_over || held.port() == address.port() || (held.port() != DNS_PORT && Some(*address) == first)
+        };
+        let is_opened = !inherited.iter().any(replaces);
         if !is_opened && address.port() != 0 && !inherited.contains(address) {
             log::warn!(target: LOG_TARGET, "{key}: {address} is not served, because inherited sockets take its place");
         } else if listener::is_absent(*address) {
@@ -138,4 +141,24 @@ pub(in crate::edge) fn address_of(
         .find(|(listener, _)| *listener == wanted)
         .ok_or_else(|| format!("no socket for {wanted:?}"))?;
     systemd::address_of(socket).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_socket_unit_leaves_the_further_ports_open() {
+        let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
+        for (held, is_handed_over, opened) in [
+            (4650, false, &[8500][..]),
+            (9, false, &[8500]),
+            (8500, false, &[]),
+            (53, false, &[4650, 8500]),
+            (53, true, &[]),
+        ] {
+            let addresses = to_open("key", vec![at(4650), at(8500)], &[at(held)], is_handed_over);
+            assert_eq!(addresses.iter().map(SocketAddr::port).collect::<Vec<_>>(), opened, "{held}");
+        }
+    }
 }

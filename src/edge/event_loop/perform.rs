@@ -263,8 +263,9 @@ impl<M: Machine> EventLoop<M> {
             Ok(_) => log::info!(target: LOG_TARGET, "services reloaded"),
             Err(text) => log::error!(target: LOG_TARGET, "{text}"),
         }
-        self.feed(Input::ServicesReloaded(result));
+        // A full reload goes first, because the server may ask for the services again at once.
         self.start_reload();
+        self.feed(Input::ServicesReloaded(result));
         self.start_services_reload(false);
     }
 

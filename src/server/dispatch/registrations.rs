@@ -23,7 +23,8 @@ impl Server {
         let is_in_local_network = conn.is_some_and(|conn| self.conns.is_in_local_network(conn));
         let Some((active, relay)) = self.calls.active(id).zip(self.relay.as_mut()) else { return };
         let is_loopback = active.query.caller.peer.ip().to_canonical().is_loopback();
-        let peer = Peer { is_loopback: is_loopback || is_in_local_network, has_acls: relay.server_rules.has_acls() };
+        let peer =
+            Peer { is_local: is_loopback || is_in_local_network, is_loopback, has_acls: relay.server_rules.has_acls() };
         match AgentServiceRequest::from_bytes(&active.query.body) {
             Ok(request) if request.action == action::RELOAD => return self.reload_services(now, id, is_loopback),
             Ok(request) => relay.agent.changes.on_call(now, id, request, peer),

@@ -187,4 +187,11 @@ fn options_win_and_the_join_warns_of_the_losses_that_consul_check_lists() {
         assert!(config.contains(line), "{line} in {config}");
     }
     assert!(!config.contains("allow_commands"), "{config}");
+
+    // The address outlasts a join that names none, but not a copy of the machine.
+    web.rpc.set_ip([127, 0, 0, 1].into());
+    for (more, keeps) in [(&["--name", "web"][..], true), (&["--name", "copy", "--reset", &fleet.agent_token], false)] {
+        consul.join(&fleet, &web, more).json();
+        assert_eq!(fs::read_to_string(web.config()).unwrap().contains("192.0.2.9"), keeps);
+    }
 }

@@ -14,6 +14,7 @@ use crate::cli::{Failure, output};
 use crate::config::node::consul::Fate;
 use crate::console::log_line;
 use crate::edge::enrolment::store::Credentials;
+use crate::edge::net::own_address::machine_addresses;
 use crate::edge::node::services_dir;
 
 /// Consul's settings, and the command line that they complete.
@@ -110,13 +111,16 @@ impl TakeOver {
         plan.agent = AgentSettings {
             datacenter: consul.datacenter.clone().unwrap_or_else(|| DEFAULT_DATACENTER.to_owned()),
             zone: consul.zone.clone(),
-            address: consul.address,
+            address: consul.address.or(plan.agent.address),
             meta: consul.meta.clone(),
             services_dir: Some(self.dir.clone()),
             allows_commands: consul.allows_commands,
             consul: http,
             dns,
         };
+        if let Some(address) = plan.agent.address.filter(|it| !it.is_loopback() && !machine_addresses().contains(it)) {
+            warnings.push(format!("the node's address {address} is not on this machine; --advertise sets another"));
+        }
         machine.check_edited(plan)?;
         machine.check_default_services(&self.dir)?;
         warnings.extend(machine.check_services(plan, region)?);

@@ -10,7 +10,7 @@ use super::{Machine, Plan};
 
 /// Maximum number of addresses of a listener beside the agent's own.
 const FURTHER_MAX: usize = 15;
-/// The port of `holdfast-relay-dns.socket`, which leaves the other ports of `listen.dns` open.
+/// The port of `holdfast-relay-dns.socket`.
 const DNS_PORT: u16 = 53;
 /// The lowest port that every user may open.
 const UNPRIVILEGED_PORT: u16 = 1024;
@@ -96,7 +96,6 @@ impl Machine {
     ) -> Result<Result<Vec<SocketAddr>, String>, Failure> {
         let socket_unit = format!("holdfast-relay-{}.socket", port.name());
         let of_unit = self.unit.map(|unit| unit.socket_addresses(&format!("-{}", port.name()))).unwrap_or_default();
-        let replaces_all = of_unit.iter().any(|address| port == ConsulPort::Http || address.port() != DNS_PORT);
         let running = self.config.as_ref().filter(|_| self.is_running());
         let held =
             running.map(|config| [config.consul_addresses(), config.dns_addresses()].concat()).unwrap_or_default();
@@ -106,9 +105,6 @@ impl Machine {
             if of_unit.iter().any(|other| other.port() == address.port()) {
                 warnings.push(lacking);
                 continue;
-            }
-            if replaces_all {
-                return Ok(Err(lacking));
             }
             further.push(address);
             // Consul may be starting, and must not find its port taken by this test.

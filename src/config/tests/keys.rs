@@ -38,7 +38,8 @@ fn samples(kind: Kind) -> Vec<String> {
     let one = |value: &str| vec![value.to_owned()];
     match kind {
         Kind::Services => ["[{ name = 'web', port = 80 }]", "[{ name = 'up', tcp = 'a:1' }]"].map(str::to_owned).into(),
-        Kind::Name | Kind::Path | Kind::Text => one("'other'"),
+        Kind::Name | Kind::Path => one("'other'"),
+        Kind::Text => ["'other'", "'10.0.0.9'"].map(str::to_owned).into(),
         Kind::Choice(words) => words.iter().map(|word| format!("'{word}'")).collect(),
         Kind::Listen | Kind::Address => one("'10.0.0.9:1'"),
         Kind::Listens => ["'10.0.0.9:1'", "['10.0.0.9:1', '10.0.0.8:1']"].map(str::to_owned).into(),

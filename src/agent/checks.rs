@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::base::service::{CheckDefinition, CheckStatus, Definition, Maintenance, NODE_MAINTENANCE};
+use crate::base::service::{CheckDefinition, CheckStatus, Definition, Maintenance, NODE_MAINTENANCE, in_alias_circles};
 use crate::base::time::{Instant, WallTime};
 use crate::wire::entry::check::{CheckList, CheckRecord, kind};
 
@@ -104,6 +104,8 @@ pub(crate) struct Checks {
     outputs_at: Instant,
     has_new_outputs: bool,
     has_stale_alias: bool,
+    /// The IDs of the instances whose aliases lead into a circle, which files and programs can close together.
+    circular: Vec<String>,
     round: Round,
     /// The IDs of the instances that the servers refuse.
     refused: Vec<String>,
@@ -275,6 +277,8 @@ impl Checks {
                 false => self.instances.push(Instance { definition, checks }),
             }
         }
+        let circular = in_alias_circles(self.instances.iter().map(|one| &*one.definition));
+        self.circular = circular.into_iter().map(str::to_owned).collect();
         self.follow_moved_checks(replaced.into_iter().chain(before), &taken);
         self.place(now);
     }

@@ -370,7 +370,7 @@ impl Agent {
     fn file_fault(&self) -> Option<Condition> {
         let (first, others) = self.setup().faults.split_first()?;
         let more = if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
-        let remedy = "correct the file and reload; the log and \"holdfastd -t\" name every fault";
+        let remedy = "correct the file and reload; the log names every fault";
         Some(Condition::degraded("service_files", printable(first, FAULT_BYTES_MAX) + &more, remedy))
     }
 

@@ -86,7 +86,8 @@ fn every_check_of_an_instance_and_its_node_counts_and_is_shown_without_secrets()
     db.set(200);
     disk.set(500);
     until_dig(&agent, "cron", NXDOMAIN);
-    until_line(&server, &["service", "info", "web"], &["failing", "node check disk", "status 500"]);
+    until_line(&server, &["service", "info", "web"], &["failing", "node check disk"]);
+    until_line(&server, &["service", "info", "web"], &["disk", "critical", "status 500"]);
     disk.set(200);
     until_dig(&agent, "web", Ok(vec![1]));
 }

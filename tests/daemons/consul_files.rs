@@ -263,3 +263,16 @@ fn overlapping_reloads_are_each_answered_with_their_own_change() {
         }
     });
 }
+
+#[test]
+fn an_alias_in_a_file_follows_a_programs_instance_unless_they_form_a_circle() {
+    let (server, folder) = (Daemon::start(""), tempfile::tempdir().unwrap());
+    fs::write(folder.path().join("web.hcl"), service("web", 1, "check { alias_service = \"db\" }")).unwrap();
+    let agent = start(&server, folder.path(), "");
+    put(&Consul::of(&agent), "service/register", json!({ "Name": "db" }), 200);
+    until_dig(&agent, "web", Ok(vec![1]));
+    let back = json!({ "Name": "db", "Check": { "AliasService": "web", "Status": "passing" } });
+    put(&Consul::of(&agent), "service/register", back, 200);
+    assert!(until_check(&agent, "service:web", "critical").contains("circle"));
+    until_dig(&agent, "db", NXDOMAIN);
+}

@@ -1,12 +1,11 @@
 //! Applies a program's request to the list of registered instances, which also has the node's registered checks.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::agent::formats::{OWN_NODE, check_of, definition_of};
 use crate::base::service::{
     CHECKS_PER_OWNER_MAX, CheckDefinition, CheckKind, Definition, OUTPUT_BYTES_MAX, REGISTERED_CHECKS_MAX,
-    SERVICES_PER_NODE_MAX, Usage, check_unreserved, in_field,
+    SERVICES_PER_NODE_MAX, Usage, check_unreserved, in_alias_circles, in_field,
 };
 use crate::wire::body::registration::{AgentServiceRequest, RegisteredCheck, Registration, ServiceRights, action};
 use crate::wire::class::with_status;
@@ -104,23 +103,10 @@ fn check_limits(all: &[Arc<Definition>], (configured, of_files): (usize, Usage))
         [(instances, SERVICES_PER_NODE_MAX, "instances"), (checks.count(), REGISTERED_CHECKS_MAX, "registered checks")];
     match limits.into_iter().chain(usage.against(Usage::MAX)).find(|(count, most, _)| count > most) {
         Some((_, most, what)) => Err(invalid(format_args!("a node has at most {most} {what}"))),
-        None if has_alias_cycle(all) => Err(invalid("AliasService: the check would depend on itself")),
-        None => Ok(()),
-    }
-}
-
-/// Whether some instances follow each other's health in a circle, in which they would never settle.
-fn has_alias_cycle(all: &[Arc<Definition>]) -> bool {
-    fn aliased(one: &Definition) -> impl Iterator<Item = &str> {
-        one.checks.iter().filter_map(CheckDefinition::alias).filter(|id| !id.is_empty())
-    }
-    let mut left: Vec<_> = all.iter().filter(|one| aliased(one).next().is_some()).collect();
-    loop {
-        let (count, ids): (_, BTreeSet<_>) = (left.len(), left.iter().filter_map(|one| one.registered_id()).collect());
-        left.retain(|one| aliased(one).any(|id| ids.contains(id)));
-        if left.len() == count {
-            return count > 0;
+        None if !in_alias_circles(all.iter().map(Arc::as_ref)).is_empty() => {
+            Err(invalid("AliasService: the check would depend on itself"))
         }
+        None => Ok(()),
     }
 }
 

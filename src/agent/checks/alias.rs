@@ -26,14 +26,16 @@ fn worst<'a>(checks: impl Iterator<Item = &'a CheckState>) -> Followed<'a> {
 pub(super) fn output_of(status: Option<CheckStatus>, check: &str) -> String {
     match status {
         None | Some(CheckStatus::Passing) => String::new(),
-        Some(_) if check.is_empty() => "the alias follows something that is missing, refused or in maintenance".into(),
+        Some(_) if check.is_empty() => {
+            "the alias follows something that is missing, refused, in maintenance or in a circle of aliases".into()
+        }
         Some(status) => format!("the alias follows the check {check:?}, whose status is {}", status.as_str()),
     }
 }
 
 impl Checks {
     /// Returns the new status and output of each alias whose status is out of date, by the alias's ID. An alias of the
-    /// node leaves out the node's own aliases, and no registration may close any other circle.
+    /// node leaves out the node's own aliases, and the aliases in any other circle are critical.
     pub(super) fn stale_aliases(&self) -> BTreeMap<String, (Option<CheckStatus>, String)> {
         let mut aliases = self.all().filter_map(|check| Some((check, check.definition.alias()?))).peekable();
         if aliases.peek().is_none() {
@@ -45,7 +47,7 @@ impl Checks {
             let status = if is_ordered { (CRITICAL, "") } else { worst(instance.checks.iter()) };
             known.extend(instance.definition.registered_id().map(|id| (id, status)));
         }
-        known.extend(self.refused.iter().map(|id| (id.as_str(), (CRITICAL, ""))));
+        known.extend(self.refused.iter().chain(&self.circular).map(|id| (id.as_str(), (CRITICAL, ""))));
         let wanted = aliases.map(|(check, id)| (check, known.get(id).copied().unwrap_or((CRITICAL, ""))));
         let stale = wanted.filter(|(check, (status, _))| check.status != *status);
         stale.map(|(check, (status, id))| (check.definition.id.clone(), (status, output_of(status, id)))).collect()

@@ -40,7 +40,7 @@ fn all_spellings_give_the_same_service() {
     assert_eq!((&*details.id, expected[0].port, details.extras.weights), ("web", 80, Some([1, 3])));
     assert_eq!((ids(&expected[0].checks), details.token.0.as_str()), (vec!["service:web"], ""));
     for text in [
-        r#"{"Services": [{"Name": "web", "ID": "", "Port": 80, "Tags": ["a"], "Meta": [{"port": "1", "b": "true"}],
+        r#"{"Services": [{"Name": "web", "ID": "", "Address": "0.0.0.0", "Port": 80, "Tags": ["a"], "Meta": [{"port": "1", "b": "true"}],
             "EnableTagOverride": true, "Weights": {"Warning": 3}, "Check": {}, "Connect": null,
             "TaggedAddresses": [{"lan": [{"Address": "192.0.2.1", "Port": 81}]}],
             "Checks": [{"HTTP": "http://:80/", "Interval": "5s", "Header": {"Port": ["1"]}, "Status": "failing"}]}]}"#,
@@ -67,7 +67,7 @@ fn checks_find_their_owners_across_files_and_none_leaves_a_service_unchecked() {
     );
     let [db, x] = &files.services[..] else { panic!("{files:?}") };
     assert_eq!((ids(&db.checks), ids(&files.checks)), (vec!["lag", "service:db:1", "service:db:2"], vec!["disk"]));
-    assert_eq!([db.checks[0].saved.status, db.checks[1].saved.status], [None, Some(CheckStatus::Passing)]);
+    assert_eq!([db.checks[0].saved.status, db.checks[2].saved.status], [None, Some(CheckStatus::Passing)]);
     assert_eq!((x.port, ids(&x.checks)), (0, vec!["lag:x"]));
     let expected = "c:1: a later definition has the same ID\nd:2: none of these files defines its service \"gone\"\n";
     assert_eq!(problems(&files), expected);
@@ -83,7 +83,7 @@ fn a_check_that_cannot_run_stays_with_its_service() {
         (r#"tcp = "a:1" status = "passing""#, "Interval"),
         (r#"args = ["x"] ttl = "1s""#, "needs an interval"),
         (r#"http = "u:hunter2@a" interval = "1s""#, "HTTP: "),
-        (r#"alias_service = "web""#, "has no alias_service itself"),
+        (r#"alias_service = "web""#, "follow itself"),
     ] {
         let files = one(&format!("service {{ name = \"web\"\n check {{ {fields} }} }}"));
         let (kind, said) = (&files.services[0].checks[0].kind, problems(&files));

@@ -1,6 +1,6 @@
 //! The definitions of instances and checks, which the configuration and Consul's API both produce.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -195,5 +195,20 @@ impl From<Service> for Definition {
     fn from(Service { namespace, name, address, port, tags, check }: Service) -> Definition {
         let checks = check.into_iter().map(CheckKind::Probe).map(CheckDefinition::new).collect();
         Definition { source: Source::Configuration, namespace, name, address, port, tags, checks }
+    }
+}
+
+/// Returns the IDs of the instances whose aliases lead into a circle, in which their status would never settle.
+pub(crate) fn in_alias_circles<'a>(all: impl Iterator<Item = &'a Definition>) -> BTreeSet<&'a str> {
+    fn aliased(one: &Definition) -> impl Iterator<Item = &str> {
+        one.checks.iter().filter_map(CheckDefinition::alias).filter(|id| !id.is_empty())
+    }
+    let mut left: Vec<_> = all.filter(|one| aliased(one).next().is_some()).collect();
+    loop {
+        let (count, ids): (_, BTreeSet<_>) = (left.len(), left.iter().filter_map(|one| one.registered_id()).collect());
+        left.retain(|one| aliased(one).any(|id| ids.contains(id)));
+        if left.len() == count {
+            return ids;
+        }
     }
 }

@@ -11,7 +11,9 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub(crate) use self::definition::{CheckDefinition, CheckKind, CheckStatus, Definition, Program, SavedResult, Source};
+pub(crate) use self::definition::{
+    CheckDefinition, CheckKind, CheckStatus, Definition, Program, SavedResult, Source, in_alias_circles,
+};
 pub(crate) use self::extras::Extras;
 pub(crate) use self::usage::Usage;
 use super::host::Host;

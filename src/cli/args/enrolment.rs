@@ -85,6 +85,9 @@ pub struct JoinArgs {
     /// Leave Consul's ports alone, so that both agents can run; repeat the command without this to take them
     #[arg(long, requires = "from_consul")]
     pub side_by_side: bool,
+    /// Let callers in these networks, such as the machine's containers, use Consul's API as local programs do
+    #[arg(long, value_name = "NETWORK", value_delimiter = ',', requires = "from_consul")]
+    pub local_networks: Vec<String>,
     /// The join token, a file that contains it, or "-" for standard input; an enrolled machine needs none
     #[arg(value_name = "TOKEN")]
     pub token: Option<String>,

@@ -23,7 +23,9 @@ use self::values::{ConsulSettings, Loss};
 fn judge(note: &Note) -> (Verdict, &str) {
     match &note.fate {
         Fate::Served => (Verdict::Served, ""),
-        Fate::Command => (Verdict::Served, "needs node.allow_commands = true"),
+        Fate::Command => {
+            (Verdict::Served, "needs node.allow_commands, which join takes from enable_local_script_checks")
+        }
         Fate::Lost(why) | Fate::Fault(why) => (Verdict::Lost, why.as_str()),
         Fate::Setting => settings::judge(&note.subject),
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use crate::base::network::Network;
 use crate::base::service::zone::ZoneOptions;
 use crate::cli::consul::values::quoted;
 use crate::config::Config;
@@ -23,6 +24,7 @@ pub(super) struct AgentSettings {
     /// The addresses of `listen.consul` and of `listen.dns` that follow the agent's own.
     pub(super) consul: Vec<SocketAddr>,
     pub(super) dns: Vec<SocketAddr>,
+    pub(super) local_networks: Vec<Network>,
 }
 
 impl Default for AgentSettings {
@@ -36,6 +38,7 @@ impl Default for AgentSettings {
             allows_commands: false,
             consul: Vec::new(),
             dns: Vec::new(),
+            local_networks: Vec::new(),
         }
     }
 }
@@ -51,18 +54,21 @@ impl AgentSettings {
             allows_commands: config.node.allows_commands,
             consul: config.more_consul.clone(),
             dns: config.more_dns.clone(),
+            local_networks: config.local_networks.clone(),
         }
     }
 
     /// Returns the keys that have a value, other than those for the directory and the ports, with the values in TOML.
     fn keys(&self) -> Vec<(String, String)> {
         let ZoneOptions { domain, ttl_seconds, truncates } = &self.zone;
+        let networks: Vec<String> = self.local_networks.iter().map(ToString::to_string).collect();
         let keys = [
             ("datacenter", quoted(&self.datacenter)),
             ("node.allow_commands", self.allows_commands.to_string()),
             ("dns.domain", quoted(domain)),
             ("dns.ttl", format!("\"{ttl_seconds}s\"")),
             ("dns.truncate", truncates.to_string()),
+            ("consul.local_networks", format!("{networks:?}")),
         ];
         let keys = keys.into_iter().chain(self.address.map(|address| ("node.address", format!("\"{address}\""))));
         let meta = self.meta.iter().map(|(key, value)| (format!("node.meta.{}", quoted(key)), quoted(value)));

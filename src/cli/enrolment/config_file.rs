@@ -110,7 +110,7 @@ impl Common<'_> {
             if further.is_empty() { format!("\"{own}\"") } else { format!("[\"{own}\"{further}]") }
         };
         let (consul, dns) = (listed(consul, &more.consul), listed(dns, &more.dns));
-        let [of_top, of_node, of_dns] = ["", "node.", "dns."].map(|table| more.lines_of(table));
+        let [of_top, of_node, of_dns, of_consul] = ["", "node.", "dns.", "consul."].map(|table| more.lines_of(table));
         let servers: Vec<String> = servers.iter().map(|address| quoted(address)).collect();
         sealed(&format!(
             "{head}{of_top}role = \"relay\"\n\n\
@@ -123,7 +123,7 @@ impl Common<'_> {
              {of_node}\n\
              # Every local program may look up services, and register those that the agent may publish.\n\
              [dns]\ntoken_file = {token}\n{of_dns}\n\
-             [consul]\ntoken_file = {token}\n\n",
+             [consul]\ntoken_file = {token}\n{of_consul}\n",
             head = self.head("an agent"),
             servers = servers.join(", "),
             token = path(&self.enrolment_dir.join(TOKEN)),

@@ -157,14 +157,11 @@ impl ConsulFiles {
 
     /// Adds the parts. As in Consul 1.7.3, the last definition with an ID counts.
     fn combine(&mut self, all: &[(String, usize, Part)], node_checks: &[CheckDefinition]) {
-        let (mut service_at, mut check_at, mut with_alias) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+        let (mut service_at, mut check_at) = (BTreeMap::new(), BTreeMap::new());
         for (at, (_, _, part)) in all.iter().enumerate() {
             match part {
                 Part::Service(one) => _ = service_at.insert(one.registered_id().unwrap_or_default(), at),
-                Part::Check(owner, check) => {
-                    check_at.insert((owner.as_str(), check.id.as_str()), at);
-                    with_alias.extend(check.alias().filter(|id| !id.is_empty()).map(|_| owner.as_str()));
-                }
+                Part::Check(owner, check) => _ = check_at.insert((owner.as_str(), check.id.as_str()), at),
                 Part::Lost(..) | Part::Setting(_) => {}
             }
         }
@@ -191,11 +188,8 @@ impl ConsulFiles {
                     while !ids.insert(check.id.clone()) {
                         check.id = format!("{}:{}", check.id, if owner.is_empty() { "node" } else { owner });
                     }
-                    // This rule leaves no circle of aliases, whatever programs register.
-                    let is_followed = |id: &str| service_at.contains_key(id) && !with_alias.contains(id);
-                    if check.alias().is_some_and(|id| !id.is_empty() && !is_followed(id)) {
-                        let why = "alias_service must be a service of these files that has no alias_service itself";
-                        check = check.unserved(why);
+                    if check.alias().is_some_and(|id| !id.is_empty() && id == owner) {
+                        check = check.unserved("alias_service: a service cannot follow itself");
                     }
                     (subject, self.add_check(owner, check))
                 }

@@ -22,11 +22,15 @@ impl Server {
         let conn = self.calls.get(id).and_then(|call| call.origin.conn());
         let is_in_local_network = conn.is_some_and(|conn| self.conns.is_in_local_network(conn));
         let Some((active, relay)) = self.calls.active(id).zip(self.relay.as_mut()) else { return };
-        let is_loopback = active.query.caller.peer.ip().to_canonical().is_loopback();
+        let from = active.query.caller.peer.ip().to_canonical();
+        let (is_loopback, is_own) =
+            (from.is_loopback(), is_in_local_network && relay.agent.node_address() == Some(from));
         let peer =
             Peer { is_local: is_loopback || is_in_local_network, is_loopback, has_acls: relay.server_rules.has_acls() };
         match AgentServiceRequest::from_bytes(&active.query.body) {
-            Ok(request) if request.action == action::RELOAD => return self.reload_services(now, id, is_loopback),
+            Ok(request) if request.action == action::RELOAD => {
+                return self.reload_services(now, id, is_loopback || is_own);
+            }
             Ok(request) => relay.agent.changes.on_call(now, id, request, peer),
             Err(error) => self.answer_error(now, id, &error.to_string()),
         }

@@ -55,8 +55,8 @@ impl Server {
 
     /// Starts to read the files of `node.services_dir` for Consul's `agent/reload`, and leaves the call waiting. The
     /// caller needs no token, because it cannot choose what the files say.
-    pub(super) fn reload_services(&mut self, now: Instant, id: CallId, is_loopback: bool) {
-        if !is_loopback {
+    pub(super) fn reload_services(&mut self, now: Instant, id: CallId, is_from_here: bool) {
+        if !is_from_here {
             let text = with_status(403, "Permission denied: the files of services are reloaded only over loopback");
             return self.answer_error(now, id, &text);
         }

@@ -190,8 +190,14 @@ fn options_win_and_the_join_warns_of_the_losses_that_consul_check_lists() {
 
     // The address outlasts a join that names none, but not a copy of the machine.
     web.rpc.set_ip([127, 0, 0, 1].into());
-    for (more, keeps) in [(&["--name", "web"][..], true), (&["--name", "copy", "--reset", &fleet.agent_token], false)] {
-        consul.join(&fleet, &web, more).json();
-        assert_eq!(fs::read_to_string(web.config()).unwrap().contains("192.0.2.9"), keeps);
+    for (more, keeps) in [
+        (&["--name", "web", "--local-networks", "172.17.0.0/16,fd00::/64"][..], true),
+        (&["--name", "copy", "--reset", &fleet.agent_token], false),
+    ] {
+        let ran = consul.join(&fleet, &web, more);
+        assert_eq!(ran.status, Some(0), "{ran:?}");
+        let config = fs::read_to_string(web.config()).unwrap();
+        assert_eq!(config.contains("192.0.2.9"), keeps);
+        assert!(config.contains("\nlocal_networks = [\"172.17.0.0/16\", \"fd00::/64\"]\n"), "{config}");
     }
 }

@@ -145,7 +145,13 @@ impl File<'_> {
             return self.push(block.start, lost);
         }
         let mut lost = Vec::new();
-        let registration = Object::read(&object_of("service", block.items), "a service", |object| {
+        let mut fields = object_of("service", block.items);
+        // Consul takes a wildcard in a file, where it can only mean the node's address.
+        let is_wildcard = |value: &Json| matches!(value.as_str(), Some("0.0.0.0" | "::" | "[::]"));
+        if let Json::Object(fields) = &mut fields {
+            fields.retain(|name, value| normalized(name) != "address" || !is_wildcard(value));
+        }
+        let registration = Object::read(&fields, "a service", |object| {
             object.text("Token")?;
             object.take("Kind");
             lost.extend(registration::refuse_mesh(object).err());
@@ -167,7 +173,8 @@ impl File<'_> {
             self.push(block.start, Part::Lost(format!("a part of service {id:?}"), why))?;
         }
         let mut checks = Vec::new();
-        for name in ["check", "checks"] {
+        // Consul 1.7.3 numbers the checks of a file in this order, unlike those of a request.
+        for name in ["checks", "check"] {
             for item in block.items.iter().filter(|item| name_of(item) == name) {
                 checks.extend(self.blocks(item)?);
             }

@@ -133,7 +133,12 @@ pub(super) fn service(object: &mut Object<'_>) -> Parsed<Registration> {
         Some(Host::Name(name)) if name.contains(|it: char| !it.is_ascii_digit() && it != '.') => {
             service.extras.host = address
         }
-        _ => service.address = in_field("Address", parse_address(address.trim_matches(['[', ']'])))?.to_string(),
+        Some(Host::Name(_)) | None => {
+            return Err("Address: it must be an IP address or a host name, without a port".to_owned());
+        }
+        Some(Host::Address(_)) => {
+            service.address = in_field("Address", parse_address(address.trim_matches(['[', ']'])))?.to_string()
+        }
     }
     service.extras.check()?;
     service.checks = checks(object, &service.id)?;

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use crate::base::host::Host;
+use crate::base::network::Network;
 use crate::base::suggest::{shell_path, shell_word};
 use crate::cli::args::JoinArgs;
 use crate::cli::consul::values::{ConsulSettings, Loss};
@@ -84,6 +85,31 @@ impl TakeOver {
         Ok(TakeOver { args, has_consuls_name, dir, consul, warnings })
     }
 
+    /// Returns the networks of `--local-networks` or else the `present` ones, and the addresses at which the machine's own
+    /// programs may call Consul's API.
+    fn local_networks(&self, present: &[Network], warnings: &mut Vec<String>) -> Result<Vec<Network>, Failure> {
+        let parse = |text: &str| {
+            let wrong = format!("--local-networks: {text:?} is no address or network, such as 172.17.0.0/16");
+            Network::parse(text).map_err(|_| Failure::Usage(output::clean(&wrong)))
+        };
+        let given = self.args.local_networks.iter().map(|text| parse(text)).collect::<Result<Vec<_>, _>>()?;
+        let mut networks = if given.is_empty() { present.to_vec() } else { given };
+        let open: Vec<IpAddr> = self.consul.http.iter().map(SocketAddr::ip).filter(|ip| !ip.is_loopback()).collect();
+        let has_wildcard = open.iter().any(IpAddr::is_unspecified);
+        // Many IPv6 addresses are temporary.
+        for own in machine_addresses().into_iter().filter(|own| open.contains(own) || (has_wildcard && own.is_ipv4())) {
+            if !networks.iter().any(|network| network.contains(own)) {
+                networks.push(parse(&own.to_string())?);
+            }
+        }
+        if !open.is_empty() && self.args.local_networks.is_empty() && present.is_empty() {
+            let text = "containers and other machines find no service through Consul's API without a token of holdfast; \
+                        --local-networks lets them in as local programs";
+            warnings.push(text.to_owned());
+        }
+        Ok(networks)
+    }
+
     /// Puts the settings into the plan, and prints the warnings. `kept` is the enrolment that the machine keeps.
     ///
     /// # Errors
@@ -108,6 +134,10 @@ impl TakeOver {
             machine.further_addresses(plan, port, addresses, self.args.side_by_side, &mut warnings)
         };
         let (http, dns) = (further(ConsulPort::Http, &consul.http)?, further(ConsulPort::Dns, &consul.dns)?);
+        let local_networks = match machine.is_edited() && self.args.local_networks.is_empty() {
+            true => plan.agent.local_networks.clone(),
+            false => self.local_networks(&plan.agent.local_networks, &mut warnings)?,
+        };
         plan.agent = AgentSettings {
             datacenter: consul.datacenter.clone().unwrap_or_else(|| DEFAULT_DATACENTER.to_owned()),
             zone: consul.zone.clone(),
@@ -115,11 +145,14 @@ impl TakeOver {
             meta: consul.meta.clone(),
             services_dir: Some(self.dir.clone()),
             allows_commands: consul.allows_commands,
+            local_networks,
             consul: http,
             dns,
         };
-        if let Some(address) = plan.agent.address.filter(|it| !it.is_loopback() && !machine_addresses().contains(it)) {
-            warnings.push(format!("the node's address {address} is not on this machine; --advertise sets another"));
+        if self.args.side_by_side && machine.is_edited() {
+            let text = "the configuration has been edited, so a later join cannot add Consul's ports; add them to \
+                        listen.consul and listen.dns yourself once Consul has stopped";
+            warnings.push(text.to_owned());
         }
         machine.check_edited(plan)?;
         machine.check_default_services(&self.dir)?;

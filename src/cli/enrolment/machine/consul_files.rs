@@ -103,17 +103,24 @@ impl Machine {
         !self.is_server && !self.is_edited && self.config.as_ref().is_some_and(differs)
     }
 
+    pub(in crate::cli::enrolment) fn is_edited(&self) -> bool {
+        self.is_edited
+    }
+
     /// Refuses an edited configuration that lacks a setting of the plan.
     pub(in crate::cli::enrolment) fn check_edited(&self, plan: &Plan) -> Result<(), Failure> {
         let Some(old) = self.config.as_ref().filter(|_| self.is_edited) else { return Ok(()) };
         let (wanted, present) = (&plan.agent, AgentSettings::of(old));
-        let mut missing = wanted.missing_in(&present);
+        // An editor may have allowed more than Consul's files do.
+        let allows_commands = wanted.allows_commands || present.allows_commands;
+        let mut missing = AgentSettings { allows_commands, ..wanted.clone() }.missing_in(&present);
         if let Some(dir) = wanted.services_dir.as_ref().filter(|_| wanted.services_dir != present.services_dir) {
             missing.push(format!("node.services_dir = {}", quoted(&dir.to_string_lossy())));
         }
         let lists = [("consul", &wanted.consul, old.consul_addresses()), ("dns", &wanted.dns, old.dns_addresses())];
         for (key, wanted, present) in lists {
-            let absent = wanted.iter().filter(|address| !present.contains(address));
+            // The editor chooses the addresses, since a wildcard's change with the machine's.
+            let absent = wanted.iter().filter(|address| present.iter().all(|it| it.port() != address.port()));
             missing.extend(absent.map(|address| format!("\"{address}\" in listen.{key}")));
         }
         if missing.is_empty() {
@@ -159,6 +166,13 @@ impl Machine {
             }
         };
         self.as_agent(|| services_dir::read(&mut config.node, &plan.name))?.map_err(failed)?;
-        Ok(config.node.warnings())
+        let mut warnings = config.node.warnings();
+        if !config.node.allows_commands && config.node.commands().next().is_some() && !self.is_edited {
+            warnings.push(
+                "to allow commands, write enable_local_script_checks = true in Consul's files, and join again"
+                    .to_owned(),
+            );
+        }
+        Ok(warnings)
     }
 }

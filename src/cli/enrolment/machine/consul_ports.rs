@@ -72,11 +72,6 @@ impl Machine {
             warnings
                 .push(format!("DNS takes no wildcard, so {wildcard} stands for the machine's present IPv4 addresses"));
         }
-        if port == ConsulPort::Http && wanted.iter().any(|address| !address.ip().is_loopback()) {
-            let text = "beyond loopback, callers of Consul's API need a token of holdfast, unless they are in \
-                        consul.local_networks";
-            warnings.push(text.to_owned());
-        }
         wanted.retain(|address| Some(address) != own);
         match self.check_addresses(port, wanted, is_side_by_side, warnings)? {
             Ok(further) if !is_side_by_side => return Ok(further),
@@ -130,7 +125,7 @@ fn refusal(port: ConsulPort, address: SocketAddr, error: &io::Error) -> String {
     match error.kind() {
         ErrorKind::AddrInUse => format!(
             "{address} is taken; stop Consul with \"systemctl disable --now consul\", or add --side-by-side to leave \
-             its ports alone"
+             its ports alone; \"ss -tulpn\" shows which program has the port"
         ),
         ErrorKind::PermissionDenied if port == ConsulPort::Dns && address.port() == DNS_PORT => format!(
             "the agent's user may not listen at {address}; once Consul has stopped, run \"systemctl stop \

@@ -46,6 +46,9 @@ wire_structs! {
         replaces_token: bool = "ReplaceToken",
         /// Whether the caller wants the enrolment even if no certificate can be issued, in order to replace the CA.
         needs_no_certificate: bool = "NoCertificate",
+        /// Whether the key is for the profile of an agent's machine. The request then needs the secret of a join token
+        /// that grants permissions, and a sponsorship by the agent's key.
+        is_machine_profile: bool = "MachineProfile",
         ..write: WriteRequest,
     }
     /// Reply of Holdfast.Enrol.
@@ -159,6 +162,12 @@ wire_structs! {
         uses: u64 = "Uses",
         /// `valid`, `used`, `expired` or `revoked`.
         status: String = "Status",
+        /// The policies that the token grants to its machines.
+        policies: Vec<String> = "Policies",
+        /// Names of the ACL roles that the token grants to its machines.
+        roles: Vec<String> = "Roles",
+        /// Whether the leader revokes the token's machines once they have vanished.
+        is_ephemeral: bool = "Ephemeral",
     }
     /// Reply of Holdfast.JoinTokenList.
     pub struct JoinTokenListResponse {
@@ -192,6 +201,32 @@ wire_structs! {
         is_revoked: bool = "Revoked",
         /// Whether the ACL token of an agent or a profile has been deleted.
         lacks_token: bool = "LacksToken",
+        /// The policies of a profile, or of an agent's machine.
+        policies: Vec<String> = "Policies",
+        /// Names of the ACL roles of a profile, or of an agent's machine.
+        roles: Vec<String> = "Roles",
+        /// Whether a profile, or an agent's machine, has a management token.
+        is_management: bool = "Management",
+        /// The profile of an agent's machine, if it has one. Such a profile has no row of its own.
+        machine_profile: Option<MachineProfileStub> = "MachineProfile",
+        /// Whether the leader revokes the agent once it has vanished.
+        is_ephemeral: bool = "Ephemeral",
+        /// The time of the reply for a running holder. For an absent agent, a time after which it was not heard.
+        /// Otherwise 0.
+        last_contact: i64 = "LastContact",
+        /// Time at which a profile ends; 0 for never.
+        ends: i64 = "Ends",
+    }
+    /// The profile of an agent's machine, as Holdfast.EnrolmentList shows it.
+    pub struct MachineProfileStub {
+        /// ID of the profile's enrolment.
+        id: String = "ID",
+        /// Accessor of the profile's ACL token.
+        accessor_id: String = "AccessorID",
+        /// ID of the join token that has granted the profile.
+        join_token: String = "JoinToken",
+        /// Whether the profile's last certificate is from the present CA.
+        has_present_ca: bool = "PresentCA",
     }
     /// Reply of Holdfast.EnrolmentList.
     pub struct EnrolmentListResponse {

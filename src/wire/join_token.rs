@@ -1,6 +1,6 @@
 //! The text of a join token, format 1: `hfj1-`, then the fields as a msgpack array and their CRC-32C, in Base64 for URLs.
 //!
-//! The last two fields are optional, and version 0.1.1 ignores them.
+//! The last three fields are optional, and version 0.1.1 ignores them.
 
 use std::fmt;
 
@@ -34,6 +34,8 @@ pub(crate) struct JoinToken {
     pub(crate) founder: String,
     /// Whether an agent keeps `servers`, instead of learning the advertised addresses.
     pub(crate) has_fixed_servers: bool,
+    /// Whether an agent's machine asks for a profile, which has the permissions that the token grants.
+    pub(crate) grants_profile: bool,
 }
 
 impl fmt::Debug for JoinToken {
@@ -64,9 +66,9 @@ impl JoinToken {
     }
 
     pub(crate) fn to_text(&self) -> String {
-        let is_short = self.founder.is_empty() && !self.has_fixed_servers;
+        let is_short = self.founder.is_empty() && !self.has_fixed_servers && !self.grants_profile;
         let mut bytes = owned(|e| {
-            e.array(if is_short { FIELDS_MIN } else { FIELDS });
+            e.array(if is_short { FIELDS_MIN } else { FIELDS + usize::from(self.grants_profile) });
             self.role.encode(e);
             e.str(&self.region);
             self.servers.encode(e);
@@ -75,6 +77,9 @@ impl JoinToken {
             if !is_short {
                 e.bytes(&hex::decode(&self.founder).unwrap_or_default());
                 e.bool(self.has_fixed_servers);
+            }
+            if self.grants_profile {
+                e.bool(true);
             }
         });
         bytes.extend(crc32c(&bytes).to_be_bytes());
@@ -105,7 +110,8 @@ fn decode(fields: &[u8]) -> Option<JoinToken> {
     let has_servers = !servers.is_empty() && servers.iter().all(|address| split_address(address).is_ok());
     let (founder, has_fixed_servers) =
         if count >= FIELDS { (hex::encode(d.bytes().ok()?), bool::decode(d).ok()?) } else { Default::default() };
-    let token = JoinToken { role, region, servers, authority, secret, founder, has_fixed_servers };
+    let grants_profile = count > FIELDS && bool::decode(d).ok()?;
+    let token = JoinToken { role, region, servers, authority, secret, founder, has_fixed_servers, grants_profile };
     (has_servers && role != EnrolledRole::Profile).then_some(token)
 }
 
@@ -123,7 +129,16 @@ mod tests {
         let servers = vec!["192.0.2.1:4647".to_owned(), "hf2.example:4647".to_owned()];
         let (role, region) = (EnrolledRole::Agent, "global".to_owned());
         let (authority, secret, founder) = ([1; 32], [2; 32], String::new());
-        let token = JoinToken { role, region, servers, authority, secret, founder, has_fixed_servers: false };
+        let token = JoinToken {
+            role,
+            region,
+            servers,
+            authority,
+            secret,
+            founder,
+            has_fixed_servers: false,
+            grants_profile: false,
+        };
         let longer = JoinToken { founder: "03".repeat(16), has_fixed_servers: true, ..token.clone() };
         assert_eq!(longer.to_text(), WITH_FOUNDER.trim());
         assert_eq!(JoinToken::parse(WITH_FOUNDER), Ok(longer));

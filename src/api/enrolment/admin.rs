@@ -120,6 +120,7 @@ pub(in crate::api) fn list_join_tokens(request: &Request<'_>, state: &State, ctx
         expires: token.expires,
         uses: token.uses,
         status: JoinTokenStatus::of(token, ctx.wall.unix_seconds()).word().to_owned(),
+        ..JoinTokenStub::default()
     };
     Ok(body(&JoinTokenListResponse { tokens: state.join_tokens().map(stub).collect(), meta }))
 }
@@ -158,6 +159,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
             || member(row, ctx).is_some_and(|server| server.status == ServerStatus::Alive),
         is_revoked: row.revoked_at.is_some(),
         lacks_token: row.role != EnrolledRole::Server && state.token(&row.accessor_id).is_none(),
+        ..EnrolmentStub::default()
     };
     Ok(body(&EnrolmentListResponse { enrolments: state.enrolments().map(stub).collect(), meta }))
 }

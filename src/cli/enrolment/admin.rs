@@ -58,7 +58,16 @@ pub(super) fn make_join_token(
     let servers = if fixed.is_empty() { cluster.servers } else { fixed.to_vec() };
     // Servers reach each other at their advertised addresses.
     let (role, has_fixed_servers) = (request.role, !fixed.is_empty() && request.role == EnrolledRole::Agent);
-    let token = JoinToken { role, region, servers, authority, secret, founder: cluster.founder, has_fixed_servers };
+    let token = JoinToken {
+        role,
+        region,
+        servers,
+        authority,
+        secret,
+        founder: cluster.founder,
+        has_fixed_servers,
+        grants_profile: false,
+    };
     request.digest = token.digest();
     request.write = WriteRequest { namespace: request.write.namespace, ..context.write() };
     write(context, "Holdfast.JoinTokenCreate", &request).map(|_| token)

@@ -198,7 +198,16 @@ fn add_join_token(new: &mut Builder, role: EnrolledRole, server: &Credentials) -
     let (region, servers) = (server.record.region.clone(), server.record.servers.clone());
     let (authority, _) = inspect_first(&server.authorities)?;
     let (secret, founder) = (entropy::bytes()?, new.state.founder().map(|row| row.id.clone()).unwrap_or_default());
-    let token = JoinToken { role, region, servers, authority, secret, founder, has_fixed_servers: false };
+    let token = JoinToken {
+        role,
+        region,
+        servers,
+        authority,
+        secret,
+        founder,
+        has_fixed_servers: false,
+        grants_profile: false,
+    };
     let is_reusable = role == EnrolledRole::Agent;
     let policy = is_reusable.then(|| agent_policy("default", &[], "default")).transpose()?;
     let record = JoinTokenRecord {

@@ -218,6 +218,8 @@ pub struct Subject {
     pub accessor: String,
     /// ID of the calling node, if the caller is a node.
     pub node_id: Option<String>,
+    /// Name of the machine, if the token is that of a machine's profile.
+    pub(crate) machine: String,
     /// The namespace, where the method has one.
     pub namespace: String,
     /// The operation on a variable (`Op`), on Consul's keys (`Verb`) or on a node's drain or eligibility; empty for other methods.
@@ -306,6 +308,7 @@ impl Extract {
     pub(crate) fn into_subject(self, method: &str, state: &State, ctx: &Ctx, caller: &Caller) -> Subject {
         let Extract { mut subject, token, .. } = self;
         (subject.accessor, subject.node_id) = who(method, &token, state, ctx, caller);
+        subject.machine = state.machine_of_token(&subject.accessor).unwrap_or_default().to_owned();
         if method.starts_with("Holdfast.KV") || method == "Holdfast.Catalog" {
             subject.namespace.clone_from(&ctx.server.consul_namespace);
         }

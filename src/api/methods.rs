@@ -236,6 +236,7 @@ methods! {
     "Holdfast.Enrol" Heavy repeatable small(cost::never) => enrolment::enrol,
         "a join token, or management" (nomad "no such call"),
         Audit::with(&[Secret("JoinSecret"), Secret("TokenSecret")]).records(Always);
+    "Holdfast.EnrolmentGrant" Heavy => enrolment::grants::grant, "management" (nomad "no such call"), COMMON;
     "Holdfast.EnrolmentList" Heavy => admin::list, "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.EnrolmentRenew" Heavy vital small(cost::never) => enrolment::renew,
         "none" (nomad "no such call"), ALWAYS;

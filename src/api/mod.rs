@@ -409,6 +409,8 @@ pub struct Ctx {
     pub supports_checks: bool,
     /// Whether all members know the command that keeps the names of enrolled machines unique.
     pub supports_unique_names: bool,
+    /// Whether all members know the terms of join tokens, and profiles that expire.
+    pub supports_terms: bool,
     /// The previous signing key.
     pub older_signer: Option<Arc<auth::identity::Signer>>,
     /// Encrypts and decrypts the items of variables, once there is a key.
@@ -473,6 +475,7 @@ impl Ctx {
             supports_registrations: false,
             supports_checks: false,
             supports_unique_names: false,
+            supports_terms: false,
             older_signer: None,
             sealer: None,
             acl_bootstrap_reset: None,

@@ -379,6 +379,13 @@ impl State {
             Command::EnrolmentTokenReplace { id, join_token, token } => {
                 self.replace_enrolment_token(at, id, join_token, token)
             }
+            Command::JoinTokenAddWithTerms { token, policy, terms } => {
+                self.add_join_token_with_terms(at, token, policy.as_deref(), terms)
+            }
+            Command::MachineProfileEnrol { enrolment, token } => self.enrol_machine_profile(at, enrolment, token),
+            Command::MachinesGrant { join_token, agents, grant } => self.grant_machines(at, join_token, agents, grant),
+            Command::ExpiringProfileEnrol { enrolment, token } => self.enrol_expiring_profile(at, enrolment, token),
+            Command::EnrolmentsDepart { departures } => self.apply_departures(at, departures),
 
             Command::SecretsConvert => self.convert_secrets(at.index),
             Command::SecretsReseal { copies } => self.keep_copies(copies),

@@ -14,6 +14,7 @@ use crate::wire::body::namespace::Namespace;
 use crate::wire::body::node::NodeEvent;
 use crate::wire::body::node_pool::NodePool;
 use crate::wire::entry::check::{CheckList, NodeReport};
+use crate::wire::entry::enrolment::JoinTerms;
 use crate::wire::entry::kv::{KvSessionChecks, KvSessionSpec};
 use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec};
 use crate::wire::entry::{Command, Entry};
@@ -188,6 +189,13 @@ impl Weight for KvSessionChecks {
     }
 }
 
+impl Weight for JoinTerms {
+    fn weight(&self) -> usize {
+        let names = self.grant.iter().flat_map(|grant| grant.policies.iter().chain(&grant.roles));
+        names.map(|name| ENTRY_BYTES + name.len()).sum()
+    }
+}
+
 impl Weight for NodePool {
     fn weight(&self) -> usize {
         self.name.len() + self.description.len() + self.meta.weight() + self.scheduler_configuration.0.len()
@@ -238,7 +246,7 @@ impl State {
 
     fn settings_weight(&self) -> usize {
         let settings = self.node_pools.weight() + self.namespaces.weight() + self.acl.weight();
-        settings + self.enrolments.row_count() * ENROLMENT_BYTES
+        settings + self.enrolments.row_count() * ENROLMENT_BYTES + self.enrolments.details.bytes()
     }
 
     /// Returns the state and the result that a command would give if it were the next entry.

@@ -49,6 +49,8 @@ wire_structs! {
         /// Whether the key is for the profile of an agent's machine. The request then needs the secret of a join token
         /// that grants permissions, and a sponsorship by the agent's key.
         is_machine_profile: bool = "MachineProfile",
+        /// Lifetime of a profile, in seconds; 0 for no end.
+        ttl_secs: i64 = "TTL",
         ..write: WriteRequest,
     }
     /// Reply of Holdfast.Enrol.
@@ -116,6 +118,24 @@ wire_structs! {
         ttl_secs: i64 = "TTL",
         /// Patterns of the names of the services that an agent may publish in the request's namespace; empty for all.
         services: Vec<String> = "Services",
+        /// The policies of the machines' profiles.
+        policies: Vec<String> = "PolicyNames",
+        /// Names of the ACL roles of the machines' profiles.
+        roles: Vec<String> = "RoleNames",
+        /// Whether the leader revokes the agents once they have vanished.
+        is_ephemeral: bool = "Ephemeral",
+        ..write: WriteRequest,
+    }
+    /// Argument of Holdfast.EnrolmentGrant.
+    pub struct GrantRequest {
+        /// ID of the join token whose present and future machines get the permissions; empty for none.
+        join_token: String = "JoinToken",
+        /// IDs of the enrolments of the agents whose machines get the permissions.
+        agents: Vec<String> = "Agents",
+        /// The policies that replace the present ones.
+        policies: Vec<String> = "PolicyNames",
+        /// Names of the ACL roles that replace the present ones.
+        roles: Vec<String> = "RoleNames",
         ..write: WriteRequest,
     }
     /// Argument of Holdfast.JoinTokenRevoke and Holdfast.EnrolmentRevoke.
@@ -144,6 +164,9 @@ wire_structs! {
         founder: String = "Founder",
         /// Whether the servers keep the certificates of a CA that could not sign its successor.
         is_in_handover: bool = "Handover",
+        /// Whether all members know the permissions of machines, ephemeral agents and profiles that expire. Version
+        /// 0.1.1 would ignore the fields of a request that ask for these.
+        supports_terms: bool = "SupportsTerms",
         ..meta: QueryMeta,
     }
     /// A join token, as Holdfast.JoinTokenList shows it.

@@ -529,6 +529,43 @@ commands! {
         /// For each check, a JSON object or an empty text.
         definitions: Vec<String>,
     },
+    /// Like [`Command::JoinTokenAdd`], for agents that get permissions or are ephemeral.
+    89 "EnrolmentRequestType" JoinTokenAddWithTerms {
+        /// The token.
+        token: JoinTokenRecord,
+        /// The ACL policy of the agents themselves, which is added unless it exists.
+        policy: Option<Box<AclPolicy>> as optional_boxed,
+        /// The token's terms.
+        terms: Box<enrolment::JoinTerms> as boxed,
+    },
+    /// Enrols the profile of an agent's machine, and ends the machine's former profile.
+    90 "EnrolmentRequestType" MachineProfileEnrol {
+        /// The enrolment. Its time is set from the entry.
+        enrolment: Box<Enrolment> as boxed,
+        /// The profile's ACL token. Its policies and roles are set from the state.
+        token: Box<AclToken> as boxed,
+    },
+    /// Replaces the permissions of machines' profiles (Holdfast.EnrolmentGrant).
+    91 "EnrolmentRequestType" MachinesGrant {
+        /// ID of the join token whose present and future machines get the permissions; empty for none.
+        join_token: String,
+        /// IDs of the agents whose machines get the permissions.
+        agents: Vec<String>,
+        /// The permissions.
+        grant: enrolment::Grant,
+    },
+    /// Like [`Command::Enrol`], for a profile that ends when its ACL token expires.
+    92 "EnrolmentRequestType" ExpiringProfileEnrol {
+        /// The enrolment. Its time is set from the entry.
+        enrolment: Box<Enrolment> as boxed,
+        /// The profile's ACL token.
+        token: Box<AclToken> as boxed,
+    },
+    /// Records absent agents, revokes ephemeral agents and expired profiles, and later removes their enrolments.
+    93 "EnrolmentRequestType" EnrolmentsDepart {
+        /// The changes.
+        departures: enrolment::Departures,
+    },
 }
 
 impl Command {

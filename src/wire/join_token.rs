@@ -123,6 +123,7 @@ mod tests {
 
     const FORMAT_1: &str = include_str!("../../tests/released/enrolment/join-token-1");
     const WITH_FOUNDER: &str = include_str!("../../tests/released/enrolment/join-token-1-founder");
+    const WITH_PROFILE: &str = include_str!("../../tests/released/enrolment/join-token-1-profile");
 
     #[test]
     fn format_1_is_read_also_when_it_is_wrapped() {
@@ -141,7 +142,9 @@ mod tests {
         };
         let longer = JoinToken { founder: "03".repeat(16), has_fixed_servers: true, ..token.clone() };
         assert_eq!(longer.to_text(), WITH_FOUNDER.trim());
-        assert_eq!(JoinToken::parse(WITH_FOUNDER), Ok(longer));
+        let granting = JoinToken { grants_profile: true, ..longer.clone() };
+        assert_eq!(granting.to_text(), WITH_PROFILE.trim());
+        assert_eq!([WITH_FOUNDER, WITH_PROFILE].map(JoinToken::parse), [Ok(longer), Ok(granting)]);
         assert_eq!(token.to_text(), FORMAT_1.trim());
         let (first, second) = FORMAT_1.split_at(80);
         assert_eq!(JoinToken::parse(&format!(" {first}\r\n  {second}")), Ok(token));

@@ -104,6 +104,7 @@ pub(crate) const METHODS: &[MethodSpec] = &[
     local("Holdfast.Connections"),
     local("Holdfast.Drain"),
     unstamped_write("Holdfast.Enrol"),
+    write("Holdfast.EnrolmentGrant"),
     read("Holdfast.EnrolmentList"),
     read("Holdfast.EnrolmentRenew"),
     write("Holdfast.EnrolmentRevoke"),

@@ -33,6 +33,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-84", 84),
     ("command-86", 86),
     ("command-88", 88),
+    ("command-93", 93),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

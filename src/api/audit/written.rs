@@ -89,12 +89,26 @@ impl WrittenObjects {
                 named([&new.node].into_iter().chain(instance).chain(checks)).within(namespace)
             }
             Command::ServiceDelete(name) => named([&name.service, &name.id]).within(&name.namespace),
-            Command::Enrol { enrolment: new, .. } => named([&new.name, &new.id, &new.join_token]).by(new.role.word()),
+            Command::Enrol { enrolment: new, .. }
+            | Command::MachineProfileEnrol { enrolment: new, .. }
+            | Command::ExpiringProfileEnrol { enrolment: new, .. } => {
+                named([&new.name, &new.id, &new.join_token]).by(new.role.word())
+            }
             Command::EnrolReplacing { enrolment: new, replaces, .. } => {
                 named([&new.name, &new.id, &new.join_token].into_iter().chain(replaces)).by(new.role.word())
             }
             Command::EnrolmentTokenReplace { id, join_token, token } => named([id, join_token, &token.accessor_id]),
             Command::JoinTokenAdd { token, .. } => named([token.id()]).by(token.role.word()),
+            Command::JoinTokenAddWithTerms { token, terms, .. } => {
+                let granted = terms.grant.iter().flat_map(|grant| grant.policies.iter().chain(&grant.roles));
+                named([&terms.id].into_iter().chain(granted)).by(token.role.word())
+            }
+            Command::MachinesGrant { join_token, agents, grant } => {
+                let machines = agents.iter().filter_map(|id| state.enrolment(id)).flat_map(|row| [&row.name, &row.id]);
+                let token = Some(join_token).filter(|id| !id.is_empty());
+                named(machines.chain(token).chain(&grant.policies).chain(&grant.roles))
+            }
+            Command::EnrolmentRevoke { id } => named([id].into_iter().chain(state.enrolment(id).map(|row| &row.name))),
             _ => return None,
         })
     }

@@ -11,28 +11,27 @@ use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
 use crate::state::State;
 use crate::state::acl::rules::Rules;
 use crate::state::enrolment::{Authorities, JoinTokenStatus, LIFETIMES};
+use crate::state::weight::Weight;
 use crate::wire::body::acl::AclPolicy;
 use crate::wire::body::query::{GenericRequest, QueryMeta, WriteRequest};
 use crate::wire::enrolment::{
     AuthorityRequest, AuthorityResponse, EnrolmentListResponse, EnrolmentStub, JoinTokenListResponse, JoinTokenRequest,
-    JoinTokenStub, RESTORE_CA_KEY, RevokeRequest,
+    JoinTokenStub, MachineProfileStub, RESTORE_CA_KEY, RevokeRequest,
 };
 use crate::wire::entry::Command;
-use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord};
+use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTerms, JoinTokenRecord};
 use crate::wire::join_token::digest_of;
 
 use super::authority::{new_authority, unsigned_successor};
-use super::{NAME_BYTES_MAX, own_authorities, server_addresses, signing_authority};
+use super::{NAME_BYTES_MAX, TTL_MAX, grants, own_authorities, server_addresses, signing_authority};
 
-/// The longest lifetime of a join token, in seconds.
-const TTL_MAX: i64 = 3_660 * 86_400;
 /// Maximum number of patterns of services in a join token.
 const SERVICES_MAX: usize = 64;
 /// Number of digits of a SHA-256.
 const DIGEST_DIGITS: usize = 64;
 
 /// Authorizes a write, and returns the CA.
-fn managed<'a>(write: &WriteRequest, state: &'a State, ctx: &Ctx) -> Result<&'a Authorities, HandlerError> {
+pub(super) fn managed<'a>(write: &WriteRequest, state: &'a State, ctx: &Ctx) -> Result<&'a Authorities, HandlerError> {
     access(&write.auth_token, state, ctx)?.require_management()?;
     own_authorities(state, ctx)
 }
@@ -45,7 +44,7 @@ fn read<'a>(request: &Request<'_>, state: &'a State, ctx: &Ctx) -> Result<(&'a A
     Ok((own_authorities(state, ctx)?, query_meta(ctx, state.enrolments_index().0)))
 }
 
-fn propose(command: Command) -> HandlerResult {
+pub(super) fn propose(command: Command) -> HandlerResult {
     Ok(Outcome::Propose { command, finish: Finish::WriteMeta })
 }
 
@@ -61,6 +60,8 @@ pub(in crate::api) fn create_join_token(request: &Request<'_>, state: &State, ct
         return Err(coded(400, "the lifetime of a join token must be between one second and ten years"));
     }
     let namespace = namespace_or_default(&args.write.namespace);
+    let grants = !args.policies.is_empty() || !args.roles.is_empty();
+    let has_terms = grants || args.is_ephemeral;
     let policy = match args.role {
         EnrolledRole::Agent if namespace != "*" && state.namespace(namespace).is_none() => {
             return Err(coded(400, format_args!("there is no namespace {namespace:?}")));
@@ -68,7 +69,7 @@ pub(in crate::api) fn create_join_token(request: &Request<'_>, state: &State, ct
         EnrolledRole::Agent => {
             Some(agent_policy(namespace, &args.services, &ctx.server.consul_namespace).map_err(|why| coded(400, why))?)
         }
-        EnrolledRole::Server if !args.is_reusable && args.services.is_empty() => None,
+        EnrolledRole::Server if !args.is_reusable && args.services.is_empty() && !has_terms => None,
         _ => return Err(coded(400, "a join token is for agents, or for one server and without services")),
     };
     let token = JoinTokenRecord {
@@ -79,7 +80,17 @@ pub(in crate::api) fn create_join_token(request: &Request<'_>, state: &State, ct
         expires: ctx.wall.unix_seconds() + args.ttl_secs,
         ..JoinTokenRecord::default()
     };
-    propose(Command::JoinTokenAdd { token, policy: policy.map(Box::new) })
+    // The machines of a forgotten token still refer to its ID.
+    if state.join_terms(token.id()).is_some() && state.join_token(&token.digest).is_none() {
+        return Err(coded(409, "a join token with this ID exists already"));
+    }
+    let policy = policy.map(Box::new);
+    if !has_terms {
+        return propose(Command::JoinTokenAdd { token, policy });
+    }
+    let grant = grants.then(|| grants::resolve(&args.policies, &args.roles, state)).transpose()?;
+    let terms = Box::new(JoinTerms { id: token.id().to_owned(), grant, is_ephemeral: args.is_ephemeral });
+    propose(Command::JoinTokenAddWithTerms { token, policy, terms })
 }
 
 /// Returns the policy of agents that publish these services, or any if none is named. Equal rules get the same name.
@@ -112,15 +123,21 @@ pub(crate) fn agent_policy(namespace: &str, services: &[String], consul_namespac
 /// Holdfast.JoinTokenList.
 pub(in crate::api) fn list_join_tokens(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (_, meta) = read(request, state, ctx)?;
-    let stub = |token: &JoinTokenRecord| JoinTokenStub {
-        id: token.id().to_owned(),
-        role: token.role,
-        is_reusable: token.is_reusable,
-        policy: token.policy.clone(),
-        expires: token.expires,
-        uses: token.uses,
-        status: JoinTokenStatus::of(token, ctx.wall.unix_seconds()).word().to_owned(),
-        ..JoinTokenStub::default()
+    let stub = |token: &JoinTokenRecord| {
+        let terms = state.join_terms(token.id()).cloned().unwrap_or_default();
+        let (policies, roles) = grants::names(terms.grant, state);
+        JoinTokenStub {
+            id: token.id().to_owned(),
+            role: token.role,
+            is_reusable: token.is_reusable,
+            policy: token.policy.clone(),
+            expires: token.expires,
+            uses: token.uses,
+            status: JoinTokenStatus::of(token, ctx.wall.unix_seconds()).word().to_owned(),
+            policies,
+            roles,
+            is_ephemeral: terms.is_ephemeral,
+        }
     };
     Ok(body(&JoinTokenListResponse { tokens: state.join_tokens().map(stub).collect(), meta }))
 }
@@ -144,8 +161,20 @@ fn member<'a>(row: &Enrolment, ctx: &'a Ctx) -> Option<&'a ServerEntry> {
 /// Holdfast.EnrolmentList.
 pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (authorities, meta) = read(request, state, ctx)?;
-    check_list(state.enrolments().map(|row| row.name.len()), state, ctx)?;
-    let stub = |row: &Enrolment| EnrolmentStub {
+    let weight = |row: &Enrolment| row.name.len() + state.token(&row.accessor_id).map_or(0, |token| token.weight());
+    check_list(state.enrolments().map(weight), state, ctx)?;
+    let listed = state.enrolments().filter(|row| !row.is_machine_profile());
+    let enrolments = listed.map(|row| stub(row, authorities.generation, state, ctx)).collect();
+    Ok(body(&EnrolmentListResponse { enrolments, meta }))
+}
+
+/// Returns the row of an enrolment in the list. `generation` is that of the present CA.
+fn stub(row: &Enrolment, generation: u64, state: &State, ctx: &Ctx) -> EnrolmentStub {
+    let (now, machine_profile) = (ctx.wall.unix_seconds(), state.machine_profile(&row.id));
+    let profile = if row.role == EnrolledRole::Profile { Some(row) } else { machine_profile };
+    let (policies, roles) = grants::names(profile.and_then(|profile| state.grant_of(profile)), state);
+    let is_alive = member(row, ctx).is_some_and(|server| server.status == ServerStatus::Alive);
+    EnrolmentStub {
         id: row.id.clone(),
         role: row.role,
         name: row.name.clone(),
@@ -153,15 +182,28 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         accessor_id: row.accessor_id.clone(),
         join_token: row.join_token.clone(),
         expires: row.expires,
-        has_present_ca: row.generation == authorities.generation,
+        has_present_ca: row.generation == generation,
         is_member: member(row, ctx).is_some(),
-        is_running: state.is_live_agent(row, ctx.wall.unix_nanos())
-            || member(row, ctx).is_some_and(|server| server.status == ServerStatus::Alive),
+        is_running: is_alive || state.is_live_agent(row, ctx.wall.unix_nanos()),
         is_revoked: row.revoked_at.is_some(),
         lacks_token: row.role != EnrolledRole::Server && state.token(&row.accessor_id).is_none(),
-        ..EnrolmentStub::default()
-    };
-    Ok(body(&EnrolmentListResponse { enrolments: state.enrolments().map(stub).collect(), meta }))
+        policies,
+        roles,
+        is_management: profile.and_then(|it| state.token(&it.accessor_id)).is_some_and(|token| token.is_management()),
+        machine_profile: machine_profile.map(|profile| MachineProfileStub {
+            id: profile.id.clone(),
+            accessor_id: profile.accessor_id.clone(),
+            join_token: profile.join_token.clone(),
+            has_present_ca: profile.generation == generation,
+        }),
+        is_ephemeral: state.is_ephemeral(row),
+        last_contact: match row.role {
+            EnrolledRole::Agent => state.last_contact(row, now),
+            _ if is_alive => now,
+            _ => 0,
+        },
+        ends: state.profile_end(row).unwrap_or(0),
+    }
 }
 
 /// Holdfast.EnrolmentRevoke.
@@ -182,7 +224,8 @@ pub(in crate::api) fn read_authority(request: &Request<'_>, state: &State, ctx: 
     let (authorities, generation) = (present.trusted(ctx.wall.unix_seconds()), present.generation);
     let founder = state.founder().map(|row| row.id.clone()).unwrap_or_default();
     let (servers, is_in_handover) = (server_addresses(ctx), present.handover(ctx.wall.unix_seconds()).is_some());
-    Ok(body(&AuthorityResponse { authorities, generation, servers, founder, is_in_handover, meta }))
+    let supports_terms = ctx.supports_terms;
+    Ok(body(&AuthorityResponse { authorities, generation, servers, founder, is_in_handover, supports_terms, meta }))
 }
 
 /// Holdfast.CARotate.

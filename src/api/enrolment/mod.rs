@@ -5,6 +5,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod authority;
+pub(super) mod grants;
 mod names;
 
 use crate::base::time::format_rfc3339;
@@ -37,6 +38,8 @@ const SKEW_MAX: u64 = 300;
 const NAME_BYTES_MAX: usize = 128;
 /// Maximum number of policies of a profile.
 const POLICIES_MAX: usize = 64;
+/// The longest lifetime of a join token or a profile, in seconds.
+const TTL_MAX: i64 = 3_660 * 86_400;
 const BAD_SIGNING_REQUEST: &str = "the signing request is not signed by its own key, or that key is not on P-256";
 
 /// Returns the cluster's own CA.
@@ -84,7 +87,10 @@ pub(super) fn enrol(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerR
         authorize_profile(&args, id.as_deref().unwrap_or_default(), state, ctx)?;
     } else if !is_known {
         own_authorities(state, ctx)?;
-        usable(join_token, now)?;
+        // A machine's profile comes after its agent, which may have used the token up.
+        if !args.is_machine_profile || join_token.is_none() {
+            usable(join_token, now)?;
+        }
     }
     own_authorities(state, ctx)?;
     let id = id.ok_or_else(|| coded(400, BAD_SIGNING_REQUEST))?;
@@ -108,6 +114,9 @@ pub(super) fn enrol(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerR
     if !args.needs_no_certificate {
         signing_authority(state, ctx)?;
     }
+    if args.is_machine_profile {
+        return grants::enrol_machine_profile(&args, id, join_token, state, ctx);
+    }
     let role = join_token.map_or(EnrolledRole::Profile, |token| token.role);
     let join_token_id = join_token.map_or("", |token| token.id()).to_owned();
     let mut new = Enrolment { id, role, name: args.name.clone(), join_token: join_token_id, ..Enrolment::default() };
@@ -123,7 +132,12 @@ pub(super) fn enrol(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerR
     let policies = join_token.map_or_else(|| args.policies.clone(), |token| vec![token.policy.clone()]);
     let token = (role != EnrolledRole::Server).then(|| acl_token(&args, role, policies, state, ctx)).transpose()?;
     new.accessor_id = token.as_ref().map(|token| token.accessor_id.clone()).unwrap_or_default();
-    propose_enrolment(new, token, (replaces, former_key), state, ctx)
+    match token {
+        Some(token) if token.expiration_time.is_some() => {
+            admin::propose(Command::ExpiringProfileEnrol { enrolment: Box::new(new), token: Box::new(token) })
+        }
+        token => propose_enrolment(new, token, (replaces, former_key), state, ctx),
+    }
 }
 
 /// Returns a join token if it can be used at the time `now`. `None` stands for an unknown one.
@@ -196,10 +210,13 @@ fn acl_token(
     state: &State,
     ctx: &Ctx,
 ) -> Result<AclToken, HandlerError> {
-    let secret = &args.token_secret;
-    let is_taken = state.token_by_secret(secret).is_some() || state.node_by_secret(secret).is_some();
-    if !is_uuid(secret) || is_taken || *secret == args.node_secret {
-        return Err(coded(400, "the secret of the new token must be a random UUID"));
+    let mut token = client_token(args, state, ctx)?;
+    if args.ttl_secs != 0 {
+        if role != EnrolledRole::Profile || !(1..=TTL_MAX).contains(&args.ttl_secs) {
+            return Err(coded(400, "the lifetime of a profile must be between one second and ten years"));
+        }
+        token.expiration_ttl = args.ttl_secs * 1_000_000_000;
+        token.expiration_time = Some(go_time(ctx.wall.unix_nanos().saturating_add(token.expiration_ttl)));
     }
     let is_management = role == EnrolledRole::Profile && args.is_management;
     if is_management != policies.is_empty() || policies.len() > POLICIES_MAX {
@@ -212,13 +229,22 @@ fn acl_token(
     }
     Ok(AclToken {
         accessor_id: secret_uuid(ctx, 0),
-        secret_id: secret.clone(),
         name: format!("{} {}", role.word(), args.name),
         kind: if is_management { "management" } else { "client" }.to_owned(),
         policies: (!is_management).then_some(policies),
-        create_time: go_time(ctx.wall.unix_nanos()),
-        ..AclToken::default()
+        ..token
     })
+}
+
+/// Returns an ACL token with the secret that the caller has chosen, and without an accessor or permissions.
+fn client_token(args: &EnrolRequest, state: &State, ctx: &Ctx) -> Result<AclToken, HandlerError> {
+    let secret = &args.token_secret;
+    let is_taken = state.token_by_secret(secret).is_some() || state.node_by_secret(secret).is_some();
+    if !is_uuid(secret) || is_taken || *secret == args.node_secret {
+        return Err(coded(400, "the secret of the new token must be a random UUID"));
+    }
+    let (kind, create_time) = ("client".to_owned(), go_time(ctx.wall.unix_nanos()));
+    Ok(AclToken { secret_id: secret.clone(), kind, create_time, ..AclToken::default() })
 }
 
 /// Holdfast.EnrolmentRenew. It is a read, so that any server can answer while there is no leader.

@@ -1,5 +1,6 @@
 //! The rules of enrolment: what a join token, a key and a certificate can and cannot get.
 
+mod grants;
 mod names;
 
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};

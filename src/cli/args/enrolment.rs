@@ -95,14 +95,14 @@ pub struct JoinArgs {
 
 /// Arguments of `holdfast join-token`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-#[command(subcommand_negates_reqs = true, group = ArgGroup::new("role").required(true))]
+#[command(subcommand_negates_reqs = true, group = ArgGroup::new("kind").required(true))]
 #[non_exhaustive]
 pub struct JoinTokenArgs {
     /// Make a token for one server
-    #[arg(long, group = "role")]
+    #[arg(long, group = "kind")]
     pub server: bool,
     /// Make a token for an agent
-    #[arg(long, group = "role")]
+    #[arg(long, group = "kind")]
     pub agent: bool,
     /// Let any number of agents use the token, as machine images need
     #[arg(long, conflicts_with = "server")]
@@ -113,6 +113,15 @@ pub struct JoinTokenArgs {
     /// A service that the agent may publish, with "*" as a wildcard; can be given more than once [default: all]
     #[arg(long, value_name = "PATTERN", conflicts_with = "server")]
     pub service: Vec<String>,
+    /// A policy for root and the group holdfast-access on the agent's machine; can be given more than once
+    #[arg(long, value_name = "NAME", conflicts_with = "server")]
+    pub policy: Vec<String>,
+    /// An ACL role for root and the group holdfast-access on the agent's machine; can be given more than once
+    #[arg(long, value_name = "NAME", conflicts_with = "server")]
+    pub role: Vec<String>,
+    /// Revoke each agent once it has been silent for the servers' heartbeat.purge_after
+    #[arg(long, conflicts_with = "server")]
+    pub ephemeral: bool,
     /// Time after which the token is refused [default: 24h]
     #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
     pub ttl: Option<Duration>,
@@ -148,14 +157,61 @@ pub enum EnrolmentCommand {
     /// List the enrolled servers, agents and profiles
     #[command(visible_alias = "ls", after_help = "Example: holdfast enrolment list")]
     List,
-    /// Shut a machine or a profile out at once
+    /// Shut out a machine, a profile or several agents at once
     #[command(after_help = "Example: holdfast enrolment revoke web3")]
     Revoke {
         /// Its ID, the start of that, or a name, which stands for all that have it; server:NAME, agent:NAME and
         /// profile:NAME select one role
-        #[arg(value_name = "NAME")]
+        #[arg(value_name = "NAME", default_value = "", hide_default_value = true)]
+        #[arg(required_unless_present_any = ["join_token", "unseen"], conflicts_with_all = ["join_token", "unseen"])]
         name: String,
+        /// The options that select several agents.
+        #[command(flatten)]
+        agents: RevokedAgents,
     },
+    /// Replace the permissions of machines
+    #[command(after_help = "Example: holdfast enrolment grant --policy web web3")]
+    Grant(GrantArgs),
+}
+
+/// The arguments of `holdfast enrolment revoke` that select several agents.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
+#[non_exhaustive]
+pub struct RevokedAgents {
+    /// Further names or IDs; several names select only agents
+    #[arg(value_name = "AGENT")]
+    pub more: Vec<String>,
+    /// Select the agents of this join token
+    #[arg(long, value_name = "ID")]
+    pub join_token: Option<String>,
+    /// Select the agents that have not been heard for this time
+    #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
+    pub unseen: Option<Duration>,
+    /// Revoke the selected agents without asking
+    #[arg(long)]
+    pub yes: bool,
+}
+
+/// Arguments of `holdfast enrolment grant`.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+#[command(group = ArgGroup::new("permissions").required(true).multiple(true))]
+#[non_exhaustive]
+pub struct GrantArgs {
+    /// A policy of the machines; can be given more than once
+    #[arg(long, value_name = "NAME", group = "permissions")]
+    pub policy: Vec<String>,
+    /// An ACL role of the machines; can be given more than once
+    #[arg(long, value_name = "NAME", group = "permissions")]
+    pub role: Vec<String>,
+    /// Take all permissions away
+    #[arg(long, group = "permissions", conflicts_with_all = ["policy", "role"])]
+    pub none: bool,
+    /// Change all machines of this join token, also those that join later
+    #[arg(long, value_name = "ID", conflicts_with = "agents")]
+    pub join_token: Option<String>,
+    /// The names or IDs of the machines' agents
+    #[arg(value_name = "AGENT", required_unless_present = "join_token")]
+    pub agents: Vec<String>,
 }
 
 /// The subcommands of `holdfast ca`.
@@ -205,6 +261,12 @@ pub enum ProfileCommand {
         /// Give it a management token
         #[arg(long, group = "permissions")]
         admin: bool,
+        /// Let it see nodes, services, health and the names of variables, but no value
+        #[arg(long, group = "permissions")]
+        read_only: bool,
+        /// Time after which it ends [default: never]
+        #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
+        ttl: Option<Duration>,
         /// The file to create
         #[arg(long, value_name = "FILE")]
         out: PathBuf,

@@ -34,7 +34,8 @@ pub use self::acl::{AclCommand, PolicyCommand, RoleCommand, TokenCommand};
 pub use self::consul::ConsulCommand;
 pub use self::doctor::DoctorArgs;
 pub use self::enrolment::{
-    CaCommand, EnrolmentCommand, InitArgs, JoinArgs, JoinTokenArgs, JoinTokenCommand, MachineArgs, ProfileCommand,
+    CaCommand, EnrolmentCommand, GrantArgs, InitArgs, JoinArgs, JoinTokenArgs, JoinTokenCommand, MachineArgs,
+    ProfileCommand, RevokedAgents,
 };
 pub use self::kv::KvCommand;
 pub(crate) use self::kv::NO_VALUE;

@@ -1,5 +1,6 @@
 //! `holdfast join-token` and `holdfast enrolment`.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 
 use serde_json::json;
@@ -21,7 +22,7 @@ use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::join_token::JoinToken;
 use crate::wire::msgpack::Msg;
 
-use super::revoke;
+use super::{agents, revoke, whole_seconds};
 
 pub(super) fn read<R: Msg>(context: &Context, method: &str) -> Result<R, Failure> {
     Ok(context.client().call(method, &GenericRequest { query: context.fresh_query() })?)
@@ -35,13 +36,29 @@ pub(super) fn write(context: &Context, method: &str, request: &impl Msg) -> Resu
     Ok(context.client().call::<_, GenericResponse>(method, request)?.meta.index)
 }
 
-/// Returns the only item of `found`. `typed` is not repeated, since it may be a secret.
-fn only<T>(mut found: Vec<T>, what: &str) -> Result<T, Failure> {
-    match found.len() {
-        1 => Ok(found.remove(0)),
-        0 => Err(Failure::Other(format!("there is no such {what}; see \"holdfast {what} list\""))),
-        count => Err(Failure::Other(format!("{count} match; give the whole ID from \"holdfast {what} list\""))),
+/// Refuses a feature that a server of an earlier version would ignore.
+pub(super) fn require_terms(cluster: &AuthorityResponse, feature: &str) -> Result<(), Failure> {
+    let text = format!("{feature} needs version 0.1.2 on all servers; upgrade or remove the older ones first");
+    if cluster.supports_terms { Ok(()) } else { Err(Failure::Other(text)) }
+}
+
+/// Returns the one of the `known` IDs that a join token, or the start of its ID, selects. An error does not repeat
+/// `typed`, since that may be a secret.
+pub(super) fn join_token_id<'a>(typed: &str, known: impl Iterator<Item = &'a String>) -> Result<String, Failure> {
+    let start = JoinToken::parse(typed).map_or_else(|_| typed.to_owned(), |token| token.id());
+    let found: BTreeSet<&String> = known.filter(|id| !start.is_empty() && id.starts_with(&start)).collect();
+    match (found.first(), found.len()) {
+        (Some(id), 1) => Ok(String::clone(id)),
+        (None, _) => Err(Failure::Other("there is no such join-token; see \"holdfast join-token list\"".to_owned())),
+        (_, count) => {
+            Err(Failure::Other(format!("{count} match; give the whole ID from \"holdfast join-token list\"")))
+        }
     }
+}
+
+/// Returns policies and roles as one cell of a table.
+fn permissions(policies: &[String], roles: &[String]) -> String {
+    policies.iter().cloned().chain(roles.iter().map(|name| format!("role:{name}"))).collect::<Vec<_>>().join(",")
 }
 
 /// Makes a join token. Its secret never leaves this process. Any `fixed` addresses replace the advertised ones.
@@ -51,6 +68,10 @@ pub(super) fn make_join_token(
     fixed: &[String],
 ) -> Result<JoinToken, Failure> {
     let mut cluster = read_authority(context)?;
+    let grants_profile = !request.policies.is_empty() || !request.roles.is_empty();
+    if grants_profile || request.is_ephemeral {
+        require_terms(&cluster, "a token with --policy, --role or --ephemeral")?;
+    }
     // A joining machine tries the servers in turn, and would wait for one that is lost.
     cluster.servers.sort_by_key(|address| context.settings.addresses().first() != Some(&address.as_str()));
     let (authority, _) = inspect_first(&cluster.authorities).map_err(Failure::Other)?;
@@ -66,7 +87,7 @@ pub(super) fn make_join_token(
         secret,
         founder: cluster.founder,
         has_fixed_servers,
-        grants_profile: false,
+        grants_profile,
     };
     request.digest = token.digest();
     request.write = WriteRequest { namespace: request.write.namespace, ..context.write() };
@@ -88,8 +109,11 @@ pub(in crate::cli) fn join_token(
             let request = JoinTokenRequest {
                 role: if args.server { EnrolledRole::Server } else { EnrolledRole::Agent },
                 is_reusable: args.reusable,
-                ttl_secs: args.ttl.map_or(JOIN_TOKEN_SECS, |ttl| i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX)),
+                ttl_secs: args.ttl.map_or(JOIN_TOKEN_SECS, whole_seconds),
                 services: args.service.clone(),
+                policies: args.policy.clone(),
+                roles: args.role.clone(),
+                is_ephemeral: args.ephemeral,
                 write: WriteRequest {
                     namespace: args.namespace.clone().unwrap_or_default(),
                     ..WriteRequest::default()
@@ -111,19 +135,20 @@ pub(in crate::cli) fn join_token(
                 json!({
                     "id": token.id, "role": token.role.word(), "reusable": token.is_reusable, "policy": token.policy,
                     "uses": token.uses, "status": token.status, "expires": format_rfc3339(token.expires, 0),
+                    "policies": token.policies, "roles": token.roles, "ephemeral": token.is_ephemeral,
                 })
             };
-            let head = ["ID", "Role", "Reusable", "Policy", "Uses", "Status", "Expires"];
+            let head = ["ID", "Role", "Reusable", "Policy", "Uses", "Status", "Expires", "Ephemeral", "Permissions"];
             context.print_list(out, &list()?, to_json, head, |token| {
                 let [id, policy, status] = [&token.id, &token.policy, &token.status].map(|text| output::or_dash(text));
                 let (role, expires) = (token.role.word().to_owned(), format_rfc3339(token.expires, 0));
-                [id, role, yes_no(token.is_reusable), policy, token.uses.to_string(), status, expires]
+                let [reusable, ephemeral] = [token.is_reusable, token.is_ephemeral].map(yes_no);
+                let granted = output::or_dash(&permissions(&token.policies, &token.roles));
+                [id, role, reusable, policy, token.uses.to_string(), status, expires, ephemeral, granted]
             })
         }
         Some(JoinTokenCommand::Revoke { id }) => {
-            let start = JoinToken::parse(id).map_or_else(|_| id.clone(), |token| token.id());
-            let found = list()?.into_iter().filter(|token| !start.is_empty() && token.id.starts_with(&start));
-            let id = only(found.collect(), "join-token")?.id;
+            let id = join_token_id(id, list()?.iter().map(|token| &token.id))?;
             let index =
                 write(context, "Holdfast.JoinTokenRevoke", &RevokeRequest { id: id.clone(), write: context.write() })?;
             context.done(out, "Revoked join token", &id, index)
@@ -137,7 +162,7 @@ pub(super) fn enrolments(context: &Context) -> Result<Vec<EnrolmentStub>, Failur
     Ok(all)
 }
 
-fn status(row: &EnrolmentStub) -> &'static str {
+pub(super) fn status(row: &EnrolmentStub) -> &'static str {
     match row.role {
         _ if row.is_revoked => "revoked",
         _ if row.lacks_token => "no-token",
@@ -156,20 +181,47 @@ pub(in crate::cli) fn enrolment(
     out: &mut dyn Write,
     command: &EnrolmentCommand,
 ) -> Result<Exit, Failure> {
-    if let EnrolmentCommand::Revoke { name } = command {
-        return revoke::run(context, out, name);
+    match command {
+        EnrolmentCommand::List => list_enrolments(context, out),
+        EnrolmentCommand::Grant(args) => agents::grant(context, out, args),
+        EnrolmentCommand::Revoke { name, agents } => {
+            let is_one = agents.more.is_empty() && agents.join_token.is_none() && agents.unseen.is_none();
+            if is_one { revoke::run(context, out, name) } else { agents::revoke(context, out, name, agents) }
+        }
     }
-    let expires = |row: &EnrolmentStub| (row.expires != 0).then(|| format_rfc3339(row.expires, 0));
+}
+
+fn list_enrolments(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
+    let date = |time: i64| (time != 0).then(|| format_rfc3339(time, 0));
     let to_json = |row: &EnrolmentStub| {
+        let machine_profile = row.machine_profile.as_ref().map(|it| {
+            json!({ "id": it.id, "accessor_id": it.accessor_id, "join_token": it.join_token, "present_ca": it.has_present_ca })
+        });
         json!({
             "id": row.id, "role": row.role.word(), "name": row.name, "machine_id": row.machine_id, "status": status(row),
-            "accessor_id": row.accessor_id, "join_token": row.join_token, "expires": expires(row),
-            "present_ca": row.has_present_ca,
+            "accessor_id": row.accessor_id, "join_token": row.join_token, "expires": date(row.expires),
+            "present_ca": row.has_present_ca, "policies": row.policies, "roles": row.roles,
+            "management": row.is_management, "machine_profile": machine_profile, "ephemeral": row.is_ephemeral,
+            "last_contact": date(row.last_contact), "ends": date(row.ends),
         })
     };
-    let head = ["ID", "Role", "Name", "Status", "Join token", "Present CA", "Certificate expires"];
+    let head = [
+        "ID",
+        "Role",
+        "Name",
+        "Status",
+        "Join token",
+        "Present CA",
+        "Certificate expires",
+        "Last contact",
+        "Ends",
+        "Permissions",
+    ];
     context.print_list(out, &enrolments(context)?, to_json, head, |row| {
-        let (ca, expires) = (yes_no(row.has_present_ca), expires(row).unwrap_or_default());
-        [&*row.id, row.role.word(), &row.name, status(row), &row.join_token, &ca, &expires].map(output::or_dash)
+        let [expires, contact, ends] = [row.expires, row.last_contact, row.ends].map(|it| date(it).unwrap_or_default());
+        let (ca, ends) = (yes_no(row.has_present_ca), if row.is_ephemeral { "ephemeral" } else { &ends });
+        let granted = if row.is_management { "management" } else { &permissions(&row.policies, &row.roles) };
+        [&*row.id, row.role.word(), &row.name, status(row), &row.join_token, &ca, &expires, &contact, ends, granted]
+            .map(output::or_dash)
     })
 }

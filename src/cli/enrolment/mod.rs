@@ -2,6 +2,7 @@
 
 pub(super) mod admin;
 mod agent_settings;
+mod agents;
 mod config_file;
 pub(super) mod init;
 pub(super) mod join;
@@ -49,9 +50,13 @@ fn wait_within<T>(limit: Duration, mut ask: impl FnMut() -> Option<T>) -> Option
     }
 }
 
+fn whole_seconds(time: Duration) -> i64 {
+    i64::try_from(time.as_secs()).unwrap_or(i64::MAX)
+}
+
 /// Converts the value of `--certificate-lifetime`.
 fn lifetime_secs(lifetime: Option<Duration>) -> Result<Option<i64>, Failure> {
-    let seconds = lifetime.map(|lifetime| i64::try_from(lifetime.as_secs()).unwrap_or(i64::MAX));
+    let seconds = lifetime.map(whole_seconds);
     if seconds.is_some_and(|seconds| !LIFETIMES.contains(&seconds)) {
         return Err(Failure::Usage("--certificate-lifetime must be between 5s and 366d".to_owned()));
     }

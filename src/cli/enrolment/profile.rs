@@ -3,6 +3,7 @@
 //! A profile is an enrolment with an ACL token, as one JSON file with mode 0600.
 
 mod addresses;
+mod read_only;
 mod source;
 
 use std::fs;
@@ -30,7 +31,7 @@ use crate::wire::msgpack::Bytes;
 pub(super) use self::source::Source;
 pub(in crate::cli) use self::source::{check_is_file, is_content, withhold};
 use super::machine::Machine;
-use super::{admin, explained};
+use super::{admin, explained, whole_seconds};
 
 /// Environment variable that names the profile's file, or has its content.
 pub(super) const VARIABLE: &str = "HOLDFAST_PROFILE";
@@ -162,6 +163,9 @@ pub(super) fn make_administrator(machine: &Machine, path: &Path) -> Result<Profi
 /// Enrols a profile for somebody else, with the addresses in `fixed` if there are any.
 fn create(context: &Context, name: &str, request: EnrolRequest, fixed: &[String]) -> Result<Profile, Failure> {
     let cluster = admin::read_authority(context)?;
+    if request.ttl_secs != 0 {
+        admin::require_terms(&cluster, "--ttl")?;
+    }
     // The caller may reach the servers only through a tunnel. Without a profile, its address may be a relay's.
     let own = context.settings.addresses().into_iter().map(str::to_owned);
     let mut servers: Vec<String> = own.collect();
@@ -193,13 +197,17 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, command: &Prof
             let path = file_for(&machine, dir.as_deref())?;
             (Source::File(path.clone()), make_administrator(&machine, &path)?)
         }
-        ProfileCommand::Create { policy, admin, out: path, name, fixed_address } => {
+        ProfileCommand::Create { policy, admin, read_only, ttl, out: path, name, fixed_address } => {
+            if ttl.is_some_and(|ttl| ttl.as_secs() == 0) {
+                return Err(Failure::Usage("--ttl must be at least 1s".to_owned()));
+            }
             if path.is_file() {
                 return Err(Failure::in_file(path, "the file exists already; remove it, or choose another --out"));
             }
             let file = PrivateFile::create(path)?;
             let request = EnrolRequest {
-                policies: policy.clone(),
+                policies: if *read_only { vec![read_only::write_policy(context)?] } else { policy.clone() },
+                ttl_secs: ttl.map_or(0, whole_seconds),
                 is_management: *admin,
                 write: context.write(),
                 ..EnrolRequest::default()

@@ -41,13 +41,13 @@ const PREFIX_DIGITS_MIN: usize = 8;
 const NAME_WAIT: Duration = Duration::from_secs(3);
 
 /// The command's argument: a name or an ID, which may follow a role and a colon.
-struct Wanted<'a> {
+pub(super) struct Wanted<'a> {
     role: Option<&'a str>,
     name: &'a str,
 }
 
 impl Wanted<'_> {
-    fn parse(text: &str) -> Wanted<'_> {
+    pub(super) fn parse(text: &str) -> Wanted<'_> {
         text.split_once(':').map_or(Wanted { role: None, name: text }, |(role, name)| Wanted { role: Some(role), name })
     }
 
@@ -68,7 +68,11 @@ impl Wanted<'_> {
 
     /// Returns the enrolments with this name or ID, and those of the machines in `running_as`. Revoked ones count only
     /// if there is no other.
-    fn select<'a>(&self, all: &'a [EnrolmentStub], running_as: &[&String]) -> Result<Vec<&'a EnrolmentStub>, Failure> {
+    pub(super) fn select<'a>(
+        &self,
+        all: &'a [EnrolmentStub],
+        running_as: &[&String],
+    ) -> Result<Vec<&'a EnrolmentStub>, Failure> {
         let rows = || all.iter().filter(|row| self.allows(row.role));
         // A holder chooses its name, which must not hide another's ID.
         if let Some(row) = rows().find(|row| row.id == self.name) {
@@ -169,7 +173,7 @@ fn read<R: Msg>(context: &Context, method: &str) -> Result<R, Failure> {
 }
 
 /// Removes a server from the members if necessary, and revokes an enrolment. Returns the index of that.
-fn revoke(context: &Context, row: &EnrolmentStub) -> Result<u64, Failure> {
+pub(super) fn revoke(context: &Context, row: &EnrolmentStub) -> Result<u64, Failure> {
     if row.is_member {
         let request = RaftPeerByIdRequest { id: row.machine_id.clone(), write: context.write() };
         let remove = || context.client().call::<_, Raw>("Operator.RaftRemovePeerByID", &request);
@@ -184,14 +188,15 @@ fn revoke(context: &Context, row: &EnrolmentStub) -> Result<u64, Failure> {
 }
 
 /// Says what is left to do after these enrolments have been revoked.
-fn advise(rows: &[&EnrolmentStub], tokens: &JoinTokenListResponse) {
+pub(super) fn advise(rows: &[&EnrolmentStub], tokens: &JoinTokenListResponse) {
     if rows.iter().any(|row| row.role == EnrolledRole::Server) {
         log_line(SERVER_KNEW);
     }
     let valid = tokens.tokens.iter().filter(|token| token.status == JoinTokenStatus::Valid.word());
     for token in valid.filter(|token| rows.iter().any(|row| row.join_token == token.id)) {
         let id = output::clean(&token.id);
-        log_line(&format!("warning: it can join again with its token until \"holdfast join-token revoke {id}\""));
+        let who = if rows.len() == 1 { "it" } else { "a revoked machine" };
+        log_line(&format!("warning: {who} can join again with its token until \"holdfast join-token revoke {id}\""));
     }
     log_line("keep a new snapshot off these machines, since an older one does not have this revocation");
 }

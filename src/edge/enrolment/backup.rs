@@ -121,6 +121,12 @@ impl Backup {
                 None => {}
             }
         }
+        // A later state lacks an enrolment only if it has revoked and then removed it.
+        if rebuild.is_none() && former.enrolments_index() > self.state.enrolments_index() {
+            let removed =
+                self.state.enrolments().filter(|row| row.revoked_at.is_none() && former.enrolment(&row.id).is_none());
+            self.revoked.extend(removed.map(|row| (row.id.clone(), row.clone())));
+        }
         self.cas_retired_before = self.cas_retired_before.max(former.cas_retired_before());
     }
 }

@@ -104,12 +104,13 @@ impl Write<'_> {
             | Command::ServicesUpdate(_)
             | Command::ServicesRegister { .. }
             | Command::ServicesCheck { .. }
+            | Command::MachineProfileEnrol { .. }
             | Command::EnrolmentTokenReplace { .. } => Purpose::Nodes,
             Command::Enrol { enrolment, .. } | Command::EnrolReplacing { enrolment, .. } => {
                 if enrolment.role == EnrolledRole::Agent { Purpose::Nodes } else { Purpose::Access }
             }
             Command::JoinTokenAdd { token, .. } if token.role == EnrolledRole::Server => Purpose::Access,
-            Command::AclBootstrap { .. } => Purpose::Access,
+            Command::AclBootstrap { .. } | Command::ExpiringProfileEnrol { .. } => Purpose::Access,
             _ => Purpose::Settings,
         }
     }
@@ -136,8 +137,10 @@ impl Write<'_> {
 
     fn writer(&self, state: &State, ctx: &Ctx) -> Writer {
         match self.command {
-            Command::Enrol { enrolment, .. } | Command::EnrolReplacing { enrolment, .. }
-                if enrolment.role == EnrolledRole::Agent =>
+            Command::Enrol { enrolment, .. }
+            | Command::EnrolReplacing { enrolment, .. }
+            | Command::MachineProfileEnrol { enrolment, .. }
+                if self.purpose() == Purpose::Nodes =>
             {
                 Writer::Other(format!("join:{}", enrolment.join_token).into())
             }
@@ -167,8 +170,10 @@ impl Write<'_> {
                 vec![Row::Agentless(registration.node.to_ascii_lowercase().into())]
             }
             Command::NodeEmitEvents { events } => events.keys().map(|id| node(id)).collect(),
-            Command::Enrol { enrolment, .. } | Command::EnrolReplacing { enrolment, .. }
-                if enrolment.role == EnrolledRole::Agent =>
+            Command::Enrol { enrolment, .. }
+            | Command::EnrolReplacing { enrolment, .. }
+            | Command::MachineProfileEnrol { enrolment, .. }
+                if self.purpose() == Purpose::Nodes =>
             {
                 vec![Row::Enrolment(enrolment.id.as_str().into())]
             }

@@ -87,7 +87,8 @@ impl Server {
             if let Some(refusal) = own.take_if(|_| self.leader.standing == Standing::Revoked) {
                 symptoms.insert(0, Symptom::Certain(Condition { severity: Severity::Unavailable, ..refusal }));
             }
-            let conditions = [own, enrolled.scan.condition(), self.handover_condition()];
+            let departures = self.tasks.departures.condition(&self.current_state.load());
+            let conditions = [own, enrolled.scan.condition(), self.handover_condition(), departures];
             symptoms.extend(conditions.into_iter().flatten().map(|one| Symptom::IfLasting(one.name, one)));
         }
         self.note_lag(now);

@@ -37,14 +37,16 @@ impl Server {
             && self.space.takes_deletions()
             && !self.shutdown.is_stopping()
             && supports(CommandTag::LivenessSet);
+        // Nothing may expire while its renewal would be refused.
+        let is_ready = self.leader.known.ready && self.space.takes_renewals();
         let moment = TaskContext {
             now,
             wall: self.ctx.wall,
             read_until: self.stalls.read_until(now),
             state: &state,
             is_leader: self.leader.known.is_self,
-            // Nothing may expire while its renewal would be refused.
-            is_ready: self.leader.known.ready && self.space.takes_renewals(),
+            has_leader: self.leader.is_another() || (self.leader.known.is_self && is_ready),
+            is_ready,
             watches_agents,
             supports_unconfirmed: watches_agents && supports(CommandTag::LivenessSetUnconfirmed),
             has_acl: self.settings.acl_enabled,

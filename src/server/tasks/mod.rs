@@ -1,11 +1,12 @@
-//! The leader's background tasks: unlisting silent nodes, marking them down and purging them, expiring locks, tokens
-//! and sessions, re-encrypting variables under the newest key, and scheduling backups.
+//! The leader's background tasks: unlisting silent nodes, marking them down and purging them, expiring locks, tokens,
+//! sessions and enrolments, re-encrypting variables under the newest key, and scheduling backups.
 //!
 //! Each task is a state machine that reads a [`TaskContext`] and emits actions. The result of a proposed write comes back
 //! with the write's purpose. No task knows the server, calls or connections.
 
 pub(crate) mod backups;
 mod conversion;
+mod departures;
 pub(crate) mod expiry;
 pub(crate) mod heartbeat;
 mod heartbeat_expiry;
@@ -33,6 +34,7 @@ use crate::wire::entry::var::LockName;
 
 use self::backups::{BackupReport, Backups};
 use self::conversion::SecretConversion;
+use self::departures::DepartureWatch;
 use self::expiry::LockExpiry;
 use self::heartbeat::HeartbeatSettings;
 use self::heartbeat_expiry::HeartbeatExpiry;
@@ -51,6 +53,8 @@ pub(super) struct TaskContext<'a> {
     pub(super) read_until: Instant,
     pub(super) state: &'a State,
     pub(super) is_leader: bool,
+    /// Whether another server leads, or this one leads and is ready.
+    pub(super) has_leader: bool,
     /// Whether the leader has applied all entries from before its term.
     pub(super) is_ready: bool,
     /// Whether this server answers the pings of agents, and may write what follows from them.
@@ -140,6 +144,8 @@ pub(super) enum WritePurpose {
     Conversion,
     /// Removes nodes that have been down for long.
     NodesPurged,
+    /// Records, revokes and removes the enrolments of holders that have left.
+    Departures,
 }
 
 /// All leader tasks, and their pending actions.
@@ -151,6 +157,7 @@ pub(super) struct LeaderTasks {
     pub(super) sessions: SessionExpiry,
     owners: OrphanedSessions,
     purge: NodePurge,
+    pub(super) departures: DepartureWatch,
     pub(super) reencryption: Reencryption,
     pub(super) conversion: SecretConversion,
     pub(super) backups: Backups,
@@ -172,6 +179,7 @@ impl LeaderTasks {
             sessions: SessionExpiry::default(),
             owners: OrphanedSessions::default(),
             purge: NodePurge::new(purge_after),
+            departures: DepartureWatch::new(purge_after),
             reencryption: Reencryption::default(),
             conversion: SecretConversion::default(),
             backups,
@@ -183,6 +191,7 @@ impl LeaderTasks {
     pub(super) fn handle_input(&mut self, at: &TaskContext<'_>, input: Input<'_>) {
         let actions = &mut self.actions;
         self.purge.check(at, at.state.has_mass_silence(), actions);
+        self.departures.check(at, actions);
         match input {
             Input::Begins | Input::Applied => {
                 if matches!(input, Input::Begins) {
@@ -225,6 +234,7 @@ impl LeaderTasks {
                 WritePurpose::SessionClosed => self.owners.on_closed(at, actions),
                 WritePurpose::Reencrypt => self.reencryption.on_settled(at.now, resolution, actions),
                 WritePurpose::NodesPurged => self.purge.on_settled(at, resolution, actions),
+                WritePurpose::Departures => self.departures.on_settled(at.state, actions),
                 WritePurpose::Conversion => self.conversion.on_settled(resolution, actions),
             },
             Input::Stalled(time) => {
@@ -262,7 +272,7 @@ impl LeaderTasks {
             ("sessions", self.sessions.next()),
             ("variables under a new key", self.reencryption.next()),
             ("backups", self.backups.next()),
-            ("nodes to purge", self.purge.next()),
+            ("nodes to purge", self.purge.next().into_iter().chain(self.departures.next()).min()),
         ]
     }
 

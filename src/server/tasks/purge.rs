@@ -20,10 +20,10 @@ use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
 const BATCH_NODES: usize = 64;
 const BATCH_PAUSE: Duration = Duration::from_secs(1);
 /// Bounds of the interval between scans of the nodes, which is a tenth of `heartbeat.purge_after`.
-const INTERVAL_MIN: Duration = Duration::from_millis(100);
-const INTERVAL_MAX: Duration = Duration::from_secs(60);
+pub(super) const INTERVAL_MIN: Duration = Duration::from_millis(100);
+pub(super) const INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Longest wait after an election or a pause, in which the agents that had no server come back.
-const SETTLING_MAX: Duration = Duration::from_secs(300);
+pub(super) const SETTLING_MAX: Duration = Duration::from_secs(300);
 
 /// The time for which a node has been down without a change.
 #[derive(Debug)]

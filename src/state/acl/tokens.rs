@@ -105,12 +105,30 @@ impl AclTables {
                 self.put_token(index, Arc::clone(token));
             }
         }
-        for policy in names.into_iter().filter_map(|name| current.policies.row(name)) {
+        self.add_missing(current, index, names, std::iter::empty());
+        self.bootstrap_index = self.bootstrap_index.max(current.bootstrap_index);
+    }
+
+    /// Adds those of these policies and roles of the `current` tables that a restored snapshot lacks, and the policies
+    /// of the added roles.
+    pub(in crate::state) fn add_missing<'a>(
+        &mut self,
+        current: &'a AclTables,
+        index: Index,
+        mut policies: Vec<&'a String>,
+        role_ids: impl Iterator<Item = &'a String>,
+    ) {
+        for role in role_ids.filter_map(|id| current.roles.row(id)) {
+            if self.roles.row(&role.id).is_none() && !self.role_names.contains_key(role.name.as_str()) {
+                policies.extend(role.policies.iter().flatten().map(|link| &link.name));
+                self.put_role(index, AclRole::clone(role));
+            }
+        }
+        for policy in policies.into_iter().filter_map(|name| current.policies.row(name)) {
             if self.policies.row(&policy.body.name).is_none() {
                 self.put_policy(index, Arc::clone(policy));
             }
         }
-        self.bootstrap_index = self.bootstrap_index.max(current.bootstrap_index);
     }
 
     /// Adds or replaces a policy.

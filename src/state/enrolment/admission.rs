@@ -133,15 +133,20 @@ impl State {
         if new.role != EnrolledRole::Agent {
             return Ok(());
         }
-        let (rows, in_force) =
-            (self.enrolments.rows.len(), || self.enrolments().filter(|row| row.revoked_at.is_none()));
-        if rows >= 2 * ENROLMENTS_MAX || (rows >= ENROLMENTS_MAX && in_force().count() >= ENROLMENTS_MAX) {
-            return Err("the cluster has too many enrolments; revoke those of machines that are gone".to_owned());
-        }
+        self.check_enrolment_count()?;
         let is_held = self.node(&new.machine_id).is_some_and(|node| *node.secret_id != *new.node_digest);
         let former = self.agent_of(&new.machine_id).filter(|row| row.revoked_at.is_none());
         if is_held || former.is_some_and(|row| row.node_digest != new.node_digest) {
             return Err(format!("the node ID {} belongs to another machine", new.machine_id));
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_enrolment_count(&self) -> Result<(), String> {
+        let (rows, in_force) =
+            (self.enrolments.rows.len(), || self.enrolments().filter(|row| row.revoked_at.is_none()));
+        if rows >= 2 * ENROLMENTS_MAX || (rows >= ENROLMENTS_MAX && in_force().count() >= ENROLMENTS_MAX) {
+            return Err("the cluster has too many enrolments; revoke those of machines that are gone".to_owned());
         }
         Ok(())
     }
@@ -236,7 +241,7 @@ impl State {
         applied
     }
 
-    fn count_use(&mut self, at: EntryPosition, join_token: &str) {
+    pub(super) fn count_use(&mut self, at: EntryPosition, join_token: &str) {
         if let Some(used) = self.enrolments.join_tokens.row(join_token).map(Arc::as_ref) {
             self.enrolments.put_join_token(at.index, JoinTokenRecord { uses: used.uses + 1, ..used.clone() });
         }

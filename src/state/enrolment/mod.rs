@@ -10,6 +10,9 @@
 //! **Invariant:** the CA's key is a digest here, and its copy is encrypted under the key ring.
 
 mod admission;
+mod departures;
+pub(super) mod details;
+mod grants;
 mod names;
 mod origin;
 pub(super) mod rows;
@@ -26,6 +29,8 @@ use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord, Ne
 use crate::wire_structs;
 
 pub(crate) use self::admission::{JoinTokenStatus, common_name};
+use self::details::DetailTables;
+pub(crate) use self::grants::machine_accessor;
 pub(crate) use self::origin::Origin;
 
 const DAY: i64 = 86_400;
@@ -98,7 +103,7 @@ impl Authorities {
     }
 }
 
-/// The three tables.
+/// The tables of the CA, the join tokens and the enrolments.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Enrolments {
     authorities: Option<Arc<Authorities>>,
@@ -106,6 +111,7 @@ pub(super) struct Enrolments {
     join_tokens: Table<JoinTokenRecord>,
     /// The enrolments by ID. This table's index stands for all three.
     rows: Table<Enrolment>,
+    pub(super) details: DetailTables,
 }
 
 fn seconds(at: EntryPosition) -> i64 {
@@ -197,8 +203,13 @@ impl Enrolments {
             row.role != EnrolledRole::Server && row.revoked_at.is_some_and(|time| time + LIFETIMES.end() < seconds(at))
         };
         for row in self.rows.clone().rows().filter(is_over) {
-            self.rows.remove(at.index, &row.id);
+            self.remove(at.index, &row.id);
         }
+    }
+
+    fn remove(&mut self, index: Index, id: &str) {
+        self.rows.remove(index, id);
+        self.details.rows.remove(index, id);
     }
 }
 
@@ -236,12 +247,15 @@ impl State {
         applied
     }
 
-    /// Marks an enrolment as revoked, and deletes its ACL token.
+    /// Marks an enrolment as revoked, and deletes its ACL token. The profile of an agent's machine ends with it.
     fn end_enrolment(&mut self, at: EntryPosition, row: &Enrolment) -> Applied {
         self.enrolments.put(at.index, Enrolment { revoked_at: Some(seconds(at)), ..row.clone() });
         let mut applied = self.acl.delete_tokens(at, std::slice::from_ref(&row.accessor_id), |_| true);
         self.drop_copies_of_token(&row.accessor_id);
         applied.touched.keys.push(WatchKey::revocations());
+        if let Some(profile) = self.machine_profile(&row.id).cloned() {
+            absorb(&mut applied, self.end_enrolment(at, &profile));
+        }
         applied
     }
 

@@ -61,6 +61,8 @@ pub(crate) fn with_digests(
         }
         Command::Enrol { token: Some(token), .. }
         | Command::EnrolReplacing { token: Some(token), .. }
+        | Command::MachineProfileEnrol { token, .. }
+        | Command::ExpiringProfileEnrol { token, .. }
         | Command::EnrolmentTokenReplace { token, .. } => {
             replace(&mut token.secret_id, source, Some(Holder::Token(&token.accessor_id)));
         }
@@ -100,6 +102,8 @@ pub(crate) fn has_secret(command: &Command) -> bool {
         Command::AclUpsertTokens { tokens } => tokens.iter().any(|token| is_secret(&token.secret_id)),
         Command::Enrol { token: Some(token), .. }
         | Command::EnrolReplacing { token: Some(token), .. }
+        | Command::MachineProfileEnrol { token, .. }
+        | Command::ExpiringProfileEnrol { token, .. }
         | Command::EnrolmentTokenReplace { token, .. } => is_secret(&token.secret_id),
         Command::AuthorityReplace(new) => is_secret(&new.key),
         Command::OneTimeTokenUpsert { token } => is_secret(&token.one_time_secret_id),

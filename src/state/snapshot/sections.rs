@@ -67,6 +67,7 @@ sections! {
     service::checks::SECTION,
     node::agentless::SECTION,
     kv::checks::SECTION,
+    enrolment::details::SECTION,
 }
 
 // Checks the list at compile time.

@@ -1,6 +1,8 @@
 //! Log representation of the cluster's own CA, of join tokens and of enrolments. Times are in seconds since the Unix
 //! epoch, and certificates are PEM.
 
+use std::collections::BTreeMap;
+
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result};
 use crate::wire_structs;
 
@@ -85,7 +87,8 @@ wire_structs! {
         role: EnrolledRole = "r",
         /// The holder's name.
         name: String = "n",
-        /// An agent's node ID, or the server ID that a server last reported.
+        /// An agent's node ID, the server ID that a server last reported, or for a machine's profile the ID of the
+        /// agent's enrolment.
         machine_id: String = "m",
         /// Digest of the SecretID of an agent's node.
         node_digest: String = "s",
@@ -115,6 +118,37 @@ wire_structs! {
         /// The ID that a server has reported for itself; empty for other holders.
         server_id: String = "s",
     }
+
+    /// The permissions of a machine's profile.
+    #[non_exhaustive]
+    pub struct Grant {
+        /// Names of ACL policies.
+        policies: Vec<String> = "p",
+        /// IDs of ACL roles.
+        roles: Vec<String> = "r",
+    }
+
+    /// The terms on which the agents of a join token are enrolled.
+    #[non_exhaustive]
+    pub struct JoinTerms {
+        /// ID of the join token.
+        id: String = "i",
+        /// The permissions of the machines' profiles; `None` if the machines get no profile.
+        grant: Option<Grant> = "g",
+        /// Whether the leader revokes the agents once they have vanished.
+        is_ephemeral: bool = "e",
+    }
+
+    /// The changes that the leader has found due in a part of the enrolments.
+    #[non_exhaustive]
+    pub struct Departures {
+        /// The time of the last contact for absent agents, and 0 for those that are back, by the enrolment's ID.
+        last_contacts: BTreeMap<String, i64> = "c",
+        /// The ephemeral agents and expired profiles to revoke. An agent whose node is up is skipped.
+        revoke: Vec<String> = "v",
+        /// The revoked enrolments to remove. One that may still have a valid certificate is skipped.
+        forget: Vec<String> = "f",
+    }
 }
 
 impl JoinTokenRecord {
@@ -128,5 +162,13 @@ impl JoinTokenRecord {
 
     pub(crate) fn id(&self) -> &str {
         Self::id_of(&self.digest)
+    }
+}
+
+#[cfg(feature = "server")]
+impl Enrolment {
+    /// Whether this is the profile of an agent's machine. No other profile comes from a join token.
+    pub(crate) fn is_machine_profile(&self) -> bool {
+        self.role == EnrolledRole::Profile && !self.join_token.is_empty()
     }
 }

@@ -154,7 +154,16 @@ fn a_cluster_from_init_and_its_agent_are_upgraded_machine_by_machine() {
         web.until_found(step);
     };
     assert_all_work(&web, "released");
+    let guest = web.dir().join("guest.json");
+    let limited = [
+        &["join-token", "--agent", "--ephemeral"][..],
+        &["profile", "create", "--admin", "--ttl", "1h", "--out", guest.to_str().unwrap(), "guest"],
+    ];
     for at in [2, 0, 1] {
+        // A released server would ignore the limits.
+        for line in limited {
+            assert!(fleet.holdfast(line).failed(1).contains("upgrade or remove the older ones"));
+        }
         upgrade(&mut servers[at]);
         servers[at].log().until(SERVING);
         fleet.until_voters(3);
@@ -166,6 +175,11 @@ fn a_cluster_from_init_and_its_agent_are_upgraded_machine_by_machine() {
     }
     // Machine images of the release go on joining.
     join("late", &made["agent_token"]).until_found("released");
+    let policy = &fleet.json(&["acl", "policy", "list"])[0]["name"];
+    let granting = fleet.token(&["--agent", "--ephemeral", "--policy", policy.as_str().unwrap()]);
+    join("image", &granting.into()).until_found("released");
+    let image = fleet.enrolments().into_iter().find(|row| row["name"] == "image").unwrap();
+    assert!(image["ephemeral"] == true && image["machine_profile"].is_null(), "{image}");
 
     upgrade(&mut web);
     assert_all_work(&web, "upgraded");

@@ -27,7 +27,9 @@ use holdfast::wire::body::operator::{AutopilotConfig, SchedulerConfiguration};
 use holdfast::wire::body::session::SessionKey;
 use holdfast::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval};
 use holdfast::wire::entry::check::{CheckList, NodeReport};
-use holdfast::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord, NewAuthority, Renewal};
+use holdfast::wire::entry::enrolment::{
+    Departures, EnrolledRole, Enrolment, Grant, JoinTerms, JoinTokenRecord, NewAuthority, Renewal,
+};
 use holdfast::wire::entry::key::RootKey;
 use holdfast::wire::entry::kv::{KvOp, KvSessionChecks, KvSessionSpec, KvVerb, ReencryptedKey};
 use holdfast::wire::entry::liveness::{Contact, LivenessUpdate};
@@ -161,6 +163,7 @@ pub fn entries() -> Vec<Entry> {
     agentless_nodes(&mut log);
     sessions_with_checks(&mut log);
     defined_checks(&mut log);
+    machine_profiles(&mut log);
     log.entries
 }
 
@@ -1016,4 +1019,49 @@ fn defined_checks(log: &mut Log) {
         permitted: None,
         definitions,
     });
+}
+
+/// Two ephemeral machines with profiles, and a profile that expires. One machine and that profile leave.
+fn machine_profiles(log: &mut Log) {
+    let grant = |policy: &str| {
+        let mut grant = Grant::default();
+        (grant.policies, grant.roles) = (names(&[policy]), names(&["deleted"]));
+        grant
+    };
+    let enrolled = |id: &str, role, machine_id: &str, join_token: &str| {
+        let mut row = Box::<Enrolment>::default();
+        (row.id, row.name, row.accessor_id) = (id.into(), id.into(), id.into());
+        (row.role, row.machine_id, row.join_token) = (role, machine_id.into(), join_token.into());
+        let token = AclToken {
+            accessor_id: id.into(),
+            secret_id: format!("secret-{id}"),
+            create_time: go_time(START),
+            expiration_time: join_token.is_empty().then(|| go_time(START)),
+            ..AclToken::default()
+        };
+        (row, Box::new(decoded(token)))
+    };
+    let (mut token, mut terms) = (JoinTokenRecord::default(), Box::<JoinTerms>::default());
+    (token.digest, token.role, token.is_reusable, token.expires) = ("t".into(), EnrolledRole::Agent, true, i64::MAX);
+    (terms.id, terms.grant, terms.is_ephemeral) = ("t".into(), Some(grant("first")), true);
+    log.push(Command::JoinTokenAddWithTerms { token, policy: None, terms });
+    for agent in ["stays", "leaves"] {
+        let (enrolment, token) = enrolled(agent, EnrolledRole::Agent, agent, "t");
+        log.push(Command::EnrolReplacing { enrolment, token: Some(token), replaces: Vec::new() });
+    }
+    // The second profile replaces the first, and the last has no agent.
+    for (id, agent) in [("m1", "stays"), ("m2", "stays"), ("m3", "leaves"), ("m4", "unknown")] {
+        let (enrolment, token) = enrolled(id, EnrolledRole::Profile, agent, "t");
+        log.push(Command::MachineProfileEnrol { enrolment, token });
+    }
+    log.push(Command::MachinesGrant { join_token: "t".into(), agents: Vec::new(), grant: grant("all") });
+    log.push(Command::MachinesGrant { join_token: String::new(), agents: names(&["stays"]), grant: grant("one") });
+    let (enrolment, token) = enrolled("guest", EnrolledRole::Profile, "", "");
+    log.push(Command::ExpiringProfileEnrol { enrolment, token });
+    let mut departures = Departures::default();
+    departures.last_contacts.insert("stays".into(), START / SECOND);
+    (departures.revoke, departures.forget) = (names(&["leaves", "guest", "p"]), names(&["leaves", "m3", "stays"]));
+    log.push(Command::EnrolmentsDepart { departures: departures.clone() });
+    log.elapsed_seconds += 86_400;
+    log.push(Command::EnrolmentsDepart { departures });
 }

@@ -233,6 +233,7 @@ const NOT_OVER_HTTP: &[&str] = &[
     "Holdfast.CARetire",
     "Holdfast.CARotate",
     "Holdfast.Enrol",
+    "Holdfast.EnrolmentGrant",
     "Holdfast.EnrolmentList",
     "Holdfast.EnrolmentRenew",
     "Holdfast.EnrolmentRevoke",

@@ -59,6 +59,9 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
         | Command::EnrolmentRevoke { .. }
         | Command::AuthoritiesRetire
         | Command::RootKeyDelete { .. } => Shortage::Exhausted,
+        Command::MachinesGrant { grant, .. } if grant.policies.is_empty() && grant.roles.is_empty() => {
+            Shortage::Exhausted
+        }
         Command::CheckAndSet { write, .. } if write.is_delete() => Shortage::Exhausted,
         _ => Shortage::Reserve,
     }

@@ -76,6 +76,7 @@ impl Fleet {
 
     fn with_watch<R>(&mut self, work: impl FnOnce(&mut LivenessWatch, &TaskContext<'_>) -> R) -> R {
         let at = TaskContext {
+            has_leader: true,
             now: self.now(),
             wall: WallTime::from_unix_nanos(self.date()),
             read_until: self.now(),

@@ -111,6 +111,7 @@ fn time_counts_at_a_follower_but_not_in_a_pause_or_a_stall() {
         std::iter::once(0).chain(stall..1000).find(|minute| {
             let now = Instant::ZERO + 60 * *minute * SECOND;
             let at = TaskContext {
+                has_leader: true,
                 now,
                 wall: WallTime::default(),
                 read_until: now,

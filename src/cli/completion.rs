@@ -139,7 +139,7 @@ fn context(line: &[String]) -> Result<Context, Failure> {
         shows_progress: false,
     };
     let names_region = text("--region").is_some();
-    if !super::profile_use::apply(&global, names_region, &mut context)? && !names_region {
+    if !super::profile_use::apply_or_machine(&global, names_region, &mut context)? && !names_region {
         super::region::use_servers(&global, &mut context)?;
     }
     Ok(context)

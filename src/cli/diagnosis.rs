@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use crate::api::methods;
+use crate::cli::enrolment::machine_profile::choice::with_readers;
 use crate::cli::{Context, Failure};
 use crate::client::{Class, Error};
 use crate::console::log_line;
@@ -92,7 +93,7 @@ pub(super) fn warn_if_outdated(context: &Context) {
 pub(super) fn warn_if_anonymous(context: &Context) {
     let who = || call::<WhoAmIResponse>(context, "ACL.WhoAmI", context.query()).ok()?.identity?.acl_token;
     if context.token.is_empty() && who().is_some_and(|token| token.accessor_id == "anonymous") {
-        log_line("warning: no token was given, so only what anonymous callers may list was found");
+        log_line(&with_readers("warning: no token was given, so only what anonymous callers may list was found"));
     }
 }
 
@@ -113,7 +114,7 @@ fn token_fault(kind: ErrorKind) -> Option<String> {
 /// Describes the caller's token. Returns `None` if it has every permission, so that the denial has another cause.
 fn holder(token: &AclToken) -> Option<String> {
     match token.accessor_id.as_str() {
-        "anonymous" => return Some("no token was given".to_owned()),
+        "anonymous" => return Some(with_readers("no token was given")),
         "acls-disabled" => return None,
         _ if token.kind == "management" => return None,
         _ => {}

@@ -49,6 +49,7 @@ use crate::base::suggest::edit_distance;
 use crate::base::{encoding, secret};
 use crate::bench;
 use crate::cli::args::{CaCommand, Cli, Command, Global, ProfileCommand};
+use crate::cli::enrolment::machine_profile::choice::{self, concerns_agent};
 use crate::cli::enrolment::{profile, profile_use};
 use crate::client;
 use crate::client::interactive::Interactive;
@@ -153,9 +154,16 @@ fn execute(
         is_terminal: io::stdout().is_terminal(),
         shows_progress: io::stderr().is_terminal(),
     };
+    if let (Command::Service(command), false) = (&cli.command, names_region)
+        && let Some(exit) = service::local::run(&context, &cli.global, out, command)?
+    {
+        return Ok(exit);
+    }
     let mut unreached = None;
     let calls_server = region::calls_server(&cli.command);
-    let has_profile = calls_server && profile_use::apply(&cli.global, names_region, &mut context)?;
+    let is_for_agent = concerns_agent(&cli.command) && !choice.names_server();
+    let apply = if is_for_agent { profile_use::apply } else { profile_use::apply_or_machine };
+    let has_profile = calls_server && apply(&cli.global, names_region, &mut context)?;
     if names_region {
         region::check_named(&context, &cli.command)?;
     } else if calls_server && !has_profile {
@@ -212,7 +220,8 @@ fn execute(
 fn diagnose(context: &Context, failure: Failure, lacks_profile: bool, detail: &mut Option<String>) -> Failure {
     let failure = diagnosis::unified(context, failure);
     let is_unreached = lacks_profile && failure.exit() == Exit::Unreachable;
-    *detail = diagnosis::detail(context, &failure).or_else(|| is_unreached.then(profile_use::why_unused).flatten());
+    let why_unused = || profile_use::why_unused().or_else(choice::why_closed);
+    *detail = diagnosis::detail(context, &failure).or_else(|| is_unreached.then(why_unused).flatten());
     is_unreached.then(|| profile_use::why_closed(context, &failure)).flatten().unwrap_or(failure)
 }
 

@@ -25,7 +25,7 @@ pub(super) fn calls_server(command: &Command) -> bool {
             | Command::Init(_)
             | Command::Join(_)
             | Command::Ca(CaCommand::Rotate { compromised: true, .. })
-            | Command::Profile(ProfileCommand::Admin { .. } | ProfileCommand::Show { .. })
+            | Command::Profile(ProfileCommand::Admin { .. } | ProfileCommand::Show { .. } | ProfileCommand::Renew)
             | Command::Doctor(_)
             | Command::Consul(_)
             | Command::Var(VarCommand::Export(ExportArgs { snapshot: Some(_), .. }))

@@ -285,4 +285,7 @@ pub enum ProfileCommand {
         #[arg(long)]
         token: bool,
     },
+    /// Get a new certificate and the servers' addresses for the profile in use, and store them
+    #[command(after_help = "Example: holdfast profile renew")]
+    Renew,
 }

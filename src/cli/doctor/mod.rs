@@ -9,6 +9,7 @@ mod disk;
 mod finding;
 mod health;
 mod host;
+mod machine_profile;
 mod peers;
 mod ports;
 mod relay;

@@ -37,6 +37,7 @@ pub(super) fn check(server: &InspectedServer) -> Vec<Finding> {
     found.extend(check_node(server));
     let agent = server.user.as_ref().map_or_else(|| rustix::process::geteuid().as_raw(), |user| user.uid);
     found.extend(super::commands::check(&server.config.node, agent));
+    found.extend(super::machine_profile::check(server));
     found
 }
 

@@ -7,6 +7,7 @@ mod config_file;
 pub(super) mod init;
 pub(super) mod join;
 mod machine;
+pub(super) mod machine_profile;
 mod own_server;
 pub(super) mod profile;
 pub(super) mod profile_use;

@@ -31,10 +31,11 @@ use crate::wire::msgpack::Bytes;
 pub(super) use self::source::Source;
 pub(in crate::cli) use self::source::{check_is_file, is_content, withhold};
 use super::machine::Machine;
-use super::{admin, explained, whole_seconds};
+use super::machine_profile::renewal;
+use super::{admin, explained, profile_use, whole_seconds};
 
 /// Environment variable that names the profile's file, or has its content.
-pub(super) const VARIABLE: &str = "HOLDFAST_PROFILE";
+pub(in crate::cli) const VARIABLE: &str = "HOLDFAST_PROFILE";
 const FILE: &str = "profile.json";
 
 /// The contents of a profile's file.
@@ -217,16 +218,20 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, command: &Prof
             (Source::File(path.clone()), profile)
         }
         ProfileCommand::Show { token } => {
-            let missing = || Failure::Other("there is no profile; see \"holdfast profile --help\"".to_owned());
-            let source = Source::find().ok_or_else(missing)?;
-            let profile = source.read()?.ok_or_else(missing)?;
+            let source = profile_use::own_or_machine()?;
+            let profile = source.read()?.ok_or_else(profile_use::missing)?;
             if *token {
                 return context.print(out, &json!({ "token": profile.token }), &output::clean(&profile.token));
             }
             (source, profile)
         }
+        ProfileCommand::Renew => {
+            let source = profile_use::own_or_machine()?;
+            (source.clone(), renewal::renew(context, &source)?)
+        }
     };
-    if source.file().is_some_and(|path| !is_default(path)) {
+    let is_new = matches!(command, ProfileCommand::Admin { .. } | ProfileCommand::Create { .. });
+    if is_new && source.file().is_some_and(|path| !is_default(path)) {
         log_line(&format!("to use this profile, name it in {VARIABLE}, or move it to ~/.config/holdfast/{FILE}"));
     }
     let (record, id) = (&profile.credentials.record, profile.credentials.id().map_err(|why| source.fault(why))?);

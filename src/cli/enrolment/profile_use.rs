@@ -1,4 +1,4 @@
-//! Connects a command through the user's profile.
+//! Connects a command through the user's profile, or else the machine's.
 
 mod held;
 mod in_use;
@@ -18,6 +18,7 @@ use crate::wire::enrolment::RenewRequest;
 use self::held::Held;
 pub(in crate::cli) use self::in_use::{Access, ProfileInUse};
 use super::machine::has_enrolled_server;
+use super::machine_profile::choice;
 use super::profile::{self, Profile, Source};
 
 const NEW_PROFILE: &str =
@@ -36,22 +37,52 @@ pub(in crate::cli) fn in_use(context: &Context) -> Option<ProfileInUse> {
 /// # Errors
 /// The profile cannot be read, or the cluster no longer accepts it.
 pub(in crate::cli) fn apply(global: &Global, names_region: bool, context: &mut Context) -> Result<bool, Failure> {
+    apply_from(chosen(), global, names_region, context)
+}
+
+/// Like [`apply`], with the machine profile for a caller who has chosen nothing else.
+///
+/// # Errors
+/// Also fails if that profile is another machine's.
+pub(in crate::cli) fn apply_or_machine(
+    global: &Global,
+    names_region: bool,
+    context: &mut Context,
+) -> Result<bool, Failure> {
+    let source = if is_left_to_machine(global, context) { choice::readable()?.map(Source::File) } else { chosen() };
+    apply_from(source, global, names_region, context)
+}
+
+/// Whether the caller has no profile, and has given no address, TLS option or token.
+pub(in crate::cli) fn is_left_to_machine(global: &Global, context: &Context) -> bool {
+    !is_disabled(global) && global.token_file.is_none() && context.token.is_empty() && chosen().is_none()
+}
+
+/// Whether an option or a variable for the address or for TLS disables all profiles.
+fn is_disabled(global: &Global) -> bool {
     let has_flag = global.address.is_some() || global.tls_server_name.is_some();
     let has_file = [&global.ca_file, &global.cert_file, &global.key_file].into_iter().any(Option::is_some);
     let variables = [ADDRESS_VARIABLE, CA_VARIABLE, CERT_VARIABLE, KEY_VARIABLE, SERVER_NAME_VARIABLE];
-    if has_flag || has_file || variables.into_iter().any(|name| environment(name).is_some()) {
+    has_flag || has_file || variables.into_iter().any(|name| environment(name).is_some())
+}
+
+fn apply_from(
+    source: Option<Source>,
+    global: &Global,
+    names_region: bool,
+    context: &mut Context,
+) -> Result<bool, Failure> {
+    if is_disabled(global) {
         return Ok(false);
     }
     let (region, token) = (context.region.clone(), context.token.clone());
     // A profile that cannot be stored has its newest certificate only in memory.
     if let Some(profile) = in_use(context) {
         connect(profile, context)?;
-    } else if let Some(source) = chosen() {
-        let held = Held::read(source.clone())?;
-        let held = held.ok_or_else(|| source.fault(format!("{} names no file", profile::VARIABLE)))?;
-        connect(ProfileInUse::new(held, &context.settings), context)?;
+    } else if let Some(source) = source {
+        connect(open(&source, context)?, context)?;
     } else {
-        let text = "this server takes only callers with a certificate, and you have no profile";
+        let text = choice::with_readers("this server takes only callers with a certificate, and you have no profile");
         return if has_enrolled_server() { Err(Failure::Usage(format!("{text}; {NEW_PROFILE}"))) } else { Ok(false) };
     }
     if names_region {
@@ -61,6 +92,26 @@ pub(in crate::cli) fn apply(global: &Global, names_region: bool, context: &mut C
         context.token = token;
     }
     Ok(true)
+}
+
+/// Reads a profile. Makes no call.
+pub(super) fn open(source: &Source, context: &Context) -> Result<ProfileInUse, Failure> {
+    let held = Held::read(source.clone())?;
+    let held = held.ok_or_else(|| source.fault(format!("{} names no file", profile::VARIABLE)))?;
+    Ok(ProfileInUse::new(held, &context.settings))
+}
+
+/// Returns the source of the caller's own profile, or else of the machine's.
+///
+/// # Errors
+/// The caller can use neither.
+pub(super) fn own_or_machine() -> Result<Source, Failure> {
+    chosen().map_or_else(|| choice::readable()?.map(Source::File).ok_or_else(missing), Ok)
+}
+
+/// Returns the failure of a command that needs a profile.
+pub(super) fn missing() -> Failure {
+    Failure::Other(choice::with_readers("there is no profile; see \"holdfast profile --help\""))
 }
 
 /// Returns the source that the environment gives, or else the user's file if that exists.

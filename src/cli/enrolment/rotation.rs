@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::path::Path;
+use std::time::Duration;
 
 use serde_json::json;
 
@@ -15,7 +16,10 @@ use crate::wire::entry::enrolment::EnrolledRole;
 use super::admin::{enrolments, read_authority, write};
 use super::own_server::OwnServer;
 use super::profile::Source;
-use super::{lifetime_secs, profile_use, wait_for};
+use super::{lifetime_secs, profile_use, wait_for, wait_within};
+
+/// Time that machine profiles get to follow a new CA after their agents. It covers one retry of their unit.
+const MACHINE_PROFILES_WAIT: Duration = Duration::from_secs(20);
 
 /// The way in which the command reaches the cluster.
 enum Caller<'a> {
@@ -131,6 +135,7 @@ fn retire(
         caller.follow(context)?;
     }
     let behind = await_followers(context, force)?;
+    let late_machines = await_machine_profiles(context);
     let index = write(context, "Holdfast.CARetire", request)?;
     // A server trusts the old CA until it has renewed again.
     caller.follow(context)?;
@@ -144,6 +149,11 @@ fn retire(
             "\"holdfast join --reset\" with a new token".to_owned()
         };
         log_line(&format!("{} {} has not followed, and needs {remedy}", row.role.word(), output::clean(&row.name)));
+    }
+    for name in late_machines {
+        log_line(&format!(
+            "the machine profile of {name} has not followed, and needs \"holdfast join\" with a new token"
+        ));
     }
     if present.is_in_handover {
         log_line(
@@ -176,6 +186,20 @@ fn await_expired_agents(context: &Context) -> Result<(), Failure> {
         await_progress(context, all, |row| is_behind(row) && is_cut_off(row));
     }
     Ok(())
+}
+
+/// Gives the machine profiles of the running agents some time to follow. Returns the names of the agents that have
+/// followed without theirs.
+fn await_machine_profiles(context: &Context) -> Vec<String> {
+    let is_late = |row: &EnrolmentStub| {
+        !row.is_revoked && row.has_present_ca && row.machine_profile.as_ref().is_some_and(|it| !it.has_present_ca)
+    };
+    let mut late: Vec<EnrolmentStub> = Vec::new();
+    wait_within(MACHINE_PROFILES_WAIT, || {
+        late = enrolments(context).ok()?.into_iter().filter(is_late).collect();
+        late.iter().all(|row| !row.is_running).then_some(())
+    });
+    late.iter().map(|row| output::clean(&row.name)).collect()
 }
 
 fn is_behind(row: &EnrolmentStub) -> bool {

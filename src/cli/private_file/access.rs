@@ -30,6 +30,19 @@ pub(in crate::cli) fn write(name: &Path, args: &AccessArgs, bytes: &[u8]) -> Res
     Ok(warning.map(|text| format!("warning: {}: {text}", name.display())))
 }
 
+/// Begins a file that is to replace `name`, and has the same readers.
+///
+/// # Errors
+/// Fails if the file cannot be created, or its group would lose access.
+pub(in crate::cli) fn successor(name: &Path) -> Result<PrivateFile, Failure> {
+    let (new, failed) = (PrivateFile::create(name)?, |error| Failure::in_file(name, error));
+    if let Some(old) = new.target.meta.as_ref().filter(|old| old.is_file()) {
+        let group = (old.mode() & 0o040 != 0).then(|| old.gid());
+        grant(&new.file, &new.target, &AccessArgs { group, ..AccessArgs::default() }).map_err(failed)?;
+    }
+    Ok(new)
+}
+
 /// Returns whether a file contains `bytes`.
 ///
 /// # Errors

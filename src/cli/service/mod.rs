@@ -2,6 +2,8 @@
 //!
 //! Nomad servers know neither health nor counts, so against them the commands show what Nomad's own methods return.
 
+pub(super) mod local;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
@@ -149,13 +151,23 @@ fn list(context: &Context, out: &mut dyn Write, namespace: &str, prefix: &str) -
         let query = QueryOptions { prefix: prefix.to_owned(), filter, ..query(context, namespace) };
         unhealthy = select(context, "", "", &query)?;
     }
+    print_list(context, out, namespace, (&services, has_counts), &unhealthy)
+}
+
+fn print_list(
+    context: &Context,
+    out: &mut dyn Write,
+    namespace: &str,
+    (services, has_counts): (&[ServiceSummary], bool),
+    unhealthy: &[CheckedInstance],
+) -> Result<Exit, Failure> {
     if context.json {
-        output::json(out, &list_json(&services, has_counts, &unhealthy))?;
+        output::json(out, &list_json(services, has_counts, unhealthy))?;
         return Ok(Exit::Done);
     }
     let count = |count: u64| if has_counts { count.to_string() } else { "-".to_owned() };
     let mut rows = vec![["Namespace", "Service", "Healthy", "Unhealthy", "Tags"].map(str::to_owned).to_vec()];
-    for one in &services {
+    for one in services {
         let (namespace, name) = (output::clean(&one.namespace), output::clean(&one.service_name));
         rows.push(vec![namespace, name, count(one.listed), count(one.unlisted), tags_cell(&one.tags)]);
     }
@@ -165,7 +177,7 @@ fn list(context: &Context, out: &mut dyn Write, namespace: &str, prefix: &str) -
     output::table(out, &rows)?;
     if !unhealthy.is_empty() {
         writeln!(out, "\nUnhealthy instances")?;
-        print_instances(out, &unhealthy, namespace == ALL_NAMESPACES, &[SERVICE, NODE])?;
+        print_instances(out, unhealthy, namespace == ALL_NAMESPACES, &[SERVICE, NODE])?;
     }
     Ok(Exit::Done)
 }
@@ -197,11 +209,20 @@ fn info(context: &Context, out: &mut dyn Write, namespace: &str, name: &str) -> 
     if instances.is_empty() {
         return Err(unknown(context, namespace, name));
     }
+    print_info(context, out, namespace, &instances)
+}
+
+fn print_info(
+    context: &Context,
+    out: &mut dyn Write,
+    namespace: &str,
+    instances: &[CheckedInstance],
+) -> Result<Exit, Failure> {
     if context.json {
         output::json(out, &instances.iter().map(instance_json).collect())?;
     } else {
-        print_instances(out, &instances, namespace == ALL_NAMESPACES, &[ID, NODE, TAGS])?;
-        print_health(out, &instances)?;
+        print_instances(out, instances, namespace == ALL_NAMESPACES, &[ID, NODE, TAGS])?;
+        print_health(out, instances)?;
     }
     Ok(Exit::Done)
 }

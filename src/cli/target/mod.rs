@@ -34,6 +34,10 @@ pub(super) struct Choice {
 }
 
 impl Choice {
+    pub(super) fn names_server(&self) -> bool {
+        self.server.is_some()
+    }
+
     /// Reads the options from a whole command line.
     pub(super) fn of(mut matches: &ArgMatches) -> Choice {
         while let Some((_, inner)) = matches.subcommand() {

@@ -9,6 +9,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use ring::hmac;
+use serde::{Deserialize, Serialize};
 
 use super::state_dir::unwritable;
 use crate::base::crc32c::crc32c;
@@ -36,11 +37,11 @@ const IDENTIFIERS: [(&str, &str); 3] = [
 ];
 
 /// Hashes of those identifiers of a machine that could be read, by name.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::edge) struct Fingerprint(BTreeMap<String, String>);
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Fingerprint(BTreeMap<String, String>);
 
 impl Fingerprint {
-    pub(in crate::edge) fn of_this_machine() -> Fingerprint {
+    pub(crate) fn of_this_machine() -> Fingerprint {
         Fingerprint::below(Path::new("/"))
     }
 
@@ -56,7 +57,7 @@ impl Fingerprint {
     }
 
     /// Returns the name of an identifier that both know and that differs.
-    fn difference(&self, other: &Fingerprint) -> Option<&str> {
+    pub(crate) fn difference(&self, other: &Fingerprint) -> Option<&str> {
         let differing = self.0.iter().find(|(name, hash)| other.0.get(*name).is_some_and(|other| other != *hash));
         differing.map(|(name, _)| name.as_str())
     }

@@ -85,15 +85,31 @@ impl Join<'_> {
         if secret.is_empty() {
             return Ok(Err("this agent's ACL token is missing".to_owned()));
         }
-        let tls = Some(profile_use::tls_settings(held)?);
-        let client =
-            Client::new(Settings { tls, waits_for_leader: false, ..Settings::new(held.record.servers.join(",")) });
+        let client = servers_of(held)?;
         let verdict = self.retry(|| match token_verdict(&client, query(held, secret)) {
             Err(error) if error.kind().rejects_token() => Ok(Err("this agent's ACL token has been deleted".to_owned())),
             result => result.map_err(|error| RenewalError::from(error.to_string())),
         });
         verdict.map_err(|error| Failure::Lost(output::clean(&error.text)))
     }
+
+    /// Asks the leader whether a profile's ACL token exists. Its permissions are the administrator's choice.
+    ///
+    /// # Errors
+    /// No leader answers.
+    pub(super) fn has_acl_token(&self, held: &Credentials, secret: &str) -> Result<bool, Failure> {
+        let (client, request) = (servers_of(held)?, GenericRequest { query: query(held, secret) });
+        let exists = self.retry(|| match client.call::<_, WhoAmIResponse>("ACL.WhoAmI", &request) {
+            Err(error) if error.kind().rejects_token() => Ok(false),
+            result => result.map(|_| true).map_err(|error| RenewalError::from(error.to_string())),
+        });
+        exists.map_err(|error| Failure::Lost(output::clean(&error.text)))
+    }
+}
+
+fn servers_of(held: &Credentials) -> Result<Client, Failure> {
+    let tls = Some(profile_use::tls_settings(held)?);
+    Ok(Client::new(Settings { tls, waits_for_leader: false, ..Settings::new(held.record.servers.join(",")) }))
 }
 
 fn token_verdict(client: &Client, query: QueryOptions) -> Result<Result<String, String>, client::Error> {

@@ -7,6 +7,7 @@ mod checks;
 mod comparison;
 mod from_consul;
 mod new_key;
+mod permissions;
 
 use std::io::Write;
 use std::path::Path;
@@ -73,14 +74,18 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
     machine.make_directories()?;
 
     let mut join = Join { args, token, machine, plan };
+    join.remove_copied_profile()?;
     let current = kept.map(|kept| join.compare(kept)).transpose()?.flatten();
     let (held, has_changed) = match current.zip(kept) {
         Some((current, kept)) => join.repair(kept, &current).map(|has_changed| (current, has_changed))?,
         None => (join.set_up(&server, stored.as_ref())?, true),
     };
     join.remove_pending()?;
+    // The agent starts even if its machine gets no profile.
+    let settled = if is_server { Ok(false) } else { join.settle_profile(&held) };
     let has_changed = has_changed || join.machine.needs_start();
     let command = join.machine.start()?;
+    let has_new_profile = settled?;
     if command.is_none() {
         join.await_process(&held)?;
     }
@@ -89,7 +94,7 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
     }
     // Without a unit, a process that runs has not taken up the new files, or those of an earlier run.
     let needs_restart = command.is_some() && join.machine.is_running() && (has_changed || !join.is_healthy(&held));
-    let has_changed = (args.resolver && resolver::set_up(&join.machine)?) || has_changed;
+    let has_changed = (args.resolver && resolver::set_up(&join.machine)?) || has_changed || has_new_profile;
     print(context, out, &join, (has_changed, needs_restart), command.as_deref())
 }
 
@@ -248,14 +253,18 @@ fn read_token(argument: &str) -> Result<JoinToken, Failure> {
     }
     let text = if is_file { read_input(Path::new(argument))? } else { argument.to_owned() };
     // A file may have the whole line that `init` has printed.
-    JoinToken::parse(text.split_at(text.find(JOIN_TOKEN_PREFIX).unwrap_or(0)).1)
-        .map_err(|why| Failure::Usage(why.to_owned()))
+    let token = JoinToken::parse(text.split_at(text.find(JOIN_TOKEN_PREFIX).unwrap_or(0)).1)
+        .map_err(|why| Failure::Usage(why.to_owned()))?;
+    if is_file && token.grants_profile {
+        permissions::warn_if_exposed(Path::new(if argument == "-" { "/dev/stdin" } else { argument }));
+    }
+    Ok(token)
 }
 
 fn print(
     context: &Context,
     out: &mut dyn Write,
-    Join { machine, plan, .. }: &Join<'_>,
+    join @ Join { machine, plan, .. }: &Join<'_>,
     (has_changed, needs_restart): (bool, bool),
     command: Option<&str>,
 ) -> Result<Exit, Failure> {
@@ -274,10 +283,12 @@ fn print(
             *own = if context.json { all[0].clone() } else { all.join(", ") };
         }
     }
+    let profile = join.offer_profile();
     if context.json {
         let mut value = json!({
             "name": plan.name, "role": role, "config": machine.config_file.to_string_lossy(), "start": command,
             "changed": has_changed, "restart": needs_restart,
+            "profile": profile.map(|_| join.access_dir().profile_file().to_string_lossy().into_owned()),
         });
         pairs.into_iter().for_each(|(name, address)| value[name.to_lowercase()] = address.into());
         return context.print(out, &value, "");
@@ -286,6 +297,7 @@ fn print(
     pairs.push(("Configuration", shell_path(&machine.config_file)));
     let services = plan.agent.services_dir.clone().unwrap_or_else(|| machine.services_dir());
     pairs.extend((!is_server).then(|| ("Services", shell_path(&services))));
+    pairs.extend(profile.map(|text| ("Machine profile", text)));
     output::pairs(out, &pairs)?;
     if is_server {
         writeln!(out, "\nFor commands on this machine, \"holdfast profile admin\" makes a profile.")?;

@@ -1,6 +1,9 @@
-//! Gets new credentials with a join token: the enrolment of a key, or another ACL token for an enrolled agent.
+//! Gets new credentials with a join token: the enrolment of a key, a machine profile, or an agent's new ACL token.
 //!
 //! New secrets are stored before they are sent, so a run that was interrupted can be repeated with the same token.
+//!
+//! **Invariant:** the token's secret goes only to a server under the token's CA, since the agent's user can replace the
+//! CAs in the agent's files.
 
 use std::path::Path;
 
@@ -8,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cli::enrolment::explained;
 use crate::cli::enrolment::machine::remove;
+use crate::cli::enrolment::profile::Profile;
 use crate::cli::{Failure, output};
 use crate::console::log_line;
 use crate::edge::enrolment::call::{Anchor, EnrolmentClient};
@@ -40,21 +44,31 @@ struct Pending {
     former_key: Option<String>,
 }
 
+impl Pending {
+    /// Returns the secrets in `file` if they have this purpose, or else stores new ones.
+    fn load_or_create(file: &Path, purpose: (String, String)) -> Result<Pending, String> {
+        let pending = match read_text(file)?.map(|text| parse::<Pending>(file, &text)).transpose()? {
+            Some(pending) if pending.purpose == purpose => pending,
+            other => {
+                let former_key = other.map(|other| other.former_key.unwrap_or(other.key));
+                Pending { key: new_key()?, token: entropy::secret_uuid()?, purpose, former_key }
+            }
+        };
+        write_text(file, &serde_json::to_string(&pending).map_err(|error| error.to_string())?)?;
+        Ok(pending)
+    }
+}
+
+/// Returns the client for requests with a join token's secret. It trusts only the token's CA.
+fn pinned(token: &JoinToken, servers: &[String]) -> Result<EnrolmentClient, Failure> {
+    EnrolmentClient::new(Anchor::Pinned(token.authority), &token.region, servers).map_err(Failure::Usage)
+}
+
 impl Join<'_> {
     /// Returns the secrets of an interrupted run with this name and join token, or else stores new ones.
     fn pending(&self, token: &JoinToken) -> Result<Pending, Failure> {
         let (file, purpose) = (self.machine.enrolment_dir.join(PENDING), (self.plan.name.clone(), token.digest()));
-        self.machine.as_user(|| {
-            let pending = match read_text(&file)?.map(|text| parse::<Pending>(&file, &text)).transpose()? {
-                Some(pending) if pending.purpose == purpose => pending,
-                other => {
-                    let former_key = other.map(|other| other.former_key.unwrap_or(other.key));
-                    Pending { key: new_key()?, token: entropy::secret_uuid()?, purpose, former_key }
-                }
-            };
-            write_text(&file, &serde_json::to_string(&pending).map_err(|error| error.to_string())?)?;
-            Ok(pending)
-        })
+        self.machine.as_user(|| Pending::load_or_create(&file, purpose))
     }
 
     /// Removes the files that only a repetition of an interrupted run needs.
@@ -90,8 +104,7 @@ impl Join<'_> {
             sponsorship: Bytes(proof.unwrap_or_default()),
             ..EnrolRequest::default()
         };
-        let client =
-            EnrolmentClient::new(Anchor::Pinned(token.authority), &token.region, &servers).map_err(Failure::Usage)?;
+        let client = pinned(token, &servers)?;
         let result = self.retry(|| {
             for id in client.enrol_key(&new, request.clone())?.replaced {
                 let (role, name, id) = (token.role.word(), &plan.name, output::clean(&id));
@@ -113,11 +126,40 @@ impl Join<'_> {
         Ok((new, is_agent.then_some(pending.token)))
     }
 
+    /// Enrols the profile of an agent's machine. `file` keeps its secrets until the caller has stored it.
+    pub(super) fn enrol_profile(
+        &self,
+        token: &JoinToken,
+        agent: &Credentials,
+        file: &Path,
+    ) -> Result<Profile, Failure> {
+        let pending =
+            Pending::load_or_create(file, (self.plan.name.clone(), token.digest())).map_err(Failure::Other)?;
+        let mut record = Record::new(EnrolledRole::Profile, &agent.record.name, &token.region, &agent.record.servers);
+        record.has_fixed_servers = agent.record.has_fixed_servers;
+        let mut new = Credentials { record, key: pending.key, ..Credentials::default() };
+        let request = EnrolRequest {
+            is_machine_profile: true,
+            join_secret: token.secret_text(),
+            token_secret: pending.token.clone(),
+            sponsorship: Bytes(new.id().and_then(|id| sponsorship(&agent.key, &id)).map_err(Failure::Other)?),
+            ..EnrolRequest::default()
+        };
+        let client = pinned(token, &[&self.args.peer[..], &agent.record.servers, &token.servers].concat())?;
+        if let Err(error) = self.retry(|| client.enrol(&mut new, request.clone())) {
+            if error.kind == RenewalErrorKind::NotEnrolled {
+                remove(file).map_err(Failure::Other)?;
+            }
+            return Err(explained(&error, NEW_TOKEN));
+        }
+        Ok(Profile::new(new, pending.token, None))
+    }
+
     /// Asks for another ACL token for an enrolled agent, with the permissions of `token`. Returns its secret.
     pub(super) fn request_acl_token(&self, held: &Credentials, token: &JoinToken) -> Result<String, Failure> {
         let (join_secret, token_secret) = (token.secret_text(), self.pending(token)?.token);
         let request = EnrolRequest { join_secret, token_secret, replaces_token: true, ..EnrolRequest::default() };
-        let client = EnrolmentClient::trusting(held, &held.record.servers).map_err(Failure::Other)?;
+        let client = pinned(token, &held.record.servers)?;
         self.retry(|| client.enrol_key(held, request.clone())).map_err(|error| explained(&error, NEW_TOKEN))?;
         Ok(request.token_secret)
     }

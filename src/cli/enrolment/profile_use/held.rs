@@ -3,12 +3,13 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-use crate::cli::private_file::{PrivateFile, Version, version};
+use crate::cli::private_file::{PrivateFile, Version, access, version};
 use crate::cli::{Failure, output};
 use crate::client::TlsSettings;
 use crate::edge::enrolment::store::{Credentials, RECORD, Record};
 use crate::edge::sys::clock;
 
+use super::super::machine_profile::{Binding, JOIN_AGAIN};
 use super::super::profile::{Profile, Source};
 use super::{NEW_PROFILE, tls_settings};
 
@@ -20,7 +21,9 @@ const SPARE_MAX: usize = 16;
 pub(super) struct Held {
     pub(super) profile: Profile,
     pub(super) tls: TlsSettings,
-    source: Source,
+    pub(super) source: Source,
+    /// The enrolment of the agent, if this is a machine profile.
+    agent_dir: Option<PathBuf>,
     /// The version of the file that was read last, and the last profile in it that could be used.
     version: Option<Version>,
     stored: Profile,
@@ -42,6 +45,7 @@ impl Held {
             tls: tls_settings(&profile.credentials).map_err(|why| source.fault(why))?,
             stored: profile.clone(),
             profile,
+            agent_dir: source.file().and_then(Binding::of_profile).map(|binding| binding.enrolment_dir),
             source,
             version: None,
             replacements: 0,
@@ -73,7 +77,12 @@ impl Held {
 
     /// Returns the addresses at which to ask for the members. Those in the record of the profile's machine come last.
     pub(super) fn candidates(&self) -> Vec<String> {
-        let dir = self.profile.enrolment_dir.as_deref().filter(|dir| dir.join(RECORD).is_file());
+        let dir = self
+            .profile
+            .enrolment_dir
+            .as_deref()
+            .or(self.agent_dir.as_deref())
+            .filter(|dir| dir.join(RECORD).is_file());
         self.with(&dir.and_then(|dir| Record::read(dir).ok()).unwrap_or_default().servers)
     }
 
@@ -127,18 +136,27 @@ impl Held {
     /// stored works all the same, since its key gets a certificate each time.
     pub(super) fn save(&self) {
         let Some(path) = self.own_file().filter(|_| self.profile != self.stored) else { return };
+        let create = if self.agent_dir.is_some() { access::successor } else { PrivateFile::create };
         // A file that could not be used may be the first half of a new profile.
         if self.source.read().is_ok_and(|found| found.as_ref() == Some(&self.stored))
-            && let (Ok(mut file), Ok(text)) = (PrivateFile::create(&path), self.profile.to_text())
+            && let (Ok(mut file), Ok(text)) = (create(&path), self.profile.to_text())
         {
             let _ = file.write_all(text.as_bytes()).and_then(|()| file.keep_if(|| version(&path) == self.version));
         }
     }
 
+    /// Returns the remedy for a profile that the cluster no longer accepts.
+    pub(super) fn remedy(&self) -> &'static str {
+        if self.agent_dir.is_some() { JOIN_AGAIN } else { NEW_PROFILE }
+    }
+
     /// Returns the error for a profile that is revoked.
     pub(super) fn revocation(&self) -> Failure {
         let (name, source) = (output::clean(&self.profile.credentials.record.name), &self.source);
-        Failure::Other(format!("the profile {name} in {source} is revoked, or unknown to this cluster; {NEW_PROFILE}"))
+        Failure::Other(format!(
+            "the profile {name} in {source} is revoked, or unknown to this cluster; {}",
+            self.remedy()
+        ))
     }
 }
 

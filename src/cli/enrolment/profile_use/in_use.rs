@@ -21,8 +21,9 @@ use crate::wire::body::status::ServersRequest;
 use crate::wire::enrolment::{EnrolledServers, RenewRequest};
 
 use super::super::explained;
+use super::super::profile::Profile;
 use super::held::Held;
-use super::{NEW_PROFILE, tls_settings};
+use super::tls_settings;
 
 /// Time limit for asking all servers for their list, and for asking an address that may have to be dropped.
 const LIST_WAIT: Duration = Duration::from_secs(5);
@@ -166,6 +167,25 @@ impl ProfileInUse {
         self.list_and_renew().map(drop)
     }
 
+    /// Gets a new certificate and the members' addresses, and returns the profile as its file has it afterwards.
+    ///
+    /// # Errors
+    /// [`Failure::Lost`] if another attempt may succeed. Otherwise the profile is revoked, or is not the caller's file.
+    pub(in crate::cli::enrolment) fn renew_and_store(&self) -> Result<Profile, Failure> {
+        let before = self.held().clone();
+        before.own_file().ok_or_else(|| before.source.fault("only the owner of a profile's file can renew it"))?;
+        self.renew().map_err(|error| {
+            self.revocation().unwrap_or_else(|| Failure::Lost(explained(&error, before.remedy()).to_string()))
+        })?;
+        let listing = self.list().map_err(|error| Failure::Lost(error.to_string()))?;
+        self.take(&listing);
+        members(&listing.reply).ok_or_else(|| Failure::Lost("the cluster has no leader; try again".to_owned()))?;
+        let stored = before.source.read()?.filter(|stored| *stored == self.held().profile);
+        stored.ok_or_else(|| {
+            Failure::Lost(format!("{} cannot be written; check its directory and the free space", before.source))
+        })
+    }
+
     fn list_and_renew(&self) -> Result<Option<Listing>, Failure> {
         let listing = match self.list() {
             Ok(listing) => Some(listing),
@@ -174,7 +194,7 @@ impl ProfileInUse {
             Err(_) => match self.renew() {
                 Ok(()) => self.list().ok(),
                 Err(error) if [RenewalErrorKind::Unreachable, RenewalErrorKind::Failed].contains(&error.kind) => None,
-                Err(error) => return Err(self.revocation().unwrap_or_else(|| explained(&error, NEW_PROFILE))),
+                Err(error) => return Err(self.revocation().unwrap_or_else(|| explained(&error, self.held().remedy()))),
             },
         };
         listing.iter().for_each(|listing| self.take(listing));

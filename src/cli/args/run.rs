@@ -31,6 +31,7 @@ Exit status: that of the command.
 
 Examples:
   holdfast var exec app/common app/web -- ./server
+  holdfast var exec --user app app/db -- ./server
   holdfast var exec --watch --prefix DB_ app/db -- ./server")]
 #[non_exhaustive]
 pub struct ExecArgs {
@@ -53,6 +54,9 @@ pub struct ExecArgs {
     /// given more than once
     #[arg(long, value_name = "NAME")]
     pub allow: Vec<String>,
+    /// Run the command as this user, without the caller's credentials; needs root
+    #[arg(long, value_name = "USER")]
+    pub user: Option<String>,
     /// Paths of the variables
     #[arg(value_name = "PATH", required = true)]
     pub paths: Vec<String>,

@@ -13,7 +13,7 @@ use crate::base::time::Instant;
 use crate::cli::args::{ExecArgs, Global};
 use crate::cli::connection::Connection;
 use crate::cli::var::changes::{self, Items, Problem, Reading};
-use crate::cli::var::child::{self, Event, Program, Supervisor, guard, say};
+use crate::cli::var::child::{self, Event, Program, Supervisor, User, guard, say};
 use crate::cli::var::environment::{self, Environment};
 use crate::cli::var::path;
 use crate::cli::{Context, Exit, Failure};
@@ -36,6 +36,7 @@ pub(super) fn run(context: &Context, global: &Global, args: &ExecArgs) -> Result
     let Some((program, arguments)) = args.run.split_first() else {
         return Err(Failure::Usage("the command is missing: write it after --".to_owned()));
     };
+    let user = args.user.as_deref().map(|name| User::prepare(name, global)).transpose()?;
     child::end_on_signals_as_init()?;
     let connection = Connection::new(context, global, &args.namespace);
     let paths: Vec<String> = args.paths.iter().map(|typed| path::resolve(context, &args.namespace, typed)).collect();
@@ -44,7 +45,9 @@ pub(super) fn run(context: &Context, global: &Global, args: &ExecArgs) -> Result
     let environment = variables.environment()?;
     environment.warnings.iter().for_each(|warning| say(warning));
     if !args.watch {
-        return Ok(guard::execute(Command::new(program).args(arguments).envs(&environment.values), &mut io::stderr()));
+        let mut command = Command::new(program);
+        user.iter().for_each(|user| user.apply(&mut command));
+        return Ok(guard::execute(command.args(arguments).envs(&environment.values), &mut io::stderr()));
     }
     let supervisor = Supervisor::new()?;
     connection.keep_current();
@@ -54,7 +57,7 @@ pub(super) fn run(context: &Context, global: &Global, args: &ExecArgs) -> Result
     drop(connection);
     let problems = variables.paths.iter().map(|_| Problem::default()).collect();
     let unusable = Problem::default();
-    Restarter { supervisor, variables, environment, problems, unusable, phase: Phase::Running }.run()
+    Restarter { supervisor, user, variables, environment, problems, unusable, phase: Phase::Running }.run()
 }
 
 /// The variables, with their last known items.
@@ -85,6 +88,7 @@ enum Phase {
 /// Restarts the command when its environment changes.
 struct Restarter<'a> {
     supervisor: Supervisor<Reading>,
+    user: Option<User>,
     variables: Variables<'a>,
     /// The environment of the running command; during a restart, that of the next one.
     environment: Environment,
@@ -122,8 +126,8 @@ impl Restarter<'_> {
     fn start(&mut self) -> Result<(), Failure> {
         self.phase = Phase::Running;
         let args = self.variables.args;
-        let env = &self.environment.values;
-        self.supervisor.start(&Program { line: &args.run, env, is_main: true, kill_after: args.kill_after }, None)
+        let (env, user) = (&self.environment.values, self.user.as_ref());
+        self.supervisor.start(&Program { line: &args.run, env, user, is_main: true, kill_after: args.kill_after }, None)
     }
 
     fn on_reading(&mut self, (nth, read): Reading) {

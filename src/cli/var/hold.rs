@@ -194,7 +194,7 @@ fn run_under(connection: &mut Connection, args: &LockArgs, claim: &Claim, grant:
         ("HOLDFAST_LOCK_FENCE", grant.fence.to_string()),
     ];
     let env = env.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-    let program = Program { line: &args.run, env: &env, is_main: true, kill_after: args.kill_after };
+    let program = Program { line: &args.run, env: &env, user: None, is_main: true, kill_after: args.kill_after };
     if now() >= limits(args, grant.since).0 {
         return Err(Failure::Lost(format!("the lock on {} expired before the command could start", claim.path)));
     }

@@ -220,7 +220,7 @@ impl Watcher<'_> {
             return;
         }
         let env = BTreeMap::new();
-        let program = Program { line: &self.args.run, env: &env, is_main: false, kill_after: KILL_AFTER };
+        let program = Program { line: &self.args.run, env: &env, user: None, is_main: false, kill_after: KILL_AFTER };
         match self.supervisor.start(&program, None) {
             Ok(()) => self.supervisor.terminate(now() + self.args.command_timeout, KILL_AFTER),
             Err(failure) => self.reload.failed(&failure, "the command failed, trying again"),

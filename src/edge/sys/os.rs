@@ -1,5 +1,5 @@
 //! System interfaces that need `unsafe`: descriptors inherited from a parent process, the extent map of a file, job
-//! control, and the controls of glibc's allocator.
+//! control, the user of a command, and the controls of glibc's allocator.
 
 #![allow(unsafe_code)]
 
@@ -10,10 +10,15 @@ use std::net::{TcpListener, UdpSocket};
 use std::ops::Range;
 use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixListener;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
 
 use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
 use rustix::net::{AddressFamily, SocketType, sockopt};
-use rustix::process::{Pid, Signal};
+use rustix::process::{DumpableBehavior, Gid, Pid, Signal, Uid, set_dumpable_behavior};
+use rustix::thread::{
+    CapabilitySet, CapabilitySets, set_capabilities, set_thread_groups, set_thread_res_gid, set_thread_res_uid,
+};
 
 /// Returns the listening TCP socket that a service manager passed as descriptor `number` (3 and up,
 /// `sd_listen_fds(3)`).
@@ -66,6 +71,41 @@ fn inherited(
         return Err(io::Error::new(io::ErrorKind::InvalidInput, wrong));
     }
     Ok(owned)
+}
+
+/// Keeps the descriptors from `first` on from the programs that this process starts.
+pub(crate) fn close_on_exec_from(first: RawFd) {
+    /// The end of the numbers that are tried if /proc is not mounted.
+    const UNLISTED_END: RawFd = 65_536;
+    let open: Vec<RawFd> = match std::fs::read_dir("/proc/self/fd") {
+        Ok(entries) => entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).collect(),
+        Err(_) => (0..UNLISTED_END).collect(),
+    };
+    for number in open.into_iter().filter(|number| *number >= first) {
+        // SAFETY: the number is not -1. One that is closed by now gives EBADF, and one that this process has opened
+        // again has the flag already.
+        let _ = rustix::io::fcntl_setfd(unsafe { BorrowedFd::borrow_raw(number) }, rustix::io::FdFlags::CLOEXEC);
+    }
+}
+
+/// Makes a command give up root before it is executed, for this user and these groups, the primary one first.
+pub(crate) fn run_as(command: &mut Command, uid: u32, gids: &[u32]) {
+    // The largest number means "unchanged" to the system.
+    let is_valid = uid != u32::MAX && !gids.contains(&u32::MAX);
+    let groups: Vec<Gid> = gids.iter().copied().filter(|_| is_valid).map(Gid::from_raw).collect();
+    let change = move || -> io::Result<()> {
+        let (gid, uid) = (*groups.first().ok_or(rustix::io::Errno::INVAL)?, Uid::from_raw(uid));
+        set_thread_groups(&groups)?;
+        set_thread_res_gid(gid, gid, gid)?;
+        set_thread_res_uid(uid, uid, uid)?;
+        // Until `execve`, the memory has the caller's credentials.
+        set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
+        let none = CapabilitySet::empty();
+        Ok(set_capabilities(None, CapabilitySets { effective: none, permitted: none, inheritable: none })?)
+    };
+    // SAFETY: the closure only makes system calls, and neither allocates nor locks. They change the calling thread,
+    // which is the only one that `execve` leaves.
+    unsafe { command.pre_exec(change) };
 }
 
 /// `struct fiemap` of `linux/fiemap.h`, without its extents.

@@ -199,6 +199,13 @@ pub(crate) fn by_name(name: &str) -> Option<ServiceUser> {
     Some(ServiceUser { name: (*user.first()?).to_owned(), uid, gids: std::iter::once(gid).chain(of_it).collect() })
 }
 
+/// Returns the home directory of a user of `/etc/passwd`.
+pub(crate) fn home_of(name: &str) -> Option<String> {
+    let users = fs::read_to_string(USERS).ok()?;
+    let home = users.lines().find(|line| line.split(':').next() == Some(name))?.split(':').nth(5)?;
+    (!home.is_empty()).then(|| home.to_owned())
+}
+
 /// The name of a user or a group, or its number.
 pub(crate) fn named(table: &str, id: u32) -> String {
     let (text, id) = (fs::read_to_string(table).unwrap_or_default(), id.to_string());

@@ -9,6 +9,7 @@ mod run;
 mod shell_jobs;
 mod signals;
 mod terminal;
+mod user;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;
@@ -26,6 +27,7 @@ use self::run::{DYING_STEP, Run, Survivor, has_members};
 pub(crate) use self::signals::end_on_signals_as_init;
 use self::terminal::Terminal;
 pub(crate) use self::terminal::say;
+pub(crate) use self::user::User;
 use crate::base::time::{Instant, format_duration};
 use crate::cli::{Exit, Failure};
 use crate::client::boot_now as now;
@@ -41,6 +43,8 @@ pub(crate) struct Program<'a> {
     pub(crate) line: &'a [OsString],
     /// Additions to this process's environment.
     pub(crate) env: &'a BTreeMap<String, String>,
+    /// The user as whom the command runs, if not the caller.
+    pub(crate) user: Option<&'a User>,
     /// Whether the command is the user's job, and not a step of one. A job gets the terminal from its start, and its
     /// processes end with it. Those of a step run on, unless it was asked to end.
     pub(crate) is_main: bool,
@@ -149,8 +153,10 @@ impl<M: Send + 'static> Supervisor<M> {
         if let Some(terminal) = self.terminal.as_mut().filter(|_| program.is_main) {
             terminal.lend_if_alone(guard.group());
         }
+        let mut command = guard.command(program.line);
+        program.user.iter().for_each(|user| user.apply(&mut command));
         // `reap` waits for the process by its ID.
-        let pid = match guard.command(program.line).envs(program.env).spawn() {
+        let pid = match command.envs(program.env).spawn() {
             Ok(child) => Pid::from_child(&child),
             Err(error) => {
                 self.take_terminal_from(&[guard.group()]);

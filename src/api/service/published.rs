@@ -14,6 +14,7 @@ use crate::base::service::{
 };
 use crate::state::State;
 use crate::state::node::Node;
+use crate::wire::body::node_agent::RegisteredService;
 use crate::wire::body::registration::{OwnRights, token_digest};
 use crate::wire::body::service::PublishedService;
 use crate::wire::entry::check::printable;
@@ -40,6 +41,20 @@ pub(super) fn own_rights(token: &str, grant: Option<&Authorization>, node: &Node
         is_drained: state.is_drained(node),
     };
     Raw(rights.to_shared())
+}
+
+/// Gives an instance of Consul's files the stored address of its host name, if the agent has none.
+///
+/// An agent that has restarted may publish before its first lookup ends. The address is part of the instance's ID, so
+/// the instance would otherwise be replaced, and lose the results of its checks.
+pub(super) fn keep_last_address(one: &mut RegisteredService, node: &Node, state: &State) {
+    let Some(extras) = one.extras.as_mut().filter(|it| one.is_of_file && it.is_unresolved) else { return };
+    let has_address = |old: &InstanceDetails| {
+        old.id == one.id && old.extras.as_ref().is_some_and(|old| old.host == extras.host && !old.is_unresolved)
+    };
+    if let Some(stored) = state.instances_on(&node.id).find(|it| it.details.as_deref().is_some_and(has_address)) {
+        (one.service.address, extras.is_unresolved) = (stored.spec.address.to_string(), false);
+    }
 }
 
 /// Validates a published instance, and derives its ID.

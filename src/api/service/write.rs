@@ -27,7 +27,7 @@ use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, S
 use crate::wire::msgpack::Raw;
 
 pub(crate) use super::published::instance_id;
-use super::published::{own_rights, printable_reason, spec_of};
+use super::published::{keep_last_address, own_rights, printable_reason, spec_of};
 use super::results::{Results, keeps_health};
 
 /// The most that the instances of one namespace may take. Publishes that are in flight together may exceed it.
@@ -60,6 +60,7 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     require_proof(prove(node, &PresentedToken::new(&args.write.auth_token), request.caller, state, ctx))?;
     require_holder(node, &agent)?;
     registered.iter_mut().for_each(|one| one.service.namespace.clone_from(&ctx.server.consul_namespace));
+    registered.iter_mut().take(SERVICES_PER_NODE_MAX).for_each(|one| keep_last_address(one, node, state));
     let old = identify(&args.service_token, state, ctx);
     let of_files = registered.iter().filter(|one| one.is_of_file).map(|one| &one.service);
     let (grant, token_refusal) = match new_token.as_ref().map(|token| identify(token, state, ctx)) {

@@ -9,6 +9,7 @@ use super::acl_world::*;
 use super::outcome::StreamOutcome;
 use super::*;
 use crate::api::RefusalScope;
+use crate::base::service::Extras;
 use crate::state::events::{Event, Payload};
 use crate::state::service::Scope;
 use crate::wire::body::namespace::Namespace;
@@ -449,5 +450,26 @@ fn a_new_token_of_the_node_must_publish_the_instances_of_its_files() {
         let request = AgentPublication { registered, request, new_token: Some(narrow.clone()), ..Default::default() };
         let reply = world.call_bytes(PUBLISH, &request.to_bytes()).body::<AgentPublicationReply>();
         assert_eq!(reply.token_refusal.unwrap().contains("lacks the permission"), is_of_file);
+    }
+}
+
+#[test]
+fn an_instance_of_a_file_keeps_its_address_until_its_restarted_agent_has_one() {
+    let mut world = World::with_node().for_services();
+    (world.ctx.supports_registrations, world.ctx.supports_checks) = (true, true);
+    for (host, address, passing, listed) in [
+        ("a.example", "192.0.2.1", Some(true), &["192.0.2.1"][..]),
+        ("a.example", "", None, &["192.0.2.1"]),
+        ("a.example", "192.0.2.2", Some(true), &["192.0.2.2"]),
+        ("b.example", "", Some(true), &[]),
+    ] {
+        let write = WriteRequest { auth_token: SECRET.to_owned(), ..WriteRequest::default() };
+        let request = ServicePublishRequest { node_id: NODE.into(), write, ..Default::default() };
+        let extras = Some(Extras { host: host.into(), is_unresolved: address.is_empty(), ..Extras::default() });
+        let service = PublishedService { address: address.into(), passing, ..service("web", 1, &[]) };
+        let one = RegisteredService { id: "web".into(), extras, is_of_file: true, service, ..Default::default() };
+        let request = AgentPublication { registered: vec![one], request, ..Default::default() };
+        world.call_bytes(PUBLISH, &request.to_bytes()).body::<AgentPublicationReply>();
+        assert_eq!(world.web(&[]).services.iter().map(|it| &*it.address).collect::<Vec<_>>(), listed, "{host}");
     }
 }

@@ -276,3 +276,25 @@ fn an_alias_in_a_file_follows_a_programs_instance_unless_they_form_a_circle() {
     assert!(until_check(&agent, "service:web", "critical").contains("circle"));
     until_dig(&agent, "db", NXDOMAIN);
 }
+
+#[test]
+fn a_programs_maintenance_follows_the_id_of_a_files_instance() {
+    let (server, folder) = (Daemon::start(""), tempfile::tempdir().unwrap());
+    let write = |port: u16| {
+        let text = [1, 2].map(|host| service("db", host, &format!("id = \"db{host}\" port = {port}"))).concat();
+        fs::write(folder.path().join("db.hcl"), text).unwrap();
+    };
+    let maintain = |agent: &Daemon, id: &str, is_on: bool| {
+        put(&Consul::of(agent), &format!("service/maintenance/{id}?enable={is_on}"), Value::Null, 200);
+        ["db1", "db2", "db"].map(|id| Consul::of(agent).get(&format!("agent/health/service/id/{id}")).status)
+    };
+    write(1);
+    let agent = start(&server, folder.path(), "");
+    put(&Consul::of(&agent), "service/register", json!({ "Name": "db", "Address": "192.0.2.3", "Port": 1 }), 200);
+    assert_eq!(maintain(&agent, "db1", true), [503, 200, 200]);
+    until_dig(&agent, "db", Ok(vec![2, 3]));
+    write(2);
+    let agent = agent.killed_and_again();
+    assert_eq!(maintain(&agent, "db2", false), [503, 200, 200]);
+    assert_eq!(maintain(&agent, "db1", false), [200; 3]);
+}

@@ -51,7 +51,7 @@ pub(super) fn changed(
         return Err(with_status(404, "the node has no such service; check its name, namespace and port"));
     }
     for Definition { namespace, name, port, .. } in meant.into_iter().filter(|_| request.enable).cloned() {
-        orders.push(Maintenance { namespace, name, port, reason: reason.clone(), is_of_program: false });
+        orders.push(Maintenance { namespace, name, port, reason: reason.clone(), is_of_program: false, id: None });
     }
     Ok(pruned(orders, instances))
 }
@@ -62,7 +62,9 @@ pub(super) fn changed_by_program(
     instances: &[Instance],
     (order, is_on): (&Maintenance, bool),
 ) -> Vec<Maintenance> {
-    let is_same = |it: &Maintenance| Maintenance { reason: order.reason.clone(), ..it.clone() } == *order;
+    let is_same = |it: &Maintenance| {
+        it.is_of_program && it.is_about(&order.namespace, &order.name, order.port, order.id.as_deref())
+    };
     let begun = (is_on && !before.iter().any(is_same)).then_some(order);
     pruned(before.iter().filter(|it| is_on || !is_same(it)).chain(begun).cloned().collect(), instances)
 }

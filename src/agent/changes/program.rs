@@ -117,7 +117,8 @@ impl ProgramCall {
         }
         edits::check_reason(note)?;
         let Definition { namespace, name, port, .. } = instance.clone();
-        self.order = Some(Maintenance { namespace, name, port, reason: note.clone(), is_of_program: true });
+        let id = instance.registered_id().map(str::to_owned);
+        self.order = Some(Maintenance { namespace, name, port, reason: note.clone(), is_of_program: true, id });
         Ok(Stage::Queued)
     }
 

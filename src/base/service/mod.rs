@@ -78,12 +78,23 @@ pub struct Maintenance {
     /// Whether a program gave the order, for a configured instance. Otherwise an operator did.
     #[serde(default)]
     pub(crate) is_of_program: bool,
+    /// The ID of the instance, if a program gave the order for one of Consul's files. It takes the place of the port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) id: Option<String>,
 }
 
 impl Maintenance {
     /// Whether the order applies to a service. The address does not count, because that of a machine may change.
     pub(crate) fn covers(&self, service: &Definition) -> bool {
-        (&self.namespace, &self.name, self.port) == (&service.namespace, &service.name, service.port)
+        // A program's call for a registered instance changes only the registration, so it could not end the order.
+        !(self.is_of_program && service.program().is_some())
+            && self.is_about(&service.namespace, &service.name, service.port, service.registered_id())
+    }
+
+    /// Whether the order names the instance that has these properties.
+    pub(crate) fn is_about(&self, namespace: &str, name: &str, port: u16, id: Option<&str>) -> bool {
+        let is_same = if self.id.is_some() { self.id.as_deref() == id } else { self.port == port };
+        is_same && self.namespace == namespace && self.name == name
     }
 }
 

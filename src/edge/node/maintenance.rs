@@ -62,8 +62,14 @@ mod tests {
             std::fs::write(folder.path().join(FILE), text).unwrap();
             Stored::read(folder.path())
         };
-        let order =
-            Maintenance { namespace: "a".into(), name: "b".into(), port: 1, reason: "c".into(), is_of_program: false };
+        let order = Maintenance {
+            namespace: "a".into(),
+            name: "b".into(),
+            port: 1,
+            reason: "c".into(),
+            is_of_program: false,
+            id: None,
+        };
         assert_eq!(["n", "clone"].map(|id| read(FORMAT_1).unwrap().of(id)), [vec![order], vec![]]);
         for text in ["", &FORMAT_1.replacen('1', "2", 1)] {
             assert!(read(text).unwrap_err().contains("maintenance.json is damaged or from a newer version"));

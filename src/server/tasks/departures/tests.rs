@@ -79,7 +79,14 @@ impl Cluster {
     }
 
     fn register(&mut self, node: u64, status: &str) {
-        let fields = [("ID", node_id(node)), ("SecretID", format!("of-{node}")), ("Status", status.into())];
+        let fields = [
+            ("ID", node_id(node)),
+            ("SecretID", format!("of-{node}")),
+            ("Status", status.into()),
+            ("Datacenter", "dc1".into()),
+            ("Name", node.to_string()),
+            ("NodePool", "default".into()),
+        ];
         let fields = BTreeMap::from(fields.map(|(name, value)| (name.to_owned(), value)));
         self.write(Command::NodeRegister { node: Raw(fields.to_shared()) });
     }

@@ -14,7 +14,6 @@ use crate::cli::args::{Global, ServiceCommand};
 use crate::cli::enrolment::machine_profile::AccessDir;
 use crate::cli::enrolment::profile_use;
 use crate::cli::{Context, Exit, Failure, output, region, suggestion, web};
-use crate::state::service::DRAINED;
 use crate::wire::body::catalog::SERVERS_SERVICE;
 use crate::wire::body::node_agent::{CheckedInstance, CheckedInstancesResponse, ShownCheck, ShownHealth};
 use crate::wire::body::query::QueryOptions;
@@ -22,7 +21,7 @@ use crate::wire::body::service::{
     DRAINING, FAILING, NODE_DOWN, PASSING, ServiceInstance, ServiceInstancesRequest, ServiceRegistration,
     ServiceSummary,
 };
-use crate::wire::class::client::IN_MAINTENANCE;
+use crate::wire::class::client::{IN_MAINTENANCE, says_drained};
 
 use super::{ALL_NAMESPACES, print_info, print_list, query};
 
@@ -182,7 +181,7 @@ fn health(checks: &Value) -> (&'static str, String) {
     let critical = items(checks).filter(|check| check["Status"] == CheckStatus::Critical.as_str());
     let ranked = critical.map(|check| match (text(&check["CheckID"]), text(&check["Output"])) {
         (id, output) if id == LIVENESS => (0, NODE_DOWN, output),
-        (_, output) if output == DRAINED => (1, DRAINING, output),
+        (_, output) if says_drained(&output) => (1, DRAINING, output),
         (id, _) if id == NODE_MAINTENANCE || id.starts_with(SERVICE_MAINTENANCE) => {
             (2, FAILING, format!("{IN_MAINTENANCE}: {}", text(&check["Notes"])))
         }

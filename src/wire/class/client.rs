@@ -110,6 +110,12 @@ pub(crate) fn says_maintenance(reason: &str) -> bool {
     reason.strip_prefix(IN_MAINTENANCE).is_some_and(|rest| rest.is_empty() || rest.starts_with(':'))
 }
 
+/// Whether the reason for an instance's status is the drain of its node.
+#[cfg(feature = "server")]
+pub(crate) fn says_drained(reason: &str) -> bool {
+    reason.starts_with("the node was drained")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

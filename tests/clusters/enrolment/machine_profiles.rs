@@ -217,6 +217,9 @@ fn a_narrow_profile_sees_the_services_that_the_agent_shows() {
     until_same("passing");
     fleet.ok(&["service", "maintenance", "--enable", "--reason", "new disk", "shop", "web"]);
     until_same("failing");
+    fleet.ok(&["service", "maintenance", "--disable", "shop", "web"]);
+    fleet.ok(&["node", "drain", "--enable", "web"]);
+    until_same("draining");
 }
 
 #[test]

@@ -163,6 +163,7 @@ impl StreamContext<'_> {
         let limit = match name {
             _ if has_values => self.http.info.agent.max_value_bytes,
             _ if self.http.info.is_consul => SMALL_BODY_BYTES,
+            "Holdfast.KVApply" => self.http.info.agent.max_value_bytes,
             "Variables.Apply" | "Variables.RenewLock" => {
                 // A relay knows only the highest limit that its servers can have.
                 let most =

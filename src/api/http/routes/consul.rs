@@ -2,10 +2,13 @@
 //!
 //! A key is a query parameter, because it may have doubled slashes and dots, which clients remove from a path.
 
-use crate::wire::body::kv::{KvListRequest, KvReadRequest, KvSessionRequest};
+use crate::wire::body::kv::{KvListRequest, KvOperation, KvReadRequest, KvSessionRequest, KvWriteRequest};
+use crate::wire::entry::kv::KvVerb;
+use crate::wire::msgpack::Bytes;
 
 use super::{PlanResult, RouteRequest};
 use crate::api::http::render::{MetaHeaders, Rendering};
+use crate::api::http::reply::{Refusal, refusal};
 
 /// GET `/v1/holdfast/consul/keys`: the names under `prefix`, each cut after `separator`.
 pub(super) fn keys(ask: &RouteRequest<'_>) -> PlanResult {
@@ -15,8 +18,40 @@ pub(super) fn keys(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call("Holdfast.KVList", &arguments, Rendering::List("Keys"))
 }
 
-/// GET `/v1/holdfast/consul/key`: a list with the entry of `key`, which is empty if there is none.
+/// `/v1/holdfast/consul/key`.
 pub(super) fn key(ask: &RouteRequest<'_>) -> PlanResult {
+    match ask.method() {
+        "PUT" | "POST" => write_key(ask, KvVerb::Cas),
+        "DELETE" => write_key(ask, KvVerb::DeleteCas),
+        _ => read_key(ask),
+    }
+}
+
+/// Plans a check-and-set of `key`. The body of a PUT is the value.
+fn write_key(ask: &RouteRequest<'_>, verb: KvVerb) -> PlanResult {
+    let missing = || refusal(400, "missing cas: give the key's ModifyIndex, or 0 if it must not exist");
+    let mut op = KvOperation {
+        verb: verb.as_word().to_owned(),
+        key: ask.query.text("key"),
+        index: ask.query.guard("cas", "can not parse cas")?.ok_or_else(missing)?,
+        flags: ask.query.guard("flags", "can not parse flags")?.unwrap_or(0),
+        ..KvOperation::default()
+    };
+    let apply = |op| {
+        let arguments = KvWriteRequest { ops: vec![op], write: ask.write() };
+        ask.call("Holdfast.KVApply", &arguments, Rendering::Only(&["Applied"]))
+    };
+    if verb == KvVerb::Cas {
+        if !ask.reads_body {
+            return Err(Refusal::NeedsBody(Box::new(apply(op)?)));
+        }
+        op.value = Bytes(ask.request.body.to_vec());
+    }
+    apply(op)
+}
+
+/// Plans the read of a list with the entry of `key`, which is empty if there is none.
+fn read_key(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
     let arguments = KvReadRequest { key: ask.query.text("key"), redirect: None, query: ask.read()? };
     ask.call("Holdfast.KVRead", &arguments, Rendering::List("Entries"))

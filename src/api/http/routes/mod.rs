@@ -8,6 +8,7 @@ mod acl;
 mod agent;
 mod check_and_set;
 mod consul;
+mod enrolments;
 mod jobs;
 mod nearest;
 mod nodes;

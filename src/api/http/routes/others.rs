@@ -6,7 +6,7 @@ use crate::wire::body::search::SearchRequest;
 use crate::wire::http::HttpReply;
 
 use super::{PlanResult, Route, RouteRequest};
-use super::{agent, check_and_set, consul, nodes, services, sessions, vars};
+use super::{agent, check_and_set, consul, enrolments, nodes, services, sessions, vars};
 use crate::api::http::render::{MetaHeaders, Rendering};
 use crate::api::http::reply::{refusal, text_reply};
 use crate::api::http::shapes::{self, SearchBody};
@@ -46,6 +46,10 @@ pub(super) static HOLDFAST: &[Route] = &[
     Route { pattern: "consul/key", plan: consul::key },
     Route { pattern: "consul/sessions", plan: consul::sessions },
     Route { pattern: "consul/session/:", plan: consul::destroy_session },
+    Route { pattern: "enrolments", plan: |ask| ask.get("Holdfast.EnrolmentList", Rendering::List("Enrolments")) },
+    Route { pattern: "enrolment/:", plan: |ask| enrolments::revoke(ask, "Holdfast.EnrolmentRevoke") },
+    Route { pattern: "join-tokens", plan: |ask| ask.get("Holdfast.JoinTokenList", Rendering::List("Tokens")) },
+    Route { pattern: "join-token/:", plan: |ask| enrolments::revoke(ask, "Holdfast.JoinTokenRevoke") },
 ];
 
 /// Outside `/v1`.

@@ -12,15 +12,29 @@ pub(super) const CALLS: &[Row] = &[
         r#"{"KeysOnly":true,"Prefix":"a/","Separator":"/","PerPage":5}"#,
     ),
     ("GET /v1/holdfast/consul/key?key=a%2F%2F..&stale", "", "Holdfast.KVRead", r#"{"Key":"a//..","AllowStale":true}"#),
+    (
+        "PUT /v1/holdfast/consul/key?key=a&cas=3&flags=7",
+        "v",
+        "Holdfast.KVApply",
+        r#"{"Ops":[{"Verb":"cas","Key":"a","Value":"v","Flags":7,"Index":3}]}"#,
+    ),
+    (
+        "DELETE /v1/holdfast/consul/key?key=a&cas=3",
+        "",
+        "Holdfast.KVApply",
+        r#"{"Ops":[{"Verb":"delete-cas","Key":"a","Index":3}]}"#,
+    ),
     ("GET /v1/holdfast/consul/sessions", "", "Holdfast.KVSessionList", "{}"),
     ("DELETE /v1/holdfast/consul/session/s", "", "Holdfast.KVSessionDestroy", r#"{"ID":"s"}"#),
 ];
 
 #[test]
-fn keys_can_be_read_but_not_written() {
+fn keys_are_written_only_by_check_and_set() {
+    let missing = "missing cas: give the key's ModifyIndex, or 0 if it must not exist";
     check_calls(CALLS);
     check_refused(&[
-        ("PUT /v1/holdfast/consul/key?key=a", "v", 405, "Invalid method"),
+        ("PUT /v1/holdfast/consul/key?key=a", "v", 400, missing),
+        ("DELETE /v1/holdfast/consul/key?key=a", "", 400, missing),
         ("DELETE /v1/holdfast/consul/keys", "", 405, "Invalid method"),
         ("GET /v1/holdfast/consul/session/s", "", 405, "Invalid method"),
     ]);

@@ -24,7 +24,8 @@ macro_rules! files {
 
 /// All files. The first is the page itself, which is served for every path below `/ui/` that names no file.
 static FILES: &[File] = files! {
-    "index.html" "access.js" "api.js" "check.js" "conflict.js" "consul/keys.js" "consul/view.js" "dom.js" "editor.js"
+    "index.html" "access.js" "api.js" "check.js" "conflict.js" "consul/editor.js" "consul/keys.js" "consul/value.js"
+    "consul/view.js" "dom.js" "editor.js" "enrolments/listing.js" "enrolments/view.js"
     "events.js" "icon.svg" "link.js" "list.js" "load.js" "locks.js" "main.js" "metrics.js" "node.js" "nodes.js"
     "overview.js" "panel.js" "plot.js" "problems.js" "rights.js" "services/checks.js" "services/instances.js"
     "services/views.js"

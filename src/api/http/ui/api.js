@@ -67,7 +67,7 @@ async function request(method, path, { body, signal, secret = token, timeout = T
 	let reply;
 	try {
 		reply = await fetch(path, {
-			method, headers, body: body === undefined ? undefined : JSON.stringify(body), cache: 'no-store',
+			method, headers, body: body === undefined || body instanceof Uint8Array ? body : JSON.stringify(body), cache: 'no-store',
 			signal: signal ? AbortSignal.any([signal, late.signal]) : late.signal,
 		});
 	} catch (error) {

@@ -4,6 +4,7 @@ import { access } from './access.js';
 import { link, whileShown } from './api.js';
 import { consul } from './consul/view.js';
 import { decoded, goTo, h, inNamespace, namedNamespace } from './dom.js';
+import { enrolments } from './enrolments/view.js';
 import { events } from './events.js';
 import { watchLink } from './link.js';
 import { load } from './load.js';
@@ -26,6 +27,7 @@ const VIEWS = [
 	['consul', 'Consul', consul],
 	['events', 'Events', events],
 	['load', 'Load', load],
+	['enrolments', 'Enrolments', enrolments],
 	['access', 'Access', access],
 ];
 
@@ -65,6 +67,7 @@ function show(isFirst) {
 	nav.children[at].scrollIntoView({ block: 'nearest', inline: 'nearest' });
 	// Consul's keys are in no namespace that the user could choose.
 	if (name === 'consul') space.hidden = true;
+	if (name === 'enrolments') space.hidden = true;
 	const root = h('div', { class: `view ${name || 'overview'}` });
 	main.replaceChildren(root);
 	const isSame = place === name;

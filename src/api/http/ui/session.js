@@ -8,7 +8,7 @@ import { ask, field, h } from './dom.js';
  * `failure` says why none of this is known yet.
  */
 export const session = {
-	acl: false, isManager: false, isBlind: false, relay: null, name: '', namespace: 'default', namespaces: ['default'],
+	acl: false, isManager: false, isBlind: false, relay: null, name: '', accessor: '', namespace: 'default', namespaces: ['default'],
 	failure: { message: 'The servers have not answered yet.' },
 };
 
@@ -24,6 +24,7 @@ export async function start() {
 		try {
 			const own = await get('/v1/acl/token/self?stale');
 			session.name = own.Name || own.AccessorID.slice(0, 8);
+			session.accessor = own.AccessorID;
 			session.isManager = own.Type === 'management';
 		} catch (error) {
 			// 403: it has expired. 400: the servers have no ACLs.

@@ -3,6 +3,8 @@
 import { command, copier, facts, fill, goTo, h, table } from '../dom.js';
 import { Panel } from '../panel.js';
 import { count, size } from '../words.js';
+import { keyEditor, keyPath, removeKey } from './editor.js';
+import { decode } from './value.js';
 
 /**
  * `Value` is in base64. `Flags` is a string if it is too large for a number.
@@ -65,22 +67,18 @@ export function keyList(prefix, from, signal) {
 	const query = new URLSearchParams({ prefix, separator: '/', per_page: String(PAGE), next_token: from });
 	panel.watch(`/v1/holdfast/consul/keys?${query}`, (data, token) => { [names, next] = [data, token]; }, { rest: 500 });
 	return h('section', null, h('div', { class: 'title' }, h('h2', null, 'Keys'), prefix && trail(prefix),
-		h('form', { class: 'row', onsubmit }, field, h('button', { type: 'submit' }, 'Show'))), panel.el);
+		h('form', { class: 'row', onsubmit }, field, h('button', { type: 'submit' }, 'Show'),
+			h('a', { class: 'button', href: address({ new: prefix }) }, 'New key'))), panel.el);
 }
 
 /**
- * Returns a value's size in bytes, and its text unless it is binary.
- * @param {string} base64
- * @returns {[number, string | null]}
+ * Returns the section that creates a key.
+ * @param {string} prefix
  */
-function decode(base64) {
-	const bytes = Uint8Array.from(atob(base64), character => character.charCodeAt(0));
-	try {
-		const text = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(bytes);
-		return [bytes.length, /[^\P{Cc}\t\r\n]/u.test(text) ? null : text];
-	} catch {
-		return [bytes.length, null];
-	}
+export function newKey(prefix) {
+	const box = h('div');
+	keyEditor(box, { prefix, leave: key => goTo(address(key ? { key } : { prefix }), true) });
+	return h('section', null, h('div', { class: 'title' }, h('h2', null, 'New key'), trail(prefix)), box);
 }
 
 /**
@@ -94,6 +92,27 @@ export function oneKey(key, signal) {
 	let isRevealed = false;
 	const box = h('div', { class: 'view' });
 	const panel = new Panel({ signal, draw }, box);
+	// The editor is outside the panel, so that no refusal or removal hides what was typed.
+	const editing = h('div');
+	const actions = h('div', { class: 'row' }, panel.govern(h('div', { class: 'row' },
+		h('button', { onclick: edit }, 'Edit'), h('button', { onclick: remove }, 'Delete …'))));
+	/** @type {ReturnType<typeof keyEditor> | null} */
+	let tell = null;
+
+	function edit() {
+		panel.el.hidden = actions.hidden = true;
+		tell = keyEditor(editing, { old: entry, leave() {
+			tell = null;
+			editing.replaceChildren();
+			panel.el.hidden = actions.hidden = false;
+			actions.querySelector('button').focus();
+			panel.restart();
+		} });
+	}
+
+	async function remove() {
+		if (await removeKey(entry)) goTo(address({ prefix: key.replace(/[^/]*\/?$/, '') }), true);
+	}
 
 	function content() {
 		const base64 = entry.Value ?? '';
@@ -116,10 +135,11 @@ export function oneKey(key, signal) {
 		fill(box, [entry.ModifyIndex, entry.Session, isRevealed], content);
 	}
 
-	panel.watch(`/v1/holdfast/consul/key?${new URLSearchParams({ key })}`, (/** @type {Entry[]} */ entries) => {
+	panel.watch(keyPath({ key }), (/** @type {Entry[]} */ entries) => {
+		tell?.(entries[0]);
 		if (!entries.length) return entry ? 'This key was removed.' : 'There is no key of this name.';
 		[entry] = entries;
 		return '';
 	}, { rest: 500 });
-	return h('section', null, h('div', { class: 'title' }, h('h2', { class: 'mono' }, key), trail(key)), panel.el);
+	return h('section', null, h('div', { class: 'title' }, h('h2', { class: 'mono' }, key), trail(key), actions), panel.el, editing);
 }

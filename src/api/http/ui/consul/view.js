@@ -4,7 +4,7 @@ import { call, serverNow } from '../api.js';
 import { ask, h, table, ticking } from '../dom.js';
 import { Panel } from '../panel.js';
 import { count, plural, span, time } from '../words.js';
-import { keyList, oneKey } from './keys.js';
+import { keyList, newKey, oneKey } from './keys.js';
 
 /**
  * @typedef {{ ID: string, Name: string, Node: string, NodeID: string | null, TTL: string, LockDelay: string,
@@ -64,6 +64,10 @@ function sessionList(signal) {
 /** @param {{ root: Element, query: URLSearchParams, signal: AbortSignal }} view */
 export function consul({ root, query, signal }) {
 	const key = query.get('key');
+	if (query.has('new')) {
+		root.append(h('h1', null, 'Consul'), newKey(query.get('new') ?? ''));
+		return 'New key';
+	}
 	root.append(h('h1', null, 'Consul'),
 		key ? oneKey(key, signal) : keyList(query.get('prefix') ?? '', query.get('from') ?? '', signal), sessionList(signal));
 	return key || 'Consul';

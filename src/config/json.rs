@@ -62,6 +62,9 @@ impl Config {
         json["DNSTTL"] = format_duration(Duration::from_secs(self.zone.ttl_seconds.into())).into();
         json["DNSTruncate"] = self.zone.truncates.into();
         json["ConsulTokenFile"] = json!(path_text(&self.consul_token_file));
+        json["HTTPNames"] = json!(self.tls.https.names);
+        json["HTTPCertFile"] = json!(path_text(&self.tls.https.cert_file));
+        json["HTTPKeyFile"] = json!(path_text(&self.tls.https.key_file));
         json["EnrolmentDir"] = json!(path_text(&self.tls.enrolment_dir));
         json
     }

@@ -285,6 +285,9 @@ pub const KEYS: &[Key] = &[
     unset("tls.crl_file", Kind::Path, "none", "Revoked certificates, PEM"),
     key("tls.verify_https_client", Kind::Flag, "false", "Whether HTTP clients need a certificate too"),
     key("tls.trusted_relays", Kind::Names, "[]", "Certificate names of the relays that may say who their callers are"),
+    key("tls.http_names", Kind::Names, "[]", "Further names and addresses in the certificate of an enrolled server"),
+    unset("tls.http_cert_file", Kind::Path, "none", "A second certificate for HTTPS, as from a public CA, PEM"),
+    unset("tls.http_key_file", Kind::Path, "none", "The key of that certificate, PEM"),
     key("acl.enabled", Kind::Flag, "false", "Whether callers need a token"),
     key(
         "acl.max_token_ttl",

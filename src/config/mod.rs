@@ -23,6 +23,7 @@ use std::time::Duration;
 mod assignment;
 mod check;
 mod compat;
+pub(crate) mod https;
 mod json;
 pub mod keys;
 mod listeners;
@@ -264,6 +265,8 @@ pub struct TlsConfig {
     pub verify_https_client: bool,
     /// `tls.trusted_relays`
     pub trusted_relays: Vec<String>,
+    /// `tls.http_names`, `tls.http_cert_file` and `tls.http_key_file`
+    pub https: https::HttpsConfig,
     /// `relay.cert_file`, which is reloaded with the other TLS files.
     pub relay_cert_file: Option<PathBuf>,
     /// `relay.key_file`
@@ -468,6 +471,7 @@ fn assemble(file: &str, values: &Values, overrides: &Overrides, host_name: &str)
             crl_file: values.path("tls.crl_file"),
             verify_https_client: values.flag("tls.verify_https_client"),
             trusted_relays: values.list("tls.trusted_relays"),
+            https: https::HttpsConfig::read(values),
             relay_cert_file: values.path("relay.cert_file").filter(|_| dials),
             relay_key_file: values.path("relay.key_file").filter(|_| dials),
             enrolment_dir: values.path("enrolment.dir"),

@@ -3,6 +3,7 @@
 //! The file exceeds 500 lines because the checks that span several keys share the reader's values and errors.
 
 pub(crate) mod enrolment;
+mod https;
 pub(super) mod node;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -211,6 +212,7 @@ impl Reader {
         self.check_query_times();
         self.check_lease();
         self.check_tls();
+        self.check_https();
         self.check_enrolment();
         self.check_backup();
         self.check_node();

@@ -181,7 +181,7 @@ impl Server {
         let visitors = OriginPolicy {
             // A relay learns from its servers whether they have ACLs.
             acl_enabled: settings.acl_enabled && relay.is_none(),
-            names: settings.http_names.clone(),
+            names: settings.own_names(settings.enrolment.as_ref()),
             trusted: settings.http_origins.clone(),
         };
         let keys = KeyManager::new(&root.load());

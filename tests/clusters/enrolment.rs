@@ -3,6 +3,7 @@
 mod fleet;
 mod from_consul;
 mod full_memory;
+mod https;
 mod lost_keys;
 mod one_server;
 mod profiles;

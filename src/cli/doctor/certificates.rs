@@ -38,6 +38,8 @@ fn look(tls: &TlsConfig, region: &str, now: WallTime) -> Vec<Finding> {
         ("tls.ca_file", &tls.ca_file),
         ("tls.cert_file", &tls.cert_file),
         ("tls.key_file", &tls.key_file),
+        ("tls.http_cert_file", &tls.https.cert_file),
+        ("tls.http_key_file", &tls.https.key_file),
         ("relay.cert_file", &tls.relay_cert_file),
         ("relay.key_file", &tls.relay_key_file),
     ];
@@ -65,6 +67,7 @@ fn look(tls: &TlsConfig, region: &str, now: WallTime) -> Vec<Finding> {
             && material.faults.iter().any(|fault| end.name.split('#').next() == Some(fault.file.as_str()))
     };
     found.extend(material.ends.iter().filter(|end| !is_reported(end)).map(|end| check_expiry(end, now)));
+    found.extend(material.public_expiry().map(|end| check_public_expiry(&end, now)));
     if let Some(file) = tls.crl_file.as_deref() {
         found.extend(lists(file, now));
     }
@@ -104,6 +107,15 @@ fn check_expiry(end: &CertificateExpiry, now: WallTime) -> Finding {
         _ if is_near => Finding::warn("expiry", format!("{} expires in {days} days, {when}", end.name), HINT),
         _ => Finding::ok("expiry", format!("{} expires in {days} days, {when}", end.name)),
     }
+}
+
+/// Reports the expiry of the certificate in `tls.http_cert_file`.
+fn check_public_expiry(end: &CertificateExpiry, now: WallTime) -> Finding {
+    if end.unix_seconds > now.unix_seconds() {
+        return check_expiry(end, now);
+    }
+    let detail = format!("{} expired {}: browsers refuse it", end.name, format_rfc3339(end.unix_seconds, 0));
+    Finding::warn("expiry", detail, "check the program that renews it")
 }
 
 fn lists(file: &Path, now: WallTime) -> Vec<Finding> {

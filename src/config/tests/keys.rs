@@ -25,6 +25,12 @@ const ENROLLED: Lines<'_> = &[
     ("tls.cert_file", "'other/cert.pem'"),
     ("tls.key_file", "'other/key.pem'"),
 ];
+const HTTPS: Lines<'_> = &[
+    ("enrolment.dir", "'other'"),
+    ("tls.http", "true"),
+    ("tls.http_cert_file", "'/public'"),
+    ("tls.http_key_file", "'/public-key'"),
+];
 
 /// Parses [`SERVER`] with `more` laid over it. Returns `None` if the result is invalid.
 fn parse(more: Lines<'_>) -> Option<Config> {
@@ -57,12 +63,13 @@ fn samples(kind: Kind) -> Vec<String> {
 }
 
 /// Returns the settings that a key needs beside [`SERVER`].
-fn context_of(key: &Key) -> Lines<'static> {
+fn context_of(key: &Key) -> Vec<(&'static str, &'static str)> {
     match key {
-        _ if key.is_of_relays() => RELAY,
-        _ if key.is_of_database() => DATABASE,
-        _ if key.name == "enrolment.dir" => ENROLLED,
-        _ => &[],
+        _ if key.is_of_relays() => RELAY.to_vec(),
+        _ if key.is_of_database() => DATABASE.to_vec(),
+        _ if key.name == "enrolment.dir" => ENROLLED.to_vec(),
+        _ if key.name.starts_with("tls.http_") => [ENROLLED, HTTPS].concat(),
+        _ => Vec::new(),
     }
 }
 
@@ -71,7 +78,7 @@ fn context_of(key: &Key) -> Lines<'static> {
 /// Panics if no sample value of a key changes the configuration.
 pub(crate) fn changes() -> Vec<(&'static Key, Config, Config)> {
     let change = |key: &'static Key| {
-        let context = context_of(key);
+        let context = &context_of(key)[..];
         let before = parse(context).expect("a valid configuration");
         let name = key.name.replace('*', "other");
         // A relay is not valid without its servers.
@@ -96,7 +103,7 @@ fn every_key_has_the_same_value_in_the_file_and_on_the_command_line() {
     let forms: [fn(&str) -> String; 2] = [|value| value.replace(['\'', '[', ']'], ""), str::to_owned];
     for key in KEYS.iter().filter(|key| key.later == Unsupported::No) {
         let name = key.name.replace('*', "other");
-        let context = context_of(key);
+        let context = &context_of(key)[..];
         let mut accepted = 0;
         for sample in samples(key.kind) {
             let lines = [context, &[(name.as_str(), sample.as_str())]].concat();

@@ -84,7 +84,16 @@ impl Record {
         let own = tls.ends.first().map(|own| Validity { begins: own.begins_unix_seconds, ends: own.unix_seconds });
         let Record { generation, servers, has_fixed_servers, is_refused, .. } = self;
         let validity = own.unwrap_or_default();
-        HeldCertificate { validity, generation, servers, has_fixed_servers, is_refused, kept_until: None }
+        HeldCertificate {
+            validity,
+            generation,
+            servers,
+            has_fixed_servers,
+            is_refused,
+            kept_until: None,
+            further_names: tls.further_names.clone(),
+            lacks_name: tls.lacks_name,
+        }
     }
 }
 

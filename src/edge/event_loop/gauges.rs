@@ -17,7 +17,7 @@ use crate::edge::storage::data_dir::part_ids;
 use crate::edge::storage::files::free_bytes;
 use crate::edge::storage::snapshots::SnapshotFiles;
 use crate::server::context::space::disk_status;
-use crate::server::io::{Input, ProcessStats};
+use crate::server::io::{Input, ProcessStats, TlsStatus};
 use crate::server::machine::Machine;
 use crate::state::State;
 use crate::wire::raft::DiskStatus;
@@ -174,7 +174,7 @@ impl<M: Machine> EventLoop<M> {
             resident_bytes,
             descriptors: procfs::descriptors(),
             certificates: self.services.expiry.facts(),
-            tls: self.services.expiry.status(),
+            tls: TlsStatus { public: self.public.keeper.status(), ..self.services.expiry.status() },
             handler_queue: self.services.pool.queued(),
             log_lines_lost: self.services.logs.as_ref().map_or(0, Logs::lost),
             audit_lines_lost,

@@ -13,6 +13,7 @@ mod datagrams;
 mod dialer;
 pub(crate) mod gauges;
 mod perform;
+mod public_certificate;
 mod read_progress;
 #[cfg(test)]
 mod tests;
@@ -37,6 +38,7 @@ use crate::wire::raft::SecretFile;
 
 use self::dialer::Dials;
 use self::gauges::{DiskSpace, TurnTimer};
+use self::public_certificate::PublicWatch;
 use self::read_progress::ReadProgress;
 use self::upgrade::Succession;
 use super::consensus::channel::ConsensusChannel;
@@ -100,6 +102,8 @@ pub(super) enum Timer {
     Notify,
     /// Checks certificate expiry.
     Certificates,
+    /// Reads the files of the HTTPS certificate from a public CA again.
+    PublicCertificate,
     /// Retries loading the signing key.
     SigningKey,
     /// Times out a dial or one of its addresses.
@@ -225,6 +229,7 @@ pub struct EventLoop<M> {
     pub(super) reload_wanted: bool,
     pub(super) stopping: bool,
     pub(super) gauges_at: Option<Instant>,
+    public: PublicWatch,
     pub(super) exit: Option<u8>,
     pub(super) reads: ReadBatch,
 }
@@ -290,6 +295,7 @@ impl<M: Machine> EventLoop<M> {
             reload_wanted: false,
             stopping: false,
             gauges_at: None,
+            public: PublicWatch::default(),
             exit: None,
             reads: ReadBatch::default(),
         })
@@ -300,6 +306,7 @@ impl<M: Machine> EventLoop<M> {
     /// # Errors
     /// Polling failed, so the daemon can no longer receive events.
     pub fn run(mut self) -> io::Result<(u8, Services)> {
+        self.adopt_public_certificate();
         let mut events = Events::with_capacity(EVENTS_MAX);
         self.leave_clients_to_predecessor();
         self.drain_outputs();
@@ -478,6 +485,7 @@ impl<M: Machine> EventLoop<M> {
             InboxMessage::ServicesRead(result) => self.end_services_reload(result),
             InboxMessage::Succeeded(result) => self.end_succession(result),
             InboxMessage::Renewed(result) => self.end_renewal(result),
+            InboxMessage::PublicCertificateRead(reading) => self.end_public_reading(*reading),
             InboxMessage::BackedUp(report) => self.feed(Input::BackedUp(*report)),
             InboxMessage::Node(input) => self.feed_node(input),
             InboxMessage::Resolved { ticket, result } => self.resolved(ticket, result),
@@ -545,6 +553,7 @@ impl<M: Machine> EventLoop<M> {
             Timer::Gauges => {}
             Timer::Notify => self.notify_waiting(),
             Timer::Certificates => self.check_certificates(),
+            Timer::PublicCertificate => self.start_public_reading(),
             Timer::SigningKey => {
                 self.key_timer_set = false;
                 let wanted = self.wanted_key.take();

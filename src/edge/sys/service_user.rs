@@ -107,7 +107,10 @@ impl ServiceUser {
             ("dns.token_file", &config.dns_token_file),
             ("consul.token_file", &config.consul_token_file),
         ];
-        let files = used.chain(&secrets).filter_map(|(key, file)| Some((*key, file.as_deref()?)));
+        // A server runs without these files, and takes them once they appear.
+        let public = [("tls.http_cert_file", &tls.https.cert_file), ("tls.http_key_file", &tls.https.key_file)];
+        let public = public.iter().filter(|(_, file)| file.as_deref().is_some_and(Path::exists));
+        let files = used.chain(public).chain(&secrets).filter_map(|(key, file)| Some((*key, file.as_deref()?)));
         let token = config.relay.iter().filter_map(|relay| Some(("relay.token_file", relay.token_file.as_deref()?)));
         let token = token.chain(config.node.files().into_iter().filter(|_| config.node.enabled));
         files.chain(token).filter(|(_, file)| !self.may_read(file)).map(|(key, file)| self.refused(key, file)).collect()

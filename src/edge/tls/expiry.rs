@@ -78,6 +78,7 @@ impl ExpiryWarnings {
             fails_handshakes: has(FaultKind::Unusable) || has(FaultKind::Lists),
             bars_membership: has(FaultKind::Membership),
             is_enrolled: material.is_enrolled,
+            ..TlsStatus::default()
         };
     }
 

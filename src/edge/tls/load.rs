@@ -20,6 +20,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::X509Version;
 
 use crate::api::CertificatePolicy;
+use crate::base::host::Host;
 use crate::base::secret;
 use crate::base::time::{WallTime, format_rfc3339};
 use crate::config::TlsConfig;
@@ -30,6 +31,7 @@ use crate::wire::pem::{self, PemError};
 
 use super::expiry::{self, CertificateExpiry};
 use super::path::{self, CertificationPath, Link};
+use super::public::{self, ByServerName, PublicCertificate, Slot};
 use super::trust::{ClientAuth, ServerAuth, Trust, provider};
 use super::validate::{self, Fault, FaultKind, PresentedChain, Purpose};
 use super::waiver::WithWaiver;
@@ -64,6 +66,15 @@ pub struct TlsMaterial {
     pub(crate) lists_due: Option<i64>,
     /// Whether the certificate is renewed automatically.
     pub(crate) is_enrolled: bool,
+    /// `tls.http_names`
+    pub(in crate::edge) further_names: Vec<String>,
+    /// Whether the certificate lacks one of those names.
+    pub(in crate::edge) lacks_name: bool,
+    /// The certificate of `tls.http_cert_file`, if that is set. Its fault is only a warning, so that it stops neither a
+    /// start nor the renewal of the cluster's certificate.
+    pub(in crate::edge) public: Option<Result<PublicCertificate, Fault>>,
+    /// The public certificate that [`TlsMaterial::http`] presents. The event loop fills it.
+    pub(super) public_slot: Slot,
     /// Changes with the keys, the certificates and the authorities, not with the revocation list (R1.13, R8.13).
     pub fingerprint: [u8; 32],
 }
@@ -85,6 +96,13 @@ pub fn load(config: &TlsConfig, region: &str, now: WallTime) -> Result<TlsMateri
         material.is_enrolled = is_enrolled;
         files.build(config, region, &mut material).map_err(|fault| vec![fault])?;
         files.check(config, region, now, &mut material);
+        material.further_names.clone_from(&config.https.names);
+        let mut further = config.https.names.iter().filter_map(|name| Host::parse(name));
+        material.lacks_name = further.any(|host| !public::covers(&files.own.chain, host));
+        material.public = PublicCertificate::read(&config.https).transpose();
+        if let Some(Err(fault)) = &material.public {
+            material.warnings.push(fault.to_string());
+        }
     }
     material.fingerprint.copy_from_slice(digest.finish().as_ref());
     Ok(material)
@@ -135,7 +153,10 @@ impl Files<'_> {
         }
         if config.http {
             let demand = if config.verify_https_client { ClientAuth::Required } else { ClientAuth::Optional };
-            let tls = self.own.server(self.trust.as_ref().map(|trust| trust.of_clients(demand)).transpose()?)?;
+            let mut tls = self.own.server(self.trust.as_ref().map(|trust| trust.of_clients(demand)).transpose()?)?;
+            let resolver = &mut Arc::make_mut(&mut tls.config).cert_resolver;
+            *resolver =
+                Arc::new(ByServerName { cluster: Arc::clone(resolver), public: Arc::clone(&material.public_slot) });
             material.http = Security { tls: Some(Arc::new(tls)), require_tls: true, ..Security::default() };
         }
         let revoked = self.trust.as_ref().map_or(&[][..], |trust| &trust.revoked);
@@ -220,6 +241,12 @@ impl Files<'_> {
 }
 
 impl TlsMaterial {
+    /// Returns the expiry time of the certificate in `tls.http_cert_file`, if there is a usable one.
+    pub(crate) fn public_expiry(&self) -> Option<CertificateExpiry> {
+        let public = self.public.as_ref()?.as_ref().ok()?;
+        expiry::ends(&public.file, &public.certified.cert).into_iter().next()
+    }
+
     /// Returns a warning if a revocation list should have been replaced by `now`. Such a list is still used.
     pub(crate) fn overdue_list(&self, now: WallTime) -> Option<String> {
         let due = format_rfc3339(self.lists_due.filter(|due| *due <= now.unix_seconds())?, 0);
@@ -258,18 +285,18 @@ fn or_fault<T>(result: Result<T, Fault>, faults: &mut Vec<Fault>) -> Option<T> {
 }
 
 /// A certificate chain of this process and its private key.
-struct Identity {
+pub(super) struct Identity {
     /// The configuration keys of the two files.
     keys: [&'static str; 2],
     cert_file: PathBuf,
     key_file: PathBuf,
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
+    pub(super) chain: Vec<CertificateDer<'static>>,
+    pub(super) key: PrivateKeyDer<'static>,
 }
 
 impl Identity {
     /// Reads a certificate and its key. On failure, adds to `faults` and returns `None`.
-    fn read(
+    pub(super) fn read(
         keys: [&'static str; 2],
         files: [&Option<PathBuf>; 2],
         digest: &mut Context,
@@ -288,7 +315,7 @@ impl Identity {
     }
 
     /// Converts a rustls error into a fault. Reveals nothing about a key except that it does not match.
-    fn wrong(&self, error: &rustls::Error) -> Fault {
+    pub(super) fn wrong(&self, error: &rustls::Error) -> Fault {
         let fault = |cause: String, remedy: &str| Fault::new(self.keys[0], &self.cert_file, cause, remedy);
         let is_obsolete =
             path::parse(&self.chain).first().is_some_and(|own| own.certificate.version == X509Version::V1);

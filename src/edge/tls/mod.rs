@@ -7,6 +7,8 @@ pub(crate) mod load;
 pub(in crate::edge) mod members;
 mod path;
 mod policy;
+pub(in crate::edge) mod public;
+pub(in crate::edge) mod public_keeper;
 #[cfg(test)]
 mod tests;
 pub(in crate::edge) mod trust;

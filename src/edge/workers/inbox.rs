@@ -14,6 +14,7 @@ use crate::api::auth::identity::Signer;
 use crate::api::var::encryption::VariableCipher;
 use crate::base::id::CallId;
 use crate::edge::enrolment::renew::RenewalResult;
+use crate::edge::tls::public::Reading;
 use crate::server::io::{JobOutcome, NodeInput};
 use crate::server::tasks::backups::BackupReport;
 use crate::state::State;
@@ -122,6 +123,8 @@ pub enum InboxMessage {
     BackedUp(Box<BackupReport>),
     /// An attempt to renew the certificate has ended.
     Renewed(RenewalResult),
+    /// The files of the HTTPS certificate from a public CA were read.
+    PublicCertificateRead(Box<Reading>),
     /// The configuration was reloaded, or had these errors, one per line.
     Reloaded(Result<Box<LoadedConfig>, Vec<String>>),
     /// The files of `node.services_dir` were read again, or had these errors.

@@ -323,6 +323,11 @@ impl Reloader {
         &self.in_force.config
     }
 
+    /// Returns the TLS files as they were read with that configuration.
+    pub(in crate::edge) fn tls(&self) -> &TlsMaterial {
+        &self.in_force.tls
+    }
+
     /// Returns `node.state_dir`.
     pub(in crate::edge) fn state_dir(&self) -> &Path {
         &self.in_force.config.node.state_dir

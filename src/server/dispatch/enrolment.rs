@@ -50,6 +50,7 @@ impl Server {
             RenewalOrder { servers, server_id: String::new(), hosts: Vec::new(), own_state: None, expiry_waiver };
         if self.relay.is_none() {
             order.hosts = server_hosts([&settings.advertise_rpc, &settings.advertise_http], &settings.name);
+            order.hosts.extend_from_slice(&renewer.further_names);
             order.server_id.clone_from(&settings.server_id);
             order.own_state = (source == Source::OwnState).then(|| self.current_state.load_full());
         }

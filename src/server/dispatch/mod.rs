@@ -356,7 +356,10 @@ impl Server {
         self.reload_dns_token(now, reload.dns_token);
         self.http.info.consul_token.0 = reload.consul_token.0;
         if let Some((enrolled, held)) = self.enrolled.as_mut().zip(reload.enrolment) {
-            enrolled.renewer.held = held;
+            if self.relay.is_none() {
+                Arc::make_mut(&mut self.http.info.visitors).names = self.settings.own_names(Some(&held));
+            }
+            enrolled.renewer.on_reload(now, held);
         }
     }
 

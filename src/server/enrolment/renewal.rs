@@ -3,6 +3,7 @@
 //! A process renews when its certificate is due, when the CA or the set of servers changes, and when cut off, since
 //! the cause may be a CA that it has missed. It also asks the leader once after every start and every certificate that
 //! it got elsewhere, so that the cluster's record is current and a revoked machine learns of that.
+//! A server also asks after a reload that changes its further names.
 
 use std::time::Duration;
 
@@ -51,11 +52,13 @@ pub(in crate::server) enum Source {
 #[derive(Debug)]
 pub(in crate::server) struct Renewer {
     pub(in crate::server) held: HeldCertificate,
+    /// `tls.http_names` in force. Those of `held` are older if a reload has overtaken a renewal.
+    pub(in crate::server) further_names: Vec<String>,
     is_server: bool,
     rng: Rng,
     /// Chooses this process's time within the period for renewals.
     jitter: u64,
-    /// Whether the leader has issued the certificate to this process.
+    /// Whether the leader has issued the certificate to this process, for the names in force.
     is_recorded: bool,
     /// Whether a leader has refused the key, and none has accepted it since.
     pub(in crate::server) is_refused: bool,
@@ -76,6 +79,7 @@ impl Renewer {
     pub(super) fn new(held: HeldCertificate, seed: u64, is_server: bool) -> Renewer {
         Renewer {
             is_refused: held.is_refused,
+            further_names: held.further_names.clone(),
             held,
             is_server,
             rng: Rng::from_seed(!seed),
@@ -143,6 +147,15 @@ impl Renewer {
         Some(if can_sign && (is_due || has_new_authority) { Source::OwnState } else { Source::Servers })
     }
 
+    /// Records the certificate and the names that a reload has read.
+    pub(in crate::server) fn on_reload(&mut self, now: Instant, held: HeldCertificate) {
+        if held.lacks_name || held.further_names != self.further_names {
+            self.further_names.clone_from(&held.further_names);
+            (self.is_recorded, self.next) = (false, Some(now));
+        }
+        self.held = held;
+    }
+
     /// Records a new certificate. If it is due already, this machine's clock differs from the issuer's.
     pub(in crate::server) fn on_renewed(
         &mut self,
@@ -153,7 +166,8 @@ impl Renewer {
     ) {
         let is_due = held.kept_until.is_none() && held.validity.is_due(wall.unix_seconds(), 0);
         let error = is_due.then_some(RenewalErrorKind::Clock);
-        (self.held, self.is_recorded, self.error) = (held, is_recorded, error);
+        let has_names = held.further_names == self.further_names;
+        (self.held, self.is_recorded, self.error) = (held, is_recorded && has_names, error);
         self.is_refused &= !is_recorded;
         self.end_attempt(now);
     }
@@ -270,6 +284,20 @@ mod tests {
         for (view, times) in views {
             assert!(times.contains(&attempt(&mut checked_in(1, false), 10, &view).0), "{view:?}");
         }
+    }
+
+    #[test]
+    fn names_that_change_during_a_renewal_cause_one_more() {
+        let named = |name: &str| HeldCertificate { further_names: vec![name.to_owned()], ..held(0, 5) };
+        let mut renewer = checked_in(0, true);
+        renewer.on_reload(at(10), named("a"));
+        assert_eq!(attempt(&mut renewer, 10, &calm()), (10, Source::Servers));
+        renewer.on_reload(at(10), named("b"));
+        renewer.on_renewed(at(10), wall(10), named("a"), true);
+        assert_eq!(attempt(&mut renewer, 20, &calm()), (20, Source::Servers));
+        renewer.on_renewed(at(20), wall(20), named("b"), true);
+        renewer.on_reload(at(30), named("b"));
+        assert_eq!(attempt(&mut renewer, 30, &calm()).0, 60 * DAY);
     }
 
     #[test]

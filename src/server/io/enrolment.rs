@@ -22,6 +22,10 @@ pub struct HeldCertificate {
     pub(crate) is_refused: bool,
     /// The end of the handover for which this server keeps the certificate, in seconds since the Unix epoch.
     pub(crate) kept_until: Option<i64>,
+    /// `tls.http_names`, as configured when the certificate was read.
+    pub(crate) further_names: Vec<String>,
+    /// Whether the certificate lacks one of those names.
+    pub(crate) lacks_name: bool,
 }
 
 /// A request to get a new certificate and to store it.

@@ -5,6 +5,7 @@
 mod cluster;
 mod enrolment;
 mod known_servers;
+mod public_certificate;
 mod settings;
 pub(super) mod work;
 
@@ -34,6 +35,7 @@ pub use self::cluster::{ClusterFile, ClusterOutput, cluster_id_of};
 pub(crate) use self::enrolment::RenewalErrorKind;
 pub use self::enrolment::{HeldCertificate, RenewalError, RenewalOrder, Renewed};
 pub use self::known_servers::KnownServers;
+pub(crate) use self::public_certificate::PublicCertificateStatus;
 pub use self::settings::{ClusterSecrets, Relay, Settings};
 pub use crate::agent::io::{NodeInput, NodeOutput, NodeSetup, Permissions, Registrations};
 pub use crate::base::secret::Token;
@@ -316,6 +318,8 @@ pub struct TlsStatus {
     pub(crate) bars_membership: bool,
     /// Whether the certificate is renewed automatically.
     pub(crate) is_enrolled: bool,
+    /// The HTTPS certificate from a public CA.
+    pub(crate) public: PublicCertificateStatus,
 }
 
 /// A unit of work for a handler.

@@ -205,6 +205,12 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Returns the names by which HTTP clients may call this server over loopback, including its further names.
+    pub(in crate::server) fn own_names(&self, held: Option<&super::HeldCertificate>) -> Vec<Host> {
+        let further = held.into_iter().flat_map(|held| &held.further_names).filter_map(|name| Host::parse(name));
+        self.http_names.iter().cloned().chain(further).collect()
+    }
+
     /// Returns the settings that follow from the configuration alone.
     ///
     /// Fields that need the host, a file or a bound socket are left empty for the caller: the server's identity and

@@ -128,6 +128,10 @@ pub(in crate::server) fn note_process(metrics: &mut Metrics, stats: &ProcessStat
         metrics.clear_labelled(id);
         times.iter().for_each(|(file, time)| metrics.set_labelled(id, file, *time as f64));
     }
+    if let Some((file, validity)) = &stats.tls.public.in_use {
+        metrics.set_labelled(Id::CertificateExpiry, file, validity.ends as f64);
+        metrics.set_labelled(Id::CertificateStart, file, validity.begins as f64);
+    }
     metrics.set(Id::ListsDue, stats.tls.lists_due.unwrap_or(0) as f64);
     if let Some((lease_age, write)) = stats.database {
         metrics.set(Id::LeaseAge, lease_age.as_secs_f64());

@@ -153,6 +153,7 @@ impl Observations {
         }));
         certain.extend(self.expired_certificate(cx));
         certain.extend(self.refused_certificate(cx));
+        certain.extend(super::public_certificate::conditions(&self.tls.public, cx.ctx.wall.unix_seconds()));
         certain.extend(large_state(cx.current_state.load().bytes_about()));
         certain.extend(liveness::condition(&cx.current_state.load()));
         certain.extend(self.audit(cx.now));
@@ -337,7 +338,9 @@ impl Observations {
 
     fn expired_certificate(&mut self, cx: &ServerContext<'_>) -> Option<Condition> {
         let (now, seconds) = (cx.now, cx.ctx.wall.unix_seconds());
-        let events = self.certificates.iter().flat_map(|validity| [validity.warning_time(), validity.ends]);
+        let public = self.tls.public.in_use.iter().map(|(_, validity)| validity);
+        let events =
+            self.certificates.iter().chain(public).flat_map(|validity| [validity.warning_time(), validity.ends]);
         let next = events.map(|time| time.saturating_sub(seconds)).filter(|left| *left > 0).min();
         self.next_expiry = next.map(|left| now + Duration::from_secs(left.unsigned_abs()).min(EXPIRY_SLEEP_MAX));
         let expired = self.certificates.iter().position(|validity| validity.ends <= seconds);

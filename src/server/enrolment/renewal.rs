@@ -65,6 +65,8 @@ pub(in crate::server) struct Renewer {
     /// Whether this process has made an attempt.
     has_asked: bool,
     is_in_flight: bool,
+    /// Whether the further names have changed since the last attempt began.
+    has_new_names: bool,
     backoff: Backoff,
     /// Earliest time of the next attempt.
     retry_at: Instant,
@@ -87,6 +89,7 @@ impl Renewer {
             is_recorded: false,
             has_asked: false,
             is_in_flight: false,
+            has_new_names: false,
             backoff: Backoff::default(),
             retry_at: Instant::ZERO,
             planned: [None; 3],
@@ -141,7 +144,7 @@ impl Renewer {
             self.next = Some(start_at);
             return None;
         }
-        (self.is_in_flight, self.has_asked) = (true, true);
+        (self.is_in_flight, self.has_asked, self.has_new_names) = (true, true, false);
         // A state that is older than the certificate has a CA that may no longer be trusted.
         let can_sign = self.is_server && view.generation >= self.held.generation;
         Some(if can_sign && (is_due || has_new_authority) { Source::OwnState } else { Source::Servers })
@@ -151,7 +154,7 @@ impl Renewer {
     pub(in crate::server) fn on_reload(&mut self, now: Instant, held: HeldCertificate) {
         if held.lacks_name || held.further_names != self.further_names {
             self.further_names.clone_from(&held.further_names);
-            (self.is_recorded, self.next) = (false, Some(now));
+            (self.is_recorded, self.has_new_names, self.next) = (false, true, Some(now));
         }
         self.held = held;
     }
@@ -166,8 +169,7 @@ impl Renewer {
     ) {
         let is_due = held.kept_until.is_none() && held.validity.is_due(wall.unix_seconds(), 0);
         let error = is_due.then_some(RenewalErrorKind::Clock);
-        let has_names = held.further_names == self.further_names;
-        (self.held, self.is_recorded, self.error) = (held, is_recorded && has_names, error);
+        (self.held, self.is_recorded, self.error) = (held, is_recorded && !self.has_new_names, error);
         self.is_refused &= !is_recorded;
         self.end_attempt(now);
     }
@@ -293,7 +295,8 @@ mod tests {
         renewer.on_reload(at(10), named("a"));
         assert_eq!(attempt(&mut renewer, 10, &calm()), (10, Source::Servers));
         renewer.on_reload(at(10), named("b"));
-        renewer.on_renewed(at(10), wall(10), named("a"), true);
+        // The certificate was ordered for the old name, and is read under the new configuration.
+        renewer.on_renewed(at(10), wall(10), named("b"), true);
         assert_eq!(attempt(&mut renewer, 20, &calm()), (20, Source::Servers));
         renewer.on_renewed(at(20), wall(20), named("b"), true);
         renewer.on_reload(at(30), named("b"));

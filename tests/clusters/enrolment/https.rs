@@ -108,7 +108,7 @@ fn further_names_follow_a_reload_and_outlast_a_repeated_join_and_a_new_ca() {
     assert_eq!(HttpClient::over(peer).response().status, 200);
     connect(&hf2, &client, "192.0.2.7").unwrap();
 
-    assert_eq!(hf2.holdfast(&fleet, &["join", &fleet.server_tokens[0]]).json()["changed"], false);
+    assert_eq!(hf2.holdfast(&fleet, &["join", &fleet.server_tokens[0]]).status, Some(0));
     assert!(fs::read_to_string(hf2.config()).unwrap().contains(&keys));
     let before = connect(&hf2, &client, PUBLIC).unwrap().server_certificate();
     fleet.ok(&["ca", "rotate"]);

@@ -26,6 +26,7 @@ const GUARDS: &[(&str, &[&str])] = &[
             "/v1/var/",
             "/v1/operator/autopilot/configuration",
             "/v1/operator/scheduler/configuration",
+            "/v1/holdfast/consul/key",
             "/v1/holdfast/policy/",
             "/v1/holdfast/role",
             "/v1/holdfast/namespace/",

@@ -29,6 +29,10 @@ pub(super) fn key(ask: &RouteRequest<'_>) -> PlanResult {
 
 /// Plans a check-and-set of `key`. The body of a PUT is the value.
 fn write_key(ask: &RouteRequest<'_>, verb: KvVerb) -> PlanResult {
+    // A caller must not take `Applied` for a lock that it never got.
+    if let Some(name) = ["acquire", "release", "recurse"].into_iter().find(|name| ask.query.has(name)) {
+        return Err(refusal(400, &format!("{name} is taken only at the Consul port")));
+    }
     let missing = || refusal(400, "missing cas: give the key's ModifyIndex, or 0 if it must not exist");
     let mut op = KvOperation {
         verb: verb.as_word().to_owned(),

@@ -34,6 +34,7 @@ fn keys_are_written_only_by_check_and_set() {
     check_calls(CALLS);
     check_refused(&[
         ("PUT /v1/holdfast/consul/key?key=a", "v", 400, missing),
+        ("PUT /v1/holdfast/consul/key?key=a&cas=0&acquire=s", "", 400, "acquire is taken only at the Consul port"),
         ("DELETE /v1/holdfast/consul/key?key=a", "", 400, missing),
         ("DELETE /v1/holdfast/consul/keys", "", 405, "Invalid method"),
         ("GET /v1/holdfast/consul/session/s", "", 405, "Invalid method"),

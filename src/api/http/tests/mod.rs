@@ -5,6 +5,7 @@ mod agent;
 mod check_and_set;
 mod common;
 mod consul;
+mod enrolments;
 mod guards;
 mod nodes;
 mod nomad;
@@ -183,6 +184,7 @@ const ALL_CALLS: &[&[Row]] = &[
     check_and_set::CALLS,
     agent::CALLS,
     consul::CALLS,
+    enrolments::CALLS,
     nodes::CALLS,
     operator::CALLS,
     sessions::CALLS,
@@ -234,13 +236,8 @@ const NOT_OVER_HTTP: &[&str] = &[
     "Holdfast.CARotate",
     "Holdfast.Enrol",
     "Holdfast.EnrolmentGrant",
-    "Holdfast.EnrolmentList",
     "Holdfast.EnrolmentRenew",
-    "Holdfast.EnrolmentRevoke",
     "Holdfast.JoinTokenCreate",
-    "Holdfast.JoinTokenList",
-    "Holdfast.JoinTokenRevoke",
-    "Holdfast.KVApply",
     "Holdfast.KVSessionCreate",
     "Holdfast.KVSessionCreateChecked",
     "Holdfast.KVSessionNode",

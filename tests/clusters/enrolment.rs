@@ -4,6 +4,7 @@ mod departures;
 mod fleet;
 mod from_consul;
 mod full_memory;
+mod https;
 mod lost_keys;
 mod machine_profiles;
 mod one_server;

@@ -1,6 +1,7 @@
 //! The instances of this machine and the checks of these and of the node: runs the checks, and collects their results.
 
 mod alias;
+mod file_memory;
 mod remote;
 mod schedule;
 mod state;
@@ -13,7 +14,9 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::base::service::{CheckDefinition, CheckStatus, Definition, Maintenance, NODE_MAINTENANCE, in_alias_circles};
+use crate::base::service::{
+    CheckDefinition, CheckStatus, Definition, ID_BYTES_MAX, Maintenance, NODE_MAINTENANCE, in_alias_circles,
+};
 use crate::base::time::{Instant, WallTime};
 use crate::wire::entry::check::{CheckList, CheckRecord, kind};
 
@@ -21,7 +24,7 @@ use self::remote::Round;
 use self::state::CheckState;
 pub(super) use self::state::{NOT_PASSED, unix_millis};
 use super::formats::definition_of;
-use super::io::{NodeOutput, Registrations};
+use super::io::{FileMemory, NodeOutput, Registrations};
 use super::step::{Action, Step};
 
 /// Lateness of a timer beyond which the probes are postponed.
@@ -96,7 +99,7 @@ pub(crate) struct Checks {
     /// The maintenances that are no part of a registration. One may outlast its instance.
     pub(super) orders: Vec<Maintenance>,
     /// The instances that get a critical check in place of one that a file has for them, by ID, each with the reason.
-    pub(super) unchecked: BTreeMap<String, String>,
+    unchecked: BTreeMap<String, String>,
     last_ticket: u64,
     /// The earliest time at which a check is due, which is asked for after every input of the relay.
     due: Option<Instant>,
@@ -113,14 +116,18 @@ pub(crate) struct Checks {
     outdated_at: Option<Instant>,
     /// Whether a file has replaced a program's instance that is still saved.
     pub(super) has_dropped: bool,
-    /// The time of the start and the stored renewals, until the first configuration has come.
-    inherited: Option<(WallTime, BTreeMap<String, i64>)>,
+    /// The time of the start, until the first configuration has come.
+    resumed_at: Option<WallTime>,
+    /// For each of Consul's files, the owners outside of it to which its last good version gave a check.
+    checked_by_file: BTreeMap<String, BTreeSet<String>>,
+    /// The facts about Consul's files that are on disk.
+    pub(super) saved_files: FileMemory,
 }
 
 impl Checks {
     /// Returns the instances that programs have registered with an earlier process.
     pub(crate) fn resume(now: Instant, wall: WallTime, stored: &Registrations) -> Checks {
-        let mut checks = Checks { inherited: Some((wall, stored.0.renewals.clone())), ..Checks::default() };
+        let mut checks = Checks { resumed_at: Some(wall), saved_files: stored.0.files.clone(), ..Checks::default() };
         checks.replace(now, stored.0.services.iter().map(|one| Arc::new(definition_of(one))).collect());
         checks.all_mut().for_each(|(_, check)| check.resume_ttl(now, wall));
         checks.recheck(now);
@@ -164,8 +171,12 @@ impl Checks {
         let are_numbered = registered_id.is_none() && instance.definition.checks.len() > 1;
         let own = (1..).zip(&instance.checks).map(|(nth, check)| {
             let id = check.definition.id.as_str();
-            let id = if id.strip_prefix("service:") == registered_id && registered_id.is_some() { "" } else { id };
-            CheckRecord { id, number: if are_numbered { nth } else { 0 }, ..check.record(is_published) }
+            let (id, number) = match instance.definition.default_check_number(id) {
+                // A record would cut a long ID, and with it the number.
+                Some(number) if number == 0 || id.len() > ID_BYTES_MAX => ("", number.into()),
+                _ => (id, if are_numbered { nth } else { 0 }),
+            };
+            CheckRecord { id, number, ..check.record(is_published) }
         });
         CheckList::of(own.filter(|record| !record.is_maintenance() || order.is_none()).chain(order))
     }
@@ -202,7 +213,7 @@ impl Checks {
         let outdated_at = |check: &CheckState| check.unsaved().map(|_| Instant::ZERO).or_else(|| check.removal_at());
         self.due = self.all().filter_map(CheckState::due).min();
         self.outdated_at = self.of_programs().flat_map(|one| &one.checks).filter_map(outdated_at).min();
-        self.outdated_at = self.has_dropped.then_some(Instant::ZERO).or(self.outdated_at);
+        self.outdated_at = (self.has_dropped || self.has_unsaved_files()).then_some(Instant::ZERO).or(self.outdated_at);
         let has_new_outputs = self.all().any(CheckState::has_new_output);
         self.has_new_outputs = has_new_outputs;
         let has_remote_aliases = self.all().any(|check| check.definition.is_remote_alias());
@@ -222,18 +233,10 @@ impl Checks {
         self.of_node = carry_over(now, of_node, &mut self.of_node);
         let all = configured.into_iter().chain(self.registered().cloned()).collect();
         self.replace(now, all);
-        let Some((wall, renewals)) = self.inherited.take() else { return };
-        let of_files = self.instances.iter_mut().filter(|one| one.definition.program().is_none());
-        for check in of_files.flat_map(|one| &mut one.checks).chain(&mut self.of_node) {
-            // The servers have the status that its program last reported, and the file has only the first.
-            if let Some(&at) =
-                renewals.get(&check.definition.id).filter(|at| **at > 0 && check.definition.ttl().is_some())
-            {
-                (check.status, check.renewed_at) = (None, at);
-                check.resume_ttl(now, wall);
-            }
+        if let Some(wall) = self.resumed_at.take() {
+            self.resume_file_ttls(now, wall);
+            self.update_due();
         }
-        self.update_due();
     }
 
     /// Replaces the registered instances. The checks whose IDs are in `renewed` start anew.
@@ -298,12 +301,15 @@ impl Checks {
         instance.checks.iter().map(runnable).chain(stand_in).collect()
     }
 
-    /// Passes the status of each former check to the one that now has its ID, but never between a file and a program.
+    /// Passes the status of each former check to the one that now has its ID, but never between a file and a program,
+    /// nor to an instance that has reclaimed its default ID.
     fn follow_moved_checks(&mut self, former: impl Iterator<Item = Instance>, taken: &BTreeSet<String>) {
         for Instance { definition, checks } in former {
             let continues = |id: &String| !id.is_empty() && taken.contains(id) == definition.program().is_none();
             for old in checks.into_iter().filter(|old| continues(&old.definition.id)) {
-                if let Some((_, new)) = self.all_mut().find(|(_, new)| new.definition.id == old.definition.id) {
+                if let Some((owner, new)) = self.all_mut().find(|(_, new)| new.definition.id == old.definition.id)
+                    && !owner.is_some_and(|owner| owner.reclaims(&old.definition.id, &definition))
+                {
                     new.succeed(old);
                 }
             }
@@ -408,7 +414,8 @@ impl Checks {
         self.of_programs().map(|instance| &instance.definition)
     }
 
-    /// Returns the time from which [`Checks::to_save`] differs from [`Checks::registered`].
+    /// Returns the time from which [`Checks::to_save`] differs from [`Checks::registered`], or the facts about
+    /// the files are unsaved.
     pub(super) fn outdated_at(&self) -> Option<Instant> {
         self.outdated_at
     }

@@ -1,9 +1,11 @@
 //! The interface between the node agent of a relay and the I/O layer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
 
 use crate::base::secret::Token;
 use crate::base::service::{CheckDefinition, Definition, Maintenance, Probe, Service};
@@ -50,6 +52,9 @@ pub struct NodeSetup {
     pub(crate) checks: Vec<CheckDefinition>,
     /// For each instance that has a check in a file which the agent cannot give it, by its ID, the reason.
     pub(crate) unchecked: BTreeMap<String, String>,
+    /// For each of Consul's files that has checks for the node or for instances outside of it, the IDs of these owners.
+    /// A skipped file has `None`.
+    pub(crate) checked_by_file: BTreeMap<String, Option<BTreeSet<String>>>,
     /// A message for each file that is skipped, and for each check that cannot run.
     pub(crate) faults: Vec<String>,
     /// The stored orders of maintenance, with which an agent starts.
@@ -74,8 +79,34 @@ pub struct Registrations(pub(crate) Saved);
 pub(crate) struct Saved {
     pub(crate) services: Vec<Arc<Registration>>,
     pub(crate) permissions: Option<Permissions>,
-    /// The last renewal of each TTL check by its ID, for the checks in Consul's files.
-    pub(crate) renewals: BTreeMap<String, i64>,
+    pub(crate) files: FileMemory,
+}
+
+/// The saved facts about Consul's files. The ID of an owner is empty for the node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct FileMemory {
+    /// The TTL checks that have been renewed, or no longer have the status of their file.
+    pub(crate) ttls: Vec<SavedTtl>,
+    /// For each file by its name, the owners outside of it to which its last good version gave a check.
+    pub(super) checked: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// The last result of a TTL check.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SavedTtl {
+    pub(super) owner: String,
+    pub(crate) id: String,
+    pub(super) status: String,
+    pub(super) output: String,
+    /// The last renewal, in milliseconds since the Unix epoch; 0 for none.
+    pub(crate) renewed_at: i64,
+}
+
+impl FileMemory {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.ttls.is_empty() && self.checked.is_empty()
+    }
 }
 
 /// The services that the agent's own token may publish.
@@ -84,7 +115,12 @@ pub struct Permissions(pub(crate) Box<OwnRights>);
 
 impl Registrations {
     pub(crate) fn new(services: Vec<Arc<Registration>>, permissions: Option<Permissions>) -> Registrations {
-        Registrations(Saved { services, permissions, renewals: BTreeMap::new() })
+        Registrations(Saved { services, permissions, files: FileMemory::default() })
+    }
+
+    /// Adds the facts about Consul's files.
+    pub(crate) fn with_files(self, files: FileMemory) -> Registrations {
+        Registrations(Saved { files, ..self.0 })
     }
 
     /// Gives each TTL check the time that [`NodeOutput::SaveRenewals`] has stored for it, if that is later.
@@ -93,7 +129,9 @@ impl Registrations {
         for check in checks.filter(|check| check.ttl_millis > 0) {
             check.renewed_at = check.renewed_at.max(times.get(&check.id).copied().unwrap_or(0));
         }
-        self.0.renewals.clone_from(times);
+        for ttl in &mut self.0.files.ttls {
+            ttl.renewed_at = ttl.renewed_at.max(times.get(&ttl.id).copied().unwrap_or(0));
+        }
         self
     }
 }

@@ -64,8 +64,8 @@ impl Agent {
     /// Creates an agent that continues the tickets of `checks`, so that it takes no late result for its own.
     pub(crate) fn new(now: Instant, settings: HostSettings, setup: Arc<NodeSetup>, mut checks: Checks) -> Agent {
         let files = FileFacts::default();
-        checks.unchecked.clone_from(&setup.unchecked);
-        checks.configure(now, files.configured(&setup), &setup.checks);
+        let of_node = checks.note_files(&setup);
+        checks.configure(now, files.configured(&setup), &of_node);
         checks.set_orders(setup.maintenance.clone());
         Agent {
             host: Host { settings, setup, address: None },
@@ -166,8 +166,8 @@ impl Agent {
     }
 
     fn configure_checks(&mut self, now: Instant) {
-        self.checks.unchecked.clone_from(&self.host.setup.unchecked);
-        self.checks.configure(now, self.files.configured(&self.host.setup), &self.host.setup.checks);
+        let of_node = self.checks.note_files(&self.host.setup);
+        self.checks.configure(now, self.files.configured(&self.host.setup), &of_node);
     }
 
     /// Whether the servers have refused the instance with this ID in the last publication.

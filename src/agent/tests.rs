@@ -64,6 +64,7 @@ pub(super) fn setup() -> NodeSetup {
         instances: Vec::new(),
         checks: Vec::new(),
         unchecked: BTreeMap::new(),
+        checked_by_file: BTreeMap::new(),
         faults: Vec::new(),
         services: vec![Service { namespace, name, address: None, port: 80, tags: Vec::new(), check: Some(check) }],
     }

@@ -43,18 +43,37 @@ pub(crate) struct Item {
     pub(crate) at: usize,
 }
 
-/// Parses `text` as JSON if it begins with `{`, and as HCL otherwise.
+/// The variant of HCL that a text is written in.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Dialect {
+    /// The grammar of version 0.1.1. It must neither change nor grow, because servers of every version parse the stored
+    /// policies again.
+    Policy,
+    /// Also has commas at the top level, octal escapes and bare quotes in `${...}`. `/*/` only opens a comment.
+    Consul,
+}
+
+/// Parses a policy or a variable: as JSON if it begins with `{`, and as HCL otherwise.
 ///
 /// # Errors
 /// A message with the problem and its position.
 pub(crate) fn read(text: &str) -> Result<Vec<Item>, String> {
+    read_as(text, Dialect::Policy)
+}
+
+/// Like [`read`], for a file of Consul's configuration.
+pub(crate) fn read_consul(text: &str) -> Result<Vec<Item>, String> {
+    read_as(text, Dialect::Consul)
+}
+
+fn read_as(text: &str, dialect: Dialect) -> Result<Vec<Item>, String> {
     if text.len() > MAX_TEXT_BYTES {
         return Err(format!("the text is longer than {MAX_TEXT_BYTES} bytes"));
     }
     if is_json(text) {
         return read_json(text);
     }
-    Parser { text, pos: 0 }.items(None, 0)
+    Parser { text, pos: 0, dialect }.items(None, 0)
 }
 
 fn is_json(text: &str) -> bool {
@@ -81,6 +100,7 @@ fn lines_before(text: &str, at: usize) -> usize {
 struct Parser<'a> {
     text: &'a str,
     pos: usize,
+    dialect: Dialect,
 }
 
 type Parsed<T> = Result<T, String>;
@@ -125,15 +145,22 @@ impl<'a> Parser<'a> {
             let rest = self.rest();
             if rest.starts_with('#') || rest.starts_with("//") {
                 self.pos += rest.find('\n').unwrap_or(rest.len());
-            } else if let Some(inner) = rest.strip_prefix("/*") {
-                match inner.find("*/") {
-                    Some(end) => self.pos += end + 4,
-                    None => return self.error("comment not terminated"),
-                }
+            } else if rest.starts_with("/*") {
+                self.skip_comment()?;
             } else if blank == 0 {
                 return Ok(());
             }
         }
+    }
+
+    /// Passes over the comment whose `/*` comes next.
+    fn skip_comment(&mut self) -> Parsed<()> {
+        let from = if self.dialect == Dialect::Consul { 2 } else { 0 };
+        let Some(end) = self.rest().get(from..).and_then(|rest| rest.find("*/")) else {
+            return self.error("comment not terminated");
+        };
+        self.pos += from + end + 2;
+        Ok(())
     }
 
     /// Blocks and attributes, up to `end` or the end of the text.
@@ -155,7 +182,9 @@ impl<'a> Parser<'a> {
             }
             self.skip_blank()?;
             // Items may be parted by commas.
-            self.eat(",");
+            if end.is_some() || self.dialect == Dialect::Consul {
+                self.eat(",");
+            }
         }
     }
 
@@ -275,7 +304,7 @@ impl<'a> Parser<'a> {
                     Some(escaped) => text.push(escaped),
                     None => return self.error("illegal char escape"),
                 },
-                Some('$') => {
+                Some('$') if self.dialect == Dialect::Consul => {
                     text.push('$');
                     text.push_str(self.interpolation());
                 }
@@ -312,7 +341,7 @@ impl<'a> Parser<'a> {
             'x' => self.code(2, 16),
             'u' => self.code(4, 16),
             'U' => self.code(8, 16),
-            '0'..='3' => {
+            '0'..='3' if self.dialect == Dialect::Consul => {
                 self.pos -= 1;
                 self.code(3, 8)
             }

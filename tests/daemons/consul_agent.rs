@@ -287,3 +287,49 @@ fn a_registration_at_a_boot_without_servers_is_published_when_they_return() {
     let _server = setup.start();
     until_dig(&agent, "web", Ok(vec![1]));
 }
+
+#[test]
+fn the_default_ids_of_checks_stay_whole_for_the_longest_instance_id() {
+    let server = Daemon::start("");
+    let agent = start_agent(&server, PORTS);
+    let (consul, id, check) = (Consul::of(&agent), "x".repeat(256), json!({ "TTL": "1h" }));
+    put(&consul, "service/register", json!({ "Name": "web", "ID": id, "Checks": [check, check] }), 200);
+    put(&consul, &format!("check/pass/service:{id}:2"), Value::Null, 200);
+    for (nth, status) in [(1, "critical"), (2, "passing")] {
+        let id = format!("service:{id}:{nth}");
+        assert_eq!(consul.get("agent/checks").json()[&id]["Status"], status);
+        eventually("the check in the catalog", || {
+            let all = consul.get("health/checks/web").json();
+            all.as_array()?.iter().any(|row| row["CheckID"] == id && row["Status"] == status).then_some(())
+        });
+    }
+}
+
+#[test]
+fn an_instance_reclaims_its_default_check_id_from_another_tokens_instance() {
+    let server = Daemon::start("acl.enabled = true");
+    let acl = |path: &str, token: &str, body: Value| {
+        let (path, header) = (format!("/v1/acl/{path}"), format!("X-Nomad-Token: {token}"));
+        let reply = HttpClient::dial(server.http).request("PUT", &path, &[&header], body.to_string().as_bytes());
+        reply.json_or_null()["SecretID"].as_str().unwrap_or_default().to_owned()
+    };
+    let (root, file) = (acl("bootstrap", "", json!({})), server.setup.folder().join("root"));
+    fs::write(&file, &root).unwrap();
+    let agent = start_agent(&server, &format!("{PORTS}relay.token_file = {file:?}\nnode.token_file = {file:?}"));
+    let [web, db] = ["web", "db"].map(|name| {
+        let rules = format!("namespace \"default\" {{\n service {name:?} {{ policy = \"write\" }}\n}}");
+        acl(&format!("policy/{name}"), &root, json!({ "Name": name, "Rules": rules }));
+        Consul::of(&agent).with_token(&acl("token", &root, json!({ "Type": "client", "Policies": [name] })))
+    });
+    let checks = ["service:web-1", "service:db"].map(|id| json!({ "CheckID": id, "TTL": "1h", "Status": "passing" }));
+    let occupant = json!({ "Name": "db", "ID": "db-1", "Checks": checks });
+    let unnamed = |id: &str| json!({ "Name": "web", "ID": id, "Check": { "TTL": "1h" } });
+    put(&db, "service/register", occupant.clone(), 200);
+    put(&web, "service/register", unnamed("web-1"), 200);
+    assert_eq!(web.get("agent/checks").json()["service:web-1"]["Status"], "critical");
+    put(&db, "check/pass/service:web-1", Value::Null, 403);
+    put(&db, "service/register", occupant, 403);
+    // The choice of an instance ID gives no right to the check of another service.
+    put(&web, "service/register", unnamed("db"), 403);
+    assert_eq!(check_ids(&db), ["displaced:1", "service:db"]);
+}

@@ -184,8 +184,6 @@ fn a_ttl_in_a_file_passes_only_by_its_programs_last_report() {
     reload(&agent, 200);
     until_check(&agent, "b", "critical");
     put(&Consul::of(&agent), "check/fail/a", Value::Null, 200);
-    let renewals = server.setup.folder().join("state/renewals.json");
-    eventually("the stored renewal", || renewals.exists().then_some(()));
     let agent = agent.killed_and_again();
     put(&Consul::of(&agent), "check/pass/b", Value::Null, 200);
     until_check(&agent, "b", "passing");
@@ -297,4 +295,76 @@ fn a_programs_maintenance_follows_the_id_of_a_files_instance() {
     let agent = agent.killed_and_again();
     assert_eq!(maintain(&agent, "db2", false), [503, 200, 200]);
     assert_eq!(maintain(&agent, "db1", false), [200; 3]);
+}
+
+fn health_at_agent(agent: &Daemon, id: &str) -> u16 {
+    Consul::of(agent).get(&format!("agent/health/service/id/{id}")).status
+}
+
+/// Waits until a file of the agent's state has this text.
+fn until_saved(server: &Daemon, file: &str, text: &str) {
+    let file = server.setup.folder().join("state").join(file);
+    eventually(text, || fs::read_to_string(&file).ok()?.contains(text).then_some(()));
+}
+
+#[test]
+fn a_ttl_in_a_file_keeps_its_status_across_restarts_and_outages() {
+    let (mut server, folder) = (Daemon::start(""), tempfile::tempdir().unwrap());
+    let text = service("web", 1, "check { ttl = \"1h\" }")
+        + &service("db", 2, "check { ttl = \"2s\" status = \"passing\" }")
+        + "check { name = \"disk\" ttl = \"1h\" }";
+    fs::write(folder.path().join("web.hcl"), text).unwrap();
+    let agent = start(&server, folder.path(), "");
+    until_check(&agent, "service:db", "critical");
+    for id in ["service:web", "disk"] {
+        put(&Consul::of(&agent), &format!("check/pass/{id}"), Value::Null, 200);
+    }
+    let mut agent = agent.killed_and_again();
+    assert_eq!([health_at_agent(&agent, "web"), health_at_agent(&agent, "db")], [200, 503]);
+    until_dig(&agent, "web", Ok(vec![1]));
+
+    until_saved(&server, "permissions.json", "default");
+    server.kill();
+    put(&Consul::of(&agent), "check/fail/service:web?note=full", Value::Null, 200);
+    agent.kill();
+    let server = server.killed_and_again();
+    let agent = start(&server, folder.path(), "");
+    assert_eq!(until_check(&agent, "service:web", "critical"), "full");
+    assert_eq!(health_at_agent(&agent, "web"), 503);
+}
+
+#[test]
+fn a_file_that_cannot_be_read_at_the_start_withdraws_only_what_it_checks() {
+    let (server, folder) = (Daemon::start(""), tempfile::tempdir().unwrap());
+    let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
+    let remove = |name: &str| fs::remove_file(folder.path().join(name)).unwrap();
+    // Root could open a file without permissions, but no dangling link.
+    let spoil = |name: &str| {
+        remove(name);
+        std::os::unix::fs::symlink("missing", folder.path().join(name)).unwrap();
+    };
+    let check =
+        |id: &str| format!("check {{ name = \"of {id}\" service_id = {id:?} ttl = \"1h\" status = \"passing\" }}");
+    let statuses = |agent: &Daemon| ["web", "db", "ssh"].map(|id| health_at_agent(agent, id));
+    write("all.hcl", &[service("web", 1, ""), service("db", 2, ""), service("ssh", 3, "")].concat());
+    write("consul.hcl", "datacenter = \"dc1\"");
+    write("web.hcl", &check("web"));
+    write("node.hcl", &check(""));
+    write("large.hcl", &(" ".repeat(1 << 20) + &check("db")));
+    let mut agent = start(&server, folder.path(), "");
+    assert_eq!(statuses(&agent), [200, 503, 200]);
+    until_saved(&server, "registrations.json", "web.hcl");
+    spoil("consul.hcl");
+    spoil("web.hcl");
+    for _ in 0..2 {
+        agent = agent.killed_and_again();
+        assert!(until_check(&agent, "_unchecked:web", "critical").contains("web.hcl"));
+        assert_eq!(statuses(&agent), [503, 503, 200]);
+    }
+    spoil("node.hcl");
+    let agent = agent.killed_and_again();
+    assert_eq!(statuses(&agent), [503; 3]);
+    ["web.hcl", "node.hcl", "large.hcl"].into_iter().for_each(remove);
+    reload(&agent, 200);
+    assert_eq!(statuses(&agent), [200; 3]);
 }

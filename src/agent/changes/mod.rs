@@ -33,7 +33,7 @@ pub(crate) use self::caller::Peer;
 use self::hosts::Hosts;
 use self::program::ProgramCall;
 use super::formats::registration_of;
-use super::io::{NodeOutput, Registrations};
+use super::io::{FileMemory, NodeOutput, Registrations};
 use super::machine::Agent;
 use super::step::{Action, Step};
 
@@ -142,6 +142,7 @@ struct Draft {
     all: Vec<Arc<Definition>>,
     /// IDs of the checks that have been registered again.
     renewed: Vec<String>,
+    files: FileMemory,
 }
 
 /// The contents that are being saved. They may outlast their calls.
@@ -307,7 +308,7 @@ impl Changes {
         }
     }
 
-    fn adopt(&mut self, step: &mut Step<'_>, agent: &mut Agent, Draft { all, renewed }: &Draft) {
+    fn adopt(&mut self, step: &mut Step<'_>, agent: &mut Agent, Draft { all, renewed, files }: &Draft) {
         self.failed_at = None;
         self.hosts.on_saved(all);
         let before: Vec<_> = agent.checks().registered().cloned().collect();
@@ -330,6 +331,7 @@ impl Changes {
             }
         }
         agent.change_checks(step.now, |checks| {
+            checks.saved_files.clone_from(files);
             checks.register(step, all, renewed);
             *all != before
         });
@@ -416,20 +418,22 @@ impl Changes {
         if self.saving.is_some() {
             return;
         }
-        let mut draft = Draft { all: agent.checks().to_save(step.now), renewed: Vec::new() };
+        let mut draft =
+            Draft { all: agent.checks().to_save(step.now), renewed: Vec::new(), files: agent.checks().files_to_save() };
         self.hosts.update(&mut draft.all);
         self.advance_programs(step, agent, Some(&mut draft));
         self.calls.iter_mut().filter(|call| call.stage == Stage::Unsaved).for_each(|call| call.stage = Stage::Saving);
         if !is_due && self.calls.iter().all(|call| call.stage != Stage::Saving) {
             return;
         }
+        let is_outdated = agent.checks().has_dropped || agent.checks().has_unsaved_files();
         // After a failure, the contents of the file are unknown.
-        if self.failed_at.is_none() && !agent.checks().has_dropped && draft.all.iter().eq(agent.checks().registered()) {
+        if self.failed_at.is_none() && !is_outdated && draft.all.iter().eq(agent.checks().registered()) {
             self.saving = Some(Save::Registrations(draft));
             return self.on_saved(step, Some(agent), Ok(()));
         }
-        let all =
-            Registrations::new(draft.all.iter().filter_map(|one| registration_of(one)).map(Arc::new).collect(), None);
+        let all = draft.all.iter().filter_map(|one| registration_of(one)).map(Arc::new).collect();
+        let all = Registrations::new(all, None).with_files(draft.files.clone());
         step.actions.push(Action::Io(NodeOutput::SaveRegistrations(agent.setup().id.clone(), all)));
         self.saving = Some(Save::Registrations(draft));
     }

@@ -260,10 +260,15 @@ impl CheckState {
         self.definition.remove_after.filter(|_| self.is_critical()).map(|after| self.critical_since + after)
     }
 
+    /// Returns the output that is saved with the status of a TTL check.
+    pub(super) fn output_to_save(&self) -> &str {
+        if self.status == Some(CheckStatus::Passing) { "" } else { &self.reported }
+    }
+
     /// Returns the result of a TTL check if it is not the saved one.
     pub(super) fn unsaved(&self) -> Option<SavedResult> {
         let (saved, status) = (&self.definition.saved, self.status);
-        let output = if status == Some(CheckStatus::Passing) { "" } else { &self.reported };
+        let output = self.output_to_save();
         let differs = self.definition.ttl().is_some() && (status, output) != (saved.status, &*saved.output);
         differs.then(|| SavedResult { status, output: output.to_owned(), renewed_at: self.renewed_at })
     }

@@ -48,7 +48,7 @@ fn all_spellings_give_the_same_service() {
          meta { b = true }\r\n enableTagOverride = true\r\n weights = { warning = 3 }\r\n\
          tagged_addresses \"lan\" { address = \"192.0.2.1\", port = 81 }\r\n\
          \"check\" = { service_id = \"x\", http = \"http://localhost:80/\", interval = \"5s\"\r\n\
-         header { Port = [\"1\"] } deregister_critical_service_after = \"1m\" }\r\n}\r\n",
+         header { Port = [\"1\"] } }\r\n}\r\n",
     ] {
         assert_eq!((one(text).services, problems(&one(text))), (expected.clone(), String::new()), "{text}");
     }
@@ -67,7 +67,10 @@ fn checks_find_their_owners_across_files_and_none_leaves_a_service_unchecked() {
     );
     let [db, x] = &files.services[..] else { panic!("{files:?}") };
     assert_eq!((ids(&db.checks), ids(&files.checks)), (vec!["lag", "service:db:1", "service:db:2"], vec!["disk"]));
-    assert_eq!([db.checks[0].saved.status, db.checks[2].saved.status], [None, Some(CheckStatus::Passing)]);
+    assert_eq!(
+        [db.checks[0].saved.status, db.checks[2].saved.status],
+        [CheckStatus::Critical, CheckStatus::Passing].map(Some)
+    );
     assert_eq!((x.port, ids(&x.checks)), (0, vec!["lag:x"]));
     let expected = "c:1: a later definition has the same ID\nd:2: none of these files defines its service \"gone\"\n";
     assert_eq!(problems(&files), expected);
@@ -166,4 +169,11 @@ fn a_skipped_file_names_the_instances_that_lose_a_check() {
     ] {
         assert_eq!(ids(&one(text).checks), vec!["_unchecked:"; of_node], "{text}");
     }
+}
+
+#[test]
+fn the_removal_of_a_critical_service_is_named_as_lost() {
+    let files = one(r#"service { name = "a" check { ttl = "1s" deregister_critical_service_after = "1m" } }"#);
+    assert!(problems(&files).starts_with("a:1: deregister_critical_service_after: "), "{files:?}");
+    assert_eq!(files.services, one(r#"service { name = "a" check { ttl = "1s" } }"#).services);
 }

@@ -15,6 +15,7 @@ use crate::state::service::catalog::Plan;
 use crate::wire::body::query::{GenericResponse, WriteMeta, WriteRequest};
 use crate::wire::entry::Command;
 use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval};
+use crate::wire::entry::kv::SERF_HEALTH;
 use crate::wire_structs;
 
 use super::write::NAMESPACE_MAX;
@@ -28,8 +29,6 @@ pub(crate) const NOT_OVER_RPC: &str = "Permission denied: another machine change
 const REQUEST_BYTES_MAX: usize = 128 * 1024;
 /// Maximum size of the JSON that defines a check, in bytes.
 const DEFINITION_BYTES_MAX: usize = 2048;
-/// The ID of the check that stands for an agent's liveness.
-const SERF_HEALTH: &str = "serfHealth";
 
 wire_structs! {
     /// Arguments of Holdfast.CatalogRegister. The servers set the datacenter.

@@ -185,6 +185,30 @@ impl Definition {
         self.registered_id() == Some("")
     }
 
+    /// Returns the number in an ID that this instance gives its unnamed checks, which is 0 for an only check. The
+    /// instances `a` and `a:1` can generate the same ID.
+    pub(crate) fn default_check_number(&self, check_id: &str) -> Option<u8> {
+        match check_id.strip_prefix("service:")?.strip_prefix(self.registered_id()?)? {
+            "" => Some(0),
+            rest => rest.strip_prefix(':')?.parse().ok().filter(|number| *number > 0),
+        }
+    }
+
+    /// Whether this instance may take one of its default check IDs from `holder` without a permission for that.
+    ///
+    /// Any token can choose any instance ID, so the ID must also begin with the name of this service, which the token
+    /// has to cover. If it begins with both names, the longer one decides.
+    pub(crate) fn reclaims(&self, check_id: &str, holder: &Definition) -> bool {
+        let matched = |one: &Definition| {
+            let rest = check_id.strip_prefix("service:")?.strip_prefix(one.name.as_str())?;
+            (!rest.starts_with(char::is_alphabetic)).then_some(one.name.len())
+        };
+        self.default_check_number(check_id).is_some()
+            && holder.default_check_number(check_id).is_none()
+            && !holder.is_node()
+            && matched(self) > matched(holder)
+    }
+
     /// Returns the check that has been given this ID.
     pub(crate) fn check(&self, id: &str) -> Option<&CheckDefinition> {
         self.checks.iter().find(|check| !id.is_empty() && check.id == id)

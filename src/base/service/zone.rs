@@ -1,5 +1,8 @@
 //! The settings of the DNS zone, and the rules for its names.
 
+/// The port of `holdfast-relay-dns.socket`.
+pub(crate) const DNS_PORT: u16 = 53;
+
 /// The zone's name unless `dns.domain` gives another.
 pub(crate) const DEFAULT_DOMAIN: &str = "consul";
 /// Maximum length of a label in bytes (RFC 1035, section 2.3.4).

@@ -14,12 +14,14 @@ use crate::edge::node::services_dir;
 use crate::wire::hcl::{self, Value};
 
 /// Consul's default ports for its API and for DNS.
-const HTTP_PORT: u16 = 8500;
-const DNS_PORT: u16 = 8600;
+const CONSUL_HTTP_PORT: u16 = 8500;
+const CONSUL_DNS_PORT: u16 = 8600;
 /// The longest TTL that `dns.ttl` takes.
 const TTL_MAX: Duration = Duration::from_secs(86_400);
 /// Maximum number of values of settings in one file. Finding the line of each setting takes a pass over the text.
 const VALUES_MAX: usize = 4096;
+/// Maximum length of the path of a setting, which each of its values repeats.
+const PATH_BYTES_MAX: usize = 1024;
 /// The settings whose values matter.
 const READ: [&str; 14] = [
     "connect",
@@ -97,22 +99,36 @@ fn parse_ip(text: &str) -> Option<IpAddr> {
 }
 
 /// Adds the path and the text of each value below `path`. Only the keys that the user chooses keep their case.
-fn flatten(path: &str, value: &Value, into: &mut Vec<(String, String)>) {
+///
+/// # Errors
+/// `into` would have more than `room` values, or a path is too long.
+fn flatten(path: &str, value: &Value, room: usize, into: &mut Vec<(String, String)>) -> Result<(), String> {
     match value {
         Value::Null => {}
+        Value::Text(_) | Value::Bool(_) if into.len() >= room => return Err(too_many_values()),
         Value::Text(text) => into.push((path.to_owned(), text.clone())),
         Value::Bool(flag) => into.push((path.to_owned(), flag.to_string())),
         // Programs that turn HCL into JSON write each block as a list.
-        Value::List(values) => values.iter().for_each(|value| flatten(path, value, into)),
-        Value::Object(items) => items.iter().for_each(|item| flatten(&extended(path, &item.keys), &item.value, into)),
+        Value::List(values) => values.iter().try_for_each(|value| flatten(path, value, room, into))?,
+        Value::Object(items) => {
+            items.iter().try_for_each(|item| flatten(&extended(path, &item.keys)?, &item.value, room, into))?;
+        }
     }
+    Ok(())
 }
 
-fn extended(path: &str, keys: &[String]) -> String {
-    keys.iter().fold(path.to_owned(), |path, key| match &*path {
-        "" => key.to_ascii_lowercase(),
-        "node_meta" => format!("{path}.{key}"),
-        _ => format!("{path}.{}", key.to_ascii_lowercase()),
+fn too_many_values() -> String {
+    format!("a file has at most {VALUES_MAX} values of settings")
+}
+
+fn extended(path: &str, keys: &[String]) -> Result<String, String> {
+    keys.iter().try_fold(path.to_owned(), |path, key| match &*path {
+        _ if path.len() + key.len() >= PATH_BYTES_MAX => {
+            Err(format!("the name of a setting has at most {PATH_BYTES_MAX} bytes"))
+        }
+        "" => Ok(key.to_ascii_lowercase()),
+        "node_meta" => Ok(format!("{path}.{key}")),
+        _ => Ok(format!("{path}.{}", key.to_ascii_lowercase())),
     })
 }
 
@@ -139,15 +155,15 @@ impl Reader {
 
     fn add_text(&mut self, file: &str, text: &str) -> Result<(), String> {
         let mut count = 0;
-        for item in hcl::read(text)? {
+        for item in hcl::read_consul(text)? {
             if !item.keys.first().is_some_and(|name| READ.iter().any(|known| name.eq_ignore_ascii_case(known))) {
                 continue;
             }
             let mut values = Vec::new();
-            flatten(&extended("", &item.keys), &item.value, &mut values);
+            flatten(&extended("", &item.keys)?, &item.value, VALUES_MAX - count, &mut values)?;
             count += values.len().max(1);
             if count > VALUES_MAX {
-                return Err(format!("a file has at most {VALUES_MAX} values of settings"));
+                return Err(too_many_values());
             }
             let line = hcl::line_of(text, &item);
             for (path, text) in values {
@@ -218,8 +234,8 @@ impl Reader {
                 truncates: self.flag("dns_config.enable_truncate").is_some(),
             },
             address: self.address(),
-            http: self.listeners("http", HTTP_PORT),
-            dns: self.listeners("dns", DNS_PORT),
+            http: self.listeners("http", CONSUL_HTTP_PORT),
+            dns: self.listeners("dns", CONSUL_DNS_PORT),
             allows_commands: self.flag("enable_script_checks").or(self.flag("enable_local_script_checks")).is_some(),
             is_server: self.flag("server").is_some(),
             disables_mesh: self.get("connect.enabled").is_some() && self.flag("connect.enabled").is_none(),
@@ -319,6 +335,19 @@ mod tests {
         assert_eq!(addresses(&settings), "[127.0.0.1:1] [127.0.0.1:53] None");
         assert_eq!(settings.zone, ZoneOptions { domain: "shop.internal".into(), ttl_seconds: 5, truncates: true });
         assert!(settings.allows_commands && !settings.is_server && settings.losses.is_empty());
+    }
+
+    #[test]
+    fn limits_apply_before_values_are_copied() {
+        let mut values = Vec::new();
+        assert!(flatten("ports", &Value::List(vec![Value::Bool(true); 9]), 2, &mut values).is_err());
+        assert_eq!(values.len(), 2);
+        let losses =
+            |key: &str, count: usize| read(&[&format!("ports {{ {key} = [{}] }}", "1,".repeat(count))]).losses.len();
+        assert_eq!(
+            [losses("a", VALUES_MAX), losses("a", VALUES_MAX + 1), losses(&"a".repeat(PATH_BYTES_MAX), 1)],
+            [0, 1, 1]
+        );
     }
 
     #[test]

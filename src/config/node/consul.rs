@@ -81,6 +81,9 @@ pub(crate) struct ConsulFiles {
     pub(crate) checks: Vec<CheckDefinition>,
     /// For each instance that has a check which the agent cannot give it, by its ID, the reason.
     pub(crate) unchecked: BTreeMap<String, String>,
+    /// For each of Consul's files that has checks for the node or for instances outside of it, the IDs of these owners.
+    /// A skipped file has `None`.
+    pub(crate) checked_by_file: BTreeMap<String, Option<BTreeSet<String>>>,
     /// In the order of files and lines.
     pub(crate) notes: Vec<Note>,
 }
@@ -114,6 +117,13 @@ fn owners_of_checks(parts: &Parts) -> Vec<String> {
         .collect()
 }
 
+/// Like [`owners_of_checks`], without the instances that these parts define.
+fn owners_outside(parts: &Parts) -> BTreeSet<String> {
+    let is_defined =
+        |id: &str| parts.iter().any(|(_, part)| matches!(part, Part::Service(one) if one.registered_id() == Some(id)));
+    owners_of_checks(parts).into_iter().filter(|id| !is_defined(id)).collect()
+}
+
 impl ConsulFiles {
     /// Combines the files as they were read, in their order. One with an error keeps the version that `self` has.
     /// `beside` are the instances from TOML, and `node_checks` the checks of the node from there.
@@ -141,12 +151,17 @@ impl ConsulFiles {
                     let Some(kept) = kept else {
                         let why = format!("the file {file} has this check, but cannot be used");
                         new.unchecked.extend(checked.into_iter().map(|id| (id, why.clone())));
+                        new.checked_by_file.insert(file, None);
                         continue;
                     };
                     Arc::clone(kept)
                 }
             };
             all.extend(parts.iter().map(|(line, part)| (file.clone(), *line, part.clone())));
+            let outside = owners_outside(&parts);
+            if !outside.is_empty() {
+                new.checked_by_file.insert(file, Some(outside));
+            }
             new.in_use.insert(path, parts);
         }
         new.combine(&all, node_checks);

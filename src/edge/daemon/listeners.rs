@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
+use crate::base::service::zone::DNS_PORT;
 use crate::config::Config;
 use crate::server::io::Listener;
 
@@ -13,8 +14,6 @@ use crate::edge::sys::systemd;
 const LOG_TARGET: &str = "holdfast::edge::daemon";
 /// Number of ports that are tried for `listen.dns` with port 0, since a free TCP port may be taken for UDP.
 const DNS_PORT_TRIES: usize = 8;
-/// The port of `holdfast-relay-dns.socket`.
-const DNS_PORT: u16 = 53;
 
 /// Returns the sockets inherited from a predecessor or the service manager, and opens the configured ones that are
 /// still missing.

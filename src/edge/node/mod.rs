@@ -109,6 +109,7 @@ impl NodeFiles {
             instances: instances.into_iter().map(Arc::new).collect(),
             checks,
             unchecked: config.node.consul.unchecked.clone(),
+            checked_by_file: config.node.consul.checked_by_file.clone(),
             faults: config.node.faults(),
         })
     }

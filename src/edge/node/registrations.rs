@@ -1,4 +1,4 @@
-//! The file in `node.state_dir` with the services that programs have registered.
+//! The file in `node.state_dir` with the services that programs have registered, and the facts about Consul's files.
 //!
 //! Format 1 has one optional `check` for each service, and format 2 a list `checks`. Format 1 is written while it can
 //! express all services, so that a return to version 0.1.1 works unless that would drop a check.
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::state_dir::{unwritable, write_json};
-use crate::agent::io::Permissions;
+use crate::agent::io::{FileMemory, Permissions};
 use crate::edge::storage::files::unusable;
 use crate::edge::sys::{clock, service_file};
 use crate::server::io::Registrations;
@@ -27,6 +27,9 @@ pub(super) struct Stored {
     format: u32,
     node_id: String,
     services: Vec<Registration>,
+    /// Version 0.1.1 ignores this field, as it does Consul's files.
+    #[serde(default, skip_serializing_if = "FileMemory::is_empty")]
+    files: FileMemory,
 }
 
 /// Reads the file, if there is one.
@@ -81,14 +84,13 @@ fn fits_format_1(service: &Registration) -> bool {
 pub(in crate::edge) fn load(state_dir: &Path, node_id: &str, is_successor: bool) -> Result<Registrations, String> {
     let permissions = super::own_rights::read(state_dir).map(Box::new).map(Permissions);
     let mut renewals = super::renewals::read(state_dir);
-    let Some(stored) = read(state_dir)? else {
-        return Ok(Registrations::new(Vec::new(), permissions).with_renewals(&renewals));
-    };
+    let Some(stored) = read(state_dir)? else { return Ok(Registrations::new(Vec::new(), permissions)) };
     if stored.node_id == node_id {
-        let checks = stored.services.iter().flat_map(|service| &service.checks).filter(|_| is_successor);
-        renewals.extend(checks.map(|check| (check.id.clone(), clock::wall().unix_nanos() / 1_000_000)));
+        let ids = stored.services.iter().flat_map(|service| &service.checks).map(|check| &check.id);
+        let ids = ids.chain(stored.files.ttls.iter().map(|ttl| &ttl.id)).filter(|_| is_successor);
+        renewals.extend(ids.map(|id| (id.clone(), clock::wall().unix_nanos() / 1_000_000)));
         let all = stored.services.into_iter().map(Arc::new).collect();
-        return Ok(Registrations::new(all, permissions).with_renewals(&renewals));
+        return Ok(Registrations::new(all, permissions).with_files(stored.files).with_renewals(&renewals));
     }
     let path = state_dir.join(FILE);
     std::fs::remove_file(&path)
@@ -100,7 +102,8 @@ pub(in crate::edge) fn load(state_dir: &Path, node_id: &str, is_successor: bool)
 pub(super) fn save(state_dir: &Path, node_id: String, all: Registrations) -> Result<(), String> {
     let services: Vec<_> = all.0.services.into_iter().map(Arc::unwrap_or_clone).collect();
     let format = if services.iter().all(fits_format_1) { 1 } else { FORMAT };
-    let file = serde_json::to_value(Stored { format, node_id, services }).map_err(|error| error.to_string())?;
+    let stored = Stored { format, node_id, services, files: all.0.files };
+    let file = serde_json::to_value(stored).map_err(|error| error.to_string())?;
     write_json(&state_dir.join(FILE), &if format == 1 { to_format_1(file) } else { file })
 }
 
@@ -109,7 +112,7 @@ pub(super) fn save(state_dir: &Path, node_id: String, all: Registrations) -> Res
 /// # Errors
 /// The file cannot be read or written.
 pub(crate) fn replace_token(state_dir: &Path, old: &str, (secret, accessor): (&str, &str)) -> Result<(), String> {
-    let Some(Stored { node_id, mut services, .. }) = read(state_dir)? else { return Ok(()) };
+    let Some(Stored { node_id, mut services, files, .. }) = read(state_dir)? else { return Ok(()) };
     for service in services.iter_mut().filter(|service| service.token == old && !old.is_empty()) {
         (service.token, service.accessor) = (secret.to_owned(), accessor.to_owned());
     }
@@ -117,7 +120,7 @@ pub(crate) fn replace_token(state_dir: &Path, old: &str, (secret, accessor): (&s
     for check in checks.filter(|check| check.alias_token == old && !old.is_empty()) {
         secret.clone_into(&mut check.alias_token);
     }
-    save(state_dir, node_id, Registrations::new(services.into_iter().map(Arc::new).collect(), None))
+    save(state_dir, node_id, Registrations::new(services.into_iter().map(Arc::new).collect(), None).with_files(files))
 }
 
 #[cfg(test)]

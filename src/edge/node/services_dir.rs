@@ -11,6 +11,8 @@ use crate::edge::storage::files::read_start;
 
 /// Maximum size of a service's file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+/// Size of the start of an unusable file that is searched for the owners of its checks.
+const SEARCHED_BYTES_MAX: u64 = 16 << 20;
 /// Endings which suggest that a file is meant to be read.
 const MISTAKEN_ENDINGS: [&str; 7] = [".toml", ".toml.txt", ".conf", ".hcl", ".json", ".yaml", ".yml"];
 
@@ -36,7 +38,10 @@ pub(crate) fn is_consuls(path: &Path) -> bool {
 pub(crate) fn read_consul_files(paths: &[PathBuf], node_name: &str) -> Vec<(PathBuf, Result<Parts, Unusable>)> {
     let read = |path: &Path| match read_consul_text(path) {
         Ok(text) => files::parse(&text, node_name),
-        Err(why) => Err(files::unusable(why, &String::from_utf8_lossy(&read_bytes(path).unwrap_or_default()))),
+        Err(why) => {
+            let start = path.is_file().then(|| read_start(path, SEARCHED_BYTES_MAX).ok()).flatten();
+            Err(files::unusable(why, &String::from_utf8_lossy(&start.unwrap_or_default())))
+        }
     };
     paths.iter().filter(|path| is_consuls(path) && !path.is_dir()).map(|path| (path.clone(), read(path))).collect()
 }

@@ -170,6 +170,7 @@ impl Machine {
             maintenance: Vec::new(),
             instances: Vec::new(),
             unchecked: BTreeMap::new(),
+            checked_by_file: BTreeMap::new(),
             faults: Vec::new(),
             checks: Vec::new(),
             services: self.now.programs.iter().filter(|program| program.is_configured).map(service).collect(),

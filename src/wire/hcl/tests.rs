@@ -46,7 +46,6 @@ fn hcl_and_json_parse_to_the_expected_trees() {
         ("a = <<E\r\nE\r\n", "a=\"\""),
         ("Über-key.x_1 = 1", "Über-key.x_1=\"1\""),
         ("a = { b = { c {} } }", "a={b={c{}}}"),
-        (r#"a = "${f("x")}", b = "${" c { d = "$" }"#, r#"a="${f(\"x\")}" b="${" c{d="$"}"#),
         ("{}", ""),
         (
             " {\"a\": {\"b c\": [1, -2, 1.5, null, \"x\\u00e9\\/\"]}, \"a\": true}",
@@ -54,6 +53,21 @@ fn hcl_and_json_parse_to_the_expected_trees() {
         ),
     ] {
         assert_eq!(read(text).map(|items| render_items(&items)).as_deref(), Ok(tree), "{text}");
+    }
+}
+
+#[test]
+fn policies_keep_the_released_grammar_where_consuls_files_differ() {
+    for (text, of_policy, of_consul) in [
+        ("/*/ deny {} /*/", Some("deny{}"), Some("")),
+        ("/*/ deny {}", Some("deny{}"), None),
+        (r#"a = "${" b = "}""#, Some(r#"a="${" b="}""#), Some(r#"a="${\" b = \"}""#)),
+        (r#"a = "${f("x")}" b = "${" c { d = "$" }"#, None, Some(r#"a="${f(\"x\")}" b="${" c{d="$"}"#)),
+        ("a {}, b {}", None, Some("a{} b{}")),
+        (r#"a = "\145""#, None, Some(r#"a="e""#)),
+    ] {
+        let [policy, consul] = [read(text), read_consul(text)].map(|read| read.ok().map(|items| render_items(&items)));
+        assert_eq!((policy.as_deref(), consul.as_deref()), (of_policy, of_consul), "{text}");
     }
 }
 
@@ -111,7 +125,7 @@ fn depth_and_size_are_bounded() {
 proptest! {
     #[test]
     fn any_text_is_read_or_refused(text: String) {
-        let _ = read(&text);
+        let _ = (read(&text), read_consul(&text));
     }
 
     #[test]
@@ -123,7 +137,7 @@ proptest! {
         json: bool,
     ) {
         let text = format!("{}{}", if json { "{" } else { "" }, parts.concat());
-        let _ = read(&text);
+        let _ = (read(&text), read_consul(&text));
     }
 
     #[test]

@@ -28,6 +28,8 @@ const MAPS: [&str; 3] = ["meta", "header", "taggedaddresses"];
 const LOST: [(&str, &str); 2] =
     [("socket_path", "a service has no Unix socket"), ("locality", "no lookup prefers near instances")];
 const UNSERVED: [(&str, &str); 1] = [("script", "a command is a list in args")];
+const NOT_REMOVED: &str =
+    "deregister_critical_service_after: a critical service of a file stays registered, without traffic";
 
 /// The name of the node, and the agent's conversions of what a program has registered.
 #[derive(Clone, Copy)]
@@ -44,8 +46,8 @@ pub(crate) struct FileContext<'a> {
 pub(crate) fn read_file(text: &str, context: FileContext<'_>) -> Result<Parts, String> {
     // A heredoc would keep the carriage returns.
     let text = text.replace("\r\n", "\n");
-    let mut file = File { text: &text, context, parts: Vec::new() };
-    for item in &hcl::read(&text)? {
+    let mut file = File { text: &text, context, parts: Vec::new(), counted: 0 };
+    for item in &hcl::read_consul(&text)? {
         match &*name_of(item) {
             "service" | "services" => file.blocks(item)?.into_iter().try_for_each(|block| file.service(block))?,
             "check" | "checks" => file.blocks(item)?.into_iter().try_for_each(|block| file.check(block, None))?,
@@ -58,7 +60,7 @@ pub(crate) fn read_file(text: &str, context: FileContext<'_>) -> Result<Parts, S
 /// Returns the owner of each check that stands outside of a service, whatever its fields. The node's ID is empty.
 /// Returns `None` for an error of syntax.
 pub(crate) fn owners_of_lone_checks(text: &str) -> Option<Vec<String>> {
-    let items = hcl::read(text).ok()?;
+    let items = hcl::read_consul(text).ok()?;
     let values =
         items.iter().filter(|item| matches!(&*name_of(item), "check" | "checks")).flat_map(|item| match &item.value {
             Value::List(values) => values.as_slice(),
@@ -95,6 +97,8 @@ struct File<'a> {
     text: &'a str,
     context: FileContext<'a>,
     parts: Vec<(usize, Part)>,
+    /// The number of parts that count towards [`PARTS_MAX`]. A remark about a check does not.
+    counted: usize,
 }
 
 impl File<'_> {
@@ -109,7 +113,8 @@ impl File<'_> {
     }
 
     fn push(&mut self, item: &Item, part: Part) -> Parsed<()> {
-        if self.parts.len() == PARTS_MAX {
+        self.counted += 1;
+        if self.counted > PARTS_MAX {
             return Err(self.error(item, &format!("a file has at most {PARTS_MAX} definitions and settings")));
         }
         self.parts.push((hcl::line_of(self.text, item), part));
@@ -203,8 +208,12 @@ impl File<'_> {
             Ok((owner, given))
         });
         let (owner, given) = read.map_err(|why| self.error_in(block, &why))?;
+        let (id, is_removed) = (&given.fields.id, given.fields.remove_after_millis > 0);
+        let lost = is_removed.then(|| Part::Lost(format!("a part of check {id:?}"), NOT_REMOVED.to_owned()));
         let check = given.into_definition(self.context, block.field("timeout").is_some());
-        self.push(block.start, Part::Check(owner, Box::new(check)))
+        self.push(block.start, Part::Check(owner, Box::new(check)))?;
+        self.parts.extend(lost.map(|lost| (hcl::line_of(self.text, block.start), lost)));
+        Ok(())
     }
 }
 
@@ -253,7 +262,8 @@ impl GivenCheck {
         // No reload would bring back a removed instance whose file has not changed.
         let mut check = CheckDefinition { remove_after: None, ..(context.check)(&self.fields) };
         // A check without a result keeps its stored status, so a restart of the agent unlists no instance.
-        check.saved.status.take_if(|status| *status == CheckStatus::Critical);
+        // The agent itself saves the status of a TTL check.
+        check.saved.status.take_if(|status| *status == CheckStatus::Critical && self.fields.ttl_millis == 0);
         if let Err(why) = self.validate() {
             return check.unserved(&why);
         }

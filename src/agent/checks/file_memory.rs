@@ -1,0 +1,72 @@
+//! The facts about the checks of Consul's files that outlast a restart. They are saved with the registrations.
+
+use crate::agent::io::{FileMemory, NodeSetup, SavedTtl};
+use crate::base::service::{CheckDefinition, CheckStatus};
+use crate::base::time::{Instant, WallTime};
+
+use super::Checks;
+
+impl Checks {
+    /// Notes the owners that lack a check of a skipped file. Returns the node's checks, with a stand-in if it is one.
+    pub(in crate::agent) fn note_files(&mut self, setup: &NodeSetup) -> Vec<CheckDefinition> {
+        let mut before = std::mem::take(&mut self.checked_by_file);
+        if self.resumed_at.is_some() {
+            before.clone_from(&self.saved_files.checked);
+        }
+        self.unchecked.clone_from(&setup.unchecked);
+        for (file, known) in &setup.checked_by_file {
+            let Some(owners) = known.clone().or_else(|| before.remove(file)) else { continue };
+            for owner in owners.iter().filter(|_| known.is_none()) {
+                self.unchecked.insert(owner.clone(), format!("the file {file} had this check, but cannot be used"));
+            }
+            self.checked_by_file.insert(file.clone(), owners);
+        }
+        let stand_in = self.unchecked.remove("").map(|why| CheckDefinition::stand_in("", why));
+        let stand_in = stand_in.filter(|new| setup.checks.iter().all(|check| check.id != new.id));
+        setup.checks.iter().cloned().chain(stand_in).collect()
+    }
+
+    /// Gives the TTL checks of files the results that an earlier process has saved.
+    pub(super) fn resume_file_ttls(&mut self, now: Instant, wall: WallTime) {
+        let saved = self.saved_files.ttls.clone();
+        for (owner, check) in self.all_mut().filter(|(_, check)| check.definition.ttl().is_some()) {
+            let owner = owner.and_then(|one| one.registered_id()).unwrap_or_default();
+            if let Some(ttl) = saved.iter().find(|ttl| ttl.owner == owner && ttl.id == check.definition.id) {
+                check.set(now, CheckStatus::parse(&ttl.status).or(Some(CheckStatus::Critical)), &ttl.output);
+                check.release_output();
+                check.renewed_at = ttl.renewed_at;
+                check.resume_ttl(now, wall);
+            }
+        }
+    }
+
+    /// Returns the owner, the ID, the status and the output of each TTL check to save, and its last renewal.
+    fn file_ttls(&self) -> impl Iterator<Item = ([&str; 4], i64)> {
+        let instances = self.instances.iter().filter(|one| one.definition.program().is_none());
+        let owners = instances.filter_map(|one| Some((one.definition.registered_id()?, &one.checks)));
+        owners.chain([("", &self.of_node)]).flat_map(|(owner, checks)| {
+            let ttls = checks.iter().filter(|check| check.definition.ttl().is_some());
+            ttls.filter(|check| check.renewed_at > 0 || check.status != check.definition.saved.status).map(
+                move |check| {
+                    let status = check.status.unwrap_or(CheckStatus::Critical).as_str();
+                    ([owner, check.definition.id.as_str(), status, check.output_to_save()], check.renewed_at)
+                },
+            )
+        })
+    }
+
+    /// Whether [`Checks::files_to_save`] differs from the saved facts in more than the times of renewals.
+    pub(in crate::agent) fn has_unsaved_files(&self) -> bool {
+        let saved = self.saved_files.ttls.iter().map(|ttl| [&*ttl.owner, &*ttl.id, &*ttl.status, &*ttl.output]);
+        self.checked_by_file != self.saved_files.checked || self.file_ttls().map(|(texts, _)| texts).ne(saved)
+    }
+
+    /// Returns the present facts about Consul's files.
+    pub(in crate::agent) fn files_to_save(&self) -> FileMemory {
+        let ttls = self.file_ttls().map(|(texts, renewed_at)| {
+            let [owner, id, status, output] = texts.map(str::to_owned);
+            SavedTtl { owner, id, status, output, renewed_at }
+        });
+        FileMemory { ttls: ttls.collect(), checked: self.checked_by_file.clone() }
+    }
+}

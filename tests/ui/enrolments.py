@@ -96,7 +96,7 @@ def enrolments(page: Browser, _: Server) -> list[str]:
         open_as(page, home, 'auditor')
         see_row(page, 'hf1', 'server', 'running', 'everything', ' d ')
         see_row(page, 'auditor', 'profile', 'valid', 'operator-read')
-        see_row(page, 'web-1', 'agent', 'ephemeral')
+        see_row(page, 'web-1', 'agent', 'ephemeral', 'node-read')
         see_row(page, 'reusable', 'ephemeral', 'node-read')
         assert 'Revoke' not in page.text()
 

@@ -114,7 +114,7 @@ impl<'a> ConsulRequest<'a> {
             return reply.into();
         }
         let HttpRequest { method, path, .. } = self.request;
-        let served = "holdfast-consul(7) and holdfast-discovery(7) list the routes of this port";
+        let served = "holdfast-consul(7) and holdfast-catalog(7) list the routes of this port";
         let feature = paths::feature_of(path).map(|feature| format!(" ({feature})")).unwrap_or_default();
         refusal(501, &format!("not served by holdfast: {method} {path}{feature}; {served}"))
     }

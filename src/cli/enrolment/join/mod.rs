@@ -52,7 +52,7 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
     let server = Machine::find(true, dir)?;
     let is_server = match &token {
         Some(token) => token.role == EnrolledRole::Server,
-        None => server.is_configured() && args.from_consul.is_none(),
+        None => server.is_configured() && args.from_consul.is_none() && !args.resolver,
     };
     let machine = Machine::find(is_server, dir)?;
     resolver::check_option(args, &machine)?;

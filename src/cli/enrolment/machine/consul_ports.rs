@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
+use crate::base::service::zone::DNS_PORT;
 use crate::cli::Failure;
 use crate::edge::net::own_address::machine_addresses;
 
@@ -10,8 +11,6 @@ use super::{Machine, Plan};
 
 /// Maximum number of addresses of a listener beside the agent's own.
 const FURTHER_MAX: usize = 15;
-/// The port of `holdfast-relay-dns.socket`.
-const DNS_PORT: u16 = 53;
 /// The lowest port that every user may open.
 const UNPRIVILEGED_PORT: u16 = 1024;
 

@@ -11,7 +11,8 @@ use crate::cli::args::{GrantArgs, RevokedAgents};
 use crate::cli::kv::confirm;
 use crate::cli::{Context, Exit, Failure, output};
 use crate::console::log_line;
-use crate::wire::enrolment::{EnrolmentStub, GrantRequest, JoinTokenListResponse};
+use crate::state::enrolment::JoinTokenStatus;
+use crate::wire::enrolment::{EnrolmentStub, GrantRequest, JoinTokenListResponse, JoinTokenStub};
 use crate::wire::entry::enrolment::EnrolledRole;
 
 use super::revoke::{self, Wanted};
@@ -143,6 +144,15 @@ pub(super) fn grant(context: &Context, out: &mut dyn Write, args: &GrantArgs) ->
     let (policies, roles) = (args.policy.clone(), args.role.clone());
     let request = GrantRequest { join_token, agents, policies, roles, write: context.write() };
     let index = admin::write(context, "Holdfast.EnrolmentGrant", &request)?;
+    let is_valid = |token: &&JoinTokenStub| args.join_token.is_none() && token.status == JoinTokenStatus::Valid.word();
+    for token in listed.tokens.tokens.iter().filter(is_valid) {
+        if rows.iter().any(|row| tokens_of(row).any(|id| *id == token.id)) {
+            let id = output::clean(&token.id);
+            log_line(&format!(
+                "warning: joining anew gives the token's permissions until \"holdfast join-token revoke {id}\""
+            ));
+        }
+    }
     let names: Vec<&String> = rows.iter().map(|row| &row.name).collect();
     let value = json!({ "index": index, "agents": names, "policies": args.policy, "roles": args.role });
     let later = if args.join_token.is_some() { ", and of those that join with the token later" } else { "" };

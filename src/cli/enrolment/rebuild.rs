@@ -116,7 +116,8 @@ pub(super) fn keep_revocations(backup: &mut Backup, machine: &Machine) -> Result
         let time = format_rfc3339(backup.state.date_unix_nanos() / 1_000_000_000, 0);
         log_line(&format!(
             "{admitted} enrolments and the ACL tokens are valid as they were at {time}: look in \"holdfast enrolment \
-             list\" and \"holdfast acl token list\" for any that have been revoked since"
+             list\" and \"holdfast acl token list\" for any that have been revoked since, and repeat each later \
+             \"holdfast enrolment grant\""
         ));
     }
     Ok(())

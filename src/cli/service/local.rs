@@ -14,6 +14,7 @@ use crate::cli::args::{Global, ServiceCommand};
 use crate::cli::enrolment::machine_profile::AccessDir;
 use crate::cli::enrolment::profile_use;
 use crate::cli::{Context, Exit, Failure, output, region, suggestion, web};
+use crate::console::log_line;
 use crate::wire::body::catalog::SERVERS_SERVICE;
 use crate::wire::body::node_agent::{CheckedInstance, CheckedInstancesResponse, ShownCheck, ShownHealth};
 use crate::wire::body::query::QueryOptions;
@@ -22,6 +23,7 @@ use crate::wire::body::service::{
     ServiceSummary,
 };
 use crate::wire::class::client::{IN_MAINTENANCE, says_drained};
+use crate::wire::entry::kv::SERF_HEALTH;
 
 use super::{ALL_NAMESPACES, print_info, print_list, query};
 
@@ -32,8 +34,6 @@ const NAMESPACE: &str = "default";
 const PACKAGED_RUNTIME: &str = "/run/holdfast-relay";
 const USUAL_ADDRESS: &str = "127.0.0.1:4650";
 const REPLY_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// ID of the check that stands for the liveness of a node.
-const LIVENESS: &str = "serfHealth";
 
 /// Runs a command at the agent's Consul port. Returns `None` if it is to run in the usual way: the caller has chosen
 /// credentials or has the permission, or the port shows nothing.
@@ -57,6 +57,9 @@ pub(in crate::cli) fn run(
         return Ok(None);
     }
     let Some(known) = port.services() else { return Ok(None) };
+    if namespace == ALL_NAMESPACES {
+        log_line("warning: only the namespace of the agent's Consul port is shown");
+    }
     if name.is_empty() {
         let (mut services, mut unhealthy) = (Vec::new(), Vec::new());
         for name in known.iter().filter(|name| name.starts_with(prefix)) {
@@ -162,7 +165,7 @@ fn instance(row: &Value) -> CheckedInstance {
             ["CheckID", "Name", "Type", "Status", "Output", "ServiceID"].map(|field| text(&check[field]));
         ShownCheck { id, name, kind, target: String::new(), status, output, is_of_node: owner.is_empty() }
     };
-    let checks = items(&row["Checks"]).map(shown).filter(|check| check.id != LIVENESS).collect();
+    let checks = items(&row["Checks"]).map(shown).filter(|check| check.id != SERF_HEALTH).collect();
     let (status, reason) = health(&row["Checks"]);
     CheckedInstance {
         health: ShownHealth { checks, conditions: Vec::new() },
@@ -180,7 +183,7 @@ fn instance(row: &Value) -> CheckedInstance {
 fn health(checks: &Value) -> (&'static str, String) {
     let critical = items(checks).filter(|check| check["Status"] == CheckStatus::Critical.as_str());
     let ranked = critical.map(|check| match (text(&check["CheckID"]), text(&check["Output"])) {
-        (id, output) if id == LIVENESS => (0, NODE_DOWN, output),
+        (id, output) if id == SERF_HEALTH => (0, NODE_DOWN, output),
         (_, output) if says_drained(&output) => (1, DRAINING, output),
         (id, _) if id == NODE_MAINTENANCE || id.starts_with(SERVICE_MAINTENANCE) => {
             (2, FAILING, format!("{IN_MAINTENANCE}: {}", text(&check["Notes"])))

@@ -152,7 +152,8 @@ impl Renewer {
 
     /// Records the certificate and the names that a reload has read.
     pub(in crate::server) fn on_reload(&mut self, now: Instant, held: HeldCertificate) {
-        if held.lacks_name || held.further_names != self.further_names {
+        // A renewal in flight will install settings from before this reload, so another must follow.
+        if self.is_in_flight || held.lacks_name || held.further_names != self.further_names {
             self.further_names.clone_from(&held.further_names);
             (self.is_recorded, self.has_new_names, self.next) = (false, true, Some(now));
         }

@@ -119,9 +119,15 @@ impl AclTables {
         role_ids: impl Iterator<Item = &'a String>,
     ) {
         for role in role_ids.filter_map(|id| current.roles.row(id)) {
-            if self.roles.row(&role.id).is_none() && !self.role_names.contains_key(role.name.as_str()) {
+            if self.roles.row(&role.id).is_none() {
                 policies.extend(role.policies.iter().flatten().map(|link| &link.name));
-                self.put_role(index, AclRole::clone(role));
+                let mut role = AclRole::clone(role);
+                // The snapshot has an earlier role of this name. The ID fills the name up to its 128 bytes.
+                if self.role_names.contains_key(role.name.as_str()) {
+                    role.name = format!("{:.91}-{}", role.name, role.id);
+                    role.hash = hashes::of_role(&role);
+                }
+                self.put_role(index, role);
             }
         }
         for policy in policies.into_iter().filter_map(|name| current.policies.row(name)) {

@@ -15,7 +15,9 @@ const SECOND_NANOS: i64 = 1_000_000_000;
 impl State {
     /// Whether an enrolment is that of an ephemeral agent, or of such a machine's profile.
     pub(crate) fn is_ephemeral(&self, row: &Enrolment) -> bool {
-        self.join_terms(&row.join_token).is_some_and(|terms| terms.is_ephemeral)
+        // The token that has granted the permissions decides, even after a repair with another.
+        let granted_by = self.enrolment_details(&row.id).map(|it| &it.granted_by).filter(|id| !id.is_empty());
+        self.join_terms(granted_by.unwrap_or(&row.join_token)).is_some_and(|terms| terms.is_ephemeral)
     }
 
     /// Returns the time at which a profile ends, if it does.
@@ -43,7 +45,9 @@ impl State {
         // An agent that ran after the end of its certificate would have renewed it.
         let unrecorded = if row.expires == 0 { now } else { row.expires };
         let known = of_node.max(self.recorded_contact(row)).unwrap_or(unrecorded);
-        known.max(row.enrolled_at).min(row.revoked_at.unwrap_or(now))
+        let issuer = self.authorities().filter(|present| present.generation == row.generation);
+        let renewed_at = issuer.map_or(0, |present| row.expires - present.lifetime_secs);
+        known.max(renewed_at).max(row.enrolled_at).min(row.revoked_at.unwrap_or(now))
     }
 
     /// Whether an enrolment ends by itself, is revoked, and can have no valid certificate at the time `now`.

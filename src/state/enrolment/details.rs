@@ -72,6 +72,9 @@ impl Enrolments {
                 return;
             }
             unused.remove(row.join_token.as_str());
+            if let Some(details) = self.details.rows.row(&row.id) {
+                unused.remove(details.granted_by.as_str());
+            }
         }
         for id in unused {
             self.details.terms.remove(index, id);

@@ -58,8 +58,9 @@ impl State {
         if agent.role != EnrolledRole::Agent {
             return Err("only the machine of an agent gets a profile from a join token".to_owned());
         }
-        // One use of a token covers the agent and the first profile of its machine.
+        // One use of a token covers the agent and the first profile of its machine, if that follows soon.
         let is_same_use = agent.join_token == new.join_token
+            && agent.is_recent(now)
             && self.enrolment_details(&agent.id).is_none_or(|details| details.granted_by != new.join_token);
         let status = self.enrolments.join_tokens.row(&new.join_token).map(|token| {
             let uses = if is_same_use { 0 } else { token.uses };
@@ -67,11 +68,15 @@ impl State {
         });
         JoinTokenStatus::refusal(status).map_or(Ok(()), Err)?;
         let grant = self.join_terms(&new.join_token).and_then(|terms| terms.grant.clone());
-        let grant = grant.ok_or("the join token grants no permissions")?;
+        let mut grant = grant.ok_or("the join token grants no permissions")?;
         self.check_enrolment_count()?;
-        // A repeated join does not undo an administrator's change for this machine.
+        // A repeated join gives neither what an administrator has taken from this machine, nor more than the token.
         let former = self.machine_profile(&agent.id).filter(|former| former.join_token == new.join_token);
-        Ok((agent, former.and_then(|former| self.grant_of(former)).unwrap_or(grant)))
+        if let Some(held) = former.and_then(|former| self.grant_of(former)) {
+            grant.policies.retain(|name| held.policies.contains(name));
+            grant.roles.retain(|id| held.roles.contains(id));
+        }
+        Ok((agent, grant))
     }
 
     /// Returns the policies and roles of an enrolment's ACL token, if that exists.

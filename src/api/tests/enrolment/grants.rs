@@ -40,7 +40,8 @@ fn create(world: &mut World, secret: &str, policy: &str, caller: &str) -> CallRe
         digest: join_token::digest_of(secret),
         role: EnrolledRole::Agent,
         is_reusable: secret == "many",
-        ttl_secs: 60,
+        ttl_secs: 3_600,
+        is_ephemeral: true,
         policies: vec![policy.into()],
         write: by(caller),
         ..JoinTokenRequest::default()
@@ -161,7 +162,10 @@ fn a_profile_ends_with_its_agent_and_no_restore_undoes_that_or_a_grant() {
     let mut world = granting_cluster();
     let keys = [1, 2, 3].map(|node| agent(&mut world, "many", node));
     let secrets = keys.each_ref().map(|key| profile(&mut world, key, "many").unwrap());
+    let earlier = AclRole { id: "earlier".into(), name: "later".into(), ..AclRole::default() };
+    world.write(Command::AclUpsertRoles { roles: vec![earlier] });
     let saved = world.state.clone();
+    world.write(Command::AclDeleteRoles { ids: vec!["earlier".into()] });
     world.write(Command::EnrolmentRevoke { id: id(&keys[0]) });
     // A new key for the same node inherits nothing.
     let successor = agent(&mut world, "agent", 2);
@@ -175,4 +179,23 @@ fn a_profile_ends_with_its_agent_and_no_restore_undoes_that_or_a_grant() {
         assert!(profile(&mut world, &keys[0], "many").unwrap_err().contains("revoked"));
         world.restore(&saved);
     }
+}
+
+#[test]
+fn a_later_call_gets_no_more_than_its_token_grants() {
+    let mut world = granting_cluster();
+    let (key, without_profile) = (agent(&mut world, "many", 1), agent(&mut world, "once", 2));
+    profile(&mut world, &key, "many").unwrap();
+    grant(&mut world, of_agent(&key), "web,db").body::<GenericResponse>();
+    let secret = profile(&mut world, &key, "many").unwrap();
+    assert_eq!(policies(&world, &secret).unwrap(), "web");
+
+    let repair =
+        EnrolRequest { replaces_token: true, token_secret: OTHER.into(), ..request(&key, "agent", "", ("", "")) };
+    enrol(&mut world, &repair).body::<GenericResponse>();
+    assert!(world.state.is_ephemeral(world.state.enrolment(&id(&key)).unwrap()));
+
+    world.ctx.wall = WallTime::from_unix_nanos((SECONDS + 601) * 1_000_000_000);
+    let late = EnrolRequest { time: SECONDS + 601, ..profile_request(&without_profile, "once") };
+    assert!(enrol(&mut world, &late).error().contains("has been used"));
 }

@@ -34,6 +34,8 @@ use super::{POLL_INTERVAL, TWO_SERVERS, WAIT_MAX, quorum, resolver};
 
 /// Longest pause between two attempts. The machines behind one address share two calls a second.
 const RETRY_MAX: Duration = Duration::from_secs(3);
+/// The notice for a machine that has been repaired with a join token.
+const FOLLOWS_TOKEN: &str = "an ephemeral join token can make this machine ephemeral; see \"holdfast enrolment list\"";
 
 /// One run of the command.
 struct Join<'a> {
@@ -238,6 +240,7 @@ impl Join<'_> {
         machine.as_user(|| registrations::replace_token(&machine.data_dir, &old, (&new, &accessor)))?;
         machine.install(held, Some(&new))?;
         log_line(&format!("{fault}, so it has a new one with the permissions of the join token"));
+        log_line(FOLLOWS_TOKEN);
         Ok(true)
     }
 }

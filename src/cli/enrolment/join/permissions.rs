@@ -87,7 +87,10 @@ impl Join<'_> {
         let (file, servers) = (dir.profile_file(), &agent.record.servers);
         let Ok(Some(Profile { credentials: mut held, token, .. })) = Profile::read(&file) else { return Ok(false) };
         let Ok(client) = held.id().and_then(|_| EnrolmentClient::trusting(&held, servers)) else { return Ok(false) };
-        (held.record.servers, held.record.has_fixed_servers) = (servers.clone(), agent.record.has_fixed_servers);
+        // The agent's user can write the agent's record, and must not tie the profile to an address of its own.
+        let may_be_fixed = held.record.has_fixed_servers || self.token.as_ref().is_some_and(|it| it.has_fixed_servers);
+        held.record.servers.clone_from(servers);
+        held.record.has_fixed_servers = may_be_fixed && agent.record.has_fixed_servers;
         match self.retry(|| client.renew(&mut held, RenewRequest::default())) {
             Err(error) if matches!(error.kind, NotEnrolled | Untrusted) => return Ok(false),
             result => result.map_err(|error| explained(&error, JOIN_AGAIN))?,

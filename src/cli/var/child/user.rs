@@ -41,9 +41,11 @@ impl User {
             return Err(Failure::Usage("--user needs root".to_owned()));
         }
         let readers = service_user::id_of(GROUPS, GROUP);
-        if account.uid == 0 || account.gids.first() == readers.as_ref() {
+        // A member can get the group back with sg(1).
+        if account.uid == 0 || readers.is_some_and(|gid| account.gids.contains(&gid)) {
             say(&format!("warning: the user {} can read this machine's credentials", account.name));
-        } else {
+        }
+        if account.gids.first() != readers.as_ref() {
             account.gids.retain(|gid| Some(*gid) != readers);
         }
         os::close_on_exec_from(FIRST_DESCRIPTOR + RawFd::from(activated_sockets()));

@@ -8,7 +8,7 @@ use crate::state::snapshot;
 use crate::wire::body::acl::AclToken;
 use crate::wire::body::node::go_time;
 use crate::wire::entry::Entry;
-use crate::wire::entry::enrolment::{Grant, JoinTerms, JoinTokenRecord, NewAuthority};
+use crate::wire::entry::enrolment::{Grant, JoinTerms, JoinTokenRecord, NewAuthority, Renewal};
 use crate::wire::entry::liveness::{Contact, LivenessUpdate};
 use crate::wire::msgpack::{Msg, Raw};
 
@@ -189,6 +189,9 @@ fn the_last_contact_outlasts_the_node_and_costs_one_entry() {
     cluster.write(Command::NodeDeregister { node_ids: vec![node_id(1)] });
     let index = cluster.state.index().0;
     assert_eq!((cluster.after(500), contact(&cluster), cluster.state.index().0), ((2, 0), 600, index + 1));
+    let (expires, generation) = (cluster.seconds() + 6_000, cluster.state.authorities().unwrap().generation);
+    cluster.write(Command::EnrolmentRenew(Renewal { id: "1".into(), expires, generation, ..Renewal::default() }));
+    assert_eq!(contact(&cluster), 30_600, "a renewal is a contact");
 }
 
 #[test]

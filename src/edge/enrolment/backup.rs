@@ -44,7 +44,7 @@ impl Backup {
     pub(crate) fn read(snapshot_file: &Path, key_ring: &Path, wrapping: &WrappingKeys) -> Result<Backup, String> {
         let wrong = |why: &dyn std::fmt::Display| format!("{}: {why}", snapshot_file.display());
         let bytes = read_start(snapshot_file, archive::MAX_STATE_BYTES).map_err(|error| wrong(&error))?;
-        let (_, bytes) = archive::read(&bytes).map_err(|error| wrong(&error))?;
+        let (meta, bytes) = archive::read(&bytes).map_err(|error| wrong(&error))?;
         let state = snapshot::read(&bytes).map_err(|error| wrong(&error))?;
         let keys = keyring::read_keys(key_ring, wrapping)?;
         let used = state.signing_keys().iter().map(|key| key.key_id.as_str()).filter(|id| state.is_key_used(id));
@@ -54,7 +54,9 @@ impl Backup {
         if of_ca.is_some_and(|copy| missing_keys.iter().any(|id| **id == *copy.sealed.key_id)) {
             return Err(lacks_keys(key_ring, &missing_keys));
         }
-        let servers = state.servers().map(|server| server.rpc_addr.clone()).collect();
+        // The state may lack the row of a server that has been alone so far.
+        let members = meta.configuration.servers.into_iter().map(|server| server.address).filter(|it| !it.is_empty());
+        let servers = state.servers().map(|server| server.rpc_addr.clone()).chain(members).collect();
         let (revoked, outdated) = Default::default();
         let cas_retired_before = state.cas_retired_before();
         Ok(Backup {

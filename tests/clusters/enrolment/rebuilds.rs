@@ -13,6 +13,14 @@ pub fn back_up(fleet: &Fleet, hf1: &Machine) -> (tempfile::TempDir, [String; 2])
 }
 
 #[test]
+fn a_rebuild_is_refused_beside_the_only_server_of_a_new_cluster() {
+    let (fleet, hf1) = Fleet::init(&[]);
+    let (_kept, [snapshot, key_ring]) = back_up(&fleet, &hf1);
+    let ran = Machine::new("new").holdfast(&fleet, &["init", "--restore", &snapshot, "--keyring", &key_ring]);
+    assert!(ran.failed(1).contains("still has a leader"));
+}
+
+#[test]
 fn a_rebuild_keeps_the_revocations_in_the_data_that_it_sets_aside() {
     let (fleet, mut hf1) = Fleet::init(&[]);
     let [_web, _gone] = ["web", "gone"].map(|name| fleet.join(name, &fleet.agent_token));

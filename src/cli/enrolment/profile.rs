@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::base::suggest::shell_path;
-use crate::base::time::format_rfc3339;
+use crate::base::time::{format_duration, format_rfc3339};
 use crate::cli::args::ProfileCommand;
 use crate::cli::private_file::PrivateFile;
 use crate::cli::{Context, Exit, Failure, output};
@@ -215,6 +215,9 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, command: &Prof
             };
             let profile = create(context, name, request, fixed_address)?;
             profile.write(file)?;
+            if let Some(ttl) = ttl {
+                log_line(&format!("the profile ends in {}, whatever its certificate says", format_duration(*ttl)));
+            }
             (Source::File(path.clone()), profile)
         }
         ProfileCommand::Show { token } => {

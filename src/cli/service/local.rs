@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
-use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -29,9 +28,7 @@ use super::{ALL_NAMESPACES, print_info, print_list, query};
 
 /// The name under which Consul's API shows its only namespace.
 const NAMESPACE: &str = "default";
-/// A directory that exists while the package's agent runs, and that agent's usual Consul port. Version 0.1.1 did not
-/// record the port.
-const PACKAGED_RUNTIME: &str = "/run/holdfast-relay";
+/// The usual Consul port, for an agent that version 0.1.1 has set up, or another user with `--dir`.
 const USUAL_ADDRESS: &str = "127.0.0.1:4650";
 const REPLY_BYTES_MAX: usize = 256 * 1024 * 1024;
 
@@ -106,7 +103,7 @@ impl Port {
     fn find(timeout: Duration) -> Option<Port> {
         let address = match AccessDir::of_caller().binding() {
             Some(binding) => binding.consul?.to_string(),
-            None => Path::new(PACKAGED_RUNTIME).exists().then(|| USUAL_ADDRESS.to_owned())?,
+            None => USUAL_ADDRESS.to_owned(),
         };
         Some(Port { address, timeout })
     }

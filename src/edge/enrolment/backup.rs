@@ -10,7 +10,7 @@ use crate::state::enrolment::Authority;
 use crate::state::secret::copies::Holder;
 use crate::state::{State, snapshot};
 use crate::wire::archive;
-use crate::wire::entry::enrolment::{EnrolledRole, Enrolment};
+use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, Grant};
 
 /// The contents of a snapshot and of the key ring that belongs to it.
 pub(crate) struct Backup {
@@ -24,6 +24,8 @@ pub(crate) struct Backup {
     pub(crate) revoked: BTreeMap<String, Enrolment>,
     /// Like `revoked`, for those that a newer enrolment of their server has replaced.
     pub(crate) outdated: BTreeSet<String>,
+    /// The permissions that are left to the machines which have lost some since the snapshot, by the agent's ID.
+    pub(super) narrowed: BTreeMap<String, Grant>,
     /// As [`State::cas_retired_before`], for the snapshot and all former data.
     pub(super) cas_retired_before: i64,
     /// Whether a server has been revoked since the snapshot, which may not even have it.
@@ -66,6 +68,7 @@ impl Backup {
             missing_keys,
             revoked,
             outdated,
+            narrowed: BTreeMap::new(),
             cas_retired_before,
             has_revoked_server: false,
         })
@@ -128,7 +131,22 @@ impl Backup {
             let removed =
                 self.state.enrolments().filter(|row| row.revoked_at.is_none() && former.enrolment(&row.id).is_none());
             self.revoked.extend(removed.map(|row| (row.id.clone(), row.clone())));
+            self.keep_narrowings_of(former);
         }
         self.cas_retired_before = self.cas_retired_before.max(former.cas_retired_before());
+    }
+
+    /// Takes from each machine the permissions that it lacks in a `later` state.
+    fn keep_narrowings_of(&mut self, later: &State) {
+        let grant_in = |state: &State, id: &str| state.grant_of(state.machine_profile(id)?);
+        for row in self.state.enrolments() {
+            let Some(saved) = self.narrowed.get(&row.id).cloned().or_else(|| grant_in(&self.state, &row.id)) else {
+                continue;
+            };
+            let left = saved.clone().within(&grant_in(later, &row.id).unwrap_or_default());
+            if left != saved {
+                self.narrowed.insert(row.id.clone(), left);
+            }
+        }
     }
 }

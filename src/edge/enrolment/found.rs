@@ -3,6 +3,7 @@
 //! The server starts as the only voter of a cluster that exists already, with its CA and its first management token.
 //! So an enrolled server needs no way to bootstrap a cluster, and there is no moment at which anybody could take one.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use crate::api::enrolment::admin::agent_policy;
@@ -112,7 +113,7 @@ pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
     let server_id = DataFolder::open(data_dir)?.server_id()?;
     let mut dir = DataDir::open(data_dir)?;
     let keyring = Keyring::new(data_dir);
-    let (mut state, mut has_retired_ca) = (State::new(), false);
+    let (mut state, mut has_retired_ca, mut narrowed) = (State::new(), false, BTreeMap::new());
     let mut origin = Origin { region: founding.region.to_owned(), at: now.unix_seconds(), ..Origin::default() };
     if let Some(backup) = founding.backup.take() {
         backup.keys.iter().try_for_each(|(id, key)| keyring.keep(id, key))?;
@@ -121,6 +122,7 @@ pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
         origin.cas_retired_before = backup.cas_retired_before;
         (origin.is_ca_retired, has_retired_ca) = (backup.is_ca_retired(), backup.has_retired_ca());
         origin.revoked = backup.revoked.into_keys().chain(backup.outdated).collect();
+        narrowed = backup.narrowed;
         state = State::rebuilt_from(backup.state, now.unix_nanos(), min_index)?;
     }
     let Origin { is_ca_retired, cas_retired_before, .. } = origin;
@@ -151,6 +153,9 @@ pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
     }
     if is_ca_retired {
         new.apply(Command::AuthoritiesRetire)?;
+    }
+    for (id, grant) in narrowed {
+        new.apply(Command::MachinesGrant { join_token: String::new(), agents: vec![id], grant })?;
     }
     revoked.into_iter().try_for_each(|id| new.apply(Command::EnrolmentRevoke { id }))?;
 

@@ -73,8 +73,7 @@ impl State {
         // A repeated join gives neither what an administrator has taken from this machine, nor more than the token.
         let former = self.machine_profile(&agent.id).filter(|former| former.join_token == new.join_token);
         if let Some(held) = former.and_then(|former| self.grant_of(former)) {
-            grant.policies.retain(|name| held.policies.contains(name));
-            grant.roles.retain(|id| held.roles.contains(id));
+            grant = grant.within(&held);
         }
         Ok((agent, grant))
     }

@@ -172,3 +172,13 @@ impl Enrolment {
         self.role == EnrolledRole::Profile && !self.join_token.is_empty()
     }
 }
+
+#[cfg(feature = "server")]
+impl Grant {
+    /// Returns the policies and roles that `limit` has too.
+    pub(crate) fn within(mut self, limit: &Grant) -> Grant {
+        self.policies.retain(|name| limit.policies.contains(name));
+        self.roles.retain(|id| limit.roles.contains(id));
+        self
+    }
+}

@@ -205,3 +205,16 @@ fn a_restore_keeps_revocations_and_a_rebuilt_cluster_keeps_its_agents() {
     let is_server = |row: &&Value| row["role"] == "server" && row["status"] != "revoked";
     assert_eq!(fleet.enrolments().iter().filter(is_server).count(), 3, "the rebuilt server replaces its namesake");
 }
+
+#[test]
+fn a_rebuild_gives_back_no_permission_that_the_former_data_has_taken() {
+    let (fleet, mut hf1) = Fleet::init(&[]);
+    let policy = fleet.json(&["acl", "policy", "list"])[0]["name"].take();
+    let token = fleet.token(&["--agent", "--reusable", "--policy", policy.as_str().unwrap()]);
+    let _machines = ["kept", "taken"].map(|name| fleet.join(name, &token));
+    let (_kept, backup) = back_up(&fleet, &hf1);
+    fleet.ok(&["enrolment", "grant", "--none", "taken"]);
+    rebuild(&fleet, &mut hf1, &backup);
+    let policies = |name| fleet.enrolments().into_iter().find(|row| row["name"] == name).unwrap()["policies"].take();
+    assert_eq!(["kept", "taken"].map(policies), [json!([policy]), json!([])]);
+}

@@ -78,13 +78,14 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
     let mut join = Join { args, token, machine, plan };
     join.remove_copied_profile()?;
     let current = kept.map(|kept| join.compare(kept)).transpose()?.flatten();
+    let is_repair = current.is_some();
     let (held, has_changed) = match current.zip(kept) {
         Some((current, kept)) => join.repair(kept, &current).map(|has_changed| (current, has_changed))?,
         None => (join.set_up(&server, stored.as_ref())?, true),
     };
     join.remove_pending()?;
     // The agent starts even if its machine gets no profile.
-    let settled = if is_server { Ok(false) } else { join.settle_profile(&held) };
+    let settled = if is_server { Ok(false) } else { join.settle_profile(&held, is_repair) };
     let has_changed = has_changed || join.machine.needs_start();
     let command = join.machine.start()?;
     let has_new_profile = settled?;

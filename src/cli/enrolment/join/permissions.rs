@@ -38,7 +38,7 @@ impl Join<'_> {
     }
 
     /// Brings the machine profile in line with the agent's enrolment and the token. Returns whether it has changed.
-    pub(super) fn settle_profile(&self, agent: &Credentials) -> Result<bool, Failure> {
+    pub(super) fn settle_profile(&self, agent: &Credentials, is_repair: bool) -> Result<bool, Failure> {
         let (dir, id) = (self.access_dir(), agent.id().map_err(Failure::Other)?);
         let granting = self.token.as_ref().filter(|token| token.grants_profile);
         let former = dir.binding().filter(|former| former.agent == id);
@@ -71,6 +71,9 @@ impl Join<'_> {
                 })?;
                 dir.bind(&Binding { join_token: token.id(), ..binding })?;
                 dir.store(&profile)?;
+                if is_repair {
+                    log_line(super::FOLLOWS_TOKEN);
+                }
             }
             None => {
                 if !binding.join_token.is_empty() {

@@ -111,6 +111,10 @@ pub(super) fn keep_revocations(backup: &mut Backup, machine: &Machine) -> Result
         log_line(SERVER_KNEW);
     }
     let stays = |id: &String| !backup.revoked.contains_key(id) && !backup.outdated.contains(id);
+    for row in backup.narrowed.keys().filter(|id| stays(id)).filter_map(|id| backup.state.enrolment(id)) {
+        let name = output::clean(&row.name);
+        log_line(&format!("the machine {name} stays without the permissions that it has lost since the snapshot"));
+    }
     let admitted = backup.state.enrolments().filter(|row| row.revoked_at.is_none() && stays(&row.id)).count();
     if admitted > 0 && !backup.is_ca_retired() {
         let time = format_rfc3339(backup.state.date_unix_nanos() / 1_000_000_000, 0);

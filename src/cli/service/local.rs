@@ -54,6 +54,9 @@ pub(in crate::cli) fn run(
         return Ok(None);
     }
     let Some(known) = port.services() else { return Ok(None) };
+    if AccessDir::of_caller().binding().is_none() {
+        log_line(&format!("warning: you lack the permission, so this is from the Consul port at {USUAL_ADDRESS}"));
+    }
     if namespace == ALL_NAMESPACES {
         log_line("warning: only the namespace of the agent's Consul port is shown");
     }

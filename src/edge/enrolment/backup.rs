@@ -25,7 +25,7 @@ pub(crate) struct Backup {
     /// Like `revoked`, for those that a newer enrolment of their server has replaced.
     pub(crate) outdated: BTreeSet<String>,
     /// The permissions that are left to the machines which have lost some since the snapshot, by the agent's ID.
-    pub(super) narrowed: BTreeMap<String, Grant>,
+    pub(crate) narrowed: BTreeMap<String, Grant>,
     /// As [`State::cas_retired_before`], for the snapshot and all former data.
     pub(super) cas_retired_before: i64,
     /// Whether a server has been revoked since the snapshot, which may not even have it.
@@ -132,6 +132,8 @@ impl Backup {
                 self.state.enrolments().filter(|row| row.revoked_at.is_none() && former.enrolment(&row.id).is_none());
             self.revoked.extend(removed.map(|row| (row.id.clone(), row.clone())));
             self.keep_narrowings_of(former);
+        } else if rebuild.is_some_and(|it| it.at >= self.state.date_unix_nanos() / 1_000_000_000) {
+            self.keep_narrowings_of(former);
         }
         self.cas_retired_before = self.cas_retired_before.max(former.cas_retired_before());
     }
@@ -139,7 +141,7 @@ impl Backup {
     /// Takes from each machine the permissions that it lacks in a `later` state.
     fn keep_narrowings_of(&mut self, later: &State) {
         let grant_in = |state: &State, id: &str| state.grant_of(state.machine_profile(id)?);
-        for row in self.state.enrolments() {
+        for row in self.state.enrolments().filter(|row| later.machine_profile(&row.id).is_some()) {
             let Some(saved) = self.narrowed.get(&row.id).cloned().or_else(|| grant_in(&self.state, &row.id)) else {
                 continue;
             };

@@ -217,4 +217,7 @@ fn a_rebuild_gives_back_no_permission_that_the_former_data_has_taken() {
     rebuild(&fleet, &mut hf1, &backup);
     let policies = |name| fleet.enrolments().into_iter().find(|row| row["name"] == name).unwrap()["policies"].take();
     assert_eq!(["kept", "taken"].map(policies), [json!([policy]), json!([])]);
+    fleet.ok(&["enrolment", "grant", "--none", "kept"]);
+    assert!(rebuild(&fleet, &mut hf1, &backup).contains("the machine kept stays without"));
+    assert_eq!(["kept", "taken"].map(policies), [json!([]), json!([])]);
 }

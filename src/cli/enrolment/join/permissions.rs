@@ -91,7 +91,8 @@ impl Join<'_> {
         let Ok(Some(Profile { credentials: mut held, token, .. })) = Profile::read(&file) else { return Ok(false) };
         let Ok(client) = held.id().and_then(|_| EnrolmentClient::trusting(&held, servers)) else { return Ok(false) };
         // The agent's user can write the agent's record, and must not tie the profile to an address of its own.
-        let may_be_fixed = held.record.has_fixed_servers || self.token.as_ref().is_some_and(|it| it.has_fixed_servers);
+        let may_be_fixed = (held.record.has_fixed_servers && held.record.servers == *servers)
+            || self.token.as_ref().is_some_and(|it| it.has_fixed_servers && it.servers == *servers);
         held.record.servers.clone_from(servers);
         held.record.has_fixed_servers = may_be_fixed && agent.record.has_fixed_servers;
         match self.retry(|| client.renew(&mut held, RenewRequest::default())) {

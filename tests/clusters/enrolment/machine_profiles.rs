@@ -200,7 +200,8 @@ fn a_narrow_profile_sees_the_services_that_the_agent_shows() {
     web.register("shop", 200);
     web.until_found("shop");
     assert_eq!(on(&web, &["service", "list", "--json"]).json(), fleet.json(&["service", "list"]));
-    assert!(on(&web, &["service", "list", "--namespace", "*"]).ok().contains("shop"));
+    let all = on(&web, &["service", "list", "--namespace", "*"]);
+    assert!(all.status == Some(0) && all.out.contains("shop") && all.err.contains("only the namespace"), "{all:?}");
     assert!(!on(&web, &["service", "list", "x"]).ok().contains("shop"));
     assert!(on(&web, &["service", "info", "shp"]).failed(1).contains("did you mean \"shop\""));
     assert!(on(&web, &["service", "list", "--namespace", "other"]).failed(1).contains("Permission denied"));

@@ -52,7 +52,7 @@ fn a_cluster_grows_from_five_commands_and_outlives_its_first_machine() {
     plain.env("HOLDFAST_RPC_ADDR", web.rpc.to_string()).args(["acl", "token", "list"]);
     assert!(Ran::of(plain.output().unwrap()).failed(1).contains("Permission denied"));
 
-    // Without its data, the first server founds nothing, and rejoins.
+    // After losing its data, the first server rejoins the cluster instead of bootstrapping a new one.
     fleet.until_voters(3);
     fleet.ok(&["var", "put", "kept", "a=b"]);
     hf1.kill();
@@ -129,7 +129,7 @@ fn every_refusal_names_its_remedy_and_overwrites_nothing() {
     narrow.register("db", 403);
     assert!(Machine::new("web").holdfast(&fleet, &["join", &fleet.agent_token]).failed(1).contains("--name"));
 
-    // A copy of a running agent displaces nothing, and joins as another node.
+    // A clone of a running agent cannot replace the original, and must join as a separate node.
     let mut copy = Machine::new("web");
     assert!(Command::new("cp").arg("-a").arg(narrow.dir().join("agent")).arg(copy.dir()).status().unwrap().success());
     assert!(
@@ -149,7 +149,7 @@ fn every_refusal_names_its_remedy_and_overwrites_nothing() {
     assert!(edited.holdfast(&fleet, &["init"]).failed(1).contains("never overwritten"));
     assert_eq!(fs::read_to_string(edited.config()).unwrap(), "data_dir = \"/srv/x\"\n");
 
-    // Another cluster at the token's address is not told the secret.
+    // `join` does not send the token's secret to a different cluster that listens at the token's address.
     hf2.kill();
     hf1.kill();
     assert!(joins(&fleet.agent_token, 3).contains("firewall"));
@@ -222,7 +222,7 @@ fn certificates_are_renewed_under_load_and_after_all_have_expired() {
     crate::rig::within(Duration::from_secs(2 * lifetime), "the expiry", || {
         require(SystemTime::now() > all_expired, ())
     });
-    // One server has no quorum, and still signs.
+    // A single server signs certificates even without a quorum.
     servers[0].start();
     servers[0].log().until("certificate renewed");
     [&mut web].into_iter().chain(&mut servers[1..]).for_each(Machine::start);

@@ -1,5 +1,5 @@
-//! Servers of this version and of the released one in one cluster, and one's data under the other, on both engines: an
-//! upgrade is done server by server, under load, and callers do not notice.
+//! Compatibility with earlier releases on both engines: mixed-version clusters, and opening a release's data. Clients
+//! must not notice a rolling upgrade under load.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -14,9 +14,9 @@ use crate::rig::postgres::Postgres;
 use crate::rig::rpc::call_once;
 use crate::rig::{Setup, eventually, json, released, require, throughout, until};
 
-/// Far above what a change of leader may take, for a machine with other work.
+/// The longest allowed interruption of service. It far exceeds a leader election, to allow for a busy test machine.
 const GAP_MAX: Duration = Duration::from_secs(10);
-/// Time in which a leader would have corrected the calendar several times over.
+/// Long enough for a leader to correct the calendar (the cluster's wall-clock time) several times.
 const CORRECTION_TIME: Duration = Duration::from_secs(2);
 
 /// Starts a server with this program, or with the one under test.
@@ -25,7 +25,7 @@ fn run(cluster: &mut Cluster, at: usize, program: Option<&Path>) {
     cluster.run(at);
 }
 
-/// Stops a server in order and starts it again on its data, while the others go on serving the load.
+/// Stops a server gracefully and restarts it on its data, while the others keep serving the load.
 fn restart(cluster: &mut Cluster, load: &Load, at: usize, program: Option<&Path>) {
     assert_eq!(cluster.stop(at), Some(0));
     load.until_more(20);
@@ -134,8 +134,8 @@ fn assert_digests_agree(hosts: &[Server]) {
     assert!(after.iter().all(|digest| *digest == after[0]), "{after:?}");
 }
 
-/// Spoils the calendar of servers that cannot correct it, with one write under a wrong clock, and upgrades them one at
-/// a time.
+/// Moves the cluster's calendar a year ahead with a write under a wrong clock, on a release that cannot correct it.
+/// Then upgrades the servers one at a time.
 fn upgrade_spoiled(mut cluster: Cluster) {
     let program = released::before_calendar_correction();
     for host in &mut cluster.servers {
@@ -152,7 +152,7 @@ fn upgrade_spoiled(mut cluster: Cluster) {
         require(var["ModifyTime"].as_i64().unwrap() / 1_000_000_000 > now + YEAR / 2, &var).map(|()| var)
     });
     cluster.set_clocks_ahead(0);
-    // The spoiled time stands still whenever no leader runs, so it is only roughly a year ahead.
+    // The cluster's time does not advance without a leader, so it is only roughly a year ahead.
     let assert_spoiled = |host: &Server| {
         let var = until("a write", || host.put("calendar/dated"));
         assert!(var["ModifyTime"].as_i64() >= spoiled["ModifyTime"].as_i64(), "the calendar was corrected early");

@@ -1,4 +1,4 @@
-//! A node agent and its consumers while servers are down.
+//! An agent and its clients while servers are down.
 
 use std::fs;
 

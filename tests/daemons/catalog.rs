@@ -1,4 +1,4 @@
-//! Consul's reads of nodes, members and servers, and its refusals, with a real server and agent.
+//! Consul's routes that read nodes, members and servers, and their errors, with a real server and agent.
 
 use std::net::UdpSocket;
 
@@ -63,7 +63,7 @@ fn nodes_members_and_servers_are_read_as_in_consul() {
 
 #[test]
 fn the_silence_of_a_node_without_instances_ends_a_wait_for_checks() {
-    // The node outlasts the test as ready, so only the silence of its agent can end the wait.
+    // The long TTL keeps the node ready, so only the loss of contact with its agent can end the blocking query.
     let server = Daemon::start(&format!("{PORTS}heartbeat.min_ttl = '10m'"));
     let (mut agent, consul) = (start_agent(&server, ""), Consul::of(&server));
     server.until_metric("holdfast.heartbeat.agents", 1.0);

@@ -47,7 +47,7 @@ impl Site {
     }
 }
 
-/// Returns sites, and the configuration in which they are the two checks of `web` and the check of the node.
+/// Returns three HTTP servers, and a configuration that probes them with two checks of `web` and one node check.
 fn sites_and_lines() -> ([Site; 3], String) {
     let sites = [(); 3].map(|()| Site::start());
     let [app, db, disk] = [(0, "app"), (1, "db"), (2, "disk")].map(|(nth, name)| sites[nth].check(name));
@@ -158,7 +158,7 @@ fn a_released_server_follows_all_checks_and_shows_them_after_its_upgrade() {
     until_dig(&agent, "web", Ok(vec![1]));
     server.kill();
     let server = setup.start();
-    // The agent offers its checks again within half a minute.
+    // The agent retries publishing its checks within 30 seconds.
     within(Duration::from_secs(45), "the checks and the service without a port", || {
         assert_eq!(dig(&agent, "web"), Ok(vec![1]));
         let shown = server.holdfast(&["node", "status", "n1"]).out;

@@ -343,7 +343,7 @@ fn the_command_line_reads_writes_exports_and_imports() {
     let bad = br#"[{"key": "fine", "flags": 0, "value": ""}, {"key": "bad", "flags": 0, "value": "?"}]"#;
     assert!(daemon.holdfast_reads(bad, &["kv", "import", "-"]).failed(2).contains("entry 2"));
     assert_eq!(consul.get("kv/?keys").json(), json!([]));
-    // More keys than a transaction takes, and more bytes than a transaction and a page.
+    // The import has too many keys for one transaction, and too many bytes for one transaction or one page of results.
     let value = |nth| if nth % 25 == 0 { "QUFB".repeat(170_000) } else { String::new() };
     let many: Value =
         (0..300).map(|nth| json!({"key": format!("k{nth:03}"), "flags": nth, "value": value(nth)})).collect();

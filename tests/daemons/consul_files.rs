@@ -55,7 +55,7 @@ fn files_are_served_and_reloaded_and_a_broken_one_keeps_its_last_version() {
     write("db.json", "\u{feff}{\"service\": {\"name\": \"db\",\r\n\"address\": \"192.0.2.2\"}}");
     write("local.hcl", "service { name = \"local\" address = \"localhost\" port = 1 }");
     write("web.hcl", &service("web", 4, "prot = 80"));
-    // Only the files of services are read.
+    // A reload through Consul's API reads only the service files, so a broken main configuration does not affect it.
     fs::write(agent.setup.config_file(), "broken").unwrap();
     reload(&agent, 200);
     until_dig(&agent, "db", Ok(vec![2]));
@@ -100,7 +100,7 @@ fn the_nodes_token_publishes_the_files_and_programs_renew_their_ttls() {
     reload(&agent, 200);
     let agent = agent.killed_and_again();
     let consul = Consul::of(&agent).with_token(root);
-    // The answer follows a publication of the new process.
+    // This request returns only after the restarted agent has published to the servers.
     put(&consul, "check/warn/disk", Value::Null, 200);
     until_dig(&agent, "web", Ok(vec![1]));
     put(&consul, "service/maintenance/web?enable=true", Value::Null, 200);
@@ -338,7 +338,7 @@ fn a_file_that_cannot_be_read_at_the_start_withdraws_only_what_it_checks() {
     let (server, folder) = (Daemon::start(""), tempfile::tempdir().unwrap());
     let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
     let remove = |name: &str| fs::remove_file(folder.path().join(name)).unwrap();
-    // Root could open a file without permissions, but no dangling link.
+    // A dangling symbolic link makes the file unreadable even for root, who ignores file permissions.
     let spoil = |name: &str| {
         remove(name);
         std::os::unix::fs::symlink("missing", folder.path().join(name)).unwrap();

@@ -1,4 +1,4 @@
-//! Consul's service discovery at a node agent with a real server: registration, reads, DNS and permissions.
+//! Consul's service discovery at an agent with a real server: registration, reads, DNS and permissions.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -247,7 +247,7 @@ fn the_token_of_the_caller_decides() {
         fs::write(&dns, token).unwrap();
         agent.reload();
     };
-    // A valid token that reads nothing in use does not replace the one that works.
+    // A valid token that may read none of the queried services does not replace the working token.
     reload_with(&other);
     agent.log.until("refuse the new token of dns.token_file");
     assert_eq!([dig(&agent, "db"), dig(&agent, "vault")], [Ok(vec![1, 2]), SERVFAIL]);

@@ -1,7 +1,8 @@
-//! Hostile peers, against the real daemon over real sockets: it lives, serves others, gives back what they
-//! took, and stays small.
+//! Hostile peers against the real daemon over real sockets. The daemon must keep running, serve other clients, release
+//! the peers' resources and use bounded memory.
 //!
-//! A few seconds as part of the suite. `HOLDFAST_HOSTILE_SECONDS` makes the noise longer, `HOLDFAST_SEED` repeats it.
+//! These tests take a few seconds by default. `HOLDFAST_HOSTILE_SECONDS` sets how long random input is sent, and
+//! `HOLDFAST_SEED` reproduces a run.
 //! Rules: R1.10, R1.29, R1.32, R1.41, R1.42, R1.104, R1.105, R6.9, R7.13, R7.14.
 
 use std::io::Write;
@@ -28,7 +29,7 @@ const NO_LIMIT: &str = "[limits]\nrpc_max_conns_per_client = 0\nhttp_max_conns_p
 
 const MIB: u64 = 1 << 10;
 
-/// Runs something against a daemon and says by how much its memory rose at most, KiB.
+/// Runs `attack`, and returns the peak growth of the daemon's resident memory in KiB.
 fn growth_kib(daemon: &Daemon, attack: impl FnOnce()) -> u64 {
     daemon.forget_peak();
     let before = daemon.rss_kib();
@@ -42,14 +43,14 @@ fn assert_growth(daemon: &Daemon, max_kib: u64, attack: impl FnOnce()) {
     assert!(grown <= max_kib, "memory rose by {grown} KiB, more than {max_kib}");
 }
 
-/// A well-behaved client is served while all of this goes on.
+/// A well-behaved client that must be served throughout an attack.
 struct Healthy<'a> {
     stop: &'a AtomicBool,
     calls: &'a AtomicU64,
 }
 
 impl Healthy<'_> {
-    /// Calls until it is told to stop; the longest that a call took.
+    /// Makes calls until `stop` is set, and returns the duration of the slowest call.
     fn run(&self, address: SocketAddr) -> Duration {
         let mut client = Plain::connect(address);
         let mut longest = Duration::ZERO;
@@ -85,7 +86,7 @@ fn beside_a_healthy_client(address: SocketAddr, attack: impl FnOnce()) {
     });
 }
 
-/// The hostile input of one connection.
+/// Opens one connection and sends random or corrupted input on it.
 fn send_invalid_input(
     rng: &mut Rng,
     samples: &[Vec<Vec<u8>>],
@@ -94,7 +95,7 @@ fn send_invalid_input(
     http: SocketAddr,
 ) {
     let to_http = rng.chance(1, 3);
-    // Over the limit of an address connections are refused, which is one more way to be treated badly.
+    // The daemon may refuse the connection, because this address can exceed its connection limit.
     let Ok(mut stream) = connect_from(2, if to_http { http } else { rpc }) else { return };
     let _ = stream.set_read_timeout(Some(Duration::from_millis(1 + rng.below(20))));
     let mut turns = match rng.below(6) {
@@ -117,8 +118,8 @@ fn send_invalid_input(
             let _ = std::io::Read::read(&mut stream, &mut buffer);
         }
     }
-    // A plain connection that ends in order, while a query of it is parked, looks like one that waits for its answer;
-    // the system asks after a minute whether the peer is there. Too long for a test that counts connections.
+    // A plain RPC connection that closes gracefully during a blocking query seems to be waiting for its reply until TCP
+    // keepalive probes it a minute later. This test counts connections and cannot wait, so it sends a reset.
     let may_linger = turns.first().is_some_and(|turn| turn.first() == Some(&1));
     match rng.below(4) {
         _ if may_linger => vanish(stream),
@@ -159,10 +160,10 @@ fn daemon_survives_noise_and_corrupted_conversations() {
                     });
                 }
             });
-            // The healthy one stays.
+            // Only the well-behaved client stays connected.
             wait_until("all connection places given back", || daemon.connections() <= 1);
             daemon.assert_sound();
-            // Nodes that got registered by harmed calls are data, not leaks; each is held by some events too.
+            // Corrupted calls can still register nodes. The memory of those nodes and their events is not a leak.
             let data_kib =
                 64 * daemon.metric("holdfast.nodes") as u64 + daemon.metric("holdfast.raft.applied_index") as u64;
             let kib = daemon.rss_kib();
@@ -176,14 +177,14 @@ fn daemon_survives_noise_and_corrupted_conversations() {
     daemon.assert_sound();
 }
 
-// R1.42: what waits for a peer that reads nothing is bounded.
+// R1.42: the output queued for a peer that never reads is bounded.
 #[test]
 fn an_unread_ping_flood_ends_the_session() {
     let mut daemon = Setup::hostile("").start();
     assert_growth(&daemon, 16 * MIB, || {
         let mut peer = Frames::connect(daemon.rpc);
         let pings: Vec<u8> = (0..8192).flat_map(|value| frame(FrameType::Ping, SYN, 0, value)).collect();
-        // 200 MiB, unless the session ends before.
+        // Send 200 MiB of pings, unless the daemon ends the session first.
         let ended = (0..2048).any(|_| peer.send(&pings).is_err());
         assert!(ended, "the flood was taken to its end");
     });
@@ -191,30 +192,31 @@ fn an_unread_ping_flood_ends_the_session() {
     daemon.assert_sound();
 }
 
-/// A body with a binary of so many bytes, told before it comes.
+/// Returns the start of a msgpack body that declares a binary value of length `bytes`.
 fn declared(bytes: u32) -> Vec<u8> {
     let mut body = b"\x81\xa6Region\xc6".to_vec();
     body.extend(bytes.to_be_bytes());
     body
 }
 
-/// Sends a body in pieces until it is all gone or nobody takes it any more.
+/// Writes `piece` repeatedly, up to a total of `bytes`. Returns whether every write succeeded.
 fn pour(stream: &mut TcpStream, piece: &[u8], bytes: usize) -> bool {
     (0..bytes / piece.len()).all(|_| stream.write_all(piece).is_ok())
 }
 
-// R1.45, R1.105: a message is capped, before it is taken where it says its length.
+// R1.45, R1.105: message size is limited, and a message that declares too large a size is refused before it is read.
 #[test]
 fn a_body_of_64_mib_is_refused() {
     let mut daemon = Setup::hostile("").start();
-    // Told at once.
+    // This body declares its size at the start.
     assert_growth(&daemon, 4 * MIB, || {
         let mut peer = Plain::connect(daemon.rpc);
         peer.stream.write_all(&request(1, "Node.GetNode", &declared(64 << 20))).unwrap();
         pour(&mut peer.stream, &[b'x'; 1 << 16], 64 << 20);
         assert!(closes_within(&peer.stream, TIMEOUT));
     });
-    // Never told: a map of many small pairs. It grows to the cap of 16 MiB, and no buffer is over twice that.
+    // A map of many small pairs declares no size in bytes. It is read up to the 16 MiB limit, and no buffer exceeds
+    // twice that.
     let pairs: Vec<u8> = b"\xa3abc\xa3def".repeat(8192);
     assert_growth(&daemon, 64 * MIB, || {
         let mut peer = Plain::connect(daemon.rpc);
@@ -222,7 +224,7 @@ fn a_body_of_64_mib_is_refused() {
         assert!(!pour(&mut peer.stream, &pairs, 64 << 20), "64 MiB were taken");
         assert!(closes_within(&peer.stream, TIMEOUT));
     });
-    // In a session only the stream ends.
+    // In a yamux session, an oversized message closes only its own stream.
     let mut peer = Frames::connect(daemon.rpc);
     peer.send(&data(SYN, 1, &[&[1][..], &request(1, "Node.GetNode", &declared(64 << 20))].concat())).unwrap();
     let ended = peer.until(|header| header.stream == 1 && header.flags & (FIN | RST) != 0).unwrap();
@@ -232,7 +234,7 @@ fn a_body_of_64_mib_is_refused() {
     daemon.assert_sound();
 }
 
-// R1.104: refused by what it says, and at the cap where it says nothing.
+// R1.104: an oversized body is refused by its Content-Length or, without that header, when it reaches the limit.
 #[test]
 fn an_http_body_of_64_mib_is_refused() {
     let mut daemon = Setup::hostile("").start();
@@ -260,14 +262,15 @@ fn twenty_thousand_syns_cost_little() {
     let syns = |count: u32, payload: &[u8]| -> Vec<u8> {
         (0..count).flat_map(|nth| data(SYN, 2 * nth + 1, payload)).collect()
     };
-    // Nobody reads the resets: the session ends, or waits.
+    // This peer never reads the resets, so the session either ends or blocks.
     assert_growth(&daemon, 8 * MIB, || {
         let mut peer = Frames::connect(daemon.rpc);
         let _ = peer.send(&syns(20_000, b""));
         let _ = peer.send(&frame(FrameType::Ping, SYN, 0, 1));
         wait_until("silent streams stay in the backlog", || daemon.metric("holdfast.streams") <= 256.0);
     });
-    // They are read, and each stream says what it speaks: streams up to the cap, and no more.
+    // This peer reads the resets and sends each stream's protocol byte. The daemon accepts streams only up to its
+    // limit.
     assert_growth(&daemon, 16 * MIB, || {
         let mut peer = Frames::connect(daemon.rpc);
         let mut writer = peer.stream.try_clone().unwrap();
@@ -320,7 +323,7 @@ fn violations_end_the_session_with_goaway_1() {
     ];
     for (what, bytes) in cases {
         let mut peer = open_stream(&daemon);
-        // What is beyond the window may be refused while it is being sent.
+        // The write may fail, because the daemon can close the connection as soon as the data exceeds the window.
         let _ = peer.send(&bytes);
         assert_eq!(peer.end_code(), Some(1), "{what}");
     }
@@ -328,7 +331,7 @@ fn violations_end_the_session_with_goaway_1() {
     daemon.assert_sound();
 }
 
-/// Registers a node of 0.9 MiB, and a hundred smaller ones that are as much together.
+/// Registers one node of 0.9 MiB, and 100 smaller nodes that total another 0.9 MiB.
 fn register_much(daemon: &Daemon) {
     let mut client = Plain::connect(daemon.rpc);
     client.request::<_, nodes::Registered>("Node.Register", &nodes::register(1, 1, 900 << 10)).unwrap().unwrap();
@@ -337,12 +340,12 @@ fn register_much(daemon: &Daemon) {
     }
 }
 
-/// A list of all nodes, with what they were registered with: 1.8 MiB.
+/// Returns a request that lists all nodes. After [`register_much`], the reply is 1.8 MiB.
 fn list_request() -> Vec<u8> {
     NodeListRequest { query: nodes::options(), ..NodeListRequest::default() }.to_bytes()
 }
 
-// R1.41: what waits for a reader is capped per stream and session.
+// R1.41: the memory for unread replies is limited per stream and per session.
 #[test]
 fn unread_replies_use_bounded_memory() {
     // The bounds follow from these settings, whose defaults depend on the machine.
@@ -355,15 +358,15 @@ fn unread_replies_use_bounded_memory() {
         let grown = growth_kib(&daemon, || {
             let (mut writer, mut mark) = (Plain::connect(daemon.rpc), 1);
             let mut peer = Frames::connect(daemon.rpc);
-            // At once, so that many are taken before the first is answered.
+            // Send all calls in one write, so that the daemon accepts many before it answers the first.
             let call = [&[1][..], &request(1, method, &body)].concat();
             let calls: Vec<u8> = (0..streams).flat_map(|nth| data(SYN, 2 * nth + 1, &call)).collect();
             peer.send(&calls).unwrap();
-            // Each stream's window takes 256 KiB, which is read; no more is granted.
+            // Read each stream's initial window of 256 KiB, and send no window updates.
             let mut seen = 0u64;
             while let Ok((_, payload)) = peer.next() {
                 seen += payload.len() as u64;
-                // Equal replies are kept once, so a write makes the next lists differ.
+                // Identical replies share memory, so update a node to make the next lists differ.
                 mark += 1;
                 if mark < 200 {
                     let changed = nodes::register(2, mark, 9 << 10);
@@ -409,7 +412,7 @@ fn unread_replies_use_bounded_memory() {
     daemon.assert_sound();
 }
 
-// R1.97: queries of whoever is gone are freed, whatever the connection spoke.
+// R1.97: the blocking queries of a disconnected client are freed, whichever protocol it used.
 #[test]
 fn clients_that_vanish_take_their_parked_queries_along() {
     let mut daemon = Setup::hostile(NO_LIMIT).start();
@@ -418,8 +421,8 @@ fn clients_that_vanish_take_their_parked_queries_along() {
     let call = request(1, "Node.List", &body);
     for round in 0..3 {
         let mut gone = Vec::new();
-        // A plain connection that is closed in order looks like one that is half-closed and waits for its answer:
-        // the system finds out when it asks whether the peer is there, after a minute.
+        // A gracefully closed plain RPC connection looks half-closed and waiting for its reply until TCP keepalive
+        // probes it a minute later. The round that closes gracefully therefore omits plain RPC.
         let kinds: &[u8] = if round == 1 { &[3, 6] } else { &[1, 3, 6] };
         for first in kinds.iter().copied() {
             for _ in 0..10 {
@@ -438,7 +441,7 @@ fn clients_that_vanish_take_their_parked_queries_along() {
         match round {
             0 => gone.into_iter().for_each(vanish),
             1 => drop(gone),
-            // Half-closed: net/rpc still answers, so the queries stay; then they are gone.
+            // net/rpc still answers on a half-closed connection, so its queries remain until the reset.
             _ => {
                 for stream in &gone {
                     stream.shutdown(std::net::Shutdown::Write).unwrap();
@@ -459,7 +462,7 @@ fn slow_peers_are_closed_and_use_bounded_resources() {
     let tls = tls_config(authority.path());
     let each = usize::try_from(number_from_env("HOLDFAST_SLOW_PEERS", 40)).unwrap();
     let mut daemon = Setup::hostile(&format!("{NO_LIMIT}[rpc]\nhandshake_timeout = \"2s\"\n{tls}")).start();
-    // Those that were needed to start have ended when it has answered.
+    // The daemon's startup threads have exited by the time it answers this request.
     assert_eq!(daemon.metric("holdfast.parked"), 0.0);
     let (threads, rpc, http) = (daemon.threads(), daemon.rpc, daemon.http);
     let many = |address: SocketAddr, bytes: &[u8]| -> Vec<TcpStream> {
@@ -474,7 +477,7 @@ fn slow_peers_are_closed_and_use_bounded_resources() {
     let head = b"GET /v1/regions HTTP/1.1\r\nHost: localhost\r\nX-A: bbbbbbbbbbbbbbb";
     let body = b"PUT /v1/regions HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100\r\n\r\n";
     beside_a_healthy_client(rpc, || {
-        // What they say at first, what they drip, and in which time they are closed.
+        // Each case that must time out has a name, connections that sent their first bytes, and bytes to send slowly.
         let limited: Vec<(&str, Vec<TcpStream>, &[u8])> = vec![
             ("first byte", many(rpc, b""), b""),
             ("TLS hello", many(rpc, b"\x04"), b""),
@@ -514,11 +517,11 @@ fn slow_peers_are_closed_and_use_bounded_resources() {
     });
     daemon.assert_sound();
     wait_until("the places given back", || daemon.connections() == 0);
-    // A kibibyte or so for each plain one, and what TLS takes.
+    // The bound allows for about 1 KiB per plaintext connection, plus the overhead of TLS.
     assert!(daemon.rss_kib() < 64 * MIB + each as u64 * 8 * 32, "{} KiB", daemon.rss_kib());
 }
 
-/// An authority, a certificate of the server, and the lines that name them.
+/// Writes a CA and a server certificate to `folder`, and returns the configuration that uses them.
 fn tls_config(folder: &std::path::Path) -> String {
     let key = rcgen::KeyPair::generate().unwrap();
     let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
@@ -541,7 +544,7 @@ fn tls_config(folder: &std::path::Path) -> String {
     )
 }
 
-/// A map of so many different small keys.
+/// Returns a msgpack map with `count` short keys.
 fn small_pairs(count: u32) -> Vec<u8> {
     let mut e = Encoder::new();
     e.map(count as usize);
@@ -568,7 +571,7 @@ fn invalid_bodies() -> Vec<(&'static str, &'static str, Vec<u8>)> {
         e.out
     };
     let (many, some) = (8 << 20, 2 << 20);
-    // A sound node, but for one of its fields.
+    // Encodes a node that is valid except for one field.
     let node_with = |key: &str, value: Vec<u8>| {
         let plain = nodes::register(5, 5, 0).node.raw;
         let mut e = Encoder::new();
@@ -601,11 +604,11 @@ fn invalid_bodies() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     ]
 }
 
-// R1.105: 8 Mi nils are decoded within the message's own size.
+// R1.105: decoding uses memory in proportion to the message's size, even for an array of 8 Mi nils.
 #[test]
 fn messages_are_decoded_within_their_own_size() {
     for (what, method, body) in invalid_bodies() {
-        // A fresh one each time: memory that an earlier case has left free would hide what this one takes.
+        // Each case gets a new daemon, because memory freed by an earlier case would hide this one's allocations.
         let mut daemon = Setup::hostile("").start();
         let grown = growth_kib(&daemon, || {
             let mut peer = Plain::connect(daemon.rpc);
@@ -613,14 +616,14 @@ fn messages_are_decoded_within_their_own_size() {
             let _ = peer.send(method, &body).and_then(|()| peer.receive());
         });
         eprintln!("{what}: {} KiB sent, {grown} KiB more in use", body.len() >> 10);
-        // The bytes as they come (a buffer that doubles), the body, and what the entry of a write needs.
+        // The bound covers the receive buffer, which grows by doubling, the body, and the log entry of a write.
         let max_kib = 8 * MIB + 10 * (body.len() as u64 >> 10);
         assert!(grown < max_kib, "{what}: memory rose by {grown} KiB for {} KiB", body.len() >> 10);
         daemon.assert_sound();
     }
 }
 
-// R1.30: bytes that come one by one are looked at once each.
+// R1.30: when a request arrives byte by byte, the parser scans each byte only once.
 #[test]
 fn dripping_heads_are_read_like_whole_ones() {
     let mut daemon = Setup::hostile("").start();
@@ -629,7 +632,7 @@ fn dripping_heads_are_read_like_whole_ones() {
         peer.stream.write_all(&[byte]).unwrap();
     }
     assert_eq!(peer.receive().unwrap(), Ok(vec![0x80]));
-    // A head with a method's name of 100,000 bytes, one segment each: no time that grows with what came before.
+    // Send a 100,000-byte method name, one byte per segment. The time per byte must not grow with the bytes received.
     let mut e = Encoder::new();
     holdfast::wire::rpc::encode_request_head(&mut e, 1, &"x".repeat(100_000));
     e.raw(b"\x80");
@@ -650,7 +653,7 @@ fn dripping_heads_are_read_like_whole_ones() {
     daemon.assert_sound();
 }
 
-// R1.8, R1.10: 10,000 come and go at once, on both ports.
+// R1.8, R1.10: 10,000 connections are opened and immediately reset, on the RPC and HTTP ports.
 #[test]
 fn ten_thousand_connects_and_resets() {
     let config = "[limits]\nrpc_max_conns_per_client = 26\nhttp_max_conns_per_client = 26\n";
@@ -680,7 +683,7 @@ fn ten_thousand_connects_and_resets() {
     daemon.assert_sound();
 }
 
-// R1.42, R1.97: streams that are reset take along what was in hand.
+// R1.42, R1.97: resetting a stream frees its pending calls and replies.
 #[test]
 fn streams_opened_and_reset_in_a_loop() {
     let mut daemon = Setup::hostile("").start();
@@ -713,7 +716,7 @@ fn streams_opened_and_reset_in_a_loop() {
         });
     };
     round();
-    // Lists of 1.8 MiB that were made for streams that are gone.
+    // The bound allows for 1.8 MiB list replies that were built for streams that have since been reset.
     assert_growth(&daemon, 64 * MIB, || {
         round();
         round();
@@ -722,7 +725,7 @@ fn streams_opened_and_reset_in_a_loop() {
     daemon.assert_sound();
 }
 
-// R1.104: one request is one request (RFC 9112, 6.3, 11.2).
+// R1.104: ambiguous framing cannot smuggle a second request inside the first (RFC 9112, 6.3, 11.2).
 #[test]
 fn http_requests_are_not_smuggled() {
     let mut daemon = Setup::hostile("").start();
@@ -762,7 +765,7 @@ fn http_requests_are_not_smuggled() {
         assert!(!reply.contains("HTTP/1.1 200"), "{what}:\n{reply}");
         assert!(!reply.contains(&daemon.rpc.to_string()), "{what}: the second was answered:\n{reply}");
     }
-    // What is not smuggled is served, also behind another.
+    // Correctly pipelined requests are both served.
     let reply = http(daemon.http, format!("{inner}{inner}").as_bytes());
     assert_eq!(reply.matches("HTTP/1.1 200").count(), 2, "{reply}");
     wait_until("the places given back", || daemon.connections() == 0);

@@ -1,5 +1,5 @@
-//! The HTTP port from outside: one exchange after another, packed and in pieces, streams, archives, and what is no
-//! request (R1.97, R1.98, R1.104, R8.7).
+//! Black-box tests of the HTTP port: keep-alive, compression, chunked bodies, streams, snapshot archives and malformed
+//! requests (R1.97, R1.98, R1.104, R8.7).
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ const A: &str = "aaaaaaaa-1111-4111-8111-111111111111";
 const GZIP: &str = "Accept-Encoding: gzip";
 const CHUNKED: &str = "Transfer-Encoding: chunked";
 
-/// Registers a node, which is an event.
+/// Registers a node, which emits an event.
 fn register(daemon: &Daemon, name: &str) {
     let node = json!({
         "ID": A, "SecretID": "bbbbbbbb-1111-4111-8111-111111111111", "Datacenter": "dc1", "Name": name,
@@ -26,7 +26,7 @@ fn register(daemon: &Daemon, name: &str) {
 /// Writes a variable.
 fn put(client: &mut HttpClient, path: &str, value: &str) -> Response {
     let body = json!({ "Items": { "k": value } }).to_string();
-    // A fresh server has its first key a moment after it leads.
+    // A new server creates its first encryption key shortly after it becomes the leader.
     eventually("a key to seal with", || {
         let response = client.request("PUT", &format!("/v1/var/{path}"), &[], body.as_bytes());
         let early = response.text() == "key ring is not ready";
@@ -39,7 +39,7 @@ fn index(response: &Response) -> u64 {
     response.header("x-nomad-index").unwrap().parse().unwrap()
 }
 
-/// Waits until the daemon has closed a connection; gives what it said before.
+/// Waits until the daemon closes the connection, and returns the remaining output.
 fn closed(mut client: HttpClient) -> String {
     String::from_utf8_lossy(&client.rest()).into_owned()
 }
@@ -70,24 +70,24 @@ fn one_connection_serves_one_request_after_another() {
         assert_eq!(response.status, status, "{target}: {}", response.text());
         assert!(text.is_empty() || response.text() == text, "{target}: {}", response.text());
     }
-    // HEAD is not GET, and its answer has no body.
+    // A GET route refuses HEAD, and the response has no body.
     client.peer.write(&[request("HEAD", "/v1/regions", &[], b""), request("GET", "/v1/regions", &[], b"")].concat());
     let head = client.response_to("HEAD");
     assert_eq!((head.status, head.header("content-length")), (405, Some("14")));
     assert_eq!(client.response().json(), json!(["global"]));
-    // Pipelined, they are answered in order; the target may name the authority.
+    // Pipelined requests are answered in order. A request target may be an absolute URL.
     let all = ["/v1/regions", "http://localhost/v1/status/leader?pretty", "/v1/status/peers", "/nothing"];
     client.peer.write(&all.map(|target| request("GET", target, &[], b"")).concat());
     assert_eq!(client.response().json(), json!(["global"]));
     assert_eq!(client.response().text(), format!("{:?}\n", daemon.rpc.to_string()));
     assert_eq!(client.response().json(), json!([daemon.rpc.to_string()]));
     assert_eq!(client.response().status, 404);
-    // An old client's connection ends with its answer, unless it asks for more.
+    // An HTTP/1.0 connection closes after the response, unless the client asks for keep-alive.
     client.peer.write(b"GET /v1/regions HTTP/1.0\r\nConnection: keep-alive\r\n\r\nGET /v1/regions HTTP/1.0\r\n\r\n");
     assert_eq!(client.response().header("connection"), Some("keep-alive"));
     assert_eq!(client.response().header("connection"), Some("close"));
     assert_eq!(closed(client), "");
-    // Two refusals of a request and 15 answers.
+    // The metrics count the responses above by status class.
     let metrics = daemon.metrics();
     assert_eq!(metrics.labelled("holdfast.http.answer", "5xx"), 0.0);
     assert!(metrics.labelled("holdfast.http.answer", "4xx") >= 9.0);
@@ -99,7 +99,7 @@ fn replies_are_compressed_on_request() {
     let daemon = Daemon::start("[variables]\nmax_size = \"512KiB\"");
     let mut client = HttpClient::dial(daemon.http);
     put(&mut client, "small", "x");
-    // Made and packed on another thread.
+    // A response this large is built and compressed on another thread.
     let large: String = (0..40_000).map(|n| format!("{n},")).collect();
     put(&mut client, "large", &large);
     for target in ["/v1/var/small", "/v1/var/large", "/v1/var/large?pretty", "/v1/vars", "/v1/metrics", "/v1/regions"] {
@@ -122,7 +122,7 @@ fn replies_are_compressed_on_request() {
     assert_eq!(client.get("/v1/var/large").json()["Items"]["k"], large);
     let error = client.request("GET", "/v1/var/gone", &[GZIP], b"");
     assert_eq!((error.status, error.decompressed()), (404, b"variable not found".to_vec()));
-    // Nothing is no body.
+    // A response without a body is not compressed.
     let nothing = client.request("DELETE", "/v1/var/small", &[GZIP], b"");
     assert_eq!((nothing.status, nothing.header("content-encoding")), (204, None));
     assert_eq!(client.get("/v1/regions").status, 200);
@@ -152,7 +152,7 @@ fn chunked_bodies_and_expect_continue_are_accepted() {
     assert_eq!(client.response().status, 200);
 }
 
-// R1.97, R1.98: whoever waits is forgotten once it has gone, and answered when the server ends.
+// R1.97, R1.98: a blocking query is dropped when its client disconnects, and answered when the server shuts down.
 #[test]
 fn a_parked_query_ends_with_its_client_and_with_the_server() {
     let mut daemon = Daemon::start("");
@@ -183,12 +183,12 @@ fn a_parked_query_ends_with_its_client_and_with_the_server() {
         daemon.until_metric("holdfast.parked", 0.0);
         assert!(begun.elapsed() < Duration::from_secs(20));
     }
-    // It came with its end at once: not parked at all.
+    // A query whose client half-closes the connection immediately is dropped without blocking.
     let mut waiter = Peer::dial(daemon.http);
     waiter.write(&request("GET", &waits, &[], b""));
     waiter.finish();
     assert_eq!(waiter.read_to_end(), b"");
-    // A change answers all, with one body.
+    // One write wakes all blocking queries, and they get the same body.
     let waiters = park(20);
     let written = index(&put(&mut client, "w", "2"));
     for mut waiter in waiters {
@@ -230,7 +230,7 @@ fn events_come_as_lines() {
     register(&daemon, "first");
     let event = client.document().unwrap();
     assert_eq!((&event["Events"][0]["Topic"], &event["Events"][0]["Key"]), (&json!("Node"), &json!(A)));
-    // Resumed by index, by an old client: until the end of the connection.
+    // An HTTP/1.0 client resumes the stream by index. Its response is not chunked, and ends with the connection.
     let old = &mut Peer::dial(daemon.http);
     old.write(format!("GET {target}&index={} HTTP/1.0\r\n\r\n", event["Index"]).as_bytes());
     let mut received = Vec::new();
@@ -241,7 +241,7 @@ fn events_come_as_lines() {
         }
     }
     assert!(!String::from_utf8_lossy(&received).contains("chunked"));
-    // What is decided before the beginning has a status.
+    // Errors detected before the stream starts are reported with an HTTP status.
     let mut other = HttpClient::dial(daemon.http);
     for (target, status, text) in [
         ("/v1/event/stream?topic=a:b:c", 400, "Invalid topic query: "),
@@ -251,7 +251,7 @@ fn events_come_as_lines() {
         assert!(response.status == status && response.text().starts_with(text), "{response:?}");
     }
     assert_eq!(other.request("POST", target, &[], b"").status, 405);
-    // A reader that goes, or says that it will say no more, is seen to.
+    // A subscriber is removed when it closes or half-closes its connection.
     daemon.until_metric("holdfast.events.subscribers", 2.0);
     for finish in [false, true] {
         let mut gone = HttpClient::dial(daemon.http);
@@ -266,7 +266,7 @@ fn events_come_as_lines() {
         }
         daemon.until_metric("holdfast.events.subscribers", 2.0);
     }
-    // The end of the server is the end of the reply.
+    // Shutting down the server ends the streamed response.
     daemon.signal(Signal::TERM);
     assert_eq!(client.document(), None);
     assert_eq!(daemon.exit().code(), Some(0));
@@ -275,7 +275,7 @@ fn events_come_as_lines() {
 #[test]
 fn log_lines_come_plain_and_in_frames() {
     let daemon = Daemon::start("");
-    // This last line of a first start comes after the server is ready.
+    // Wait for the last log line of a first start, which appears after the server is ready.
     daemon.log.until("secrets are stored as digests");
     let mut plain = HttpClient::dial(daemon.http);
     plain.peer.write(&request("GET", "/v1/agent/monitor?log_level=info&plain=true", &[], b""));
@@ -285,7 +285,7 @@ fn log_lines_come_plain_and_in_frames() {
     framed.peer.write(&request("GET", "/v1/agent/monitor?log_level=info", &[], b""));
     let head = framed.head();
     assert_eq!((head.status, head.header("content-type")), (200, Some("application/json")));
-    // Nothing happens: a sign of life each second.
+    // An idle stream sends an empty frame every second as a heartbeat.
     assert_eq!(framed.chunk().as_deref(), Some(&b"{}"[..]));
     daemon.reload();
     while !plain.line().unwrap().contains("configuration reloaded") {}
@@ -324,7 +324,7 @@ fn a_snapshot_is_saved_and_restored() {
     holdfast::wire::json::push_base64(digest(&SHA256, &saved.body).as_ref(), &mut expected);
     assert_eq!(sum, expected);
     put(&mut client, "kept", "after");
-    // Damage is told, and has changed nothing.
+    // Restoring a corrupt archive returns an error and changes nothing.
     let mut damaged = saved.body.clone();
     let middle = damaged.len() / 2;
     damaged[middle] ^= 1;
@@ -337,7 +337,7 @@ fn a_snapshot_is_saved_and_restored() {
         assert!(response.status == 500 && response.text().starts_with(text), "{response:?}");
         assert_eq!(client.get("/v1/var/kept").json()["Items"]["k"], "after");
     }
-    // In chunks, after a word.
+    // Upload the snapshot in chunks, after the server's 100 Continue.
     client.peer.write(&request("PUT", "/v1/operator/snapshot", &[CHUNKED, "Expect: 100-continue"], b""));
     assert_eq!(client.head().status, 100);
     for piece in saved.body.chunks(100) {
@@ -347,7 +347,7 @@ fn a_snapshot_is_saved_and_restored() {
     let response = client.response();
     assert_eq!((response.status, response.body.len()), (200, 0), "{}", response.text());
     assert_eq!(client.get("/v1/var/kept").json()["Items"]["k"], "before");
-    // Whoever goes away in the middle of it leaves the place to the next.
+    // A restore blocks other restores, but no longer once its client disconnects during the upload.
     let mut gone = HttpClient::dial(daemon.http);
     let asks = ["Content-Length: 1000000", "Expect: 100-continue"];
     gone.peer.write(&request("PUT", "/v1/operator/snapshot", &asks, b""));
@@ -384,7 +384,7 @@ fn variables_snapshots_and_events_work_over_https() {
     assert_eq!(events.document().unwrap()["Events"][0]["Key"], A);
 }
 
-/// What is no request, and the status it is refused with.
+/// Returns malformed requests, each with a description and the expected status.
 fn malformed() -> Vec<(&'static str, Vec<u8>, u16)> {
     let get = |rest: &str| format!("GET /v1/regions HTTP/1.1\r\nHost: localhost\r\n{rest}").into_bytes();
     let put = |rest: &str| format!("PUT /v1/var/a HTTP/1.1\r\nHost: localhost\r\n{rest}").into_bytes();
@@ -428,8 +428,8 @@ fn malformed() -> Vec<(&'static str, Vec<u8>, u16)> {
     ]
 }
 
-// R1.104, R6.9: each is refused with its status and closes its own connection; what stands behind it is not
-// served, another connection goes on, and no memory is kept.
+// R1.104, R6.9: each malformed request gets its error status and closes its connection. Requests pipelined after it are
+// not served, other connections keep working, and no memory leaks.
 #[test]
 fn malformed_request_closes_only_its_own_connection() {
     let daemon = Daemon::start("");
@@ -441,7 +441,7 @@ fn malformed_request_closes_only_its_own_connection() {
     let round = || {
         for (what, bytes, status) in &cases {
             let mut peer = Peer::dial(daemon.http);
-            // It may close before all was written: that is no error of ours.
+            // The write may fail, because the server can close the connection before it has read everything.
             let _ = peer.try_write(bytes);
             let output = String::from_utf8_lossy(&peer.read_to_end()).into_owned();
             assert!(output.starts_with(&format!("HTTP/1.1 {status} ")), "{what}: {output}");
@@ -468,7 +468,7 @@ fn malformed_request_closes_only_its_own_connection() {
     assert_eq!(metrics.labelled("holdfast.connections", "http"), 3.0);
 }
 
-// A head that does not come ends in time; whoever waits beside it is served.
+// An incomplete request head times out, and other clients are served in the meantime.
 #[test]
 fn slow_request_head_gets_an_error_and_is_closed() {
     let daemon = Daemon::start("");

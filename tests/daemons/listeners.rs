@@ -10,7 +10,7 @@ use crate::rig::{Daemon, HttpClient, TIMEOUT, json};
 
 #[test]
 fn every_address_answers_for_itself_and_an_absent_one_is_reported() {
-    // No interface has the first address, which is only bound.
+    // No interface has the first address. The agent binds it, but the test never connects to it.
     let list = "['203.0.113.77:0', '127.0.0.2:0', '127.0.0.1:0']";
     let server = Daemon::start("");
     let agent = start_agent(&server, &format!("listen.consul = {list}\nlisten.dns = {list}"));

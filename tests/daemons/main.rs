@@ -1,5 +1,5 @@
-//! The real programs over real sockets, one server at a time: what clients see of it, what it keeps through kills, and
-//! what hostile peers can do.
+//! Tests of the real programs over real sockets, one server at a time: behaviour that clients see, durability across
+//! crashes, and resistance to hostile peers.
 
 // Clippy applies its settings for tests only to code under `cfg(test)`.
 #![cfg(test)]

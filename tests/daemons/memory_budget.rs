@@ -17,7 +17,7 @@ fn writers_and_readers_beyond_the_budget_take_turns_through_a_relay() {
             scope.spawn(move || assert!(consul.put(key, vec![b'v'; 500_000])));
         }
     });
-    // Each prefix has another reply.
+    // Each prefix produces a different reply.
     thread::scope(|scope| {
         for key in &keys {
             scope.spawn(move || {

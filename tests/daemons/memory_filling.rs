@@ -33,7 +33,7 @@ fn notice(daemon: &Daemon) -> Option<Value> {
 fn a_notice_precedes_the_refusal_of_a_restore_and_both_remedies_work() {
     let daemon = Daemon::start(&config(64));
     let consul = Consul::of(&daemon).ready();
-    // Each key takes 2 % of the room.
+    // Each key takes 2 % of the memory available for data.
     let fill =
         |keys: std::ops::Range<u32>| keys.for_each(|nth| assert!(consul.put(&format!("k{nth}"), vec![0; 503_000])));
     fill(0..29);

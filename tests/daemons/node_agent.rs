@@ -1,4 +1,4 @@
-//! The node agent of a relay with a real server: registration, services, restarts, permissions, clones and calls.
+//! An agent with a real server: registration, services, restarts, permissions, clones and calls.
 
 use std::fs;
 use std::net::TcpListener;
@@ -246,7 +246,7 @@ fn a_node_whose_agent_is_not_heard_is_not_shown_as_ready() {
     eventually("the return", || shown(&["node", "list"], " ready\n"));
 }
 
-/// A process that the relay has started, which is killed when the test ends.
+/// The process that an agent has started to replace itself. It is killed when the test ends.
 pub struct Successor(pub Pid);
 
 impl Drop for Successor {
@@ -462,7 +462,7 @@ fn a_restored_snapshot_is_corrected_at_the_next_heartbeat() {
     let file = server.setup.folder().join("snapshot");
     let file = file.to_str().unwrap();
     server.holdfast(&["operator", "snapshot", "save", file]).ok();
-    // A new agent repeats its first publications for a while, and these would hide a missing correction.
+    // Restore several times: a new agent repeats its first publications, which would hide a failure to republish.
     for name in ["one", "two", "three", "four"] {
         reconfigure(&agent, &server, &DB.replace("db", name));
         until_listed(&server, "", name, 1);

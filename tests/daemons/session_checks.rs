@@ -1,4 +1,4 @@
-//! Consul sessions that name checks: of an agent, and of a node without one. Both outlast restarts and restores.
+//! Consul sessions tied to the checks of an agent or of an agentless node. Both kinds survive restarts and restores.
 
 use std::net::TcpListener;
 

@@ -1,4 +1,4 @@
-//! The DNS zone at a real agent: its name, the parents of names, and questions before garbage.
+//! The DNS zone at a real agent: the zone's name, parent domains, and queries followed by invalid bytes.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -9,7 +9,7 @@ use crate::rig::consul::Consul;
 use crate::rig::dns::dns_of;
 use crate::rig::{Daemon, TIMEOUT, json};
 
-/// Asks for A records over TCP, followed by a length that no question has. Returns the code and the number of answers.
+/// Sends an A query over TCP, then an invalid length prefix. Returns the response code and the number of answers.
 fn ask(daemon: &Daemon, name: &str) -> (u8, u8) {
     let labels = name.split('.').chain([""]).flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
     let question: Vec<u8> =

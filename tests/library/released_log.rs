@@ -111,7 +111,7 @@ fn a_released_snapshot_is_read_and_written_unchanged() {
     }
 }
 
-// Holds a new command or table to the steps that the compiler cannot check.
+// Checks the steps of adding a command or a table that the compiler cannot enforce.
 #[test]
 fn every_command_has_a_sample_whose_effect_survives_a_snapshot() {
     let (mut state, mut effective) = (State::new(), BTreeSet::new());
@@ -123,7 +123,8 @@ fn every_command_has_a_sample_whose_effect_survives_a_snapshot() {
         let after = state.table_digests();
         let restarted = snapshot::read(&snapshot_bytes(&state)).unwrap().table_digests();
         assert!(restarted == after, "a snapshot changes {:?} after {entry:?}", differing_tables(&restarted, &after));
-        // The digests grow when a section comes into use. Builds without this command cannot read that section.
+        // The list of digests grows when a snapshot section is first used. Builds without this command cannot read that
+        // section.
         let is_first_write = after.len() > before.len() && !matches!(entry.command, Command::RestoreEnd(_));
         assert!(!is_first_write || state.newest_command() >= tag, "`introduced_with` is older than {entry:?}");
     }

@@ -1,4 +1,4 @@
-//! The program `holdfast`, run against a daemon of a test's own.
+//! Runs the `holdfast` CLI against a daemon that the test has started.
 
 use std::io::Write;
 use std::path::Path;
@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::daemon::{Daemon, Log};
 use super::{TIMEOUT, eventually, within};
 
-/// The program, in an environment that holds nothing of the test's own.
+/// Returns a `holdfast` command that inherits no token, lock or profile from the test's environment.
 pub fn program() -> Command {
     program_at(&super::built("holdfast", env!("CARGO_BIN_EXE_holdfast")))
 }
@@ -23,12 +23,12 @@ pub fn program_at(path: &Path) -> Command {
     {
         command.env_remove(name);
     }
-    // The profile of whoever runs the tests leads to a real cluster.
+    // Hide the profile of the user who runs the tests, because it may point to a real cluster.
     command.env("XDG_CONFIG_HOME", "/nonexistent").env("USER", "tester").stdin(Stdio::null());
     command
 }
 
-/// What a run gave.
+/// The exit status and output of a finished command.
 #[derive(Debug)]
 pub struct Ran {
     pub status: Option<i32>,
@@ -42,7 +42,7 @@ impl Ran {
         Ran { status: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
     }
 
-    /// What it printed; it must have ended well and silently.
+    /// Asserts that the command succeeded with nothing on standard error, and returns its standard output.
     #[track_caller]
     pub fn ok(self) -> String {
         assert_eq!((self.status, self.err.as_str()), (Some(0), ""), "{}", self.out);
@@ -54,7 +54,7 @@ impl Ran {
         serde_json::from_str(&self.ok()).unwrap()
     }
 
-    /// What it said when it ended with this status.
+    /// Asserts that the command exited with `status` and an error message, and returns that message.
     #[track_caller]
     pub fn failed(self, status: i32) -> String {
         assert_eq!(self.status, Some(status), "{self:?}");
@@ -64,7 +64,7 @@ impl Ran {
 }
 
 impl Daemon {
-    /// The program, told where this daemon is.
+    /// Returns a `holdfast` command that connects to this daemon.
     pub fn cli(&self) -> Command {
         let mut command = program();
         command.env("HOLDFAST_RPC_ADDR", self.rpc.to_string());
@@ -77,13 +77,13 @@ impl Daemon {
         Ran::of(self.cli().args(line).output().unwrap())
     }
 
-    /// Runs it with a token.
+    /// Runs a command line with an ACL token.
     #[track_caller]
     pub fn holdfast_as(&self, token: &str, line: &[&str]) -> Ran {
         Ran::of(self.cli().env("HOLDFAST_TOKEN", token).args(line).output().unwrap())
     }
 
-    /// Runs it with this on standard input.
+    /// Runs a command line with `input` on standard input.
     #[track_caller]
     pub fn holdfast_reads(&self, input: &[u8], line: &[&str]) -> Ran {
         let mut command = self.cli();
@@ -93,7 +93,7 @@ impl Daemon {
         Ran::of(child.wait_with_output().unwrap())
     }
 
-    /// Starts a command line that goes on.
+    /// Starts a long-running command in the background.
     #[track_caller]
     pub fn follow(&self, line: &[&str]) -> Follow {
         Follow::start(self.cli().args(line))
@@ -112,7 +112,7 @@ impl Daemon {
     }
 }
 
-/// A run that goes on, its output and what it says kept line by line. Killed when dropped.
+/// A background process whose standard output and standard error are captured by line. It is killed when dropped.
 pub struct Follow {
     pub child: Child,
     pub out: Log,
@@ -138,7 +138,7 @@ impl Follow {
         rustix::process::kill_process(rustix::process::Pid::from_child(&self.child), signal).unwrap();
     }
 
-    /// The status with which it ends.
+    /// Waits for the process to exit, and returns its exit code.
     #[track_caller]
     pub fn status(&mut self) -> Option<i32> {
         let exit = || self.child.try_wait().unwrap().ok_or_else(|| format!("{:?}", self.err.lines()));
@@ -146,7 +146,7 @@ impl Follow {
     }
 }
 
-/// Whether a process runs: it is there, and no zombie.
+/// Returns whether a process exists and is not a zombie.
 pub fn runs(pid: u32) -> bool {
     let stat = std::fs::read_to_string(Path::new("/proc").join(pid.to_string()).join("stat"));
     stat.is_ok_and(|stat| !matches!(stat.rsplit(") ").next().and_then(|rest| rest.chars().next()), Some('Z' | 'X')))

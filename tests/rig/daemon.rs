@@ -1,4 +1,4 @@
-//! A daemon of a test's own: the real program, its configuration and data in a temporary folder, its log kept.
+//! Runs the real daemon for one test, with its configuration and data in a temporary folder, and captures its log.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -18,16 +18,16 @@ use super::http::{self, Response};
 use super::ports::ReservedPorts;
 use super::{TIMEOUT, default_deadline, eventually, require, within};
 
-/// In the line that names the ports, ` rpc=HOST:PORT http=HOST:PORT`.
+/// Text that identifies the log line with the daemon's addresses, ` rpc=HOST:PORT http=HOST:PORT`.
 pub const LISTENING: &str = "listening";
-/// In the line that says that it leads and can serve.
+/// Text that the daemon logs once it is the leader and can serve requests.
 pub const SERVING: &str = "serving requests";
 /// The address for which each start reserves a new port.
 const ANY_PORT: &str = "127.0.0.1:0";
 /// Amount of a log that is kept. Only the long runs can reach it.
 const LOG_BYTES_MAX: usize = 256 << 20;
 
-/// How to start one.
+/// The settings for starting a daemon.
 #[derive(Clone)]
 pub struct Setup {
     config: String,
@@ -37,7 +37,7 @@ pub struct Setup {
     http: String,
     /// The ports of earlier starts, shared by all clones, so that a daemon can return to its address.
     ports: Arc<ReservedPorts>,
-    /// The text to wait for after the ports.
+    /// The log text to wait for once the daemon listens.
     ready: Option<&'static str>,
     folder: Arc<TempDir>,
     /// Another program than the one under test.
@@ -46,13 +46,13 @@ pub struct Setup {
     wrapper: Vec<String>,
     /// Time limit of the start, of the exit, and of a request by [`Daemon::http`].
     timeout: Duration,
-    /// With `HOLDFAST_TEST_ENGINE=postgres` in the environment: where its log is, unless the test says something of that.
+    /// The database for the replicated log with `HOLDFAST_TEST_ENGINE=postgres`. Unused if the test sets `[cluster]`.
     #[cfg(feature = "postgres")]
     database: Option<Arc<super::postgres::Postgres>>,
 }
 
 impl Setup {
-    /// With these lines in the configuration, those outside of tables first.
+    /// Creates a setup with this TOML configuration, in which top-level keys must precede tables.
     pub fn new(config: &str) -> Setup {
         let setup = Setup {
             config: String::new(),
@@ -74,7 +74,7 @@ impl Setup {
         setup.config(config)
     }
 
-    /// Other lines, on the same data.
+    /// Replaces the configuration, and keeps the data directory.
     pub fn config(mut self, config: &str) -> Setup {
         config.clone_into(&mut self.config);
         self.write_config();
@@ -101,7 +101,7 @@ impl Setup {
         self
     }
 
-    /// Has this program run instead of the one under test, or that one again.
+    /// Sets the executable to run. `None` selects the build under test.
     pub fn program(mut self, program: Option<&Path>) -> Setup {
         self.program = program.map(Path::to_owned);
         self
@@ -117,7 +117,7 @@ impl Setup {
         self
     }
 
-    /// It will not lead: the ports are all there is to wait for.
+    /// Makes [`Setup::start`] wait only until the daemon listens, for a daemon that will not become the leader.
     pub fn without_leader(mut self) -> Setup {
         self.ready = None;
         self
@@ -146,7 +146,7 @@ impl Setup {
         fs::set_permissions(self.config_file(), fs::Permissions::from_mode(0o600)).unwrap();
     }
 
-    /// The command, ready to be run.
+    /// Returns the command that starts the daemon.
     pub fn command(&self) -> Command {
         let mut command = match &self.program {
             Some(program) => plain(Command::new(program)),
@@ -162,7 +162,7 @@ impl Setup {
         command
     }
 
-    /// Starts it and waits until it serves.
+    /// Starts the daemon and waits until it serves requests.
     #[track_caller]
     pub fn start(&self) -> Daemon {
         let begun = Instant::now();
@@ -176,7 +176,7 @@ impl Setup {
         daemon
     }
 
-    /// Starts it, and waits for nothing.
+    /// Starts the daemon without waiting for it to listen.
     pub fn spawn(&self) -> Daemon {
         let [rpc, http] = [&self.rpc, &self.http]
             .map(|address| if address == ANY_PORT { self.ports.reserve().to_string() } else { address.clone() });
@@ -188,7 +188,7 @@ impl Setup {
     }
 }
 
-/// The program under test, in an environment that holds nothing of the test's own.
+/// Returns a `holdfastd` command that inherits no logging or systemd variables from the test's environment.
 pub fn program() -> Command {
     program_at(&super::built("holdfastd", env!("CARGO_BIN_EXE_holdfastd")))
 }
@@ -205,7 +205,7 @@ fn plain(mut command: Command) -> Command {
     command
 }
 
-/// One that runs. Killed when dropped.
+/// A running daemon. It is killed when dropped.
 pub struct Daemon {
     pub setup: Setup,
     pub child: Child,
@@ -229,7 +229,7 @@ impl Drop for Daemon {
 }
 
 impl Daemon {
-    /// A server of one with these lines of configuration.
+    /// Starts a single-server cluster with this configuration.
     #[track_caller]
     pub fn start(config: &str) -> Daemon {
         Setup::new(config).start()
@@ -246,7 +246,7 @@ impl Daemon {
         (self.rpc, self.http) = (port(" rpc="), port(" http="));
     }
 
-    /// Sends a signal. A stop is waited for: other threads go on until one has taken it.
+    /// Sends a signal. After SIGSTOP, waits until all threads have stopped, since they run on until one receives it.
     #[track_caller]
     pub fn signal(&self, signal: Signal) {
         rustix::process::kill_process(self.pid(), signal).unwrap();
@@ -258,7 +258,7 @@ impl Daemon {
     fn is_stopped(&self) -> bool {
         let tasks = fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap();
         let state = |task: PathBuf| fs::read_to_string(task.join("stat")).unwrap_or_default();
-        // The name in parentheses may have anything in it.
+        // The thread name in parentheses may contain any character, so parse from the right.
         tasks
             .map(|task| state(task.unwrap().path()))
             .all(|stat| stat.rsplit(") ").next().is_some_and(|s| s.starts_with('T')))
@@ -273,25 +273,25 @@ impl Daemon {
         Pid::from_raw(children.split_whitespace().next().unwrap().parse().unwrap()).unwrap()
     }
 
-    /// Changes its limit of descriptors.
+    /// Sets the daemon's limit on open file descriptors.
     pub fn limit_descriptors(&self, count: u64) {
         let old = rustix::process::getrlimit(Resource::Nofile);
         let limit = Rlimit { current: Some(count), maximum: old.maximum };
         rustix::process::prlimit(Some(self.pid()), Resource::Nofile, limit).unwrap();
     }
 
-    /// How many descriptors it has open.
+    /// Returns the number of file descriptors that the daemon has open.
     pub fn descriptors(&self) -> usize {
         fs::read_dir(format!("/proc/{}/fd", self.child.id())).unwrap().count()
     }
 
     pub fn threads(&self) -> usize {
-        // The one thread that trims the heap runs from a resident size that an unoptimized build has when idle.
+        // Ignore the heap-trimming thread: an unoptimized build uses enough memory to start it even when idle.
         let trims = |task: &fs::DirEntry| fs::read(task.path().join("comm")).is_ok_and(|name| name == b"trim\n");
         fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap().flatten().filter(|task| !trims(task)).count()
     }
 
-    /// Time that it computed, user and system.
+    /// Returns the daemon's CPU time, user plus system.
     pub fn cpu(&self) -> Duration {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.child.id())).unwrap();
         let fields: Vec<&str> = stat.rsplit(')').next().unwrap().split_whitespace().collect();
@@ -299,13 +299,13 @@ impl Daemon {
         Duration::from_millis(ticks * 10)
     }
 
-    /// Its resident memory, bytes.
+    /// Returns the daemon's resident memory in bytes.
     pub fn resident(&self) -> usize {
         let statm = fs::read_to_string(format!("/proc/{}/statm", self.child.id())).unwrap();
         statm.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap() * 4096
     }
 
-    /// Has it read its configuration again, and waits until it has.
+    /// Sends SIGHUP and waits until the daemon has reloaded its configuration.
     #[track_caller]
     pub fn reload(&self) {
         let before = self.log.count("configuration reloaded");
@@ -313,7 +313,7 @@ impl Daemon {
         eventually("reload", || (self.log.count("configuration reloaded") > before).then_some(()));
     }
 
-    /// The status with which it ends.
+    /// Waits for the daemon to exit, and returns its exit status.
     #[track_caller]
     pub fn exit(&mut self) -> ExitStatus {
         self.exit_within(self.setup.timeout)
@@ -324,7 +324,7 @@ impl Daemon {
         within(time, "the daemon's exit", || self.child.try_wait().unwrap().ok_or_else(|| "still running".to_owned()))
     }
 
-    /// Stops it in order; it must say that all was well.
+    /// Stops the daemon gracefully, and asserts that it exits with status 0.
     #[track_caller]
     pub fn stop(&mut self) {
         self.signal(Signal::TERM);
@@ -337,7 +337,7 @@ impl Daemon {
         self.child.wait().unwrap();
     }
 
-    /// Kills it and starts it again on the same data, at other ports.
+    /// Kills the daemon and restarts it on the same data, with new ports.
     #[track_caller]
     pub fn killed_and_again(mut self) -> Daemon {
         self.kill();
@@ -376,13 +376,13 @@ impl Daemon {
 pub struct Metrics(pub Value);
 
 impl Metrics {
-    /// The value under a name, all labels together; panics when there is none.
+    /// Returns a metric's value summed over all labels. Panics if the metric is missing.
     #[track_caller]
     pub fn get(&self, name: &str) -> f64 {
         self.find(name, |_| true).unwrap_or_else(|| panic!("no metric {name}"))
     }
 
-    /// The value under a name and a label's text; 0 when there is none.
+    /// Returns a metric's value for the label value `label`, or 0 if there is none.
     pub fn labelled(&self, name: &str, label: &str) -> f64 {
         let is_it = |labels: &Value| labels.as_object().is_some_and(|map| map.values().any(|text| text == label));
         self.find(name, is_it).unwrap_or(0.0)
@@ -431,18 +431,18 @@ impl Log {
         log
     }
 
-    /// Also after a test has failed with them in hand.
+    /// Locks the lines, even if a failed test has poisoned the mutex.
     fn all(&self) -> MutexGuard<'_, Lines> {
         self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The first line with this text, once there is one.
+    /// Waits for a line that contains `text`, and returns the first such line.
     #[track_caller]
     pub fn until(&self, text: &str) -> String {
         self.until_count(text, 1)
     }
 
-    /// The line with which there are so many with this text.
+    /// Waits until `count` lines contain `text`, and returns the last of those lines.
     #[track_caller]
     pub fn until_count(&self, text: &str, count: usize) -> String {
         let deadline = default_deadline();
@@ -478,7 +478,7 @@ impl Log {
         self.all().lines.iter().filter(|line| line.contains(text)).count()
     }
 
-    /// Lines of a level or worse.
+    /// Returns the lines logged at level WARN or ERROR.
     pub fn errors(&self) -> Vec<String> {
         self.lines().into_iter().filter(|line| line.contains(" ERROR ") || line.contains(" WARN ")).collect()
     }

@@ -3,8 +3,8 @@
 //! Only [`hostile`] uses holdfast's library. The other clients have their own msgpack, yamux and HTTP, so that an error
 //! in a codec cannot cancel itself out. Every wait is on a condition and has a deadline.
 //!
-//! A test that lacks a tool or a privilege never returns early: it panics with a message that starts with `SKIP: `. Under
-//! `cargo test` that is a failure which says what is missing; `tests/run` counts it as a skip and names it.
+//! A test that lacks a tool or a privilege never returns early: it panics with a message that starts with `SKIP: `.
+//! Under `cargo test` that is a failure which says what is missing; `tests/run` counts it as a skip and names it.
 
 #![allow(dead_code, unused_imports, missing_docs)]
 
@@ -39,7 +39,7 @@ pub use rpc::{Reply, RpcConn};
 pub use serde_json::{Value, json};
 pub use wait::{TIMEOUT, default_deadline, eventually, pause_briefly, quiet_for, require, throughout, until, within};
 
-/// A program under test: the one of this build, or that of the folder which a measurement names in `HOLDFAST_BIN`.
+/// Returns the path of a program under test: in the folder `HOLDFAST_BIN` if a benchmark sets it, or from this build.
 pub fn built(name: &str, of_this_build: &str) -> PathBuf {
     std::env::var_os("HOLDFAST_BIN").map_or_else(|| of_this_build.into(), |folder| PathBuf::from(folder).join(name))
 }

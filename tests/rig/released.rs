@@ -10,7 +10,7 @@ pub fn latest() -> PathBuf {
     env::var_os("HOLDFASTD_PREVIOUS").map_or_else(|| build(commit), PathBuf::from)
 }
 
-/// Returns the last release that lacks the calendar's correction and has the first PostgreSQL schema.
+/// Returns the last release that cannot correct the cluster's wall-clock time and has the first PostgreSQL schema.
 pub fn before_calendar_correction() -> PathBuf {
     build("9a46b5d")
 }

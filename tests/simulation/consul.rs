@@ -1,4 +1,4 @@
-//! Consul's keys and sessions in worlds of all kinds, under their faults.
+//! Consul's keys and sessions in every kind of simulated cluster, with fault injection.
 
 use holdfast::sim::{Mutant, Options, World};
 

@@ -1,4 +1,4 @@
-//! Seeded worlds: what holds in each of them, and that mutants are caught.
+//! Seeded simulations, which check that invariants hold and that mutants (deliberate bugs) are caught.
 
 // Clippy applies its settings for tests only to code under `cfg(test)`.
 #![cfg(test)]

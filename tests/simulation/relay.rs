@@ -22,7 +22,7 @@ fn the_same_seed_gives_the_same_trace_behind_a_relay() {
     RELAYED.replay(2);
 }
 
-// Where only servers fail, no write of a client is of unknown outcome.
+// If only servers fail, a client behind a relay learns the outcome of every write.
 #[test]
 fn leaders_that_die_leave_nothing_unknown_behind_a_relay() {
     let scenarios = [Scenario::KillLeader, Scenario::PauseLeader, Scenario::FlipFlop, Scenario::Restart];
@@ -35,7 +35,7 @@ fn leaders_that_die_leave_nothing_unknown_behind_a_relay() {
     }
 }
 
-// R4.17: one server always works, so no move ends with an error.
+// R4.17: one server always works, so the relay never fails to move a stream to another server.
 #[test]
 fn targets_that_close_stall_or_lag_cost_no_client_its_stream() {
     let mut lines = Vec::new();
@@ -67,13 +67,13 @@ mutants! {
     request_lost_during_a_relay_move_is_caught: LoseWhileMoving;
 }
 
-// Mutants of the numbers of writes are found behind a relay too.
+// A mutant that changes a retried write's sequence number is also caught behind a relay.
 #[test]
 fn write_restamped_by_a_relay_is_caught() {
     RELAYED.catch(Mutant::Restamp);
 }
 
-// A stray Raft connection made the relay of this world forget the leader for good.
+// With this seed, a stray Raft connection used to make the relay forget the leader permanently.
 #[test]
 fn a_relay_keeps_its_leader_after_noise_on_its_port() {
     let report = World::new(Options::relayed(1_798_200_185_269)).run();

@@ -1,5 +1,5 @@
-//! Machines that run the agent, in clusters of both engines and under their faults. Their programs are configured or
-//! register themselves, and their resolvers ask DNS.
+//! Simulated agents in clusters of both engines, with fault injection. Their services are configured or register
+//! themselves, and clients look them up through DNS.
 
 use holdfast::sim::{Mutant, Options, World};
 
@@ -7,7 +7,7 @@ use crate::rig::{Worlds, run, try_all};
 
 const SERVICES: Worlds = Worlds { seeds: 7, of: Options::with_services, with_mutant };
 
-/// Returns one of the quickest worlds: it uses the database, and loses its leaders only if the mutant needs that.
+/// Returns options for a fast simulation: it uses the PostgreSQL engine, and kills leaders only if the mutant needs it.
 fn with_mutant(seed: u64, mutant: Mutant) -> Options {
     let kind = if mutant == Mutant::ServiceNoFailoverTtl { 8 } else { 1 };
     let has_catalog = matches!(mutant, Mutant::ServicePurgeAgentless | Mutant::ServiceDropSessionChecks);
@@ -41,8 +41,8 @@ fn programs_use_every_request_and_dns_answers() {
     }
 }
 
-// These worlds kill their leaders again and again. In the first, DNS preferred its last result to a stale read. In the
-// last, the agents have the servers' setting for PostgreSQL, which kept them from sending stale reads.
+// These seeds kill leaders repeatedly. With the first, DNS used to prefer its cached result to a stale read. With the
+// last, the agents share the servers' PostgreSQL setting, which used to keep them from sending stale reads.
 #[test]
 fn dns_keeps_up_with_the_servers_that_outlive_their_leader() {
     let as_found = |seed| Options { has_catalog: false, ..Options::with_services(seed) };

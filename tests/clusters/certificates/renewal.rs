@@ -117,7 +117,7 @@ fn a_reload_answers_with_its_result() {
             assert!(status == Some(1) && text.contains(words), "{text}");
         }
     }
-    // The region changes only at a restart, so its certificate must not come earlier.
+    // A new region takes effect only at a restart, so a reload must refuse a certificate for that region.
     host.files.show(&host.authority.issue("server.west.nomad", 5));
     let _ = host.setup.clone().config(&format!("region = \"west\"\n{}", host.files.table("")));
     refuse("is not for server.global.nomad");
@@ -206,7 +206,7 @@ fn members_in_metrics(cluster: &Cluster) -> Result<[f64; 3], String> {
     Ok(["s1", "s2", "s3"].map(|name| metrics.labelled("holdfast.member.healthy", name)))
 }
 
-/// Reloads one server after the other, each time into a healthy cluster, and waits until the bench has made progress.
+/// Reloads each server in turn, waiting for a healthy cluster after each, then waits for the benchmark to advance.
 fn reload_all(cluster: &Cluster) {
     for host in &cluster.servers {
         host.json("PUT", "/v1/agent/reload", "").unwrap();

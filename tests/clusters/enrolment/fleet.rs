@@ -73,7 +73,7 @@ impl Machine {
         });
     }
 
-    /// Waits until this agent's DNS port knows a service.
+    /// Waits until this agent's DNS port resolves `service`.
     #[track_caller]
     pub fn until_found(&self, service: &str) {
         let labels = [service, "service", "consul", ""].map(|label| [&[label.len() as u8], label.as_bytes()].concat());

@@ -99,7 +99,7 @@ fn an_agent_runs_beside_consul_and_then_takes_its_ports() {
     assert_eq!(shown, ["web-7", "192.0.2.7", "east", "r4"]);
     assert_eq!(get(consul.http, "/v1/agent/self")["Member"]["Addr"], "192.0.2.7");
 
-    // No step of a playbook changes anything when it is repeated.
+    // Each form of `join` is idempotent, so a provisioning playbook can repeat it.
     let config = fs::read_to_string(web.config()).unwrap();
     web.name = "web-7".to_owned();
     assert_eq!(web.holdfast(&fleet, &["join", token]).json()["changed"], false);
@@ -188,7 +188,7 @@ fn options_win_and_the_join_warns_of_the_losses_that_consul_check_lists() {
     }
     assert!(!config.contains("allow_commands"), "{config}");
 
-    // The address outlasts a join that names none, but not a copy of the machine.
+    // The node's address is kept by a `join` that sets no new one, but dropped when a clone joins with `--reset`.
     web.rpc.set_ip([127, 0, 0, 1].into());
     for (more, keeps) in [
         (&["--name", "web", "--local-networks", "172.17.0.0/16,fd00::/64"][..], true),

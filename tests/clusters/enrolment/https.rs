@@ -1,4 +1,4 @@
-//! HTTPS with further names, and with a certificate from a public CA.
+//! HTTPS with additional host names, and with a certificate from a public CA.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -73,7 +73,7 @@ fn presents(server: &Machine, public: &Authority, identity: &Identity) -> Result
     require(shown == identity.certificate.der().to_vec(), server.log().lines())
 }
 
-/// Waits until the server has exactly these conditions, of those whose names start with `https_certificate_`.
+/// Waits until the server's `https_certificate_*` health conditions are exactly `expected`, given without the prefix.
 #[track_caller]
 fn until_conditions(fleet: &Fleet, server: &Machine, expected: &[&str]) {
     let client = cluster_client(fleet);
@@ -135,7 +135,8 @@ fn a_public_certificate_follows_its_files_and_the_last_good_one_stays() {
     let doctor = fleet.holdfast(&["doctor", "-c", hf1.config().to_str().unwrap()]);
     assert!(doctor.out.contains("fullchain.pem"), "{doctor:?}");
 
-    // A mismatched pair stops neither a renewal nor a reload, and neither drops the last good pair.
+    // A certificate that does not match its key blocks neither renewal nor reload, and the last valid pair stays in
+    // use.
     link(&hf1, "fullchain.pem", &second.certificate.pem());
     hf1.log().until("does not match the key in tls.http_key_file");
     let own = || connect(&hf1, &client, "localhost").unwrap().server_certificate();

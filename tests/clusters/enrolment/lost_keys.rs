@@ -70,7 +70,8 @@ fn the_remedy_for_lost_keys_works_and_shuts_out_no_running_machine() {
     }
     assert_eq!(fleet.enrolments().len(), enrolled, "a profile without a certificate was left behind");
 
-    // The server keeps its certificate while a running agent has not followed, also across a restart and a second run.
+    // The server keeps its old certificate until the running agent has switched to the new CA, even if the server
+    // restarts and the rotation is repeated.
     let old_certificate = certificate(&hf1);
     signal(&web, Signal::STOP);
     let interrupted = Follow::start(fleet.cli().args(ROTATE));
@@ -112,7 +113,7 @@ fn the_remedy_for_lost_keys_works_and_shuts_out_no_running_machine() {
     fleet.ok(&remove);
     until_healthy(&fleet);
 
-    // The old key ring may be in other hands.
+    // The lost key ring may have been stolen, so restoring an old snapshot must not bring back its CA.
     assert!(rebuild(&fleet, &mut hf1, &before).contains("had retired the snapshot's CA"));
     assert!(!fleet.ok(&["ca", "show"]).contains(old_ca.trim()));
     hf1.kill();
@@ -143,7 +144,7 @@ fn root_replaces_a_lost_ca_after_all_certificates_have_expired() {
     assert!(web.log().until("name=certificate_clock").contains("ca rotate --compromised --force"));
     assert!(hf2.log().until("name=certificate_expired").contains("ca rotate --compromised --force"));
 
-    // A management token alone gets nobody past an expired certificate.
+    // A client with an expired certificate is refused even if it has a management token.
     assert_ne!(colleague.holdfast(&ROTATE).status, Some(0));
     let stored: Value = serde_json::from_slice(&fs::read(&colleague.profile).unwrap()).unwrap();
     let [profiles, servers] = [stored["certificate"].as_str().unwrap().to_owned(), certificate(&hf2)];
@@ -161,7 +162,7 @@ fn root_replaces_a_lost_ca_after_all_certificates_have_expired() {
     web.start();
     web.register("after", 200);
 
-    // Root needs no profile, and gets one.
+    // Root on a server can rotate the CA without a profile, and receives a new profile.
     let root = Fleet::default();
     root.ok(&[&ROTATE[..], &["--dir", hf2.dir().to_str().unwrap()]].concat());
     root.ok(&["var", "put", "back", "a=b"]);
@@ -179,12 +180,12 @@ fn a_copy_of_the_key_ring_ends_the_lockout_after_the_expiry() {
     signal(&hf1, Signal::HUP);
     until_healthy(&fleet);
     assert_eq!(fleet.ok(&["ca", "show"]), old_ca);
-    // Expiry counts again.
+    // With the key ring restored, the server refuses expired certificates again.
     let key = fs::read_to_string(hf1.dir().join("enrolment/key.pem")).unwrap();
     until("the refusal", || require(!is_admitted(&hf1, &old_certificate, &key), ()));
 }
 
-/// The clock of a client for which a server's certificate is still valid.
+/// A fixed clock that lets a TLS client accept an expired server certificate.
 #[derive(Debug)]
 struct Stopped(UnixTime);
 
@@ -194,7 +195,7 @@ impl TimeProvider for Stopped {
     }
 }
 
-/// Whether a server answers a caller with this certificate, which overlooks the expiry of the server's.
+/// Returns whether `server` answers a client with this certificate. The client accepts an expired server certificate.
 fn is_admitted(server: &Machine, chain: &str, key: &str) -> bool {
     let parse = |text: &str| CertificateDer::pem_slice_iter(text.as_bytes()).map(Result::unwrap).collect::<Vec<_>>();
     let own = parse(&certificate(server));

@@ -23,7 +23,7 @@ fn granting(fleet: &Fleet) -> String {
     fleet.token(&["--agent", "--reusable", "--policy", "web"])
 }
 
-/// Returns the program as the owner of the machine's directory runs it, who has no profile.
+/// Returns a `holdfast` command for the user who owns the machine's directory and has no personal profile.
 fn owner(machine: &Machine) -> Command {
     let mut command = cli::program();
     command.env_remove("HOLDFAST_RPC_ADDR").env("XDG_CONFIG_HOME", machine.dir().join("home"));
@@ -39,7 +39,7 @@ fn try_join(machine: &Machine, more: &[&str]) -> Ran {
     on(machine, &[&["join", "--json", "--name", &machine.name, "--advertise", &rpc, "--dir", dir], more].concat())
 }
 
-/// Joins as the owner. Returns whether anything has changed, and the messages.
+/// Runs `holdfast join` as [`owner`]. Returns whether anything changed, and the standard error output.
 #[track_caller]
 fn join(machine: &Machine, more: &[&str]) -> (bool, String) {
     let ran = try_join(machine, more);
@@ -83,7 +83,7 @@ fn the_owner_has_the_granted_permissions_until_the_machine_is_revoked() {
     let write = ["var", "put", "app/new", "a=b"];
     assert!(on(&web, &write).failed(1).contains("the policy web"));
 
-    // An address or an own profile wins.
+    // An explicit address or the user's own profile takes precedence over the machine's profile.
     let at_agent = on(&web, &[&READ[..], &["--address", &web.rpc.to_string()]].concat());
     assert!(at_agent.failed(1).contains("no token was given"));
     let own = web.dir().join("home/holdfast/profile.json");
@@ -246,7 +246,7 @@ fn the_command_of_another_user_gets_the_items_and_no_credentials() {
     let watching =
         start(&["--watch", "--allow", "LD_SHOW_AUXV"], &format!("unset LD_SHOW_AUXV; {report}; exec sleep 600"));
     watching.out.until(&expected("one"));
-    // With this item, glibc's loader prints the user of each program that gets it.
+    // `LD_SHOW_AUXV` makes glibc's loader print the user ID of each program that inherits the variable.
     fleet.ok(&["var", "put", "--force", "app/db", "PASSWORD=two", "LD_SHOW_AUXV=1"]);
     watching.out.until(&expected("two"));
     let users: Vec<String> = watching.out.lines().into_iter().filter(|line| line.starts_with("AT_EUID")).collect();

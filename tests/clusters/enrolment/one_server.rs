@@ -101,7 +101,7 @@ fn balancer(servers: Vec<SocketAddr>) -> SocketAddr {
     address
 }
 
-/// Returns a command that has the credentials of the profile as options, and one address.
+/// Runs a command against `address`, passing the profile's credentials as options.
 fn at_address(fleet: &Fleet, folder: &Machine, address: SocketAddr, line: &str) -> Ran {
     let profile: Value = serde_json::from_slice(&fs::read(&fleet.profile).unwrap()).unwrap();
     let mut command = fleet.cli();
@@ -114,7 +114,7 @@ fn at_address(fleet: &Fleet, folder: &Machine, address: SocketAddr, line: &str) 
 }
 
 fn never_guess(fleet: &Fleet, servers: &[Machine; 3]) {
-    // A profile of another machine, whose only address leads to all servers.
+    // Imitate a profile on another machine, whose only address is a load balancer in front of all servers.
     let mut profile: Value = serde_json::from_slice(&fs::read(&fleet.profile).unwrap()).unwrap();
     let balancer = balancer(servers.iter().map(|server| server.rpc).collect());
     (profile["enrolment_dir"], profile["servers"]) = (Value::Null, json!([balancer.to_string()]));
@@ -124,7 +124,7 @@ fn never_guess(fleet: &Fleet, servers: &[Machine; 3]) {
         let ran = Ran::of(fleet.cli().env("HOLDFAST_PROFILE", &file).args(["operator", command]).output().unwrap());
         assert!(ran.failed(2).contains("--server; the servers are hf1, hf2, hf3"));
     }
-    // The only address of the command line is taken, and the server that is named is the one that has acted.
+    // The command accepts a single explicit `--address`, and its output names the server that reloaded.
     let out = at_address(fleet, &servers[2], balancer, "operator reload").ok();
     let named = servers.iter().position(|server| out == format!("{}: Reloaded.\n", server.name)).unwrap();
     servers[named].log().until_count(RELOADED, [1, 2, 2][named]);
@@ -149,7 +149,7 @@ fn drain_at_terminal(fleet: &Fleet, own: &Machine, server: &str, answer: &str) -
 fn drain(fleet: &Fleet, [hf1, hf2, hf3]: &mut [Machine; 3]) {
     assert_eq!(drain_at_terminal(fleet, hf3, "hf3", ""), Some(0), "the cluster can spare one server");
     assert_eq!(hf3.process.as_mut().unwrap().status(), Some(0));
-    // This machine's server is gone, and no other takes its place, not even at the end of a tunnel.
+    // With the local server stopped, `drain` must not act on another server, even one reached through a tunnel.
     assert!(fleet.holdfast(&["operator", "drain"]).failed(3).contains("hf3 was not reached"));
     let tunnel = balancer(vec![hf1.rpc]);
     assert!(at_address(fleet, hf3, tunnel, "operator drain --server hf3").failed(3).contains("\"hf1\" answers there"));

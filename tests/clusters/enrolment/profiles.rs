@@ -1,4 +1,5 @@
-//! Profiles as jobs use them: in a variable, behind a tunnel, and in commands that outlive servers and the profile.
+//! Profiles in automated jobs: passed in an environment variable, used through a tunnel, and used by commands that
+//! outlive the servers or the profile.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -114,7 +115,7 @@ fn a_secret_in_the_wrong_place_is_not_repeated() {
     ];
     let names = ["operator debug --out=@", "profile create --admin --out=@ x", "var purge -- @", "kv put -- @ v"];
     for secret in [token, key, &plain, &STANDARD.encode(&plain), &fleet.agent_token] {
-        // A UUID is a valid name.
+        // The ACL token is not tried in place of a name, because it is a UUID and therefore a valid name.
         for line in lines.iter().chain(names.iter().filter(|_| secret != token)) {
             let words: Vec<&str> = line.split(' ').collect();
             let (mut command, words) =
@@ -191,7 +192,7 @@ fn an_address_that_answers_is_kept_and_fixed_ones_are_never_replaced() {
     let (tunnel, advertised) = (plain.address.to_string(), hf1.rpc.to_string());
     let file = create(&fleet, hf1.dir(), "laptop", &[]);
     let servers_after_use = |file: &Path, mut fields: Value| {
-        // An older CA makes the command renew the certificate, which comes with the advertised addresses too.
+        // An outdated CA generation forces a certificate renewal, which also returns the advertised addresses.
         fields["generation"] = 0.into();
         fs::write(file, fields.to_string()).unwrap();
         run(with(&fleet, file, &["var", "list"])).ok();
@@ -215,7 +216,7 @@ fn an_address_that_answers_is_kept_and_fixed_ones_are_never_replaced() {
         run(with(&fleet, &balanced, &["var", "lock", "job", "--", "true"])).ok();
     }
 
-    // A server that has been removed answers too, but is no way to the cluster.
+    // A removed server still responds, but a client cannot reach the cluster through it.
     let hf2 = fleet.join("hf2", &fleet.server_tokens[0]);
     let id = until("the second server", || {
         let member = fleet.enrolments().into_iter().find(|row| row["name"] == "hf2" && row["status"] == "running");

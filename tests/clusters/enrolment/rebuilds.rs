@@ -74,7 +74,7 @@ fn a_rebuild_keeps_the_region_and_can_be_repeated_with_a_newer_snapshot() {
     }
 }
 
-/// Rebuilds the cluster on a machine, and returns what that said.
+/// Rebuilds the cluster on `machine`, and returns the standard error output of `init --restore`.
 pub fn rebuild(fleet: &Fleet, machine: &mut Machine, [snapshot, key_ring]: &[String; 2]) -> String {
     machine.kill();
     let ran = machine.holdfast(fleet, &["init", "--reset", "--restore", snapshot, "--keyring", key_ring]);

@@ -1,4 +1,4 @@
-//! Clusters that `init` and `join` of a release have made, under this version.
+//! Tests of this version on clusters created by an earlier release's `init` and `join`.
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
@@ -16,7 +16,8 @@ use crate::rig::{Value, released, require, until};
 /// The address that `tests/released/enrolment/make` gives its machines. No other test uses it.
 const FIXTURE_HOST: [u8; 4] = [127, 250, 0, 1];
 
-/// The unpacked files of a release. Its programs run at the time of the recording, so that nothing has expired.
+/// The unpacked files of a release. Programs use them with the clock set to when they were recorded, so that nothing
+/// has expired.
 struct Fixture {
     folder: tempfile::TempDir,
     seconds_ahead: i64,
@@ -122,7 +123,7 @@ fn released_machine(fleet: &Fleet, name: &str, line: &[&str]) -> (Machine, Value
     (machine, serde_json::from_str(&ran.out).unwrap())
 }
 
-/// Stops a machine's program in order, and starts this version.
+/// Stops a machine's daemon gracefully, and starts this version.
 fn upgrade(machine: &mut Machine) {
     let mut process = machine.process.take().unwrap();
     process.signal(Signal::TERM);
@@ -141,7 +142,7 @@ fn a_cluster_from_init_and_its_agent_are_upgraded_machine_by_machine() {
     let mut web = join("web", &made["agent_token"]);
     fleet.until_voters(3);
 
-    // Both versions of the command write, and the agent publishes and looks up.
+    // Asserts that both versions of the CLI can write, and that the agent can publish and resolve a service.
     let assert_all_work = |web: &Machine, step: &str| {
         for mut command in [released_cli(&fleet), fleet.cli()] {
             command.args(["var", "put", "--force", step, "a=b"]);
@@ -160,7 +161,7 @@ fn a_cluster_from_init_and_its_agent_are_upgraded_machine_by_machine() {
         &["profile", "create", "--admin", "--ttl", "1h", "--out", guest.to_str().unwrap(), "guest"],
     ];
     for at in [2, 0, 1] {
-        // A released server would ignore the limits.
+        // `--ephemeral` and `--ttl` are refused while any server runs the old release, which would ignore them.
         for line in limited {
             assert!(fleet.holdfast(line).failed(1).contains("upgrade or remove the older ones"));
         }
@@ -173,7 +174,7 @@ fn a_cluster_from_init_and_its_agent_are_upgraded_machine_by_machine() {
             fleet.join("db", made["agent_token"].as_str().unwrap()).until_found("released");
         }
     }
-    // Machine images of the release go on joining.
+    // Machines whose image contains the old release can still join the upgraded cluster.
     join("late", &made["agent_token"]).until_found("released");
     let policy = &fleet.json(&["acl", "policy", "list"])[0]["name"];
     let granting = fleet.token(&["--agent", "--ephemeral", "--policy", policy.as_str().unwrap()]);

@@ -1,4 +1,4 @@
-//! `holdfast join` on machines that differ from their cluster, or whose cluster is away.
+//! `holdfast join` on machines that are out of sync with their cluster, or whose cluster is unreachable.
 
 use super::rebuilds::back_up;
 use super::*;
@@ -28,7 +28,7 @@ fn only_a_valid_join_token_replaces_a_deleted_acl_token() {
     web.kill();
     let changes = [first, web.holdfast(&fleet, &["join", &narrow])];
     web.start();
-    // The registration from before was made with the deleted token.
+    // The service `web` still resolves, although it was registered with the deleted token.
     web.until_found("web");
     web.register("db", 403);
     assert_eq!(changes.map(|ran| serde_json::from_str::<Value>(&ran.out).unwrap()["changed"] == true), [true, false]);
@@ -65,7 +65,7 @@ fn a_new_token_leads_to_a_cluster_that_was_rebuilt_at_another_address() {
     let (rebuilt, mut new) = (Fleet::default(), Machine::new("hf1"));
     let ran = new.holdfast(&rebuilt, &["init", "--restore", &snapshot, "--keyring", &key_ring]);
     assert!(ran.err.contains("replaces the snapshot's hf1"), "{ran:?}");
-    // While the rebuilt server is away, its token must not start an old one.
+    // While the rebuilt server is down, its join token must not start a server of the old cluster.
     let token = serde_json::from_str::<Value>(&ran.out).unwrap()["server_tokens"][0].take();
     let early = hf2.holdfast(&rebuilt, &["join", "--wait", "0s", token.as_str().unwrap()]);
     assert!(early.failed(3).contains("leave the token out"));
@@ -77,7 +77,7 @@ fn a_new_token_leads_to_a_cluster_that_was_rebuilt_at_another_address() {
     web.start();
     web.register("after", 200);
     web.until_found("after");
-    // The rebuilt cluster has forgotten the old token, but knows its founder.
+    // The rebuilt cluster has no record of the old join token, but recognises the bootstrap server that it names.
     assert_eq!(web.holdfast(&rebuilt, &["join", &fleet.agent_token]).json()["changed"], false);
     assert!(hf2.holdfast(&rebuilt, &["join", &rebuilt.token(&["--server"])]).failed(1).contains("is no member"));
 }
@@ -120,7 +120,7 @@ fn a_cluster_whose_servers_all_have_new_addresses_comes_back() {
     servers.iter_mut().rev().for_each(Machine::start);
     until_written(&fleet, "renumbered");
     fleet.until_voters(3);
-    // The others do not depend on the one whose address they were given.
+    // The other servers keep working without the server that they were given as `--peer`.
     servers[0].kill();
     until_written(&fleet, "without-the-first");
 }

@@ -49,7 +49,7 @@ fn a_revoked_server_gets_no_call_and_serves_only_its_health() {
     assert!(hf1.holdfast(&fleet, &["init"]).failed(1).contains("has been removed from its cluster"));
     fleet.ok(&["enrolment", "revoke", "server:hf2"]);
     fleet.ok(&["var", "put", "--force", "after-the-leader", "k=v"]);
-    // A restart does not make it forget, even if nobody is left to remind it.
+    // A revoked server remembers its revocation after a restart, even if all other servers are down.
     [&mut hf1, &mut hf2, &mut hf3].into_iter().for_each(Machine::kill);
     hf1.start();
     let refused = read(&hf1);
@@ -74,7 +74,7 @@ fn a_name_has_one_owner_and_revokes_all_that_share_it() {
     let servers = [Machine::new("twin"), Machine::new("TWIN")];
     assert_eq!(servers[0].holdfast(&fleet, &["join", &fleet.server_tokens[0]]).status, Some(0));
     assert!(servers[1].holdfast(&fleet, &["join", &fleet.server_tokens[1]]).failed(1).contains("has just joined"));
-    // Its own reservation does not stop a machine.
+    // A machine can join again under the name that its own earlier join reserved.
     let again = servers[0].holdfast(&fleet, &["join", "--reset", &fleet.server_tokens[1]]);
     assert_eq!(again.status, Some(0), "{again:?}");
 

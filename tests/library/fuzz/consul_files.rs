@@ -1,4 +1,4 @@
-//! The reader of Consul's files, through the configuration of a node agent.
+//! Fuzzes the parser of Consul's files through an agent's configuration.
 
 use std::fs;
 

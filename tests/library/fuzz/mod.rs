@@ -1,8 +1,8 @@
-//! Every decoder that meets bytes from outside, fed with noise and with harmed bytes of real peers for a while:
-//! nothing panics, nothing hangs, nothing grows.
+//! Fuzzes every decoder of external input with random bytes and with mutated traffic from real peers. No decoder may
+//! panic, hang or use unbounded memory.
 //!
-//! A second each as part of the suite; `HOLDFAST_FUZZ_SECONDS` for longer, `HOLDFAST_SEED` to see a run again. The
-//! rooms have properties of their own beside their code; these are the bodies for long runs, over public functions.
+//! Each test runs for one second by default. `HOLDFAST_FUZZ_SECONDS` sets the duration, and `HOLDFAST_SEED` reproduces
+//! a run. Modules have property tests beside their code; the targets here use the public API and suit long runs.
 
 mod consul_files;
 mod http;
@@ -37,8 +37,8 @@ use crate::rig::hostile::mutate::{conversations, http_requests};
 use crate::rig::hostile::nodes;
 use server::{Rig, conn_limits, ctx, state_with_nodes};
 
-/// What this process may hold at any time while it does all of this, KiB. Most of it is what proptest, the recorded
-/// conversations and the allocator of a debug build hold anyway.
+/// The limit on this process's peak resident memory, in KiB. Most of it is the baseline use of proptest, the recorded
+/// conversations and the allocator of a debug build.
 const PEAK_KIB_MAX: u64 = 600 << 10;
 
 fn assert_small() {
@@ -48,7 +48,7 @@ fn assert_small() {
     assert!(peak_kib < PEAK_KIB_MAX, "{peak_kib} KiB were in use");
 }
 
-/// What clients sent, each conversation as one piece.
+/// Returns the bytes that the client sent in each recorded conversation.
 fn samples() -> Vec<Vec<u8>> {
     conversations().into_iter().map(|turns| turns.concat()).collect()
 }
@@ -57,7 +57,7 @@ fn samples() -> Vec<Vec<u8>> {
 fn messages() -> Vec<Vec<u8>> {
     let mut found = Vec::new();
     for conversation in samples() {
-        // Wherever a value begins that is a map, however the frames cut it.
+        // Look for a msgpack map at every offset, ignoring frame boundaries.
         for (at, _) in conversation.iter().enumerate().filter(|(_, byte)| matches!(byte, 0x81..=0x8f | 0xde)) {
             if let Ok(Scan::Complete(length)) = Scanner::default().scan(&conversation[at..], 1 << 20)
                 && length > 8
@@ -72,7 +72,7 @@ fn messages() -> Vec<Vec<u8>> {
     found
 }
 
-// R1.17 to R1.42, R7.13: whatever a peer says, whole and byte by byte.
+// R1.17 to R1.42, R7.13: a connection survives arbitrary input, whether it arrives whole or byte by byte.
 #[test]
 fn accepted_connections_survive_fuzzing() {
     let mut samples = samples();
@@ -92,7 +92,7 @@ fn accepted_connections_survive_fuzzing() {
                 conn.handle_bytes(now, &proxy_headers()[0]);
                 serve(&mut conn, now, 0);
             }
-            // The samples begin with the first byte of the connection; so half the runs keep it.
+            // A sample's first byte selects the RPC protocol, so half the runs keep that byte in the input.
             let bytes = if how & 1 == 0 || is_http { input } else { bytes };
             for (nth, piece) in bytes.chunks(1 + usize::from(how >> 1)).enumerate() {
                 conn.handle_bytes(now, piece);
@@ -110,7 +110,7 @@ fn accepted_connections_survive_fuzzing() {
     assert_small();
 }
 
-/// An owner who answers every other thing.
+/// Handles the connection's events as a server would. Calls succeed on even turns and fail on odd ones.
 fn serve(conn: &mut Conn, now: Instant, turn: usize) {
     let mut events = 0;
     while let Some(event) = conn.poll_event() {
@@ -151,7 +151,7 @@ fn serve(conn: &mut Conn, now: Instant, turn: usize) {
 #[test]
 fn mux_sessions_survive_fuzzing() {
     let limits = MuxLimits { window_bytes: 4096, max_streams: 32, accept_backlog: 8, ..MuxLimits::default() };
-    // Without the connection's first byte the frames begin.
+    // The yamux frames start after the connection's protocol byte.
     let samples: Vec<Vec<u8>> = samples().into_iter().map(|sample| sample[1..].to_vec()).collect();
     fuzz("mux sessions", &samples, |input| {
         for side in [Side::Client, Side::Server] {
@@ -181,7 +181,7 @@ fn msgpack_decoder_survives_fuzzing() {
     fuzz("msgpack values", &messages(), |input| {
         for cap in [64, 16 << 20] {
             let whole = Scanner::default().scan(input, cap);
-            // Byte by byte it comes to the same.
+            // Scanning byte by byte must give the same result as scanning the whole input.
             let mut scanner = Scanner::default();
             let mut found = Ok(Scan::Partial);
             for end in 0..=input.len().min(400) {
@@ -232,7 +232,7 @@ fn streaming_message_decoders_survive_fuzzing() {
     assert_small();
 }
 
-/// Headers of balancers: with IPv4, IPv6 and further fields, and of the balancer itself.
+/// Returns PROXY protocol headers: IPv4, IPv6, with extra fields, and for a load balancer's own connection.
 fn proxy_headers() -> Vec<Vec<u8>> {
     let with = |version: u8, family: u8, block: &[u8]| {
         let length = u16::try_from(block.len()).unwrap().to_be_bytes();
@@ -249,7 +249,7 @@ fn proxy_headers() -> Vec<Vec<u8>> {
     ]
 }
 
-// R8.12: in one piece and in small ones; of what is too long nothing is kept.
+// R8.12: a header parses the same whole and in small pieces, and the reader never buffers more than the size limit.
 #[test]
 fn proxy_header_reader_survives_fuzzing() {
     fuzz("proxy headers", &proxy_headers(), |input| {
@@ -276,7 +276,7 @@ fn entries() -> Vec<Vec<u8>> {
         command(Command::NodeDrainComplete { node_id: nodes::node_id(1) }),
         command(Command::SigningKeyAdd { key_id: "k".into(), public_key: vec![1; 32], create_time: 1 }),
     ];
-    // The rest from what handlers propose for recorded bodies.
+    // The remaining samples are the commands that handlers propose for recorded request bodies.
     let (state, ctx) = (state_with_nodes(), ctx());
     for body in messages() {
         for name in server::METHODS {
@@ -295,14 +295,14 @@ fn entries() -> Vec<Vec<u8>> {
     found
 }
 
-/// An entry that is read is applied too: a log may hold what an older or newer build let in.
+/// Every entry that decodes is also applied, because a log may contain entries that an older or newer build accepted.
 #[test]
 fn log_entry_decoder_survives_fuzzing() {
     let begin = state_with_nodes();
     fuzz("entries", &entries(), |input| {
         let _ = Entry::version_and_tag(input);
         if let Ok(entry) = Entry::decode(input) {
-            // Not the same bytes: unknown fields are passed over. But the same entry.
+            // A round trip must preserve the entry. The bytes may differ, because the decoder skips unknown fields.
             assert_eq!(Entry::decode(&entry.encode()).as_ref(), Ok(&entry));
             let mut state = begin.clone();
             let index = Index(state.index().0 + 1);
@@ -320,7 +320,7 @@ fn snapshot_reader_survives_fuzzing() {
         [State::new(), state_with_nodes()].iter().map(|state| snapshot::write(state).flatten().collect()).collect();
     fuzz("snapshots", &samples, |input| {
         if let Ok(state) = snapshot::read(input) {
-            // Only a whole one is taken.
+            // Only an intact snapshot is accepted, so writing it again must reproduce the input.
             assert!(snapshot::write(&state).flatten().collect::<Vec<u8>>() == input);
         }
     });
@@ -331,7 +331,7 @@ fn snapshot_reader_survives_fuzzing() {
 fn configuration_parser_survives_fuzzing() {
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/holdfastd.toml");
     let sample = std::fs::read(path).unwrap();
-    // The sample's keys are comments: with and without their marks.
+    // The sample configuration has its keys commented out, so also fuzz a copy with the keys uncommented.
     let set = String::from_utf8(sample.clone()).unwrap().replace("\n#", "\n").into_bytes();
     let small = b"data_dir = \"/x\"\n[rpc]\nhold_timeout = \"5s\"\nmax_message = \"16MiB\"\n[regions]\nw=[]\n".to_vec();
     fuzz("configurations", &[sample, set, small], |input| {
@@ -367,7 +367,7 @@ fn filters_survive_fuzzing() {
         let body = NodeListRequest { query, ..NodeListRequest::default() }.to_bytes();
         holdfast::api::run_call(list, &body, 0, &caller, true, &state, &ctx);
     });
-    // One that nests deep: parentheses and negations.
+    // Deeply nested or very long filters must not overflow the stack.
     for filter in ["(".repeat(200_000), "not ".repeat(200_000), "a.".repeat(200_000), "a == b or ".repeat(100_000)] {
         let query = QueryOptions { filter, ..nodes::options() };
         let body = NodeListRequest { query, ..NodeListRequest::default() }.to_bytes();
@@ -376,7 +376,7 @@ fn filters_survive_fuzzing() {
     assert_small();
 }
 
-/// Node identities (JSON Web Tokens), shown as a token by somebody who says to be a node.
+/// Fuzzes node identities (JSON Web Tokens) that a caller presents to authenticate as a node.
 #[test]
 fn fuzzed_identities_do_not_authenticate() {
     let state = state_with_nodes();
@@ -406,15 +406,15 @@ fn fuzzed_identities_do_not_authenticate() {
     let samples = [token.clone().into_bytes(), b"a.b.c".to_vec(), b"eyJhbGciOiJub25lIn0.e30.".to_vec()];
     fuzz("identities", &samples, |input| {
         let shown = String::from_utf8_lossy(input).into_owned();
-        // The signature is over the token as it stands: no other one is taken for it. (The last character of the
-        // signature itself holds bits that say nothing.)
+        // The signature covers the exact header and payload, so changing either must fail authentication. The
+        // signature's own text may differ, because its last Base64 character has unused bits.
         let may_prove = shown.rsplit_once('.').is_some_and(|(begin, _)| begin == signed);
         assert!(may_prove || !proves(&run(shown)));
     });
     assert_small();
 }
 
-/// The handlers of all methods with harmed bodies; what they propose is applied.
+/// Calls every method's handler with mutated request bodies, and applies the commands that it proposes.
 #[test]
 fn handlers_survive_fuzzing() {
     let (begin, ctx, caller) = (state_with_nodes(), ctx(), server::caller());
@@ -431,7 +431,7 @@ fn handlers_survive_fuzzing() {
             if let Outcome::Propose { command, finish } = outcome {
                 let index = Index(state.index().0 + 1);
                 let entry = Entry { time_unix_nanos: 9, session: None, command };
-                // What is proposed can be written and read.
+                // Every proposed command must survive encoding and decoding.
                 assert_eq!(Entry::decode(&entry.encode()).as_ref(), Ok(&entry), "{name}");
                 let result = state.apply(index, Term(1), &entry).result;
                 let resolved = holdfast::api::outcome::Resolved { index, result };
@@ -443,7 +443,7 @@ fn handlers_survive_fuzzing() {
             holdfast::api::run_streaming(method, input, 7, &caller, &state, &ctx);
         }
         if state.index() > begin.index() {
-            // Whatever got in comes through a snapshot.
+            // The resulting state must survive a round trip through a snapshot.
             let written: Vec<u8> = snapshot::write(&state).flatten().collect();
             assert_eq!(snapshot::read(&written).map(|read| read.digest()).ok(), Some(state.digest()));
         }
@@ -471,7 +471,7 @@ fn server_survives_fuzzing() {
     assert_small();
 }
 
-// R7.13: the text of a policy is read whole or refused, and what it says can be asked and shown.
+// R7.13: a policy is either parsed completely or refused, and a parsed policy can be queried and displayed.
 #[test]
 fn policy_parser_survives_fuzzing() {
     let hcl = r#"
@@ -502,7 +502,7 @@ fn policy_parser_survives_fuzzing() {
     assert_small();
 }
 
-// R1.10, R6.24: a peer that breaks with an answer unwritten does not hold up the end.
+// R1.10, R6.24: a connection that fails with a reply still unsent does not delay shutdown.
 #[test]
 fn broken_peer_does_not_delay_shutdown() {
     for ping in [

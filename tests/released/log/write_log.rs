@@ -331,11 +331,11 @@ fn operator(log: &mut Log) {
     log.push(upsert_server("b"));
     log.push(Command::ServerRemove { id: "b".into() });
     log.push(Command::SigningKeyAdd { key_id: "key-c".into(), public_key: vec![0xf3; 32], create_time: START + 2 });
-    // In use, active, and unused.
+    // Try to delete a key that is in use, the active key, and an unused key.
     for key_id in ["key-a", "key-c", "key-b"] {
         log.push(Command::RootKeyDelete { key_id: key_id.into() });
     }
-    // The second check-and-set of each pair finds the first one's index.
+    // The second check-and-set of each pair conflicts, because the first has changed the index.
     let autopilot = AutopilotConfig { min_quorum: 5, ..(*log.state.autopilot_config()).clone() };
     let scheduler = SchedulerConfiguration { pause_eval_broker: true, ..(*log.state.scheduler_config()).clone() };
     for _ in 0..2 {
@@ -402,7 +402,7 @@ fn offsets(log: &mut Log) {
     log.push(Command::IndexRaise { min_index: 1 << 41 });
 }
 
-/// Creates, updates and deletes a policy, a role and a namespace by check-and-set, and repeats each write in vain.
+/// Creates, updates and deletes a policy, a role and a namespace by check-and-set. Repeating each write has no effect.
 fn check_and_set(log: &mut Log) {
     let name = || "checked".to_owned();
     let policy = decoded(AclPolicy { name: name(), ..AclPolicy::default() });
@@ -477,7 +477,8 @@ fn consul(log: &mut Log) {
     log.push(Command::KvGrace { grace: 900 * SECOND });
 }
 
-/// Agents with every kind of contact, a kept instance that stays, and one whose tag is taken.
+/// Adds agents in every `Contact` state. Two instances stay healthy when many agents fall silent together, and another
+/// instance then takes over the tag of one of them.
 fn liveness(log: &mut Log) {
     let name = |id: &str| InstanceName { namespace: "default".into(), service: "db".into(), id: id.into() };
     let spec = |id: &str, tag: &str| InstanceSpec { tags: vec![tag.into()], name: name(id), ..Default::default() };
@@ -845,7 +846,7 @@ fn unique_names(log: &mut Log) {
         let (accessor_id, secret_id) = (id.into(), format!("secret-{id}"));
         Box::new(decoded(AclToken { accessor_id, secret_id, create_time: go_time(START), ..AclToken::default() }))
     };
-    // The second of each role overlooks its namesake, and the last agent is a new key of the same node.
+    // Enrolments `w2` and `t1` reuse a name without replacing its holder. `w4` is a new key for the node of `w3`.
     for (id, name, node, replaces) in [
         ("w1", "web", "first", &[][..]),
         ("w2", "WEB", "second", &[]),
@@ -872,7 +873,8 @@ fn unique_names(log: &mut Log) {
     }
 }
 
-/// Unconfirmed instances: one loses its tag and one its address, each before the verdict and after it. One stays.
+/// Adds unconfirmed instances, whose agents fell silent together. Other instances take over one tag and one address
+/// before the liveness update, and again after it. One instance stays unconfirmed.
 fn unconfirmed_instances(log: &mut Log) {
     let name = |id: &str| InstanceName { namespace: "default".into(), service: "pay".into(), id: id.into() };
     let publish = |log: &mut Log, id: &str, tag: &str, port: u16| {

@@ -14,14 +14,14 @@ use crate::rig::{Daemon, Setup, http, own_address, require};
 /// Time limit of an HTTP request, above the time for which a server holds a call without a leader.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// What servers are started with.
+/// The size of a test cluster and the configuration that its servers share.
 #[derive(Clone)]
 pub struct Shape {
     pub count: usize,
     pub expect: usize,
-    /// Lines of their configuration that stand in no table.
+    /// Top-level configuration lines, outside any TOML table.
     pub top: String,
-    /// Tables, after ours.
+    /// TOML tables to append after those that the rig generates.
     pub tables: String,
     /// Lines of `[cluster]`.
     pub cluster: String,
@@ -32,7 +32,7 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// As many servers, which found one cluster.
+    /// Returns the settings for `count` servers that bootstrap one cluster.
     pub fn of(count: usize) -> Shape {
         let empty = String::new;
         Shape {
@@ -143,7 +143,7 @@ impl Server {
         self.until_listening();
     }
 
-    /// Starts the daemon on the data that is there, and waits for nothing.
+    /// Starts the daemon on its existing data, without waiting for it to listen.
     #[track_caller]
     pub(super) fn spawn(&mut self, shape: &Shape, join: &[SocketAddr]) {
         assert!(self.daemon.is_none(), "{} runs", self.name);
@@ -168,7 +168,7 @@ impl Server {
         }
     }
 
-    /// Shuts the server down in order.
+    /// Shuts the server down gracefully.
     pub fn stop(&mut self) {
         self.daemon.take().unwrap().stop();
     }

@@ -190,6 +190,24 @@ pub(crate) fn number_at(body: &[u8], name: &str) -> Option<u64> {
     Decoder::new(from_field(body, name)?).u64().ok()
 }
 
+/// Returns a map without the fields `removed`, and with the encoded fields `added`. Returns `None` for anything else.
+#[cfg(feature = "server")]
+pub(crate) fn replace_fields(body: &[u8], removed: &[&str], added: &[(&str, Vec<u8>)]) -> Option<std::sync::Arc<[u8]>> {
+    let (mut d, mut kept) = (Decoder::new(body), Vec::new());
+    for _ in 0..d.map().ok()?? {
+        let (name, value) = (d.str().ok()?, d.raw().ok()?);
+        kept.extend((!removed.contains(&name)).then_some((name, value)));
+    }
+    kept.extend(added.iter().map(|(name, value)| (*name, value.as_slice())));
+    let mut e = Encoder::new();
+    e.map(kept.len());
+    for (name, value) in kept {
+        e.str(name);
+        e.raw(value);
+    }
+    Some(e.out.into())
+}
+
 /// Returns the rest of `body` from the value of a field on. The last of repeated fields counts, as it does for a handler.
 fn from_field<'a>(body: &'a [u8], name: &str) -> Option<&'a [u8]> {
     let (mut d, mut found) = (Decoder::new(body), None);

@@ -401,6 +401,7 @@ impl Server {
         result: &ReplyResult,
         code: ErrorCode,
     ) {
+        self.forwarding.shared.leave(id);
         if self.relay.is_some() && self.intercept_relay_answer(now, id, (result, code.kind)) {
             return;
         }

@@ -106,7 +106,7 @@ impl Server {
     fn waits_elsewhere(&mut self, now: Instant, id: CallId) -> bool {
         self.calls.active(id).is_some_and(|active| {
             active.may_wait()
-                && matches!(active.step(), Step::Forwarded(_))
+                && matches!(active.step(), Step::Forwarded(_) | Step::Sharing { .. })
                 && now.since(active.since) >= HALF_CLOSE_DELAY
         })
     }

@@ -12,7 +12,7 @@ use crate::forward::outbound::{self, Outbound, OutboundResult, Ticket};
 use crate::server::Server;
 use crate::server::conns::{ConnInfo, ConnOrigin};
 use crate::server::context::{Next, ServerContext, context};
-use crate::server::forwarding::{Forwarding, Purpose, SearchOwner, SearchResult, SessionOpenResult};
+use crate::server::forwarding::{Forwarding, Purpose, SHARED_A_STEP, SearchOwner, SearchResult, SessionOpenResult};
 use crate::server::streams::MoveReason;
 
 impl Server {
@@ -40,6 +40,10 @@ impl Server {
             self.forward_stream(now, key, |forwarding, cx, streams| forwarding.on_stream_due(cx, streams, key));
         }
         while let Some((id, next)) = self.forwarding.pop_due_query(context!(self, now)) {
+            self.advance_call(now, id, next);
+        }
+        for _ in 0..SHARED_A_STEP {
+            let Some((id, next)) = self.forwarding.shared.pop_due(context!(self, now)) else { break };
             self.advance_call(now, id, next);
         }
         self.forwarding.stamps.on_due(now);

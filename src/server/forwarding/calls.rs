@@ -115,6 +115,9 @@ impl Forwarding {
         if let Some(failure) = request_too_large(cx, &outgoing) {
             return failure;
         }
+        if is_of_us && !self.fronts_nomad() && self.shared.join(cx, id, !self.queries.contains(id)) {
+            return Next::Wait;
+        }
         let ticket = self.outbound.call(now, &mut cx.conns.table, &to, Purpose::Call(id), outgoing);
         cx.calls
             .enter(id, Step::Forwarded(Box::new(Forwarded { ticket, since: now, to, destination: toward, deadline })));
@@ -143,6 +146,7 @@ impl Forwarding {
     /// Stops forwarding the call and resets its upstream stream, if open. Returns `None` if the call is not being
     /// forwarded.
     pub(in crate::server) fn cancel_forward(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Option<Forwarded> {
+        self.shared.leave(id);
         cx.calls.active(id)?.forwarded_mut()?;
         let Some(Step::Forwarded(elsewhere)) = cx.calls.enter(id, Step::Running { seen: 0 }) else { return None };
         self.outbound.give_up(cx.now, &mut cx.conns.table, elsewhere.ticket);
@@ -163,6 +167,9 @@ impl Forwarding {
         }
         match how {
             OutboundResult::Answered(Ok(body)) => {
+                let Some(active) = cx.calls.active(id) else { return Next::Wait };
+                let body = for_client(cx.settings, active.query.method, body).into();
+                self.shared.on_reply(cx.now, id, &active.query, &body);
                 self.cancel_forward(cx, id);
                 cx.outputs.metrics.count_labelled(Id::Forwarded, "ok");
                 let (own_region, state) = (&*cx.settings.region, cx.current_state.load());
@@ -172,8 +179,7 @@ impl Forwarding {
                 if node_proof::is_wanted(active, cx.settings, &state) {
                     return node_proof::on_proven(active, effects);
                 }
-                let body = for_client(cx.settings, active.query.method, body);
-                Next::Answer(Reply { effects, ..Reply::of(ReplyResult::Body(body.into())) })
+                Next::Answer(Reply { effects, ..Reply::of(ReplyResult::Body(body)) })
             }
             OutboundResult::Answered(Err(refusal)) => {
                 cx.outputs.metrics.count_labelled(Id::Forwarded, "error");
@@ -216,6 +222,7 @@ impl Forwarding {
 
     /// Handles a call of which no byte was sent: tries the next candidate server, holds the call or fails it.
     fn on_forward_unsent(&mut self, cx: &mut ServerContext<'_>, id: CallId, error: &str) -> Next {
+        self.shared.on_error(id);
         let Some(elsewhere) = self.cancel_forward(cx, id) else { return Next::Wait };
         self.on_query_attempt_failed(cx, id, &elsewhere.to, error);
         match elsewhere.destination {
@@ -244,6 +251,7 @@ impl Forwarding {
         let now = cx.now;
         let most = cx.settings.max_query_time;
         let Some(hold) = cx.calls.active(id).map(|active| timeout_of(active, cx.settings)) else { return Next::Wait };
+        self.shared.on_error(id);
         let Some(elsewhere) = self.cancel_forward(cx, id) else { return Next::Wait };
         if ended == ForwardFailure::Lost {
             self.on_query_left(cx, id, &elsewhere.to, Some("stream closed"));
@@ -390,7 +398,10 @@ impl Forwarding {
 
     /// Cancels a forwarded blocking query and routes it again. Other calls are left alone.
     pub(in crate::server) fn recall_query(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Next {
-        let is_query = cx.calls.active(id).is_some_and(|active| active.fields.min_query_index > 0);
+        let is_query = cx
+            .calls
+            .active(id)
+            .is_some_and(|active| active.fields.min_query_index > 0 && active.forwarded_mut().is_some());
         let Some(left) = is_query.then(|| self.cancel_forward(cx, id)).flatten() else { return Next::Wait };
         self.on_query_left(cx, id, &left.to, None);
         Next::Route

@@ -11,6 +11,7 @@ mod node_search;
 mod own_sessions;
 mod query_moves;
 mod routing;
+mod shared_queries;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -32,6 +33,7 @@ use crate::wire::msgpack::Msg;
 
 use self::node_search::NodeSearches;
 use self::query_moves::QueryMoves;
+use self::shared_queries::SharedQueries;
 use self::streams::PendingStreams;
 use super::context::ServerContext;
 use super::io::{Settings, Token};
@@ -41,6 +43,7 @@ pub(super) use self::calls::is_repeatable;
 pub(super) use self::node_search::{SearchOwner, SearchResult};
 pub use self::own_sessions::OWN_TTL;
 pub(super) use self::own_sessions::{OwnSessions, SequenceGrant, SessionOpenResult};
+pub(super) use self::shared_queries::SHARED_A_STEP;
 pub(super) use self::streams::StreamNext;
 pub(super) use self::trust::{caller_of_stream, count_node_session, effective_caller};
 
@@ -57,6 +60,7 @@ pub(super) struct Forwarding {
     pub(super) searches: NodeSearches,
     streams: PendingStreams,
     queries: QueryMoves,
+    pub(super) shared: SharedQueries,
     pub(super) stamps: OwnSessions,
     /// The last token of this relay that the servers have accepted. Sessions use it until they accept a reloaded one.
     pub(super) accepted_token: Option<Token>,
@@ -116,6 +120,7 @@ impl Forwarding {
             searches: NodeSearches::default(),
             streams: PendingStreams::default(),
             queries: QueryMoves::default(),
+            shared: SharedQueries::default(),
             stamps: OwnSessions::default(),
             accepted_token: None,
             refresh_at,
@@ -126,7 +131,7 @@ impl Forwarding {
     /// Returns the earliest deadline.
     pub(super) fn next(&self) -> Option<Instant> {
         let times = [self.outbound.poll_timeout(), self.refresh_at, self.streams.next(), self.stamps.next()];
-        times.into_iter().flatten().chain(self.queries.next()).min()
+        times.into_iter().flatten().chain(self.queries.next()).chain(self.shared.next()).min()
     }
 
     /// Whether this is a relay whose servers are Nomad's.

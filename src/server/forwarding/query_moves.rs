@@ -50,6 +50,11 @@ impl QueryMoves {
         self.unconfirmed.values().map(|server| server.deadline).chain(self.deadlines.next()).min()
     }
 
+    /// Whether a query is moving, and must therefore reach a server itself.
+    pub(super) fn contains(&self, id: CallId) -> bool {
+        self.by_call.contains_key(&id)
+    }
+
     /// Stops following a query, and returns its move.
     fn remove(&mut self, id: CallId) -> Option<QueryMove> {
         let moving = self.by_call.remove(&id)?;

@@ -123,6 +123,7 @@ impl Forwarding {
 
     /// Decides where a call is served, and sends it there if that is elsewhere.
     pub(in crate::server) fn route_call(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Next {
+        self.shared.leave(id);
         let is_rpc = cx.calls.get(id).is_some_and(|call| matches!(call.origin, Origin::Rpc { .. }));
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
         let (method, caller) = (active.query.method.name, Arc::clone(&active.query.caller));

@@ -61,6 +61,15 @@ impl Cache {
         self.entries.get(key).map_or(0, |entry| entry.index)
     }
 
+    /// Parses a reply. Most replies equal the last result, and comparing is much faster than parsing.
+    pub(super) fn parse(&self, key: &Key, body: &Arc<[u8]>) -> Option<Listing> {
+        let last = self.entries.get(key).and_then(|entry| entry.listing.as_ref());
+        match last.filter(|last| Arc::ptr_eq(&last.body, body) || last.body == *body) {
+            Some(last) => Some(Listing { body: Arc::clone(body), meta: last.meta.clone() }),
+            None => Listing::parse(Arc::clone(body)),
+        }
+    }
+
     /// Returns the last result, marked with its age, if it may be shown and has at least the index `index_min`.
     pub(super) fn get(&self, now: Instant, wall: WallTime, key: &Key, index_min: u64) -> Option<Arc<[u8]>> {
         self.expiries.get(&key.credentials).filter(|(expiry, _)| !expiry.has_passed(now, wall))?;

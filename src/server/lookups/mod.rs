@@ -33,9 +33,10 @@ use crate::server::tables::calls::{Origin, Step};
 use crate::server::usage::Usage;
 use crate::server::waiting::holding::JITTER_FRACTION;
 use crate::wire::class::{Class, ErrorCode, ErrorKind, NO_LEADER};
+use crate::wire::patch::replace_fields;
 
 use self::reads::{Reads, StaleResult};
-use self::request::{Key, Listing, Request, replace_fields};
+use self::request::{Key, Request};
 use self::round::Round;
 
 /// Time after which an old result ends a lookup. It is also the time limit for HTTP.
@@ -197,7 +198,7 @@ impl Lookups {
         request: &Request,
         body: &Arc<[u8]>,
     ) -> Option<Next> {
-        let (now, active, listing) = (cx.now, cx.calls.active(id)?, Listing::parse(Arc::clone(body))?);
+        let (now, active, listing) = (cx.now, cx.calls.active(id)?, self.reads.cache.parse(&request.key, body)?);
         let (lookup, cache) = (self.by_call.get_mut(&id)?, &mut self.reads.cache);
         let is_accepted = if active.fields.allow_stale {
             let is_usable = listing.meta.index >= active.fields.min_query_index && !listing.is_uninformed();

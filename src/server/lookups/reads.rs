@@ -19,11 +19,11 @@ use crate::server::forwarding::{Forwarding, Purpose};
 use crate::wire::body::query::{GenericRequest, QueryOptions, TOKEN_INDEX};
 use crate::wire::class::ErrorCode;
 use crate::wire::msgpack::Msg;
-use crate::wire::patch::number_at;
+use crate::wire::patch::{number_at, replace_fields};
 
 use super::cache::Cache;
 use super::expiry::Expiry;
-use super::request::{Credentials, Key, Listing, Request, replace_fields};
+use super::request::{Credentials, Key, Listing, Request};
 
 /// Maximum number of calls in flight.
 const CALLS_MAX: usize = 1024;

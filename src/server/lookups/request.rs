@@ -9,8 +9,8 @@ use crate::server::tables::parked::Query;
 use crate::wire::body::catalog::{CATALOG, view};
 use crate::wire::body::query::{CONSISTENT, QueryMeta, QueryOptions};
 use crate::wire::body::session::SEEN;
-use crate::wire::msgpack::{Decoder, Encoder, Msg};
-use crate::wire::patch::text_at;
+use crate::wire::msgpack::{Encoder, Msg};
+use crate::wire::patch::{replace_fields, text_at};
 
 /// The methods that look up services.
 const METHODS: [&str; 5] = [
@@ -92,21 +92,4 @@ impl Listing {
         let fields = [("LastContact", last_contact.to_bytes()), ("KnownLeader", false.to_bytes())];
         replace_fields(&self.body, &["LastContact", "KnownLeader"], &fields)
     }
-}
-
-/// Returns a map without the fields `removed`, and with the encoded fields `added`. Returns `None` for anything else.
-pub(super) fn replace_fields(body: &[u8], removed: &[&str], added: &[(&str, Vec<u8>)]) -> Option<Arc<[u8]>> {
-    let (mut d, mut kept) = (Decoder::new(body), Vec::new());
-    for _ in 0..d.map().ok()?? {
-        let (name, value) = (d.str().ok()?, d.raw().ok()?);
-        kept.extend((!removed.contains(&name)).then_some((name, value)));
-    }
-    kept.extend(added.iter().map(|(name, value)| (*name, value.as_slice())));
-    let mut e = Encoder::new();
-    e.map(kept.len());
-    for (name, value) in kept {
-        e.str(name);
-        e.raw(value);
-    }
-    Some(e.out.into())
 }

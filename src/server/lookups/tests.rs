@@ -4,6 +4,7 @@ use proptest::prelude::*;
 
 use super::cache::{BYTES_MAX, Cache};
 use super::expiry::Expiry;
+use super::request::Listing;
 use super::*;
 use crate::api::auth::identity::base64url;
 use crate::api::{self, Caller};

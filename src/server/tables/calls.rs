@@ -212,6 +212,8 @@ pub(in crate::server) enum Step {
     CatchingUp { deadline: Instant },
     /// Forwarded to another server, or waiting for a connection to it.
     Forwarded(Box<Forwarded>),
+    /// Waiting for the reply to an equal query that is forwarded.
+    Sharing { deadline: Instant },
     /// Waiting to learn which server a node is connected to.
     LocatingNode { ask: u64 },
     /// Waiting for its entry to be applied.
@@ -295,7 +297,7 @@ impl Call {
             Phase::Parked { deadline, .. } => Some(*deadline),
             Phase::Active(active) => match &active.step {
                 Step::Held { next } => Some(*next),
-                Step::Reloading { deadline } => Some(*deadline),
+                Step::Reloading { deadline } | Step::Sharing { deadline } => Some(*deadline),
                 Step::CatchingUp { deadline } | Step::Queued { deadline } | Step::AtNode { deadline, .. } => {
                     Some(*deadline)
                 }
@@ -315,7 +317,7 @@ impl Call {
 pub(in crate::server) enum ExpiredWait {
     /// A blocking query's wait for a change.
     Parked,
-    /// A wait for a leader, or for this replica to catch up.
+    /// A wait for a leader, for this replica to catch up, or for an equal query.
     Held,
     /// A wait in the queue of a lock.
     Queued,
@@ -492,7 +494,7 @@ impl Calls {
         call.deadline().filter(|deadline| *deadline <= now)?;
         let Phase::Active(active) = &call.phase else { return Some(ExpiredWait::Parked) };
         match active.step {
-            Step::Held { .. } | Step::CatchingUp { .. } => Some(ExpiredWait::Held),
+            Step::Held { .. } | Step::CatchingUp { .. } | Step::Sharing { .. } => Some(ExpiredWait::Held),
             Step::Forwarded(_) => Some(ExpiredWait::Forwarded),
             Step::Queued { .. } => Some(ExpiredWait::Queued),
             Step::Reloading { .. } => Some(ExpiredWait::Reloading),

@@ -6,6 +6,7 @@ pub(crate) mod checks;
 mod choose;
 mod fallback;
 mod freshness;
+mod nomad_json;
 mod published;
 pub(super) mod read;
 mod results;

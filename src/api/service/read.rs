@@ -22,12 +22,16 @@ use crate::wire::body::service::{
     NamespaceServices, ServiceByNameRequest, ServiceInstancesRequest, ServiceListResponse, ServiceStub,
     ServiceSummariesResponse, ServiceSummary,
 };
+use crate::wire::json::var::{JSON_ROWS_MAX, LIST_AS_JSON};
 use crate::wire::msgpack::{Encoder, Fields, Msg, owned, shared};
+use crate::wire::patch::has_field;
 
+use super::catalog::json_reply;
 use super::checks::{encode_checked, node_health};
 use super::choose::Choice;
 use super::fallback::{Fallbacks, Matches};
 use super::freshness::dated;
+use super::nomad_json::{healthy_tags, push_namespace, push_registration};
 
 /// An authorized query.
 struct Reader<'a> {
@@ -119,20 +123,30 @@ fn token_of(key: &str) -> String {
     key.replace('%', "%25").replace('.', "%2E").replace('\0', ".")
 }
 
+fn takes_json(request: &Request<'_>, rows: usize) -> bool {
+    rows <= JSON_ROWS_MAX && has_field(request.body, LIST_AS_JSON)
+}
+
 /// ServiceRegistration.List. The filter is ignored, because `nomad service info` sends one that is meant for instances.
 pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
     let reader = Reader::new(&args.query, state, ctx)?;
     let stub = |service: &Service| ServiceStub {
         service_name: copy(&service.name),
-        tags: service.tags.iter().filter(|(_, counts)| counts.healthy() > 0).map(|(tag, _)| copy(tag)).collect(),
+        tags: healthy_tags(service).map(|tag| copy(tag)).collect(),
     };
     reader.blocking(request, ctx, &Scope::listed(reader.namespace, ""), |meta| {
-        let all = reader.namespaces().into_iter().map(|namespace| NamespaceServices {
+        let healthy = |namespace| reader.services(namespace, "").filter(|service| service.counts.healthy() > 0);
+        let mut all: Vec<(_, Vec<_>)> = reader.namespaces().into_iter().map(|it| (it, healthy(it).collect())).collect();
+        all.retain(|(_, services)| !services.is_empty());
+        if takes_json(request, all.iter().map(|(_, services)| services.len()).sum()) {
+            return json_reply((LIST_AS_JSON, &meta), ["[", "]"], &all, push_namespace, (state, ctx));
+        }
+        let all = all.into_iter().map(|(namespace, services)| NamespaceServices {
             namespace: namespace.to_owned(),
-            services: reader.services(namespace, "").filter(|service| service.counts.healthy() > 0).map(stub).collect(),
+            services: services.into_iter().map(stub).collect(),
         });
-        Ok(body(&ServiceListResponse { services: all.filter(|one| !one.services.is_empty()).collect(), meta }))
+        Ok(body(&ServiceListResponse { services: all.collect(), meta }))
     })
 }
 
@@ -160,6 +174,10 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
         }
         if let Some(choice) = choice {
             choice.apply(&mut rows, |instance| &instance.spec);
+        }
+        if takes_json(request, rows.len()) {
+            let rows = rows.into_iter().map(Arc::as_ref);
+            return json_reply((LIST_AS_JSON, &meta), ["[", "]"], rows, push_registration, (state, ctx));
         }
         instances_reply("Services", &rows, |row, e| row.encode_registration(e), &meta, (state, ctx))
     })

@@ -18,7 +18,7 @@ use crate::wire::body::query::{GenericRequest, QueryMeta, QueryOptions};
 use crate::wire::body::var::VariablesReadRequest;
 use crate::wire::class::ErrorKind;
 use crate::wire::json::buffer::JsonBuffer;
-use crate::wire::json::var::{LIST_AS_JSON, LockJson, VarJson};
+use crate::wire::json::var::{JSON_ROWS_MAX, LIST_AS_JSON, LockJson, VarJson};
 use crate::wire::msgpack::{Encoder, Fields, shared};
 use crate::wire::patch::has_field;
 
@@ -43,9 +43,6 @@ pub(super) const NO_ITEMS: &[u8] = b"\x80";
 
 /// nil, for items that are not shown.
 pub(in crate::api) const NIL: &[u8] = b"\xc0";
-
-/// Most rows of a list that is written as JSON. JSON is longer than msgpack, and a longer list must still fit a message.
-const JSON_ROWS_MAX: usize = 10_000;
 
 /// The part of a lock that a reply shows.
 #[derive(Clone, Copy)]

@@ -77,7 +77,7 @@ impl Kept {
 pub(crate) struct NodeView {
     pub(crate) id: Arc<str>,
     pub(crate) name: Arc<str>,
-    datacenter: Arc<str>,
+    pub(crate) datacenter: Arc<str>,
     is_ready: bool,
     pub(crate) contact: Contact,
     /// Whether a drain has begun since the node was last eligible. The drain itself ends at once, because the node has

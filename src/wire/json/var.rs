@@ -7,11 +7,13 @@ use super::buffer::JsonBuffer;
 use super::go_duration_text;
 use crate::wire::msgpack::{Decoder, Result};
 
-/// Name of a field of Variables.List that spares a list for the HTTP API its conversion from msgpack.
+/// Name of a field that spares a list of variables or services for the HTTP API its conversion from msgpack.
 ///
-/// If the request has this field, the reply may have it in place of `Data`, with the list in JSON. Nomad and servers of
-/// earlier versions skip it, so the caller must accept both.
+/// If the request has this field, the reply may have it in place of its list, with the list in JSON. Nomad and servers
+/// of earlier versions skip it, so the caller must accept both.
 pub(crate) const LIST_AS_JSON: &str = "HoldfastJSON";
+/// Most rows of a list that is written as JSON. JSON is longer than msgpack, and a longer list must still fit a message.
+pub(crate) const JSON_ROWS_MAX: usize = 10_000;
 
 /// A variable that borrows its strings.
 #[derive(Default)]

@@ -13,10 +13,13 @@ use crate::wire::body::health::{HealthCondition, HealthResponse};
 use crate::wire::body::query::QueryMeta;
 use crate::wire::class::{Class, ErrorCode, ErrorKind, unknown_method};
 use crate::wire::http::HttpReply;
+use crate::wire::json::var::LIST_AS_JSON;
 use crate::wire::json::{JsonStyle, to_json_in_style};
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result};
 
-use super::reply::{coded, empty_reply, error_reply, json_reply, read_headers, text_reply, write_headers};
+use super::reply::{
+    coded, empty_reply, error_reply, json_bytes_reply, json_reply, read_headers, text_reply, write_headers,
+};
 use super::{ConsulRendering, RenderOptions, consul};
 
 /// Size of the largest reply that is indented, which takes several times its memory.
@@ -276,7 +279,12 @@ fn headers(heads: MetaHeaders, body: &[u8]) -> Result<Vec<(&'static str, String)
 }
 
 fn list(body: &[u8], field: &str, pretty: bool) -> Result<HttpReply> {
-    let ([value], meta) = split(body, [field])?;
+    let ([value, json], meta) = split(body, [field, LIST_AS_JSON])?;
+    if let Some(json) = json {
+        return Ok(
+            json_bytes_reply(200, Decoder::new(json).bytes()?.to_vec(), pretty).with_headers(read_headers(&meta))
+        );
+    }
     let json = match value.filter(|value| *value != NIL) {
         Some(value) if matches!(field, "Allocs" | "Allocations" | "Nodes" | "Volumes") => {
             json_of(&nomad::public_form(value)?, style_of(field))?

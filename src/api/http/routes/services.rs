@@ -1,15 +1,15 @@
 //! Routes for services and their instances.
 
 use crate::wire::body::node_agent::MaintenanceRequest;
-use crate::wire::body::service::{ServiceByNameRequest, ServiceDeleteRequest, ServiceInstancesRequest};
+use crate::wire::body::service::{ServiceDeleteRequest, ServiceInstancesRequest};
 
 use super::{PlanResult, Route, RouteRequest};
 use crate::api::http::render::{MetaHeaders, Rendering};
 use crate::api::http::reply::refusal;
+use crate::wire::json::var::LIST_AS_JSON;
 
 /// Below `/v1/services`.
-pub(super) static SERVICES: &[Route] =
-    &[Route { pattern: "", plan: |ask| ask.get("ServiceRegistration.List", Rendering::List("Services")) }];
+pub(super) static SERVICES: &[Route] = &[Route { pattern: "", plan: list }];
 
 /// Below `/v1/service`.
 pub(super) static SERVICE: &[Route] = &[
@@ -20,12 +20,18 @@ pub(super) static SERVICE: &[Route] = &[
 
 fn get(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    let arguments = ServiceByNameRequest {
-        service_name: ask.part(0).to_owned(),
-        choose: ask.query.text("choose"),
-        query: ask.read()?,
-    };
-    ask.call("ServiceRegistration.GetService", &arguments, Rendering::List("Services"))
+    let (choose, options) = (ask.query.text("choose"), ask.read_options()?);
+    ask.sparse_call("ServiceRegistration.GetService", Rendering::List("Services"), |map| {
+        options.add_to(map.flag(LIST_AS_JSON, true).text("ServiceName", ask.part(0)).text("Choose", choose))
+    })
+}
+
+fn list(ask: &RouteRequest<'_>) -> PlanResult {
+    ask.get_only()?;
+    let options = ask.read_options()?;
+    ask.sparse_call("ServiceRegistration.List", Rendering::List("Services"), |map| {
+        options.add_to(map.flag(LIST_AS_JSON, true))
+    })
 }
 
 /// DELETE `/v1/service/:name/:id`. As in Nomad, the name is ignored.

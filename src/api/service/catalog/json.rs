@@ -28,7 +28,7 @@ pub(super) fn push_indexes(indexes: Option<[u64; 2]>, out: &mut JsonBuffer) {
 }
 
 /// Writes items between two brackets, with commas between them.
-pub(super) fn push_joined<T>(
+pub(in crate::api::service) fn push_joined<T>(
     out: &mut JsonBuffer,
     [open, close]: [&str; 2],
     items: impl IntoIterator<Item = T>,

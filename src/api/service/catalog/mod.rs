@@ -32,8 +32,7 @@ use crate::wire::msgpack::{Encoder, Fields, shared};
 
 pub(crate) use self::instance::InstanceRow;
 pub(crate) use self::json::filter_object;
-use self::json::push_joined;
-pub(super) use self::json::{push_tags, to_value};
+pub(super) use self::json::{push_joined, push_tags, to_value};
 use self::machines::{Machine, has_agent};
 use self::rows::{Provider, Row, Writer};
 use super::checks::consul_rows;
@@ -333,7 +332,6 @@ impl<'a> Catalog<'a> {
         })
     }
 
-    /// Replies with items between two brackets, unless they outgrow the memory for a list.
     fn json_reply<T>(
         &self,
         meta: &QueryMeta,
@@ -341,20 +339,31 @@ impl<'a> Catalog<'a> {
         items: impl IntoIterator<Item = T>,
         push: impl Fn(T, &mut JsonBuffer),
     ) -> HandlerResult {
-        let mut limit = ListLimit::new();
-        let mut fits: Result<(), HandlerError> = Ok(());
-        let push_if_fits = |item: T, out: &mut JsonBuffer| {
-            if fits.is_ok() {
-                push(item, out);
-                fits = limit.check(out.size(), self.state, self.ctx);
-            }
-        };
-        let outcome = reply(1, meta, |e| {
-            e.str("JSON");
-            JsonBuffer::write_into(e, |out| push_joined(out, brackets, items, push_if_fits));
-        });
-        fits.map(|()| outcome)
+        json_reply(("JSON", meta), brackets, items, push, (self.state, self.ctx))
     }
+}
+
+/// Replies with items between two brackets in the string `field`, unless they outgrow the memory for a list.
+pub(super) fn json_reply<T>(
+    (field, meta): (&str, &QueryMeta),
+    brackets: [&str; 2],
+    items: impl IntoIterator<Item = T>,
+    push: impl Fn(T, &mut JsonBuffer),
+    (state, ctx): (&State, &Ctx),
+) -> HandlerResult {
+    let mut limit = ListLimit::new();
+    let mut fits: Result<(), HandlerError> = Ok(());
+    let push_if_fits = |item: T, out: &mut JsonBuffer| {
+        if fits.is_ok() {
+            push(item, out);
+            fits = limit.check(out.size(), state, ctx);
+        }
+    };
+    let outcome = reply(1, meta, |e| {
+        e.str(field);
+        JsonBuffer::write_into(e, |out| push_joined(out, brackets, items, push_if_fits));
+    });
+    fits.map(|()| outcome)
 }
 
 /// Returns a reply with the metadata and this number of other fields, which `write` encodes.

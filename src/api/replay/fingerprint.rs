@@ -87,10 +87,13 @@ fn hash(d: &mut Decoder<'_>, depth: usize, is_user_map: bool) -> Result<u64> {
             for _ in 0..d.map()?.unwrap_or(0) {
                 let name = d.clone().bytes().unwrap_or_default();
                 let is_among = |names: &[&str]| names.iter().any(|one| one.as_bytes() == name);
+                if depth == 0 && (name.starts_with(b"Holdfast") || is_among(&ENVELOPE)) {
+                    d.skip().and_then(|()| d.skip())?;
+                    continue;
+                }
                 let (key, value) = (hash(d, depth + 1, false)?, hash(d, depth + 1, is_among(&USER_MAPS))?);
-                let is_default = || name == b"Namespace" && value == of_bytes(b"default");
-                let is_envelope = depth == 0 && (name.starts_with(b"Holdfast") || is_among(&ENVELOPE) || is_default());
-                if (value != 0 || is_user_map) && !is_envelope {
+                let is_default = depth == 0 && name == b"Namespace" && value == of_bytes(b"default");
+                if (value != 0 || is_user_map) && !is_default {
                     sum = sum.wrapping_add(mix(mix(0, key), value));
                 }
             }

@@ -19,6 +19,7 @@ use crate::conn::report::Cause;
 use crate::state::State;
 use crate::wire::class::server::says_write_may_apply;
 use crate::wire::class::{ErrorCode, ErrorKind, OUTCOME_UNKNOWN};
+use crate::wire::json::push_json_string;
 use crate::wire::patch::text_at;
 
 use crate::server::context::ServerContext;
@@ -117,13 +118,8 @@ impl<'a> AuditRecord<'a> {
         text(&mut line, "machine", &subject.machine);
         text(&mut line, "node_id", subject.node_id.as_deref().unwrap_or_default());
         text(&mut line, "namespace", &subject.namespace);
-        if !subject.objects.is_empty() {
-            let objects = serde_json::Value::from(subject.objects.clone());
-            let _ = write!(line, ",\"objects\":{objects}");
-        }
-        if !self.ids.is_empty() {
-            let _ = write!(line, ",\"ids\":{}", serde_json::Value::from(self.ids));
-        }
+        list(&mut line, "objects", &subject.objects);
+        list(&mut line, "ids", self.ids);
         if subject.more > 0 {
             let _ = write!(line, ",\"more_objects\":{}", subject.more);
         }
@@ -292,7 +288,7 @@ fn emit(cx: &mut ServerContext<'_>, line: String) {
 
 /// Returns the fields that every line starts with, in an object that is not closed yet.
 fn line_start(time: &str, region: &str, server: &str, method: &str) -> String {
-    let mut line = String::with_capacity(256);
+    let mut line = String::with_capacity(512);
     line.push('{');
     for (name, value) in [("time", time), ("region", region), ("server", server), ("method", method)] {
         text(&mut line, name, value);
@@ -308,5 +304,18 @@ fn text(line: &mut String, name: &str, value: &str) {
     if !line.ends_with('{') {
         line.push(',');
     }
-    let _ = write!(line, "\"{name}\":{}", serde_json::Value::from(value));
+    line.extend(["\"", name, "\":"]);
+    push_json_string(value, line);
+}
+
+/// Adds a list after another field; an empty one is left out.
+fn list(line: &mut String, name: &str, values: &[String]) {
+    let Some((first, rest)) = values.split_first() else { return };
+    line.extend([",\"", name, "\":["]);
+    push_json_string(first, line);
+    for value in rest {
+        line.push(',');
+        push_json_string(value, line);
+    }
+    line.push(']');
 }

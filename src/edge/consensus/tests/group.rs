@@ -408,3 +408,61 @@ fn flood(command: &Command, together: usize, most: usize) {
         assert_eq!(pair[1] - pair[0], 2, "a message between each two: {seen:?}");
     }
 }
+
+/// A follower for which each `Input::MaySetCalendar` stands for an append. A warning stands for its acknowledgement.
+struct Follower(VecDeque<Output>, Leadership);
+
+impl Replica for Follower {
+    fn handle_input(&mut self, _: Instant, _: WallTime, input: Input) {
+        let publish = |notice| Output::Publish { root: None, notices: vec![notice] };
+        match input {
+            Input::MaySetCalendar(_) => {
+                let (index, touched, events) = Default::default();
+                self.0.push_back(publish(Notice::Applied { index, touched, events }));
+                self.0.push_back(raft::Output::Persist(Persist::default()).into());
+            }
+            Input::Persisted { .. } => self.0.push_back(publish(Notice::Warning(String::new()))),
+            _ => {}
+        }
+    }
+
+    fn poll_output(&mut self) -> Option<Output> {
+        self.0.pop_front()
+    }
+
+    fn poll_timeout(&self) -> Option<Instant> {
+        None
+    }
+
+    fn root(&self) -> Arc<State> {
+        Arc::default()
+    }
+
+    fn leadership(&self) -> &Leadership {
+        &self.1
+    }
+}
+
+#[test]
+fn applied_entries_are_reported_with_the_acknowledgement_unless_the_write_hangs() {
+    let members = Notice::Members(Membership { voters: (1..=3).map(ReplicaId).collect(), ..Membership::default() });
+    let follower = Follower([Output::Publish { root: None, notices: vec![members] }].into(), Leadership::default());
+    let log = HangingLog::default();
+    let running = start(Box::new(follower), log.clone().boxed(), 1);
+    let next_batch = || running.notices.recv_timeout(Duration::from_secs(60)).unwrap();
+    let append = || running.inputs.send(vec![Input::MaySetCalendar(true)]).unwrap();
+    next_batch();
+    let takes_one_batch = |_| {
+        append();
+        let is_whole = next_batch().len() == 2;
+        if !is_whole {
+            next_batch();
+        }
+        is_whole
+    };
+    assert!((0..1000).any(takes_one_batch));
+    log.hang(true);
+    append();
+    assert!(matches!(next_batch()[..], [Notice::Applied { .. }]));
+    log.hang(false);
+}

@@ -7,7 +7,7 @@ use crate::base::suggest::shell_path;
 use crate::cli::Failure;
 use crate::cli::enrolment::explained;
 use crate::cli::enrolment::machine::remove;
-use crate::cli::enrolment::machine_profile::{AccessDir, Binding, JOIN_AGAIN};
+use crate::cli::enrolment::machine_profile::{AccessDir, BINDING_FORMAT, Binding, JOIN_AGAIN};
 use crate::cli::enrolment::profile::{self, Profile};
 use crate::cli::private_file::access;
 use crate::console::log_line;
@@ -50,6 +50,7 @@ impl Join<'_> {
             return Ok(is_removed);
         }
         let binding = Binding {
+            format: BINDING_FORMAT,
             agent: id,
             enrolment_dir: self.machine.enrolment_dir.clone(),
             consul: self.plan.listen.get(2).copied(),

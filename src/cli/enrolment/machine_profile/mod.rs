@@ -36,12 +36,15 @@ const PACKAGED: &str = "/var/lib/holdfast-access";
 const BELOW_DIR: &str = "access";
 const PROFILE: &str = "profile.json";
 const BINDING: &str = "machine.json";
+/// The format of that file.
+pub(super) const BINDING_FORMAT: u32 = 1;
 /// The link beside a user's own profile that leads to the directory below `--dir`.
 const LINK: &str = "machine";
 
 /// The agent and the machine to which a directory belongs. It has no secret.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::cli) struct Binding {
+    pub(super) format: u32,
     /// ID of the agent's enrolment.
     pub(super) agent: String,
     /// The directory of that enrolment, whose list of servers the agent keeps current.
@@ -104,9 +107,10 @@ impl AccessDir {
             && File::open(self.profile_file()).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
     }
 
-    /// Returns the binding; `None` if it is missing or damaged.
+    /// Returns the binding; `None` if it is missing, damaged or of an unknown format.
     pub(in crate::cli) fn binding(&self) -> Option<Binding> {
-        serde_json::from_str(&read_text(&self.0.join(BINDING)).ok()??).ok()
+        let binding: Binding = serde_json::from_str(&read_text(&self.0.join(BINDING)).ok()??).ok()?;
+        (binding.format == BINDING_FORMAT).then_some(binding)
     }
 
     /// Stores the binding, and creates the directory if it is missing.
@@ -158,4 +162,21 @@ impl AccessDir {
 /// Returns the place of the caller's [`LINK`]. A caller whose environment names a profile has none.
 fn link() -> Option<PathBuf> {
     super::profile::file().filter(|_| Source::of_variable().is_none()).map(|file| file.with_file_name(LINK))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_binding_of_format_1_is_read_and_one_of_a_later_format_is_not() {
+        let text = include_str!("../../../../tests/released/enrolment/machine.json");
+        let folder = tempfile::tempdir().unwrap();
+        let read = |text: &str| {
+            fs::write(folder.path().join(BINDING), text).unwrap();
+            AccessDir(folder.path().to_owned()).binding()
+        };
+        assert_eq!(serde_json::to_string_pretty(&read(text).unwrap()).unwrap(), text.trim_end());
+        assert!(read(&text.replace(r#""format": 1"#, r#""format": 2"#)).is_none());
+    }
 }

@@ -127,12 +127,13 @@ impl Backup {
             }
         }
         // A later state lacks an enrolment only if it has revoked and then removed it.
-        if rebuild.is_none() && former.enrolments_index() > self.state.enrolments_index() {
+        let is_later = former.enrolments_index() > self.state.enrolments_index();
+        if rebuild.is_none() && is_later {
             let removed =
                 self.state.enrolments().filter(|row| row.revoked_at.is_none() && former.enrolment(&row.id).is_none());
             self.revoked.extend(removed.map(|row| (row.id.clone(), row.clone())));
-            self.keep_narrowings_of(former);
-        } else if rebuild.is_some_and(|it| it.at >= self.state.date_unix_nanos() / 1_000_000_000) {
+        }
+        if is_later || rebuild.is_some_and(|it| it.at >= self.state.date_unix_nanos() / 1_000_000_000) {
             self.keep_narrowings_of(former);
         }
         self.cas_retired_before = self.cas_retired_before.max(former.cas_retired_before());
@@ -141,7 +142,7 @@ impl Backup {
     /// Takes from each machine the permissions that it lacks in a `later` state.
     fn keep_narrowings_of(&mut self, later: &State) {
         let grant_in = |state: &State, id: &str| state.grant_of(state.machine_profile(id)?);
-        for row in self.state.enrolments().filter(|row| later.machine_profile(&row.id).is_some()) {
+        for row in self.state.enrolments().filter(|row| later.enrolment(&row.id).is_some()) {
             let Some(saved) = self.narrowed.get(&row.id).cloned().or_else(|| grant_in(&self.state, &row.id)) else {
                 continue;
             };

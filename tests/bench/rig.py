@@ -170,7 +170,7 @@ def run(*command: object, **options: Any) -> str:
 
 
 def version(peer: str) -> str:
-    ended = subprocess.run([peer, "-v"], check=True, capture_output=True, text=True)
+    ended = subprocess.run([peer, "--version" if Path(peer).name == "etcd" else "-v"], check=True, capture_output=True, text=True)
     return (ended.stdout + ended.stderr).splitlines()[0]
 
 

@@ -339,7 +339,7 @@ impl Registration {
 
     /// Returns the condition that will last until an operator acts, if any.
     pub(super) fn fault(&self, now: Instant) -> Option<Condition> {
-        let remedy = "on the clone, stop the relay, empty the directory node.state_dir and start the relay again; if it \
+        let remedy = "on the clone, stop the agent, empty the directory node.state_dir and start the agent again; if it \
                       is enrolled, instead run \"holdfast join --reset --name NAME\" with a join token";
         if self.standing == Standing::Clone {
             let cause = "this machine is a clone of another that holds its node, so its services are not published";
@@ -348,7 +348,7 @@ impl Registration {
         if let Some(refusal) = &self.refusal {
             let remedy = match refusal.kind {
                 ErrorKind::Denied => {
-                    "check that the relay's certificate is for client.REGION.nomad, and node.intro_token_file"
+                    "check that the agent's certificate is for client.REGION.nomad, and node.intro_token_file"
                 }
                 _ => "see the log for their reason",
             };

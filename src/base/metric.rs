@@ -157,7 +157,7 @@ metrics! {
     HttpAnswer: Counter "holdfast.http.answer" "holdfast_http_answers_total" Some("class"),
         "Answers to HTTP requests by class of status: 2xx, 3xx, 4xx, 5xx.";
     AgentSilences: Counter "holdfast.heartbeat.silent" "holdfast_agent_silences_total" None,
-        "Times that a node agent fell silent for longer than heartbeat.unlist_after.";
+        "Times that an agent fell silent for longer than heartbeat.unlist_after.";
     HeartbeatInvalidate: Counter "holdfast.heartbeat.invalidate" "holdfast_heartbeats_missed_total" None,
         "Nodes marked down because no heartbeat came in time.";
     FullestNamespace: Gauge "holdfast.namespace.fullest" "holdfast_namespace_fullest_ratio" None,
@@ -253,7 +253,7 @@ metrics! {
     LongestTurn: Gauge "holdfast.loop.longest_turn" "holdfast_loop_longest_turn_seconds" None,
         "Processor time of the longest turn of the event loop since the metrics were last requested, seconds.";
     AgentsHeard: Gauge "holdfast.heartbeat.agents" "holdfast_agents_heard" None,
-        "Node agents whose pings reach the leader.";
+        "Agents whose pings reach the leader.";
     HeartbeatActive: Gauge "holdfast.heartbeat.active" "holdfast_heartbeat_timers" None,
         "Nodes whose heartbeat is awaited by this leader.";
     Nodes: Gauge "holdfast.nodes" "holdfast_nodes" None,
@@ -263,9 +263,9 @@ metrics! {
     ServiceInstances: Gauge "holdfast.service.instances" "holdfast_service_instances" Some("status"),
         "Instances of services by status: passing, failing, node-down, draining.";
     ServiceUnlisted: Gauge "holdfast.service.unlisted" "holdfast_service_unlisted_instances" Some("namespace,service"),
-        "Instances that are not listed, for up to 200 services that have any, first those without a listed one.";
+        "Unhealthy instances, for up to 200 services that have any, first those without a healthy one.";
     ServiceListed: Gauge "holdfast.service.listed" "holdfast_service_listed_instances" Some("namespace,service"),
-        "Listed instances of the services that holdfast_service_unlisted_instances shows.";
+        "Healthy instances of the services that holdfast_service_unlisted_instances shows.";
     NodeConns: Gauge "holdfast.node_conns" "holdfast_node_connections" None,
         "Connections that lead to a node.";
     RaftApplied: Gauge "holdfast.raft.applied_index" "holdfast_raft_applied_index" None,

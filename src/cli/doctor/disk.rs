@@ -155,7 +155,9 @@ fn files(dir: &Path, user: &ServiceUser) -> Option<Finding> {
     } else {
         Finding::ok(
             "files",
-            format!("the user {name}, who runs the server, may use all {seen}, and nobody else may change them"),
+            format!(
+                "the user {name}, who runs the server, may use all files ({seen} checked), and nobody else may change them"
+            ),
         )
     })
 }

@@ -35,7 +35,9 @@ pub(super) fn drain(
     let reply: GenericResponse = context.client().call("Node.UpdateDrain", &request)?;
     let (what, note) = match deadline {
         Some(_) => ("Enabled the drain of", "The node is ineligible and its services get no traffic until --disable."),
-        None => ("Disabled the drain of", "The node is eligible, and its healthy services are listed again."),
+        None => {
+            ("Disabled the drain of", "The node is eligible, and its instances whose checks pass are healthy again.")
+        }
     };
     done(context, out, what, &target, reply.meta.index, Some(note))
 }

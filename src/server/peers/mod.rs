@@ -281,6 +281,8 @@ impl Peers {
                 PeerAction::StopReplica => cx.writes.send_input(consensus::Input::Stop),
                 PeerAction::Regions(regions) => self.news.push_back(PeerEvent::Regions(regions)),
                 PeerAction::Log(level, text) => cx.outputs.log(level, text),
+                // A relay never has data.
+                PeerAction::Waits(_) if cx.settings.is_relay() => {}
                 PeerAction::Waits(text) => self.news.push_back(PeerEvent::Waits(text)),
             }
         }

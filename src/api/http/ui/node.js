@@ -41,7 +41,7 @@ export function node({ root, parts: [id], signal }) {
 
 	const cancelDrain = one => ask({
 		title: `Cancel the drain of ${one.Name}?`,
-		text: 'The node becomes eligible, and its healthy services are listed again.',
+		text: 'The node becomes eligible, and its instances whose checks pass are healthy again.',
 		action: 'Cancel drain',
 		dismiss: 'Keep drained',
 		send: () => call('PUT', `${api}/drain`, { body: { DrainSpec: null, MarkEligible: true } }),

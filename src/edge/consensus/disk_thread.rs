@@ -124,11 +124,6 @@ impl Disk {
         Ok(None)
     }
 
-    /// Whether [`Disk::take_own_write`] would return a write.
-    pub(super) fn has_own_write(&self) -> bool {
-        self.own.as_ref().is_some_and(|own| own.job.is_some())
-    }
-
     /// Takes the write that the calling thread must perform itself, if any.
     pub(super) fn take_own_write(&mut self) -> Option<OwnWrite> {
         self.own.as_mut()?.job.take().map(|job| OwnWrite(Arc::clone(&self.store), job))

@@ -184,7 +184,6 @@ struct PendingSnapshot {
 impl ConsensusThread {
     /// Alternates between draining `inputs` and waiting for one event of any kind.
     fn step(&mut self) -> Result<(), ExitReason> {
-        self.send_notices()?;
         self.emptied_inputs = !self.emptied_inputs;
         if self.emptied_inputs {
             self.intake.on_inputs(self.inputs.try_iter());
@@ -338,13 +337,8 @@ impl ConsensusThread {
 
     fn write(&mut self, job: Job) -> Result<(), ExitReason> {
         // Send notices first, so that no caller waits for an unrelated sync.
-        if self.has_urgent_notices() {
-            self.send_notices()?;
-        }
+        self.send_notices()?;
         let writer = self.writer_of(&job);
-        if matches!(writer, Writer::AtOnce) {
-            self.send_notices()?;
-        }
         if let Some(done) = self.disk.write(job, writer).map_err(ExitReason::Failed)?
             && let Some(answer) = answer(done)?
         {
@@ -382,15 +376,8 @@ impl ConsensusThread {
         answer(done)?.map_or(Ok(()), |answer| self.input(answer))
     }
 
-    /// Whether the notices have more than the entries that a follower has applied.
-    fn has_urgent_notices(&self) -> bool {
-        self.unsent_notices.iter().any(|notice| !matches!(notice, Notice::Applied { .. }))
-    }
-
-    /// Sends the notices, unless they can wait for a brief write. A follower then wakes its event loop once for each
-    /// append, with the acknowledgement. If the write hangs, the takeover thread sends them.
     fn send_notices(&mut self) -> Result<(), ExitReason> {
-        if self.unsent_notices.is_empty() || (self.disk.has_own_write() && !self.has_urgent_notices()) {
+        if self.unsent_notices.is_empty() {
             return Ok(());
         }
         for notice in &self.unsent_notices {

@@ -40,7 +40,7 @@ const SPACE_AGE_MIN: Duration = Duration::from_millis(10);
 const FILL_BYTES_PER_MILLI: u64 = 1024 * 1024;
 
 /// Elapsed time of turns after which the thread's processor time is read again.
-const TURN_RESOLUTION: Duration = Duration::from_millis(1);
+const TURN_RESOLUTION: Duration = Duration::from_micros(200);
 
 /// Monitor of the free space on the data directory's disk.
 pub struct DiskSpace {

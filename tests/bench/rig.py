@@ -170,7 +170,8 @@ def run(*command: object, **options: Any) -> str:
 
 
 def version(peer: str) -> str:
-    ended = subprocess.run([peer, "--version" if Path(peer).name == "etcd" else "-v"], check=True, capture_output=True, text=True)
+    option = "--version" if Path(peer).name == "etcd" else "-v"
+    ended = subprocess.run([peer, option], check=True, capture_output=True, text=True)
     return (ended.stdout + ended.stderr).splitlines()[0]
 
 

@@ -3,6 +3,7 @@
 pub(super) mod agentless;
 mod catalog;
 mod checks;
+mod nomad_json;
 mod unconfirmed;
 
 use super::acl_world::*;
@@ -133,32 +134,6 @@ fn only_passing_instances_are_listed() {
     let rows: Vec<_> =
         reply.services.iter().map(|it| (&*it.service_name, it.listed, it.unlisted, it.tags.len())).collect();
     assert_eq!(rows, [("web", 1, 1, 3), ("web-api", 1, 0, 0)]);
-}
-
-#[test]
-fn lists_in_json_are_the_same_as_those_converted_from_msgpack() {
-    use crate::api::http::{HttpInfo, Plan, plan, render};
-    use crate::wire::body::query::without_zeros_and;
-    use crate::wire::http::HttpRequest;
-    use crate::wire::json::var::LIST_AS_JSON;
-    use crate::wire::msgpack::Raw;
-    use crate::wire::patch::has_field;
-
-    let mut world = World::with_node().for_services();
-    let others = [within("shop", service("web", 82, &["c"])), failing("refused", service("db", 1, &[]))];
-    world.publish(&[[service("web", 80, &["b", "é=\"\\<"]), service("web", 81, &[])], others].concat());
-    for path in ["/v1/services", "/v1/service/web", "/v1/service/db"] {
-        for query in ["", "namespace=*", "per_page=1", "choose=1|k", "prefix=none", "pretty"] {
-            let (method, path, query) = ("GET".to_owned(), path.to_owned(), query.to_owned());
-            let request = HttpRequest { method, path, query, ..HttpRequest::default() };
-            let Plan::Call { method, body, view, .. } = plan(&request, &HttpInfo::default()) else { panic!("no call") };
-            let plain = without_zeros_and(&body, [LIST_AS_JSON]).unwrap();
-            let [direct, converted] = [body, plain].map(|body| world.call_bytes(method.name, &body).body::<Raw>().0);
-            assert!(has_field(&direct, LIST_AS_JSON) && !has_field(&converted, LIST_AS_JSON));
-            let [direct, converted] = [direct, converted].map(|reply| render(&view, &ReplyResult::Body(reply)));
-            assert_eq!(direct, converted, "{}?{}", request.path, request.query);
-        }
-    }
 }
 
 #[test]

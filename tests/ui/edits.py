@@ -136,7 +136,11 @@ def stale_policy_editor(page, server):
     saved = stored()
     assert (saved['Description'], saved['Rules'], saved['JobACL']['Namespace']) == ('twice', rules, 'default'), saved
 
+    place = 'return document.querySelector("textarea").form.querySelector("[type=submit]").offsetTop'
+    before = page.run(place)
     write(DENY)
+    page.see('Somebody else has changed this policy meanwhile.')
+    assert page.run(place) == before, 'the notice has moved the buttons'
     for _ in range(2):
         page.click('button', 'Save')
         page.see('Nothing was saved.')

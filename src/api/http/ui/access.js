@@ -217,7 +217,9 @@ function policyEditor(box, base) {
 	});
 
 	const save = submit(isNew ? 'Create' : 'Save');
-	const el = form(send, news, isNew && field('Name', name), field('Description', about), field('Rules', rules), said, other,
+	const el = form(send, isNew && field('Name', name), field('Description', about), field('Rules', rules), said, other,
 		h('div', { class: 'row' }, !readonly && [save, !isNew && h('button', { onclick: drop }, 'Delete …')]));
+	// Above the buttons, the notice would move them during a click.
+	el.append(news);
 	box.replaceChildren(el);
 }

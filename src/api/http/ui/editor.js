@@ -54,10 +54,12 @@ export function editor(box, old, leave = () => goTo('/ui/variables')) {
 
 	const el = form(() => save(read(), old?.ModifyIndex ?? 0), crumbs('/ui/variables', 'Variables', 'narrow'),
 		h('h1', null, old ? `Edit ${old.Path}` : 'New variable'), h('p', { class: 'quiet' }, `In the namespace ${session.namespace}`),
-		news, !old && field('Path', path), list,
+		!old && field('Path', path), list,
 		h('button', { class: 'plain', onclick: () => add().firstChild.focus() }, 'Add an item'),
 		h('div', { class: 'row' }, submit(old ? 'Save' : 'Create'), h('button', { onclick: leave }, 'Cancel')));
 	sorted(old?.Items ?? { '': '' }).forEach(item => add(...item));
+	// Above the buttons, the notice would move them during a click.
+	el.append(news);
 	box.replaceChildren(el);
 	(old ? list.querySelector('textarea') : path).focus();
 

@@ -140,8 +140,10 @@ export function keyEditor(box, { old, prefix = '', leave }) {
 	}
 
 	const el = form(() => save({ Value: value.read(), Flags: flags.value }, old?.ModifyIndex ?? 0),
-		news, lockHint(old), !old && field('Key', name), value.parts, field('Flags', flags),
+		lockHint(old), !old && field('Key', name), value.parts, field('Flags', flags),
 		h('div', { class: 'row' }, submit(old ? 'Save' : 'Create'), h('button', { onclick: () => leave() }, 'Cancel')));
+	// Above the buttons, the notice would move them during a click.
+	el.append(news);
 	box.replaceChildren(el);
 	value.area.focus();
 

@@ -49,12 +49,17 @@ pub(crate) struct Intake {
 
 impl Intake {
     /// Takes up to [`MAX_INPUTS`] batches from the channel of inputs, merging consecutive Raft messages into one input.
+    /// The newest reading of the disk goes first, because the entries that arrived before it are not written yet.
     pub(crate) fn on_inputs(&mut self, channel: impl IntoIterator<Item = Vec<Input>>) {
         for input in channel.into_iter().take(MAX_INPUTS).flatten() {
             match (self.inputs.back_mut(), input) {
                 (_, Input::Raft(raft::Input::Messages(more))) if more.is_empty() => {}
                 (Some(Input::Raft(raft::Input::Messages(messages))), Input::Raft(raft::Input::Messages(more))) => {
                     messages.extend(more);
+                }
+                (_, reading @ Input::Raft(raft::Input::Space(_))) => {
+                    self.inputs.pop_front_if(|older| matches!(older, Input::Raft(raft::Input::Space(_))));
+                    self.inputs.push_front(reading);
                 }
                 (_, input) => self.inputs.push_back(input),
             }
@@ -165,7 +170,7 @@ fn instance_bytes(update: &ServicesUpdate, details: &BTreeMap<String, InstanceDe
 mod tests {
     use super::*;
     use crate::base::id::CallId;
-    use crate::wire::raft::RaftMessage;
+    use crate::wire::raft::{DiskStatus, RaftMessage};
 
     fn propose(count: usize) -> ConsensusCommand {
         let proposal = Proposal { id: CallId(1), session: None, command: Command::Noop };
@@ -203,6 +208,18 @@ mod tests {
         let inputs: Vec<String> = inputs.iter().map(describe).collect();
         assert_eq!(inputs, ["Messages 2", "Timeout", "Messages 1", "Propose 2", "Stop"]);
         assert!(intake.is_stopping());
+    }
+
+    #[test]
+    fn the_newest_reading_of_the_disk_precedes_waiting_messages() {
+        let reading = |free_bytes| raft::Input::Space(DiskStatus { free_bytes, ..DiskStatus::default() }).into();
+        let message = || raft::Input::Messages(vec![RaftMessage::default()]).into();
+        let mut intake = Intake::default();
+        intake.on_inputs([vec![message(), reading(9)], vec![message(), reading(1)]]);
+        assert!(matches!(
+            drain(&mut intake, Vec::new())[..],
+            [Input::Raft(raft::Input::Space(DiskStatus { free_bytes: 1, .. })), Input::Raft(raft::Input::Messages(_))]
+        ));
     }
 
     #[test]

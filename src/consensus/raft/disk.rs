@@ -220,7 +220,13 @@ impl RaftReplica {
         (self.limits.snapshot_entries / 2, self.limits.snapshot_bytes / 2)
     }
 
+    /// Whether the next entries must wait for free space. A single server has no backlog, because it syncs at once.
+    pub(super) fn lacks_space(&self) -> bool {
+        self.space.is_overdrawn() && !self.disk.pending.entries.is_empty() && !self.is_alone()
+    }
+
     pub(super) fn ask_disk(&mut self, now: Instant) {
+        let lacks_space = self.lacks_space();
         let raft = &self.node.raft;
         let disk = &mut self.disk;
         if disk.in_flight.is_some() {
@@ -235,6 +241,9 @@ impl RaftReplica {
             let request = InFlight { ticket, number, term, install: Some(install) };
             disk.in_flight = Some(request);
             self.outputs.push_back(Output::Raft(io::Output::Install { ticket, meta, state, hard_state }));
+        } else if lacks_space {
+            // A failed write would end the process at once. The wait for space has the limits of a slow sync.
+            return disk.timer.begin_once(now);
         } else if disk.pending_must_sync {
             let number = disk.pending_number;
             let term = disk.pending.hard_state.map_or(disk.stored_term, |stored| stored.term);

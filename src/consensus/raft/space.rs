@@ -49,8 +49,7 @@ impl Space {
     /// rest again. Returns false if no entry fits, so that the message must be treated as lost.
     pub(super) fn trim_append(&mut self, message: &mut Message, snapshot_reserve_bytes: u64) -> bool {
         let Some(disk) = self.disk.filter(|disk| disk.floor_bytes > 0) else { return true };
-        // A new leader's first entry must get through even at the very end, or no server could serve reads.
-        let budget = disk.free_bytes.saturating_sub(disk.exhausted_bytes() / 2).max(disk.floor_bytes / 256);
+        let budget = disk.free_bytes.saturating_sub(disk.exhausted_bytes() / 2).max(last_resort_bytes(&disk));
         let budget = match snapshot_reserve_bytes {
             0 => budget,
             reserved => budget.min(disk.usable_bytes().saturating_sub(reserved)),
@@ -62,6 +61,13 @@ impl Space {
         let (fitting, sent) = (message.entries.iter().take_while(charge).count(), message.entries.len());
         message.entries.truncate(fitting);
         fitting > 0 || sent == 0
+    }
+
+    /// Whether the accepted entries no longer fit. Another program may have filled the disk while they waited behind a
+    /// slow sync.
+    pub(super) fn is_overdrawn(&self) -> bool {
+        let disk = self.disk.filter(|disk| disk.floor_bytes > 0);
+        disk.is_some_and(|disk| self.unmeasured_bytes > disk.free_bytes.max(last_resort_bytes(&disk)))
     }
 
     #[cfg(test)]
@@ -86,6 +92,12 @@ impl Space {
         };
         self.retry.is_some() || self.disk.is_some_and(is_near)
     }
+}
+
+/// Returns the bytes that the log takes even on a full disk. Without a new leader's first entry, no server could serve
+/// reads.
+fn last_resort_bytes(disk: &DiskStatus) -> u64 {
+    disk.floor_bytes / 256
 }
 
 /// Returns the bytes that an early snapshot must free to be worth writing.

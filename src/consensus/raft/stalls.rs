@@ -49,6 +49,13 @@ impl SyncTimer {
         self.in_flight = Some(Sync { since: now, overtaken_since: None, is_stalled: false });
     }
 
+    /// Like [`SyncTimer::begin`], unless the timer runs already.
+    pub(super) fn begin_once(&mut self, now: Instant) {
+        if self.in_flight.is_none() {
+            self.begin(now);
+        }
+    }
+
     pub(super) fn end(&mut self, now: Instant) {
         if let Some(sync) = self.in_flight.take() {
             self.usual = now.since(sync.since).max(self.usual / 2);
@@ -100,7 +107,8 @@ impl RaftReplica {
         let lags = sync.overtaken_since.is_some_and(|since| now.since(since) >= OVERTAKEN_MAX + timer.commit_time * 2);
         let took = now.since(sync.since);
         if took >= limit.saturating_mul(STALLS_TO_END) {
-            self.fail(format!("the disk has not finished a sync for {} s", took.as_secs()));
+            let fault = if self.lacks_space() { "had no space for the log" } else { "not finished a sync" };
+            self.fail(format!("the disk has {fault} for {} s", took.as_secs()));
         } else if (took >= limit || lags) && !sync.is_stalled {
             sync.is_stalled = true;
             if leads {

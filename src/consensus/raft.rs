@@ -32,6 +32,7 @@ mod purge;
 mod reads;
 mod replay;
 mod space;
+mod spare_followers;
 mod stalls;
 pub(crate) mod stored_members;
 mod window;
@@ -62,6 +63,7 @@ use members::PendingChange;
 use purge::Purge;
 use reads::Reads;
 use space::Space;
+use spare_followers::SpareFollowers;
 use window::Window;
 
 pub use io::{Disks, HardState, Input, Log, MemberChange, Notice, Output, Persist, Progress};
@@ -116,6 +118,7 @@ pub struct RaftReplica {
     beats: u64,
     ticks_since_beat: usize,
     commit_news: CommitBroadcast,
+    spare: SpareFollowers,
     reads: Reads,
     /// On a leader: when each member was heard last.
     last_contact: BTreeMap<u64, Instant>,
@@ -192,6 +195,7 @@ impl RaftReplica {
             beats: 0,
             ticks_since_beat: 0,
             commit_news: CommitBroadcast::default(),
+            spare: SpareFollowers::default(),
             reads: Reads::default(),
             last_contact: BTreeMap::new(),
             windows: BTreeMap::new(),
@@ -277,6 +281,8 @@ impl RaftReplica {
         let last = ready.committed_entries().last().filter(|_| !self.applier.has_large_restore());
         let applied = last.map_or(self.applier.index().0, |entry| entry.index);
         commit_broadcast::limit_to_applied(&mut messages, applied, self.is_of_current_term(applied));
+        self.fit_windows(&mut messages);
+        let messages = self.batch_appends(now, messages);
         self.send(messages);
         self.hold(number, ready.take_persisted_messages());
         let hard_state = ready.hs().map(|stored| HardState {
@@ -440,6 +446,7 @@ impl Replica for RaftReplica {
             consensus::Input::Transfer { id, to } => self.transfer(now, id, to),
             consensus::Input::MaySetCalendar(may) => self.applier.allow_calendar(may),
             consensus::Input::Timeout => {
+                self.release_appends(now);
                 self.tick(now);
                 self.expire(now);
             }

@@ -16,9 +16,9 @@ use raft::eraftpb::{Message, MessageType};
 use crate::base::time::Instant;
 
 /// Appends that are no further apart than this form a series.
-const GAP_MAX: Duration = Duration::from_millis(10);
-/// Length of a series after which another append is expected. This many indicate sustained load, not a few commands.
-const SERIES_MIN: u32 = 64;
+const GAP_MAX: Duration = Duration::from_millis(20);
+/// Entries of a series after which another append is expected. This many indicate sustained load, not a few commands.
+const SERIES_MIN: usize = 64;
 /// Maximum time that a new commit index waits for the next append.
 const WAIT_MAX: Duration = Duration::from_millis(2);
 
@@ -26,16 +26,21 @@ const WAIT_MAX: Duration = Duration::from_millis(2);
 #[derive(Debug, Default)]
 pub(super) struct CommitBroadcast {
     last_append: Instant,
-    series: u32,
+    series: usize,
     announced: u64,
     due: Option<Instant>,
 }
 
 impl CommitBroadcast {
-    /// Records that an append has carried the commit index `applied` to the followers.
-    pub(super) fn on_append(&mut self, now: Instant, applied: u64) {
-        let series = if now.since(self.last_append) <= GAP_MAX { self.series.saturating_add(1) } else { 1 };
+    /// Records that an append of so many `entries` has carried the commit index `applied` to the followers.
+    pub(super) fn on_append(&mut self, now: Instant, entries: usize, applied: u64) {
+        let series = if now.since(self.last_append) <= GAP_MAX { self.series.saturating_add(entries) } else { entries };
         *self = CommitBroadcast { last_append: now, series, announced: applied, due: None };
+    }
+
+    /// Whether another append is expected soon.
+    pub(super) fn is_in_series(&self, now: Instant) -> bool {
+        self.series >= SERIES_MIN && now.since(self.last_append) <= GAP_MAX
     }
 
     /// Records the leader's applied index. Returns whether it must be sent in a separate message now.

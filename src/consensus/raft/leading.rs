@@ -6,7 +6,7 @@
 
 use raft::{ProgressState, StateRole};
 
-use super::{CommitBroadcast, RaftReplica, reads};
+use super::{CommitBroadcast, RaftReplica, SpareFollowers, reads};
 use crate::base::id::{CallId, ReplicaId};
 use crate::base::time::Instant;
 use crate::consensus::{LEASE_FOR_EVER, Notice, Resolution};
@@ -261,6 +261,7 @@ impl RaftReplica {
     /// Resets the leader's bookkeeping when leadership is gained or lost.
     pub(super) fn leadership_changed(&mut self, now: Instant, gained: bool) {
         self.commit_news = CommitBroadcast::default();
+        self.spare = SpareFollowers::default();
         self.last_contact.clear();
         self.active.clear();
         self.progress_at = None;
@@ -295,7 +296,8 @@ impl RaftReplica {
         let handing_over = self.handing_over.as_ref().map(|one| one.until);
         let change = self.change_until.filter(|_| self.changing.is_some());
         let all = [self.next_tick, self.applier.poll_timeout(), disk, handing_over, change, self.reads.poll_timeout()];
-        all.into_iter().flatten().chain(self.unapplied_since).chain(self.commit_news.poll_timeout()).min()
+        let delayed = [self.unapplied_since, self.commit_news.poll_timeout(), self.spare.poll_timeout()];
+        all.into_iter().chain(delayed).flatten().min()
     }
 
     /// Reports the result of a read.

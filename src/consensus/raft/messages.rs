@@ -65,6 +65,9 @@ impl RaftReplica {
         }
         if seen.leads && seen.knows_sender {
             self.last_contact.insert(message.from, now);
+            if message.term == seen.term {
+                self.spare.on_message(&message);
+            }
         }
         self.note_probe_answer(&message);
         // An error is a message that came too late to say anything.
@@ -89,8 +92,7 @@ impl RaftReplica {
     }
 
     /// Queues messages for sending.
-    pub(super) fn send(&mut self, mut messages: Vec<Message>) {
-        self.fit_windows(&mut messages);
+    pub(super) fn send(&mut self, messages: Vec<Message>) {
         for message in messages {
             match message.get_msg_type() {
                 MessageType::MsgSnapshot => self.send_snapshot(&message),

@@ -30,7 +30,7 @@ impl RaftReplica {
             return taken.into_iter().for_each(|one| self.applier.drop_stamped(one.id));
         };
         if !self.is_alone() {
-            self.commit_news.on_append(now, self.applier.index().0);
+            self.commit_news.on_append(now, taken.len(), self.applier.index().0);
             self.disk.timer.on_append(now, first);
         }
         let term = Term(self.node.raft.term);

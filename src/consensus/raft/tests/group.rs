@@ -1,6 +1,7 @@
 //! Several replicas over messages handed from one to another: the rules that a group of one never needs.
 
 mod catch_up;
+mod spare_followers;
 mod window;
 
 use std::time::Duration;
@@ -339,4 +340,24 @@ fn a_leader_stays_while_the_end_of_a_restore_is_applied() {
     }
     assert_eq!(*group.rigs[leader].replica.leadership(), leadership);
     assert_eq!(group.rigs[leader].resolved().len(), 3);
+}
+
+#[test]
+fn entries_behind_a_slow_sync_wait_for_a_limited_time_if_the_disk_has_filled() {
+    for is_freed in [true, false] {
+        let (mut group, leader) = Group::led(&limits());
+        let rig = &mut group.rigs[leader];
+        rig.propose([0]);
+        rig.propose(1..=60);
+        super::space::has_free(rig, 100);
+        group.deliver();
+        assert_eq!(group.rigs[leader].resolved().len(), 1);
+        if is_freed {
+            super::space::has_free(&mut group.rigs[leader], 1 << 30);
+            group.deliver();
+            assert_eq!(group.rigs[leader].resolved().len(), 60);
+        } else {
+            assert_ne!(group.elect(&others(group.rigs[leader].replica.id.0)), leader);
+        }
+    }
 }

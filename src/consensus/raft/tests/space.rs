@@ -5,7 +5,7 @@ use crate::wire::raft::DiskStatus;
 
 const FLOOR: u64 = 64_000;
 
-fn has_free(rig: &mut Rig, free_bytes: u64) {
+pub(super) fn has_free(rig: &mut Rig, free_bytes: u64) {
     let snapshot_bytes = 10_000;
     let is_short = free_bytes < FLOOR + snapshot_bytes;
     let disk = DiskStatus { free_bytes, floor_bytes: FLOOR, is_short, snapshot_bytes, surplus_bytes: 0 };

@@ -68,7 +68,7 @@ fn in_a_series_of_writes_a_commit_travels_with_the_next_entries_or_soon_after() 
         assert!(matches!(world.ended[&call], Resolution::Applied { .. }));
         messages.push(world.sent - before);
     }
-    assert!(messages[60] >= 8 && messages[79] == 4, "{messages:?}");
+    assert!(messages[60] >= 8 && messages[79] == 2, "{messages:?}");
     let due = world.rig(leader).replica.poll_timeout().unwrap();
     assert_eq!(due.since(world.now), Duration::from_millis(2));
     world.now = due;

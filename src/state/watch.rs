@@ -15,7 +15,7 @@ use crate::state::fnv;
 /// The namespace under which Consul's keys are watched like variables. No variable can be in it.
 pub(crate) const KV_NAMESPACE: &str = "\u{1}kv";
 /// Length of the longest prefix that a key can describe, in bytes.
-const PREFIX_BYTES_MAX: usize = 253;
+pub(crate) const PREFIX_BYTES_MAX: usize = 253;
 
 /// The data that an entry changed, for waking parked queries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

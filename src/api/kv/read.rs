@@ -10,7 +10,7 @@ use crate::base::id::Index;
 use crate::state::State;
 use crate::state::acl::rules::VarCapability;
 use crate::state::kv::KvRow;
-use crate::state::watch::WatchKey;
+use crate::state::watch::{PREFIX_BYTES_MAX, WatchKey};
 use crate::wire::body::kv::{KvListRequest, KvReadRequest, KvReadResponse, KvRedirect};
 
 use super::{Permissions, check_key, open};
@@ -117,8 +117,22 @@ impl<'a> View<'a> {
         state.kv_under(self.prefix, from).take_while(|_| self.sees_all != Some(false)).filter(|row| self.sees(&row.key))
     }
 
+    /// Whether the caller sees neither a key nor a deletion. The answer never depends on hidden keys.
+    fn is_unused(&self, state: &State) -> bool {
+        let is_empty = || self.rows(state, "").next().is_none() && state.kv_tombstones(self.prefix).next().is_none();
+        self.sees_all.is_some_and(|sees| !sees || is_empty())
+    }
+
     /// Returns the list's index, and the key to watch for its rise.
     fn index(&self, args: &KvListRequest, state: &State) -> (Index, Option<WatchKey>) {
+        // With a redirect or a long prefix, hidden keys may wake the query, which must then find its index unchanged.
+        let is_watched_exactly = args.redirect.is_none() && self.prefix.len() <= PREFIX_BYTES_MAX;
+        // Spring waits for several folders in turn, most of which do not exist. It relies on Consul to end those waits.
+        if let Some(parent) = parent_of(self.prefix).filter(|_| is_watched_exactly && self.is_unused(state)) {
+            let parent = View::new(parent, args, self.permissions);
+            let watched = [&parent, self].into_iter().find(|view| view.sees_all == Some(true));
+            return (state.kv_index(), watched.map(|view| WatchKey::kv_under(view.prefix)));
+        }
         let own = self.own_index(args, state);
         let watched = match self.sees_all {
             Some(false) => None,
@@ -185,6 +199,11 @@ fn fill(
         }
     }
     Ok(())
+}
+
+/// Returns the folder that contains a folder, if the prefix is a folder below the top level.
+fn parent_of(prefix: &str) -> Option<&str> {
+    prefix.get(..=prefix.strip_suffix('/')?.rfind('/')?)
 }
 
 /// Returns a key up to and including the first separator behind the prefix, if it has one.

@@ -39,6 +39,37 @@ fn a_deletion_moves_only_its_own_prefixes_and_no_index_ever_falls() {
 }
 
 #[test]
+fn a_wait_for_an_unused_folder_ends_with_a_visible_write_beside_it() {
+    let (mut world, narrow) = world_with_rules(&[("config/web/*", &["read"])]);
+    for (token, watched) in [(ROOT, "config/"), (&narrow, "config/web/")] {
+        let seen = churn(&mut world, "config/db/a");
+        assert_eq!(index_of(&mut world, token, "config/web/"), seen);
+        let fields = [("Prefix", text("config/web/")), ("MinQueryIndex", number(seen))];
+        let CallResult::Park(park) = world.call_as(token, "Holdfast.KVList", &fields) else { panic!() };
+        assert_eq!(park.keys, [WatchKey::kv_under(watched), WatchKey::all_kv()]);
+    }
+    let deleted = churn(&mut world, "config/web/a");
+    churn(&mut world, "config/db/a");
+    assert_eq!(index_of(&mut world, ROOT, "config/web/"), deleted);
+}
+
+#[test]
+fn a_hidden_write_that_wakes_the_wait_for_an_unused_folder_does_not_end_it() {
+    let long = format!("a/{}/", "x".repeat(300));
+    let (mut world, token) =
+        world_with_rules(&[("*/open", &["read"]), (&format!("{long}m/*"), &["read"]), ("a//*", &["read"])]);
+    let redirect = KvRedirect { key: "a/b/".to_owned(), location: "there".to_owned() };
+    for (prefix, redirect, folder) in [("a//b/".to_owned(), Some(redirect), "a/b/"), (format!("{long}m/"), None, &long)]
+    {
+        let min_query_index = world.state.api_index().0;
+        churn(&mut world, &format!("{folder}hidden"));
+        let query = QueryOptions { auth_token: token.clone(), prefix, min_query_index, ..Default::default() };
+        let request = KvListRequest { query, redirect, ..KvListRequest::default() }.to_bytes();
+        assert!(matches!(world.call_bytes("Holdfast.KVList", &request), CallResult::Park(_)), "{folder}");
+    }
+}
+
+#[test]
 fn hidden_deletions_neither_move_nor_end_a_list() {
     let (mut world, token) = world_with_rules(&[("*/open", &["read"])]);
     let seen = churn(&mut world, "a/open");

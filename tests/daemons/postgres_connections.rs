@@ -302,3 +302,12 @@ fn no_output_has_a_part_of_a_password() {
     let config = HttpClient::dial(server.http).get("/v1/agent/self").text();
     assert!(config.contains("config") && !config.contains("hunter") && server.log.count("hunter") == 0, "{config}");
 }
+
+#[test]
+fn the_programs_start_without_libpq() {
+    for program in [env!("CARGO_BIN_EXE_holdfastd"), env!("CARGO_BIN_EXE_holdfast")] {
+        let listed = std::process::Command::new("ldd").arg(program).output().unwrap();
+        let libraries = String::from_utf8_lossy(&listed.stdout);
+        assert!(libraries.contains("libc.so") && !libraries.contains("libpq"), "{libraries}");
+    }
+}

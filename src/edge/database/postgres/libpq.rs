@@ -6,6 +6,7 @@
 #![allow(unsafe_code)]
 
 mod error;
+mod functions;
 mod instance;
 mod param;
 
@@ -22,6 +23,8 @@ use pq_sys::{ConnStatusType, ExecStatusType, PGVerbosity, PostgresPollingStatusT
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 pub(in crate::edge) use self::error::Error;
+pub(super) use self::functions::load;
+use self::functions::pq;
 pub(in crate::edge) use self::instance::Instance;
 pub(in crate::edge) use self::param::Param;
 use super::LOG_TARGET;
@@ -45,7 +48,7 @@ impl Rows {
     /// Returns the number of rows.
     pub(in crate::edge) fn len(&self) -> usize {
         // SAFETY: the result lives until it is dropped.
-        usize::try_from(unsafe { pq_sys::PQntuples(self.0.as_ptr()) }).unwrap_or(0)
+        usize::try_from(unsafe { (pq().PQntuples)(self.0.as_ptr()) }).unwrap_or(0)
     }
 
     /// Returns a value's bytes, which are empty if it is null or out of range.
@@ -54,11 +57,11 @@ impl Rows {
         let result = self.0.as_ptr();
         // SAFETY: the result lives as long as `self`, and what is asked for is within it.
         unsafe {
-            if row >= pq_sys::PQntuples(result) || column >= pq_sys::PQnfields(result) {
+            if row >= (pq().PQntuples)(result) || column >= (pq().PQnfields)(result) {
                 return &[];
             }
-            let length = usize::try_from(pq_sys::PQgetlength(result, row, column)).unwrap_or(0);
-            let value = pq_sys::PQgetvalue(result, row, column);
+            let length = usize::try_from((pq().PQgetlength)(result, row, column)).unwrap_or(0);
+            let value = (pq().PQgetvalue)(result, row, column);
             if value.is_null() { &[] } else { std::slice::from_raw_parts(value.cast(), length) }
         }
     }
@@ -83,7 +86,7 @@ impl Rows {
 impl Drop for Rows {
     fn drop(&mut self) {
         // SAFETY: nobody else has the result.
-        unsafe { pq_sys::PQclear(self.0.as_ptr()) };
+        unsafe { (pq().PQclear)(self.0.as_ptr()) };
     }
 }
 
@@ -104,16 +107,17 @@ unsafe impl Send for Connection {}
 impl Drop for Connection {
     fn drop(&mut self) {
         // SAFETY: nobody else has the connection.
-        unsafe { pq_sys::PQfinish(self.raw.as_ptr()) };
+        unsafe { (pq().PQfinish)(self.raw.as_ptr()) };
     }
 }
 
 /// Returns the options that `url` itself sets, or `None` if libpq cannot parse it. libpq's error message is not
 /// requested, because it may contain a password.
 pub(super) fn parse(url: &str) -> Option<Options> {
+    load().ok()?;
     let url = CString::new(url).ok()?;
     // SAFETY: the text is valid for the call, and the list is new.
-    unsafe { take_options(pq_sys::PQconninfoParse(url.as_ptr(), ptr::null_mut())) }
+    unsafe { take_options((pq().PQconninfoParse)(url.as_ptr(), ptr::null_mut())) }
 }
 
 /// Returns the options in effect for `conninfo`, including those of a service file and the environment.
@@ -121,7 +125,7 @@ pub(super) fn effective_options(conninfo: &str) -> Options {
     // libpq reads all sources and then rejects this mode, before it uses the network.
     let Ok(unconnected) = Connection::start(&format!("{conninfo} sslmode=none")) else { return Options::new() };
     // SAFETY: the connection lives, and the list is new.
-    unsafe { take_options(pq_sys::PQconninfo(unconnected.raw.as_ptr())) }.unwrap_or_default()
+    unsafe { take_options((pq().PQconninfo)(unconnected.raw.as_ptr())) }.unwrap_or_default()
 }
 
 /// Copies and frees a list of options.
@@ -138,7 +142,7 @@ unsafe fn take_options(list: *mut pq_sys::PQconninfoOption) -> Option<Options> {
             }
             next = next.add(1);
         }
-        pq_sys::PQconninfoFree(list);
+        (pq().PQconninfoFree)(list);
     }
     Some(options)
 }
@@ -153,7 +157,7 @@ thread_local! {
 /// Records the server's warnings. libpq calls this on the thread that reads the answer.
 unsafe extern "C" fn receive_notice(_: *mut c_void, notice: *const pq_sys::PGresult) {
     // SAFETY: the notice lives during the call, and each text is copied at once.
-    let field = |code| unsafe { c_text(pq_sys::PQresultErrorField(notice, code)) };
+    let field = |code| unsafe { c_text((pq().PQresultErrorField)(notice, code)) };
     if field(SEVERITY) != "WARNING" {
         return;
     }
@@ -177,27 +181,28 @@ impl Cancel {
     fn send(self) {
         let mut message: [c_char; 256] = [0; 256];
         // SAFETY: the object lives, and the buffer is as long as stated.
-        unsafe { pq_sys::PQcancel(self.0.as_ptr(), message.as_mut_ptr(), 256) };
+        unsafe { (pq().PQcancel)(self.0.as_ptr(), message.as_mut_ptr(), 256) };
     }
 }
 
 impl Drop for Cancel {
     fn drop(&mut self) {
         // SAFETY: nobody else has the object.
-        unsafe { pq_sys::PQfreeCancel(self.0.as_ptr()) };
+        unsafe { (pq().PQfreeCancel)(self.0.as_ptr()) };
     }
 }
 
 impl Connection {
     fn start(conninfo: &str) -> Result<Connection, Error> {
+        load().map_err(Error::Unreached)?;
         let conninfo = c_string(conninfo)?;
         // SAFETY: the text lives as long as the call.
-        let raw = unsafe { pq_sys::PQconnectStart(conninfo.as_ptr()) };
+        let raw = unsafe { (pq().PQconnectStart)(conninfo.as_ptr()) };
         let raw = NonNull::new(raw).ok_or_else(|| Error::Unreached("libpq has no memory".to_owned()))?;
         // SAFETY: the connection is this one's own; the function keeps nothing that it is given.
         unsafe {
-            pq_sys::PQsetNoticeReceiver(raw.as_ptr(), Some(receive_notice), ptr::null_mut());
-            pq_sys::PQsetErrorVerbosity(raw.as_ptr(), PGVerbosity::PQERRORS_VERBOSE);
+            (pq().PQsetNoticeReceiver)(raw.as_ptr(), Some(receive_notice), ptr::null_mut());
+            (pq().PQsetErrorVerbosity)(raw.as_ptr(), PGVerbosity::PQERRORS_VERBOSE);
         }
         Ok(Connection { raw, prepared: BTreeMap::new(), instance: None, has_warned: false })
     }
@@ -222,7 +227,7 @@ impl Connection {
                 continue;
             }
             // SAFETY: the connection is this one's own.
-            match unsafe { pq_sys::PQconnectPoll(raw.as_ptr()) } {
+            match unsafe { (pq().PQconnectPoll)(raw.as_ptr()) } {
                 PostgresPollingStatusType::PGRES_POLLING_OK => break,
                 PostgresPollingStatusType::PGRES_POLLING_READING => wanted = PollFlags::IN,
                 PostgresPollingStatusType::PGRES_POLLING_WRITING => wanted = PollFlags::OUT,
@@ -231,8 +236,8 @@ impl Connection {
         }
         // SAFETY: as before.
         unsafe {
-            pq_sys::PQsetnonblocking(raw.as_ptr(), 1);
-            pq_sys::PQsetErrorVerbosity(raw.as_ptr(), PGVerbosity::PQERRORS_TERSE);
+            (pq().PQsetnonblocking)(raw.as_ptr(), 1);
+            (pq().PQsetErrorVerbosity)(raw.as_ptr(), PGVerbosity::PQERRORS_TERSE);
         }
         Ok(Some(connection))
     }
@@ -250,12 +255,12 @@ impl Connection {
     /// Returns the server's version as in `server_version_num`, such as 150004.
     pub(super) fn version(&self) -> c_int {
         // SAFETY: the connection lives.
-        unsafe { pq_sys::PQserverVersion(self.raw.as_ptr()) }
+        unsafe { (pq().PQserverVersion)(self.raw.as_ptr()) }
     }
 
     fn status(&self) -> ConnStatusType {
         // SAFETY: the connection lives.
-        unsafe { pq_sys::PQstatus(self.raw.as_ptr()) }
+        unsafe { (pq().PQstatus)(self.raw.as_ptr()) }
     }
 
     /// The last error, as one line.
@@ -265,19 +270,19 @@ impl Connection {
 
     fn full_message(&self) -> String {
         // SAFETY: the text belongs to the connection, and is copied at once.
-        unsafe { c_text(pq_sys::PQerrorMessage(self.raw.as_ptr())) }
+        unsafe { c_text((pq().PQerrorMessage)(self.raw.as_ptr())) }
     }
 
     /// Returns the PID of the backend process, as reported when the connection was established.
     pub(in crate::edge) fn backend(&self) -> u64 {
         // SAFETY: the connection lives.
-        u64::try_from(unsafe { pq_sys::PQbackendPID(self.raw.as_ptr()) }).unwrap_or(0)
+        u64::try_from(unsafe { (pq().PQbackendPID)(self.raw.as_ptr()) }).unwrap_or(0)
     }
 
     /// Returns the socket, for polling. A broken connection has none.
     pub(in crate::edge) fn socket(&self) -> Option<BorrowedFd<'_>> {
         // SAFETY: the connection lives.
-        let socket = unsafe { pq_sys::PQsocket(self.raw.as_ptr()) };
+        let socket = unsafe { (pq().PQsocket)(self.raw.as_ptr()) };
         // SAFETY: a socket that there is lives as long as its connection.
         (socket >= 0).then(|| unsafe { BorrowedFd::borrow_raw(socket) })
     }
@@ -299,7 +304,7 @@ impl Connection {
     pub(super) fn run_script(&mut self, sql: &str, timeout: Duration) -> Result<Rows, Error> {
         let sql = c_string(sql)?;
         // SAFETY: the text lives as long as the call, and libpq copies it.
-        let sent = unsafe { pq_sys::PQsendQuery(self.raw.as_ptr(), sql.as_ptr()) };
+        let sent = unsafe { (pq().PQsendQuery)(self.raw.as_ptr(), sql.as_ptr()) };
         self.answer(sent, Instant::now() + timeout)
     }
 
@@ -331,7 +336,7 @@ impl Connection {
         let (raw, name) = (self.raw.as_ptr(), self.prepare(sql, deadline)?);
         // SAFETY: all lists are as long as the count says, and libpq copies them.
         let sent = unsafe {
-            pq_sys::PQsendQueryPrepared(
+            (pq().PQsendQueryPrepared)(
                 raw,
                 name.as_ptr(),
                 count,
@@ -351,7 +356,7 @@ impl Connection {
         }
         let (name, query) = (c_string(&format!("hf{}", self.prepared.len()))?, c_string(sql)?);
         // SAFETY: both texts live as long as the call, and libpq copies them.
-        let sent = unsafe { pq_sys::PQsendPrepare(self.raw.as_ptr(), name.as_ptr(), query.as_ptr(), 0, ptr::null()) };
+        let sent = unsafe { (pq().PQsendPrepare)(self.raw.as_ptr(), name.as_ptr(), query.as_ptr(), 0, ptr::null()) };
         self.answer(sent, deadline)?;
         self.prepared.insert(sql.to_owned(), name.clone());
         Ok(name)
@@ -369,7 +374,7 @@ impl Connection {
         loop {
             self.receive(deadline)?;
             // SAFETY: an answer is there; it is this one's own.
-            match NonNull::new(unsafe { pq_sys::PQgetResult(raw) }) {
+            match NonNull::new(unsafe { (pq().PQgetResult)(raw) }) {
                 None => break,
                 Some(result) => answer = Some(Rows(result)),
             }
@@ -384,7 +389,7 @@ impl Connection {
         }
         let rows = answer.ok_or_else(|| Error::Lost(self.message()))?;
         // SAFETY: the result lives.
-        let status = unsafe { pq_sys::PQresultStatus(rows.0.as_ptr()) };
+        let status = unsafe { (pq().PQresultStatus)(rows.0.as_ptr()) };
         match status {
             ExecStatusType::PGRES_TUPLES_OK | ExecStatusType::PGRES_COMMAND_OK => Ok(rows),
             _ => Err(self.error_of(&rows)),
@@ -396,12 +401,12 @@ impl Connection {
         let raw = self.raw.as_ptr();
         loop {
             // SAFETY: the connection is this one's own.
-            let unsent = unsafe { pq_sys::PQflush(raw) };
+            let unsent = unsafe { (pq().PQflush)(raw) };
             if unsent < 0 {
                 return Err(Error::Lost(self.message()));
             }
             // SAFETY: as before.
-            if unsent == 0 && unsafe { pq_sys::PQisBusy(raw) } == 0 {
+            if unsent == 0 && unsafe { (pq().PQisBusy)(raw) } == 0 {
                 return Ok(());
             }
             if self.is_replaced() {
@@ -412,7 +417,7 @@ impl Connection {
             }
             let wanted = if unsent > 0 { PollFlags::IN | PollFlags::OUT } else { PollFlags::IN };
             // SAFETY: as before.
-            if self.wait(wanted, deadline) && unsafe { pq_sys::PQconsumeInput(raw) } == 0 {
+            if self.wait(wanted, deadline) && unsafe { (pq().PQconsumeInput)(raw) } == 0 {
                 return Err(Error::Lost(self.message()));
             }
         }
@@ -423,7 +428,7 @@ impl Connection {
         if let Some(instance) = &self.instance {
             instance.set_suspect(true);
             // SAFETY: the connection lives, and the object is new.
-            if let Some(cancel) = NonNull::new(unsafe { pq_sys::PQgetCancel(self.raw.as_ptr()) }).map(Cancel) {
+            if let Some(cancel) = NonNull::new(unsafe { (pq().PQgetCancel)(self.raw.as_ptr()) }).map(Cancel) {
                 instance.cancel(move || cancel.send());
             }
         }
@@ -433,7 +438,7 @@ impl Connection {
     fn error_of(&self, rows: &Rows) -> Error {
         let field = |code| {
             // SAFETY: the result lives, and the text is copied at once.
-            unsafe { c_text(pq_sys::PQresultErrorField(rows.0.as_ptr(), code)) }
+            unsafe { c_text((pq().PQresultErrorField)(rows.0.as_ptr(), code)) }
         };
         let text = field(PRIMARY);
         Error::of_statement(field(SQLSTATE), if text.is_empty() { self.message() } else { text })
@@ -446,15 +451,15 @@ impl Connection {
     pub(in crate::edge) fn notifications(&mut self) -> Result<Vec<String>, Error> {
         let raw = self.raw.as_ptr();
         // SAFETY: the connection is this one's own.
-        if unsafe { pq_sys::PQconsumeInput(raw) } == 0 {
+        if unsafe { (pq().PQconsumeInput)(raw) } == 0 {
             return Err(Error::Lost(self.message()));
         }
         let mut all = Vec::new();
         // SAFETY: as before; each is copied, then freed.
         unsafe {
-            while let Some(notify) = NonNull::new(pq_sys::PQnotifies(raw)) {
+            while let Some(notify) = NonNull::new((pq().PQnotifies)(raw)) {
                 all.push(c_text(notify.as_ref().extra));
-                pq_sys::PQfreemem(notify.as_ptr().cast());
+                (pq().PQfreemem)(notify.as_ptr().cast());
             }
         }
         Ok(all)

@@ -53,8 +53,9 @@ const CREDENTIAL: &str = "postgres.url";
 /// Returns the database URL from the configuration or the systemd credential.
 ///
 /// # Errors
-/// Neither provides it, or the credential cannot be read.
+/// Neither provides it, the credential cannot be read, or libpq is missing, without which no URL is of use.
 pub(crate) fn url(config: &PostgresConfig) -> Result<String, String> {
+    libpq::load()?;
     if let Some(url) = &config.url {
         return Ok(url.0.clone());
     }

@@ -172,6 +172,13 @@ pub(super) fn rewrite(body: &[u8], patch: &Patch<'_>, more: Option<Field<'_>>) -
     Some(whole.out)
 }
 
+/// Returns `body` with the field `name` of `source`, or `None` if `source` has no such field.
+#[cfg(feature = "server")]
+pub(crate) fn with_field_of(body: &[u8], name: &str, source: &[u8]) -> Option<Vec<u8>> {
+    let value = Decoder::new(from_field(source, name)?).raw().ok()?;
+    rewrite(body, &Patch::default(), Some((name, &|e| e.raw(value))))
+}
+
 /// Whether `body` has a field called `name`. Mostly used to tell kinds of request apart.
 pub fn has_field(body: &[u8], name: &str) -> bool {
     from_field(body, name).is_some()

@@ -76,3 +76,20 @@ fn the_silence_of_a_node_without_instances_ends_a_wait_for_checks() {
     });
     assert_eq!([&failed["Node"], &failed["CheckID"]], ["n1", "serfHealth"]);
 }
+
+#[test]
+fn a_repeated_lookup_at_an_agent_is_complete_and_shows_each_change() {
+    let server = Daemon::start(PORTS);
+    let agent = start_agent(&server, PORTS);
+    let consul = Consul::of(&agent);
+    for tag in ["a", "b"] {
+        register(&consul, ("web", 1), json!({ "Tags": [tag] }), 200);
+        let expected = eventually("the publication", || {
+            let listed = Consul::of(&server).get("health/service/web").json();
+            (listed[0]["Service"]["Tags"][0] == tag).then_some(listed)
+        });
+        for _ in 0..3 {
+            assert_eq!(consul.get("health/service/web").json(), expected);
+        }
+    }
+}

@@ -140,7 +140,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         let mut all: Vec<(_, Vec<_>)> = reader.namespaces().into_iter().map(|it| (it, healthy(it).collect())).collect();
         all.retain(|(_, services)| !services.is_empty());
         if takes_json(request, all.iter().map(|(_, services)| services.len()).sum()) {
-            return json_reply((LIST_AS_JSON, &meta), ["[", "]"], &all, push_namespace, (state, ctx));
+            return json_reply((LIST_AS_JSON, &meta, None), ["[", "]"], &all, push_namespace, (state, ctx));
         }
         let all = all.into_iter().map(|(namespace, services)| NamespaceServices {
             namespace: namespace.to_owned(),
@@ -177,7 +177,7 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
         }
         if takes_json(request, rows.len()) {
             let rows = rows.into_iter().map(Arc::as_ref);
-            return json_reply((LIST_AS_JSON, &meta), ["[", "]"], rows, push_registration, (state, ctx));
+            return json_reply((LIST_AS_JSON, &meta, None), ["[", "]"], rows, push_registration, (state, ctx));
         }
         instances_reply("Services", &rows, |row, e| row.encode_registration(e), &meta, (state, ctx))
     })

@@ -12,6 +12,8 @@ use crate::server::io::Settings;
 use crate::server::tables::calls::{ActiveCall, Destination};
 use crate::server::waiting::holding::timeout_of;
 use crate::state::State;
+use crate::wire::body::catalog::VERSION;
+use crate::wire::patch::with_field_of;
 
 use super::callers::{Note, node_of, token_for};
 use super::{Forwarding, node_proof};
@@ -57,7 +59,9 @@ pub(super) fn body_for(
     if active.fields.region.is_empty() {
         patch.region = Some(&settings.region);
     }
-    note.attach(&active.query.body, &patch).map(Arc::from)
+    let body = note.attach(&active.query.body, &patch)?;
+    let conditional = active.last_reply.as_ref().and_then(|last| with_field_of(&body, VERSION, last));
+    Some(conditional.unwrap_or(body).into())
 }
 
 impl ActiveCall {

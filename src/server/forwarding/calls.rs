@@ -18,6 +18,7 @@ use crate::server::io::Settings;
 use crate::server::tables::calls::{ActiveCall, Destination, Forwarded, Step};
 use crate::server::waiting::holding::{JITTER_FRACTION, timeout_of};
 use crate::server::waiting::lock_queue::wait_deadline;
+use crate::wire::body::catalog::UNCHANGED;
 use crate::wire::class::client::says_first_hop_has_no_leader;
 use crate::wire::class::{
     Class, ErrorCode, ErrorKind, NO_LEADER, OUTCOME_UNKNOWN, says_session_is_full, without_prefixes,
@@ -168,7 +169,8 @@ impl Forwarding {
         match how {
             OutboundResult::Answered(Ok(body)) => {
                 let Some(active) = cx.calls.active(id) else { return Next::Wait };
-                let body = for_client(cx.settings, active.query.method, body).into();
+                let confirmed = active.last_reply.take().filter(|_| *body == *UNCHANGED);
+                let body = confirmed.unwrap_or_else(|| for_client(cx.settings, active.query.method, body).into());
                 self.shared.on_reply(cx.now, id, &active.query, &body);
                 self.cancel_forward(cx, id);
                 cx.outputs.metrics.count_labelled(Id::Forwarded, "ok");

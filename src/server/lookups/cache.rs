@@ -61,6 +61,11 @@ impl Cache {
         self.entries.get(key).map_or(0, |entry| entry.index)
     }
 
+    /// Returns the last result as it arrived. It may be shown only if the leader confirms it.
+    pub(super) fn body(&self, key: &Key) -> Option<Arc<[u8]>> {
+        Some(Arc::clone(&self.entries.get(key)?.listing.as_ref()?.body))
+    }
+
     /// Parses a reply. Most replies equal the last result, and comparing is much faster than parsing.
     pub(super) fn parse(&self, key: &Key, body: &Arc<[u8]>) -> Option<Listing> {
         let last = self.entries.get(key).and_then(|entry| entry.listing.as_ref());

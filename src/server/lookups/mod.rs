@@ -32,6 +32,7 @@ use crate::server::forwarding::Forwarding;
 use crate::server::tables::calls::{Origin, Step};
 use crate::server::usage::Usage;
 use crate::server::waiting::holding::JITTER_FRACTION;
+use crate::wire::body::catalog::CATALOG;
 use crate::wire::class::{Class, ErrorCode, ErrorKind, NO_LEADER};
 use crate::wire::patch::replace_fields;
 
@@ -125,7 +126,9 @@ impl Lookups {
         let (now, is_enabled) = (cx.now, cx.settings.relay.as_ref().map_or_else(is_dns, |relay| relay.stale_lookups));
         let Some(active) = cx.calls.active(id).filter(|active| is_enabled && active.unparsed.is_none()) else { return };
         let Some(request) = Request::of(&active.query).map(Arc::new) else { return };
-        active.fix_wait(now, cx.settings);
+        if active.fix_wait(now, cx.settings).is_none() && active.query.method.name == CATALOG {
+            active.last_reply = self.reads.cache.body(&request.key);
+        }
         let accepts_old = !active.fields.consistent && active.fields.seen == 0;
         let check_at = accepts_old.then_some(if reach == Reach::Leader { now + limit / READ_FRACTION } else { now });
         self.timers.reschedule(None, check_at, id);

@@ -118,6 +118,8 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) is_audited: bool,
     /// The memory that a read has waited for, until it has run again.
     pub(in crate::server) reply_claim: Option<Claim>,
+    /// The last reply to an equal lookup, which the leader may confirm instead of sending it again.
+    pub(in crate::server) last_reply: Option<Arc<[u8]>>,
 }
 
 /// A command to a relay whose token the servers are checking.
@@ -198,6 +200,7 @@ impl ActiveCall {
             command: None,
             is_audited: false,
             reply_claim: None,
+            last_reply: None,
         }
     }
 }

@@ -176,7 +176,11 @@ pub(super) fn rest_sort_key(key: &str) -> Option<(usize, &str)> {
 impl Node {
     /// Returns the raw value of a field in `rest`.
     pub fn field(&self, key: &str) -> Option<&[u8]> {
-        self.rest_pairs().find(|(name, _)| *name == key).map(|(_, value)| value)
+        let mut d = Decoder::new(&self.rest);
+        while d.bytes().ok()? != key.as_bytes() {
+            d.skip().ok()?;
+        }
+        d.raw().ok()
     }
 
     /// Returns the keys and raw values of `rest`, declared ones first.

@@ -13,6 +13,12 @@ pub(crate) const CATALOG: &str = "Holdfast.Catalog";
 /// The name and the ID of the service as which the servers appear.
 pub(crate) const SERVERS_SERVICE: &str = "consul";
 
+/// The field with which the leader identifies the contents of a reply, and in which a request names the reply that its
+/// sender still has. Only the leader interprets the value. An older server neither sets nor reads it.
+pub(crate) const VERSION: &str = "Version";
+/// The whole reply to a request that has named the current [`VERSION`].
+pub(crate) const UNCHANGED: &[u8] = b"\x81\xa9Unchanged\xc3";
+
 /// The values of [`CatalogRequest::view`]. Those that are Consul's paths reply with [`CatalogResponse`].
 pub(crate) mod view {
     pub(crate) const SERVICES: &str = "catalog/services";
@@ -63,6 +69,8 @@ wire_structs! {
         domain: String = "Domain",
         /// The metadata that a node must have. See [`view::BY_NODE_META`].
         node_meta: BTreeMap<String, String> = "NodeMeta",
+        /// See [`VERSION`]. It is added when the request is forwarded.
+        version: Vec<u64> = "Version",
         ..query: QueryOptions,
     }
 
@@ -100,7 +108,8 @@ wire_structs! {
 impl CatalogRequest {
     /// Encodes the fields that are set.
     pub(crate) fn to_sparse(&self) -> Arc<[u8]> {
-        let CatalogRequest { view, name, instance, tags, passing, datacenter, domain, node_meta, query } = self;
+        let CatalogRequest { view, name, instance, tags, passing, datacenter, domain, node_meta, version: _, query } =
+            self;
         shared(|e| {
             SparseMap::write(e, |map| {
                 map.text("View", view).text("Name", name).flag("Passing", *passing).text("Datacenter", datacenter);

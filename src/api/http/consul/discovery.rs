@@ -66,6 +66,7 @@ impl ConsulRequest<'_> {
         let pairs = values("node-meta").filter(|_| takes_meta).map(|pair| pair.split_once(':').unwrap_or((pair, "")));
         let node_meta: BTreeMap<_, _> = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
         let arguments = CatalogRequest {
+            version: Vec::new(),
             view: [view, if node_meta.is_empty() { "" } else { view::BY_NODE_META }].concat(),
             name: name.to_owned(),
             instance: String::new(),

@@ -1,9 +1,10 @@
-//! Decides which changes end the wait of a blocking query of the catalog.
+//! Decides which changes end the wait of a blocking query of the catalog, and which make an earlier reply out of date.
 
 use crate::base::id::Index;
 use crate::state::service::Scope;
 use crate::state::watch::WatchKey;
 use crate::wire::body::catalog::view;
+use crate::wire::body::query::QueryMeta;
 
 use super::Catalog;
 use super::machines::Machine;
@@ -64,6 +65,18 @@ impl Catalog<'_> {
             Nodes::None if self.view == view::ENDPOINTS => index,
             _ => index.max(state.nodes_index()).max(state.servers_index()),
         }
+    }
+
+    /// Returns the version of a list of a service's instances. Two replies to one request that have the same version
+    /// are equal. Other views depend on more than the state, and a follower's metadata changes all the time.
+    pub(super) fn version(&self, meta: &QueryMeta) -> Option<[u64; 4]> {
+        let is_of_state = matches!(self.view, view::SERVICE | view::SERVICE_HEALTH) && !self.names_servers();
+        let (state, raft) = (self.state, &self.ctx.raft);
+        // An index may have had other contents under another leader, if the cluster has lost entries since.
+        let elected = raft.stable_since.filter(|_| is_of_state && self.ctx.is_leader && meta.known_leader)?;
+        let of_instances = state.services_index().max(state.nodes_index()).max(state.liveness_index());
+        let of_rights = state.tokens_index().max(state.policies_index()).max(state.roles_index());
+        Some([elected.unix_nanos().cast_unsigned(), raft.last_term, of_instances.max(of_rights).0, meta.index])
     }
 
     pub(super) fn has_changed(&self, watched: &Watched, seen: Index) -> bool {

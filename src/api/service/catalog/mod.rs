@@ -24,7 +24,7 @@ use crate::state::State;
 use crate::state::acl::rules::Acl;
 use crate::state::node::Node;
 use crate::state::service::{Instance, Service, service_key};
-use crate::wire::body::catalog::{CatalogRequest, SERVERS_SERVICE, view};
+use crate::wire::body::catalog::{CatalogRequest, SERVERS_SERVICE, UNCHANGED, VERSION, view};
 use crate::wire::body::query::QueryMeta;
 use crate::wire::body::registration::{AgentServiceRequest, ServiceRights};
 use crate::wire::json::buffer::JsonBuffer;
@@ -204,6 +204,9 @@ impl<'a> Catalog<'a> {
     }
 
     fn answer(&self, meta: &QueryMeta) -> HandlerResult {
+        if self.version(meta).is_some_and(|version| self.args.version == version) {
+            return Ok(Outcome::Reply(Reply::of(ReplyResult::Body(UNCHANGED.into()))));
+        }
         let of_machine = |machine: Machine<'a>| machine.checks(self.state).map(Row::Check);
         match self.view {
             view::ENDPOINTS => self.endpoints(meta),
@@ -339,13 +342,13 @@ impl<'a> Catalog<'a> {
         items: impl IntoIterator<Item = T>,
         push: impl Fn(T, &mut JsonBuffer),
     ) -> HandlerResult {
-        json_reply(("JSON", meta), brackets, items, push, (self.state, self.ctx))
+        json_reply(("JSON", meta, self.version(meta)), brackets, items, push, (self.state, self.ctx))
     }
 }
 
 /// Replies with items between two brackets in the string `field`, unless they outgrow the memory for a list.
 pub(super) fn json_reply<T>(
-    (field, meta): (&str, &QueryMeta),
+    (field, meta, version): (&str, &QueryMeta, Option<[u64; 4]>),
     brackets: [&str; 2],
     items: impl IntoIterator<Item = T>,
     push: impl Fn(T, &mut JsonBuffer),
@@ -359,9 +362,14 @@ pub(super) fn json_reply<T>(
             fits = limit.check(out.size(), state, ctx);
         }
     };
-    let outcome = reply(1, meta, |e| {
+    let outcome = reply(1 + usize::from(version.is_some()), meta, |e| {
         e.str(field);
         JsonBuffer::write_into(e, |out| push_joined(out, brackets, items, push_if_fits));
+        if let Some(version) = version {
+            e.str(VERSION);
+            e.array(version.len());
+            version.into_iter().for_each(|part| e.u64(part));
+        }
     });
     fits.map(|()| outcome)
 }

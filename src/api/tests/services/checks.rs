@@ -5,13 +5,15 @@ use serde_json::{Value, json};
 use super::*;
 use crate::base::service::CheckStatus::{self, Critical, Passing, Warning};
 use crate::state::snapshot;
-use crate::wire::body::catalog::{CATALOG, CatalogRequest, CatalogResponse, view};
+use crate::wire::body::catalog::{CATALOG, CatalogRequest, CatalogResponse, UNCHANGED, VERSION, view};
 use crate::wire::body::health::HealthCondition;
 use crate::wire::body::node_agent::{
     AgentPublicationReply, CheckedInstancesResponse, NodeChecksResponse, PublishedChecks, ShownHealth,
 };
 use crate::wire::body::query::QueryOptions;
 use crate::wire::entry::check::{CheckList, CheckRecord, NodeReport, kind};
+use crate::wire::msgpack::Raw;
+use crate::wire::patch::with_field_of;
 
 type Results<'a> = &'a [(Option<CheckStatus>, &'a str)];
 
@@ -94,6 +96,29 @@ fn the_worst_check_of_instance_and_node_decides_and_a_warning_still_gets_traffic
         assert_eq!((&checks[1]["ServiceID"], &checks[1]["Status"]), (&json!(""), &json!(of_node.as_str())));
         assert_eq!([0, 2, 3].map(|nth| &checks[nth]["Status"]), ["passing", "passing", second.as_str()]);
     }
+}
+
+#[test]
+fn the_leader_confirms_a_reply_only_while_it_would_send_the_same() {
+    let mut world = world();
+    (world.ctx.is_leader, world.ctx.raft.stable_since) = (true, Some(world.ctx.wall));
+    world.report(&[(Some(Warning), "a")], &[]);
+    let saved = world.state.clone();
+    let query = QueryOptions { auth_token: ROOT.to_owned(), ..QueryOptions::default() };
+    let (view, name) = (view::SERVICE_HEALTH.to_owned(), "web".to_owned());
+    let request = CatalogRequest { view, name, query, ..CatalogRequest::default() }.to_bytes();
+    let mut confirms_after = |change: &dyn Fn(&mut World)| {
+        let last: Raw = world.call_bytes(CATALOG, &request).body();
+        change(&mut world);
+        let conditional = with_field_of(&request, VERSION, &last.0).unwrap();
+        *world.call_bytes(CATALOG, &conditional).body::<Raw>().0 == *UNCHANGED
+    };
+    assert!(confirms_after(&|world| drop(world.write(Command::Noop))));
+    assert!(!confirms_after(&|world| _ = world.report(&[(Some(Warning), "b")], &[])));
+    assert!(!confirms_after(&|world| _ = world.report(&[(Some(Warning), "b")], &[(Some(Passing), "")])));
+    assert!(!confirms_after(&|world| world.restore(&saved)));
+    assert!(!confirms_after(&|world| world.ctx.raft.last_term += 1));
+    assert!(!confirms_after(&|world| world.ctx.health_unrecorded_for = Some(Duration::ZERO)));
 }
 
 #[test]

@@ -244,15 +244,17 @@ impl ConsensusThread {
                     self.inputs = never();
                     return Ok(());
                 };
-                self.intake.on_inputs([inputs]);
-                self.drain_intake()
+                self.take_inputs(inputs)
             }
             recv(commands) -> command => {
                 self.intake.on_command(command.unwrap_or(ConsensusCommand::Stop), self.inputs.try_iter());
                 self.drain_intake()
             }
             recv(stored) -> done => {
-                self.stored(done.unwrap_or_else(|_| broken("the thread that writes the log has ended")))
+                let done = done.unwrap_or_else(|_| broken("the thread that writes the log has ended"));
+                // The end of one write begins the next, which must know the newest reading of the disk.
+                let answer = self.complete_write(done)?;
+                self.take_inputs(answer.into_iter().collect())
             }
             recv(replies) -> reply => match reply {
                 Ok(reply) => self.input(Input::Lease(reply)),
@@ -268,6 +270,12 @@ impl ConsensusThread {
                 self.timeout()
             }
         }
+    }
+
+    /// Passes `first` to the replica, together with the inputs that wait in their channel.
+    fn take_inputs(&mut self, first: Vec<Input>) -> Result<(), ExitReason> {
+        self.intake.on_inputs(std::iter::once(first).chain(self.inputs.try_iter()));
+        self.drain_intake()
     }
 
     /// Passes the work that was taken from the channels to the replica.
@@ -369,11 +377,16 @@ impl ConsensusThread {
     }
 
     fn stored(&mut self, done: WriteResult) -> Result<(), ExitReason> {
+        self.complete_write(done)?.map_or(Ok(()), |answer| self.input(answer))
+    }
+
+    /// Records the end of a write, and returns the input that reports it to the replica.
+    fn complete_write(&mut self, done: WriteResult) -> Result<Option<Input>, ExitReason> {
         self.disk.on_completed(&done).map_err(ExitReason::Failed)?;
         if done.ticket.is_some() {
             self.pace.on_end(self.clock.now());
         }
-        answer(done)?.map_or(Ok(()), |answer| self.input(answer))
+        answer(done)
     }
 
     fn send_notices(&mut self) -> Result<(), ExitReason> {

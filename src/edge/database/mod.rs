@@ -24,7 +24,7 @@ pub(crate) use self::postgres::diagnose::{check_log, examine};
 #[cfg(feature = "postgres")]
 use self::postgres::start;
 #[cfg(feature = "postgres")]
-pub(crate) use self::postgres::url;
+pub(crate) use self::postgres::{load_library, url};
 
 /// Handles to a database that has been reached.
 pub(super) struct Database {
@@ -124,7 +124,7 @@ pub(crate) struct LogReport {
 #[cfg(not(feature = "postgres"))]
 use lacking::start;
 #[cfg(not(feature = "postgres"))]
-pub(crate) use lacking::{check_log, examine, url};
+pub(crate) use lacking::{check_log, examine, load_library, url};
 
 /// Stubs for builds without the postgres engine.
 #[cfg(not(feature = "postgres"))]
@@ -139,6 +139,10 @@ mod lacking {
         _: SystemClock,
         _: &mut Signals,
     ) -> Result<Option<Database>, String> {
+        Err(LACKS.to_owned())
+    }
+
+    pub(crate) fn load_library() -> Result<(), String> {
         Err(LACKS.to_owned())
     }
 

@@ -161,6 +161,9 @@ impl ConfigSource {
         secret_file::given(read.config.secret_file.as_deref()).map_err(|why| vec![why])?;
         let lacks_wrapping_key = check_wrapping_key(&read.config).map_err(|why| vec![why])?;
         node::check_state_dir(&read.config.node, user.as_ref()).map_err(|why| vec![why])?;
+        if read.config.postgres.is_some() {
+            crate::edge::database::load_library().map_err(|why| vec![why])?;
+        }
         let mut known = read.config.warnings();
         known.extend(lacks_wrapping_key);
         known.extend(read.tls.overdue_list(clock::wall()));

@@ -71,6 +71,11 @@ pub(crate) fn url(config: &PostgresConfig) -> Result<String, String> {
     }
 }
 
+/// Loads libpq, unless it is loaded already.
+pub(crate) fn load_library() -> Result<(), String> {
+    libpq::load()
+}
+
 /// Connects once, and returns the checks for all later connections. A server that remembers no cluster adopts the one in
 /// the database, or creates one. Any other server starts even if it refuses or cannot reach the database, so that its
 /// health says why.

@@ -81,6 +81,10 @@ impl StreamContext<'_> {
             self.conns.note_request(self.now, conn, &request);
         }
         self.conns.fill_http_info(conn, &mut self.http.info);
+        let HttpInfo { is_consul, has_node, is_loopback, is_in_local_network, .. } = self.http.info;
+        if is_consul && has_node && (is_loopback || is_in_local_network) {
+            self.http.registrations.on_request(conn, &request);
+        }
         let token = self.guarded(conn, |info| paths::token_to_verify(&request, info))?;
         self.http.info.has_valid_token = token.is_some_and(|token| is_valid_token(&token, state, self.wall));
         let pending = if lacks_body { Some(self.conns.table.conn(conn)?.pending_body(self.now)?) } else { None };
@@ -140,6 +144,13 @@ impl StreamContext<'_> {
             format!("a client called a route of Consul that is {place}, see holdfast-consul(7): route={route:?}");
         if self.http.unserved.len() < UNSERVED_ROUTES_MAX && self.http.unserved.insert(text.clone()) {
             self.outputs.log(Level::Warn, format!("{text} peer={}", self.conns.peer_of(conn)));
+        }
+    }
+
+    /// Records an uncompressed response, if it answers a program's registration.
+    fn note_registration(&mut self, conn: ConnId, reply: &HttpReply) {
+        if let Some(line) = self.http.registrations.on_response(self.now, conn, reply) {
+            self.outputs.log(Level::Warn, line);
         }
     }
 
@@ -204,6 +215,7 @@ impl StreamContext<'_> {
         let Some(reply) = self.guarded(conn, |_| paths::render_coded(&view, result, Some(code), warning)) else {
             return;
         };
+        self.note_registration(conn, &reply);
         let reply = compress(&mut self.http.compressor, reply, view.gzip);
         self.send_dated(conn, &reply);
         if let Some(body) = body {
@@ -253,6 +265,7 @@ impl StreamContext<'_> {
 
     /// Sends a response, compressed if `gzip` is set.
     pub(in crate::server) fn http_send(&mut self, conn: ConnId, reply: HttpReply, gzip: bool) {
+        self.note_registration(conn, &reply);
         let reply = compress(&mut self.http.compressor, reply, gzip);
         self.send_dated(conn, &reply);
     }

@@ -8,6 +8,7 @@ use crate::api::http::{ConsulAgent, HttpInfo, OriginPolicy, RenderOptions};
 use crate::api::outcome::Redacted;
 use crate::api::outcome::ReplyResult;
 use crate::base::time::WallTime;
+use crate::server::conns::registrations::Registrations;
 use crate::wire::gzip::Compressor;
 use crate::wire::http::HttpReply;
 
@@ -24,6 +25,7 @@ pub(in crate::server) struct HttpState {
     pub(in crate::server) shared: Option<CachedResponse>,
     /// The routes of Consul's API that have been logged as not served.
     pub(in crate::server) unserved: BTreeSet<String>,
+    pub(in crate::server) registrations: Registrations,
 }
 
 /// A rendered response, with the reply body and view that it was made from.
@@ -54,6 +56,7 @@ impl HttpState {
             date: String::new(),
             shared: None,
             unserved: BTreeSet::new(),
+            registrations: Registrations::default(),
         }
     }
 

@@ -9,6 +9,7 @@ pub(super) mod http_cache;
 pub(crate) mod limits;
 pub(crate) mod nodes;
 pub(super) mod rechecks;
+mod registrations;
 #[cfg(test)]
 mod tests;
 pub(super) mod unread;

@@ -82,6 +82,7 @@ impl Server {
         symptoms.extend(self.budget.state.check(&self.current_state.load(), &self.ctx).map(Symptom::Certain));
         symptoms.extend(self.budget.fill.check(&self.current_state.load(), &self.ctx).map(Symptom::Certain));
         symptoms.extend(self.dns.conditions(now).map(Symptom::Certain));
+        symptoms.extend(self.http.registrations.condition(now).map(Symptom::Certain));
         if let Some(enrolled) = &self.enrolled {
             let mut own = enrolled.renewer.condition();
             if let Some(refusal) = own.take_if(|_| self.leader.standing == Standing::Revoked) {

@@ -1,7 +1,9 @@
 //! Validates the instances of a publication, derives their IDs, and describes what its token may publish.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use ring::digest::{SHA256, digest};
 
@@ -14,6 +16,7 @@ use crate::base::service::{
 };
 use crate::state::State;
 use crate::state::node::Node;
+use crate::state::service::Instance;
 use crate::wire::body::node_agent::RegisteredService;
 use crate::wire::body::registration::{OwnRights, token_digest};
 use crate::wire::body::service::PublishedService;
@@ -55,6 +58,23 @@ pub(super) fn keep_last_address(one: &mut RegisteredService, node: &Node, state:
     if let Some(stored) = state.instances_on(&node.id).find(|it| it.details.as_deref().is_some_and(has_address)) {
         (one.service.address, extras.is_unresolved) = (stored.spec.address.to_string(), false);
     }
+}
+
+/// Returns the stored instances of a node whose IDs are not in a publication.
+pub(super) fn vacated<'a>(
+    node: &'a Node,
+    configured: &[PublishedService],
+    registered: &[RegisteredService],
+    state: &'a State,
+) -> Vec<&'a Instance> {
+    let of_program = |one: &RegisteredService| {
+        let details =
+            InstanceDetails { id: one.id.clone(), extras: one.extras.clone().map(Box::new), ..Default::default() };
+        spec_of(node, &one.service, Some(&details))
+    };
+    let specs = configured.iter().map(|one| spec_of(node, one, None)).chain(registered.iter().map(of_program));
+    let ids: BTreeSet<_> = specs.flatten().map(|spec| spec.name.id).collect();
+    state.instances_on(&node.id).map(Arc::as_ref).filter(|it| !ids.contains(&it.spec.name.id)).collect()
 }
 
 /// Validates a published instance, and derives its ID.

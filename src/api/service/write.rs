@@ -27,7 +27,7 @@ use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, S
 use crate::wire::msgpack::Raw;
 
 pub(crate) use super::published::instance_id;
-use super::published::{keep_last_address, own_rights, printable_reason, spec_of};
+use super::published::{keep_last_address, own_rights, printable_reason, spec_of, vacated};
 use super::results::{Results, keeps_health};
 
 /// The most that the instances of one namespace may take. Publishes that are in flight together may exceed it.
@@ -139,6 +139,8 @@ struct InstanceChange<'a> {
     /// The details, if they have changed.
     details: Option<&'a InstanceDetails>,
     stored: Option<&'a Instance>,
+    /// The stored instance, or else the one that it replaces at another address or port.
+    former: Option<&'a Instance>,
     /// The permissions of a registered instance's token.
     own_grant: Option<&'a Grant>,
 }
@@ -159,6 +161,8 @@ struct Difference<'a> {
     results: Results<'a>,
     /// The services, by namespace, name and registered ID, that their token may not publish, each with the reason.
     denied: BTreeMap<ServiceKey, String>,
+    /// During a shortage, the stored instances that the node no longer publishes at their address and port.
+    vacated: Vec<&'a Instance>,
     /// The room that is left for growth, if it is limited.
     reserve: Option<InstanceReserve>,
     /// The growth of the accepted instances, while memory is short.
@@ -174,9 +178,9 @@ impl<'a> Difference<'a> {
         state: &'a State,
         ctx: &'a Ctx,
     ) -> Self {
-        let (accepted, usage, put, details, denied, claims) = Default::default();
+        let (accepted, usage, put, details, denied, vacated, claims) = Default::default();
         let results = Results::new(checks, &node.id, state, ctx);
-        Difference { node, grant, state, ctx, accepted, usage, put, details, results, denied, reserve, claims }
+        Difference { node, grant, state, ctx, accepted, usage, put, details, results, denied, vacated, reserve, claims }
     }
 
     /// Adds the configured instances and then the registered ones. Returns those that are refused.
@@ -186,6 +190,9 @@ impl<'a> Difference<'a> {
         registered: &[RegisteredService],
         stale: &BTreeSet<u64>,
     ) -> Vec<RefusedService> {
+        if self.ctx.growth_refusal.is_some() || self.ctx.instance_reserve.is_some() {
+            self.vacated = vacated(self.node, configured, registered, self.state);
+        }
         let mut refused = Vec::new();
         for (position, service) in (0..).zip(configured) {
             if let Err(reason) = self.add(position, service, None, stale.contains(&position)) {
@@ -242,6 +249,7 @@ impl<'a> Difference<'a> {
             return Err("an earlier instance has the same namespace, name, address and port".to_owned());
         }
         let stored = self.state.instance(&spec.name).map(Arc::as_ref);
+        let former = stored.or_else(|| self.take_vacated(&spec, details.as_ref()));
         if spec.port == 0 && stored.is_none() && !self.ctx.supports_checks {
             return Err(format!("for a service without a port, {UNSUPPORTED}"));
         }
@@ -261,7 +269,8 @@ impl<'a> Difference<'a> {
             }
         }
         let details = details.filter(|new| stored.and_then(|stored| stored.details.as_deref()) != Some(new));
-        let change = InstanceChange { spec: &spec, details: details.as_ref(), stored, own_grant: grant.as_ref() };
+        let change =
+            InstanceChange { spec: &spec, details: details.as_ref(), stored, former, own_grant: grant.as_ref() };
         if let Err(reason) = self.make_room(change) {
             // With a part of its tags, the instance could get traffic that is not meant for it.
             if let Some(stored) = stored {
@@ -271,7 +280,7 @@ impl<'a> Difference<'a> {
             return Err(reason);
         }
         self.accepted.insert(Arc::clone(&spec.name.id));
-        let (checks, have_changed) = self.results.fit_instance(checks, stored);
+        let (checks, have_changed) = self.results.fit_instance(checks, former);
         if have_changed || details.is_some() || stored.is_none_or(|stored| is_worth_writing(&spec, stored)) {
             if !checks.is_empty() {
                 self.results.by_instance.insert(spec.name.id.to_string(), checks);
@@ -282,17 +291,28 @@ impl<'a> Difference<'a> {
         Ok(())
     }
 
+    /// Returns the instance that has moved to a new address or port, which gives it a new ID.
+    fn take_vacated(&mut self, spec: &InstanceSpec, details: Option<&InstanceDetails>) -> Option<&'a Instance> {
+        let is_same = |old: &&Instance| {
+            (&old.spec.name.namespace, &old.spec.name.service) == (&spec.name.namespace, &spec.name.service)
+                && old.details.as_ref().map(|it| &it.id) == details.map(|it| &it.id)
+        };
+        Some(self.vacated.swap_remove(self.vacated.iter().position(is_same)?))
+    }
+
     /// Checks that the servers can store an instance, and counts its growth towards the limits of its namespace.
     fn make_room(&mut self, change: InstanceChange<'_>) -> Result<(), String> {
-        let InstanceChange { spec, details, stored, .. } = change;
+        let InstanceChange { spec, details, stored, former, .. } = change;
         let is_in_scope = |stored: &Instance| match self.ctx.refusal_scope {
             RefusalScope::New => false,
             RefusalScope::Larger => stored.is_smaller_than(spec, details),
             RefusalScope::Changed => {
-                details.is_some() || (is_worth_writing(spec, stored) && !stored.is_only_unlisted_by(spec))
+                details.is_some()
+                    || stored.spec.name != spec.name
+                    || (is_worth_writing(spec, stored) && !stored.is_only_unlisted_by(spec))
             }
         };
-        if let Some(reason) = self.ctx.growth_refusal.as_deref().filter(|_| stored.is_none_or(is_in_scope)) {
+        if let Some(reason) = self.ctx.growth_refusal.as_deref().filter(|_| former.is_none_or(is_in_scope)) {
             return Err(reason.to_owned());
         }
         if details.is_some() && !self.ctx.supports_registrations {
@@ -321,7 +341,7 @@ impl<'a> Difference<'a> {
 
     /// While memory is short, claims what an instance adds for the token that publishes it.
     fn claim_memory(&mut self, change: InstanceChange<'_>) -> Result<(), String> {
-        let InstanceChange { spec, details, stored, own_grant } = change;
+        let InstanceChange { spec, details, stored, own_grant, .. } = change;
         if self.ctx.instance_reserve.is_none() || stored.is_some_and(|it| !it.is_smaller_than(spec, details)) {
             return Ok(());
         }

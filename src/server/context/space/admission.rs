@@ -77,10 +77,10 @@ fn kv_refused_from(op: &KvOp) -> Shortage {
 }
 
 /// Like [`refused_from`], for a call. An agent that restarts must register again before it can send heartbeats, so the
-/// registration of a known node counts as a heartbeat. So does a publish without new instances, or traffic would keep
-/// going to those that have failed. One that only unlists or removes instances counts as a deletion.
+/// registration of a known node counts as a heartbeat. So does a publish without more instances, or traffic would keep
+/// going to those that have failed or moved. One that only unlists or removes instances counts as a deletion.
 pub(in crate::server) fn refused_from_for_call(command: &Command, finish: &Finish, state: &State) -> Shortage {
-    let is_stored = |spec: &InstanceSpec| state.instance(&spec.name).is_some();
+    let is_new = |spec: &&InstanceSpec| state.instance(&spec.name).is_none();
     let unlists = |spec: &InstanceSpec| state.instance(&spec.name).is_some_and(|it| it.is_only_unlisted_by(spec));
     match (command, finish) {
         (Command::ServicesUpdate(update), _) if update.put.iter().all(unlists) => Shortage::Exhausted,
@@ -90,7 +90,7 @@ pub(in crate::server) fn refused_from_for_call(command: &Command, finish: &Finis
             | Command::ServicesRegister { update, .. }
             | Command::ServicesCheck { update, .. },
             _,
-        ) if update.put.iter().all(is_stored) => Shortage::Critical,
+        ) if update.put.iter().filter(is_new).count() <= update.remove.len() => Shortage::Critical,
         _ => refused_from(command),
     }
 }

@@ -13,6 +13,7 @@ pub(super) mod memory_limit;
 pub(crate) mod os;
 pub(super) mod panics;
 pub(super) mod procfs;
+pub(super) mod program_pages;
 pub(super) mod receive;
 pub(crate) mod service_file;
 pub(crate) mod service_user;

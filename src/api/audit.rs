@@ -5,6 +5,7 @@
 
 mod written;
 
+use crate::base::uuid::is_uuid;
 use crate::state::State;
 use crate::wire::class::ErrorKind;
 use crate::wire::msgpack::{Decoder, Kind, Result};
@@ -313,7 +314,7 @@ impl Extract {
             subject.namespace.clone_from(&ctx.server.consul_namespace);
         }
         // People give the secret of a token where its accessor is wanted.
-        for object in subject.objects.iter_mut().filter(|object| state.token_by_secret(object).is_some()) {
+        for object in subject.objects.iter_mut().filter(|it| is_uuid(it) && state.token_by_secret(it).is_some()) {
             subject.secrets.push(std::mem::replace(object, TAKEN_OUT.to_owned()));
         }
         if !token.is_empty() {

@@ -2,6 +2,10 @@
 //!
 //! The limits keep one call below about a millisecond. `tests/bench/turns` measures the result.
 
+use std::sync::LazyLock;
+
+use memchr::memmem::Finder;
+
 use crate::state::var::VarOutcome;
 use crate::state::weight::Weight as _;
 use crate::state::{ApplyResult, State};
@@ -73,7 +77,8 @@ pub(super) fn bootstrap(_: &[u8], state: &State) -> bool {
 /// Whether a write of Consul's keys is small. Checking the permissions to delete a prefix visits its keys. A value
 /// that contains the verb only costs time.
 pub(super) fn kv_write(body: &[u8], _: &State) -> bool {
-    !body.windows(DELETE_TREE.len()).any(|window| window == DELETE_TREE)
+    static VERB: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(DELETE_TREE));
+    VERB.find(body).is_none()
 }
 
 /// For a method that may read much of even a small state.

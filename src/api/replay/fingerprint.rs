@@ -115,8 +115,9 @@ fn hash(d: &mut Decoder<'_>, depth: usize, is_user_map: bool) -> Result<u64> {
 }
 
 fn of_bytes(bytes: &[u8]) -> u64 {
-    let word = |chunk: &[u8]| chunk.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
-    bytes.chunks(8).fold(bytes.len() as u64, |all, chunk| mix(all, word(chunk)))
+    let (words, rest) = bytes.as_chunks();
+    let all = words.iter().fold(bytes.len() as u64, |all, word| mix(all, u64::from_be_bytes(*word)));
+    if rest.is_empty() { all } else { mix(all, rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte))) }
 }
 
 /// Combines two hashes. Fingerprints are stored, so the result must be the same in every version.

@@ -83,7 +83,7 @@ pub(super) struct Publisher {
 /// one of its checks or the node's has none, unless another is critical.
 fn summary(own: &CheckList, of_node: &CheckList) -> (Option<bool>, String) {
     if own.worst().max(of_node.worst()) == CheckStatus::Critical {
-        return (Some(false), own.failure(false).or_else(|| of_node.failure(true)).unwrap_or_default());
+        return (Some(false), own.failure(false).or_else(|| of_node.node_failure()).unwrap_or_default());
     }
     let pending = |list: &CheckList, is_of_node| {
         let record = list.iter().filter(|record| record.status.is_none()).max_by_key(|it| !it.output.is_empty())?;

@@ -98,7 +98,13 @@ impl ProgramCall {
     fn read(&mut self, agent: &Agent) -> Result<Stage, String> {
         let is_agent = self.has_agents_token(agent);
         let Some(rights) = &mut self.rights else {
-            self.request.names = agent.instances().iter().map(|one| one.definition.name.clone()).collect();
+            // Without servers, a read is answered only if the agent knows the permissions for all these names.
+            let shown = agent.instances().iter().map(|one| &one.definition).filter(|one| match &*self.request.action {
+                action::READ_SERVICE | action::HEALTH_BY_ID => agent.consul_id(one) == self.request.id,
+                action::HEALTH_BY_NAME => one.name == self.request.id,
+                _ => true,
+            });
+            self.request.names = shown.map(|one| one.name.clone()).collect();
             return Ok(Stage::Asking);
         };
         rights.reads_node |= is_agent;

@@ -377,3 +377,15 @@ fn a_local_network_registers_instances_but_cannot_withdraw_the_machine() {
         );
     }
 }
+
+#[test]
+fn a_read_of_one_service_needs_no_permission_for_the_others() {
+    for (action, count) in [(action::LIST_SERVICES, 1), (action::HEALTH_BY_NAME, 0), (action::READ_SERVICE, 0)] {
+        let mut rig = Rig::new();
+        let request = AgentServiceRequest { action: action.into(), id: "other".into(), ..Default::default() };
+        rig.changes.on_call(rig.now, CallId(1), request, rig.peer);
+        rig.run(1);
+        let Some((_, CallStep::Ask(asked))) = rig.changes.poll_step() else { panic!("{action}") };
+        assert_eq!(asked.names.len().min(1), count, "{action}");
+    }
+}

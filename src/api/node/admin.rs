@@ -16,41 +16,46 @@ use crate::wire::entry::Command;
 
 use super::heartbeat::{NODE_NOT_FOUND, servers_reply};
 use crate::api::answer::{HandlerError, HandlerResult, arguments, body, body_with, malformed};
-use crate::api::auth::access::access;
+use crate::api::auth::access::{Authorization, access};
 use crate::api::outcome::{Effect, Finish, Outcome};
 use crate::api::{Ctx, Request};
 
 /// Node.Deregister.
 pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeDeregisterRequest = arguments(request)?;
-    may_write(&args.write, state, ctx)?;
+    let access = may_write(&args.write, state, ctx)?;
     if args.node_id.is_empty() {
         return Err("missing node ID for client deregistration".into());
     }
-    remove(vec![args.node_id], state)
+    remove(vec![args.node_id], &access, state)
 }
 
 /// Node.BatchDeregister.
 pub(in crate::api) fn batch_deregister(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeBatchDeregisterRequest = arguments(request)?;
-    may_write(&args.write, state, ctx)?;
+    let access = may_write(&args.write, state, ctx)?;
     if args.node_ids.is_empty() {
         return Err("missing node IDs for client deregistration".into());
     }
     let once: BTreeSet<String> = args.node_ids.into_iter().collect();
-    remove(once.into_iter().collect(), state)
+    remove(once.into_iter().collect(), &access, state)
 }
 
 /// Requires `node:write`.
-fn may_write(write: &WriteRequest, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
+fn may_write(write: &WriteRequest, state: &State, ctx: &Ctx) -> Result<Authorization, HandlerError> {
     let access = access(&write.auth_token, state, ctx)?;
-    access.require(access.acl.node_write())
+    access.require(access.acl.node_write()).map(|()| access)
 }
 
 /// Proposes to remove the nodes, or fails if any of them is unknown.
-fn remove(ids: Vec<String>, state: &State) -> HandlerResult {
+fn remove(ids: Vec<String>, access: &Authorization, state: &State) -> HandlerResult {
     let node_ids: Option<Vec<Arc<str>>> = ids.iter().map(|id| Some(state.node(id)?.id.clone())).collect();
     let node_ids = node_ids.ok_or(NODE_NOT_FOUND)?;
+    // No agent publishes these instances again, so their removal needs what `catalog/deregister` needs.
+    for id in ids.iter().filter(|id| state.node(id).is_some_and(|node| node.is_agentless())) {
+        let mut names = state.instances_on(id).map(|it| &it.spec.name);
+        access.require(names.all(|name| access.acl.publishes_service(&name.namespace, &name.service)))?;
+    }
     Ok(Outcome::Propose {
         command: Command::NodeDeregister { node_ids: ids },
         finish: Finish::NodeDeregister { node_ids },

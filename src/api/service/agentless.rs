@@ -5,9 +5,8 @@ use crate::api::auth::access::{Authorization, access};
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::{Ctx, Request};
-use crate::base::host::Host;
 use crate::base::service::{
-    CheckStatus, check_id, check_meta, check_registered_name, check_registered_tags, in_field, parse_address,
+    CheckStatus, check_id, check_meta, check_registered_name, check_registered_tags, in_field, parse_address_or_host,
 };
 use crate::base::uuid::is_uuid;
 use crate::state::State;
@@ -22,8 +21,9 @@ use super::write::NAMESPACE_MAX;
 
 pub(crate) const CATALOG_REGISTER: &str = "Holdfast.CatalogRegister";
 pub(crate) const CATALOG_DEREGISTER: &str = "Holdfast.CatalogDeregister";
-/// The error for a remote caller that uses one of these methods itself, and so could call itself local.
-pub(crate) const NOT_OVER_RPC: &str = "Permission denied: another machine changes the catalog at the Consul port";
+/// The error for another machine that may not say whether a caller is local.
+pub(crate) const NOT_OVER_RPC: &str = "Permission denied: change the catalog at a Consul port; without ACLs, connect \
+                                       over loopback, to the leader or to a registered agent";
 
 /// Maximum size of a registration, in bytes. It holds any that fits into the body of an HTTP request.
 const REQUEST_BYTES_MAX: usize = 128 * 1024;
@@ -196,10 +196,8 @@ fn check_definition(json: &str) -> Result<(), String> {
 }
 
 fn normalize_address(address: &mut String) -> Result<(), String> {
-    match Host::parse(address) {
-        Some(Host::Address(ip)) => *address = parse_address(&ip.to_string())?.to_string(),
-        None if !address.is_empty() => return Err("it must be an IP address or a host name, without a port".to_owned()),
-        Some(Host::Name(_)) | None => {}
+    if let Some(ip) = parse_address_or_host(address)? {
+        *address = ip.to_string();
     }
     Ok(())
 }

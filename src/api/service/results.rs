@@ -125,7 +125,7 @@ impl<'a> Results<'a> {
 
     /// Returns the reason why an instance with these settled checks fails, if it does.
     pub(super) fn failure(&self, checks: &CheckList) -> Option<String> {
-        checks.failure(false).or_else(|| self.of_node.failure(true))
+        checks.failure(false).or_else(|| self.of_node.node_failure())
     }
 
     /// Returns what is stored of an instance's settled checks, and whether that is worth a write.

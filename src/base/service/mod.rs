@@ -218,6 +218,17 @@ pub(crate) fn parse_address(text: &str) -> Result<IpAddr, String> {
     Ok(address)
 }
 
+/// Parses an address in Consul's API. Returns `None` for a host name and for an empty text.
+pub(crate) fn parse_address_or_host(text: &str) -> Result<Option<IpAddr>, String> {
+    match Host::parse(text) {
+        _ if text.is_empty() => Ok(None),
+        // The system's resolver would read a number with a leading zero as octal.
+        Some(Host::Name(name)) if name.contains(|it: char| !it.is_ascii_digit() && it != '.') => Ok(None),
+        Some(Host::Name(_)) | None => Err("it must be an IP address or a host name, without a port".to_owned()),
+        Some(Host::Address(_)) => parse_address(text.trim_matches(['[', ']'])).map(Some),
+    }
+}
+
 /// Checks the tags of an instance.
 pub(crate) fn check_tags(tags: &[String]) -> Result<(), String> {
     if tags.len() > TAGS_MAX || tags.iter().map(String::len).sum::<usize>() > ALL_TAGS_BYTES_MAX {

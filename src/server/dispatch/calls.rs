@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use crate::api::outcome::{Effect, Finish, Outcome, ReplyResult, Resolved};
 use crate::api::service::agentless;
-use crate::api::{self, Access, Caller, cost};
+use crate::api::{self, Access, cost};
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::Id;
 use crate::base::time::Instant;
@@ -29,7 +29,7 @@ use crate::server::calls::sessions;
 use crate::server::conns::StreamUse;
 use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::{Next, context};
-use crate::server::forwarding::{SessionOpenResult, count_node_session, node_proof};
+use crate::server::forwarding::{SessionOpenResult, count_node_session, may_claim_loopback, node_proof};
 use crate::server::io::Output;
 use crate::server::io::work::AppliedWrite;
 use crate::server::lookups;
@@ -41,7 +41,6 @@ use crate::server::usage::Usage;
 use crate::server::waiting::holding;
 use crate::state::secret::commands::has_secret;
 use crate::state::session::results::StoredResult;
-use crate::wire::caller::CallerNote;
 use crate::wire::class::{ErrorCode, ErrorKind, with_status};
 use crate::wire::entry::Command;
 use crate::wire::http::HttpRequest;
@@ -72,7 +71,10 @@ impl Server {
         };
         let Some(caller) = self.conns.caller_of(conn) else { return };
         let origin = Origin::Rpc { conn, stream: call.stream, seq: call.seq };
-        let is_misplaced = agentless::is_write(method.name) && !self.is_local_or_forwarded(&caller, &call.body);
+        let is_misplaced = agentless::is_write(method.name) && {
+            let noted = call.body.get(..SCANNED_BYTES_MAX).unwrap_or(&call.body);
+            !may_claim_loopback(context!(self, now), &caller, noted)
+        };
         let (body, large) = match call.body.len() {
             ..=SCANNED_BYTES_MAX => (call.body.into(), None),
             _ => {
@@ -90,13 +92,6 @@ impl Server {
             }
             None => self.admit_call(now, id),
         }
-    }
-
-    /// Whether an RPC comes over loopback or from a forwarder, so that its word about its origin counts.
-    fn is_local_or_forwarded(&self, caller: &Caller, body: &[u8]) -> bool {
-        let has_note = || CallerNote::find(body.get(..SCANNED_BYTES_MAX).unwrap_or(body)).is_some();
-        // Nothing forwards calls to a relay.
-        caller.peer.ip().to_canonical().is_loopback() || (self.relay.is_none() && has_note())
     }
 
     /// Routes a new call, unless it exceeds the memory budget or its address's quota.

@@ -15,7 +15,7 @@ use crate::state::State;
 use crate::wire::body::catalog::VERSION;
 use crate::wire::patch::with_field_of;
 
-use super::callers::{Note, node_of, token_for};
+use super::callers::{Note, node_of, token_for, vouching_agent};
 use super::{Forwarding, node_proof};
 
 /// Returns the call's body patched for the other server, or `None` if it cannot be decoded.
@@ -35,7 +35,8 @@ pub(super) fn body_for(
         Destination::Any { .. } => (is_own, false),
     };
     let node = node_of(&active.query, &active.fields.region, &settings.region, state);
-    let note = Note { settings, caller: &active.query.caller, node, resumes: false };
+    let agent = is_own.then(|| vouching_agent(&active.query, settings)).flatten();
+    let note = Note { settings, caller: &active.query.caller, node: node.or(agent.as_ref()), resumes: false };
     let mut patch = Patch {
         forwarded,
         hop,

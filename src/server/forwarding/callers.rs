@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use crate::api::auth::node::{is_of_nodes, same_secret};
 use crate::api::outcome::Effect;
+use crate::api::service::agentless;
 use crate::api::{Caller, Method, ProvenNode};
 use crate::base::ascii::push_decimal;
 use crate::base::uuid::is_uuid;
@@ -26,7 +27,7 @@ use crate::wire::msgpack::{Encoder, Msg, SparseMap};
 pub(super) struct Note<'a> {
     pub(super) settings: &'a Settings,
     pub(super) caller: &'a Caller,
-    /// The node whose own call this is.
+    /// The node whose own call this is, or the agent that vouches for the caller.
     pub(super) node: Option<&'a ProvenNode>,
     /// Whether this server resumes the stream at another server when it ends.
     pub(super) resumes: bool,
@@ -81,6 +82,18 @@ pub(super) fn node_of<'q>(query: &'q Query, region: &str, own_region: &str, stat
         Some(abroad) => **abroad == *region,
         None => own_region == region && state.node(&node.id).is_none_or(|now| node.is(now)),
     })
+}
+
+/// Returns the agent that has received a write to the catalog. Its secret proves that the machine is in the cluster.
+pub(super) fn vouching_agent(query: &Query, settings: &Settings) -> Option<ProvenNode> {
+    if !agentless::is_write(query.method.name) {
+        return None;
+    }
+    let Some(relay) = &settings.relay else {
+        return query.caller.proven_node.clone().filter(|node| !node.lacks_secret() && node.abroad.is_none());
+    };
+    let own = relay.node.as_ref()?;
+    Some(ProvenNode { id: own.id.as_str().into(), secret_id: own.secret.0.as_str().into(), abroad: None })
 }
 
 /// Returns the token to add to a node's own call that has none, as with agents of the 1.1 series.

@@ -31,8 +31,8 @@ const RELAY_NAME_CHARS_MAX: usize = 128;
 /// Returns whether the connection is from a server of the cluster, or from a relay that looks like one.
 ///
 /// If certificate names are verified, the certificate decides. Otherwise the address must be a member's. Other programs
-/// on a server's host share its address, and could name a false caller to the audit log. They gain no permission by
-/// that, since permissions depend on certificate names only where those are verified.
+/// on a server's host share its address, and could name a false caller to the audit log. They count as local for
+/// [`may_claim_loopback`], and gain no other permission, since certificate names matter only where they are verified.
 fn is_cluster_server(caller: &Caller, ctx: &Ctx) -> bool {
     if ctx.server.verify_tls_names {
         return Role::of(caller, &ctx.server.region) == Role::Server;
@@ -51,6 +51,29 @@ fn is_listed_proxy(caller: &Caller, ctx: &Ctx) -> bool {
 /// Returns whether the connection is from a relay that the configuration names, by certificate or by address.
 fn is_trusted_relay(cx: &ServerContext<'_>, caller: &Caller) -> bool {
     cx.settings.certificates.trusts(caller) || (!cx.ctx.server.verify_tls_names && is_listed_proxy(caller, cx.ctx))
+}
+
+/// Returns whether a connection may send a write to the catalog, which says itself whether its caller is on loopback.
+///
+/// Without ACLs that claim is the only permission, so a forwarder must be a server, a trusted relay or a known agent.
+pub(in crate::server) fn may_claim_loopback(cx: &ServerContext<'_>, caller: &Caller, body: &[u8]) -> bool {
+    let is_loopback = |peer: SocketAddr| peer.ip().to_canonical().is_loopback();
+    // Nothing forwards calls to a relay.
+    let Some(note) = CallerNote::find(body).filter(|_| !cx.settings.is_relay()) else {
+        return is_loopback(caller.peer);
+    };
+    if cx.settings.acl_enabled {
+        return true;
+    }
+    // A relay of 0.1.1 passes these methods on for any caller.
+    if !note.relay.is_empty() && note.relay_peer.is_empty() && !note.info.peer.parse().is_ok_and(is_loopback) {
+        return false;
+    }
+    let secret = &note.info.node_secret_id;
+    is_loopback(caller.peer)
+        || is_cluster_server(caller, cx.ctx)
+        || is_trusted_relay(cx, caller)
+        || (!secret.is_empty() && cx.current_state.load().node_by_secret(secret).is_some_and(|it| !it.is_agentless()))
 }
 
 /// Counts a connection that has just been bound to a node as that node's own, if a trusted relay opened it. A relay

@@ -187,6 +187,12 @@ impl CheckList {
         Some(self.reason_of(first, is_of_node))
     }
 
+    /// Returns the reason why an agent's node fails its instances. Their readers may not see a maintenance's text.
+    pub(crate) fn node_failure(&self) -> Option<String> {
+        let has_maintenance = self.iter().any(|record| record.is_maintenance() && record.is_critical());
+        if has_maintenance { Some(IN_MAINTENANCE.to_owned()) } else { self.failure(true) }
+    }
+
     /// Returns the output of one of the checks as a reason. It names the check unless that is an instance's only one. Of
     /// a node's check it has only the name, because readers of a service may lack `node:read`.
     pub(crate) fn reason_of(&self, record: CheckRecord<'_>, is_of_node: bool) -> String {

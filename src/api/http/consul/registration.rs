@@ -12,9 +12,9 @@ use serde_json::Value;
 use crate::api::cost::SMALL_BODY_BYTES;
 use crate::api::http::query::go_duration;
 use crate::api::http::reply::{Refusal, refusal};
-use crate::base::host::Host;
 use crate::base::service::{
-    CheckStatus, Extras, check_id, check_meta, check_registered_name, check_registered_tags, in_field, parse_address,
+    CheckStatus, Extras, check_id, check_meta, check_registered_name, check_registered_tags, in_field,
+    parse_address_or_host,
 };
 use crate::wire::body::registration::{RegisteredCheck, Registration};
 
@@ -127,18 +127,9 @@ pub(super) fn service(object: &mut Object<'_>) -> Parsed<Registration> {
     in_field("Tags", check_registered_tags(&service.tags))?;
     in_field("Meta", check_meta(&service.meta, &service.tags))?;
     let address = object.text("Address")?;
-    match Host::parse(&address) {
-        _ if address.is_empty() => {}
-        // The system's resolver would read a number with a leading zero as octal.
-        Some(Host::Name(name)) if name.contains(|it: char| !it.is_ascii_digit() && it != '.') => {
-            service.extras.host = address
-        }
-        Some(Host::Name(_)) | None => {
-            return Err("Address: it must be an IP address or a host name, without a port".to_owned());
-        }
-        Some(Host::Address(_)) => {
-            service.address = in_field("Address", parse_address(address.trim_matches(['[', ']'])))?.to_string()
-        }
+    match in_field("Address", parse_address_or_host(&address))? {
+        Some(ip) => service.address = ip.to_string(),
+        None => service.extras.host = address,
     }
     service.extras.check()?;
     service.checks = checks(object, &service.id)?;

@@ -18,8 +18,10 @@ use super::machines::Machine;
 use super::{Catalog, reply};
 
 /// Maximum number of host names that one reply follows, and of the addresses that it has for each.
-const FOLLOWED_MAX: usize = 16;
+const FOLLOWED_MAX: usize = 128;
 const FOLLOWED_ADDRESSES_MAX: usize = 64;
+/// Number of followed names from which a further one is followed only if the question for some tag needs it.
+const FOLLOWED_ENOUGH: usize = 16;
 
 /// An instance, a server or a node, as DNS answers with it.
 #[derive(Clone, Copy)]
@@ -139,7 +141,12 @@ impl<'a> Catalog<'a> {
             is_unconfirmed: it.is_unconfirmed,
         };
         let (instances, mut followed) = (found.map(endpoint).collect::<Vec<_>>(), Vec::<FollowedHost>::new());
+        let mut answerable = BTreeSet::new();
         for instance in &instances {
+            if followed.len() >= FOLLOWED_ENOUGH && instance.tags.iter().all(|tag| answerable.contains(tag)) {
+                continue;
+            }
+            answerable.extend(&instance.tags);
             let mut host = instance.host.clone();
             while followed.len() < FOLLOWED_MAX
                 && followed.iter().all(|known| known.host != host)

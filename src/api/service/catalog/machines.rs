@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use crate::api::dns::is_below;
 use crate::api::service::checks::{CheckRow, node_rows, serf_row};
@@ -66,9 +67,18 @@ impl<'a> Machine<'a> {
 
     /// Returns every machine once, apart from the replaced ones.
     pub(super) fn all(state: &'a State, ctx: &'a Ctx) -> impl Iterator<Item = Machine<'a>> + use<'a> {
+        Machine::among(state.nodes_from(""), state, ctx)
+    }
+
+    /// Like [`Machine::all`], for only these nodes and for the servers that have no node.
+    pub(super) fn among<I: Iterator<Item = &'a Arc<Node>>>(
+        nodes: I,
+        state: &'a State,
+        ctx: &'a Ctx,
+    ) -> impl Iterator<Item = Machine<'a>> + use<'a, I> {
         let (paired, alone): (Vec<_>, Vec<_>) =
             Machine::servers(state, ctx).into_iter().partition(|it| it.node.is_some());
-        let nodes = state.nodes_from("").map(|node| Machine { node: Some(node), server: None });
+        let nodes = nodes.map(|node| Machine { node: Some(node), server: None });
         let current = nodes.filter(|it| !it.is_replaced(state));
         current.map(move |one| paired.iter().find(|it| it.id() == one.id()).copied().unwrap_or(one)).chain(alone)
     }

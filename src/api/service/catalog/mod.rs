@@ -183,7 +183,11 @@ impl<'a> Catalog<'a> {
     /// Returns the machines that have the query's name or, except for health, its ID.
     fn named_machines(&self) -> impl Iterator<Item = Machine<'a>> {
         let is_id = |it: Machine<'_>| self.view != view::NODE_HEALTH && it.id() == self.args.name;
-        self.machines().filter(move |it| it.name().eq_ignore_ascii_case(&self.args.name) || is_id(*it))
+        let name = &self.args.name;
+        let with_id = self.state.node(name).filter(|node| !node.name.eq_ignore_ascii_case(name));
+        Machine::among(self.state.nodes_named(name).chain(with_id), self.state, self.ctx)
+            .filter(move |it| it.name().eq_ignore_ascii_case(name) || is_id(*it))
+            .filter(|it| self.writer.reads_nodes && self.is_selected(|| *it))
     }
 
     fn machine_named(&self, name: &str) -> Option<Machine<'a>> {

@@ -157,7 +157,9 @@ impl<'a> Writer<'a> {
         let push = |mut check: CheckRow<'_>, out: &mut JsonBuffer| {
             // Every reader of the service needs the status of the node's checks, but not their texts.
             if !self.reads_nodes && check.owner.is_none() && check.record.id != SERF_HEALTH {
-                (check.record.notes, check.record.output, check.record.definition) = ("", "", "");
+                let notes =
+                    if check.record.is_maintenance() { "Maintenance mode is enabled for this node." } else { "" };
+                (check.record.notes, check.record.output, check.record.definition) = (notes, "", "");
             }
             check.push(self.writes_nodes, out);
         };

@@ -161,6 +161,7 @@ fn a_bad_registration_is_refused_with_its_cause() {
         (rds(json!({ "Adress": "db" })), 400, "Adress"),
         (rds(json!({ "Service": { "ID": "a" } })), 400, "Service: Service: "),
         (rds(json!({ "Service": { "Service": "a", "Kind": "connect-proxy" } })), 400, "Kind"),
+        (rds(json!({ "Service": { "Service": "a", "Address": "10.0.0.256" } })), 400, "an IP address or a host"),
         (rds(json!({ "Service": { "Service": "a", "Connect": { "SidecarService": {} } } })), 400, "the service mesh"),
         (rds(json!({ "Check": { "Status": "passing" } })), 400, "CheckID"),
         (rds(json!({ "Check": { "CheckID": "serfHealth" } })), 400, "serfHealth"),
@@ -207,6 +208,8 @@ fn a_caller_needs_node_write_and_every_name_that_it_affects() {
     ] {
         assert_eq!(status(&mut world, &own, action, &rds(fields.clone())), 403, "{action} {fields}");
     }
+    let node_id = [("NodeID", text(&world.on_rds("web").unwrap().node.id))];
+    assert_eq!(world.call_as(&own, "Node.Deregister", &node_id).error(), DENIED);
     let id = [("ID", text(&world.on_rds("web").unwrap().spec.name.id))];
     assert_eq!(world.call_as(&without_node, DELETE, &id).error(), DENIED);
     world.call_as(ROOT, DELETE, &id);

@@ -317,3 +317,17 @@ fn a_reader_of_a_service_sees_no_text_of_its_nodes_checks() {
         assert_eq!(String::from_utf8_lossy(&body).contains("a note"), is_shown);
     }
 }
+
+#[test]
+fn dns_follows_a_host_name_for_each_tag() {
+    let mut world = world();
+    for nth in 0..40 {
+        let (address, tag) = (format!("db{nth}.node.consul"), format!("t{}", nth % 20));
+        let service = json!({ "ID": nth.to_string(), "Service": "db", "Address": address, "Tags": [tag] });
+        world.change_catalog("register", json!({ "Node": "rds", "Address": "192.0.2.9", "Service": service }));
+    }
+    let body = world.dns_reply(&ask(view::ENDPOINTS, "db"));
+    let followed = Endpoints::parse(&body).unwrap().hosts.followed;
+    let is_followed = |nth: usize| followed.iter().any(|it| it.host == format!("db{nth}.node.consul"));
+    assert!((0..20).all(|nth| is_followed(nth) || is_followed(nth + 20)) && followed.len() < 40);
+}

@@ -236,3 +236,26 @@ fn a_session_outlasts_a_silent_agent_and_a_missing_result_but_not_a_failure() {
         assert!(world.state.kv_session(&id).is_none());
     }
 }
+
+#[test]
+fn an_instance_moves_with_its_checks_during_a_shortage() {
+    let (mut world, mut publication) = (world(), publication(&[(Some(Warning), "slow")], &[]));
+    world.send(&publication);
+    world.ctx.growth_refusal = Some("full".into());
+    publication.request.services[0].address = "192.0.2.2".to_owned();
+    assert_eq!((world.send(&publication), world.shown().as_str()), ((true, true), "passing warning:slow"));
+    let addresses: Vec<_> = world.state.instances_on(NODE).map(|it| &*it.spec.address).collect();
+    assert_eq!(addresses, ["192.0.2.2"]);
+    let second = [service("web", 80, &[]), publication.request.services.remove(0)];
+    assert_eq!(world.publish_with("", &second).refused, [RefusedService { position: 0, reason: "full".to_owned() }]);
+}
+
+#[test]
+fn the_reason_for_a_nodes_maintenance_stays_out_of_its_instances() {
+    let (mut world, mut publication) = (world(), publication(&[(None, "")], &[]));
+    let record = CheckRecord { kind: kind::MAINTENANCE, status: Some(Critical), output: "why", ..Default::default() };
+    world.report(&[(Some(Passing), "")], &[]);
+    publication.checks.as_mut().unwrap().node.checks = CheckList::of([record]);
+    world.send(&publication);
+    assert_eq!(world.instances(&[])[0].reason, "in maintenance");
+}

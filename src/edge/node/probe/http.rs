@@ -13,6 +13,8 @@ use crate::base::service::OUTPUT_BYTES_MAX;
 const REDIRECTS_MAX: usize = 10;
 /// Maximum number of a body's bytes from which the output is made, which limits the search for secrets.
 const SEARCHED_BYTES_MAX: usize = 16 * OUTPUT_BYTES_MAX;
+/// Maximum length of a Location whose parts are searched for. With a longer one, the output omits the body.
+const LOCATION_BYTES_MAX: usize = 2048;
 
 /// The current request and its response.
 pub(super) struct HttpCall {
@@ -39,7 +41,8 @@ impl HttpCall {
         if self.head.is_none() {
             let is_head = self.request.options.method == "HEAD";
             self.head = Head::parse(&self.response)?.map(|head| if is_head { head.without_body() } else { head });
-            if let Some(location) = self.head.and_then(|head| head.location_in(&self.response)) {
+            let location = self.head.and_then(|head| head.location_in(&self.response));
+            if let Some(location) = location.filter(|text| text.len() <= LOCATION_BYTES_MAX) {
                 self.secrets.add_location(&Location::new(location));
             }
         }
@@ -89,7 +92,8 @@ impl HttpCall {
             return None;
         }
         let is_cut = body.len() > SEARCHED_BYTES_MAX || !head.has_body_in(&self.response);
-        body.truncate(SEARCHED_BYTES_MAX);
+        let is_searched = head.location_in(&self.response).is_none_or(|text| text.len() <= LOCATION_BYTES_MAX);
+        body.truncate(if is_searched { SEARCHED_BYTES_MAX } else { 0 });
         let text = self.secrets.hide(String::from_utf8_lossy(&body).replace("\r\n", "\n"), is_cut);
         let output = format!("status {}\n{}", head.status, text.trim_start());
         let output = output[..output.floor_char_boundary(OUTPUT_BYTES_MAX)].trim_end().to_owned();

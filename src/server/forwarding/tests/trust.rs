@@ -6,13 +6,16 @@ use super::super::callers::Note;
 use super::super::effective_caller;
 use super::*;
 use crate::api::auth::certificates::{CertificatePolicy, Provenance, Role};
-use crate::api::{Caller, quotas::Quotas};
+use crate::api::service::agentless::{CATALOG_DEREGISTER, DeregisterRequest, NOT_OVER_RPC};
+use crate::api::{Caller, ProvenNode, quotas::Quotas};
 use crate::base::network::Network;
-use crate::forward::patch::Patch;
+use crate::forward::patch::{Patch, text_at};
 use crate::forward::servers::Neighbour;
 use crate::server::context::ServerContext;
 use crate::server::io::{Listener, Relay};
-use crate::server::tests::rig::{node_id, query_options, registration};
+use crate::server::tests::rig::{node_id, query_options, registration, write};
+use crate::wire::class::with_status;
+use crate::wire::entry::catalog::CatalogRemoval;
 use crate::wire::msgpack::Raw;
 use crate::wire::proxy;
 use crate::wire::rpc::RequestHead;
@@ -304,7 +307,7 @@ fn a_relay_binds_the_latest_secret_of_a_node_unless_it_contests_a_recent_registr
     for (secret, registers, wins) in [(2, false, true), (3, false, true), (4, true, true), (5, false, false)] {
         let (conn, server, secret_id) = (rig.dial(6), &mut rig.server, node_id(secret).into());
         server.conns.bind_node(conn, &id, server.ctx.wall);
-        server.conns.prove_node(conn, crate::api::ProvenNode { id: id.clone(), secret_id, abroad: None });
+        server.conns.prove_node(conn, ProvenNode { id: id.clone(), secret_id, abroad: None });
         server.relay.as_mut().unwrap().node_sessions.ensure_session(context!(server, rig.now), conn, &id, registers);
         bound = wins.then_some(conn).or(bound);
         assert!(server.conns.nodes.of(&id).map(|(conn, _)| conn).eq(bound), "{secret}");
@@ -316,10 +319,34 @@ fn a_claim_to_an_unregistered_node_ends_although_its_connection_has_claimed_anot
     let mut rig = rig_with(settings());
     let conn = rig.dial(6);
     rig.server.conns.bind_node(conn, &node_id(1).into(), rig.server.ctx.wall);
-    rig.server
-        .conns
-        .prove_node(conn, crate::api::ProvenNode { id: "other".into(), secret_id: "x".into(), abroad: None });
+    rig.server.conns.prove_node(conn, ProvenNode { id: "other".into(), secret_id: "x".into(), abroad: None });
     assert_eq!(rig.server.conns.nodes.of(&node_id(1)).count(), 1);
     call(&mut rig, "192.0.2.7:4000", "Node.Register", &registration(1, "web").to_bytes()).unwrap();
     assert_eq!(rig.server.conns.nodes.of(&node_id(1)).count(), 0);
+}
+
+#[test]
+fn without_acls_only_machines_of_the_cluster_vouch_for_a_local_caller() {
+    let removal = CatalogRemoval { node: "db".to_owned(), ..CatalogRemoval::default() };
+    let claim = DeregisterRequest { is_local: true, removal, write: write() }.to_bytes();
+    let mut rig = rig_with(trusting(false));
+    let agent = registration(1, "web1");
+    assert_eq!(call(&mut rig, "10.0.0.9:1", "Node.Register", &agent.to_bytes()), Ok(()));
+    let known = text_at(&agent.to_bytes(), &["Node", "SecretID"]).unwrap().to_owned();
+    for (peer, secret, is_accepted) in [
+        ("192.0.2.7:1", "", false),
+        ("192.0.2.7:1", "00000000-1111-4000-8000-222222222222", false),
+        ("192.0.2.7:1", known.as_str(), true),
+        ("10.0.0.2:1", "", true),
+        ("10.0.0.8:1", "", true),
+    ] {
+        let node = ProvenNode { id: node_id(1).into(), secret_id: secret.into(), abroad: None };
+        let (settings, caller) = (&relay_settings(), &caller("127.0.0.1:1", &[]));
+        let body = Note { settings, caller, node: Some(&node), resumes: false }.attach(&claim, &Patch::default());
+        let result = call(&mut rig, peer, CATALOG_DEREGISTER, &body.unwrap());
+        let expected = if is_accepted { Ok(()) } else { Err(with_status(403, NOT_OVER_RPC)) };
+        assert_eq!(result, expected, "{peer} {secret}");
+    }
+    let passed_on = forwarded(&relay_settings(), &caller("192.0.2.7:1", &[]), &claim);
+    assert_eq!(call(&mut rig, "127.0.0.1:1", CATALOG_DEREGISTER, &passed_on), Err(with_status(403, NOT_OVER_RPC)));
 }

@@ -222,6 +222,8 @@ fn no_output_shows_a_secret_of_the_body_or_of_a_location() {
     assert_eq!(rig.http(&url, unfollowed), format!("status 302\n{shown}"));
     site.answer(vec![redirect(302, &location), echo(500).replacen("Location", "Other", 1)]);
     assert_eq!(rig.http(&url, with_secrets("POST")), format!("status 500\n{shown}"));
+    site.answer(vec![echo(500).replacen("?k=", &format!("?{}k=", "abc&".repeat(600)), 1)]);
+    assert_eq!(rig.http(&url, with_secrets("POST")), "status 500");
 }
 
 #[test]

@@ -106,8 +106,11 @@ impl<'a> Results<'a> {
         self.is_complete = false;
         let bare = || new.iter().map(|record| CheckRecord { output: "", ..record });
         // The stored checks stay if they can, because a session ends with the removal of a check that it names.
-        let known = bare().filter(|record| stored.iter().any(|old| old.is_of_same_check(record)));
-        let mut choices = [CheckList::of(bare()), CheckList::of(known)].into_iter();
+        let is_stored = |new: &CheckRecord<'_>| stored.iter().any(|old| (old.id, old.number) == (new.id, new.number));
+        let known = || bare().filter(is_stored);
+        // A target may have grown with its instance's address.
+        let without_targets = known().map(|record| CheckRecord { target: "", ..record });
+        let mut choices = [CheckList::of(bare()), CheckList::of(known()), CheckList::of(without_targets)].into_iter();
         let fitted = choices.find(|list| list.bytes() <= stored.bytes()).unwrap_or_default();
         let differs = fitted.differs_from(stored);
         (fitted, differs)

@@ -23,7 +23,7 @@ pub(in crate::server) const REMARK_BYTES: usize = 1024;
 /// The purpose of a write, which selects its part of the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// Variables and keys without a lock, and nodes without an agent, which must leave the agents their room.
+    /// Variables and keys without a lock, and new services without an agent, which must leave the agents their room.
     Data,
     /// Locks, sessions, and writes under a lock.
     Locks,
@@ -80,6 +80,7 @@ impl Write<'_> {
             }),
             // Its handler lets the checks grow unless it knows of a shortage.
             Command::ServicesCheck { .. } => true,
+            Command::CatalogRegister { .. } | Command::CatalogRegisterDefined { .. } => true,
             _ => self.level == Shortage::Reserve,
         }
     }
@@ -93,7 +94,9 @@ impl Write<'_> {
             Command::KvTxn { ops } | Command::KvTransact { ops } => {
                 of_lock(ops.iter().any(|op| op.verb.takes_session()))
             }
-            Command::CatalogRegister { .. } | Command::CatalogRegisterDefined { .. } => Purpose::Data,
+            Command::CatalogRegister { .. } | Command::CatalogRegisterDefined { .. } => {
+                if self.level == Shortage::Reserve { Purpose::Data } else { Purpose::Nodes }
+            }
             Command::KvSessionCreate(_) | Command::KvSessionOpen { .. } | Command::KvSessionBind { .. } => {
                 Purpose::Locks
             }

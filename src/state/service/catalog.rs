@@ -216,6 +216,21 @@ impl State {
         Ok(contents.into_plan(Plan { node_id, node, ..Plan::default() }, self))
     }
 
+    /// Returns whether a registration turns a check critical, or `None` if it adds a node, an instance or a check.
+    pub(crate) fn fails_known_check(&self, new: &CatalogRegistration) -> Option<bool> {
+        let node = self.agentless_node(&new.node)?;
+        let instance = |id: &str| self.instances_on(&node.id).find(|it| it.consul_id() == id);
+        if let Some(given) = &new.instance {
+            instance(&given.details.id)?;
+        }
+        let of_node = self.services.reports.checks_of(&node.id);
+        new.checks.iter().try_fold(false, |fails, check| {
+            let list = if check.service_id.is_empty() { &of_node } else { &instance(&check.service_id)?.checks };
+            let stored = list.iter().find(|record| record.id == check.id)?;
+            Some(fails || (!stored.is_critical() && check.status == CheckStatus::Critical.as_str()))
+        })
+    }
+
     /// Returns the changes that a removal makes. There are none if it names something unknown.
     pub(crate) fn plan_removal(&self, removal: &CatalogRemoval) -> Plan {
         let Some(node) = self.agentless_node(&removal.node) else { return Plan::default() };

@@ -246,6 +246,9 @@ fn an_instance_moves_with_its_checks_during_a_shortage() {
     assert_eq!((world.send(&publication), world.shown().as_str()), ((true, true), "passing warning:slow"));
     let addresses: Vec<_> = world.state.instances_on(NODE).map(|it| &*it.spec.address).collect();
     assert_eq!(addresses, ["192.0.2.2"]);
+    let own = &mut publication.checks.as_mut().unwrap().instances[0];
+    *own = CheckList::of(own.iter().map(|record| CheckRecord { target: "http://a.much.longer.example/", ..record }));
+    assert_eq!((world.send(&publication), world.shown().as_str()), ((true, false), "passing warning:"));
     let second = [service("web", 80, &[]), publication.request.services.remove(0)];
     assert_eq!(world.publish_with("", &second).refused, [RefusedService { position: 0, reason: "full".to_owned() }]);
 }

@@ -91,6 +91,13 @@ pub(in crate::server) fn refused_from_for_call(command: &Command, finish: &Finis
             | Command::ServicesCheck { update, .. },
             _,
         ) if update.put.iter().filter(is_new).count() <= update.remove.len() => Shortage::Critical,
+        (Command::CatalogRegister { registration, .. } | Command::CatalogRegisterDefined { registration, .. }, _) => {
+            match state.fails_known_check(registration) {
+                Some(true) => Shortage::Exhausted,
+                Some(false) => Shortage::Critical,
+                None => Shortage::Reserve,
+            }
+        }
         _ => refused_from(command),
     }
 }
@@ -111,4 +118,26 @@ pub(in crate::server) fn check_restore(servers: &[ServerEntry], leader: u64, byt
         format!("{} has {} bytes free and needs {}", server.name, disk.free_bytes, needed(&disk))
     };
     Err(format!("not enough disk space: {}", lacking().map(figures).collect::<Vec<_>>().join("; ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::tests::rig::Rig;
+    use crate::wire::entry::catalog::{CatalogCheck, CatalogRegistration};
+
+    #[test]
+    fn a_node_without_an_agent_reports_its_checks_during_a_shortage() {
+        let command = |id: &str, status: &str| {
+            let checks = vec![CatalogCheck { id: id.into(), status: status.into(), ..Default::default() }];
+            let [node, node_id, address] = ["db", "db", "192.0.2.1"].map(str::to_owned);
+            let registration = Box::new(CatalogRegistration { node, node_id, address, checks, ..Default::default() });
+            Command::CatalogRegister { registration, namespace: "default".into(), permitted: None }
+        };
+        let mut rig = Rig::new();
+        rig.apply_and_notify(command("up", "passing"));
+        let level = |it| refused_from_for_call(&it, &Finish::WriteMeta, &rig.current_state.load());
+        let levels = [command("new", "critical"), command("up", "warning"), command("up", "critical")].map(level);
+        assert_eq!(levels, [Shortage::Reserve, Shortage::Critical, Shortage::Exhausted]);
+    }
 }

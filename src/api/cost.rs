@@ -125,9 +125,8 @@ pub(super) fn catalog(body: &[u8], state: &State) -> bool {
     let services = || state.services_named(name).take(SMALL_STATE_ROWS + 1);
     // DNS follows host names into other services.
     let has_hosts = || services().flat_map(|it| state.instances_of(it)).any(|it| it.unresolved_host().is_some());
-    services().map(|service| service.counts.all()).sum::<usize>() <= SMALL_STATE_ROWS
-        && !has_filter(body)
-        && (view != view::ENDPOINTS || !has_hosts())
+    let (rows, bytes) = services().fold((0, 0), |(rows, bytes), it| (rows + it.counts.all(), bytes + it.check_bytes));
+    rows <= SMALL_STATE_ROWS && bytes <= SMALL_WEIGHT && !has_filter(body) && (view != view::ENDPOINTS || !has_hosts())
 }
 
 /// Returns the estimated size of the data that a call may list. Most reads may list the whole state.
@@ -136,9 +135,10 @@ pub(crate) fn listed_bytes(method: &Method, body: &[u8], state: &State) -> u64 {
         return 0;
     }
     let Some(name) = service_looked_up(method, body) else { return state.bytes_about() };
-    let instances: u64 = state.services_named(name).map(|service| service.counts.all() as u64).sum();
+    let (instances, check_bytes) = (state.services_named(name))
+        .fold((0, 0), |(rows, bytes), it| (rows + it.counts.all() as u64, bytes + it.check_bytes as u64));
     let all_tags: u64 = state.service_namespaces().map(|(_, usage)| usage.tag_bytes as u64).sum();
-    instances * INSTANCE_BYTES + all_tags.min(instances * INSTANCE_TAG_BYTES)
+    instances * INSTANCE_BYTES + check_bytes + all_tags.min(instances * INSTANCE_TAG_BYTES)
 }
 
 /// Returns the name of the service, if a call reads only one.

@@ -24,7 +24,7 @@ use crate::wire::body::service::{
 };
 use crate::wire::json::var::{JSON_ROWS_MAX, LIST_AS_JSON};
 use crate::wire::msgpack::{Encoder, Fields, Msg, owned, shared};
-use crate::wire::patch::has_field;
+use crate::wire::patch::{has_field, text_at};
 
 use super::catalog::json_reply;
 use super::checks::{encode_checked, node_health};
@@ -160,14 +160,22 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
     let name = args.service_name.as_str();
     reader.blocking(request, ctx, &Scope::listed(reader.namespace, name), |mut meta| {
         let token = args.query.next_token.as_str();
+        let is_plain = filter.is_none() && choice.is_none() && token.is_empty() && args.query.per_page == 0;
+        let service = is_plain.then(|| state.service(reader.namespace, name)).flatten();
+        let service = service.filter(|it| !it.counts.has_unconfirmed() && takes_json(request, it.counts.all()));
+        if let Some(json) = service.and_then(|it| it.lookup.get()) {
+            return json_reply((LIST_AS_JSON, &meta, None), ["", ""], [json], |it, out| _ = out.raw(it), (state, ctx));
+        }
         let (first_namespace, first_id) = token.split_once('.').unwrap_or((token, ""));
         let from = [first_namespace, name, first_id].join("\0");
         let rows = reader.namespaces().into_iter().flat_map(|namespace| reader.instances(namespace, Some(name), &from));
-        let matches = |it: &Instance| page::passes(filter.as_ref(), || owned(|e| it.encode_registration(e)));
-        let mut fallbacks = Fallbacks::new(state, filter.is_some().then_some::<Matches<'_>>(&matches));
+        let matches = |it: &Instance| {
+            Ok(it.unresolved_host().is_none()
+                && page::passes(filter.as_ref(), || owned(|e| it.encode_registration(e)))?)
+        };
+        let mut fallbacks = Fallbacks::new(state, Some(&matches));
         let (mut rows, next) = page::page(&args.query, rows, |&instance| {
-            let has_address = instance.unresolved_host().is_none();
-            Ok(has_address && (instance.is_listed() || fallbacks.takes(instance)?) && matches(instance)?)
+            Ok((instance.is_listed() || fallbacks.takes(instance)?) && matches(instance)?)
         })?;
         if let Some(next) = next {
             meta.next_token = format!("{}.{}", next.spec.name.namespace, next.spec.name.id);
@@ -177,7 +185,12 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
         }
         if takes_json(request, rows.len()) {
             let rows = rows.into_iter().map(Arc::as_ref);
-            return json_reply((LIST_AS_JSON, &meta, None), ["[", "]"], rows, push_registration, (state, ctx));
+            let outcome = json_reply((LIST_AS_JSON, &meta, None), ["[", "]"], rows, push_registration, (state, ctx))?;
+            if let (Some(service), Outcome::Reply(Reply { result: ReplyResult::Body(body), .. })) = (service, &outcome)
+            {
+                service.lookup.offer(|| text_at(body, &[LIST_AS_JSON]));
+            }
+            return Ok(outcome);
         }
         instances_reply("Services", &rows, |row, e| row.encode_registration(e), &meta, (state, ctx))
     })

@@ -13,6 +13,7 @@ pub(super) mod checks;
 pub(super) mod details;
 mod instance;
 mod kept;
+mod lookup_cache;
 pub(super) mod rows;
 mod scope;
 pub(super) mod unconfirmed;
@@ -34,6 +35,7 @@ use crate::wire::entry::service::{InstanceName, InstanceSpec};
 use self::checks::Reports;
 use self::instance::NodeView;
 pub(crate) use self::instance::{DRAINED, Instance, Kept, Status};
+use self::lookup_cache::LookupCache;
 pub(crate) use self::scope::Scope;
 use self::unconfirmed::Unconfirmed;
 pub(crate) use self::writes::NOT_FOUND;
@@ -95,8 +97,12 @@ pub(crate) struct Service {
     pub(crate) counts: Counts,
     /// Number of instances that are [`Kept::Listed`].
     kept: usize,
+    /// Size of the checks of each instance and of its node, which a reply about health repeats.
+    pub(crate) check_bytes: usize,
     /// The occurrences of each tag, so that a list of services need not visit their instances.
     pub(crate) tags: OrdMap<Arc<str>, Counts>,
+    /// The JSON of the plain lookup in Nomad's HTTP API.
+    pub(crate) lookup: LookupCache,
 }
 
 /// The share of the state that the instances of a namespace take.
@@ -162,6 +168,7 @@ impl Services {
             instance.spec.name.namespace = Arc::clone(&service.namespace);
             instance.spec.name.service = Arc::clone(&service.name);
             *service.counts.of(&instance) += 1;
+            service.check_bytes += instance.checks.bytes() + instance.node.checks.bytes();
             service.kept += usize::from(instance.kept.listed_from().is_some());
             for tag in &mut instance.spec.tags {
                 if let Some((shared, _)) = service.tags.get_key_value(&**tag) {
@@ -199,6 +206,7 @@ impl Services {
         let name = &instance.spec.name;
         self.change_service(name, |service| {
             *service.counts.of(&instance) -= 1;
+            service.check_bytes -= instance.checks.bytes() + instance.node.checks.bytes();
             service.kept -= usize::from(instance.kept.listed_from().is_some());
             for tag in &instance.spec.tags {
                 let Some(counts) = service.tags.get_mut(tag) else { continue };
@@ -229,6 +237,7 @@ impl Services {
         });
         let (before, tags_before) = (service.counts, service.tags.len());
         change(service);
+        service.lookup = LookupCache::default();
         self.service_tags = self.service_tags + service.tags.len() - tags_before;
         let after = service.counts;
         let lower = || (name.service.to_ascii_lowercase(), Arc::clone(&key));

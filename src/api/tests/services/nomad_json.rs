@@ -12,9 +12,18 @@ use crate::wire::patch::has_field;
 fn lists_in_json_are_the_same_as_those_converted_from_msgpack() {
     let mut world = World::with_node().for_services();
     let others = [within("shop", service("web", 82, &["c"])), failing("refused", service("db", 1, &[]))];
-    world.publish(&[[service("web", 80, &["b", "é=\"\\<"]), service("web", 81, &[])], others].concat());
+    for tags in [&["b", "é=\"\\<"][..], &["changed"]] {
+        world.publish(&[[service("web", 80, tags), service("web", 81, &[])], others.clone()].concat());
+        compare_lists(&mut world);
+        assert!(world.state.service("default", "web").unwrap().lookup.get().is_some());
+    }
+    world.call("Node.UpdateStatus", &heartbeat(NODE, "down", SECRET));
+    compare_lists(&mut world);
+}
+
+fn compare_lists(world: &mut World) {
     for path in ["/v1/services", "/v1/service/web", "/v1/service/db"] {
-        for query in ["", "namespace=*", "per_page=1", "choose=1|k", "prefix=none", "pretty"] {
+        for query in ["", "namespace=*", "per_page=1", "choose=1|k", "filter=Port==81", "prefix=none", "pretty"] {
             let (method, path, query) = ("GET".to_owned(), path.to_owned(), query.to_owned());
             let request = HttpRequest { method, path, query, ..HttpRequest::default() };
             let Plan::Call { method, body, view, .. } = plan(&request, &HttpInfo::default()) else { panic!("no call") };

@@ -241,3 +241,12 @@ fn every_change_of_a_result_raises_the_index_and_wakes_its_watchers() {
         }
     }
 }
+
+#[test]
+fn a_live_instance_that_a_lookup_omits_does_not_hide_the_unconfirmed_ones() {
+    let mut world = blue_is_silent();
+    world.set_contact("c", Contact::MassSilent);
+    let external = serde_json::json!({ "Node": "rds", "Address": "db.example", "Service": { "Service": "web" } });
+    world.change_catalog("register", external);
+    assert_eq!(world.by_nomad(""), "abcd");
+}

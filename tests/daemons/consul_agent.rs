@@ -149,7 +149,7 @@ fn a_program_maintains_a_configured_service_but_needs_more_for_the_node() {
     maintain(&ssh, true, 200);
     assert_eq!(dig(&agent, "ssh"), NXDOMAIN);
     order("--enable").ok();
-    assert!(maintain(&ssh, false, 500).contains("an operator's maintenance continues"));
+    assert!(maintain(&ssh, false, 409).contains("an operator's maintenance continues"));
     maintain(&ssh, true, 200);
     assert!(order("--disable").failed(1).contains("its program's maintenance"));
     assert_eq!(dig(&agent, "ssh"), NXDOMAIN);

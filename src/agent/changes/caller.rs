@@ -2,7 +2,7 @@
 
 use crate::agent::machine::Agent;
 use crate::base::service::{Definition, check_name, fits_configuration};
-use crate::state::acl::rules::publishes_by_rules;
+use crate::state::acl::rules::published_by_rules;
 use crate::wire::body::registration::{Registration, ServiceRights, action, token_digest};
 use crate::wire::class::{PERMISSION_DENIED, with_status};
 
@@ -133,8 +133,7 @@ impl ProgramCall {
         // A token that the servers do not know has no accessor.
         let is_known =
             if own.has_acls { self.has_agents_token(agent) && !own.accessor.is_empty() } else { !self.peer.has_acls };
-        let names = self.request.names.iter().filter(|name| publishes_by_rules(&own.rules, &own.namespace, name));
-        let writable: Vec<String> = names.cloned().collect();
+        let writable = published_by_rules(&own.rules, &own.namespace, &self.request.names);
         // A list that lacked an instance would make its program believe that it is gone.
         let is_complete = writable.len() == self.request.names.len();
         ((is_known || self.renews_own_check) && is_complete).then(|| ServiceRights {

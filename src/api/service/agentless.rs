@@ -14,6 +14,7 @@ use crate::state::service::catalog::Plan;
 use crate::wire::body::query::{GenericResponse, WriteMeta, WriteRequest};
 use crate::wire::entry::Command;
 use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval};
+use crate::wire::entry::check::kind;
 use crate::wire::entry::kv::SERF_HEALTH;
 use crate::wire_structs;
 
@@ -166,6 +167,11 @@ fn normalize(new: &mut CatalogRegistration) -> Result<(), String> {
     in_field("NodeMeta", check_meta(&new.meta, &[]))?;
     in_field("TaggedAddresses", check_meta(&new.tagged_addresses, &[]))?;
     new.instance.iter_mut().try_for_each(|instance| in_field("Service", normalize_instance(instance)))?;
+    // The output of a node's maintenance would become the reason of its instances, whose readers may lack `node:read`.
+    for check in new.checks.iter_mut().filter(|it| it.service_id.is_empty() && it.kind == kind::MAINTENANCE) {
+        let separator = if check.notes.is_empty() || check.output.is_empty() { "" } else { ": " };
+        check.notes.extend([separator, &std::mem::take(&mut check.output)]);
+    }
     new.checks.iter().try_for_each(|check| in_field("Check", validate_check(check)))
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Nomad and Vault register in the background, and only log a refusal and try again. Their own status stays healthy.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -34,6 +34,8 @@ struct Refusals {
     count: u32,
     first: Instant,
     last: Instant,
+    /// The statuses that have been logged.
+    statuses: BTreeSet<u16>,
 }
 
 /// The registrations that await a response, and those that were refused lately.
@@ -62,7 +64,7 @@ impl Registrations {
         self.pending.push_back((conn, (kind, id_in(&request.body).unwrap_or_default())));
     }
 
-    /// Records a response. Returns a line for the log, if the response is the first refusal of an ID.
+    /// Records a response. Returns a line for the log, if the response is an ID's first refusal with its status.
     #[inline]
     pub(in crate::server) fn on_response(&mut self, now: Instant, conn: ConnId, reply: &HttpReply) -> Option<String> {
         let (_, subject) = self.pending.remove(self.pending.iter().position(|(other, _)| *other == conn)?)?;
@@ -80,14 +82,15 @@ impl Registrations {
         // The IDs for which there is no room share one entry.
         let has_room = self.refused.len() < FOLLOWED_MAX || self.refused.contains_key(&subject);
         let key = if has_room { subject.clone() } else { Subject::default() };
-        let line = (!self.refused.contains_key(&key)).then(|| {
+        let known = self.refused.entry(key).or_default();
+        if known.count == 0 {
+            known.first = now;
+        }
+        (known.count, known.last) = (known.count.saturating_add(1), now);
+        known.statuses.insert(reply.status).then(|| {
             let ((kind, id), reason) = (&subject, shortened(&String::from_utf8_lossy(&reply.body)));
             format!("a program's registration was refused: {kind}={id:?} status={} reason={reason:?}", reply.status)
-        });
-        let known = self.refused.entry(key).or_default();
-        let first = if known.count == 0 { now } else { known.first };
-        *known = Refusals { count: known.count.saturating_add(1), first, last: now };
-        line
+        })
     }
 
     /// Returns a condition while a program keeps sending a registration that is refused.
@@ -95,7 +98,7 @@ impl Registrations {
         let is_retried = |it: &Refusals| it.count >= REFUSALS_MIN && it.last.since(it.first) >= RETRYING_MIN;
         self.refused.values().any(|it| is_retried(it) && now.since(it.last) < FORGET_AFTER).then(|| {
             let cause = "a program keeps sending a service or check that this agent refuses";
-            let remedy = "see the log for the ID and the reason, and correct the program's definition or token";
+            let remedy = "see the log for the ID and the reason, which may be the definition, the token or the servers";
             Condition::degraded("registrations_refused", cause, remedy)
         })
     }
@@ -133,7 +136,7 @@ mod tests {
         assert!(register(&mut all, 0, "a", 400).unwrap().ends_with(r#"service="a" status=400 reason="no mesh""#));
         for second in [1, 3, 6, 10] {
             assert_eq!(all.condition(at(second)), None);
-            assert_eq!(register(&mut all, second, "a", 403), None);
+            assert_eq!(register(&mut all, second, "a", 403).is_some(), second == 1);
             register(&mut all, second, "b", 200);
         }
         assert!(all.condition(at(79)).is_some());

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use crate::state::acl::capabilities;
 use crate::state::acl::rules::Rules;
 
-pub(crate) use self::services::publishes_by_rules;
+pub(crate) use self::services::published_by_rules;
 
 /// A capability on a variable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

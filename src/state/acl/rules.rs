@@ -10,7 +10,7 @@ use crate::state::acl::permissions::CompiledPolicy;
 use crate::wire::hcl::{self, Item, Value};
 use crate::wire::msgpack::{Encoder, Raw};
 
-pub(crate) use crate::state::acl::permissions::publishes_by_rules;
+pub(crate) use crate::state::acl::permissions::published_by_rules;
 pub use crate::state::acl::permissions::{Acl, JobCapability, OperatorCapability, VarCapability};
 
 /// Maximum length of a name in bytes.

@@ -74,8 +74,7 @@ impl State {
         may_succeed: bool,
         is_exempt: impl Fn(&str) -> bool,
     ) -> Result<(), String> {
-        let mut namesakes =
-            self.nodes_from("").filter(|node| !node.is_agentless() && node.name.eq_ignore_ascii_case(name));
+        let mut namesakes = self.nodes_named(name).filter(|node| !node.is_agentless());
         let is_taken = namesakes.any(|node| !(is_exempt(&node.id) || (may_succeed && node.status == NodeStatus::Down)));
         if is_taken { Err(name_is_taken(name)) } else { Ok(()) }
     }

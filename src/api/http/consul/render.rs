@@ -171,7 +171,7 @@ pub(in crate::api::http) fn error(text: &str, code: ErrorCode) -> HttpReply {
     let bare = without_prefixes(text);
     match (code.class, coded(without_hops(text))) {
         (Class::OutcomeUnknown, _) => text_reply(500, bare),
-        (_, Some((status @ (400 | 403 | 404 | 413), _))) => text_reply(status, bare),
+        (_, Some((status @ (400 | 403 | 404 | 409 | 413), _))) => text_reply(status, bare),
         (Class::LeadershipLost | Class::Broken, _) => text_reply(500, &format!("{OUTCOME_UNKNOWN}: {bare}")),
         _ if code.kind == ErrorKind::UnknownMethod
             && unknown_method(text).is_some_and(|(_, lacks_service)| !lacks_service) =>

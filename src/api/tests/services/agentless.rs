@@ -284,3 +284,13 @@ fn only_a_caller_that_could_have_stored_a_definition_sees_its_secrets() {
         assert!(cut.contains(r#"{"HTTP":"http://db/up"}"#) && !cut.contains("hunter2"), "{cut}");
     }
 }
+
+#[test]
+fn the_text_of_a_nodes_maintenance_stays_out_of_its_instances() {
+    let mut world = World::new();
+    let check = json!({ "CheckID": "m", "Type": "maintenance", "Status": "critical", "Output": "private" });
+    world.change_catalog("register", rds(json!({ "Service": { "Service": "db" }, "Check": check })));
+    let instance = world.on_rds("db").unwrap();
+    assert_eq!(instance.spec.failure.as_deref(), Some("in maintenance"));
+    assert_eq!(instance.node.checks.iter().next().unwrap().notes, "private");
+}

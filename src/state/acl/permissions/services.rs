@@ -11,12 +11,12 @@ pub(super) fn compile(rules: &Rules) -> RuleSet {
     }))
 }
 
-/// Whether the result of [`Acl::service_rules`] for this namespace permits the publication of a service.
-pub(crate) fn publishes_by_rules(rules: &[OwnRule], namespace: &str, name: &str) -> bool {
+/// Returns the names whose publication the result of [`Acl::service_rules`] for this namespace permits.
+pub(crate) fn published_by_rules(rules: &[OwnRule], namespace: &str, names: &[String]) -> Vec<String> {
     let bits = |rule: &OwnRule| if rule.may_write { READ | WRITE } else { READ };
-    let (set, name) =
-        (RuleSet::of(rules.iter().map(|it| (&*it.namespace, &*it.name, bits(it)))), name.to_ascii_lowercase());
-    has(set.exact(namespace, &name).or_else(|| Some(set.glob(namespace, &name)?.bits)).unwrap_or(0), WRITE)
+    let set = RuleSet::of(rules.iter().map(|it| (&*it.namespace, &*it.name, bits(it))));
+    let bits_of = |name: &str| set.exact(namespace, name).or_else(|| Some(set.glob(namespace, name)?.bits));
+    names.iter().filter(|name| has(bits_of(&name.to_ascii_lowercase()).unwrap_or(0), WRITE)).cloned().collect()
 }
 
 impl Acl {

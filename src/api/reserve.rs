@@ -160,8 +160,9 @@ impl Part {
         }
         let paid = old.map_or(0, |old| old.bytes);
         let sum = paid + chargeable(claim.after, before);
-        // Writes to the settings add up. Each write to another row replaces the one before.
-        let bytes = if claim.row == Row::Settings { sum } else { sum.min(chargeable(claim.after, base)).max(paid) };
+        // Writes to the settings or to a node without an agent add up. Any other write replaces the one before.
+        let adds_up = matches!(claim.row, Row::Settings | Row::Agentless(_));
+        let bytes = if adds_up { sum } else { sum.min(chargeable(claim.after, base)).max(paid) };
         self.put(&claim.row, Charge { owner: claim.owner.clone(), base, bytes, call });
     }
 

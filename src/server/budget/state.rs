@@ -15,6 +15,7 @@ use crate::base::health::Condition;
 use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::state::State;
+use crate::wire::entry::Command;
 
 use super::growth::{Growth, Purpose, Write};
 
@@ -201,7 +202,9 @@ impl StateMemory {
         ctx: &Ctx,
     ) -> Result<(), String> {
         let purpose = write.purpose();
-        let cause = self.all.as_ref().or(self.of_agents.as_ref().filter(|_| purpose == Purpose::Nodes));
+        let is_of_agent = purpose == Purpose::Nodes
+            && !matches!(write.command, Command::CatalogRegister { .. } | Command::CatalogRegisterDefined { .. });
+        let cause = self.all.as_ref().or(self.of_agents.as_ref().filter(|_| is_of_agent));
         let Some(cause) = cause.filter(|_| write.may_grow(state)) else { return Ok(()) };
         let parts = [&self.locks, &self.nodes, &self.administration].into_iter().flatten();
         let is_wary = state_bytes(state) > self.tolerated_bytes + parts.map(|part| part.used_bytes).sum::<usize>();
@@ -248,7 +251,6 @@ mod tests {
     use crate::api::ServerEntry;
     use crate::api::tests::World;
     use crate::server::tests::rig::{Rig, registration};
-    use crate::wire::entry::Command;
     use crate::wire::entry::kv::{KvOp, KvVerb};
     use crate::wire::raft::disk::Shortage;
 

@@ -216,19 +216,32 @@ impl State {
         Ok(contents.into_plan(Plan { node_id, node, ..Plan::default() }, self))
     }
 
-    /// Returns whether a registration turns a check critical, or `None` if it adds a node, an instance or a check.
+    /// Returns whether a registration turns a check critical and lets none recover. Returns `None` if it adds a node, an
+    /// instance or a check, or enlarges tags or metadata.
     pub(crate) fn fails_known_check(&self, new: &CatalogRegistration) -> Option<bool> {
+        const STEP_BYTES: usize = 256;
+        let fits = |new: usize, stored: usize| (new / STEP_BYTES <= stored / STEP_BYTES).then_some(());
         let node = self.agentless_node(&new.node)?;
+        let pairs = new.meta.iter().chain(&new.tagged_addresses).filter(|_| !new.keeps_node);
+        fits(pairs.map(|(key, value)| key.len() + value.len()).sum(), node.rest.len())?;
         let instance = |id: &str| self.instances_on(&node.id).find(|it| it.consul_id() == id);
-        if let Some(given) = &new.instance {
-            instance(&given.details.id)?;
+        if let Some(CatalogInstance { tags, details, .. }) = &new.instance {
+            fits(
+                tags.iter().map(String::len).sum::<usize>() + details.meta_bytes(),
+                instance(&details.id)?.tag_bytes(),
+            )?;
         }
         let of_node = self.services.reports.checks_of(&node.id);
-        new.checks.iter().try_fold(false, |fails, check| {
+        let (mut fails, mut recovers) = (false, false);
+        // Of several checks with one ID, the last counts.
+        for check in BTreeMap::from_iter(new.checks.iter().map(|it| (&it.id, it))).into_values() {
             let list = if check.service_id.is_empty() { &of_node } else { &instance(&check.service_id)?.checks };
-            let stored = list.iter().find(|record| record.id == check.id)?;
-            Some(fails || (!stored.is_critical() && check.status == CheckStatus::Critical.as_str()))
-        })
+            let was_critical = list.iter().find(|record| record.id == check.id)?.is_critical();
+            let is_critical = check.status == CheckStatus::Critical.as_str();
+            fails |= is_critical && !was_critical;
+            recovers |= was_critical && !is_critical;
+        }
+        Some(fails && !recovers)
     }
 
     /// Returns the changes that a removal makes. There are none if it names something unknown.

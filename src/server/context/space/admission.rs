@@ -128,16 +128,28 @@ mod tests {
 
     #[test]
     fn a_node_without_an_agent_reports_its_checks_during_a_shortage() {
-        let command = |id: &str, status: &str| {
-            let checks = vec![CatalogCheck { id: id.into(), status: status.into(), ..Default::default() }];
+        let command = |checks: &[(&str, &str)]| {
+            let check = |&(id, status): &(&str, &str)| CatalogCheck {
+                id: id.into(),
+                status: status.into(),
+                ..Default::default()
+            };
+            let checks = checks.iter().map(check).collect();
             let [node, node_id, address] = ["db", "db", "192.0.2.1"].map(str::to_owned);
             let registration = Box::new(CatalogRegistration { node, node_id, address, checks, ..Default::default() });
             Command::CatalogRegister { registration, namespace: "default".into(), permitted: None }
         };
         let mut rig = Rig::new();
-        rig.apply_and_notify(command("up", "passing"));
-        let level = |it| refused_from_for_call(&it, &Finish::WriteMeta, &rig.current_state.load());
-        let levels = [command("new", "critical"), command("up", "warning"), command("up", "critical")].map(level);
-        assert_eq!(levels, [Shortage::Reserve, Shortage::Critical, Shortage::Exhausted]);
+        rig.apply_and_notify(command(&[("up", "passing"), ("down", "critical")]));
+        for (checks, level) in [
+            (&[("new", "critical")][..], Shortage::Reserve),
+            (&[("up", "warning")], Shortage::Critical),
+            (&[("up", "critical"), ("down", "passing")], Shortage::Critical),
+            (&[("up", "critical"), ("up", "passing")], Shortage::Critical),
+            (&[("up", "critical")], Shortage::Exhausted),
+        ] {
+            let found = refused_from_for_call(&command(checks), &Finish::WriteMeta, &rig.current_state.load());
+            assert_eq!(found, level, "{checks:?}");
+        }
     }
 }

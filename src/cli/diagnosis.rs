@@ -151,6 +151,9 @@ fn needed(method: &str, argument: &[u8]) -> Option<String> {
                 .to_owned()
         }
         (_, "management" | "own, or management") => "a management token".to_owned(),
+        ("Node.Deregister", _) => {
+            format!("{permission} and, for a node without an agent, the permission to publish its services")
+        }
         (_, "a token") => "a valid token".to_owned(),
         (_, "namespace") => "a capability in the namespace".to_owned(),
         _ if permission.starts_with("variables:") => {

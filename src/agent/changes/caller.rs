@@ -85,9 +85,13 @@ impl ProgramCall {
         if !rights.has_acls && !self.peer.is_loopback && withdraws_configured {
             return Err(with_status(403, NOT_LOOPBACK));
         }
-        if !names.iter().all(|name| rights.writable.contains(name)) {
-            let rule =
-                "service \"NAME\" { policy = \"write\" } in consul.namespace, for the old and the new name of this ID";
+        if let Some(name) = names.iter().find(|name| !rights.writable.contains(name)) {
+            // The caller may not know the other names.
+            let (name, whose) = match new_name == Some(name) {
+                true => (name.as_str(), ""),
+                false => ("NAME", ", for the name that this ID has now"),
+            };
+            let rule = format!("service {name:?} {{ policy = \"write\" }} in consul.namespace{whose}");
             let more = if losers.is_empty() { "" } else { ", and for the instance that has a check with this CheckID" };
             return Err(with_status(403, format_args!("{PERMISSION_DENIED}: the token needs {rule}{more}")));
         }

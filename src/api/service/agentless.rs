@@ -23,8 +23,8 @@ use super::write::NAMESPACE_MAX;
 pub(crate) const CATALOG_REGISTER: &str = "Holdfast.CatalogRegister";
 pub(crate) const CATALOG_DEREGISTER: &str = "Holdfast.CatalogDeregister";
 /// The error for another machine that may not say whether a caller is local.
-pub(crate) const NOT_OVER_RPC: &str = "Permission denied: change the catalog at a Consul port; without ACLs, connect \
-                                       over loopback, to the leader or to a registered agent";
+pub(crate) const NOT_OVER_RPC: &str = "Permission denied: change the catalog at a Consul port; without ACLs, that must \
+                                       be over loopback, at a server, a registered agent or a trusted relay";
 
 /// Maximum size of a registration, in bytes. It holds any that fits into the body of an HTTP request.
 const REQUEST_BYTES_MAX: usize = 128 * 1024;

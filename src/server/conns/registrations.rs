@@ -25,6 +25,8 @@ const RETRYING_MIN: Duration = Duration::from_secs(5);
 /// Time after which a refusal is forgotten. Nomad retries at least every 30 seconds.
 const FORGET_AFTER: Duration = Duration::from_secs(70);
 
+const CHECK: &str = "check";
+
 /// The kind and the ID of what a request registers.
 type Subject = (&'static str, String);
 
@@ -50,7 +52,7 @@ impl Registrations {
     pub(in crate::server) fn on_request(&mut self, conn: ConnId, request: &HttpRequest) {
         let kind = match request.path.strip_prefix("/v1/agent/") {
             Some("service/register") => "service",
-            Some("check/register") => "check",
+            Some("check/register") => CHECK,
             _ => return,
         };
         if request.method != "PUT" || request.header(PROBE_HEADER).is_some() {
@@ -71,7 +73,10 @@ impl Registrations {
         match reply.status {
             400..=500 => return self.on_refusal(now, subject, reply),
             // The entry stays, so that alternating results cannot flood the log.
-            200 => self.refused.get_mut(&subject)?.count = 0,
+            200 if std::mem::take(&mut self.refused.get_mut(&subject)?.count) > 0 && subject.0 != CHECK => {
+                // The checks of a refused service were refused too, and may now have arrived with the service.
+                self.refused.iter_mut().filter(|((kind, _), _)| *kind == CHECK).for_each(|(_, it)| it.count = 0);
+            }
             _ => {}
         }
         None
@@ -137,6 +142,9 @@ mod tests {
         for second in [1, 3, 6, 10] {
             assert_eq!(all.condition(at(second)), None);
             assert_eq!(register(&mut all, second, "a", 403).is_some(), second == 1);
+            for _ in 0..second / 3 {
+                all.on_refusal(at(second), (CHECK, "of a".to_owned()), &text_reply(400, "no such service"));
+            }
             register(&mut all, second, "b", 200);
         }
         assert!(all.condition(at(79)).is_some());

@@ -5,14 +5,13 @@ use crate::api::service::agentless::{CATALOG_REGISTER, RegisterRequest};
 use crate::base::id::ReplicaId;
 use crate::base::time::WallTime;
 use crate::consensus::{Membership, Notice};
-use crate::server::io::{Input, Settings};
+use crate::server::io::{Input, Listener, Settings};
 use crate::server::tests::rig::{Log, Rig, node_id, registration, settings, write};
 use crate::state::State;
 use crate::wire::body::node::DrainStrategy;
-use crate::wire::caller::CallerNote;
 use crate::wire::entry::catalog::CatalogRegistration;
 use crate::wire::msgpack::{Msg, Raw};
-use crate::wire::patch::Patch;
+use crate::wire::rpc::RequestHead;
 
 const SECOND: Duration = Duration::from_secs(1);
 const AFTER: Duration = Duration::from_secs(20);
@@ -137,10 +136,11 @@ fn a_node_without_an_agent_waits_for_older_members_and_is_never_down_or_purged()
     let mut rig = with_down_nodes(0, AFTER);
     let registration = CatalogRegistration { node: "rds".into(), address: "192.0.2.9".into(), ..Default::default() };
     let request = RegisterRequest { is_local: true, definitions: Vec::new(), registration, write: write() };
-    let request = Raw(CallerNote::default().attach(&request.to_bytes(), &Patch::default()).unwrap().into());
+    let head = RequestHead { seq: 1, service_method: CATALOG_REGISTER.to_owned() };
     for (learners, is_accepted) in [(vec![ReplicaId(99)], false), (Vec::new(), true)] {
         set_learners(&mut rig, learners);
-        let conn = rig.call(CATALOG_REGISTER, &request);
+        let conn = rig.accept(Listener::Rpc, "127.0.0.1:4000");
+        rig.say(conn, &[vec![1], head.to_bytes(), request.to_bytes()].concat());
         assert_eq!(rig.answer::<Raw>(conn).is_ok(), is_accepted);
     }
     rig.call("Node.Register", &self::registration(1, "n"));

@@ -2,10 +2,11 @@
 //! addresses.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use serde_json::Value;
+use socket2::{Domain, Socket, Type};
 
 use crate::cli::web;
 use crate::edge::net::listener::is_absent;
@@ -61,7 +62,7 @@ fn listener(
         return Finding::note(what, format!("{address}: the system chooses the port"), "");
     }
     let hint = || format!("to find the process: ss -Hltnp 'sport = :{}'", address.port());
-    match TcpListener::bind(address) {
+    match bind_only(address) {
         Ok(_) => Finding::ok(what, format!("{address} is free: no server runs here")),
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => match (blind, asks(&reached_at(address))) {
             (Some(why), _) => Finding::note(what, format!("another process uses {address}: {why}"), ""),
@@ -78,6 +79,15 @@ fn listener(
         }
         Err(error) => Finding::fail(what, format!("{address}: {error}"), ""),
     }
+}
+
+/// Binds a port without listening on it. A listener would accept the connections of the checks that run meanwhile, and
+/// keep a server from starting.
+fn bind_only(address: SocketAddr) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&address.into())?;
+    Ok(socket)
 }
 
 /// Compares the id that a server reported with the one in the data folder.
@@ -150,6 +160,8 @@ fn text(value: &Value) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use std::net::{TcpListener, TcpStream};
+
     use super::super::finding::Verdict;
     use super::*;
 
@@ -162,6 +174,14 @@ mod tests {
         assert!(matches!(checked(Some("a-1")), Holder::Ours(_)));
         assert!(matches!(checked(Some("b-2")), Holder::Other(_)));
         assert!(matches!(checked(None), Holder::Perhaps(_)));
+    }
+
+    #[test]
+    fn a_port_under_test_refuses_connections_and_admits_a_server() {
+        let bound = bind_only("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = bound.local_addr().unwrap().as_socket().unwrap();
+        assert_eq!(TcpStream::connect(address).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+        TcpListener::bind(address).unwrap();
     }
 
     #[test]

@@ -49,7 +49,7 @@ fn unmodified_mapping(smaps: &str, address: usize) -> Option<Range<usize>> {
     };
     let mut lines = smaps.lines();
     let range = lines.by_ref().filter_map(read_only_range).find(|range| range.contains(&address))?;
-    let is_zero = |name| lines.clone().find_map(|line| line.strip_prefix(name)).map(str::trim) == Some("0 kB");
+    let is_zero = |name| lines.clone().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()) == Some("0");
     ["Anonymous:", "Private_Hugetlb:", "Swap:"].into_iter().all(is_zero).then_some(range)
 }
 

@@ -73,7 +73,10 @@ impl Server {
         let origin = Origin::Rpc { conn, stream: call.stream, seq: call.seq };
         let is_misplaced = agentless::is_write(method.name) && {
             let noted = call.body.get(..SCANNED_BYTES_MAX).unwrap_or(&call.body);
-            !may_claim_loopback(context!(self, now), &caller, noted)
+            let mut links = self.peers.inbound_links().into_iter();
+            let is_linked =
+                links.any(|link| self.conns.caller_of(link).is_some_and(|it| it.peer.ip() == caller.peer.ip()));
+            !may_claim_loopback(context!(self, now), &caller, is_linked, noted)
         };
         let (body, large) = match call.body.len() {
             ..=SCANNED_BYTES_MAX => (call.body.into(), None),

@@ -56,7 +56,13 @@ fn is_trusted_relay(cx: &ServerContext<'_>, caller: &Caller) -> bool {
 /// Returns whether a connection may send a write to the catalog, which says itself whether its caller is on loopback.
 ///
 /// Without ACLs that claim is the only permission, so a forwarder must be a server, a trusted relay or a known agent.
-pub(in crate::server) fn may_claim_loopback(cx: &ServerContext<'_>, caller: &Caller, body: &[u8]) -> bool {
+/// `is_linked` says that a server's link has the same address. That finds the servers with a host name or behind NAT.
+pub(in crate::server) fn may_claim_loopback(
+    cx: &ServerContext<'_>,
+    caller: &Caller,
+    is_linked: bool,
+    body: &[u8],
+) -> bool {
     let is_loopback = |peer: SocketAddr| peer.ip().to_canonical().is_loopback();
     // Nothing forwards calls to a relay.
     let Some(note) = CallerNote::find(body).filter(|_| !cx.settings.is_relay()) else {
@@ -71,6 +77,7 @@ pub(in crate::server) fn may_claim_loopback(cx: &ServerContext<'_>, caller: &Cal
     }
     let secret = &note.info.node_secret_id;
     is_loopback(caller.peer)
+        || (is_linked && !cx.ctx.server.verify_tls_names)
         || is_cluster_server(caller, cx.ctx)
         || is_trusted_relay(cx, caller)
         || (!secret.is_empty() && cx.current_state.load().node_by_secret(secret).is_some_and(|it| !it.is_agentless()))

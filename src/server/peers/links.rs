@@ -201,6 +201,11 @@ impl Links {
         (!link.over).then(|| LinkKind::Incoming(link.id.clone()))
     }
 
+    /// Returns the established inbound links.
+    pub(super) fn inbound(&self) -> Vec<ConnId> {
+        self.incoming.iter().filter(|(_, link)| link.id.is_some()).map(|(conn, _)| *conn).collect()
+    }
+
     /// Returns the replica at the other end of an established inbound link.
     pub(super) fn sender(&self, conn: ConnId) -> Option<u64> {
         self.incoming.get(&conn).filter(|link| link.id.is_some()).map(|link| link.replica)

@@ -190,6 +190,11 @@ impl Peers {
         self.members.as_ref().is_some_and(|members| members.voters.contains(&ReplicaId(replica)))
     }
 
+    /// Returns the links that other servers of the cluster have dialled.
+    pub(in crate::server) fn inbound_links(&self) -> Vec<ConnId> {
+        self.machine.links.inbound()
+    }
+
     /// Whether a replica is a voter or a learner. A member that is being removed counts until the change completes,
     /// because in a group of two the removal needs its acknowledgement.
     pub(in crate::server) fn is_member(&self, replica: u64) -> bool {

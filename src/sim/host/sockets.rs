@@ -52,7 +52,9 @@ impl Process {
             Party::Site(host) => {
                 let wait = cx.latency_of(link);
                 cx.after(wait, Event::Net(NetEvent::Connected(link)));
-                [10, 0, 0, (host + 1) as u8]
+                // The clients' relay is no agent, so it too must be local to change the catalog.
+                let is_local = cx.options.has_catalog && cx.options.relays > 0 && host + 1 == cx.sites.len();
+                [if is_local { 127 } else { 10 }, 0, 0, (host + 1) as u8]
             }
         };
         cx.accepted(link);

@@ -89,6 +89,9 @@ fn a_server_whose_state_differs_stops_serving_and_says_where() {
     };
     call_once(cluster.daemon(0).rpc, "Node.Register", &register("green")).ok();
     let wrong = cluster.running_but(cluster.until_leader())[0];
+    // The majority that has acknowledged the registration need not include this server.
+    cluster.put(wrong, "digest/before", 1).unwrap();
+    cluster.until_held(wrong, "digest/before", 1);
     assert_eq!(cluster.stop(wrong), Some(0));
     alter_log(&cluster.servers[wrong].setup.data_dir(), "green", "brown");
     cluster.run(wrong);

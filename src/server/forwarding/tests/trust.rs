@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::super::callers::Note;
-use super::super::effective_caller;
+use super::super::{effective_caller, may_claim_loopback};
 use super::*;
 use crate::api::auth::certificates::{CertificatePolicy, Provenance, Role};
 use crate::api::service::agentless::{CATALOG_DEREGISTER, DeregisterRequest, NOT_OVER_RPC};
@@ -349,4 +349,14 @@ fn without_acls_only_machines_of_the_cluster_vouch_for_a_local_caller() {
     }
     let passed_on = forwarded(&relay_settings(), &caller("192.0.2.7:1", &[]), &claim);
     assert_eq!(call(&mut rig, "127.0.0.1:1", CATALOG_DEREGISTER, &passed_on), Err(with_status(403, NOT_OVER_RPC)));
+}
+
+#[test]
+fn a_link_from_the_same_address_identifies_a_server_unless_certificates_do() {
+    let body = forwarded(&settings(), &caller("127.0.0.1:1", &[]), b"");
+    for (verify_tls_names, is_linked, may) in [(false, true, true), (false, false, false), (true, true, false)] {
+        let mut rig = rig_with(trusting(verify_tls_names));
+        let cx: &ServerContext<'_> = context!(rig.server, rig.now);
+        assert_eq!(may_claim_loopback(cx, &caller("192.0.2.7:1", &[]), is_linked, &body), may);
+    }
 }

@@ -13,7 +13,7 @@ use crate::base::service::OUTPUT_BYTES_MAX;
 const REDIRECTS_MAX: usize = 10;
 /// Maximum number of a body's bytes from which the output is made, which limits the search for secrets.
 const SEARCHED_BYTES_MAX: usize = 16 * OUTPUT_BYTES_MAX;
-/// Maximum length of a Location whose parts are searched for. With a longer one, the output omits the body.
+/// Maximum length of a Location whose parts are searched for. A longer one is not followed, and no body is shown.
 const LOCATION_BYTES_MAX: usize = 2048;
 
 /// The current request and its response.
@@ -63,6 +63,10 @@ impl HttpCall {
     /// Goes on to the request that the response asks for, if there is one and it can be made.
     pub(super) fn follow_redirect(&mut self) -> Option<&Request> {
         let (status, location) = self.redirect()?;
+        if location.len() > LOCATION_BYTES_MAX {
+            self.refusal = Some(format!("status {status} with a Location of more than {LOCATION_BYTES_MAX} bytes"));
+            return None;
+        }
         let location = Location::new(location);
         self.redirects += 1;
         if self.redirects >= REDIRECTS_MAX {

@@ -202,6 +202,7 @@ fn a_redirect_that_is_not_followed_fails() {
         (redirect(300, "/"), true, "status 300\nno"),
         (redirect(302, "ftp://u:hunter2@two/"), true, invalid),
         (redirect(302, "//unknown/"), true, "cannot resolve the host name"),
+        (redirect(302, &format!("/a#{:02048}", 0)), true, "status 302 with a Location of more than 2048 bytes"),
     ] {
         site.answer(vec![response]);
         let options = HttpOptions { follows_redirects, ..options("", "") };

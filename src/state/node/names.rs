@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use imbl::OrdSet;
 
+use crate::base::id::Index;
 use crate::state::State;
 
 use super::Node;
@@ -38,25 +39,39 @@ impl PartialEq for Key {
 impl Eq for Key {}
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Names(OrdSet<Key>);
+pub(super) struct Names {
+    keys: OrdSet<Key>,
+    /// Number of nodes beyond the first of each name.
+    namesakes: usize,
+    /// No name has ceased to be shared after this index.
+    pub(super) shared_until: Index,
+}
 
 impl Names {
     pub(super) fn add(&mut self, node: &Node) {
-        self.0.insert(Key(Arc::clone(&node.name), Arc::clone(&node.id)));
+        self.namesakes += usize::from(self.contains(&node.name));
+        self.keys.insert(Key(Arc::clone(&node.name), Arc::clone(&node.id)));
     }
 
-    pub(super) fn remove(&mut self, node: &Node) {
-        self.0.remove(&Key(Arc::clone(&node.name), Arc::clone(&node.id)));
+    pub(super) fn remove(&mut self, index: Index, node: &Node) {
+        self.keys.remove(&Key(Arc::clone(&node.name), Arc::clone(&node.id)));
+        if self.contains(&node.name) {
+            (self.namesakes, self.shared_until) = (self.namesakes - 1, index);
+        }
+    }
+
+    fn contains(&self, name: &str) -> bool {
+        self.starting_at(name).next().is_some_and(|key| key.0.eq_ignore_ascii_case(name))
     }
 
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
-        self.0.len()
+        self.keys.len()
     }
 
     /// Returns the keys from the first whose name ends with this text.
     fn starting_at<'a>(&'a self, end: &str) -> impl Iterator<Item = &'a Key> + use<'a> {
-        self.0.range(Key(end.into(), Arc::default())..)
+        self.keys.range(Key(end.into(), Arc::default())..)
     }
 }
 
@@ -65,6 +80,16 @@ impl State {
     pub(crate) fn nodes_named<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Arc<Node>> {
         let keys = self.nodes.names.starting_at(name).take_while(move |key| key.0.eq_ignore_ascii_case(name));
         keys.filter_map(|key| self.node(&key.1))
+    }
+
+    /// Whether two nodes share a name.
+    pub(crate) fn has_namesakes(&self) -> bool {
+        self.nodes.names.namesakes > 0
+    }
+
+    /// Whether two nodes may have shared a name at this index or later.
+    pub(crate) fn had_namesakes(&self, since: Index) -> bool {
+        self.has_namesakes() || self.nodes.names.shared_until > since
     }
 
     /// Whether the name of a node ends with this text.

@@ -120,6 +120,7 @@ impl Nodes {
     pub(in crate::state) fn restore_index(&mut self, index: Index) {
         self.table.touch(index);
         self.deleted = Tombstones::after(self.table.index());
+        self.names.shared_until = self.table.index();
     }
 
     /// Marks the nodes that a restore changes.
@@ -130,6 +131,7 @@ impl Nodes {
     /// Caps every node's indexes at `most` and sets the table's index to it.
     pub(in crate::state) fn lower_indexes(&mut self, most: Index) {
         self.deleted = Tombstones::after(most);
+        self.names.shared_until = most;
         let most_of = |node: &Node| {
             let own = [node.modify_index, node.last_missed_heartbeat_index, node.last_alloc_update_index];
             let events = node.events.iter().map(|event| event.create_index).max();
@@ -238,7 +240,7 @@ impl Nodes {
         for id in ids {
             if let Some(node) = self.table.remove(at.index, id) {
                 self.secrets.remove(&node.secret_id, id);
-                self.names.remove(&node);
+                self.names.remove(at.index, &node);
                 self.deleted.add(Arc::clone(&node.id), at.index);
                 self.ready_count -= usize::from(node.status == NodeStatus::Ready);
                 applied.touched.keys.push(WatchKey::node(id));
@@ -364,7 +366,7 @@ impl Nodes {
         let old = self.table.row(&node.id);
         let was_ready = old.is_some_and(|old| old.status == NodeStatus::Ready);
         if old.is_none_or(|old| old.name != node.name) {
-            old.into_iter().for_each(|old| self.names.remove(old));
+            old.into_iter().for_each(|old| self.names.remove(index, old));
             self.names.add(&node);
         }
         self.ready_count = self.ready_count + usize::from(node.status == NodeStatus::Ready) - usize::from(was_ready);

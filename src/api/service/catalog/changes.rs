@@ -25,6 +25,8 @@ pub(super) struct Watched {
 enum Nodes {
     None,
     OfInstances,
+    /// The nodes that share a name, since one of them may hide the instances of another.
+    Namesakes,
     /// All nodes and the servers.
     All,
 }
@@ -35,7 +37,7 @@ impl Catalog<'_> {
         let of_node = |machine: Machine<'_>| Some(Scope::node(&machine.node?.id));
         let has_meta = !self.args.node_meta.is_empty();
         let (scopes, nodes) = match self.view {
-            view::SERVICES if self.filter.is_none() && !has_meta => (vec![Scope::names(namespace)], Nodes::None),
+            view::SERVICES if self.filter.is_none() && !has_meta => (vec![Scope::names(namespace)], Nodes::Namesakes),
             view::SERVICES => (vec![Scope::all(namespace, "")], Nodes::All),
             view::NODES | view::CHECKS | view::MEMBERS | view::NODE_ENDPOINTS => (Vec::new(), Nodes::All),
             view::NODE | view::NODE_SERVICES | view::NODE_HEALTH => {
@@ -91,6 +93,7 @@ impl Catalog<'_> {
                 Nodes::OfInstances => {
                     state.nodes_index() > seen && self.tagged_instances().any(|it| is_newer(&it.node.id))
                 }
+                Nodes::Namesakes => state.had_namesakes(seen),
                 Nodes::All => state.nodes_index().max(state.servers_index()) > seen,
             }
     }
@@ -106,6 +109,7 @@ impl Catalog<'_> {
             Nodes::None => {}
             Nodes::OfInstances if count() > WATCHED_NODES_MAX => keys.push(WatchKey::nodes()),
             Nodes::OfInstances => keys.extend(self.tagged_instances().map(|it| WatchKey::node(&it.node.id))),
+            Nodes::Namesakes => keys.push(WatchKey::nodes()),
             Nodes::All => keys.extend([WatchKey::nodes(), WatchKey::servers()]),
         }
         keys.sort_unstable();

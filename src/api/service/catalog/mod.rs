@@ -320,11 +320,22 @@ impl<'a> Catalog<'a> {
         })
     }
 
+    /// Returns the tags of a service, or `None` if all its instances are on replaced nodes.
+    fn tags_of(&self, service: &'a Service) -> Option<BTreeSet<&'a Arc<str>>> {
+        let is_shown = || service.tags.values().chain([&service.counts]).all(|counts| counts.healthy() > 0);
+        if !self.state.has_namesakes() || is_shown() {
+            return Some(service.tags.keys().collect());
+        }
+        let mut instances = self.instances_of(service).peekable();
+        instances.peek()?;
+        Some(instances.flat_map(|it| &it.spec.tags).collect())
+    }
+
     fn names(&self, meta: &QueryMeta) -> HandlerResult {
         let mut names: BTreeMap<&str, BTreeSet<&Arc<str>>> = BTreeMap::new();
         if self.filter.is_none() && self.args.node_meta.is_empty() {
             names.extend(self.is_visible(self.namespace, SERVERS_SERVICE).then(|| (SERVERS_SERVICE, BTreeSet::new())));
-            names.extend(self.services().map(|service| (&*service.name, service.tags.keys().collect())));
+            names.extend(self.services().filter_map(|service| Some((&*service.name, self.tags_of(service)?))));
         } else {
             let instances = self.services().flat_map(|service| self.instances_of(service));
             for provider in instances.map(Provider::Instance).chain(self.servers().into_iter().map(Provider::Server)) {

@@ -277,11 +277,18 @@ fn a_dead_node_is_left_out_once_a_live_agent_has_its_name() {
     };
     assert_eq!(critical(&mut world), [2, 1, 1]);
     let head = [("ID", "new"), ("SecretID", "new"), ("Name", "n1"), ("Datacenter", "dc1"), ("Status", "ready")];
-    world.write(Command::NodeRegister { node: Raw(map(&head.map(|(key, value)| (key, text(value)))).into()) });
-    assert_eq!(critical(&mut world), [0; 3]);
+    let node = Raw(map(&head.map(|(key, value)| (key, text(value)))).into());
+    let names = ask(view::SERVICES, "");
+    assert!(!world.wakes(names.clone(), |world| world.add_node("n2", "r1")));
+    assert!(world.wakes(names.clone(), |world| drop(world.write(Command::NodeRegister { node }))));
+    assert_eq!((critical(&mut world), world.read_catalog(&names)), ([0; 3], json!({ "consul": [] })));
     for name_or_id in ["n1", "new"] {
         assert_eq!(world.read_catalog(&ask(view::NODE, name_or_id))["Node"]["ID"], "new");
     }
+    let purge = Command::NodeDeregister { node_ids: vec!["new".into()] };
+    assert!(world.wakes(names.clone(), |world| drop(world.write(purge))));
+    assert_eq!(world.read_catalog(&names), json!({ "consul": [], "web": [] }));
+    assert!(!world.wakes(names, |world| world.add_node("n3", "r1")));
 }
 
 #[test]

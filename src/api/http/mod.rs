@@ -29,7 +29,7 @@ pub use self::consul::ConsulRendering;
 pub(crate) use self::consul::{ConsulAgent, ConsulNode, FileContext, owners_of_lone_checks, read_file, unserved_route};
 pub(crate) use self::origin_policy::token_to_verify;
 pub use self::origin_policy::{OriginPolicy, is_health_check};
-pub(crate) use self::probes::PROBE_HEADER;
+pub(crate) use self::probes::{PROBE_HEADER, is_probe};
 use self::query::{Query, percent_decode};
 pub use self::render::{MetaHeaders, Rendering};
 pub(crate) use self::reply::PATH_RULE;

@@ -20,7 +20,7 @@ pub(super) const PROBE_REFUSED: &str =
 const LOCAL_READS: [&str; 1] = ["Holdfast.Connections"];
 
 /// Whether the probe of a check has sent the request.
-pub(super) fn is_probe(request: &HttpRequest) -> bool {
+pub(crate) fn is_probe(request: &HttpRequest) -> bool {
     request.header(PROBE_HEADER).is_some()
 }
 

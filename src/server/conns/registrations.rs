@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::api::cost::SMALL_BODY_BYTES;
-use crate::api::http::PROBE_HEADER;
+use crate::api::http::is_probe;
 use crate::base::health::Condition;
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
@@ -55,7 +55,7 @@ impl Registrations {
             Some("check/register") => CHECK,
             _ => return,
         };
-        if request.method != "PUT" || request.header(PROBE_HEADER).is_some() {
+        if request.method != "PUT" || is_probe(request) {
             return;
         }
         // A request is handled a second time when its body has arrived.

@@ -18,6 +18,7 @@ use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistra
 use crate::wire::entry::check::{CheckList, CheckRecord, NodeReport};
 use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, ServicesUpdate};
 
+use super::instance::SIZE_STEP_BYTES;
 use super::{Instance, service_key};
 
 /// Number of bytes of the digest in an instance's ID.
@@ -173,6 +174,13 @@ fn instance_id(node_id: &str, given_id: &str, service: &str, has_address: bool) 
     [service.to_owned(), "-".to_owned()].into_iter().chain(digits).collect::<String>().into()
 }
 
+/// A registration that needs no more room.
+pub(crate) enum ChangeInPlace {
+    /// A check turns critical, and none recovers.
+    Failure,
+    Other,
+}
+
 impl State {
     /// Returns the changes that a registration makes. `definitions` are those of its first checks, and a new
     /// instance is in `namespace`.
@@ -216,11 +224,10 @@ impl State {
         Ok(contents.into_plan(Plan { node_id, node, ..Plan::default() }, self))
     }
 
-    /// Returns whether a registration turns a check critical and lets none recover. Returns `None` if it adds a node, an
-    /// instance or a check, or enlarges tags or metadata.
-    pub(crate) fn fails_known_check(&self, new: &CatalogRegistration) -> Option<bool> {
-        const STEP_BYTES: usize = 256;
-        let fits = |new: usize, stored: usize| (new / STEP_BYTES <= stored / STEP_BYTES).then_some(());
+    /// Returns how a registration changes what is stored. Returns `None` if it adds a node, an instance or a check, or
+    /// enlarges tags or metadata.
+    pub(crate) fn change_in_place(&self, new: &CatalogRegistration) -> Option<ChangeInPlace> {
+        let fits = |new: usize, stored: usize| (new / SIZE_STEP_BYTES <= stored / SIZE_STEP_BYTES).then_some(());
         let node = self.agentless_node(&new.node)?;
         let pairs = new.meta.iter().chain(&new.tagged_addresses).filter(|_| !new.keeps_node);
         fits(pairs.map(|(key, value)| key.len() + value.len()).sum(), node.rest.len())?;
@@ -241,7 +248,7 @@ impl State {
             fails |= is_critical && !was_critical;
             recovers |= was_critical && !is_critical;
         }
-        Some(fails && !recovers)
+        Some(if fails && !recovers { ChangeInPlace::Failure } else { ChangeInPlace::Other })
     }
 
     /// Returns the changes that a removal makes. There are none if it names something unknown.

@@ -12,6 +12,9 @@ use crate::wire::entry::liveness::Contact;
 use crate::wire::entry::service::{InstanceDetails, InstanceSpec};
 use crate::wire::msgpack::{Encoder, Fields, Msg};
 
+/// Growth counts in these steps, since a program that changes its role replaces a tag with a slightly longer one.
+pub(super) const SIZE_STEP_BYTES: usize = 256;
+
 /// The reason why the instances of a drained node are not listed.
 pub(crate) const DRAINED: &str = "the node was drained and has not been made eligible again";
 
@@ -168,12 +171,11 @@ impl Instance {
     }
 
     /// Returns whether the instance would take more memory with this specification, and with these details if they are
-    /// given. Sizes count in steps, since a program that changes its role replaces a tag with a slightly longer one.
+    /// given.
     pub(crate) fn is_smaller_than(&self, spec: &InstanceSpec, details: Option<&InstanceDetails>) -> bool {
-        const STEP_BYTES: usize = 256;
         let steps = |spec: &InstanceSpec, details: Option<&InstanceDetails>| {
             let meta = details.map_or(0, |details| details.weight());
-            (spec.tags.len() * size_of::<Arc<str>>() + spec.tag_bytes() + meta) / STEP_BYTES
+            (spec.tags.len() * size_of::<Arc<str>>() + spec.tag_bytes() + meta) / SIZE_STEP_BYTES
         };
         let stored = self.details.as_deref();
         steps(spec, details.or(stored)) > steps(&self.spec, stored)

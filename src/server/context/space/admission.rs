@@ -4,6 +4,7 @@ use crate::api::ServerEntry;
 use crate::api::outcome::Finish;
 use crate::server::budget::growth::{REMARK_BYTES, may_store_much};
 use crate::state::State;
+use crate::state::service::catalog::ChangeInPlace;
 use crate::state::weight::Weight;
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::{KvOp, KvVerb};
@@ -92,9 +93,9 @@ pub(in crate::server) fn refused_from_for_call(command: &Command, finish: &Finis
             _,
         ) if update.put.iter().filter(is_new).count() <= update.remove.len() => Shortage::Critical,
         (Command::CatalogRegister { registration, .. } | Command::CatalogRegisterDefined { registration, .. }, _) => {
-            match state.fails_known_check(registration) {
-                Some(true) => Shortage::Exhausted,
-                Some(false) => Shortage::Critical,
+            match state.change_in_place(registration) {
+                Some(ChangeInPlace::Failure) => Shortage::Exhausted,
+                Some(ChangeInPlace::Other) => Shortage::Critical,
                 None => Shortage::Reserve,
             }
         }

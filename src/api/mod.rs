@@ -268,6 +268,11 @@ impl Caller {
     pub fn at(peer: SocketAddr) -> Caller {
         Caller { peer, tls_names: None, proven_node: None, provenance: Provenance::default() }
     }
+
+    /// Whether the caller has connected over loopback, to this process or to a forwarder that may vouch for that.
+    pub(crate) fn is_on_loopback(&self) -> bool {
+        self.provenance.is_on_loopback.unwrap_or_else(|| self.peer.ip().to_canonical().is_loopback())
+    }
 }
 
 /// The liveness of a server of this region, as this server sees it.

@@ -151,7 +151,7 @@ fn needed(method: &str, argument: &[u8]) -> Option<String> {
                 .to_owned()
         }
         (_, "management" | "own, or management") => "a management token".to_owned(),
-        ("Node.Deregister", _) => {
+        ("Node.Deregister" | "Node.UpdateDrain" | "Node.UpdateEligibility", _) => {
             format!("{permission} and, for a node without an agent, the permission to publish its services")
         }
         (_, "a token") => "a valid token".to_owned(),

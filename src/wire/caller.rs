@@ -33,6 +33,9 @@ wire_structs! {
         relay_peer: String = "RelayPeer",
         /// The IDs of the certificates that the caller presented, concatenated.
         certificates: Bytes = "Certificates",
+        /// Present if the forwarder vouches that the caller is on loopback. It holds the node secret of a forwarder that
+        /// is an agent, and is otherwise empty.
+        voucher: Option<String> = "Voucher",
         ..info: CallerInfo,
     }
 }

@@ -102,6 +102,8 @@ pub struct Provenance {
     pub(crate) certificates: Option<Arc<[CertificateId]>>,
     /// The trusted relay that the caller is connected to.
     pub(crate) relay: Option<Arc<RelayHop>>,
+    /// For an RPC that can change a node without an agent: whether its original caller is known to be on loopback.
+    pub(crate) is_on_loopback: Option<bool>,
 }
 
 /// A relay that has forwarded a call.

@@ -18,6 +18,7 @@ use super::heartbeat::{NODE_NOT_FOUND, servers_reply};
 use crate::api::answer::{HandlerError, HandlerResult, arguments, body, body_with, malformed};
 use crate::api::auth::access::{Authorization, access};
 use crate::api::outcome::{Effect, Finish, Outcome};
+use crate::api::service::agentless::admit_operator;
 use crate::api::{Ctx, Request};
 
 /// Node.Deregister.
@@ -27,7 +28,7 @@ pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx
     if args.node_id.is_empty() {
         return Err("missing node ID for client deregistration".into());
     }
-    remove(vec![args.node_id], &access, state)
+    remove(request, vec![args.node_id], &access, state, ctx)
 }
 
 /// Node.BatchDeregister.
@@ -38,7 +39,7 @@ pub(in crate::api) fn batch_deregister(request: &Request<'_>, state: &State, ctx
         return Err("missing node IDs for client deregistration".into());
     }
     let once: BTreeSet<String> = args.node_ids.into_iter().collect();
-    remove(once.into_iter().collect(), &access, state)
+    remove(request, once.into_iter().collect(), &access, state, ctx)
 }
 
 /// Requires `node:write`.
@@ -48,13 +49,12 @@ fn may_write(write: &WriteRequest, state: &State, ctx: &Ctx) -> Result<Authoriza
 }
 
 /// Proposes to remove the nodes, or fails if any of them is unknown.
-fn remove(ids: Vec<String>, access: &Authorization, state: &State) -> HandlerResult {
-    let node_ids: Option<Vec<Arc<str>>> = ids.iter().map(|id| Some(state.node(id)?.id.clone())).collect();
-    let node_ids = node_ids.ok_or(NODE_NOT_FOUND)?;
-    // No agent publishes these instances again, so their removal needs what `catalog/deregister` needs.
-    for id in ids.iter().filter(|id| state.node(id).is_some_and(|node| node.is_agentless())) {
-        let mut names = state.instances_on(id).map(|it| &it.spec.name);
-        access.require(names.all(|name| access.acl.publishes_service(&name.namespace, &name.service)))?;
+fn remove(request: &Request<'_>, ids: Vec<String>, access: &Authorization, state: &State, ctx: &Ctx) -> HandlerResult {
+    let mut node_ids = Vec::new();
+    for id in &ids {
+        let node = state.node(id).ok_or(NODE_NOT_FOUND)?;
+        admit_operator(request, access, node, state, ctx)?;
+        node_ids.push(node.id.clone());
     }
     Ok(Outcome::Propose {
         command: Command::NodeDeregister { node_ids: ids },
@@ -85,7 +85,8 @@ pub(in crate::api) fn update_drain(request: &Request<'_>, state: &State, ctx: &C
     if args.node_event.is_some() {
         return Err("node event must not be set".into());
     }
-    let node_id = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?.id.clone();
+    let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
+    admit_operator(request, &access, node, state, ctx)?;
     let command = Command::NodeUpdateDrain {
         node_id: args.node_id,
         strategy: args.drain_strategy,
@@ -93,7 +94,7 @@ pub(in crate::api) fn update_drain(request: &Request<'_>, state: &State, ctx: &C
         meta: args.meta,
         accessor_id: access.subject(),
     };
-    Ok(Outcome::Propose { command, finish: Finish::NodeUpdateDrain { node_id } })
+    Ok(Outcome::Propose { command, finish: Finish::NodeUpdateDrain { node_id: node.id.clone() } })
 }
 
 /// Builds the reply of Node.UpdateDrain. The leader completes the drain in a separate write that nobody waits for.
@@ -104,7 +105,7 @@ pub(in crate::api) fn finish_drain(index: Index) -> HandlerResult {
 /// Node.UpdateEligibility.
 pub(in crate::api) fn update_eligibility(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeUpdateEligibilityRequest = arguments(request)?;
-    may_write(&args.write, state, ctx)?;
+    let access = may_write(&args.write, state, ctx)?;
     if args.node_id.is_empty() {
         return Err("missing node ID for setting scheduling eligibility".into());
     }
@@ -115,6 +116,7 @@ pub(in crate::api) fn update_eligibility(request: &Request<'_>, state: &State, c
         return Err(malformed(format_args!("invalid scheduling eligibility {:?}", args.eligibility)));
     }
     let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
+    admit_operator(request, &access, node, state, ctx)?;
     if node.drain.is_some() && args.eligibility == "eligible" {
         return Err("can not set node's scheduling eligibility to eligible while it is draining".into());
     }

@@ -10,6 +10,7 @@ use crate::base::service::{
 };
 use crate::base::uuid::is_uuid;
 use crate::state::State;
+use crate::state::node::Node;
 use crate::state::service::catalog::Plan;
 use crate::wire::body::query::{GenericResponse, WriteMeta, WriteRequest};
 use crate::wire::entry::Command;
@@ -22,9 +23,9 @@ use super::write::NAMESPACE_MAX;
 
 pub(crate) const CATALOG_REGISTER: &str = "Holdfast.CatalogRegister";
 pub(crate) const CATALOG_DEREGISTER: &str = "Holdfast.CatalogDeregister";
-/// The error for another machine that may not say whether a caller is local.
-pub(crate) const NOT_OVER_RPC: &str = "Permission denied: change the catalog at a Consul port; without ACLs, that must \
-                                       be over loopback, at a server, a registered agent or a trusted relay";
+/// The error for a caller that is not on loopback, or whose forwarder cannot vouch for that.
+pub(crate) const NOT_LOCAL: &str = "Permission denied: without ACLs, a node that has no agent can be changed only over \
+                                    loopback, at a server, a registered agent or a trusted relay";
 
 /// Maximum size of a registration, in bytes. It holds any that fits into the body of an HTTP request.
 const REQUEST_BYTES_MAX: usize = 128 * 1024;
@@ -34,8 +35,6 @@ const DEFINITION_BYTES_MAX: usize = 2048;
 wire_structs! {
     /// Arguments of Holdfast.CatalogRegister. The servers set the datacenter.
     pub struct RegisterRequest {
-        /// Whether the HTTP request came over loopback.
-        is_local: bool = "Local",
         /// For each check, its definition as a JSON object, or an empty text.
         definitions: Vec<String> = "Definitions",
         ..registration: CatalogRegistration,
@@ -44,22 +43,30 @@ wire_structs! {
 
     /// Arguments of Holdfast.CatalogDeregister.
     pub struct DeregisterRequest {
-        /// Whether the HTTP request came over loopback.
-        is_local: bool = "Local",
         ..removal: CatalogRemoval,
         ..write: WriteRequest,
     }
 }
 
-/// Whether a method is one of the two that change the catalog.
-pub(crate) fn is_write(method: &str) -> bool {
-    matches!(method, CATALOG_REGISTER | CATALOG_DEREGISTER)
+/// Whether a method can change a node without an agent, so that its handler must know whether the caller is local.
+pub(crate) fn is_changed_by(method: &str) -> bool {
+    matches!(
+        method,
+        CATALOG_REGISTER
+            | CATALOG_DEREGISTER
+            | "Node.BatchDeregister"
+            | "Node.Deregister"
+            | "Node.UpdateDrain"
+            | "Node.UpdateEligibility"
+            | "ServiceRegistration.DeleteByID"
+    )
 }
 
 /// Holdfast.CatalogRegister.
 pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let RegisterRequest { is_local, definitions, registration: mut new, write } = arguments(request)?;
-    let (access, namespace) = (admit(&write, is_local, state, ctx)?, &ctx.server.consul_namespace);
+    let RegisterRequest { definitions, registration: mut new, write } = arguments(request)?;
+    let (access, namespace) = (access(&write.auth_token, state, ctx)?, &ctx.server.consul_namespace);
+    admit(request, &access, ctx)?;
     access.require(new.instance.iter().all(|instance| access.acl.publishes_service(namespace, &instance.name)))?;
     if request.body.len() > REQUEST_BYTES_MAX {
         return Err(coded(413, format_args!("the registration is too large: the limit is {REQUEST_BYTES_MAX} bytes")));
@@ -87,8 +94,9 @@ pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) 
 
 /// Holdfast.CatalogDeregister. Succeeds also if there is nothing to remove.
 pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let DeregisterRequest { is_local, removal, write } = arguments(request)?;
-    let access = admit(&write, is_local, state, ctx)?;
+    let DeregisterRequest { removal, write } = arguments(request)?;
+    let access = access(&write.auth_token, state, ctx)?;
+    admit(request, &access, ctx)?;
     check_node_name(&removal.node).map_err(|why| coded(400, why))?;
     for id in [&removal.service_id, &removal.check_id].into_iter().filter(|id| !id.is_empty()) {
         check_id(id).map_err(|why| coded(400, why))?;
@@ -103,14 +111,26 @@ pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx
 }
 
 /// Requires `node:write` or, without ACLs, a caller on loopback.
-fn admit(write: &WriteRequest, is_local: bool, state: &State, ctx: &Ctx) -> Result<Authorization, HandlerError> {
-    let access = access(&write.auth_token, state, ctx)?;
+pub(super) fn admit(request: &Request<'_>, access: &Authorization, ctx: &Ctx) -> Result<(), HandlerError> {
+    debug_assert!(is_changed_by(request.method), "{}", request.method);
     access.require(access.acl.node_write())?;
-    if ctx.server.acl_enabled || is_local {
-        Ok(access)
-    } else {
-        Err(coded(403, "without ACLs, only a caller on loopback may change the catalog"))
+    if ctx.server.acl_enabled || request.caller.is_on_loopback() { Ok(()) } else { Err(coded(403, NOT_LOCAL)) }
+}
+
+/// If a node has no agent, requires for an operator's action on it what `catalog/deregister` of the node requires.
+pub(in crate::api) fn admit_operator(
+    request: &Request<'_>,
+    access: &Authorization,
+    node: &Node,
+    state: &State,
+    ctx: &Ctx,
+) -> Result<(), HandlerError> {
+    if !node.is_agentless() {
+        return Ok(());
     }
+    admit(request, access, ctx)?;
+    let mut names = state.instances_on(&node.id).map(|it| &it.spec.name);
+    access.require(names.all(|name| access.acl.publishes_service(&name.namespace, &name.service)))
 }
 
 fn require_no_agent(name: &str, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {

@@ -273,9 +273,9 @@ impl<'a> Difference<'a> {
             InstanceChange { spec: &spec, details: details.as_ref(), stored, former, own_grant: grant.as_ref() };
         if let Err(reason) = self.make_room(change) {
             // With a part of its tags, the instance could get traffic that is not meant for it.
-            if let Some(stored) = stored {
-                let tags = stored.spec.tags.iter().filter(|tag| spec.tags.contains(tag)).cloned().collect();
-                self.keep_unlisted(stored, InstanceSpec { tags, ..stored.spec.clone() }, CHANGE_REFUSED);
+            if let Some(former) = former {
+                let tags = former.spec.tags.iter().filter(|tag| spec.tags.contains(tag)).cloned().collect();
+                self.keep_unlisted(former, InstanceSpec { tags, ..former.spec.clone() }, CHANGE_REFUSED);
             }
             return Err(reason);
         }
@@ -293,10 +293,8 @@ impl<'a> Difference<'a> {
 
     /// Returns the instance that has moved to a new address or port, which gives it a new ID.
     fn take_vacated(&mut self, spec: &InstanceSpec, details: Option<&InstanceDetails>) -> Option<&'a Instance> {
-        let is_same = |old: &&Instance| {
-            (&old.spec.name.namespace, &old.spec.name.service) == (&spec.name.namespace, &spec.name.service)
-                && old.details.as_ref().map(|it| &it.id) == details.map(|it| &it.id)
-        };
+        let key = service_key(&spec.name, details);
+        let is_same = |old: &&Instance| service_key(&old.spec.name, old.details.as_deref()) == key;
         Some(self.vacated.swap_remove(self.vacated.iter().position(is_same)?))
     }
 
@@ -457,6 +455,8 @@ pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     access.require(is_own || capabilities.into_iter().any(|wanted| access.acl.allows_jobs(namespace, wanted)))?;
     let node = owner.and_then(|id| state.node(id)).ok_or(NOT_FOUND)?;
     // No agent restores such an instance.
-    access.require(!node.is_agentless() || access.acl.node_write())?;
+    if node.is_agentless() {
+        super::agentless::admit(request, &access, ctx)?;
+    }
     Ok(Outcome::Propose { command: Command::ServiceDelete(name), finish: Finish::WriteMeta })
 }

@@ -170,7 +170,7 @@ impl Connections {
     ) {
         let Some(info) = self.info_mut(id) else { return };
         let tls_names = certificate.map(|certificate| certificate.names.clone());
-        let provenance = Provenance { certificates: certificate.map(PeerCertificate::ids), relay: None };
+        let provenance = Provenance { certificates: certificate.map(PeerCertificate::ids), ..Provenance::default() };
         info.caller = Arc::new(Caller { tls_names, provenance, ..(*info.caller).clone() });
         let name = certificate.and_then(|certificate| certificate.counted_name.clone());
         if let (ConnOrigin::Accepted(listener), Some(name)) = (&info.via, name) {

@@ -29,7 +29,7 @@ use crate::server::calls::sessions;
 use crate::server::conns::StreamUse;
 use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::{Next, context};
-use crate::server::forwarding::{SessionOpenResult, count_node_session, may_claim_loopback, node_proof};
+use crate::server::forwarding::{SessionOpenResult, count_node_session, is_on_loopback, node_proof};
 use crate::server::io::Output;
 use crate::server::io::work::AppliedWrite;
 use crate::server::lookups;
@@ -41,7 +41,7 @@ use crate::server::usage::Usage;
 use crate::server::waiting::holding;
 use crate::state::secret::commands::has_secret;
 use crate::state::session::results::StoredResult;
-use crate::wire::class::{ErrorCode, ErrorKind, with_status};
+use crate::wire::class::{ErrorCode, ErrorKind};
 use crate::wire::entry::Command;
 use crate::wire::http::HttpRequest;
 use crate::wire::raft::disk::Shortage;
@@ -69,15 +69,16 @@ impl Server {
                 return;
             }
         };
-        let Some(caller) = self.conns.caller_of(conn) else { return };
+        let Some(mut caller) = self.conns.caller_of(conn) else { return };
         let origin = Origin::Rpc { conn, stream: call.stream, seq: call.seq };
-        let is_misplaced = agentless::is_write(method.name) && {
+        if agentless::is_changed_by(method.name) {
             let noted = call.body.get(..SCANNED_BYTES_MAX).unwrap_or(&call.body);
             let mut links = self.peers.inbound_links().into_iter();
             let is_linked =
                 links.any(|link| self.conns.caller_of(link).is_some_and(|it| it.peer.ip() == caller.peer.ip()));
-            !may_claim_loopback(context!(self, now), &caller, is_linked, noted)
-        };
+            let is_local = is_on_loopback(context!(self, now), &caller, is_linked, noted);
+            Arc::make_mut(&mut caller).provenance.is_on_loopback = Some(is_local);
+        }
         let (body, large) = match call.body.len() {
             ..=SCANNED_BYTES_MAX => (call.body.into(), None),
             _ => {
@@ -88,7 +89,6 @@ impl Server {
         let id = handlers::begin(context!(self, now), origin, method, body, call.base, caller);
         self.conns.set_busy(conn, call.stream, Some(StreamUse::Call(id)));
         match large {
-            _ if is_misplaced => self.answer_error(now, id, &with_status(403, agentless::NOT_OVER_RPC)),
             Some((body, claim)) => {
                 self.calls.set_claim(id, Some(claim));
                 self.parse_rpc(id, body.into());

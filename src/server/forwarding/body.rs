@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::Caller;
+use crate::api::service::agentless;
 use crate::base::time::Instant;
 use crate::forward::outbound::OutboundRequest;
 use crate::forward::patch::Patch;
@@ -15,7 +16,7 @@ use crate::state::State;
 use crate::wire::body::catalog::VERSION;
 use crate::wire::patch::with_field_of;
 
-use super::callers::{Note, node_of, token_for, vouching_agent};
+use super::callers::{Note, node_of, token_for};
 use super::{Forwarding, node_proof};
 
 /// Returns the call's body patched for the other server, or `None` if it cannot be decoded.
@@ -35,8 +36,9 @@ pub(super) fn body_for(
         Destination::Any { .. } => (is_own, false),
     };
     let node = node_of(&active.query, &active.fields.region, &settings.region, state);
-    let agent = is_own.then(|| vouching_agent(&active.query, settings)).flatten();
-    let note = Note { settings, caller: &active.query.caller, node: node.or(agent.as_ref()), resumes: false };
+    let caller = &active.query.caller;
+    let vouches = is_own && agentless::is_changed_by(active.query.method.name) && caller.is_on_loopback();
+    let note = Note { settings, caller, node, resumes: false, vouches };
     let mut patch = Patch {
         forwarded,
         hop,
@@ -89,7 +91,7 @@ impl Forwarding {
         if self.denies(cx, method, caller, false) {
             return None;
         }
-        let note = Note { settings: cx.settings, caller, node: None, resumes: false };
+        let note = Note { settings: cx.settings, caller, node: None, resumes: false, vouches: false };
         let patch = Patch { forwarded: region == cx.settings.region, ..Patch::default() };
         Some(OutboundRequest::call(method, note.attach(body, &patch)?.into()))
     }

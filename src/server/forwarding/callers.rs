@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use crate::api::auth::node::{is_of_nodes, same_secret};
 use crate::api::outcome::Effect;
-use crate::api::service::agentless;
 use crate::api::{Caller, Method, ProvenNode};
 use crate::base::ascii::push_decimal;
 use crate::base::uuid::is_uuid;
@@ -27,10 +26,12 @@ use crate::wire::msgpack::{Encoder, Msg, SparseMap};
 pub(super) struct Note<'a> {
     pub(super) settings: &'a Settings,
     pub(super) caller: &'a Caller,
-    /// The node whose own call this is, or the agent that vouches for the caller.
+    /// The node whose own call this is.
     pub(super) node: Option<&'a ProvenNode>,
     /// Whether this server resumes the stream at another server when it ends.
     pub(super) resumes: bool,
+    /// Whether this process vouches that the caller is on loopback.
+    pub(super) vouches: bool,
 }
 
 impl Note<'_> {
@@ -40,7 +41,7 @@ impl Note<'_> {
     }
 
     fn add_to(&self, map: &mut SparseMap<'_>) {
-        let Note { settings, caller, node, resumes } = *self;
+        let Note { settings, caller, node, resumes, vouches } = *self;
         if settings.is_relay() {
             map.text("Relay", &settings.name);
         } else if let Some(relay) = &caller.provenance.relay {
@@ -54,6 +55,11 @@ impl Note<'_> {
         }
         map.text("Certificates", caller.provenance.certificates.as_deref().unwrap_or_default().as_flattened());
         map.text("NodeSecretID", node.map_or("", |node| &node.secret_id)).flag("Resumes", resumes);
+        if vouches {
+            // An agent's secret proves that its machine is in the cluster.
+            let agent = settings.relay.as_ref().and_then(|relay| relay.node.as_ref());
+            map.field("Voucher").str(agent.map_or("", |own| &own.secret.0));
+        }
     }
 }
 
@@ -82,18 +88,6 @@ pub(super) fn node_of<'q>(query: &'q Query, region: &str, own_region: &str, stat
         Some(abroad) => **abroad == *region,
         None => own_region == region && state.node(&node.id).is_none_or(|now| node.is(now)),
     })
-}
-
-/// Returns the agent that has received a write to the catalog. Its secret proves that the machine is in the cluster.
-pub(super) fn vouching_agent(query: &Query, settings: &Settings) -> Option<ProvenNode> {
-    if !agentless::is_write(query.method.name) {
-        return None;
-    }
-    let Some(relay) = &settings.relay else {
-        return query.caller.proven_node.clone().filter(|node| !node.lacks_secret() && node.abroad.is_none());
-    };
-    let own = relay.node.as_ref()?;
-    Some(ProvenNode { id: own.id.as_str().into(), secret_id: own.secret.0.as_str().into(), abroad: None })
 }
 
 /// Returns the token to add to a node's own call that has none, as with agents of the 1.1 series.

@@ -45,7 +45,7 @@ pub use self::own_sessions::OWN_TTL;
 pub(super) use self::own_sessions::{OwnSessions, SequenceGrant, SessionOpenResult};
 pub(super) use self::shared_queries::SHARED_A_STEP;
 pub(super) use self::streams::StreamNext;
-pub(super) use self::trust::{caller_of_stream, count_node_session, effective_caller, may_claim_loopback};
+pub(super) use self::trust::{caller_of_stream, count_node_session, effective_caller, is_on_loopback};
 
 /// Interval at which the server lists of other regions are refreshed.
 const REFRESH: Duration = Duration::from_secs(60);

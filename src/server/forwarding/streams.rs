@@ -278,7 +278,7 @@ impl Forwarding {
         let may_serve =
             in_region && !cx.settings.is_relay() && !cx.leader.is_barred && cx.leader.standing == Standing::Member;
         let resumes = method.row().events && cx.settings.migrates() && !may_serve;
-        let note = Note { settings: cx.settings, caller: &caller, node: None, resumes };
+        let note = Note { settings: cx.settings, caller: &caller, node: None, resumes, vouches: false };
         // A server that a relay has picked must still forward a stream for another region.
         let is_abroad =
             || route_fields(&body, 0).is_ok_and(|fields| !["", &cx.settings.region].contains(&&*fields.region));

@@ -32,7 +32,7 @@ const RELAY_NAME_CHARS_MAX: usize = 128;
 ///
 /// If certificate names are verified, the certificate decides. Otherwise the address must be a member's. Other programs
 /// on a server's host share its address, and could name a false caller to the audit log. They count as local for
-/// [`may_claim_loopback`], and gain no other permission, since certificate names matter only where they are verified.
+/// [`is_on_loopback`], and gain no other permission, since certificate names matter only where they are verified.
 fn is_cluster_server(caller: &Caller, ctx: &Ctx) -> bool {
     if ctx.server.verify_tls_names {
         return Role::of(caller, &ctx.server.region) == Role::Server;
@@ -53,34 +53,21 @@ fn is_trusted_relay(cx: &ServerContext<'_>, caller: &Caller) -> bool {
     cx.settings.certificates.trusts(caller) || (!cx.ctx.server.verify_tls_names && is_listed_proxy(caller, cx.ctx))
 }
 
-/// Returns whether a connection may send a write to the catalog, which says itself whether its caller is on loopback.
+/// Returns whether the original caller of a request on this connection is on loopback.
 ///
-/// Without ACLs that claim is the only permission, so a forwarder must be a server, a trusted relay or a known agent.
-/// `is_linked` says that a server's link has the same address. That finds the servers with a host name or behind NAT.
-pub(in crate::server) fn may_claim_loopback(
-    cx: &ServerContext<'_>,
-    caller: &Caller,
-    is_linked: bool,
-    body: &[u8],
-) -> bool {
-    let is_loopback = |peer: SocketAddr| peer.ip().to_canonical().is_loopback();
+/// Without ACLs that is the only permission to change a node without an agent, so a forwarder that vouches for it must
+/// be a server, a trusted relay or a known agent. `is_linked` says that a server's link has the connection's address.
+/// That finds the servers with a host name or behind NAT.
+pub(in crate::server) fn is_on_loopback(cx: &ServerContext<'_>, own: &Caller, is_linked: bool, body: &[u8]) -> bool {
     // Nothing forwards calls to a relay.
-    let Some(note) = CallerNote::find(body).filter(|_| !cx.settings.is_relay()) else {
-        return is_loopback(caller.peer);
-    };
-    if cx.settings.acl_enabled {
-        return true;
-    }
-    // A relay of 0.1.1 passes these methods on for any caller.
-    if !note.relay.is_empty() && note.relay_peer.is_empty() && !note.info.peer.parse().is_ok_and(is_loopback) {
-        return false;
-    }
-    let secret = &note.info.node_secret_id;
-    is_loopback(caller.peer)
-        || (is_linked && !cx.ctx.server.verify_tls_names)
-        || is_cluster_server(caller, cx.ctx)
-        || is_trusted_relay(cx, caller)
-        || (!secret.is_empty() && cx.current_state.load().node_by_secret(secret).is_some_and(|it| !it.is_agentless()))
+    let Some(note) = CallerNote::find(body).filter(|_| !cx.settings.is_relay()) else { return own.is_on_loopback() };
+    note.voucher.is_some_and(|secret| {
+        own.is_on_loopback()
+            || (is_linked && !cx.ctx.server.verify_tls_names)
+            || is_cluster_server(own, cx.ctx)
+            || is_trusted_relay(cx, own)
+            || (!secret.is_empty() && cx.current_state.load().node_by_secret(&secret).is_some())
+    })
 }
 
 /// Counts a connection that has just been bound to a node as that node's own, if a trusted relay opened it. A relay
@@ -116,7 +103,7 @@ pub(in crate::server) fn effective_caller(cx: &ServerContext<'_>, own: Arc<Calle
         return Arc::new(Caller {
             tls_names: own.tls_names.clone().filter(|_| !lacks_certificate),
             proven_node,
-            provenance: Provenance { certificates, relay: None },
+            provenance: Provenance { certificates, relay: None, ..own.provenance },
             ..(*own).clone()
         });
     };
@@ -131,7 +118,7 @@ pub(in crate::server) fn effective_caller(cx: &ServerContext<'_>, own: Arc<Calle
         peer: seen_from_here(peer, own.peer.ip()),
         tls_names: names.map(Arc::from),
         proven_node,
-        provenance: Provenance { certificates, relay },
+        provenance: Provenance { certificates, relay, ..own.provenance },
     })
 }
 

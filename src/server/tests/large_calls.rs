@@ -109,8 +109,7 @@ fn no_method_decodes_a_large_request_on_the_loop() {
     let padded = GenericRequest { query: QueryOptions { next_token: "n".repeat(20_000), ..query() } };
     for method in api::method_names() {
         let (jobs, conn) = call(&mut rig, method, &padded);
-        // A remote caller of the catalog's writes is refused before anything is decoded.
-        assert_eq!(jobs.first(), (!api::service::agentless::is_write(method)).then_some(&"call"), "{method}");
+        assert_eq!(jobs.first(), Some(&"call"), "{method}");
         // These two wait for files, which the rig does not have.
         let waits = ["Holdfast.Reload", "Holdfast.SecretRotate"].contains(&method);
         assert!(!rig.received(conn).is_empty() || waits, "{method}");

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use super::rig::{Rig, settings};
 use crate::api::auth::certificates::{CertificatePolicy, Role};
-use crate::api::service::agentless::{CATALOG_DEREGISTER, DeregisterRequest, NOT_OVER_RPC};
 use crate::base::id::ConnId;
 use crate::conn::Refusal;
 use crate::forward::servers::Neighbour;
@@ -14,9 +13,7 @@ use crate::server::io::{Input, Listener, Relay, Settings};
 use crate::state::State;
 use crate::wire::body::acl::{AclToken, AuthenticatedIdentity, WhoAmIResponse};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire::caller::CallerNote;
 use crate::wire::msgpack::{Msg, Raw};
-use crate::wire::patch::Patch;
 use crate::wire::rpc::RequestHead;
 
 /// Returns a relay in front of one Nomad server with mTLS, and its connection to that server.
@@ -78,14 +75,4 @@ fn another_machine_is_refused_and_audited() {
     let conn = rig.call("Holdfast.Drain", &GenericRequest::default());
     assert!(rig.answer::<Raw>(conn).unwrap_err().contains("only from its own machine"));
     assert_eq!(rig.audited.len(), 1);
-}
-
-#[test]
-fn a_remote_caller_cannot_claim_to_be_local_to_the_catalog() {
-    let claim = DeregisterRequest { is_local: true, ..DeregisterRequest::default() }.to_bytes();
-    let noted = CallerNote::default().attach(&claim, &Patch::default()).unwrap();
-    for (mut rig, body) in [(relay().0, &claim), (relay().0, &noted), (Rig::new(), &claim)] {
-        let conn = rig.call(CATALOG_DEREGISTER, &Raw(body.as_slice().into()));
-        assert!(rig.answer::<Raw>(conn).unwrap_err().ends_with(NOT_OVER_RPC));
-    }
 }

@@ -69,14 +69,11 @@ impl CatalogRequest {
                     checks: vec![check],
                     ..CatalogRegistration::default()
                 };
-                (
-                    CATALOG_REGISTER,
-                    RegisterRequest { is_local: true, definitions: Vec::new(), registration, write }.to_bytes(),
-                )
+                (CATALOG_REGISTER, RegisterRequest { definitions: Vec::new(), registration, write }.to_bytes())
             }
             CatalogRequest::Deregister { node, instance, check } => {
                 let removal = CatalogRemoval { node: node.into(), service_id: instance.into(), check_id: check.into() };
-                (CATALOG_DEREGISTER, DeregisterRequest { is_local: true, removal, write }.to_bytes())
+                (CATALOG_DEREGISTER, DeregisterRequest { removal, write }.to_bytes())
             }
             CatalogRequest::Session { ref node_id, ref check } => {
                 let (node_id, checks) = (node_id.as_str().into(), vec![check.clone()]);

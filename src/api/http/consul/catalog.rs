@@ -32,8 +32,7 @@ impl ConsulRequest<'_> {
         self.only("PUT")?;
         let (registration, definitions) = parse(&self.request.body, registration)?;
         self.require_own_datacenter(&registration.datacenter)?;
-        let arguments =
-            RegisterRequest { is_local: self.info.is_loopback, definitions, registration, write: self.write() };
+        let arguments = RegisterRequest { definitions, registration, write: self.write() };
         self.call(CATALOG_REGISTER, &arguments, ConsulRendering::True)
     }
 
@@ -42,7 +41,7 @@ impl ConsulRequest<'_> {
         self.only("PUT")?;
         let (datacenter, removal) = parse(&self.request.body, removal)?;
         self.require_own_datacenter(&datacenter)?;
-        let arguments = DeregisterRequest { is_local: self.info.is_loopback, removal, write: self.write() };
+        let arguments = DeregisterRequest { removal, write: self.write() };
         self.call(CATALOG_DEREGISTER, &arguments, ConsulRendering::True)
     }
 

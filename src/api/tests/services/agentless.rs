@@ -21,6 +21,7 @@ impl World {
         let (method, path, query) = (method.to_owned(), format!("/v1/{path}"), query.to_owned());
         let (headers, body) = (vec![("host".to_owned(), "localhost".to_owned())], body.to_string().into_bytes());
         self.ctx.seed += 1;
+        self.caller.provenance.is_on_loopback = Some(info.is_loopback);
         let reply = match plan(&HttpRequest { method, path, query, headers, body, upload: false }, info) {
             Plan::Reply(reply) => reply,
             Plan::Call { method, body, view, .. } => match self.call_bytes(method.name, &body) {
@@ -29,6 +30,7 @@ impl World {
             },
             _ => panic!("{line} is no call"),
         };
+        self.caller.provenance.is_on_loopback = None;
         let restarted = snapshot::read(&snapshot::write(&self.state).flatten().collect::<Vec<u8>>()).unwrap();
         [&self.state, &restarted].into_iter().for_each(State::check_service_invariants);
         assert!(restarted == self.state && restarted.bytes_about() == self.state.bytes_about());
@@ -218,6 +220,27 @@ fn a_caller_needs_node_write_and_every_name_that_it_affects() {
     let late = world.written.last().cloned().unwrap();
     world.change_catalog("register", rds(json!({ "Service": { "Service": "web" } })));
     assert!(world.write(late).result.is_refusal() && world.on_rds("web").is_some());
+}
+
+#[test]
+fn an_operator_needs_what_the_catalog_needs() {
+    for method in ["Node.Deregister", "Node.BatchDeregister", "Node.UpdateDrain", "Node.UpdateEligibility", DELETE] {
+        let prepare = |world: &mut World| {
+            world.change_catalog("register", rds(json!({ "Service": { "Service": "db" } })));
+            let Instance { node, spec, .. } = world.on_rds("db").unwrap();
+            let (id, ids) = (text(&node.id), vec![node.id.to_string()].to_bytes());
+            [("NodeID", id), ("NodeIDs", ids), ("ID", text(&spec.name.id)), ("Eligibility", text("ineligible"))]
+        };
+        let mut world = World::new();
+        let (fields, written) = (prepare(&mut world), world.written.len());
+        assert!(world.call_as("", method, &fields).error().contains("loopback"), "{method}");
+        world.caller.peer = "[::1]:1".parse().unwrap();
+        world.call_as("", method, &fields);
+        assert_eq!(world.written.len(), written + 1, "{method}");
+        let mut world = World::with_acls();
+        let (fields, token) = (prepare(&mut world), world.token_with(1, "node {\n policy = \"write\"\n}\n"));
+        assert_eq!(world.call_as(&token, method, &fields).error(), DENIED, "{method}");
+    }
 }
 
 #[test]

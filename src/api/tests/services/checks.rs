@@ -254,6 +254,23 @@ fn an_instance_moves_with_its_checks_during_a_shortage() {
 }
 
 #[test]
+fn a_refused_move_unlists_the_instance_until_there_is_room() {
+    let (mut world, mut publication) = (world(), publication(&[(Some(Passing), "")], &[]));
+    world.send(&publication);
+    let old = world.state.instances_on(NODE).next().unwrap().spec.address.clone();
+    publication.request.services[0].address = "192.0.2.2".to_owned();
+    world.ctx.refusal_scope = RefusalScope::Changed;
+    for (refusal, expected) in
+        [(Some("full"), (&*old, false)), (Some("full"), (&*old, false)), (None, ("192.0.2.2", true))]
+    {
+        world.ctx.growth_refusal = refusal.map(Into::into);
+        world.call_bytes("Holdfast.ServicePublish", &publication.to_bytes());
+        let stored: Vec<_> = world.state.instances_on(NODE).map(|it| (&*it.spec.address, it.is_listed())).collect();
+        assert_eq!(stored, [expected]);
+    }
+}
+
+#[test]
 fn the_reason_for_a_nodes_maintenance_stays_out_of_its_instances() {
     let (mut world, mut publication) = (world(), publication(&[(None, "")], &[]));
     let record = CheckRecord { kind: kind::MAINTENANCE, status: Some(Critical), output: "why", ..Default::default() };

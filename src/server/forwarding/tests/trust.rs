@@ -2,18 +2,22 @@
 
 use std::collections::BTreeSet;
 
+use super::super::body::body_for;
 use super::super::callers::Note;
-use super::super::{effective_caller, may_claim_loopback};
+use super::super::{effective_caller, is_on_loopback};
 use super::*;
 use crate::api::auth::certificates::{CertificatePolicy, Provenance, Role};
-use crate::api::service::agentless::{CATALOG_DEREGISTER, DeregisterRequest, NOT_OVER_RPC};
+use crate::api::service::agentless::{CATALOG_DEREGISTER, DeregisterRequest, NOT_LOCAL};
 use crate::api::{Caller, ProvenNode, quotas::Quotas};
 use crate::base::network::Network;
 use crate::forward::patch::{Patch, text_at};
 use crate::forward::servers::Neighbour;
+use crate::server::conns::StreamUse;
 use crate::server::context::ServerContext;
 use crate::server::io::{Listener, Relay};
+use crate::server::tables::calls::Destination;
 use crate::server::tests::rig::{node_id, query_options, registration, write};
+use crate::wire::caller::CallerNote;
 use crate::wire::class::with_status;
 use crate::wire::entry::catalog::CatalogRemoval;
 use crate::wire::msgpack::Raw;
@@ -37,7 +41,7 @@ fn relay_settings() -> Settings {
 
 /// Returns `body` as a process with these settings forwards it for `caller`.
 fn forwarded(by: &Settings, caller: &Caller, body: &[u8]) -> Vec<u8> {
-    let note = Note { settings: by, caller, node: None, resumes: false };
+    let note = Note { settings: by, caller, node: None, resumes: false, vouches: false };
     note.attach(body, &Patch { forwarded: true, ..Patch::default() }).unwrap()
 }
 
@@ -134,7 +138,7 @@ fn a_trusted_relay_cannot_claim_more_than_its_own_certificate_proves() {
 
 #[test]
 fn the_leader_learns_caller_relay_and_certificates_from_a_follower() {
-    let provenance = Provenance { certificates: Some(Arc::from([[7; 16]])), relay: None };
+    let provenance = Provenance { certificates: Some(Arc::from([[7; 16]])), ..Provenance::default() };
     let local = Caller { provenance, ..caller("127.0.0.1:4000", &[CLIENT]) };
     let body = forwarded(&relay_settings(), &local, b"");
     let at_follower = believed(&trusting(true), &caller("10.0.0.9:999", &[RELAY, CLIENT]), &body);
@@ -169,7 +173,7 @@ fn a_revoked_certificate_is_refused_through_any_relay() {
     let certificates = CertificatePolicy { revoked: Arc::new(BTreeSet::from([[7; 16]])), ..Default::default() };
     let mut rig = rig_with(Settings { certificates, ..settings() });
     for (id, expected) in [(7, Err("Permission denied".to_owned())), (8, Ok(()))] {
-        let provenance = Provenance { certificates: Some(Arc::from([[1; 16], [id; 16]])), relay: None };
+        let provenance = Provenance { certificates: Some(Arc::from([[1; 16], [id; 16]])), ..Provenance::default() };
         let agent = Caller { provenance, ..caller("192.0.2.7:4000", &[CLIENT]) };
         let body = forwarded(&relay_settings(), &agent, &registration(1, "a").to_bytes());
         assert_eq!(call(&mut rig, "10.0.0.9:999", "Node.Register", &body), expected);
@@ -325,10 +329,14 @@ fn a_claim_to_an_unregistered_node_ends_although_its_connection_has_claimed_anot
     assert_eq!(rig.server.conns.nodes.of(&node_id(1)).count(), 0);
 }
 
+fn vouched(secret: &str, body: &[u8]) -> Vec<u8> {
+    CallerNote { voucher: Some(secret.to_owned()), ..CallerNote::default() }.attach(body, &Patch::default()).unwrap()
+}
+
 #[test]
 fn without_acls_only_machines_of_the_cluster_vouch_for_a_local_caller() {
     let removal = CatalogRemoval { node: "db".to_owned(), ..CatalogRemoval::default() };
-    let claim = DeregisterRequest { is_local: true, removal, write: write() }.to_bytes();
+    let claim = DeregisterRequest { removal, write: write() }.to_bytes();
     let mut rig = rig_with(trusting(false));
     let agent = registration(1, "web1");
     assert_eq!(call(&mut rig, "10.0.0.9:1", "Node.Register", &agent.to_bytes()), Ok(()));
@@ -340,23 +348,43 @@ fn without_acls_only_machines_of_the_cluster_vouch_for_a_local_caller() {
         ("10.0.0.2:1", "", true),
         ("10.0.0.8:1", "", true),
     ] {
-        let node = ProvenNode { id: node_id(1).into(), secret_id: secret.into(), abroad: None };
-        let (settings, caller) = (&relay_settings(), &caller("127.0.0.1:1", &[]));
-        let body = Note { settings, caller, node: Some(&node), resumes: false }.attach(&claim, &Patch::default());
-        let result = call(&mut rig, peer, CATALOG_DEREGISTER, &body.unwrap());
-        let expected = if is_accepted { Ok(()) } else { Err(with_status(403, NOT_OVER_RPC)) };
+        let result = call(&mut rig, peer, CATALOG_DEREGISTER, &vouched(secret, &claim));
+        let expected = if is_accepted { Ok(()) } else { Err(with_status(403, NOT_LOCAL)) };
         assert_eq!(result, expected, "{peer} {secret}");
     }
     let passed_on = forwarded(&relay_settings(), &caller("192.0.2.7:1", &[]), &claim);
-    assert_eq!(call(&mut rig, "127.0.0.1:1", CATALOG_DEREGISTER, &passed_on), Err(with_status(403, NOT_OVER_RPC)));
+    assert_eq!(call(&mut rig, "127.0.0.1:1", CATALOG_DEREGISTER, &passed_on), Err(with_status(403, NOT_LOCAL)));
+}
+
+#[test]
+fn a_forwarder_vouches_only_for_a_local_caller_that_may_change_the_catalog() {
+    let plain = DeregisterRequest { write: write(), ..DeregisterRequest::default() }.to_bytes();
+    let noted = vouched("", &plain);
+    for (peer, method, body, by_follower_and_relay) in [
+        ("127.0.0.1:1", CATALOG_DEREGISTER, &plain, [true, true]),
+        ("127.0.0.1:1", "Node.Deregister", &plain, [true, true]),
+        ("127.0.0.1:1", "Node.Evaluate", &plain, [false, false]),
+        ("192.0.2.7:1", "Node.Deregister", &plain, [false, false]),
+        ("192.0.2.7:1", "Node.Deregister", &noted, [false, false]),
+        ("10.0.0.2:1", "Node.Deregister", &noted, [true, false]),
+    ] {
+        let vouches = [follower(2), Rig::with(relay_settings(), State::new(), Default::default())].map(|mut rig| {
+            let conn = send(&mut rig, peer, method, body);
+            let Some(StreamUse::Call(id)) = rig.server.conns.busy(conn, StreamId(0)) else { panic!("no call") };
+            let active = rig.server.calls.active(id).unwrap();
+            let sent = body_for(rig.now, active, &rig.server.settings, &State::new(), &Destination::Leader).unwrap();
+            CallerNote::find(&sent).unwrap().voucher.is_some()
+        });
+        assert_eq!(vouches, by_follower_and_relay, "{peer} {method}");
+    }
 }
 
 #[test]
 fn a_link_from_the_same_address_identifies_a_server_unless_certificates_do() {
-    let body = forwarded(&settings(), &caller("127.0.0.1:1", &[]), b"");
+    let body = vouched("", b"");
     for (verify_tls_names, is_linked, may) in [(false, true, true), (false, false, false), (true, true, false)] {
         let mut rig = rig_with(trusting(verify_tls_names));
         let cx: &ServerContext<'_> = context!(rig.server, rig.now);
-        assert_eq!(may_claim_loopback(cx, &caller("192.0.2.7:1", &[]), is_linked, &body), may);
+        assert_eq!(is_on_loopback(cx, &caller("192.0.2.7:1", &[]), is_linked, &body), may);
     }
 }

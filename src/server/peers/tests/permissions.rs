@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use super::*;
-use crate::api::service::agentless::NOT_OVER_RPC;
+use crate::api::service::agentless::NOT_LOCAL;
 use crate::api::{http, methods};
 use crate::server::tests::rig::{node_id, registration};
 use crate::wire::body::acl::{AclPolicy, AclToken};
@@ -173,7 +173,7 @@ fn refusal(result: Result<(), String>) -> Option<String> {
     let own = text.trim_start_matches("rpc error: ");
     let unproven = ["node not found", "missing node secret ID for client status update"];
     let refused = own == "Permission denied" || unproven.contains(&own) || own.starts_with("session expired");
-    let refused = refused || own.contains("acts only on the process that receives it") || own.ends_with(NOT_OVER_RPC);
+    let refused = refused || own.contains("acts only on the process that receives it") || own.ends_with(NOT_LOCAL);
     refused.then(|| own.to_owned())
 }
 

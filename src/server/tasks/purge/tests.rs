@@ -135,7 +135,7 @@ fn time_counts_at_a_follower_but_not_in_a_pause_or_a_stall() {
 fn a_node_without_an_agent_waits_for_older_members_and_is_never_down_or_purged() {
     let mut rig = with_down_nodes(0, AFTER);
     let registration = CatalogRegistration { node: "rds".into(), address: "192.0.2.9".into(), ..Default::default() };
-    let request = RegisterRequest { is_local: true, definitions: Vec::new(), registration, write: write() };
+    let request = RegisterRequest { definitions: Vec::new(), registration, write: write() };
     let head = RequestHead { seq: 1, service_method: CATALOG_REGISTER.to_owned() };
     for (learners, is_accepted) in [(vec![ReplicaId(99)], false), (Vec::new(), true)] {
         set_learners(&mut rig, learners);

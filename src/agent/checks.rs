@@ -55,8 +55,24 @@ impl Instance {
     }
 }
 
+/// Start of the ID that a check gets when another instance reclaims its own.
+pub(super) const DISPLACED: &str = "displaced:";
+
+/// Gives the state of each newly displaced check its new ID.
+fn follow_displaced(definitions: &[CheckDefinition], old: &mut [CheckState]) {
+    for new in definitions.iter().filter(|new| new.id.starts_with(DISPLACED)) {
+        let is_former = |it: &CheckDefinition| it.kind == new.kind && definitions.iter().all(|kept| kept.id != it.id);
+        if old.iter().all(|it| it.definition.id != new.id)
+            && let Some(former) = old.iter_mut().find(|it| is_former(&it.definition))
+        {
+            former.definition.id.clone_from(&new.id);
+        }
+    }
+}
+
 /// Returns the states of checks. One that is unchanged keeps its results and its schedule, and the others stay in `old`.
 fn carry_over(now: Instant, definitions: &[CheckDefinition], old: &mut Vec<CheckState>) -> Vec<CheckState> {
+    follow_displaced(definitions, old);
     let state_of = |definition: &CheckDefinition| match old.iter().position(|one| one.continues_as(definition)) {
         Some(at) => old.remove(at).redefined(definition.clone()),
         None => CheckState::new(now, definition.clone()),

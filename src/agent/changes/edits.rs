@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::agent::checks::DISPLACED;
 use crate::agent::formats::{OWN_NODE, check_of, definition_of};
 use crate::base::service::{
     CHECKS_PER_OWNER_MAX, CheckDefinition, CheckKind, Definition, OUTPUT_BYTES_MAX, REGISTERED_CHECKS_MAX,
@@ -56,7 +57,7 @@ fn reclaimed(all: &[Arc<Definition>], request: &AgentServiceRequest) -> Vec<(usi
 /// Gives another ID to each check whose ID a request reclaims. Its removal would let its instance pass unchecked.
 fn displace(all: &mut [Arc<Definition>], request: &AgentServiceRequest) {
     for (at, nth) in reclaimed(all, request) {
-        let mut ids = (1..u32::MAX).map(|number| format!("displaced:{number}"));
+        let mut ids = (1..u32::MAX).map(|number| format!("{DISPLACED}{number}"));
         let free = ids.find(|id| all.iter().all(|one| one.check(id).is_none()));
         Arc::make_mut(&mut all[at]).checks[nth].id = free.expect("the number of checks is limited");
     }

@@ -34,7 +34,7 @@ pub(super) fn output_of(status: Option<CheckStatus>, check: &str) -> String {
 }
 
 impl Checks {
-    /// Returns the new status and output of each alias whose status is out of date, by the alias's ID. An alias of the
+    /// Returns the new status and output of each alias whose result is out of date, by the alias's ID. An alias of the
     /// node leaves out the node's own aliases, and the aliases in any other circle are critical.
     pub(super) fn stale_aliases(&self) -> BTreeMap<String, (Option<CheckStatus>, String)> {
         let mut aliases = self.all().filter_map(|check| Some((check, check.definition.alias()?))).peekable();
@@ -49,8 +49,9 @@ impl Checks {
         }
         known.extend(self.refused.iter().chain(&self.circular).map(|id| (id.as_str(), (CRITICAL, ""))));
         let wanted = aliases.map(|(check, id)| (check, known.get(id).copied().unwrap_or((CRITICAL, ""))));
-        let stale = wanted.filter(|(check, (status, _))| check.status != *status);
-        stale.map(|(check, (status, id))| (check.definition.id.clone(), (status, output_of(status, id)))).collect()
+        let wanted = wanted.map(|(check, (status, id))| (check, (status, output_of(status, id))));
+        let stale = wanted.filter(|(check, (status, output))| !check.has_result(*status, output));
+        stale.map(|(check, result)| (check.definition.id.clone(), result)).collect()
     }
 
     /// Updates the aliases. Returns whether one has changed.

@@ -237,6 +237,11 @@ impl CheckState {
         has_changed || (status.is_none() && self.reported.is_empty())
     }
 
+    /// Whether [`CheckState::set`] would change nothing.
+    pub(super) fn has_result(&self, status: Option<CheckStatus>, output: &str) -> bool {
+        self.status == status && self.output == printable_output(output)
+    }
+
     /// Whether the check has an output that is worth a write.
     pub(super) fn has_new_output(&self) -> bool {
         self.status != Some(CheckStatus::Passing) && self.output != self.reported

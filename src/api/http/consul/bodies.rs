@@ -17,6 +17,7 @@ use crate::wire::entry::kv::{KvSessionChecks, SERF_HEALTH};
 use crate::wire::msgpack::Bytes;
 
 use super::ConsulAgent;
+use super::registration::is_absent;
 
 const SECOND: i64 = 1_000_000_000;
 /// The lock delay of a session that names none, in nanoseconds.
@@ -48,7 +49,7 @@ fn number(name: &str, value: &Value) -> Result<u64, String> {
 
 /// Accepts an unknown field only if it has its zero value, as Go's clients send it.
 fn unknown(name: &str, value: &Value) -> Result<(), String> {
-    if *value == "" || *value == 0 || value.as_array().is_some_and(Vec::is_empty) {
+    if is_absent(value) {
         return Ok(());
     }
     Err(format!("the field {:?} is not served", name.chars().take(64).collect::<String>()))

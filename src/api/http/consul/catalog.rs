@@ -51,8 +51,16 @@ impl ConsulRequest<'_> {
     }
 }
 
+/// Takes the fields that both bodies may have, and that change nothing.
+fn skip_envelope(object: &mut Object<'_>) -> Parsed<()> {
+    // Python's clients repeat their token here, where Consul does not read it either.
+    object.take("WriteRequest");
+    object.refuse_unless_default(&["Namespace", "Partition"])
+}
+
 /// Reads the body of `catalog/register`. Also returns the definition of each check.
 fn registration(object: &mut Object<'_>) -> Parsed<(CatalogRegistration, Vec<String>)> {
+    skip_envelope(object)?;
     let node = object.text("Node")?;
     let list: Vec<Value> = object.get("Checks", "a list")?;
     let read_check = |value| in_field("Check", Object::read(value, "a check", |it| check(it, &node)));
@@ -74,6 +82,7 @@ fn registration(object: &mut Object<'_>) -> Parsed<(CatalogRegistration, Vec<Str
 
 /// Reads the body of `catalog/deregister`. Also returns the datacenter that it names.
 fn removal(object: &mut Object<'_>) -> Parsed<(String, CatalogRemoval)> {
+    skip_envelope(object)?;
     // Consul has no use for it either, but Terraform sends it.
     object.take("Address");
     let (node, service_id, check_id) = (object.text("Node")?, object.text("ServiceID")?, object.text("CheckID")?);
@@ -96,6 +105,7 @@ fn instance(object: &mut Object<'_>) -> Parsed<CatalogInstance> {
 
 fn check(object: &mut Object<'_>, node: &str) -> Parsed<(CatalogCheck, String)> {
     DERIVED_OF_CHECK.into_iter().for_each(|name| _ = object.take(name));
+    object.refuse_unless_default(&["Namespace", "Partition"])?;
     let own_node = object.text("Node")?;
     if !own_node.is_empty() && !own_node.eq_ignore_ascii_case(node) {
         return Err("its Node does not match that of the registration".to_owned());

@@ -41,27 +41,33 @@ impl Eq for Key {}
 #[derive(Clone, Debug, Default)]
 pub(super) struct Names {
     keys: OrdSet<Key>,
-    /// Number of nodes beyond the first of each name.
-    namesakes: usize,
-    /// No name has ceased to be shared after this index.
+    /// The names that several nodes have, each with an empty ID.
+    shared: OrdSet<Key>,
+    /// No node has given up a shared name after this index.
     pub(super) shared_until: Index,
 }
 
 impl Names {
     pub(super) fn add(&mut self, node: &Node) {
-        self.namesakes += usize::from(self.contains(&node.name));
+        if self.with_name(&node.name).next().is_some() {
+            self.shared.insert(Key(Arc::clone(&node.name), Arc::default()));
+        }
         self.keys.insert(Key(Arc::clone(&node.name), Arc::clone(&node.id)));
     }
 
     pub(super) fn remove(&mut self, index: Index, node: &Node) {
         self.keys.remove(&Key(Arc::clone(&node.name), Arc::clone(&node.id)));
-        if self.contains(&node.name) {
-            (self.namesakes, self.shared_until) = (self.namesakes - 1, index);
+        let others = self.with_name(&node.name).take(2).count();
+        if others > 0 {
+            self.shared_until = index;
+        }
+        if others == 1 {
+            self.shared.remove(&Key(Arc::clone(&node.name), Arc::default()));
         }
     }
 
-    fn contains(&self, name: &str) -> bool {
-        self.starting_at(name).next().is_some_and(|key| key.0.eq_ignore_ascii_case(name))
+    fn with_name<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Key> {
+        self.starting_at(name).take_while(move |key| key.0.eq_ignore_ascii_case(name))
     }
 
     #[cfg(test)]
@@ -78,18 +84,22 @@ impl Names {
 impl State {
     /// Returns the nodes that have this name.
     pub(crate) fn nodes_named<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Arc<Node>> {
-        let keys = self.nodes.names.starting_at(name).take_while(move |key| key.0.eq_ignore_ascii_case(name));
-        keys.filter_map(|key| self.node(&key.1))
+        self.nodes.names.with_name(name).filter_map(|key| self.node(&key.1))
     }
 
     /// Whether two nodes share a name.
     pub(crate) fn has_namesakes(&self) -> bool {
-        self.nodes.names.namesakes > 0
+        !self.nodes.names.shared.is_empty()
     }
 
-    /// Whether two nodes may have shared a name at this index or later.
-    pub(crate) fn had_namesakes(&self, since: Index) -> bool {
-        self.has_namesakes() || self.nodes.names.shared_until > since
+    /// Returns the nodes that share their name with another.
+    pub(crate) fn namesakes(&self) -> impl Iterator<Item = &Arc<Node>> {
+        self.nodes.names.shared.iter().flat_map(|key| self.nodes_named(&key.0))
+    }
+
+    /// Whether a node with a shared name may have been removed or renamed after this index.
+    pub(crate) fn has_lost_namesake(&self, seen: Index) -> bool {
+        self.nodes.names.shared_until > seen
     }
 
     /// Whether the name of a node ends with this text.

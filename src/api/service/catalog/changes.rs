@@ -1,6 +1,7 @@
 //! Decides which changes end the wait of a blocking query of the catalog, and which make an earlier reply out of date.
 
 use crate::base::id::Index;
+use crate::state::node::Node;
 use crate::state::service::Scope;
 use crate::state::watch::WatchKey;
 use crate::wire::body::catalog::view;
@@ -11,6 +12,8 @@ use super::machines::Machine;
 
 /// Most instances whose nodes a query watches one by one. With more, any node's change makes it look at its own.
 const WATCHED_NODES_MAX: usize = 16;
+/// Most nodes with shared names that a query examines. With more, any change ends its wait.
+const NAMESAKES_MAX: usize = 128;
 
 /// The data that a query shows.
 pub(super) struct Watched {
@@ -62,7 +65,8 @@ impl Catalog<'_> {
     pub(super) fn index(&self, watched: &Watched) -> Index {
         let state = self.state;
         let index = state.services_index().max(self.access.changed_at(state));
-        let index = if watched.has_agents { index.max(state.liveness_index()) } else { index };
+        let has_agents = watched.has_agents || watched.nodes == Nodes::Namesakes;
+        let index = if has_agents { index.max(state.liveness_index()) } else { index };
         match watched.nodes {
             Nodes::None if self.view == view::ENDPOINTS => index,
             _ => index.max(state.nodes_index()).max(state.servers_index()),
@@ -93,9 +97,25 @@ impl Catalog<'_> {
                 Nodes::OfInstances => {
                     state.nodes_index() > seen && self.tagged_instances().any(|it| is_newer(&it.node.id))
                 }
-                Nodes::Namesakes => state.had_namesakes(seen),
+                Nodes::Namesakes => self.have_namesakes_changed(seen),
                 Nodes::All => state.nodes_index().max(state.servers_index()) > seen,
             }
+    }
+
+    /// Whether the names or tags that only replaced nodes have may have changed.
+    fn have_namesakes_changed(&self, seen: Index) -> bool {
+        let state = self.state;
+        let has_changed = |node: &Node| {
+            let machine = Machine { node: Some(node), server: None };
+            let is_replaced = machine.is_replaced(state);
+            let has_new_peers = |name| state.services_changed(&Scope::all(self.namespace, name), seen);
+            let mut names = self.instances_on(machine).map(|it| &*it.spec.name.service);
+            node.modify_index > seen.0
+                || (is_replaced && state.services_changed(&Scope::node(&node.id), seen))
+                || names.any(|name| state.liveness_index() > seen || (is_replaced && has_new_peers(name)))
+        };
+        let mut namesakes = state.namesakes().enumerate();
+        state.has_lost_namesake(seen) || namesakes.any(|(nth, node)| nth >= NAMESAKES_MAX || has_changed(node))
     }
 
     pub(super) fn keys(&self, watched: &Watched) -> Vec<WatchKey> {
@@ -103,7 +123,8 @@ impl Catalog<'_> {
             view::SERVICES => vec![Scope::all(self.namespace, "").watch_key()],
             _ => watched.scopes.iter().map(Scope::watch_key).collect(),
         };
-        keys.extend(watched.has_agents.then(WatchKey::agents));
+        let has_namesakes = watched.nodes == Nodes::Namesakes && self.state.has_namesakes();
+        keys.extend((watched.has_agents || has_namesakes).then(WatchKey::agents));
         let count = || self.named_services().map(|service| service.counts.all()).sum::<usize>();
         match watched.nodes {
             Nodes::None => {}

@@ -84,13 +84,13 @@ impl<'a> Machine<'a> {
     }
 
     /// Orders the machines that share a name, as after a new installation. One that runs holdfast is the best, then a
-    /// live one, then a new one.
-    pub(super) fn rank(self, state: &State) -> (bool, bool, u64) {
-        (
-            self.node.is_none_or(has_agent),
-            self.status(state) == ServerStatus::Alive,
-            self.node.map_or(0, |node| node.create_index),
-        )
+    /// live one, then the one that was alive last, then a new one.
+    fn rank(self, state: &State) -> (bool, i64, u64) {
+        let alive_until = match self.status(state) {
+            ServerStatus::Alive => i64::MAX,
+            _ => self.node.and_then(|node| state.agent(&node.id)).map_or(0, |agent| agent.since),
+        };
+        (self.node.is_none_or(has_agent), alive_until, self.node.map_or(0, |node| node.create_index))
     }
 
     fn text(self, of_node: fn(&Node) -> &str, of_server: fn(&ServerEntry) -> &str) -> &'a str {

@@ -285,10 +285,27 @@ fn a_dead_node_is_left_out_once_a_live_agent_has_its_name() {
     for name_or_id in ["n1", "new"] {
         assert_eq!(world.read_catalog(&ask(view::NODE, name_or_id))["Node"]["ID"], "new");
     }
+    assert!(!world.wakes(names.clone(), |world| world.add_node("n2", "r2")));
+    let web = json!({ "Node": "rds", "Address": "192.0.2.9", "Service": { "Service": "web" } });
+    assert!(world.wakes(names.clone(), |world| world.change_catalog("register", web)));
+    assert!(world.wakes(names.clone(), |world| world.change_catalog("deregister", json!({ "Node": "rds" }))));
     let purge = Command::NodeDeregister { node_ids: vec!["new".into()] };
     assert!(world.wakes(names.clone(), |world| drop(world.write(purge))));
     assert_eq!(world.read_catalog(&names), json!({ "consul": [], "web": [] }));
     assert!(!world.wakes(names, |world| world.add_node("n3", "r1")));
+}
+
+#[test]
+fn of_dead_namesakes_the_one_that_was_alive_last_stays() {
+    let mut world = world();
+    world.add_node("N1", "r1");
+    world.silence("N1");
+    let before = world.state.clone();
+    world.silence("n1");
+    let later = Entry { time_unix_nanos: NOW + 1, session: None, command: world.written.pop().unwrap() };
+    let index = std::mem::replace(&mut world.state, before).index();
+    world.state.apply(index, Term(1), &later);
+    assert_eq!(world.read_catalog(&ask(view::NODE, "n1"))["Node"]["ID"], "n1");
 }
 
 #[test]

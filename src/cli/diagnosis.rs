@@ -152,7 +152,10 @@ fn needed(method: &str, argument: &[u8]) -> Option<String> {
         }
         (_, "management" | "own, or management") => "a management token".to_owned(),
         ("Node.Deregister" | "Node.UpdateDrain" | "Node.UpdateEligibility", _) => {
-            format!("{permission} and, for a node without an agent, the permission to publish its services")
+            "node:write and, for a node without an agent, the permission to publish its services".to_owned()
+        }
+        ("ServiceRegistration.DeleteByID", _) => {
+            "namespace:submit-job or delete-service-registration and, on a node without an agent, node:write".to_owned()
         }
         (_, "a token") => "a valid token".to_owned(),
         (_, "namespace") => "a capability in the namespace".to_owned(),

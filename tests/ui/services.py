@@ -151,6 +151,12 @@ def without_an_agent(page, _):
         page.click('dialog button', 'Remove')
         page.until('return !document.querySelector("main").innerText.includes(":6379")')
         assert not server.api('GET', '/v1/service/cache') and ':5432' in page.text()
+        page.run('''const real = fetch;
+            window.fetch = async (path, options) => options?.method !== 'DELETE' ? real(path, options)
+                : new Response('Permission denied: without ACLs, use loopback', {status: 403});''')
+        page.click('tbody button', 'Remove …')
+        page.click('dialog button', 'Remove')
+        page.see('use loopback')
     finally:
         page.open('about:blank')
         server.stop()

@@ -273,7 +273,7 @@ impl<'a> Difference<'a> {
             InstanceChange { spec: &spec, details: details.as_ref(), stored, former, own_grant: grant.as_ref() };
         if let Err(reason) = self.make_room(change) {
             // With a part of its tags, the instance could get traffic that is not meant for it.
-            if let Some(former) = former {
+            if let Some(former) = stored.or(former.filter(|it| !self.holds_room_for_move(it))) {
                 let tags = former.spec.tags.iter().filter(|tag| spec.tags.contains(tag)).cloned().collect();
                 self.keep_unlisted(former, InstanceSpec { tags, ..former.spec.clone() }, CHANGE_REFUSED);
             }
@@ -298,6 +298,14 @@ impl<'a> Difference<'a> {
         Some(self.vacated.swap_remove(self.vacated.iter().position(is_same)?))
     }
 
+    /// Whether the removal of a moved instance gives the reserve the room that the next publish needs for it.
+    fn holds_room_for_move(&self, former: &Instance) -> bool {
+        let mut rows = Row::of_instance(&former.spec, former.details.as_deref()).into_iter();
+        let is_charged = |row: &Row| self.reserve.as_ref().is_some_and(|reserve| reserve.part.is_charged(row));
+        self.ctx.refusal_scope != RefusalScope::Changed
+            && rows.any(|(row, _)| matches!(row, Row::Instance(..)) && is_charged(&row))
+    }
+
     /// Checks that the servers can store an instance, and counts its growth towards the limits of its namespace.
     fn make_room(&mut self, change: InstanceChange<'_>) -> Result<(), String> {
         let InstanceChange { spec, details, stored, former, .. } = change;
@@ -317,8 +325,8 @@ impl<'a> Difference<'a> {
             return Err(UNSUPPORTED.to_owned());
         }
         let meta_bytes = details.or_else(|| stored?.details.as_deref()).map_or(0, InstanceDetails::meta_bytes);
-        let instances = usize::from(stored.is_none());
-        let tag_bytes = (spec.tag_bytes() + meta_bytes).saturating_sub(stored.map_or(0, Instance::tag_bytes));
+        let instances = usize::from(former.is_none());
+        let tag_bytes = (spec.tag_bytes() + meta_bytes).saturating_sub(former.map_or(0, Instance::tag_bytes));
         let namespace = &spec.name.namespace;
         if instances == 0 && tag_bytes == 0 {
             return self.claim_memory(change);
@@ -448,14 +456,16 @@ pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     let namespace = namespace_or_default(&args.write.namespace);
     let service = args.id.rsplit_once('-').map_or("", |(service, _)| service);
     let name = InstanceName { namespace: namespace.into(), service: service.into(), id: args.id.as_str().into() };
-    let owner = state.instance(&name).map(|instance| &instance.node.id);
+    let owner = state.instance(&name).and_then(|instance| state.node(&instance.node.id));
+    let is_agentless = owner.is_some_and(|node| node.is_agentless());
     // Nomad admits every node of the owner's pool, but a node chooses its pool itself.
-    let is_own = access.node(state).is_some_and(|node| owner.is_none_or(|owner| *owner == node.id));
+    let is_own = access.node(state).is_some_and(|node| owner.is_none_or(|owner| owner.id == node.id));
     let capabilities = [JobCapability::DeleteServiceRegistration, JobCapability::SubmitJob];
-    access.require(is_own || capabilities.into_iter().any(|wanted| access.acl.allows_jobs(namespace, wanted)))?;
-    let node = owner.and_then(|id| state.node(id)).ok_or(NOT_FOUND)?;
+    let has_capability = capabilities.into_iter().any(|wanted| access.acl.allows_jobs(namespace, wanted));
+    access.require(is_own || has_capability || (is_agentless && access.acl.publishes_service(namespace, service)))?;
+    owner.ok_or(NOT_FOUND)?;
     // No agent restores such an instance.
-    if node.is_agentless() {
+    if is_agentless {
         super::agentless::admit(request, &access, ctx)?;
     }
     Ok(Outcome::Propose { command: Command::ServiceDelete(name), finish: Finish::WriteMeta })

@@ -61,7 +61,7 @@ pub(super) fn purge(context: &Context, out: &mut dyn Write, node: &str) -> Resul
     let target = resolve(context, out, node, Purpose::Remove)?;
     let request = NodeDeregisterRequest { node_id: target.id.clone(), write: context.write() };
     let reply: GenericResponse = context.client().call("Node.Deregister", &request)?;
-    let note = "If the node's agent is still running, it registers again.";
+    let note = "The node registers again only if it has an agent that is still running.";
     done(context, out, "Removed", &target, reply.meta.index, Some(note))
 }
 

@@ -275,7 +275,7 @@ fn delete(context: &Context, out: &mut dyn Write, namespace: &str, name: &str, i
     let reply: GenericResponse = context.client().call("ServiceRegistration.DeleteByID", &request)?;
     context.done(out, "Removed instance", id, reply.meta.index)?;
     if !context.json {
-        writeln!(out, "An agent that still has the service in its configuration publishes it again.")?;
+        writeln!(out, "The instance returns only if an agent still has it.")?;
     }
     Ok(Exit::Done)
 }

@@ -95,7 +95,8 @@ export async function call(method, path, options = {}) {
 	if (!reply.ok && !options.accept?.includes(status)) {
 		const leaderless = status >= 500 && /no cluster leader|not ready to serve|no leader|not the leader/i.test(text);
 		if (status >= 500) doubt();
-		if (status === 403) throw await denial(method, path, options.secret);
+		// Without ACLs no token helps, and the server's text has the remedy.
+		if (status === 403 && !text.includes('without ACLs')) throw await denial(method, path, options.secret);
 		const message = status === 404 ? 'Not found. It may have been removed.'
 			: data?.Code === 'outcome_unknown' ? `The leader was lost before it answered. ${UNSURE}`
 				: leaderless ? `${LEADERLESS}${method === 'GET' ? '' : ' Nothing was changed.'}`

@@ -34,7 +34,7 @@ const RIGHTS = [
 /** That a call was refused, and which right is missing. */
 export function refusal(method, path, hasToken) {
 	const [, , right] = RIGHTS.find(([verb, start]) => (!verb || verb === method) && path.startsWith(start)) ?? [];
-	const more = /^\/v1\/node\/[^/]+\/purge/.test(path) ? ' For a node without an agent, the token must also be allowed to publish the services.' : '';
+	const more = /^\/v1\/node\/[^/]+\/(purge|drain|eligibility)/.test(path) ? ' For a node without an agent, the token must also be allowed to publish the services.' : '';
 	const [, name] = path.match(/^\/v1\/(?:holdfast\/lock|var)\/([^?]+)/) ?? [];
 	if (right === 'management') return 'The server refused this. Only a management token may do it.';
 	return `The server refused this. ${hasToken ? 'Your token lacks' : 'Without a token you lack'} the permission ${right ?? 'for it'}${name ? ` for ${decodeURIComponent(name)}` : ''}.${more}`;

@@ -233,14 +233,29 @@ fn an_operator_needs_what_the_catalog_needs() {
         };
         let mut world = World::new();
         let (fields, written) = (prepare(&mut world), world.written.len());
-        assert!(world.call_as("", method, &fields).error().contains("loopback"), "{method}");
+        assert!(world.call_as("", method, &fields).error().contains("without ACLs"), "{method}");
         world.caller.peer = "[::1]:1".parse().unwrap();
         world.call_as("", method, &fields);
         assert_eq!(world.written.len(), written + 1, "{method}");
         let mut world = World::with_acls();
         let (fields, token) = (prepare(&mut world), world.token_with(1, "node {\n policy = \"write\"\n}\n"));
         assert_eq!(world.call_as(&token, method, &fields).error(), DENIED, "{method}");
+        let rules = r#"node { policy = "write" } namespace "default" { service "db" { policy = "write" } }"#;
+        let token = world.token_with(2, &rules.replace("{ ", "{\n").replace(" }", "\n}\n"));
+        assert!(matches!(world.call_as(&token, method, &fields), CallResult::Body(_)), "{method}");
     }
+}
+
+#[test]
+fn a_body_may_repeat_its_token_and_name_the_default_namespace() {
+    let mut world = World::with_acls();
+    let removal = rds(json!({ "WriteRequest": { "Token": ROOT }, "Namespace": "default", "Partition": "default" }));
+    let mut registration = removal.clone();
+    registration["Check"] = json!({ "Name": "c", "Namespace": "default" });
+    world.change_catalog("register", registration);
+    assert_eq!(world.ask_consul_port(&consul_port(), "PUT catalog/deregister", &removal).0, 403);
+    world.change_catalog("deregister", removal);
+    assert!(world.state.agentless_node("rds").is_none());
 }
 
 #[test]

@@ -3,8 +3,10 @@
 use serde_json::{Value, json};
 
 use super::*;
+use crate::api::reserve::{Claim, InstanceReserve, Part};
 use crate::base::service::CheckStatus::{self, Critical, Passing, Warning};
 use crate::state::snapshot;
+use crate::state::weight::Row;
 use crate::wire::body::catalog::{CATALOG, CatalogRequest, CatalogResponse, UNCHANGED, VERSION, view};
 use crate::wire::body::health::HealthCondition;
 use crate::wire::body::node_agent::{
@@ -268,6 +270,23 @@ fn a_refused_move_unlists_the_instance_until_there_is_room() {
         let stored: Vec<_> = world.state.instances_on(NODE).map(|it| (&*it.spec.address, it.is_listed())).collect();
         assert_eq!(stored, [expected]);
     }
+}
+
+#[test]
+fn a_refused_move_gives_back_the_reserve_that_its_retry_needs() {
+    let (mut world, mut publication) = (world(), publication(&[(Some(Passing), "")], &[]));
+    world.send(&publication);
+    let rows = Row::of_instance(&world.state.instances_on(NODE).next().unwrap().spec, None);
+    let claims: Vec<_> = rows.into_iter().map(|(row, after)| Claim { row, owner: None, before: 0, after }).collect();
+    let mut part = Part::new("nodes", 0);
+    part.take(&claims, usize::MAX, Default::default()).unwrap();
+    world.ctx.instance_reserve = Some(InstanceReserve { refusal: "full".into(), part, allows_exchange: true });
+    publication.request.services[0].address = "192.0.2.2".to_owned();
+    let (publish, body) = (method("Holdfast.ServicePublish").unwrap(), publication.to_bytes());
+    let outcome = run_call(publish, &body, 0, &world.caller, false, &world.state, &world.ctx);
+    let Outcome::ProposeFromReserve(write) = outcome else { panic!("no write") };
+    world.write(write.command);
+    assert_eq!(world.state.instances_on(NODE).count(), 0);
 }
 
 #[test]

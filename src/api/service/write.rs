@@ -302,8 +302,8 @@ impl<'a> Difference<'a> {
     fn holds_room_for_move(&self, former: &Instance) -> bool {
         let mut rows = Row::of_instance(&former.spec, former.details.as_deref()).into_iter();
         let is_charged = |row: &Row| self.reserve.as_ref().is_some_and(|reserve| reserve.part.is_charged(row));
-        self.ctx.refusal_scope != RefusalScope::Changed
-            && rows.any(|(row, _)| matches!(row, Row::Instance(..)) && is_charged(&row))
+        // While the disk is short too, the instance could not return as a new one.
+        self.ctx.growth_refusal.is_none() && rows.any(|(row, _)| matches!(row, Row::Instance(..)) && is_charged(&row))
     }
 
     /// Checks that the servers can store an instance, and counts its growth towards the limits of its namespace.

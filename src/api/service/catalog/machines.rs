@@ -86,10 +86,12 @@ impl<'a> Machine<'a> {
     /// Orders the machines that share a name, as after a new installation. One that runs holdfast is the best, then a
     /// live one, then the one that was alive last, then a new one.
     fn rank(self, state: &State) -> (bool, i64, u64) {
-        let alive_until = match self.status(state) {
-            ServerStatus::Alive => i64::MAX,
-            _ => self.node.and_then(|node| state.agent(&node.id)).map_or(0, |agent| agent.since),
+        let end_of = |node: &Node| match state.agent(&node.id) {
+            Some(agent) if agent.contact != Contact::Heard => agent.since,
+            _ => node.status_updated_at.saturating_mul(1_000_000_000),
         };
+        let alive_until =
+            if self.status(state) == ServerStatus::Alive { i64::MAX } else { self.node.map_or(0, end_of) };
         (self.node.is_none_or(has_agent), alive_until, self.node.map_or(0, |node| node.create_index))
     }
 

@@ -283,10 +283,13 @@ fn a_refused_move_gives_back_the_reserve_that_its_retry_needs() {
     world.ctx.instance_reserve = Some(InstanceReserve { refusal: "full".into(), part, allows_exchange: true });
     publication.request.services[0].address = "192.0.2.2".to_owned();
     let (publish, body) = (method("Holdfast.ServicePublish").unwrap(), publication.to_bytes());
-    let outcome = run_call(publish, &body, 0, &world.caller, false, &world.state, &world.ctx);
-    let Outcome::ProposeFromReserve(write) = outcome else { panic!("no write") };
-    world.write(write.command);
-    assert_eq!(world.state.instances_on(NODE).count(), 0);
+    for (disk_refusal, kept) in [(Some("full"), 1), (None, 0)] {
+        (world.ctx.refusal_scope, world.ctx.growth_refusal) = (RefusalScope::New, disk_refusal.map(Into::into));
+        let outcome = run_call(publish, &body, 0, &world.caller, false, &world.state, &world.ctx);
+        let Outcome::ProposeFromReserve(write) = outcome else { panic!("no write") };
+        world.write(write.command);
+        assert_eq!(world.state.instances_on(NODE).count(), kept);
+    }
 }
 
 #[test]

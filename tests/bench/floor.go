@@ -4,8 +4,10 @@
 //	floor follower PORT FOLDER
 //	floor leader PORT FOLDER FOLLOWER_PORT FOLLOWER_PORT
 //	floor agent PORT FOLDER LEADER_PORT
+//	floor single PORT FOLDER
 //
 // The files read, health and write in FOLDER have the HTTP responses. Calls that arrive together travel together.
+// The role single stands for the one server of tests/bench/http, and needs only the file read.
 package main
 
 import (
@@ -161,6 +163,12 @@ func (p *process) relay() {
 	})
 }
 
+// answer takes each read of a client's socket for one request.
+func (p *process) answer() {
+	response := p.responses["read"]
+	p.serve(func(fd int, _ []byte) { send(fd, response) }, func() {})
+}
+
 func main() {
 	role, port, folder := os.Args[1], os.Args[2], os.Args[3]
 	socket := func() int { return must(syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM, 0)) }
@@ -172,7 +180,9 @@ func main() {
 	}
 	p := process{poll: must(syscall.EpollCreate1(0)), log: create("log"), audit: create("audit"), responses: map[string][]byte{}}
 	for _, name := range []string{"read", "health", "write"} {
-		p.responses[name] = must(os.ReadFile(filepath.Join(folder, name)))
+		if role != "single" || name == "read" {
+			p.responses[name] = must(os.ReadFile(filepath.Join(folder, name)))
+		}
 	}
 	// A sync is cheapest in small pages that have been written before.
 	page := make([]byte, os.Getpagesize())
@@ -191,5 +201,5 @@ func main() {
 	must(0, syscall.Listen(p.listener, syscall.SOMAXCONN))
 	p.watch(p.listener)
 	fmt.Println("listening")
-	map[string]func(){"follower": p.follow, "leader": p.lead, "agent": p.relay}[role]()
+	map[string]func(){"follower": p.follow, "leader": p.lead, "agent": p.relay, "single": p.answer}[role]()
 }

@@ -55,24 +55,8 @@ impl Instance {
     }
 }
 
-/// Start of the ID that a check gets when another instance reclaims its own.
-pub(super) const DISPLACED: &str = "displaced:";
-
-/// Gives the state of each newly displaced check its new ID.
-fn follow_displaced(definitions: &[CheckDefinition], old: &mut [CheckState]) {
-    for new in definitions.iter().filter(|new| new.id.starts_with(DISPLACED)) {
-        let is_former = |it: &CheckDefinition| it.kind == new.kind && definitions.iter().all(|kept| kept.id != it.id);
-        if old.iter().all(|it| it.definition.id != new.id)
-            && let Some(former) = old.iter_mut().find(|it| is_former(&it.definition))
-        {
-            former.definition.id.clone_from(&new.id);
-        }
-    }
-}
-
 /// Returns the states of checks. One that is unchanged keeps its results and its schedule, and the others stay in `old`.
 fn carry_over(now: Instant, definitions: &[CheckDefinition], old: &mut Vec<CheckState>) -> Vec<CheckState> {
-    follow_displaced(definitions, old);
     let state_of = |definition: &CheckDefinition| match old.iter().position(|one| one.continues_as(definition)) {
         Some(at) => old.remove(at).redefined(definition.clone()),
         None => CheckState::new(now, definition.clone()),
@@ -317,15 +301,12 @@ impl Checks {
         instance.checks.iter().map(runnable).chain(stand_in).collect()
     }
 
-    /// Passes the status of each former check to the one that now has its ID, but never between a file and a program,
-    /// nor to an instance that has reclaimed its default ID.
+    /// Passes the status of each former check to the one that now has its ID, but never between a file and a program.
     fn follow_moved_checks(&mut self, former: impl Iterator<Item = Instance>, taken: &BTreeSet<String>) {
         for Instance { definition, checks } in former {
             let continues = |id: &String| !id.is_empty() && taken.contains(id) == definition.program().is_none();
             for old in checks.into_iter().filter(|old| continues(&old.definition.id)) {
-                if let Some((owner, new)) = self.all_mut().find(|(_, new)| new.definition.id == old.definition.id)
-                    && !owner.is_some_and(|owner| owner.reclaims(&old.definition.id, &definition))
-                {
+                if let Some((_, new)) = self.all_mut().find(|(_, new)| new.definition.id == old.definition.id) {
                     new.succeed(old);
                 }
             }

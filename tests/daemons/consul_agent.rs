@@ -306,7 +306,7 @@ fn the_default_ids_of_checks_stay_whole_for_the_longest_instance_id() {
 }
 
 #[test]
-fn an_instance_reclaims_its_default_check_id_from_another_tokens_instance() {
+fn no_token_takes_a_check_id_from_a_service_that_it_may_not_change() {
     let server = Daemon::start("acl.enabled = true");
     let acl = |path: &str, token: &str, body: Value| {
         let (path, header) = (format!("/v1/acl/{path}"), format!("X-Nomad-Token: {token}"));
@@ -324,12 +324,13 @@ fn an_instance_reclaims_its_default_check_id_from_another_tokens_instance() {
     let checks = ["service:web-1", "service:db"].map(|id| json!({ "CheckID": id, "TTL": "1h", "Status": "passing" }));
     let occupant = json!({ "Name": "db", "ID": "db-1", "Checks": checks });
     let unnamed = |id: &str| json!({ "Name": "web", "ID": id, "Check": { "TTL": "1h" } });
-    put(&db, "service/register", occupant.clone(), 200);
+    put(&db, "service/register", occupant, 200);
+    // A session that names one of these checks would otherwise depend on the new owner.
+    for id in ["web-1", "db"] {
+        assert!(put(&web, "service/register", unnamed(id), 403).contains("this CheckID"));
+    }
+    assert_eq!(check_ids(&db), ["service:db", "service:web-1"]);
+    put(&db, "check/deregister/service:web-1", Value::Null, 200);
     put(&web, "service/register", unnamed("web-1"), 200);
-    assert_eq!(web.get("agent/checks").json()["service:web-1"]["Status"], "critical");
-    put(&db, "check/pass/service:web-1", Value::Null, 403);
-    put(&db, "service/register", occupant, 403);
-    // The choice of an instance ID gives no right to the check of another service.
-    put(&web, "service/register", unnamed("db"), 403);
-    assert_eq!(check_ids(&db), ["displaced:1", "service:db"]);
+    assert_eq!(check_ids(&db), ["service:db"]);
 }

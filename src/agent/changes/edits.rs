@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use crate::agent::checks::DISPLACED;
 use crate::agent::formats::{OWN_NODE, check_of, definition_of};
 use crate::base::service::{
     CHECKS_PER_OWNER_MAX, CheckDefinition, CheckKind, Definition, OUTPUT_BYTES_MAX, REGISTERED_CHECKS_MAX,
@@ -42,35 +41,10 @@ fn replaces(request: &AgentServiceRequest, check: &CheckDefinition) -> bool {
     !check.is_maintenance() && request.registration.checks.iter().any(|new| new.id == check.id)
 }
 
-/// Returns the positions of the instances and of their checks whose IDs a request [reclaims](Definition::reclaims).
-fn reclaimed(all: &[Arc<Definition>], request: &AgentServiceRequest) -> Vec<(usize, usize)> {
-    let new = (request.action == action::REGISTER).then(|| owned_by_caller(None, request, None));
-    let Some(owner) = new.as_ref().or_else(|| target(all, request)) else { return Vec::new() };
-    let mut found = Vec::new();
-    for (at, holder) in all.iter().enumerate() {
-        let taken = holder.checks.iter().enumerate().filter(|(_, check)| replaces(request, check));
-        found.extend(taken.filter(|(_, check)| owner.reclaims(&check.id, holder)).map(|(nth, _)| (at, nth)));
-    }
-    found
-}
-
-/// Gives another ID to each check whose ID a request reclaims. Its removal would let its instance pass unchecked.
-fn displace(all: &mut [Arc<Definition>], request: &AgentServiceRequest) {
-    for (at, nth) in reclaimed(all, request) {
-        let mut ids = (1..u32::MAX).map(|number| format!("{DISPLACED}{number}"));
-        let free = ids.find(|id| all.iter().all(|one| one.check(id).is_none()));
-        Arc::make_mut(&mut all[at]).checks[nth].id = free.expect("the number of checks is limited");
-    }
-}
-
 /// Returns the other instances, or the node, from which a request takes a check by using its ID.
 pub(super) fn losers<'a>(all: &'a [Arc<Definition>], request: &AgentServiceRequest) -> Vec<&'a Definition> {
-    let reclaimed = reclaimed(all, request);
-    let loses = |at: usize, one: &Definition| {
-        one.checks.iter().enumerate().any(|(nth, check)| replaces(request, check) && !reclaimed.contains(&(at, nth)))
-    };
-    let others = all.iter().map(Arc::as_ref).enumerate().filter(|(_, one)| one.registered_id() != Some(&request.id));
-    others.filter(|(at, one)| loses(*at, one)).map(|(_, one)| one).collect()
+    let others = all.iter().map(Arc::as_ref).filter(|one| one.registered_id() != Some(&request.id));
+    others.filter(|one| one.checks.iter().any(|check| replaces(request, check))).collect()
 }
 
 /// Checks the reason for a program's maintenance.
@@ -98,7 +72,6 @@ pub(super) fn apply(
     let new_at = if request.id.is_empty() { 0 } else { all.len() };
     let place = at.map_or(new_at..new_at, |at| at..at + 1);
     changed.splice(place, new.map(Arc::new));
-    displace(&mut changed, request);
     for other in changed.iter_mut().filter(|one| one.registered_id() != Some(&request.id)) {
         let is_default = |check: &CheckDefinition| other.default_check_number(&check.id).is_some();
         if let Some(own) = other.checks.iter().find(|check| replaces(request, check) && is_default(check)) {

@@ -321,22 +321,6 @@ fn without_a_server_only_the_agents_own_token_registers_and_only_its_names() {
 }
 
 #[test]
-fn a_displaced_check_keeps_its_state() {
-    let mut rig = Rig::new();
-    let (mut holder, id) = (register(), "service:web".to_owned());
-    holder.registration.checks[0].id.clone_from(&id);
-    let registration = Registration { id: "web".into(), name: "web".into(), ..holder.registration.clone() };
-    rig.call(holder).unwrap();
-    rig.call(AgentServiceRequest { id, ..set(true) }).unwrap();
-    rig.run(3);
-    rig.call(AgentServiceRequest { id: "web".into(), registration, ..register() }).unwrap();
-    assert_eq!(rig.agent.instances()[1].checks[0].definition.id, "displaced:1");
-    assert_eq!(rig.health(), Some(CheckStatus::Passing));
-    rig.run(6);
-    assert_eq!(rig.health(), Some(CheckStatus::Critical), "the TTL has started anew");
-}
-
-#[test]
 fn an_alias_follows_its_instance_and_no_circle_is_accepted() {
     let mut rig = Rig::new();
     let alias = |id: &str, of: &str| {

@@ -194,21 +194,6 @@ impl Definition {
         }
     }
 
-    /// Whether this instance may take one of its default check IDs from `holder` without a permission for that.
-    ///
-    /// Any token can choose any instance ID, so the ID must also begin with the name of this service, which the token
-    /// has to cover. If it begins with both names, the longer one decides.
-    pub(crate) fn reclaims(&self, check_id: &str, holder: &Definition) -> bool {
-        let matched = |one: &Definition| {
-            let rest = check_id.strip_prefix("service:")?.strip_prefix(one.name.as_str())?;
-            (!rest.starts_with(char::is_alphabetic)).then_some(one.name.len())
-        };
-        self.default_check_number(check_id).is_some()
-            && holder.default_check_number(check_id).is_none()
-            && !holder.is_node()
-            && matched(self) > matched(holder)
-    }
-
     /// Returns the check that has been given this ID.
     pub(crate) fn check(&self, id: &str) -> Option<&CheckDefinition> {
         self.checks.iter().find(|check| !id.is_empty() && check.id == id)

@@ -1,5 +1,6 @@
 //! The instances of this machine and the checks of these and of the node: runs the checks, and collects their results.
 
+mod access;
 mod alias;
 mod file_memory;
 mod remote;
@@ -20,6 +21,7 @@ use crate::base::service::{
 use crate::base::time::{Instant, WallTime};
 use crate::wire::entry::check::{CheckList, CheckRecord, kind};
 
+use self::access::Verdict;
 use self::remote::Round;
 use self::state::CheckState;
 pub(super) use self::state::{NOT_PASSED, unix_millis};
@@ -110,6 +112,8 @@ pub(crate) struct Checks {
     /// The IDs of the instances whose aliases lead into a circle, which files and programs can close together.
     circular: Vec<String>,
     round: Round,
+    /// The permissions of the local aliases that need one, by the ID of the alias.
+    verdicts: BTreeMap<String, Verdict>,
     /// The IDs of the instances that the servers refuse.
     refused: Vec<String>,
     /// See [`Checks::outdated_at`].
@@ -218,6 +222,7 @@ impl Checks {
         self.has_new_outputs = has_new_outputs;
         let has_remote_aliases = self.all().any(|check| check.definition.is_remote_alias());
         self.round.has_aliases = has_remote_aliases;
+        self.round.verdict_at = self.oldest_verdict().map(|it| it.ask_at);
         self.has_stale_alias = !self.stale_aliases().is_empty();
     }
 
@@ -282,6 +287,7 @@ impl Checks {
         }
         let circular = in_alias_circles(self.instances.iter().map(|one| &*one.definition));
         self.circular = circular.into_iter().map(str::to_owned).collect();
+        self.update_questions();
         self.follow_moved_checks(replaced.into_iter().chain(before), &taken);
         self.place(now);
     }

@@ -33,7 +33,9 @@ pub(super) fn check_of(check: &RegisteredCheck) -> CheckDefinition {
             let (node, instance) = (check.alias_node.clone(), check.alias_service.clone());
             CheckKind::RemoteAlias { node, instance, token: Some(Token(check.alias_token.clone())) }
         }
-        0 if check.is_alias() => CheckKind::Alias(check.alias_service.clone()),
+        0 if check.is_alias() => {
+            CheckKind::Alias { instance: check.alias_service.clone(), token: Some(Token(check.alias_token.clone())) }
+        }
         0 => CheckKind::Probe(Check {
             probe: probe_of(check),
             interval: Duration::from_millis(check.interval_millis),
@@ -115,8 +117,11 @@ fn registered_check_of(definition: &CheckDefinition) -> RegisteredCheck {
         renewed_at: definition.saved.renewed_at,
         ..RegisteredCheck::default()
     };
-    if let CheckKind::RemoteAlias { node, instance, token } = definition.kind.clone() {
-        (check.alias_node, check.alias_service, check.alias_token) = (node, instance, token.unwrap_or_default().0);
+    if let CheckKind::RemoteAlias { node, instance, .. } = definition.kind.clone() {
+        (check.alias_node, check.alias_service) = (node, instance);
+    }
+    if let CheckKind::Alias { token, .. } | CheckKind::RemoteAlias { token, .. } = &definition.kind {
+        check.alias_token = token.clone().unwrap_or_default().0;
     }
     check.set_status(definition.saved.status.unwrap_or(CheckStatus::Critical));
     let Some(Check { probe, interval, timeout, failures, successes }) = definition.probe().cloned() else {
@@ -173,7 +178,12 @@ mod tests {
                 renewed_at: 9,
                 ..common.clone()
             },
-            RegisteredCheck { alias_service: "other".into(), notes: "n".into(), ..common.clone() },
+            RegisteredCheck {
+                alias_service: "other".into(),
+                alias_token: "t".into(),
+                notes: "n".into(),
+                ..common.clone()
+            },
             RegisteredCheck {
                 alias_node: "db1".into(),
                 alias_service: "db".into(),

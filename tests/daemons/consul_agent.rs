@@ -183,7 +183,10 @@ fn a_program_maintains_a_configured_service_but_needs_more_for_the_node() {
     assert!(register(&with(&ssh), ("ssh", 2), named, 403).contains("this CheckID"));
     put(&with(&node), "check/register", json!({ "Name": "up", "TTL": "1h" }), 403);
     register(&with(&ssh), ("ssh", 2), json!({ "Check": { "AliasService": "i/1" } }), 200);
-    assert_eq!(health(&with(&root), "id/i/2").0, 200);
+    let checks = || with(&ssh).get("agent/checks").json().to_string();
+    eventually("the alias is denied", || checks().contains("may not read").then_some(()));
+    register(&with(&own), ("ssh", 2), json!({ "Check": { "AliasService": "i/1" } }), 200);
+    eventually("the alias follows", || (health(&with(&root), "id/i/2").0 == 200).then_some(()));
     delete(&db);
     put(&with(&node), "check/warn/disk", Value::Null, 200);
     for path in ["id/i/1", "id/i/2"] {

@@ -4,12 +4,14 @@ use super::caller::NOT_LOCAL;
 use super::*;
 use crate::agent::checks::Checks;
 use crate::agent::io::{NodeSetup, Permissions};
+use crate::agent::step::Channel;
 use crate::agent::tests::setup;
 use crate::base::rng::Rng;
 use crate::base::secret::Token;
 use crate::base::service::CheckStatus;
 use crate::base::time::WallTime;
 use crate::wire::body::registration::{OwnRights, OwnRule, RegisteredCheck, action, token_digest};
+use crate::wire::msgpack::Msg;
 
 struct Rig {
     changes: Changes,
@@ -26,6 +28,8 @@ struct Rig {
     answers: Vec<Option<String>>,
     /// The address of every host name.
     lookup: Result<IpAddr, String>,
+    /// The services that the token of an alias may read.
+    readable: Vec<String>,
 }
 
 impl Rig {
@@ -44,6 +48,7 @@ impl Rig {
             file: Registrations::default(),
             answers: Vec::new(),
             lookup: Err("no such host".into()),
+            readable: Vec::new(),
         }
     }
 
@@ -65,6 +70,11 @@ impl Rig {
                     Action::Io(NodeOutput::SaveRenewals(times)) => self.file = self.file.clone().with_renewals(&times),
                     Action::Io(NodeOutput::Resolve(host)) => {
                         self.changes.on_resolved(&mut step, Some(&mut self.agent), &host, self.lookup.clone())
+                    }
+                    Action::Call { channel: Channel::Alias, body, .. } => {
+                        assert_eq!(AgentServiceRequest::from_bytes(&body).unwrap().query.auth_token, "alias");
+                        let reply = ServiceRights { readable: self.readable.clone(), ..Default::default() };
+                        self.agent.on_answer(&mut step, Channel::Alias, Ok(&reply.to_bytes()));
                     }
                     Action::AnswerOrder { error, .. } => self.answers.push(error),
                     _ => {}
@@ -346,6 +356,35 @@ fn an_alias_follows_its_instance_and_no_circle_is_accepted() {
     for request in [alias("v", "a"), alias("x", "x")] {
         assert!(rig.call(request).unwrap_err().contains("depend on itself"));
     }
+}
+
+#[test]
+fn an_alias_follows_only_what_its_token_may_read() {
+    let (mut rig, passing, critical) = (Rig::new(), Some(CheckStatus::Passing), Some(CheckStatus::Critical));
+    let check = RegisteredCheck { id: "a".into(), alias_service: "v".into(), ..Default::default() };
+    let registration = Registration { name: "a".into(), checks: vec![check], ..Default::default() };
+    let (mut alias, mut target) = (AgentServiceRequest { id: "a".into(), registration, ..register() }, register());
+    (alias.query.auth_token, target.registration.checks) = ("alias".into(), Vec::new());
+    rig.call(alias).unwrap();
+    rig.call(target.clone()).unwrap();
+    for (readable, status) in [("a", critical), ("vault", passing), ("a", critical), ("vault", passing)] {
+        rig.readable = vec![readable.into()];
+        rig.run(11);
+        assert_eq!(rig.health(), status, "{readable}");
+    }
+    rig.has_leader = false;
+    rig.run(60);
+    assert_eq!(rig.health(), passing);
+    rig.restart_after(1);
+    rig.run(1);
+    assert_eq!(rig.health(), None);
+    rig.has_leader = true;
+    rig.run(1);
+    assert_eq!(rig.health(), passing);
+    target.registration.name = "other".into();
+    rig.call(target).unwrap();
+    rig.run(1);
+    assert_eq!(rig.health(), critical, "the verdict was for another service");
 }
 
 #[test]

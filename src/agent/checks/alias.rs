@@ -9,6 +9,8 @@ use super::state::CheckState;
 use super::{Checks, report};
 
 const CRITICAL: Option<CheckStatus> = Some(CheckStatus::Critical);
+const DENIED: &str = "the alias's token has ended, or may not read the service that the alias follows";
+const UNDECIDED: &str = "the alias waits until a server has checked its token";
 
 /// The status that an alias takes, and the ID of the check that has it. The ID is empty if no check is the cause.
 type Followed<'a> = (Option<CheckStatus>, &'a str);
@@ -48,8 +50,14 @@ impl Checks {
             known.extend(instance.definition.registered_id().map(|id| (id, status)));
         }
         known.extend(self.refused.iter().chain(&self.circular).map(|id| (id.as_str(), (CRITICAL, ""))));
-        let wanted = aliases.map(|(check, id)| (check, known.get(id).copied().unwrap_or((CRITICAL, ""))));
-        let wanted = wanted.map(|(check, (status, id))| (check, (status, output_of(status, id))));
+        let wanted = aliases.map(|(check, id)| {
+            let (status, cause) = known.get(id).copied().unwrap_or((CRITICAL, ""));
+            match self.verdicts.get(&check.definition.id).map_or(Some(true), |it| it.may_read) {
+                Some(true) => (check, (status, output_of(status, cause))),
+                Some(false) => (check, (CRITICAL, DENIED.to_owned())),
+                None => (check, (None, UNDECIDED.to_owned())),
+            }
+        });
         let stale = wanted.filter(|(check, (status, output))| !check.has_result(*status, output));
         stale.map(|(check, result)| (check.definition.id.clone(), result)).collect()
     }

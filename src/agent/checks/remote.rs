@@ -1,4 +1,5 @@
-//! Asks the servers for the status of the other nodes and instances that aliases follow, one alias after the other.
+//! Asks the servers about aliases, one call after the other: for the status of other nodes and their instances, and
+//! for the permissions of local aliases.
 
 use std::time::Duration;
 
@@ -10,14 +11,24 @@ use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::wire::body::catalog::{CATALOG, CatalogRequest, CatalogResponse, view};
 use crate::wire::body::query::QueryOptions;
+use crate::wire::body::registration::AGENT_SERVICE;
 
 use super::Checks;
+use super::access::Question;
 use super::alias::output_of;
 use super::state::CheckState;
 
 /// Pause between two rounds over all aliases.
 const PAUSE: Duration = Duration::from_secs(2);
 const REPLY_LIMIT: Duration = Duration::from_secs(10);
+
+/// The subject of a call.
+#[derive(Debug)]
+enum Asked {
+    /// The status that the round's last check, which has this kind, follows.
+    Status(CheckKind),
+    Permission(Question),
+}
 
 /// The position in a round.
 #[derive(Debug, Default)]
@@ -26,19 +37,25 @@ pub(super) struct Round {
     next_at: Instant,
     /// The ID of the last check that was asked about in this round.
     last: String,
-    /// That check's kind, while the call is in flight.
-    in_flight: Option<CheckKind>,
+    /// The time at which to ask for the next permission.
+    pub(super) verdict_at: Option<Instant>,
+    in_flight: Option<Asked>,
 }
 
 impl Checks {
     /// Returns the time at which to call [`Checks::ask_about_alias`].
     pub(in crate::agent) fn alias_due(&self) -> Option<Instant> {
-        (self.round.has_aliases && self.round.in_flight.is_none()).then_some(self.round.next_at)
+        let Round { has_aliases, next_at, verdict_at, in_flight, .. } = &self.round;
+        has_aliases.then_some(*next_at).into_iter().chain(*verdict_at).min().filter(|_| in_flight.is_none())
     }
 
     /// Asks about the next alias, with the token that has registered it or else the node's, or ends the round.
     pub(in crate::agent) fn ask_about_alias(&mut self, step: &mut Step<'_>, region: &str, own: Option<&Token>) {
-        if self.alias_due().is_none_or(|at| at > step.now) {
+        let Some(due) = self.alias_due().filter(|at| *at <= step.now) else { return };
+        let call = |method, body| Action::Call { channel: Channel::Alias, method, body, limit: REPLY_LIMIT };
+        if let Some(verdict) = self.oldest_verdict().filter(|it| it.ask_at == due) {
+            step.actions.push(call(AGENT_SERVICE, verdict.question.to_request(region)));
+            self.round.in_flight = Some(Asked::Permission(verdict.question.clone()));
             return;
         }
         let all = self.all().map(|check| &check.definition);
@@ -53,13 +70,20 @@ impl Checks {
         let query = QueryOptions { region: region.to_owned(), auth_token, ..QueryOptions::default() };
         let view = view::ALIAS.to_owned();
         let body = CatalogRequest { view, name, instance, query, ..CatalogRequest::default() }.to_sparse();
-        self.round.in_flight = kind;
-        step.actions.push(Action::Call { channel: Channel::Alias, method: CATALOG, body, limit: REPLY_LIMIT });
+        self.round.in_flight = kind.map(Asked::Status);
+        step.actions.push(call(CATALOG, body));
     }
 
     /// Handles the servers' answer. An alias keeps its status while they give none. Returns whether to publish.
     pub(in crate::agent) fn on_alias_answer(&mut self, step: &mut Step<'_>, result: Result<&[u8], &Refusal>) -> bool {
-        let Some(kind) = self.round.in_flight.take() else { return false };
+        let kind = match self.round.in_flight.take() {
+            Some(Asked::Status(kind)) => kind,
+            Some(Asked::Permission(question)) => {
+                self.on_verdict(step.now, &question, result);
+                return false;
+            }
+            None => return false,
+        };
         let failed = |why: &str| (CheckStatus::Critical, why.to_owned());
         let (status, output) = match decode::<CatalogResponse>(result) {
             Ok(reply) => {

@@ -62,8 +62,8 @@ fn describe(check: &CheckKind) -> (&'static str, String) {
         CheckKind::Probe(Check { probe: Probe::Command(command), .. }) => (kind::SCRIPT, shown_program(command).into()),
         CheckKind::Unserved(_) => (kind::UNSERVED, String::new()),
         CheckKind::Ttl(ttl) => (kind::TTL, format!("TTL {}", format_duration(*ttl))),
-        CheckKind::Alias(id) if id.is_empty() => (kind::ALIAS, "this node".to_owned()),
-        CheckKind::Alias(id) => (kind::ALIAS, id.clone()),
+        CheckKind::Alias { instance, .. } if instance.is_empty() => (kind::ALIAS, "this node".to_owned()),
+        CheckKind::Alias { instance, .. } => (kind::ALIAS, instance.clone()),
         CheckKind::RemoteAlias { node, instance, .. } if instance.is_empty() => (kind::ALIAS, format!("node {node}")),
         CheckKind::RemoteAlias { node, instance, .. } => (kind::ALIAS, format!("{instance} on {node}")),
         CheckKind::Maintenance(_) => (kind::MAINTENANCE, "program".to_owned()),
@@ -159,7 +159,7 @@ impl CheckState {
         match self.definition.kind {
             CheckKind::Probe(_) => Some(self.probing.map_or(self.schedule.next_at(), |(_, deadline)| deadline)),
             CheckKind::Ttl(_) => (!self.is_critical()).then_some(self.expires_at),
-            CheckKind::Alias(_)
+            CheckKind::Alias { .. }
             | CheckKind::RemoteAlias { .. }
             | CheckKind::Maintenance(_)
             | CheckKind::Unserved(_) => None,

@@ -42,7 +42,11 @@ pub(crate) enum CheckKind {
     /// A program reports the status, which becomes critical if no report follows within this time.
     Ttl(Duration),
     /// The check follows those of the registered instance with this ID, or those of the node if the ID is empty.
-    Alias(String),
+    Alias {
+        instance: String,
+        /// The token that has registered the check, and must be able to read the instance. A check of a file needs none.
+        token: Option<Token>,
+    },
     /// The check follows another node and, unless the ID is empty, one of its instances. The servers know their status.
     RemoteAlias {
         node: String,
@@ -112,7 +116,7 @@ impl CheckDefinition {
     }
 
     pub(crate) fn alias(&self) -> Option<&str> {
-        if let CheckKind::Alias(id) = &self.kind { Some(id) } else { None }
+        if let CheckKind::Alias { instance, .. } = &self.kind { Some(instance) } else { None }
     }
 
     pub(crate) fn is_remote_alias(&self) -> bool {

@@ -73,7 +73,7 @@ wire_structs! {
         grpc_uses_tls: bool = "GRPCUseTLS",
         alias_service: String = "AliasService",
         alias_node: String = "AliasNode",
-        /// The token that has registered an alias of another node.
+        /// The token that has registered an alias.
         alias_token: String = "AliasToken",
         method: String = "Method",
         body: String = "Body",

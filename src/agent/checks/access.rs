@@ -1,0 +1,87 @@
+//! Finds out whether the token of a local alias may read the instance that the alias follows.
+//!
+//! The instance can arrive after its alias, and a policy can change, so a verdict at the registration would not do.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::agent::requests::decode;
+use crate::base::secret::Token;
+use crate::base::service::{CheckDefinition, CheckKind, Definition};
+use crate::base::time::Instant;
+use crate::conn::Refusal;
+use crate::wire::body::query::QueryOptions;
+use crate::wire::body::registration::{AgentServiceRequest, ServiceRights, action};
+use crate::wire::msgpack::Msg;
+
+use super::Checks;
+
+/// Time after which the servers are asked again.
+const REFRESH: Duration = Duration::from_secs(10);
+/// The same after a call that has brought no verdict.
+const RETRY: Duration = Duration::from_secs(2);
+
+/// The question whether a token may read a service.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Question {
+    token: Token,
+    service: String,
+}
+
+impl Question {
+    /// Returns the question on which an alias depends. An alias needs no permission to follow its own service, or an
+    /// instance that its own token has registered.
+    fn of(alias: &CheckDefinition, owner: &Definition, checks: &Checks) -> Option<Question> {
+        let CheckKind::Alias { instance, token: Some(token) } = &alias.kind else { return None };
+        let target = &checks.instances.iter().find(|one| one.definition.registered_id() == Some(instance))?.definition;
+        let is_own = target.name == owner.name || target.program().is_some_and(|it| it.token == *token);
+        (!is_own).then(|| Question { token: token.clone(), service: target.name.clone() })
+    }
+
+    /// Returns the arguments of Holdfast.AgentService.
+    pub(super) fn to_request(&self, region: &str) -> Arc<[u8]> {
+        let query = QueryOptions { region: region.to_owned(), auth_token: self.token.0.clone(), ..Default::default() };
+        let (action, names) = (action::LIST_CHECKS.to_owned(), vec![self.service.clone()]);
+        AgentServiceRequest { action, names, query, ..AgentServiceRequest::default() }.to_shared()
+    }
+}
+
+/// The servers' last answer to the question of one alias.
+#[derive(Clone, Debug)]
+pub(super) struct Verdict {
+    pub(super) question: Question,
+    /// `None` until a server has answered.
+    pub(super) may_read: Option<bool>,
+    pub(super) ask_at: Instant,
+}
+
+impl Checks {
+    /// Finds the aliases that need a verdict, after the instances have changed.
+    pub(super) fn update_questions(&mut self) {
+        let all = self.of_programs().flat_map(|one| one.checks.iter().map(move |it| (&it.definition, one)));
+        let needed = all.filter_map(|(check, owner)| {
+            let question = Question::of(check, &owner.definition, self)?;
+            let known = self.verdicts.values().find(|it| it.question == question).cloned();
+            Some((check.id.clone(), known.unwrap_or(Verdict { question, may_read: None, ask_at: Instant::ZERO })))
+        });
+        self.verdicts = needed.collect();
+    }
+
+    /// Returns the verdict to ask for next.
+    pub(super) fn oldest_verdict(&self) -> Option<&Verdict> {
+        self.verdicts.values().min_by_key(|it| it.ask_at)
+    }
+
+    /// Handles the servers' answer to a question. The last verdict stays while they give none.
+    pub(super) fn on_verdict(&mut self, now: Instant, question: &Question, result: Result<&[u8], &Refusal>) {
+        let may_read = match decode::<ServiceRights>(result) {
+            Ok(rights) => Some(rights.readable.contains(&question.service)),
+            Err(error) => error.kind.rejects_token().then_some(false),
+        };
+        for verdict in self.verdicts.values_mut().filter(|it| it.question == *question) {
+            verdict.may_read = may_read.or(verdict.may_read);
+            verdict.ask_at = now + if may_read.is_some() { REFRESH } else { RETRY };
+        }
+        self.update_due();
+    }
+}

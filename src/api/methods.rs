@@ -53,6 +53,8 @@ pub(crate) struct Row {
     pub(crate) of_session: bool,
     /// Flag for a method that may add a node, and sets the node's secret.
     pub(crate) registers: bool,
+    /// Flag for a method that can change a node without an agent, so its handler must know whether the caller is local.
+    pub(crate) agentless: bool,
     /// Flag for a method that gives a management token to a caller without a token.
     pub(crate) bootstraps: bool,
     /// Flag for a local method that is answered here whichever region it names.
@@ -92,6 +94,7 @@ impl Row {
             keepalive: false,
             of_session: false,
             registers: false,
+            agentless: false,
             bootstraps: false,
             any_region: false,
             regional: false,
@@ -227,9 +230,10 @@ methods! {
     "Holdfast.CARotate" Heavy small(cost::never) => admin::rotate_authority,
         "management" (nomad "no such call"), COMMON;
     "Holdfast.Catalog" Heavy small(cost::catalog) => service::catalog::read, "filtered" (nomad "no such call"), COMMON;
-    "Holdfast.CatalogDeregister" Heavy => service::agentless::deregister, "node:write" (nomad "no such call"),
+    "Holdfast.CatalogDeregister" Heavy agentless => service::agentless::deregister,
+        "node:write" (nomad "no such call"),
         Audit::with(&[Name("Node"), Name("ServiceID"), Name("CheckID")]);
-    "Holdfast.CatalogRegister" Heavy => service::agentless::register, "node:write" (nomad "no such call"),
+    "Holdfast.CatalogRegister" Heavy agentless => service::agentless::register, "node:write" (nomad "no such call"),
         Audit::with(&[Name("Node")]);
     "Holdfast.Connections" Light => operator::raft::connections, "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.Drain" Light => agent::drain, "agent:write" (nomad "no such call"), ALWAYS;
@@ -308,8 +312,8 @@ methods! {
     "Namespace.GetNamespaces" Heavy => namespace::get_set, "management", COMMON;
     "Namespace.ListNamespaces" Heavy => namespace::list, "filtered", COMMON;
     "Namespace.UpsertNamespaces" Light => namespace::upsert, "management", COMMON;
-    "Node.BatchDeregister" Heavy => node::admin::batch_deregister, "node:write", COMMON;
-    "Node.Deregister" Light => node::admin::deregister, "node:write", COMMON;
+    "Node.BatchDeregister" Heavy agentless => node::admin::batch_deregister, "node:write", COMMON;
+    "Node.Deregister" Light agentless => node::admin::deregister, "node:write", COMMON;
     "Node.EmitEvents" Light of_node => node::client::emit_events, "own secret", Audit::with(&[MapKeys("NodeEvents")]);
     "Node.Evaluate" Light => node::admin::evaluate, "node:write", COMMON;
     "Node.GetAllocs" Light => node::client::get_allocs, "node:read", COMMON;
@@ -318,8 +322,8 @@ methods! {
     "Node.List" Heavy => node::read::list, "node:read", COMMON;
     "Node.Register" Light heartbeat of_node registers => registration::register, "own secret", COMMON;
     "Node.UpdateAlloc" Light of_node => node::client::update_alloc, "own secret", COMMON;
-    "Node.UpdateDrain" Light => node::admin::update_drain, "node:write, or own", COMMON;
-    "Node.UpdateEligibility" Light => node::admin::update_eligibility, "node:write", COMMON;
+    "Node.UpdateDrain" Light agentless => node::admin::update_drain, "node:write, or own", COMMON;
+    "Node.UpdateEligibility" Light agentless => node::admin::update_eligibility, "node:write", COMMON;
     "Node.UpdateStatus" Light heartbeat of_node => heartbeat::update_status, "own secret", COMMON;
     "NodeIdentity.Get" Light => to_node::pass_on, "node:read", COMMON;
     "NodeIdentity.Renew" Light => to_node::pass_on, "node:write", ALWAYS;
@@ -346,7 +350,8 @@ methods! {
     "Scaling.ListPolicies" Light => stubs::list,
         "namespace:read-job" (nomad "namespace:list-scaling-policies"), COMMON;
     "Search.PrefixSearch" Heavy => search::prefix, "filtered", COMMON;
-    "ServiceRegistration.DeleteByID" Light => service::write::delete, "namespace:submit-job, or own", NAMESPACED;
+    "ServiceRegistration.DeleteByID" Light agentless => service::write::delete, "namespace:submit-job, or own",
+        NAMESPACED;
     "ServiceRegistration.GetService" Heavy small(cost::one_service) => service::read::get,
         "namespace:read-job", NAMESPACED;
     "ServiceRegistration.List" Heavy => service::read::list, "namespace:read-job", NAMESPACED;

@@ -3,6 +3,7 @@
 use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded};
 use crate::api::auth::access::{Authorization, access};
 use crate::api::auth::secrets::secret_uuid;
+use crate::api::methods::Row;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::{Ctx, Request};
 use crate::base::service::{
@@ -46,20 +47,6 @@ wire_structs! {
         ..removal: CatalogRemoval,
         ..write: WriteRequest,
     }
-}
-
-/// Whether a method can change a node without an agent, so that its handler must know whether the caller is local.
-pub(crate) fn is_changed_by(method: &str) -> bool {
-    matches!(
-        method,
-        CATALOG_REGISTER
-            | CATALOG_DEREGISTER
-            | "Node.BatchDeregister"
-            | "Node.Deregister"
-            | "Node.UpdateDrain"
-            | "Node.UpdateEligibility"
-            | "ServiceRegistration.DeleteByID"
-    )
 }
 
 /// Holdfast.CatalogRegister.
@@ -112,7 +99,7 @@ pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx
 
 /// Requires `node:write` or, without ACLs, a caller on loopback.
 pub(super) fn admit(request: &Request<'_>, access: &Authorization, ctx: &Ctx) -> Result<(), HandlerError> {
-    debug_assert!(is_changed_by(request.method), "{}", request.method);
+    debug_assert!(Row::of(request.method).agentless, "{}", request.method);
     access.require(access.acl.node_write())?;
     if ctx.server.acl_enabled || request.caller.is_on_loopback() { Ok(()) } else { Err(coded(403, NOT_LOCAL)) }
 }

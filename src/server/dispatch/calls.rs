@@ -9,7 +9,6 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crate::api::outcome::{Effect, Finish, Outcome, ReplyResult, Resolved};
-use crate::api::service::agentless;
 use crate::api::{self, Access, cost};
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::Id;
@@ -71,7 +70,7 @@ impl Server {
         };
         let Some(mut caller) = self.conns.caller_of(conn) else { return };
         let origin = Origin::Rpc { conn, stream: call.stream, seq: call.seq };
-        if agentless::is_changed_by(method.name) {
+        if method.row().agentless {
             let noted = call.body.get(..SCANNED_BYTES_MAX).unwrap_or(&call.body);
             let mut links = self.peers.inbound_links().into_iter();
             let is_linked =

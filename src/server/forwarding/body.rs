@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::Caller;
-use crate::api::service::agentless;
 use crate::base::time::Instant;
 use crate::forward::outbound::OutboundRequest;
 use crate::forward::patch::Patch;
@@ -37,7 +36,7 @@ pub(super) fn body_for(
     };
     let node = node_of(&active.query, &active.fields.region, &settings.region, state);
     let caller = &active.query.caller;
-    let vouches = is_own && agentless::is_changed_by(active.query.method.name) && caller.is_on_loopback();
+    let vouches = is_own && active.query.method.row().agentless && caller.is_on_loopback();
     let note = Note { settings, caller, node, resumes: false, vouches };
     let mut patch = Patch {
         forwarded,

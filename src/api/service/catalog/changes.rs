@@ -106,7 +106,7 @@ impl Catalog<'_> {
     fn have_namesakes_changed(&self, seen: Index) -> bool {
         let state = self.state;
         let has_changed = |node: &Node| {
-            let machine = Machine { node: Some(node), server: None };
+            let machine = Machine::of_node(node);
             let is_replaced = machine.is_replaced(state);
             let has_new_peers = |name| state.services_changed(&Scope::all(self.namespace, name), seen);
             let mut names = self.instances_on(machine).map(|it| &*it.spec.name.service);

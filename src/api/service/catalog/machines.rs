@@ -30,6 +30,11 @@ pub(super) struct Machine<'a> {
 }
 
 impl<'a> Machine<'a> {
+    /// Returns a node without the server that may have its name.
+    pub(super) fn of_node(node: &'a Node) -> Machine<'a> {
+        Machine { node: Some(node), server: None }
+    }
+
     pub(super) fn of(instance: &Instance, state: &'a State) -> Machine<'a> {
         Machine { node: state.node(&instance.node.id).map(|node| &**node), server: None }
     }
@@ -61,7 +66,7 @@ impl<'a> Machine<'a> {
     /// Whether the node is dead and a better one has its name, as after a new installation. Clients join checks and
     /// instances by that name, so no list has such a node or its instances.
     pub(super) fn is_replaced(self, state: &'a State) -> bool {
-        let is_better = |node: &Node| Machine { node: Some(node), server: None }.rank(state) > self.rank(state);
+        let is_better = |node: &Node| Machine::of_node(node).rank(state) > self.rank(state);
         self.status(state) != ServerStatus::Alive && state.nodes_named(self.name()).any(|node| is_better(node))
     }
 
@@ -78,7 +83,7 @@ impl<'a> Machine<'a> {
     ) -> impl Iterator<Item = Machine<'a>> + use<'a, I> {
         let (paired, alone): (Vec<_>, Vec<_>) =
             Machine::servers(state, ctx).into_iter().partition(|it| it.node.is_some());
-        let nodes = nodes.map(|node| Machine { node: Some(node), server: None });
+        let nodes = nodes.map(|node| Machine::of_node(node));
         let current = nodes.filter(|it| !it.is_replaced(state));
         current.map(move |one| paired.iter().find(|it| it.id() == one.id()).copied().unwrap_or(one)).chain(alone)
     }

@@ -309,6 +309,23 @@ fn of_dead_namesakes_the_one_that_was_alive_last_stays() {
 }
 
 #[test]
+fn a_namesake_that_is_down_ranks_by_its_last_change_of_status() {
+    let mut world = world();
+    world.add_node("N1", "r1");
+    for (id, updated_at) in [("N1", 100), ("n1", 200)] {
+        world.write(Command::NodeUpdateStatus {
+            node_id: id.into(),
+            status: "down".into(),
+            event: None,
+            updated_at,
+            identity_signing_key_id: String::new(),
+            expected_modify_index: None,
+        });
+    }
+    assert_eq!(world.read_catalog(&ask(view::NODE, "n1"))["Node"]["ID"], "n1");
+}
+
+#[test]
 fn nodes_are_found_by_their_present_names_and_by_their_domains() {
     let mut world = world();
     ["a.Rack.example", "rack.example.org", "xrack.example"].into_iter().for_each(|name| world.add_node(name, "r1"));

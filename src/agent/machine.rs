@@ -374,13 +374,19 @@ impl Agent {
         Some(Condition::degraded("service_files", printable(first, FAULT_BYTES_MAX) + &more, remedy))
     }
 
-    /// Returns the condition that may end by itself, if any.
-    pub(crate) fn delay(&self) -> Option<Condition> {
-        if self.host.address.is_none() && self.lookups.failures > 0 {
-            return Some(not_registered("the machine's address cannot be found", "see the log for the reason"));
-        }
-        let is_unexplained = || self.has_services_to_publish() && self.publisher.fault().is_none();
-        self.registration.delay().or_else(|| self.publisher.delay().filter(|_| is_unexplained()))
+    /// Returns the conditions that may end by themselves.
+    ///
+    /// A condition does not begin while a deeper cause explains it, such as the lack of a leader. One that `has_begun`
+    /// stays until it is over, or the log would report a recovery in the middle of an outage.
+    pub(crate) fn delays(&self, can_call: bool, has_begun: impl Fn(&str) -> bool) -> Vec<Condition> {
+        let of_node = match self.host.address.is_none() && self.lookups.failures > 0 {
+            true => Some(not_registered("the machine's address cannot be found", "see the log for the reason")),
+            false => self.registration.delay(),
+        };
+        let is_unexplained = can_call && of_node.is_none() && self.has_services_to_publish();
+        let of_services = self.publisher.delay().filter(|_| self.publisher.fault().is_none());
+        let of_services = of_services.filter(|it| is_unexplained || has_begun(it.name));
+        of_node.filter(|it| can_call || has_begun(it.name)).into_iter().chain(of_services).collect()
     }
 
     fn has_services_to_publish(&self) -> bool {

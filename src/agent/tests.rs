@@ -205,7 +205,12 @@ impl Rig {
     }
 
     fn conditions(&self) -> Vec<&'static str> {
-        self.agent.faults(self.now).into_iter().chain(self.agent.delay()).map(|condition| condition.name).collect()
+        self.agent
+            .faults(self.now)
+            .into_iter()
+            .chain(self.agent.delays(true, |_| false))
+            .map(|condition| condition.name)
+            .collect()
     }
 }
 
@@ -289,6 +294,9 @@ fn a_retry_carries_the_current_health_and_is_repeated_after_an_unknown_outcome()
     rig.recover();
     rig.answer(Channel::Services, Err("stream closed"));
     assert_eq!(rig.conditions(), ["services_unpublished"]);
+    for has_begun in [false, true] {
+        assert_eq!(rig.agent.delays(false, |_| has_begun).len(), usize::from(has_begun), "without a leader");
+    }
     rig.run(seconds(2));
     assert_eq!((rig.healths(), rig.conditions()), (vec![Some(false), Some(true), Some(true)], vec![]));
 }

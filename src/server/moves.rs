@@ -58,6 +58,8 @@ pub(in crate::server) enum MoveResult<'a> {
     Arrived { to: &'a str, bytes: usize },
     /// The attempt at the server `to` failed, but the client has not noticed.
     Recoverable { to: &'a str, error: &'a str },
+    /// A voluntary move was given up, and the old server goes on serving the client.
+    Stayed { error: &'a str },
     /// The move was given up, and the client got this error.
     Fatal { error: &'a str },
 }
@@ -82,7 +84,10 @@ impl Move {
                 (Id::MigrationsDone, Cause::Moved, format!("to={to}"))
             }
             MoveResult::Recoverable { to, error } => {
-                (Id::MigrationsPut, Cause::MoveRecovered, format!("to={to} error={error:?}"))
+                (Id::MigrationsPut, Cause::MoveRetried, format!("to={to} error={error:?}"))
+            }
+            MoveResult::Stayed { error } => {
+                (Id::MigrationsPut, Cause::MoveRecovered, format!("to={} error={error:?}", self.from))
             }
             MoveResult::Fatal { error } => {
                 outputs.metrics.observe(Id::MigrationTime, "failure", time);

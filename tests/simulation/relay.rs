@@ -49,7 +49,8 @@ fn targets_that_close_stall_or_lag_cost_no_client_its_stream() {
     }
     let count = |text: &str| lines.iter().filter(|line| line.contains(text)).count();
     assert_eq!(count("transfer failed: connection closed"), 0, "{lines:#?}");
-    assert!(count("transfer successful") > 0 && count("connection recovered") > 0, "{lines:#?}");
+    assert!(count("transfer successful") > 0 && count("transfer failed: trying again") > 0, "{lines:#?}");
+    assert_eq!(count("connection recovered"), count("back at the same") + count("the stream stays"), "{lines:#?}");
 }
 
 #[test]

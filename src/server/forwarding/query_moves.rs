@@ -156,7 +156,7 @@ impl Forwarding {
                 return Some((id, Next::fail(NO_LEADER)));
             }
             let record = self.queries.remove(id)?.record;
-            report(cx, id, &record, MoveResult::Recoverable { to: &record.from, error: "given up, the query returns" });
+            report(cx, id, &record, MoveResult::Stayed { error: "given up, the query returns" });
             return Some((id, self.forward_to(cx, id, record.from, Destination::Any { rest: Vec::new() })));
         }
         loop {

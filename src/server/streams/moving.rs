@@ -394,7 +394,7 @@ impl ServedStreams {
         let stays = moving.reason == MoveReason::Voluntary;
         if stays {
             let error = format!("given up, the stream stays: {error}");
-            served.report(cx, &moving, MoveResult::Recoverable { to: &moving.record.from, error: &error });
+            served.report(cx, &moving, MoveResult::Stayed { error: &error });
         } else {
             served.report(cx, &moving, MoveResult::Fatal { error });
             served.release_upstream(cx);

@@ -397,9 +397,10 @@ impl NodeAgent {
         }
     }
 
-    /// Returns the condition that may end by itself, if any. A relay without a leader reports that instead.
-    pub(in crate::server) fn delay(&self, forwarding: &Forwarding) -> Option<Condition> {
-        self.agent.as_ref().filter(|_| can_call(forwarding))?.delay()
+    /// Returns the conditions that may end by themselves. `reported` has the present conditions of the process.
+    pub(in crate::server) fn delays(&self, forwarding: &Forwarding, reported: &[HealthCondition]) -> Vec<Condition> {
+        let has_begun = |name: &str| reported.iter().any(|it| it.name == name);
+        self.agent.as_ref().map_or_else(Vec::new, |agent| agent.delays(can_call(forwarding), has_begun))
     }
 
     /// Passes the health conditions of the process to the agent, which publishes those of its own machine.

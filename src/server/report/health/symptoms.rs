@@ -181,7 +181,8 @@ impl Observations {
         if let Some(relay) = subjects.relay {
             symptoms.extend(subjects.lookups.condition(cx.now).map(Symptom::Certain));
             symptoms.extend(relay.node_sessions.condition().map(|nodes| Symptom::IfLasting(nodes.name, nodes)));
-            symptoms.extend(relay.agent.delay(subjects.forwarding).map(|delay| Symptom::IfLasting("agent", delay)));
+            let delays = relay.agent.delays(subjects.forwarding, &cx.ctx.conditions);
+            symptoms.extend(delays.into_iter().map(|delay| Symptom::IfLasting("agent", delay)));
         }
         symptoms
     }

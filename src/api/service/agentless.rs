@@ -30,6 +30,8 @@ pub(crate) const NOT_LOCAL: &str = "Permission denied: without ACLs, a node that
 
 /// Maximum size of a registration, in bytes. It holds any that fits into the body of an HTTP request.
 const REQUEST_BYTES_MAX: usize = 128 * 1024;
+/// Maximum number of checks in a request. Each rewrites the checks of its owner while all other writes wait.
+const CHECKS_MAX: usize = 128;
 /// Maximum size of the JSON that defines a check, in bytes.
 const DEFINITION_BYTES_MAX: usize = 2048;
 
@@ -166,6 +168,9 @@ fn check_node_name(name: &str) -> Result<(), String> {
 /// Validates a registration, and gives its addresses and its ID their usual form.
 fn normalize(new: &mut CatalogRegistration) -> Result<(), String> {
     check_node_name(&new.node)?;
+    if new.checks.len() > CHECKS_MAX {
+        return Err(format!("Checks: a request has at most {CHECKS_MAX} checks"));
+    }
     if !new.node_id.is_empty() && !is_uuid(&new.node_id) {
         return Err("Bad node ID: it must be a UUID".to_owned());
     }

@@ -113,9 +113,26 @@ impl Contents {
         Ok(())
     }
 
-    /// Adds a check, and takes its ID from any other owner. Checks are kept in the order of their IDs.
+    /// Adds checks one after the other, and takes their IDs from any other owners. `definitions` are those of the first.
+    fn put_checks(&mut self, checks: &[CatalogCheck], definitions: &[String]) -> Result<(), String> {
+        let mut owners: BTreeMap<&str, String> = checks.iter().map(|it| (it.id.as_str(), String::new())).collect();
+        for (given_id, draft) in self.instances.iter().filter(|_| !checks.is_empty()) {
+            for record in draft.checks.iter() {
+                if let Some(owner) = owners.get_mut(record.id) {
+                    owner.clone_from(given_id);
+                }
+            }
+        }
+        for (nth, check) in checks.iter().enumerate() {
+            let former = owners.insert(&check.id, check.service_id.clone()).unwrap_or_default();
+            remove_from(self.instances.get_mut(&former).map_or(&mut self.checks, |it| &mut it.checks), &check.id);
+            self.put_check(check, definitions.get(nth).map_or("", String::as_str))?;
+        }
+        Ok(())
+    }
+
+    /// Adds a check whose ID is free. Checks are kept in the order of their IDs.
     fn put_check(&mut self, new: &CatalogCheck, definition: &str) -> Result<(), String> {
-        self.remove_check(&new.id);
         let list = match self.instances.get_mut(&new.service_id) {
             Some(owner) => &mut owner.checks,
             None if new.service_id.is_empty() => &mut self.checks,
@@ -135,9 +152,7 @@ impl Contents {
 
     fn remove_check(&mut self, id: &str) {
         for list in self.instances.values_mut().map(|draft| &mut draft.checks).chain([&mut self.checks]) {
-            if list.iter().any(|record| record.id == id) {
-                *list = CheckList::of(list.iter().filter(|record| record.id != id));
-            }
+            remove_from(list, id);
         }
     }
 
@@ -162,6 +177,12 @@ impl Contents {
             }
         }
         plan
+    }
+}
+
+fn remove_from(list: &mut CheckList, id: &str) {
+    if list.iter().any(|record| record.id == id) {
+        *list = CheckList::of(list.iter().filter(|record| record.id != id));
     }
 }
 
@@ -218,9 +239,7 @@ impl State {
             let name = InstanceName { namespace: namespace.into(), service: instance.name.as_str().into(), id };
             contents.put_instance(instance, name, address)?;
         }
-        for (nth, check) in new.checks.iter().enumerate() {
-            contents.put_check(check, definitions.get(nth).map_or("", String::as_str))?;
-        }
+        contents.put_checks(&new.checks, definitions)?;
         Ok(contents.into_plan(Plan { node_id, node, ..Plan::default() }, self))
     }
 

@@ -259,6 +259,21 @@ fn a_body_may_repeat_its_token_and_name_the_default_namespace() {
 }
 
 #[test]
+fn a_check_moves_between_owners_within_a_request_of_limited_length() {
+    let mut world = World::new();
+    let check = |owner: &str| json!({ "CheckID": "c", "ServiceID": owner });
+    world.change_catalog("register", rds(json!({ "Service": { "Service": "a" }, "Check": check("a") })));
+    let moves = ["b", "", "a", "b"].map(check);
+    world.change_catalog("register", rds(json!({ "Service": { "Service": "b" }, "Checks": moves })));
+    assert_eq!(world.shown_on_rds(&["a"]), ["192.0.2.9 passing"]);
+    assert_eq!(world.on_rds("b").unwrap().checks.iter().count(), 1);
+    for (count, status) in [(128, 200), (129, 400)] {
+        let body = rds(json!({ "Checks": vec![check("a"); count] }));
+        assert_eq!(world.ask_consul_port(&consul_port(), "PUT catalog/register", &body).0, status);
+    }
+}
+
+#[test]
 fn concurrent_registrations_make_one_node() {
     let mut world = World::new();
     let commands = ["a", "b"].map(|name| {

@@ -214,8 +214,11 @@ impl Checks {
     }
 
     fn update_due(&mut self) {
-        let outdated_at = |check: &CheckState| check.unsaved().map(|_| Instant::ZERO).or_else(|| check.removal_at());
         self.due = self.all().filter_map(CheckState::due).min();
+        let outdated_at = |check: &CheckState| {
+            let is_unsaved = check.unsaved().is_some() || self.with_unsaved_verdict(&check.definition).is_some();
+            is_unsaved.then_some(Instant::ZERO).or_else(|| check.removal_at())
+        };
         self.outdated_at = self.of_programs().flat_map(|one| &one.checks).filter_map(outdated_at).min();
         self.outdated_at = (self.has_dropped || self.has_unsaved_files()).then_some(Instant::ZERO).or(self.outdated_at);
         let has_new_outputs = self.all().any(CheckState::has_new_output);
@@ -423,8 +426,8 @@ impl Checks {
         self.outdated_at
     }
 
-    /// Returns the registered instances with the present status of their TTL checks, without those that have been
-    /// critical for too long.
+    /// Returns the registered instances with the present status of their TTL checks and the verdicts of their aliases,
+    /// without those that have been critical for too long.
     pub(super) fn to_save(&self, now: Instant) -> Vec<Arc<Definition>> {
         let stays = |one: &&Instance| one.checks.iter().filter_map(CheckState::removal_at).all(|at| at > now);
         let current = |instance: &Instance| {
@@ -432,6 +435,9 @@ impl Checks {
             for (nth, check) in instance.checks.iter().enumerate() {
                 if let Some(result) = check.unsaved() {
                     Arc::make_mut(&mut definition).checks[nth].saved = result;
+                }
+                if let Some(kind) = self.with_unsaved_verdict(&check.definition) {
+                    Arc::make_mut(&mut definition).checks[nth].kind = kind;
                 }
             }
             definition

@@ -33,9 +33,11 @@ pub(super) fn check_of(check: &RegisteredCheck) -> CheckDefinition {
             let (node, instance) = (check.alias_node.clone(), check.alias_service.clone());
             CheckKind::RemoteAlias { node, instance, token: Some(Token(check.alias_token.clone())) }
         }
-        0 if check.is_alias() => {
-            CheckKind::Alias { instance: check.alias_service.clone(), token: Some(Token(check.alias_token.clone())) }
-        }
+        0 if check.is_alias() => CheckKind::Alias {
+            instance: check.alias_service.clone(),
+            readable: check.alias_readable.clone(),
+            token: Some(Token(check.alias_token.clone())),
+        },
         0 => CheckKind::Probe(Check {
             probe: probe_of(check),
             interval: Duration::from_millis(check.interval_millis),
@@ -122,6 +124,9 @@ fn registered_check_of(definition: &CheckDefinition) -> RegisteredCheck {
     }
     if let CheckKind::Alias { token, .. } | CheckKind::RemoteAlias { token, .. } = &definition.kind {
         check.alias_token = token.clone().unwrap_or_default().0;
+    }
+    if let CheckKind::Alias { readable, .. } = &definition.kind {
+        check.alias_readable.clone_from(readable);
     }
     check.set_status(definition.saved.status.unwrap_or(CheckStatus::Critical));
     let Some(Check { probe, interval, timeout, failures, successes }) = definition.probe().cloned() else {

@@ -227,6 +227,11 @@ impl Agent {
     pub(crate) fn on_due(&mut self, step: &mut Step<'_>, can_call: bool) {
         self.is_cut_off = !can_call;
         self.follow_namespace(step.now);
+        if self.checks.lacks_verdict()
+            && let Some(own) = self.own_rights().cloned()
+        {
+            self.checks.presume_verdicts(&own);
+        }
         if self.checks.due().is_some_and(|at| at <= step.now) && self.checks.on_due(step) {
             self.publisher.on_health_changed();
         }

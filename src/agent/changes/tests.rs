@@ -1,5 +1,7 @@
 //! Tests of the queue of changes with a disk and a clock that the test controls. No server takes the publications.
 
+mod aliases;
+
 use super::caller::NOT_LOCAL;
 use super::*;
 use crate::agent::checks::Checks;
@@ -28,7 +30,7 @@ struct Rig {
     answers: Vec<Option<String>>,
     /// The address of every host name.
     lookup: Result<IpAddr, String>,
-    /// The services that the token of an alias may read.
+    /// The services that the token `alias` may read.
     readable: Vec<String>,
 }
 
@@ -72,8 +74,9 @@ impl Rig {
                         self.changes.on_resolved(&mut step, Some(&mut self.agent), &host, self.lookup.clone())
                     }
                     Action::Call { channel: Channel::Alias, body, .. } => {
-                        assert_eq!(AgentServiceRequest::from_bytes(&body).unwrap().query.auth_token, "alias");
-                        let reply = ServiceRights { readable: self.readable.clone(), ..Default::default() };
+                        let is_known = AgentServiceRequest::from_bytes(&body).unwrap().query.auth_token == "alias";
+                        let readable = if is_known { self.readable.clone() } else { Vec::new() };
+                        let reply = ServiceRights { readable, ..Default::default() };
                         self.agent.on_answer(&mut step, Channel::Alias, Ok(&reply.to_bytes()));
                     }
                     Action::AnswerOrder { error, .. } => self.answers.push(error),
@@ -328,63 +331,6 @@ fn without_a_server_only_the_agents_own_token_registers_and_only_its_names() {
             "{token} {name}"
         );
     }
-}
-
-#[test]
-fn an_alias_follows_its_instance_and_no_circle_is_accepted() {
-    let mut rig = Rig::new();
-    let alias = |id: &str, of: &str| {
-        let check = RegisteredCheck { id: format!("{id}-{of}"), alias_service: of.into(), ..Default::default() };
-        let registration = Registration { id: id.into(), name: id.into(), checks: vec![check], ..Default::default() };
-        AgentServiceRequest { id: id.into(), registration, ..register() }
-    };
-    let removal = AgentServiceRequest { action: action::DEREGISTER.into(), ..register() };
-    let (passing, critical) = (CheckStatus::Passing, CheckStatus::Critical);
-    for (request, status) in [
-        (alias("a", "b"), critical),
-        (alias("b", "v"), critical),
-        (register(), critical),
-        (set(true), passing),
-        (removal, critical),
-    ] {
-        rig.call(request).unwrap();
-        rig.run(1);
-        assert_eq!(rig.health(), Some(status));
-        let output = rig.agent.instances()[1].checks[0].record(true).output;
-        assert_eq!(output.starts_with("the alias follows"), status == critical, "{output}");
-    }
-    for request in [alias("v", "a"), alias("x", "x")] {
-        assert!(rig.call(request).unwrap_err().contains("depend on itself"));
-    }
-}
-
-#[test]
-fn an_alias_follows_only_what_its_token_may_read() {
-    let (mut rig, passing, critical) = (Rig::new(), Some(CheckStatus::Passing), Some(CheckStatus::Critical));
-    let check = RegisteredCheck { id: "a".into(), alias_service: "v".into(), ..Default::default() };
-    let registration = Registration { name: "a".into(), checks: vec![check], ..Default::default() };
-    let (mut alias, mut target) = (AgentServiceRequest { id: "a".into(), registration, ..register() }, register());
-    (alias.query.auth_token, target.registration.checks) = ("alias".into(), Vec::new());
-    rig.call(alias).unwrap();
-    rig.call(target.clone()).unwrap();
-    for (readable, status) in [("a", critical), ("vault", passing), ("a", critical), ("vault", passing)] {
-        rig.readable = vec![readable.into()];
-        rig.run(11);
-        assert_eq!(rig.health(), status, "{readable}");
-    }
-    rig.has_leader = false;
-    rig.run(60);
-    assert_eq!(rig.health(), passing);
-    rig.restart_after(1);
-    rig.run(1);
-    assert_eq!(rig.health(), None);
-    rig.has_leader = true;
-    rig.run(1);
-    assert_eq!(rig.health(), passing);
-    target.registration.name = "other".into();
-    rig.call(target).unwrap();
-    rig.run(1);
-    assert_eq!(rig.health(), critical, "the verdict was for another service");
 }
 
 #[test]

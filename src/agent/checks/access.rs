@@ -10,8 +10,9 @@ use crate::base::secret::Token;
 use crate::base::service::{CheckDefinition, CheckKind, Definition};
 use crate::base::time::Instant;
 use crate::conn::Refusal;
+use crate::state::acl::rules::published_by_rules;
 use crate::wire::body::query::QueryOptions;
-use crate::wire::body::registration::{AgentServiceRequest, ServiceRights, action};
+use crate::wire::body::registration::{AgentServiceRequest, OwnRights, ServiceRights, action, token_digest};
 use crate::wire::msgpack::Msg;
 
 use super::Checks;
@@ -29,13 +30,11 @@ pub(super) struct Question {
 }
 
 impl Question {
-    /// Returns the question on which an alias depends. An alias needs no permission to follow its own service, or an
-    /// instance that its own token has registered.
+    /// Returns the question on which an alias depends. An alias needs no permission to follow its own service.
     fn of(alias: &CheckDefinition, owner: &Definition, checks: &Checks) -> Option<Question> {
-        let CheckKind::Alias { instance, token: Some(token) } = &alias.kind else { return None };
+        let CheckKind::Alias { instance, token: Some(token), .. } = &alias.kind else { return None };
         let target = &checks.instances.iter().find(|one| one.definition.registered_id() == Some(instance))?.definition;
-        let is_own = target.name == owner.name || target.program().is_some_and(|it| it.token == *token);
-        (!is_own).then(|| Question { token: token.clone(), service: target.name.clone() })
+        (target.name != owner.name).then(|| Question { token: token.clone(), service: target.name.clone() })
     }
 
     /// Returns the arguments of Holdfast.AgentService.
@@ -50,9 +49,13 @@ impl Question {
 #[derive(Clone, Debug)]
 pub(super) struct Verdict {
     pub(super) question: Question,
-    /// `None` until a server has answered.
+    /// `None` until a server has answered, unless a saved verdict or the stored permissions allow the alias.
     pub(super) may_read: Option<bool>,
     pub(super) ask_at: Instant,
+}
+
+fn saved_verdict(check: &CheckDefinition) -> Option<&String> {
+    if let CheckKind::Alias { readable, .. } = &check.kind { readable.as_ref() } else { None }
 }
 
 impl Checks {
@@ -62,9 +65,36 @@ impl Checks {
         let needed = all.filter_map(|(check, owner)| {
             let question = Question::of(check, &owner.definition, self)?;
             let known = self.verdicts.values().find(|it| it.question == question).cloned();
-            Some((check.id.clone(), known.unwrap_or(Verdict { question, may_read: None, ask_at: Instant::ZERO })))
+            let may_read = (saved_verdict(check) == Some(&question.service)).then_some(true);
+            Some((check.id.clone(), known.unwrap_or(Verdict { question, may_read, ask_at: Instant::ZERO })))
         });
         self.verdicts = needed.collect();
+    }
+
+    /// Returns the kind with which to save an alias, if its verdict has changed.
+    pub(super) fn with_unsaved_verdict(&self, check: &CheckDefinition) -> Option<CheckKind> {
+        let CheckKind::Alias { instance, token, readable } = &check.kind else { return None };
+        let granted = self.verdicts.get(&check.id).filter(|it| it.may_read == Some(true));
+        let current = granted.map(|it| &it.question.service);
+        let changed =
+            || CheckKind::Alias { instance: instance.clone(), token: token.clone(), readable: current.cloned() };
+        (current != readable.as_ref()).then(changed)
+    }
+
+    pub(in crate::agent) fn lacks_verdict(&self) -> bool {
+        self.verdicts.values().any(|it| it.may_read.is_none())
+    }
+
+    /// Permits the aliases that the agent's stored permissions cover, until a server has answered.
+    pub(in crate::agent) fn presume_verdicts(&mut self, own: &OwnRights) {
+        for verdict in self.verdicts.values_mut().filter(|it| it.may_read.is_none()) {
+            let Question { token, service } = &verdict.question;
+            let is_covered =
+                || !published_by_rules(&own.rules, &own.namespace, std::slice::from_ref(service)).is_empty();
+            let may_read = !own.has_acls || (token_digest(&token.0) == own.token_digest && is_covered());
+            verdict.may_read = may_read.then_some(true);
+        }
+        self.update_due();
     }
 
     /// Returns the verdict to ask for next.

@@ -55,7 +55,8 @@ impl Checks {
             match self.verdicts.get(&check.definition.id).map_or(Some(true), |it| it.may_read) {
                 Some(true) => (check, (status, output_of(status, cause))),
                 Some(false) => (check, (CRITICAL, DENIED.to_owned())),
-                None => (check, (None, UNDECIDED.to_owned())),
+                // Without a status, the servers keep the stored one or assume that the check passes.
+                None => (check, (CRITICAL.filter(|_| check.is_critical()), UNDECIDED.to_owned())),
             }
         });
         let stale = wanted.filter(|(check, (status, output))| !check.has_result(*status, output));

@@ -46,6 +46,8 @@ pub(crate) enum CheckKind {
         instance: String,
         /// The token that has registered the check, and must be able to read the instance. A check of a file needs none.
         token: Option<Token>,
+        /// The service that the token may read by the last verdict, which is saved for a start without servers.
+        readable: Option<String>,
     },
     /// The check follows another node and, unless the ID is empty, one of its instances. The servers know their status.
     RemoteAlias {
@@ -117,6 +119,18 @@ impl CheckDefinition {
 
     pub(crate) fn alias(&self) -> Option<&str> {
         if let CheckKind::Alias { instance, .. } = &self.kind { Some(instance) } else { None }
+    }
+
+    /// Gives an alias of the token `old` the token `new`.
+    pub(crate) fn replace_token(&mut self, old: &Token, new: &Token) {
+        match &mut self.kind {
+            _ if old == new => {}
+            CheckKind::Alias { token: Some(token), readable, .. } if token == old => {
+                (*token, *readable) = (new.clone(), None);
+            }
+            CheckKind::RemoteAlias { token: Some(token), .. } if token == old => token.clone_from(new),
+            _ => {}
+        }
     }
 
     pub(crate) fn is_remote_alias(&self) -> bool {

@@ -75,6 +75,9 @@ wire_structs! {
         alias_node: String = "AliasNode",
         /// The token that has registered an alias.
         alias_token: String = "AliasToken",
+        /// The service on the same node that this token was last allowed to read.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        alias_readable: Option<String> = "AliasReadable",
         method: String = "Method",
         body: String = "Body",
         disables_redirects: bool = "DisableRedirects",

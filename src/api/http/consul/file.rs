@@ -270,7 +270,7 @@ impl GivenCheck {
         if self.fields.is_alias() {
             let (node, instance) = (self.fields.alias_node, self.fields.alias_service);
             check.kind = match node.is_empty() || node.eq_ignore_ascii_case(context.node) {
-                true => CheckKind::Alias { instance, token: None },
+                true => CheckKind::Alias { instance, token: None, readable: None },
                 false => CheckKind::RemoteAlias { node, instance, token: None },
             };
         }

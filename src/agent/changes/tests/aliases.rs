@@ -1,0 +1,85 @@
+//! Tests of the checks that follow another instance of the same machine.
+
+use super::*;
+
+#[test]
+fn an_alias_follows_its_instance_and_no_circle_is_accepted() {
+    let mut rig = Rig::new();
+    let alias = |id: &str, of: &str| {
+        let check = RegisteredCheck { id: format!("{id}-{of}"), alias_service: of.into(), ..Default::default() };
+        let registration = Registration { id: id.into(), name: id.into(), checks: vec![check], ..Default::default() };
+        AgentServiceRequest { id: id.into(), registration, ..alias_and_target("alias")[0].clone() }
+    };
+    rig.readable = vec!["b".into(), "vault".into()];
+    let removal = AgentServiceRequest { action: action::DEREGISTER.into(), ..register() };
+    let (passing, critical) = (CheckStatus::Passing, CheckStatus::Critical);
+    for (request, status) in [
+        (alias("a", "b"), critical),
+        (alias("b", "v"), critical),
+        (register(), critical),
+        (set(true), passing),
+        (removal, critical),
+    ] {
+        rig.call(request).unwrap();
+        rig.run(2);
+        assert_eq!(rig.health(), Some(status));
+        let output = rig.agent.instances()[1].checks[0].record(true).output;
+        assert_eq!(output.starts_with("the alias follows"), status == critical, "{output}");
+    }
+    for request in [alias("v", "a"), alias("x", "x")] {
+        assert!(rig.call(request).unwrap_err().contains("depend on itself"));
+    }
+}
+
+/// Returns the registrations of an instance with an alias and this token, and of the passing instance that it follows.
+fn alias_and_target(token: &str) -> [AgentServiceRequest; 2] {
+    let check = RegisteredCheck { id: "a".into(), alias_service: "v".into(), ..Default::default() };
+    let registration = Registration { name: "a".into(), checks: vec![check], ..Default::default() };
+    let (mut alias, mut target) = (AgentServiceRequest { id: "a".into(), registration, ..register() }, register());
+    (alias.query.auth_token, target.registration.checks) = (token.into(), Vec::new());
+    [alias, target]
+}
+
+#[test]
+fn an_alias_follows_only_what_its_token_may_read() {
+    let (mut rig, passing, critical) = (Rig::new(), Some(CheckStatus::Passing), Some(CheckStatus::Critical));
+    let [mut alias, mut target] = alias_and_target("old");
+    rig.call(alias.clone()).unwrap();
+    rig.call(target.clone()).unwrap();
+    (alias.query.auth_token, alias.registration.checks) = ("alias".into(), Vec::new());
+    rig.call(alias).unwrap();
+    for (readable, status) in [("a", critical), ("vault", passing), ("a", critical), ("vault", passing)] {
+        rig.readable = vec![readable.into()];
+        rig.run(12);
+        assert_eq!(rig.health(), status, "{readable}");
+        let saves = rig.saves;
+        rig.has_leader = false;
+        rig.restart_after(1);
+        rig.run(20);
+        assert_eq!((rig.health(), rig.saves), (status, saves), "{readable} without servers");
+        rig.has_leader = true;
+        rig.run(1);
+    }
+    target.registration.name = "other".into();
+    rig.call(target).unwrap();
+    rig.run(1);
+    assert_eq!(rig.health(), critical, "the verdict was for another service");
+}
+
+#[test]
+fn without_a_server_the_stored_permissions_judge_a_new_alias() {
+    let own = setup().service_token.unwrap().0;
+    for (has_acls, token, name, passes) in
+        [(false, "any", "a", true), (true, &own, "*", true), (true, &own, "a", false), (true, "any", "*", false)]
+    {
+        let mut rig = Rig::new();
+        alias_and_target(token).into_iter().for_each(|request| drop(rig.call(request).unwrap()));
+        rig.restart_after(1);
+        let rules = vec![OwnRule { namespace: "*".into(), name: name.into(), may_write: true }];
+        let (token_digest, namespace) = (token_digest(&own), "default".into());
+        let rights = OwnRights { token_digest, namespace, has_acls, rules, ..Default::default() };
+        (rig.agent, rig.has_leader) = (rig.agent.with_permissions(Some(Permissions(Box::new(rights)))), false);
+        rig.run(1);
+        assert_eq!(rig.health() == Some(CheckStatus::Passing), passes, "{token} {name}");
+    }
+}

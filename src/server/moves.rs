@@ -57,7 +57,7 @@ pub(in crate::server) enum MoveResult<'a> {
     /// nothing has moved, and the attempt counts as a recoverable error.
     Arrived { to: &'a str, bytes: usize },
     /// The attempt at the server `to` failed, but the client has not noticed.
-    Recoverable { to: &'a str, error: &'a str },
+    Retried { to: &'a str, error: &'a str },
     /// A voluntary move was given up, and the old server goes on serving the client.
     Stayed { error: &'a str },
     /// The move was given up, and the client got this error.
@@ -83,7 +83,7 @@ impl Move {
                 outputs.metrics.observe_bytes(Id::MigrationSize, kind, bytes);
                 (Id::MigrationsDone, Cause::Moved, format!("to={to}"))
             }
-            MoveResult::Recoverable { to, error } => {
+            MoveResult::Retried { to, error } => {
                 (Id::MigrationsPut, Cause::MoveRetried, format!("to={to} error={error:?}"))
             }
             MoveResult::Stayed { error } => {

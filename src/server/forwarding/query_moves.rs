@@ -102,7 +102,7 @@ impl Forwarding {
     /// Counts a failed attempt at the server at `to`, if the call is a moving query.
     pub(super) fn on_query_attempt_failed(&mut self, cx: &mut ServerContext<'_>, id: CallId, to: &str, error: &str) {
         if let Some(moving) = self.queries.by_call.get(&id) {
-            report(cx, id, &moving.record, MoveResult::Recoverable { to, error });
+            report(cx, id, &moving.record, MoveResult::Retried { to, error });
             self.queries.forget_attempt(id);
         }
     }

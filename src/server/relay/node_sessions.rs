@@ -103,7 +103,7 @@ impl NodeSessions {
             Action::Close(conn) => drop(cx.with_conn(conn, |now, c| c.close(now))),
             Action::Retire(conn) => self.retire(cx, conn),
             Action::Failed { moving: Some(moving), to, error } => {
-                let result = MoveResult::Recoverable { to: &to, error: &error };
+                let result = MoveResult::Retried { to: &to, error: &error };
                 moving.report(cx.outputs, cx.now, format_args!("node_id={node_id}"), result);
             }
             Action::Failed { moving: None, to, error } => {

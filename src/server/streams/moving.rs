@@ -349,7 +349,7 @@ impl ServedStreams {
     ) {
         let Some(served) = self.by_key.get_mut(key) else { return };
         let Some(mut moving) = served.moving.take() else { return };
-        served.report(cx, &moving, MoveResult::Recoverable { to: server, error });
+        served.report(cx, &moving, MoveResult::Retried { to: server, error });
         moving.tried.retain(|tried| tried != server);
         moving.tried.push(Arc::clone(server));
         // The streams of many clients fail at once.

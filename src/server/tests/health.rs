@@ -43,6 +43,15 @@ fn a_log_that_hangs_is_reported_without_another_input() {
 }
 
 #[test]
+fn a_shutdown_during_an_outage_is_no_recovery() {
+    let mut rig = Rig::new();
+    rig.feed(Input::Notices(vec![Notice::Leadership(Leadership::default())]));
+    rig.wait(6 * SECOND);
+    rig.feed(Input::Stop);
+    assert_eq!((logged(&rig, "began: name=no_leader"), logged(&rig, "condition ended")), (1, 0));
+}
+
+#[test]
 fn an_idle_server_needs_no_timer() {
     let mut rig = Rig::new();
     assert_eq!(conditions(&mut rig), NONE);

@@ -397,9 +397,12 @@ impl NodeAgent {
         }
     }
 
-    /// Returns the conditions that may end by themselves. `reported` has the present conditions of the process.
-    pub(in crate::server) fn delays(&self, forwarding: &Forwarding, reported: &[HealthCondition]) -> Vec<Condition> {
-        let has_begun = |name: &str| reported.iter().any(|it| it.name == name);
+    /// Returns the conditions that may end by themselves. See [`Agent::delays`].
+    pub(in crate::server) fn delays(
+        &self,
+        forwarding: &Forwarding,
+        has_begun: impl Fn(&str) -> bool,
+    ) -> Vec<Condition> {
         self.agent.as_ref().map_or_else(Vec::new, |agent| agent.delays(can_call(forwarding), has_begun))
     }
 

@@ -13,7 +13,7 @@ pub(in crate::server) mod outages;
 mod public_certificate;
 pub(in crate::server) mod symptoms;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use log::Level;
@@ -43,6 +43,8 @@ pub(in crate::server) struct HealthMonitor {
     pub(in crate::server) outages: Outages,
     /// The conditions, the worst first.
     conditions: Vec<Condition>,
+    /// The names of the conditions whose beginning is in the log, and whose end is not.
+    logged: BTreeSet<&'static str>,
     /// The time since which each lasting symptom has been present, by subject.
     suspected: BTreeMap<&'static str, Instant>,
     /// Time of the next regular check.
@@ -136,7 +138,7 @@ impl HealthMonitor {
         if conditions == self.conditions {
             return false;
         }
-        log_changes(&self.conditions, &conditions, outputs);
+        log_changes(&self.conditions, &conditions, &mut self.logged, outputs);
         set_gauges(&self.conditions, &conditions, outputs);
         self.conditions = conditions;
         true
@@ -163,7 +165,7 @@ fn word(severity: Severity) -> &'static str {
 }
 
 /// Logs each condition that begins, changes its severity or ends. A change of the cause alone is not logged.
-fn log_changes(before: &[Condition], after: &[Condition], outputs: &mut Outputs) {
+fn log_changes(before: &[Condition], after: &[Condition], logged: &mut BTreeSet<&'static str>, outputs: &mut Outputs) {
     let is_logged = |condition: &&Condition| !UNLOGGED.contains(&condition.name);
     for Condition { name, severity, cause, remedy } in after.iter().filter(is_logged) {
         if !before.iter().any(|old| old.name == *name && old.severity == *severity) {
@@ -175,10 +177,12 @@ fn log_changes(before: &[Condition], after: &[Condition], outputs: &mut Outputs)
             let severity = word(*severity);
             let text = format!("health condition began: name={name} severity={severity} cause={cause:?}");
             outputs.log(level, format!("{text} remedy={remedy:?}"));
+            logged.insert(name);
         }
     }
-    for Condition { name, .. } in before.iter().filter(is_logged) {
-        if !after.iter().any(|new| new.name == *name) {
+    // A condition that makes the process unavailable, such as its shutdown, hides others that are not over.
+    if after.iter().all(|condition| condition.severity != Severity::Unavailable) {
+        for name in logged.extract_if(.., |name| after.iter().all(|new| new.name != *name)) {
             outputs.log(Level::Info, format!("health condition ended: name={name}"));
         }
     }

@@ -181,8 +181,10 @@ impl Observations {
         if let Some(relay) = subjects.relay {
             symptoms.extend(subjects.lookups.condition(cx.now).map(Symptom::Certain));
             symptoms.extend(relay.node_sessions.condition().map(|nodes| Symptom::IfLasting(nodes.name, nodes)));
-            let delays = relay.agent.delays(subjects.forwarding, &cx.ctx.conditions);
-            symptoms.extend(delays.into_iter().map(|delay| Symptom::IfLasting("agent", delay)));
+            let has_begun = |name: &str| cx.ctx.conditions.iter().any(|it| it.name == name);
+            let symptom =
+                |it: Condition| if has_begun(it.name) { Symptom::Certain(it) } else { Symptom::IfLasting("agent", it) };
+            symptoms.extend(relay.agent.delays(subjects.forwarding, has_begun).into_iter().map(symptom));
         }
         symptoms
     }

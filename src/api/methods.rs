@@ -114,6 +114,12 @@ impl Row {
         row(name).unwrap_or(&FOREIGN)
     }
 
+    /// Like [`Row::of`], without a search if the method is an element of [`METHODS`].
+    pub(super) fn of_method(method: &Method) -> &'static Row {
+        let offset = std::ptr::from_ref(method).addr().wrapping_sub(METHODS.as_ptr().addr());
+        ROWS.get(offset / size_of::<Method>()).unwrap_or_else(|| Row::of(method.name))
+    }
+
     /// Whether locks, sessions, nodes or health checks depend on the method, so that it never waits for memory.
     pub(crate) fn is_vital(&self) -> bool {
         self.vital || self.keepalive || self.heartbeat

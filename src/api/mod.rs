@@ -94,7 +94,7 @@ pub struct Method {
 impl Method {
     /// Returns the method's row in the method table.
     pub(crate) fn row(&self) -> &'static methods::Row {
-        methods::Row::of(self.name)
+        methods::Row::of_method(self)
     }
 
     /// Whether the method is a write of a single log entry, which a session's sequence number makes exactly-once. The

@@ -148,11 +148,14 @@ pub fn format_rfc3339(seconds: i64, nanos: u32) -> String {
     let utc = UtcDateTime::from_unix_timestamp(seconds.rem_euclid(CYCLE_SECONDS)).expect("between 1970 and 2370");
     let ((year, month, day), (hour, minute, second)) = (utc.to_calendar_date(), utc.as_hms());
     let (year, month) = (i64::from(year) + 400 * seconds.div_euclid(CYCLE_SECONDS), u8::from(month));
-    let mut text = format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}");
+    let mut text = format!("{year:04}");
+    text.reserve("-00-00T00:00:00.000000000Z".len());
+    // Every line of the audit log has a time, and padded formats take several times as long.
+    for (separator, number) in [('-', month), ('-', day), ('T', hour), (':', minute), (':', second)] {
+        text.extend([separator, char::from(b'0' + number / 10), char::from(b'0' + number % 10)]);
+    }
     if nanos != 0 {
-        let digits = format!("{nanos:09}");
-        text.push('.');
-        text.push_str(digits.trim_end_matches('0'));
+        text.extend([".", format!("{nanos:09}").trim_end_matches('0')]);
     }
     text.push('Z');
     text

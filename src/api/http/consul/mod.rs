@@ -260,7 +260,19 @@ impl<'a> ConsulRequest<'a> {
     }
 
     fn apply(&self, op: KvOperation) -> PlanResult {
-        self.call("Holdfast.KVApply", &KvWriteRequest { ops: vec![op], write: self.write() }, ConsulRendering::Applied)
+        let KvOperation { verb, key, value, flags, index, session } = op;
+        // The arguments are a `KvWriteRequest` without its zero values.
+        let body = owned(|e| {
+            SparseMap::write(e, |map| {
+                let ops = map.text("Region", &*self.info.region).text("AuthToken", self.token()).field("Ops");
+                ops.array(1);
+                SparseMap::write(ops, |op| {
+                    op.text("Verb", verb).text("Key", key).text("Value", value.0);
+                    op.unsigned("Flags", flags).unsigned("Index", index).text("Session", session);
+                });
+            });
+        });
+        self.call_with_body("Holdfast.KVApply", body, ConsulRendering::Applied)
     }
 
     fn txn(&self) -> PlanResult {

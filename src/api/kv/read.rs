@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded, query_meta};
 use crate::api::memory::ListLimit;
+use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::api::{Ctx, Request};
 use crate::base::id::Index;
 use crate::state::State;
@@ -12,6 +13,8 @@ use crate::state::acl::rules::VarCapability;
 use crate::state::kv::KvRow;
 use crate::state::watch::{PREFIX_BYTES_MAX, WatchKey};
 use crate::wire::body::kv::{KvListRequest, KvReadRequest, KvReadResponse, KvRedirect};
+use crate::wire::body::kv_batch::{BATCH_KEYS_MAX, KvBatchRequest, join_replies};
+use crate::wire::body::query::QueryMeta;
 
 use super::{Permissions, check_key, open};
 
@@ -24,11 +27,16 @@ const PAGE_BYTES: usize = 4 * 1024 * 1024;
 pub(super) const LIST_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Approximate size of an entry in a reply, without its key and value.
 const ENTRY_BYTES: usize = 80;
+/// Maximum size of the keys and values of a batch, in bytes. Its reply then needs no claim for memory.
+const BATCH_BYTES_MAX: u64 = 48 * 1024;
 
 /// Holdfast.KVRead. An existing key's index is its own ModifyIndex: Patroni takes any other for a change of leader.
 pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: KvReadRequest = arguments(request)?;
+    let KvBatchRequest { other_keys, first: args } = arguments(request)?;
     let permissions = Permissions::of(&args.query.auth_token, state, ctx)?;
+    if let Some(replies) = read_batch(&args, &other_keys, &permissions, state, ctx) {
+        return Ok(Outcome::Reply(Reply::of(ReplyResult::Body(join_replies(&replies)))));
+    }
     let may_read = |key: &str| permissions.allow(key, VarCapability::Read);
     let (row, redirect) = (state.kv(&args.key), args.redirect.as_ref().filter(|to| may_read(&to.key)));
     if let Some(to) = redirect.filter(|to| !may_read(&args.key) || (row.is_none() && state.kv(&to.key).is_some())) {
@@ -36,20 +44,49 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     }
     permissions.access.require(may_read(&args.key))?;
     check_key(&args.key, false).map_err(|text| coded(400, text))?;
-    let index = row.map_or(state.kv_index(), |row| Index(row.modify_index));
     let keys = || {
         [WatchKey::kv(&args.key), WatchKey::all_kv()]
             .into_iter()
             .chain(redirect.map(|to| WatchKey::kv(&to.key)))
             .collect()
     };
-    blocking(request, ctx, &args.query, index, keys, |meta| {
-        let entries = match row {
-            Some(row) => vec![row.entry(open(row, ctx)?)],
-            None => Vec::new(),
-        };
-        Ok(body(&KvReadResponse { entries, meta, ..KvReadResponse::default() }))
-    })
+    blocking(request, ctx, &args.query, index_of(row, state), keys, |meta| Ok(body(&reply_with(row, meta, ctx)?)))
+}
+
+fn index_of(row: Option<&Arc<KvRow>>, state: &State) -> Index {
+    row.map_or(state.kv_index(), |row| Index(row.modify_index))
+}
+
+fn reply_with(row: Option<&Arc<KvRow>>, meta: QueryMeta, ctx: &Ctx) -> Result<KvReadResponse, HandlerError> {
+    let entries = match row {
+        Some(row) => vec![row.entry(open(row, ctx)?)],
+        None => Vec::new(),
+    };
+    Ok(KvReadResponse { entries, meta, ..KvReadResponse::default() })
+}
+
+/// Returns the replies for a request's key and its other keys, if all are small and succeed at once. Otherwise the
+/// forwarder repeats each read by itself, so that every error is reported and audited for its own caller.
+fn read_batch(
+    first: &KvReadRequest,
+    others: &[String],
+    permissions: &Permissions<'_>,
+    state: &State,
+    ctx: &Ctx,
+) -> Option<Vec<KvReadResponse>> {
+    if !(1..BATCH_KEYS_MAX).contains(&others.len()) || first.redirect.is_some() || first.query.min_query_index > 0 {
+        return None;
+    }
+    let (mut replies, mut bytes) = (Vec::with_capacity(1 + others.len()), 0);
+    for key in [&first.key].into_iter().chain(others) {
+        let row = state.kv(key);
+        bytes += row.map_or(0, |row| row.usage().bytes);
+        if bytes > BATCH_BYTES_MAX || !permissions.allow(key, VarCapability::Read) || check_key(key, false).is_err() {
+            return None;
+        }
+        replies.push(reply_with(row, query_meta(ctx, index_of(row, state).0.max(1)), ctx).ok()?);
+    }
+    Some(replies)
 }
 
 /// Holdfast.KVList.

@@ -9,7 +9,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use ring::digest::{SHA256, digest};
 
-use super::acl_world::{DENIED, ROOT};
+use super::acl_world::{DENIED, ROOT, list_of};
 use super::*;
 use crate::api::cost::is_small_call;
 use crate::api::var::encryption::{EncryptionKey, VariableCipher};
@@ -387,5 +387,19 @@ fn the_index_of_a_list_does_not_reveal_hidden_keys() {
             world.call_as(token, "Holdfast.KVList", &[("Prefix", text(prefix))]).body::<KvReadResponse>().meta.index
         };
         assert_eq!(index_of("hidden/a"), index_of("hidden/b"));
+    }
+}
+
+#[test]
+fn a_batch_of_reads_is_served_only_if_every_key_is_readable() {
+    let (mut world, token) = world_with_rules(&[("own/*", &["read"])]);
+    assert!(world.kv("set", "hidden", "secret", ""));
+    let mut read = |key: &str, other: &str, count| {
+        world.call_as(&token, "Holdfast.KVRead", &[("Key", text(key)), ("OtherKeys", list_of(&vec![other; count]))])
+    };
+    assert_eq!(read("hidden", "own/b", 1).error(), DENIED);
+    for (other, count, replies) in [("own/b", 63, Some(64)), ("own/b", 64, None), ("hidden", 1, None)] {
+        let CallResult::Body(body) = read("own/a", other, count) else { panic!("no body") };
+        assert_eq!(crate::wire::body::kv_batch::split_replies(&body).map(|(count, _)| count), replies);
     }
 }

@@ -20,6 +20,7 @@ use crate::server::tables::parked::Query;
 use crate::server::usage::logged::RefusalKey;
 use crate::server::usage::ranking::Label;
 use crate::server::usage::{Account, Fingerprint, Usage};
+use crate::wire::body::kv_batch::split_replies;
 use crate::wire::body::query::{RouteFields, route_fields_and_token};
 use crate::wire::class::{ErrorKind, split_status};
 use crate::wire::patch::text_at;
@@ -146,14 +147,14 @@ pub(super) fn answered(
         Phase::Active(active) => request_bytes(active),
         Phase::Parked { .. } => parked.map_or(0, |query| query.body.len()),
     };
-    let bytes_out = match result {
-        ReplyResult::Body(body) => body.len(),
+    let (calls, bytes_out) = match result {
+        ReplyResult::Body(body) => (split_replies(body).map_or(1, |(count, _)| count), body.len()),
         ReplyResult::Error(text) | ReplyResult::BadArguments(text) => {
             note_error(cx, account, call.caller().peer, kind, text);
-            text.len()
+            (1, text.len())
         }
     };
-    cx.outputs.usage.add(cx.now, account, Usage::call(bytes_in, bytes_out));
+    cx.outputs.usage.add(cx.now, account, Usage { calls, ..Usage::call(bytes_in, bytes_out) });
 }
 
 /// Counts a call whose caller is gone, unless another server has it.

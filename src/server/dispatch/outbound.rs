@@ -46,6 +46,9 @@ impl Server {
             let Some((id, next)) = self.forwarding.shared.pop_due(context!(self, now)) else { break };
             self.advance_call(now, id, next);
         }
+        while let Some((id, next)) = self.forwarding.pop_due_read(context!(self, now)) {
+            self.advance_call(now, id, next);
+        }
         self.forwarding.stamps.on_due(now);
     }
 

@@ -45,8 +45,9 @@ const MIN_DEPOSED_WAIT: Duration = Duration::from_secs(1);
 impl Forwarding {
     /// Forwards a call to the leader, or holds it if none is known.
     pub(in crate::server) fn forward_to_leader(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Next {
-        match self.servers.leader().cloned() {
-            Some(address) => self.forward_to(cx, id, address, Destination::Leader),
+        match self.servers.leader() {
+            Some(_) if self.batches.join(cx, id) => Next::Wait,
+            Some(address) => self.forward_to(cx, id, Arc::clone(address), Destination::Leader),
             None => Next::Hold,
         }
     }
@@ -109,7 +110,7 @@ impl Forwarding {
             Destination::Leader => active.retries.wait(now) + timeout_of(active, cx.settings),
             Destination::Any { .. } | Destination::Region { .. } | Destination::Node { .. } => now + CONNECT_LIMIT,
         };
-        let outgoing = OutboundRequest {
+        let mut outgoing = OutboundRequest {
             newer_than: active.retries.newer_than(),
             ..OutboundRequest::call(active.query.method.name, body)
         };
@@ -119,9 +120,10 @@ impl Forwarding {
         if is_of_us && !self.fronts_nomad() && self.shared.join(cx, id, !self.queries.contains(id)) {
             return Next::Wait;
         }
+        let batched = self.batches.attach(&mut outgoing.body);
         let ticket = self.outbound.call(now, &mut cx.conns.table, &to, Purpose::Call(id), outgoing);
-        cx.calls
-            .enter(id, Step::Forwarded(Box::new(Forwarded { ticket, since: now, to, destination: toward, deadline })));
+        let forwarded = Forwarded { ticket, since: now, to, destination: toward, deadline, batched };
+        cx.calls.enter(id, Step::Forwarded(Box::new(forwarded)));
         Next::Sent(effects)
     }
 
@@ -151,6 +153,7 @@ impl Forwarding {
         cx.calls.active(id)?.forwarded_mut()?;
         let Some(Step::Forwarded(elsewhere)) = cx.calls.enter(id, Step::Running { seen: 0 }) else { return None };
         self.outbound.give_up(cx.now, &mut cx.conns.table, elsewhere.ticket);
+        self.batches.release(&elsewhere.batched);
         Some(*elsewhere)
     }
 
@@ -162,12 +165,11 @@ impl Forwarding {
         ticket: Ticket,
         how: OutboundResult,
     ) -> Next {
-        let is_it = |elsewhere: &mut Forwarded| elsewhere.ticket == ticket;
-        if !cx.calls.active(id).and_then(ActiveCall::forwarded_mut).is_some_and(is_it) {
-            return Next::Wait;
-        }
+        let attempt = cx.calls.active(id).and_then(ActiveCall::forwarded_mut);
+        let Some(attempt) = attempt.filter(|attempt| attempt.ticket == ticket) else { return Next::Wait };
         match how {
             OutboundResult::Answered(Ok(body)) => {
+                let body = self.batches.on_reply(cx.now, &mut attempt.batched, body);
                 let Some(active) = cx.calls.active(id) else { return Next::Wait };
                 let confirmed = active.last_reply.take().filter(|_| *body == *UNCHANGED);
                 let body = confirmed.unwrap_or_else(|| for_client(cx.settings, active.query.method, body).into());

@@ -10,6 +10,7 @@ pub(super) mod node_proof;
 mod node_search;
 mod own_sessions;
 mod query_moves;
+mod read_batches;
 mod routing;
 mod shared_queries;
 mod streams;
@@ -33,6 +34,7 @@ use crate::wire::msgpack::Msg;
 
 use self::node_search::NodeSearches;
 use self::query_moves::QueryMoves;
+use self::read_batches::ReadBatches;
 use self::shared_queries::SharedQueries;
 use self::streams::PendingStreams;
 use super::context::ServerContext;
@@ -61,6 +63,7 @@ pub(super) struct Forwarding {
     streams: PendingStreams,
     queries: QueryMoves,
     pub(super) shared: SharedQueries,
+    batches: ReadBatches,
     pub(super) stamps: OwnSessions,
     /// The last token of this relay that the servers have accepted. Sessions use it until they accept a reloaded one.
     pub(super) accepted_token: Option<Token>,
@@ -121,6 +124,7 @@ impl Forwarding {
             streams: PendingStreams::default(),
             queries: QueryMoves::default(),
             shared: SharedQueries::default(),
+            batches: ReadBatches::default(),
             stamps: OwnSessions::default(),
             accepted_token: None,
             refresh_at,
@@ -131,7 +135,7 @@ impl Forwarding {
     /// Returns the earliest deadline.
     pub(super) fn next(&self) -> Option<Instant> {
         let times = [self.outbound.poll_timeout(), self.refresh_at, self.streams.next(), self.stamps.next()];
-        times.into_iter().flatten().chain(self.queries.next()).chain(self.shared.next()).min()
+        times.into_iter().chain([self.queries.next(), self.shared.next(), self.batches.next()]).flatten().min()
     }
 
     /// Whether this is a relay whose servers are Nomad's.

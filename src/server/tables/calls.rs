@@ -120,6 +120,8 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) reply_claim: Option<Claim>,
     /// The last reply to an equal lookup, which the leader may confirm instead of sending it again.
     pub(in crate::server) last_reply: Option<Arc<[u8]>>,
+    /// Whether the read has had its one chance to be forwarded in a batch.
+    pub(in crate::server) skips_batches: bool,
 }
 
 /// A command to a relay whose token the servers are checking.
@@ -201,6 +203,7 @@ impl ActiveCall {
             is_audited: false,
             reply_claim: None,
             last_reply: None,
+            skips_batches: false,
         }
     }
 }
@@ -215,7 +218,7 @@ pub(in crate::server) enum Step {
     CatchingUp { deadline: Instant },
     /// Forwarded to another server, or waiting for a connection to it.
     Forwarded(Box<Forwarded>),
-    /// Waiting for the reply to an equal query that is forwarded.
+    /// Waiting for the reply to an equal query that is forwarded, or to a batch of reads.
     Sharing { deadline: Instant },
     /// Waiting to learn which server a node is connected to.
     LocatingNode { ask: u64 },
@@ -238,6 +241,8 @@ pub(in crate::server) struct Forwarded {
     pub(in crate::server) to: Arc<str>,
     pub(in crate::server) destination: Destination,
     pub(in crate::server) deadline: Instant,
+    /// The other reads whose keys the request carries.
+    pub(in crate::server) batched: Vec<CallId>,
 }
 
 /// The kind of server that a call is forwarded to.

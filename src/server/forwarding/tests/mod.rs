@@ -9,6 +9,7 @@ mod loss;
 mod new_tokens;
 mod own_sessions;
 mod pair;
+mod read_batches;
 mod shared_queries;
 mod silence;
 mod slow;

@@ -1,0 +1,163 @@
+//! Forwards the reads of Consul's keys that arrive together as one call, if they differ only in their keys.
+//!
+//! The first read of a batch is forwarded like any call, with the keys of the others. Unless that attempt brings all
+//! replies, each of the others is forwarded by itself, with its own retries and error.
+//!
+//! **Invariant:** a batch is sent after all its reads have arrived, so each sees every earlier write and revocation.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::api::Caller;
+use crate::api::outcome::{Reply, ReplyResult};
+use crate::base::id::CallId;
+use crate::base::time::Instant;
+use crate::server::context::{Next, ServerContext};
+use crate::server::tables::calls::{ActiveCall, Calls, Step};
+use crate::server::tables::parked::Query;
+use crate::wire::body::kv_batch::{BATCH_KEYS_MAX, KV_READ, split_key, split_replies, with_other_keys};
+use crate::wire::msgpack::Encoder;
+
+use super::Forwarding;
+
+/// Maximum number of batches that gather reads at one time.
+const BATCHES_MAX: usize = 8;
+/// Maximum size of a read's request, and of the other keys of a batch, in bytes. The call must stay a small one.
+const BYTES_MAX: usize = 4 * 1024;
+/// Time after which a read stops waiting for its batch.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// Time without batches after the leader has declined one, which has cost its reads a round trip.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Reads that have not been sent yet.
+struct Batch {
+    first: CallId,
+    query: Query,
+    others: Vec<CallId>,
+    /// The keys of `others`.
+    keys: Encoder,
+}
+
+impl Batch {
+    /// Whether the batch has room for a read, and the leader would judge and count that read like the first.
+    fn takes(&self, Caller { peer, tls_names, proven_node: _, provenance }: &Caller, options: &[u8]) -> bool {
+        let Query { body, caller, .. } = &self.query;
+        self.others.len() + 1 < BATCH_KEYS_MAX
+            && self.keys.out.len() < BYTES_MAX
+            && split_key(body).is_some_and(|(_, own)| own == options)
+            && (peer.ip(), tls_names, provenance) == (caller.peer.ip(), &caller.tls_names, &caller.provenance)
+    }
+}
+
+/// The reads that wait for a batch to be sent, or for their next step.
+#[derive(Default)]
+pub(super) struct ReadBatches {
+    /// The read that arrived last. If it has ended, the next one probably comes alone and does not wait.
+    latest: Option<CallId>,
+    gathering: VecDeque<Batch>,
+    /// The batch whose first read is being forwarded at this moment.
+    leaving: Option<Batch>,
+    /// The reads whose batches have ended, each with its reply if there is one.
+    ended: VecDeque<(CallId, Option<Arc<[u8]>>)>,
+    paused_until: Instant,
+}
+
+impl std::fmt::Debug for ReadBatches {
+    // Requests contain tokens.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ReadBatches").finish_non_exhaustive()
+    }
+}
+
+/// Returns a read that still waits for its batch.
+fn waiting(calls: &mut Calls, id: CallId) -> Option<&mut ActiveCall> {
+    calls.active(id).filter(|active| matches!(active.step(), Step::Sharing { .. }))
+}
+
+impl ReadBatches {
+    /// Returns the time at which to call [`Forwarding::pop_due_read`], which is after the inputs that are pending.
+    pub(super) fn next(&self) -> Option<Instant> {
+        (!self.gathering.is_empty() || !self.ended.is_empty()).then_some(Instant::ZERO)
+    }
+
+    /// Considers a call that is about to be forwarded to the leader. Returns `true` if it waits in a batch instead.
+    pub(super) fn join(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> bool {
+        let Some(active) = cx.calls.active(id).filter(|it| it.query.method.name == KV_READ) else { return false };
+        let is_retry = std::mem::replace(&mut active.skips_batches, true);
+        if is_retry || active.may_wait() || active.query.body.len() > BYTES_MAX || cx.now < self.paused_until {
+            return false;
+        }
+        if self.latest.replace(id).is_none_or(|latest| cx.calls.get(latest).is_none()) {
+            return false;
+        }
+        let Some(ActiveCall { query, retries, .. }) = cx.calls.active(id) else { return false };
+        let Some((key, options)) = split_key(&query.body) else { return false };
+        if let Some(batch) = self.gathering.iter_mut().find(|batch| batch.takes(&query.caller, options)) {
+            batch.others.push(id);
+            batch.keys.bytes(key);
+        } else if self.gathering.len() < BATCHES_MAX {
+            self.gathering.push_back(Batch {
+                first: id,
+                query: query.clone(),
+                others: Vec::new(),
+                keys: Encoder::new(),
+            });
+        } else {
+            return false;
+        }
+        retries.wait(cx.now);
+        cx.calls.enter(id, Step::Sharing { deadline: cx.now + WAIT_MAX });
+        true
+    }
+
+    /// Adds the other keys to a request that is about to be sent, if it is the first of a batch. Returns their reads.
+    pub(super) fn attach(&mut self, request: &mut Arc<[u8]>) -> Vec<CallId> {
+        let Some(batch) = self.leaving.as_mut().filter(|batch| !batch.others.is_empty()) else { return Vec::new() };
+        let Some(whole) = with_other_keys(request, batch.others.len(), &batch.keys) else { return Vec::new() };
+        *request = whole;
+        std::mem::take(&mut batch.others)
+    }
+
+    /// Handles the reply to a call, and returns the call's own part. Takes the reads that it answers out of `others`.
+    pub(super) fn on_reply(&mut self, now: Instant, others: &mut Vec<CallId>, reply: Box<[u8]>) -> Box<[u8]> {
+        if others.is_empty() {
+            return reply;
+        }
+        let Some((_, mut d)) = split_replies(&reply) else {
+            self.paused_until = now + PAUSE;
+            return reply;
+        };
+        let own = d.raw().unwrap_or_default().into();
+        self.ended.extend(others.drain(..).map(|id| (id, d.raw().ok().map(Arc::from))));
+        own
+    }
+
+    /// Lets the reads of a batch go on by themselves.
+    pub(super) fn release(&mut self, reads: &[CallId]) {
+        self.ended.extend(reads.iter().map(|id| (*id, None)));
+    }
+}
+
+impl Forwarding {
+    /// Sends a batch, or returns the next step of a read whose batch has ended. Returns `None` if neither is due.
+    pub(in crate::server) fn pop_due_read(&mut self, cx: &mut ServerContext<'_>) -> Option<(CallId, Next)> {
+        if let Some(batch) = self.batches.gathering.pop_front() {
+            let id = self.batches.leaving.insert(batch).first;
+            let next = if waiting(cx.calls, id).is_some() { self.forward_to_leader(cx, id) } else { Next::Wait };
+            let unsent = self.batches.leaving.take()?.others;
+            self.batches.release(&unsent);
+            return Some((id, next));
+        }
+        let (id, reply) = self.batches.ended.pop_front()?;
+        let next = match (waiting(cx.calls, id), reply) {
+            (None, _) => Next::Wait,
+            (Some(_), None) => Next::Route,
+            (Some(active), Some(reply)) => {
+                active.answered_remotely = true;
+                Next::Answer(Reply::of(ReplyResult::Body(reply)))
+            }
+        };
+        Some((id, next))
+    }
+}

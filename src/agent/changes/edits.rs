@@ -190,11 +190,14 @@ fn owned_by_caller(
 }
 
 /// Adds a check. One that is registered again keeps its place and its status.
-fn put(checks: &mut Vec<CheckDefinition>, new: CheckDefinition) -> Result<(), String> {
+fn put(checks: &mut Vec<CheckDefinition>, mut new: CheckDefinition) -> Result<(), String> {
     in_field("CheckID", check_unreserved(&new.id)).map_err(invalid)?;
     let has_room = checks.len() < CHECKS_PER_OWNER_MAX;
     match checks.iter_mut().find(|old| old.id == new.id) {
-        Some(old) => *old = CheckDefinition { saved: old.saved.clone(), ..new },
+        Some(old) => {
+            new.inherit(old);
+            *old = new;
+        }
         None if has_room => checks.push(new),
         None => return Err(invalid(format_args!("an instance or a node has at most {CHECKS_PER_OWNER_MAX} checks"))),
     }

@@ -74,8 +74,8 @@ impl Checks {
     /// Returns the kind with which to save an alias, if its verdict has changed.
     pub(super) fn with_unsaved_verdict(&self, check: &CheckDefinition) -> Option<CheckKind> {
         let CheckKind::Alias { instance, token, readable } = &check.kind else { return None };
-        let granted = self.verdicts.get(&check.id).filter(|it| it.may_read == Some(true));
-        let current = granted.map(|it| &it.question.service);
+        let verdict = self.verdicts.get(&check.id)?;
+        let current = verdict.may_read?.then_some(&verdict.question.service);
         let changed =
             || CheckKind::Alias { instance: instance.clone(), token: token.clone(), readable: current.cloned() };
         (current != readable.as_ref()).then(changed)

@@ -121,15 +121,23 @@ impl CheckDefinition {
         if let CheckKind::Alias { instance, .. } = &self.kind { Some(instance) } else { None }
     }
 
-    /// Gives an alias of the token `old` the token `new`.
+    /// Gives a local alias of the token `old` the token `new`, unless that could show what `old` was denied.
     pub(crate) fn replace_token(&mut self, old: &Token, new: &Token) {
-        match &mut self.kind {
-            _ if old == new => {}
-            CheckKind::Alias { token: Some(token), readable, .. } if token == old => {
-                (*token, *readable) = (new.clone(), None);
-            }
-            CheckKind::RemoteAlias { token: Some(token), .. } if token == old => token.clone_from(new),
-            _ => {}
+        if let CheckKind::Alias { token: Some(token), readable: Some(_), .. } = &mut self.kind
+            && token == old
+        {
+            token.clone_from(new);
+        }
+    }
+
+    /// Takes what the agent has saved about the check that this one replaces.
+    pub(crate) fn inherit(&mut self, old: &CheckDefinition) {
+        self.saved = old.saved.clone();
+        if let CheckKind::Alias { token, readable, .. } = &mut self.kind
+            && let CheckKind::Alias { token: old_token, readable: verdict, .. } = &old.kind
+            && token == old_token
+        {
+            readable.clone_from(verdict);
         }
     }
 

@@ -43,16 +43,15 @@ fn alias_and_target(token: &str) -> [AgentServiceRequest; 2] {
 #[test]
 fn an_alias_follows_only_what_its_token_may_read() {
     let (mut rig, passing, critical) = (Rig::new(), Some(CheckStatus::Passing), Some(CheckStatus::Critical));
-    let [mut alias, mut target] = alias_and_target("old");
+    let [alias, mut target] = alias_and_target("alias");
     rig.call(alias.clone()).unwrap();
     rig.call(target.clone()).unwrap();
-    (alias.query.auth_token, alias.registration.checks) = ("alias".into(), Vec::new());
-    rig.call(alias).unwrap();
     for (readable, status) in [("a", critical), ("vault", passing), ("a", critical), ("vault", passing)] {
         rig.readable = vec![readable.into()];
         rig.run(12);
         assert_eq!(rig.health(), status, "{readable}");
         let saves = rig.saves;
+        rig.call(alias.clone()).unwrap();
         rig.has_leader = false;
         rig.restart_after(1);
         rig.run(20);
@@ -60,6 +59,9 @@ fn an_alias_follows_only_what_its_token_may_read() {
         rig.has_leader = true;
         rig.run(1);
     }
+    rig.call(AgentServiceRequest { action: action::DEREGISTER.into(), ..register() }).unwrap();
+    rig.run(1);
+    assert_eq!(rig.file.0.services[0].checks[0].alias_readable.as_deref(), Some("vault"), "the instance may return");
     target.registration.name = "other".into();
     rig.call(target).unwrap();
     rig.run(1);
@@ -81,5 +83,18 @@ fn without_a_server_the_stored_permissions_judge_a_new_alias() {
         (rig.agent, rig.has_leader) = (rig.agent.with_permissions(Some(Permissions(Box::new(rights)))), false);
         rig.run(1);
         assert_eq!(rig.health() == Some(CheckStatus::Passing), passes, "{token} {name}");
+    }
+}
+
+#[test]
+fn a_new_token_of_an_instance_takes_over_only_a_permitted_alias() {
+    for (readable, token) in [("vault", "new"), ("a", "alias")] {
+        let (mut rig, [mut alias, target]) = (Rig::new(), alias_and_target("alias"));
+        rig.readable = vec![readable.into()];
+        rig.call(alias.clone()).and_then(|_| rig.call(target)).unwrap();
+        rig.run(1);
+        (alias.query.auth_token, alias.registration.checks) = ("new".into(), Vec::new());
+        rig.call(alias).unwrap();
+        assert_eq!(rig.file.0.services[0].checks[0].alias_token, token);
     }
 }

@@ -29,7 +29,10 @@ var allowed = []struct {
 		"A server has its own port, and no versions of Consul's protocols."},
 	{re(` status$`), isCallersMistake,
 		"Consul 1.7.3 answers a caller's mistake with 500, where its documentation now has 400 or 404."},
-	{re(`^catalog/register status$`), func(d difference) bool { return strings.Contains(d.explanation, "Must provide address") },
+	{re(`^catalog/register status$`),
+		func(d difference) bool {
+			return d.got == 400 && strings.Contains(d.explanation, "Must provide address")
+		},
 		"A new node needs an address, even with SkipNodeUpdate."},
 	{re(`^(catalog|health)/service/.*TaggedAddresses(\.[lw]an_ipv[46])?$`), lacksOnlyDerivedAddresses,
 		"The lists of a service's instances lack the tagged addresses that repeat another address."},

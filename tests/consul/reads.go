@@ -77,7 +77,7 @@ func readsAfter(calls []call) []read {
 		get(names, "agent/health/service/name/*", "catalog/service/*", "catalog/service/*?tag=v1", "health/checks/*",
 			"health/service/*", "health/service/*?passing", "health/service/*?tag=v1&tag=primary",
 			"health/service/*?node-meta=rack:r1"),
-		get(nodes, "catalog/node/*", "health/node/*"),
+		get(nodes, "catalog/node/*", "catalog/node-services/*", "health/node/*"),
 		get([]string{"any", "passing", "warning", "critical"}, "health/state/*"),
 		ask(names, "A *.service.consul", "AAAA *.service.consul", "SRV *.service.consul", "A v1.*.service.dc1.consul",
 			"SRV _*._tcp.service.consul", "SRV _*._blue.service.consul"),

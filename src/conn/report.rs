@@ -61,7 +61,7 @@ pub enum Cause {
     OverBudget,
     /// A stream, a query or a node's session has moved to another server.
     Moved,
-    /// A move has ended at the server where it began, and the client did not notice.
+    /// An attempt to move failed, and the client did not notice.
     MoveRecovered,
     /// A move was given up, and the client got an error.
     MoveFailed,
@@ -75,8 +75,6 @@ pub enum Cause {
     Denied,
     /// A call exceeds a limit or a quota.
     OverLimit,
-    /// An attempt to move failed, and another follows.
-    MoveRetried,
 }
 
 impl Cause {
@@ -101,12 +99,7 @@ impl Cause {
             | Cause::HttpWithoutTls
             | Cause::HttpInClear
             | Cause::HttpCrowded => Level::Warn,
-            Cause::Moved
-            | Cause::MoveRecovered
-            | Cause::MoveRetried
-            | Cause::FirstByte
-            | Cause::Http
-            | Cause::Denied => Level::Info,
+            Cause::Moved | Cause::MoveRecovered | Cause::FirstByte | Cause::Http | Cause::Denied => Level::Info,
             Cause::Disconnected => Level::Debug,
             _ => Level::Error,
         }
@@ -148,7 +141,6 @@ impl Cause {
             Cause::OverLimit => "refused a client's call because of a limit",
             Cause::Moved => "transfer successful",
             Cause::MoveRecovered => "transfer failed: connection recovered",
-            Cause::MoveRetried => "transfer failed: trying again",
             Cause::MoveFailed => "transfer failed: connection closed",
         }
     }

@@ -84,7 +84,7 @@ impl Move {
                 (Id::MigrationsDone, Cause::Moved, format!("to={to}"))
             }
             MoveResult::Retried { to, error } => {
-                (Id::MigrationsPut, Cause::MoveRetried, format!("to={to} error={error:?}"))
+                (Id::MigrationsPut, Cause::MoveRecovered, format!("to={to} error={error:?}"))
             }
             MoveResult::Stayed { error } => {
                 (Id::MigrationsPut, Cause::MoveRecovered, format!("to={} error={error:?}", self.from))
@@ -96,7 +96,9 @@ impl Move {
         };
         outputs.metrics.count(Id::Migrations);
         outputs.metrics.count(counter);
-        let fields = format_args!("kind={kind} {subject} from={} time={time:?} {detail}", self.from);
-        outputs.log_cause(now, cause, fields);
+        let text =
+            if matches!(result, MoveResult::Retried { .. }) { "transfer failed: trying again" } else { cause.text() };
+        let line = format!("{text}: kind={kind} {subject} from={} time={time:?} {detail}", self.from);
+        outputs.log_limited(now, cause, cause.level(), line);
     }
 }

@@ -400,6 +400,6 @@ fn a_batch_of_reads_is_served_only_if_every_key_is_readable() {
     assert_eq!(read("hidden", "own/b", 1).error(), DENIED);
     for (other, count, replies) in [("own/b", 63, Some(64)), ("own/b", 64, None), ("hidden", 1, None)] {
         let CallResult::Body(body) = read("own/a", other, count) else { panic!("no body") };
-        assert_eq!(crate::wire::body::kv_batch::split_replies(&body).map(|(count, _)| count), replies);
+        assert_eq!(batch::split_replies(&body).map(|(count, _)| count), replies);
     }
 }

@@ -20,7 +20,7 @@ use crate::server::tables::parked::Query;
 use crate::server::usage::logged::RefusalKey;
 use crate::server::usage::ranking::Label;
 use crate::server::usage::{Account, Fingerprint, Usage};
-use crate::wire::body::kv_batch::split_replies;
+use crate::wire::body::kv::batch::split_replies;
 use crate::wire::body::query::{RouteFields, route_fields_and_token};
 use crate::wire::class::{ErrorKind, split_status};
 use crate::wire::patch::text_at;

@@ -11,6 +11,7 @@ mod node_search;
 mod own_sessions;
 mod query_moves;
 mod read_batches;
+mod read_pace;
 mod routing;
 mod shared_queries;
 mod streams;

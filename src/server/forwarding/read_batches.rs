@@ -16,10 +16,11 @@ use crate::base::time::Instant;
 use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{ActiveCall, Calls, Step};
 use crate::server::tables::parked::Query;
-use crate::wire::body::kv_batch::{BATCH_KEYS_MAX, KV_READ, split_key, split_replies, with_other_keys};
+use crate::wire::body::kv::batch::{BATCH_KEYS_MAX, KV_READ, split_key, split_replies, with_other_keys};
 use crate::wire::msgpack::Encoder;
 
 use super::Forwarding;
+use super::read_pace::ReadPace;
 
 /// Maximum number of batches that gather reads at one time.
 const BATCHES_MAX: usize = 8;
@@ -53,8 +54,9 @@ impl Batch {
 /// The reads that wait for a batch to be sent, or for their next step.
 #[derive(Default)]
 pub(super) struct ReadBatches {
-    /// The read that arrived last. If it has ended, the next one probably comes alone and does not wait.
-    latest: Option<CallId>,
+    /// Each read in progress that could have joined a batch has a reference, so the references count them.
+    in_progress: Arc<()>,
+    pace: ReadPace,
     gathering: VecDeque<Batch>,
     /// The batch whose first read is being forwarded at this moment.
     leaving: Option<Batch>,
@@ -76,22 +78,22 @@ fn waiting(calls: &mut Calls, id: CallId) -> Option<&mut ActiveCall> {
 }
 
 impl ReadBatches {
-    /// Returns the time at which to call [`Forwarding::pop_due_read`], which is after the inputs that are pending.
+    /// Returns the time at which to call [`Forwarding::pop_due_read`].
     pub(super) fn next(&self) -> Option<Instant> {
-        (!self.gathering.is_empty() || !self.ended.is_empty()).then_some(Instant::ZERO)
+        if self.ended.is_empty() { self.gathering.front().map(|_| self.pace.send_at()) } else { Some(Instant::ZERO) }
     }
 
     /// Considers a call that is about to be forwarded to the leader. Returns `true` if it waits in a batch instead.
     pub(super) fn join(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> bool {
         let Some(active) = cx.calls.active(id).filter(|it| it.query.method.name == KV_READ) else { return false };
-        let is_retry = std::mem::replace(&mut active.skips_batches, true);
-        if is_retry || active.may_wait() || active.query.body.len() > BYTES_MAX || cx.now < self.paused_until {
+        if active.read_count.is_some() || active.may_wait() || active.query.body.len() > BYTES_MAX {
             return false;
         }
-        if self.latest.replace(id).is_none_or(|latest| cx.calls.get(latest).is_none()) {
+        active.read_count = Some(Arc::clone(&self.in_progress));
+        if cx.now < self.paused_until || !self.pace.expects_others(Arc::strong_count(&self.in_progress) - 1) {
             return false;
         }
-        let Some(ActiveCall { query, retries, .. }) = cx.calls.active(id) else { return false };
+        let ActiveCall { query, retries, .. } = active;
         let Some((key, options)) = split_key(&query.body) else { return false };
         if let Some(batch) = self.gathering.iter_mut().find(|batch| batch.takes(&query.caller, options)) {
             batch.others.push(id);
@@ -104,8 +106,11 @@ impl ReadBatches {
                 keys: Encoder::new(),
             });
         } else {
+            // So many different callers gain nothing by waiting.
+            self.pace = ReadPace::default();
             return false;
         }
+        self.pace.on_gathered(cx.now);
         retries.wait(cx.now);
         cx.calls.enter(id, Step::Sharing { deadline: cx.now + WAIT_MAX });
         true
@@ -142,7 +147,10 @@ impl ReadBatches {
 impl Forwarding {
     /// Sends a batch, or returns the next step of a read whose batch has ended. Returns `None` if neither is due.
     pub(in crate::server) fn pop_due_read(&mut self, cx: &mut ServerContext<'_>) -> Option<(CallId, Next)> {
-        if let Some(batch) = self.batches.gathering.pop_front() {
+        if self.batches.pace.send_at() <= cx.now
+            && let Some(batch) = self.batches.gathering.pop_front()
+        {
+            self.batches.pace.on_sent();
             let id = self.batches.leaving.insert(batch).first;
             let next = if waiting(cx.calls, id).is_some() { self.forward_to_leader(cx, id) } else { Next::Wait };
             let unsent = self.batches.leaving.take()?.others;

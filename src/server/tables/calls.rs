@@ -120,8 +120,8 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) reply_claim: Option<Claim>,
     /// The last reply to an equal lookup, which the leader may confirm instead of sending it again.
     pub(in crate::server) last_reply: Option<Arc<[u8]>>,
-    /// Whether the read has had its one chance to be forwarded in a batch.
-    pub(in crate::server) skips_batches: bool,
+    /// Set once a read has had its one chance to be forwarded in a batch. The reference counts the read while it lasts.
+    pub(in crate::server) read_count: Option<Arc<()>>,
 }
 
 /// A command to a relay whose token the servers are checking.
@@ -203,7 +203,7 @@ impl ActiveCall {
             is_audited: false,
             reply_claim: None,
             last_reply: None,
-            skips_batches: false,
+            read_count: None,
         }
     }
 }

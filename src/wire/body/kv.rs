@@ -2,6 +2,8 @@
 //!
 //! The namespace of a request is ignored: the servers' `consul.namespace` applies to all keys.
 
+pub(crate) mod batch;
+
 use std::sync::Arc;
 
 use crate::wire::entry::kv::KvSessionChecks;

@@ -10,8 +10,6 @@ pub mod health;
 pub mod keyring;
 #[cfg(feature = "server")]
 pub(crate) mod kv;
-#[cfg(feature = "server")]
-pub(crate) mod kv_batch;
 pub mod namespace;
 pub mod node;
 #[cfg(feature = "server")]

@@ -3,8 +3,8 @@
 use super::pair::{Pair, Via};
 use super::*;
 use crate::server::io::Listener;
+use crate::wire::body::kv::batch::KV_READ;
 use crate::wire::body::kv::{KvOperation, KvReadRequest, KvReadResponse, KvWriteRequest, KvWriteResponse};
-use crate::wire::body::kv_batch::KV_READ;
 use crate::wire::msgpack::Bytes;
 use crate::wire::rpc::RequestHead;
 
@@ -29,6 +29,7 @@ fn send(rig: &mut Rig, keys: &[&str]) -> Vec<ConnId> {
 
 fn read_together(pair: &mut Pair, keys: &[&str]) -> Vec<Result<KvReadResponse, String>> {
     let conns = send(pair.entry(), keys);
+    pair.entry().wait(Duration::from_millis(1));
     pair.exchange();
     conns.into_iter().map(|conn| pair.entry().answer(conn)).collect()
 }

@@ -9,7 +9,7 @@ use crate::wire::msgpack::{Decoder, Encoder, Msg, shared};
 use crate::wire::patch::{Patch, rewrite};
 use crate::wire_structs;
 
-use super::kv::{KvReadRequest, KvReadResponse};
+use super::{KvReadRequest, KvReadResponse};
 
 pub(crate) const KV_READ: &str = "Holdfast.KVRead";
 /// Maximum number of keys in one call.
@@ -31,7 +31,7 @@ pub(crate) fn split_key(request: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut d = Decoder::new(request);
     d.map().ok()?;
     d.bytes().ok().filter(|name| *name == b"Key")?;
-    Some((d.bytes().ok()?, request.get(d.position()..)?))
+    Some((d.str_bytes().ok()?, request.get(d.position()..)?))
 }
 
 /// Returns a request with this number of other keys, which `keys` has encoded one after the other.

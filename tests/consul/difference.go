@@ -76,6 +76,9 @@ func identity(entry any) string {
 	if own == nil {
 		own = fields["ServiceID"]
 	}
+	if fields["Node"] == nil {
+		own = fields["ID"]
+	}
 	var parts []string
 	for _, part := range []any{fields["Node"], node["Node"], service["ID"], own} {
 		if text, ok := part.(string); ok {

@@ -97,6 +97,17 @@ fn a_pager_gets_the_terminal_back_from_the_command() {
     terminal.sees("status 0", 1);
 }
 
+/// Waits until a process has become sleep(1), and its parent waits for it. Until then, INT need not kill them:
+/// timeout(1) exits with status 130 if the signal arrives before its fork has returned, and a shell's loop goes on.
+fn until_asleep(pid: u32) {
+    let stat = |pid: &str| std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+    eventually("a command that sleeps", || {
+        let own = stat(&pid.to_string());
+        let parent = own.split_once("(sleep) S ")?.1.split(' ').next()?;
+        stat(parent).contains(") S ").then_some(())
+    });
+}
+
 #[test]
 fn ctrl_c_ends_the_command_and_the_loop_around_it() {
     let daemon = fresh();
@@ -111,6 +122,7 @@ fn ctrl_c_ends_the_command_and_the_loop_around_it() {
     for (nth, line) in (1..).zip(lines) {
         terminal.enter(&format!(r#"for n in 1 2; do {line}; echo "went ""on"; done"#));
         let pid = terminal.sees("sleeps", nth).split_whitespace().last().unwrap().parse().unwrap();
+        until_asleep(pid);
         terminal.press(CTRL_C);
         until_gone(pid);
         terminal.enter(r#"echo "sta""tus $?""#);

@@ -36,7 +36,7 @@ pub(super) fn check_of(check: &RegisteredCheck) -> CheckDefinition {
         0 if check.is_alias() => CheckKind::Alias {
             instance: check.alias_service.clone(),
             readable: check.alias_readable.clone(),
-            token: Some(Token(check.alias_token.clone())),
+            token: Some(Token(check.alias_token.clone())).filter(|it| check.alias_is_anonymous || !it.0.is_empty()),
         },
         0 => CheckKind::Probe(Check {
             probe: probe_of(check),
@@ -122,8 +122,10 @@ fn registered_check_of(definition: &CheckDefinition) -> RegisteredCheck {
     if let CheckKind::RemoteAlias { node, instance, .. } = definition.kind.clone() {
         (check.alias_node, check.alias_service) = (node, instance);
     }
-    if let CheckKind::Alias { token, .. } | CheckKind::RemoteAlias { token, .. } = &definition.kind {
-        check.alias_token = token.clone().unwrap_or_default().0;
+    if let CheckKind::Alias { token: Some(token), .. } | CheckKind::RemoteAlias { token: Some(token), .. } =
+        &definition.kind
+    {
+        check.set_alias_token(&token.0);
     }
     if let CheckKind::Alias { readable, .. } = &definition.kind {
         check.alias_readable.clone_from(readable);
@@ -195,6 +197,7 @@ mod tests {
                 alias_token: "t".into(),
                 ..common.clone()
             },
+            RegisteredCheck { alias_service: "other".into(), alias_is_anonymous: true, ..common.clone() },
             RegisteredCheck { alias_node: OWN_NODE.into(), ..common },
             RegisteredCheck { tcp: "a:1".into(), tcp_uses_tls: true, tls_skip_verify: true, ..probe.clone() },
             RegisteredCheck { grpc: "a:1/s".into(), grpc_uses_tls: true, tls_skip_verify: true, ..probe.clone() },

@@ -133,12 +133,9 @@ fn edited(
                 checks.retain(|old| replaces(request, old));
                 maintenance = None;
             }
-            if let Some((old, new)) = old.and_then(Definition::program).zip(new.program()).filter(|_| is_new) {
-                checks.iter_mut().for_each(|check| check.replace_token(&old.token, &new.token));
-            }
             for check in &given.checks {
-                let mut check =
-                    RegisteredCheck { alias_token: query.auth_token.clone(), alias_readable: None, ..check.clone() };
+                let mut check = RegisteredCheck { alias_readable: None, ..check.clone() };
+                check.set_alias_token(&query.auth_token);
                 if check.alias_node.eq_ignore_ascii_case(machine.name) {
                     OWN_NODE.clone_into(&mut check.alias_node);
                 }

@@ -44,7 +44,8 @@ pub(crate) enum CheckKind {
     /// The check follows those of the registered instance with this ID, or those of the node if the ID is empty.
     Alias {
         instance: String,
-        /// The token that has registered the check, and must be able to read the instance. A check of a file needs none.
+        /// The token that has registered the check, and must be able to read the instance. A check of a file needs
+        /// none, and neither does one that was stored without its token.
         token: Option<Token>,
         /// The service that the token may read by the last verdict, which is saved for a start without servers.
         readable: Option<String>,
@@ -119,15 +120,6 @@ impl CheckDefinition {
 
     pub(crate) fn alias(&self) -> Option<&str> {
         if let CheckKind::Alias { instance, .. } = &self.kind { Some(instance) } else { None }
-    }
-
-    /// Gives a local alias of the token `old` the token `new`, unless that could show what `old` was denied.
-    pub(crate) fn replace_token(&mut self, old: &Token, new: &Token) {
-        if let CheckKind::Alias { token: Some(token), readable: Some(_), .. } = &mut self.kind
-            && token == old
-        {
-            token.clone_from(new);
-        }
     }
 
     /// Takes what the agent has saved about the check that this one replaces.

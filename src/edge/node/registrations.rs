@@ -150,6 +150,18 @@ mod tests {
     }
 
     #[test]
+    fn aliases_keep_their_callers_and_verdicts() {
+        let folder = tempfile::tempdir().unwrap();
+        let fixture = include_bytes!("../../../tests/released/node/registrations-2-aliases");
+        std::fs::write(folder.path().join(FILE), fixture).unwrap();
+        save(folder.path(), "n".to_owned(), load(folder.path(), "n", false).unwrap()).unwrap();
+        let all = load(folder.path(), "n", false).unwrap().0.services;
+        let found =
+            all[0].checks.iter().map(|it| (&*it.alias_token, it.alias_is_anonymous, it.alias_readable.as_deref()));
+        assert_eq!(Vec::from_iter(found), [("", false, None), ("", true, None), ("t", false, Some("db"))]);
+    }
+
+    #[test]
     fn format_2_is_written_only_while_format_1_would_drop_a_check() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join(FILE);

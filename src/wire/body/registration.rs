@@ -75,6 +75,9 @@ wire_structs! {
         alias_node: String = "AliasNode",
         /// The token that has registered an alias.
         alias_token: String = "AliasToken",
+        /// Whether that caller had no token. A stored local alias with neither field needs no permission.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        alias_is_anonymous: bool = "AliasAnonymous",
         /// The service on the same node that this token was last allowed to read.
         #[serde(skip_serializing_if = "Option::is_none")]
         alias_readable: Option<String> = "AliasReadable",
@@ -176,6 +179,11 @@ pub(crate) fn token_digest(token: &str) -> String {
 }
 
 impl RegisteredCheck {
+    /// Records the token of the caller that registers an alias. It is empty for an anonymous caller.
+    pub(crate) fn set_alias_token(&mut self, token: &str) {
+        (self.alias_token, self.alias_is_anonymous) = (token.to_owned(), token.is_empty());
+    }
+
     pub(crate) fn set_status(&mut self, status: CheckStatus) {
         (self.is_passing, self.is_warning) = (status != CheckStatus::Critical, status == CheckStatus::Warning);
     }

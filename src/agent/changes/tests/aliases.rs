@@ -87,14 +87,30 @@ fn without_a_server_the_stored_permissions_judge_a_new_alias() {
 }
 
 #[test]
-fn a_new_token_of_an_instance_takes_over_only_a_permitted_alias() {
-    for (readable, token) in [("vault", "new"), ("a", "alias")] {
-        let (mut rig, [mut alias, target]) = (Rig::new(), alias_and_target("alias"));
-        rig.readable = vec![readable.into()];
-        rig.call(alias.clone()).and_then(|_| rig.call(target)).unwrap();
-        rig.run(1);
-        (alias.query.auth_token, alias.registration.checks) = ("new".into(), Vec::new());
-        rig.call(alias).unwrap();
-        assert_eq!(rig.file.0.services[0].checks[0].alias_token, token);
-    }
+fn an_alias_keeps_its_token_when_another_token_registers_its_instance() {
+    let (mut rig, [mut alias, target]) = (Rig::new(), alias_and_target("alias"));
+    rig.readable = vec!["vault".into()];
+    rig.call(alias.clone()).and_then(|_| rig.call(target)).unwrap();
+    rig.run(1);
+    (alias.query.auth_token, alias.registration.checks) = ("broader".into(), Vec::new());
+    rig.call(alias).unwrap();
+    assert_eq!(rig.file.0.services[0].checks[0].alias_token, "alias");
+}
+
+#[test]
+fn an_alias_that_was_stored_without_its_token_is_judged_only_when_it_is_registered_again() {
+    let (mut rig, [anonymous, target]) = (Rig::new(), alias_and_target(""));
+    let health_after_restart = |rig: &mut Rig| {
+        rig.restart_after(1);
+        rig.run(12);
+        rig.health()
+    };
+    rig.readable = vec!["a".into()];
+    rig.call(anonymous.clone()).unwrap();
+    Arc::make_mut(&mut rig.file.0.services[0]).checks[0].alias_is_anonymous = false;
+    rig.restart_after(1);
+    rig.call(target).unwrap();
+    assert_eq!(health_after_restart(&mut rig), Some(CheckStatus::Passing));
+    rig.call(anonymous).unwrap();
+    assert_eq!(health_after_restart(&mut rig), Some(CheckStatus::Critical));
 }

@@ -1,5 +1,6 @@
 //! Decides which changes end the wait of a blocking query of the catalog, and which make an earlier reply out of date.
 
+use crate::api::ServerStatus;
 use crate::base::id::Index;
 use crate::state::node::Node;
 use crate::state::service::Scope;
@@ -65,7 +66,7 @@ impl Catalog<'_> {
     pub(super) fn index(&self, watched: &Watched) -> Index {
         let state = self.state;
         let index = state.services_index().max(self.access.changed_at(state));
-        let has_agents = watched.has_agents || watched.nodes == Nodes::Namesakes;
+        let has_agents = watched.has_agents || watched.nodes == Nodes::Namesakes || self.lists_unhealthy();
         let index = if has_agents { index.max(state.liveness_index()) } else { index };
         match watched.nodes {
             Nodes::None if self.view == view::ENDPOINTS => index,
@@ -92,6 +93,7 @@ impl Catalog<'_> {
             || watched.scopes.iter().any(|scope| state.services_changed(scope, seen))
             || (watched.has_agents && state.liveness_index() > seen)
             || (self.view == view::CHECKS && state.services_index() > seen)
+            || self.has_replacement_changed(seen)
             || match watched.nodes {
                 Nodes::None => false,
                 Nodes::OfInstances => {
@@ -100,6 +102,32 @@ impl Catalog<'_> {
                 Nodes::Namesakes => self.have_namesakes_changed(seen),
                 Nodes::All => state.nodes_index().max(state.servers_index()) > seen,
             }
+    }
+
+    /// Whether the query is for the instances of one service, including the unhealthy ones.
+    fn lists_unhealthy(&self) -> bool {
+        !self.args.passing && matches!(self.view, view::SERVICE | view::SERVICE_HEALTH | view::SERVICE_CHECKS)
+    }
+
+    /// Whether the query's service has an instance that is left out while its node is replaced.
+    fn may_hide_instances(&self) -> bool {
+        self.lists_unhealthy() && self.named_services().any(|service| service.counts.unhealthy() > 0)
+    }
+
+    /// Whether a namesake may have hidden or revealed an instance of the query's service.
+    fn has_replacement_changed(&self, seen: Index) -> bool {
+        let state = self.state;
+        let has_lost = state.has_lost_namesake(seen);
+        let may_have_new = state.has_namesakes() && state.nodes_index().max(state.liveness_index()) > seen;
+        let has_changed = |machine: Machine<'_>| {
+            let mut others = state.nodes_named(machine.name()).filter(|it| *it.id != *machine.id());
+            machine.status(state) != ServerStatus::Alive
+                && (has_lost || others.any(|it| it.modify_index > seen.0 || state.liveness_index() > seen))
+        };
+        (has_lost || may_have_new) && self.may_hide_instances() && {
+            let mut all = self.named_services().flat_map(|service| state.instances_of(service));
+            all.any(|it| !it.may_be_returned() && has_changed(Machine::of(it, state)))
+        }
     }
 
     /// Whether the names or tags that only replaced nodes have may have changed.
@@ -123,14 +151,15 @@ impl Catalog<'_> {
             view::SERVICES => vec![Scope::all(self.namespace, "").watch_key()],
             _ => watched.scopes.iter().map(Scope::watch_key).collect(),
         };
-        let has_namesakes = watched.nodes == Nodes::Namesakes && self.state.has_namesakes();
+        let watches_names = watched.nodes == Nodes::Namesakes || self.may_hide_instances();
+        let has_namesakes = watches_names && self.state.has_namesakes();
+        keys.extend(watches_names.then(WatchKey::nodes));
         keys.extend((watched.has_agents || has_namesakes).then(WatchKey::agents));
         let count = || self.named_services().map(|service| service.counts.all()).sum::<usize>();
         match watched.nodes {
-            Nodes::None => {}
+            Nodes::None | Nodes::Namesakes => {}
             Nodes::OfInstances if count() > WATCHED_NODES_MAX => keys.push(WatchKey::nodes()),
             Nodes::OfInstances => keys.extend(self.tagged_instances().map(|it| WatchKey::node(&it.node.id))),
-            Nodes::Namesakes => keys.push(WatchKey::nodes()),
             Nodes::All => keys.extend([WatchKey::nodes(), WatchKey::servers()]),
         }
         keys.sort_unstable();

@@ -296,6 +296,21 @@ fn a_dead_node_is_left_out_once_a_live_agent_has_its_name() {
 }
 
 #[test]
+fn a_namesake_that_hides_or_reveals_an_instance_wakes_the_watchers_of_its_service() {
+    for view in [view::SERVICE, view::SERVICE_HEALTH, view::SERVICE_CHECKS] {
+        let (mut world, web) = (world(), ask(view, "web"));
+        world.add_instance("web", Extras::default(), checked(CheckStatus::Passing));
+        world.silence("n1");
+        assert!(world.wakes(web.clone(), |world| world.add_node("N1", "r1")), "{view}");
+        assert_eq!(world.read_catalog(&web), json!([]));
+        assert!(!world.wakes(web.clone(), |world| world.add_node("n2", "r1")), "{view}");
+        let purge = Command::NodeDeregister { node_ids: vec!["N1".into()] };
+        assert!(world.wakes(web.clone(), |world| drop(world.write(purge))), "{view}");
+        assert_ne!(world.read_catalog(&web), json!([]));
+    }
+}
+
+#[test]
 fn of_dead_namesakes_the_one_that_was_alive_last_stays() {
     let mut world = world();
     world.add_node("N1", "r1");

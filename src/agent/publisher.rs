@@ -38,6 +38,8 @@ const REPEATS: Delays = Duration::from_secs(1)..=Duration::from_secs(64);
 const FIRST_REPEATS_SKIPPED: u32 = 4;
 /// Minimum time between two publications that only a change of the conditions causes.
 const CONDITIONS_PAUSE: Duration = Duration::from_secs(5);
+/// Maximum time for which a publication waits for the verdicts on new aliases, which are critical until then.
+const VERDICT_WAIT: Duration = Duration::from_secs(1);
 
 const UNPUBLISHED: &str = "services_unpublished";
 
@@ -48,6 +50,8 @@ pub(super) struct Publisher {
     due: Option<Instant>,
     /// The earliest time to which a change of health may advance it.
     not_before: Instant,
+    /// The end of its wait for verdicts, once that has begun.
+    waits_until: Option<Instant>,
     /// The names of the instances in the publication in flight.
     in_flight: Option<Vec<String>>,
     /// Whether the last publication that was sent has the present set and health.
@@ -143,6 +147,11 @@ impl Publisher {
         if self.due().is_none_or(|at| at > step.now) {
             return;
         }
+        if checks.expects_verdict() && *self.waits_until.get_or_insert(step.now + VERDICT_WAIT) > step.now {
+            self.due = self.waits_until;
+            return;
+        }
+        self.waits_until = None;
         let tokens = self.token.offer(info.setup.service_token.as_ref());
         let node = NodeReport { checks: checks.node_records(true), conditions: self.conditions.clone() };
         let (mut configured, mut registered, mut stale, mut lists) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());

@@ -1,5 +1,6 @@
 //! Tests of the agent's state machine, against scripted servers.
 
+mod aliases;
 mod checks;
 mod node;
 

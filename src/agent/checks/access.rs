@@ -49,13 +49,15 @@ impl Question {
 #[derive(Clone, Debug)]
 pub(super) struct Verdict {
     pub(super) question: Question,
-    /// `None` until a server has answered, unless a saved verdict or the stored permissions allow the alias.
+    /// `None` until a server has answered, unless a verdict was saved or the stored permissions allow the alias.
     pub(super) may_read: Option<bool>,
+    /// Zero until the first call has ended.
     pub(super) ask_at: Instant,
 }
 
-fn saved_verdict(check: &CheckDefinition) -> Option<&String> {
-    if let CheckKind::Alias { readable, .. } = &check.kind { readable.as_ref() } else { None }
+fn saved_verdict(check: &CheckDefinition, service: &str) -> Option<bool> {
+    let CheckKind::Alias { readable: Some(readable), .. } = &check.kind else { return None };
+    if readable.is_empty() { Some(false) } else { (readable == service).then_some(true) }
 }
 
 impl Checks {
@@ -65,7 +67,7 @@ impl Checks {
         let needed = all.filter_map(|(check, owner)| {
             let question = Question::of(check, &owner.definition, self)?;
             let known = self.verdicts.values().find(|it| it.question == question).cloned();
-            let may_read = (saved_verdict(check) == Some(&question.service)).then_some(true);
+            let may_read = saved_verdict(check, &question.service);
             Some((check.id.clone(), known.unwrap_or(Verdict { question, may_read, ask_at: Instant::ZERO })))
         });
         self.verdicts = needed.collect();
@@ -75,14 +77,22 @@ impl Checks {
     pub(super) fn with_unsaved_verdict(&self, check: &CheckDefinition) -> Option<CheckKind> {
         let CheckKind::Alias { instance, token, readable } = &check.kind else { return None };
         let verdict = self.verdicts.get(&check.id)?;
-        let current = verdict.may_read?.then_some(&verdict.question.service);
-        let changed =
-            || CheckKind::Alias { instance: instance.clone(), token: token.clone(), readable: current.cloned() };
-        (current != readable.as_ref()).then(changed)
+        let current = Some(if verdict.may_read? { verdict.question.service.as_str() } else { "" });
+        let changed = || CheckKind::Alias {
+            instance: instance.clone(),
+            token: token.clone(),
+            readable: current.map(str::to_owned),
+        };
+        (current != readable.as_deref()).then(changed)
     }
 
     pub(in crate::agent) fn lacks_verdict(&self) -> bool {
         self.verdicts.values().any(|it| it.may_read.is_none())
+    }
+
+    /// Whether an alias has no verdict only because its first call has not ended.
+    pub(in crate::agent) fn expects_verdict(&self) -> bool {
+        self.verdicts.values().any(|it| it.may_read.is_none() && it.ask_at == Instant::ZERO)
     }
 
     /// Permits the aliases that the agent's stored permissions cover, until a server has answered.

@@ -47,7 +47,8 @@ pub(crate) enum CheckKind {
         /// The token that has registered the check, and must be able to read the instance. A check of a file needs
         /// none, and neither does one that was stored without its token.
         token: Option<Token>,
-        /// The service that the token may read by the last verdict, which is saved for a start without servers.
+        /// The service that the token may read by the last verdict, which is saved for a start without servers. It is
+        /// empty after a denial.
         readable: Option<String>,
     },
     /// The check follows another node and, unless the ID is empty, one of its instances. The servers know their status.

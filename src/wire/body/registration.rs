@@ -78,7 +78,7 @@ wire_structs! {
         /// Whether that caller had no token. A stored local alias with neither field needs no permission.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         alias_is_anonymous: bool = "AliasAnonymous",
-        /// The service on the same node that this token was last allowed to read.
+        /// The service on the same node that this token was last allowed to read; empty after a denial.
         #[serde(skip_serializing_if = "Option::is_none")]
         alias_readable: Option<String> = "AliasReadable",
         method: String = "Method",

@@ -69,13 +69,19 @@ fn an_alias_follows_only_what_its_token_may_read() {
 }
 
 #[test]
-fn without_a_server_the_stored_permissions_judge_a_new_alias() {
+fn without_a_server_the_stored_permissions_judge_only_a_new_alias() {
     let own = setup().service_token.unwrap().0;
-    for (has_acls, token, name, passes) in
-        [(false, "any", "a", true), (true, &own, "*", true), (true, &own, "a", false), (true, "any", "*", false)]
-    {
+    for (is_new, has_acls, token, name, passes) in [
+        (true, false, "any", "a", true),
+        (true, true, &own, "*", true),
+        (true, true, &own, "a", false),
+        (true, true, "any", "*", false),
+        (false, true, &own, "*", false),
+    ] {
         let mut rig = Rig::new();
         alias_and_target(token).into_iter().for_each(|request| drop(rig.call(request).unwrap()));
+        rig.run(1);
+        Arc::make_mut(&mut rig.file.0.services[0]).checks[0].alias_readable.take_if(|_| is_new);
         rig.restart_after(1);
         let rules = vec![OwnRule { namespace: "*".into(), name: name.into(), may_write: true }];
         let (token_digest, namespace) = (token_digest(&own), "default".into());

@@ -16,7 +16,8 @@ use crate::wire::entry::check::{CheckRecord, kind};
 use crate::wire::entry::service::InstanceDetails;
 
 pub(super) const REFUSED: &str = "the node agent has this instance, but the servers refuse it: they have no room for \
-    it, or its token has ended or may not publish it; the agent's log says which";
+    it, or its token has ended or may not publish it, in which case register it with another token; the agent's \
+    log says which";
 
 /// Answers a read with the instances and the checks that the caller may see.
 pub(super) fn render(agent: &Agent, request: &AgentServiceRequest, rights: &ServiceRights) -> Result<Vec<u8>, String> {

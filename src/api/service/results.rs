@@ -141,6 +141,18 @@ impl<'a> Results<'a> {
         }
     }
 
+    /// Keeps the checks of an instance that is unlisted for a reason. They fail, because no new result reaches them.
+    pub(super) fn fail_all(&mut self, stored: &Instance, reason: &str) {
+        let failed = stored.checks.iter().map(|record| match record.is_maintenance() {
+            true => record,
+            false => CheckRecord { status: Some(CheckStatus::Critical), is_presumed: false, output: reason, ..record },
+        });
+        let (checks, _) = self.fit_instance(Some(CheckList::of(failed)), Some(stored));
+        if !checks.is_empty() {
+            self.by_instance.insert(stored.spec.name.id.to_string(), checks);
+        }
+    }
+
     /// Returns the report to store for the node, if it is worth a write.
     pub(super) fn report(&mut self, node_id: &str) -> Option<NodeReport> {
         let (none, state) = (NodeReport::default(), self.state);

@@ -88,6 +88,7 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
             claims = Some(difference.claims.iter().cloned().chain(difference.removals()).collect());
         }
     }
+    difference.keep_denied();
     let report = difference.results.report(&node.id).map(Box::new);
     let (details, checks) =
         (std::mem::take(&mut difference.details), std::mem::take(&mut difference.results.by_instance));
@@ -389,6 +390,7 @@ impl<'a> Difference<'a> {
         self.accepted.insert(Arc::clone(&spec.name.id));
         let writes_reasons = self.ctx.refusal_scope != RefusalScope::Changed;
         if stored.is_only_unlisted_by(&spec) || (writes_reasons && stored.spec.failure != spec.failure) {
+            self.results.fail_all(stored, reason);
             self.put.push(spec);
         }
     }
@@ -404,8 +406,7 @@ impl<'a> Difference<'a> {
         }
     }
 
-    fn into_update(mut self) -> ServicesUpdate {
-        self.keep_denied();
+    fn into_update(self) -> ServicesUpdate {
         let stored = self.state.instances_on(&self.node.id).map(|instance| &instance.spec.name);
         ServicesUpdate {
             node_id: Arc::clone(&self.node.id),

@@ -200,7 +200,8 @@ impl<'a> Catalog<'a> {
     }
 
     fn checks_of(&self, instance: &'a Instance) -> impl Iterator<Item = Row<'a>> {
-        consul_rows(instance, self.state.stands_in(instance), self.writer.reads_nodes).map(Row::Check)
+        let node = instance.checks.is_empty().then(|| Machine::of(instance, self.state).node).flatten();
+        consul_rows(instance, node, self.state.stands_in(instance), self.writer.reads_nodes).map(Row::Check)
     }
 
     fn passes(&self, row: Row<'a>) -> Result<bool, HandlerError> {
@@ -289,7 +290,7 @@ impl<'a> Catalog<'a> {
         let mut checks: Vec<_> = machine.checks(self.state).collect();
         if !self.args.instance.is_empty() {
             let instance = self.instances_on(machine).find(|it| it.consul_id() == self.args.instance)?;
-            checks.extend(consul_rows(instance, self.state.stands_in(instance), true));
+            checks.extend(consul_rows(instance, machine.node, self.state.stands_in(instance), true));
         }
         let results = checks.iter().map(|it| (it.record.status.unwrap_or(CheckStatus::Critical), it.id()));
         Some(results.max().unwrap_or_default())

@@ -171,7 +171,7 @@ impl<'a> Writer<'a> {
             (status, _) => serf_row(&node.name, status != Status::NodeDown, ""),
         });
         let of_node = serf.into_iter().chain(node_rows(&node.name, &node.checks, instance.modify_index));
-        push_joined(out, ["[", "]"], of_node.chain(consul_rows(instance, stands_in, true)), push);
+        push_joined(out, ["[", "]"], of_node.chain(consul_rows(instance, machine.node, stands_in, true)), push);
     }
 
     fn member(self, machine: Machine<'_>, is_wan: bool) -> Value {

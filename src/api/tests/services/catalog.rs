@@ -311,6 +311,20 @@ fn a_namesake_that_hides_or_reveals_an_instance_wakes_the_watchers_of_its_servic
 }
 
 #[test]
+fn the_summary_from_a_released_agent_reads_as_a_check() {
+    let mut world = world();
+    world.add_instance("web", Extras::default(), CheckList::default());
+    for (version, shown) in [("1.10.0+holdfast.0.1.1", "service:web:passing"), ("1.10.0+holdfast.0.1.2", "")] {
+        let head = [("ID", "n1"), ("SecretID", "n1"), ("Name", "n1"), ("Datacenter", "dc1"), ("Status", "ready")];
+        let mut fields = head.map(|(key, value)| (key, text(value))).to_vec();
+        fields.push(("Attributes", texts(&[("nomad.version", version)])));
+        world.write(Command::NodeRegister { node: Raw(map(&fields).into()) });
+        assert_eq!(world.statuses(&ask(view::SERVICE_CHECKS, "web")), shown);
+        assert_eq!(world.statuses(&ask(view::SERVICE_HEALTH, "web")), format!("serfHealth:passing {shown}").trim());
+    }
+}
+
+#[test]
 fn of_dead_namesakes_the_one_that_was_alive_last_stays() {
     let mut world = world();
     world.add_node("N1", "r1");

@@ -124,6 +124,23 @@ fn the_leader_confirms_a_reply_only_while_it_would_send_the_same() {
 }
 
 #[test]
+fn the_checks_of_a_refused_instance_stay_and_fail() {
+    let mut world = World::with_acls().for_services();
+    world.ctx.supports_checks = true;
+    let valid = publication(&[(Some(Passing), ""), (Some(Warning), "slow")], &[]);
+    world.send(&valid);
+    let mut refused = valid.clone();
+    refused.request.service_token.clear();
+    for writes in [true, false] {
+        let answer: AgentPublicationReply = world.call_bytes(PUBLISH, &refused.to_bytes()).body();
+        assert_eq!(answer.reply.meta.index > 0, writes);
+        assert_eq!(world.shown().matches(" critical:the node has no token").count(), 2);
+    }
+    world.send(&valid);
+    assert_eq!(world.shown(), "passing passing: warning:slow");
+}
+
+#[test]
 fn the_output_of_a_passing_check_causes_no_write() {
     let mut world = world();
     let writes = [(Passing, "a"), (Passing, "b"), (Warning, "b"), (Warning, "b"), (Warning, "c")]

@@ -9,19 +9,23 @@ use super::state::CheckState;
 use super::{Checks, Instance, report};
 
 const CRITICAL: Option<CheckStatus> = Some(CheckStatus::Critical);
-const DENIED: &str = "the alias's token has ended, or may not read the service that the alias follows";
+const IN_MAINTENANCE: Followed<'static> = Followed::Unavailable("is in maintenance");
 const UNDECIDED: &str = "the alias waits until a server has checked its token";
 
-/// The status that an alias takes, and the ID of the check that has it. The ID is empty if no check is the cause.
-type Followed<'a> = (Option<CheckStatus>, &'a str);
+/// What an alias finds.
+#[derive(Clone, Copy)]
+enum Followed<'a> {
+    /// The status and the ID of the worst check.
+    Check(Option<CheckStatus>, &'a str),
+    /// The instance is critical whatever its checks say. The text says why.
+    Unavailable(&'static str),
+}
 
 /// Returns the output of an alias that has its status from this check.
 pub(super) fn output_of(status: Option<CheckStatus>, check: &str) -> String {
     match status {
         None | Some(CheckStatus::Passing) => String::new(),
-        Some(_) if check.is_empty() => {
-            "the alias follows something that is missing, refused, in maintenance or in a circle of aliases".into()
-        }
+        Some(status) if check.is_empty() => format!("the alias follows a check whose status is {}", status.as_str()),
         Some(status) => format!("the alias follows the check {check:?}, whose status is {}", status.as_str()),
     }
 }
@@ -40,8 +44,13 @@ impl<'a> Follower<'a> {
     fn new(checks: &'a Checks) -> Follower<'a> {
         let with_ids = checks.instances.iter().filter_map(|one| Some((one.definition.registered_id()?, one)));
         let mut follower = Follower { checks, open: with_ids.collect(), known: BTreeMap::new() };
-        for id in checks.refused.iter().chain(&checks.circular) {
-            follower.open.remove(id.as_str());
+        for (ids, why) in
+            [(&checks.refused, "the servers refuse"), (&checks.circular, "leads into a circle of aliases")]
+        {
+            for id in ids {
+                follower.open.remove(id.as_str());
+                follower.known.insert(id, Followed::Unavailable(why));
+            }
         }
         let of_node = follower.worst(checks.node_checks().filter(|it| it.definition.alias().is_none()));
         follower.known.insert("", of_node);
@@ -50,33 +59,40 @@ impl<'a> Follower<'a> {
 
     /// Returns the worst check. It has no status while a check has no result, unless another is critical.
     fn worst(&mut self, checks: impl Iterator<Item = &'a CheckState>) -> Followed<'a> {
-        let rank = |(status, _): &Followed<'_>| (*status == CRITICAL, status.is_none(), *status);
-        let results = checks.map(|check @ CheckState { definition: it, .. }| {
-            let status = it.alias().map_or(check.status, |id| self.result_of(check, id).0);
-            (status, if it.id.is_empty() { it.name.as_str() } else { it.id.as_str() })
+        let results = checks.map(|check| {
+            let status = check.definition.alias().map_or(check.status, |id| self.result_of(check, id).0);
+            (status, &check.definition)
         });
-        results.max_by_key(rank).unwrap_or((Some(CheckStatus::Passing), ""))
+        match results.max_by_key(|(status, _)| (*status == CRITICAL, status.is_none(), *status)) {
+            None => Followed::Check(Some(CheckStatus::Passing), ""),
+            Some((_, it)) if it.is_maintenance() => IN_MAINTENANCE,
+            Some((status, it)) => Followed::Check(status, if it.id.is_empty() { &it.name } else { &it.id }),
+        }
     }
 
     /// Returns the status of an instance. Each is examined once, so their number bounds the recursion.
     fn status_of(&mut self, id: &'a str) -> Followed<'a> {
-        if let Some(instance) = self.open.remove(id)
-            && !self.checks.orders.iter().any(|order| order.covers(&instance.definition))
-        {
-            let status = self.worst(instance.checks.iter());
+        if let Some(instance) = self.open.remove(id) {
+            let is_ordered = self.checks.orders.iter().any(|order| order.covers(&instance.definition));
+            let status = if is_ordered { IN_MAINTENANCE } else { self.worst(instance.checks.iter()) };
             self.known.insert(id, status);
         }
-        self.known.get(id).copied().unwrap_or((CRITICAL, ""))
+        self.known.get(id).copied().unwrap_or(Followed::Unavailable("is not registered"))
     }
 
     /// Returns the status and the output of an alias that follows the instance with this ID.
     fn result_of(&mut self, alias: &CheckState, id: &'a str) -> (Option<CheckStatus>, String) {
         match self.checks.verdicts.get(&alias.definition.id).map_or(Some(true), |it| it.may_read) {
-            Some(true) => {
-                let (status, cause) = self.status_of(id);
-                (status, output_of(status, cause))
+            Some(true) => match self.status_of(id) {
+                Followed::Check(status, check) => (status, output_of(status, check)),
+                Followed::Unavailable(why) if id.is_empty() => {
+                    (CRITICAL, format!("the alias follows its node, which {why}"))
+                }
+                Followed::Unavailable(why) => (CRITICAL, format!("the alias follows {id:?}, which {why}")),
+            },
+            Some(false) => {
+                (CRITICAL, format!("the alias may not read the service of {id:?}; register it with a token that may"))
             }
-            Some(false) => (CRITICAL, DENIED.to_owned()),
             // Without a status, the servers keep the stored one or assume that the check passes.
             None => (CRITICAL.filter(|_| alias.is_critical()), UNDECIDED.to_owned()),
         }

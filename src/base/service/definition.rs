@@ -123,14 +123,16 @@ impl CheckDefinition {
         if let CheckKind::Alias { instance, .. } = &self.kind { Some(instance) } else { None }
     }
 
-    /// Takes what the agent has saved about the check that this one replaces.
+    /// Takes what the agent has saved about the check that this one replaces. An alias without a token needs none
+    /// while it keeps its target.
     pub(crate) fn inherit(&mut self, old: &CheckDefinition) {
         self.saved = old.saved.clone();
-        if let CheckKind::Alias { token, readable, .. } = &mut self.kind
-            && let CheckKind::Alias { token: old_token, readable: verdict, .. } = &old.kind
-            && token == old_token
+        if let CheckKind::Alias { instance, token, .. } = &self.kind
+            && let CheckKind::Alias { instance: old_instance, token: old_token, .. } = &old.kind
+            && instance == old_instance
+            && (token == old_token || old_token.is_none())
         {
-            readable.clone_from(verdict);
+            self.kind = old.kind.clone();
         }
     }
 

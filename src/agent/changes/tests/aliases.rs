@@ -104,7 +104,7 @@ fn an_alias_keeps_its_token_when_another_token_registers_its_instance() {
 }
 
 #[test]
-fn an_alias_that_was_stored_without_its_token_is_judged_only_when_it_is_registered_again() {
+fn an_alias_that_was_stored_without_its_token_is_judged_only_once_it_has_another_target() {
     let (mut rig, [anonymous, target]) = (Rig::new(), alias_and_target(""));
     let health_after_restart = |rig: &mut Rig| {
         rig.restart_after(1);
@@ -115,8 +115,12 @@ fn an_alias_that_was_stored_without_its_token_is_judged_only_when_it_is_register
     rig.call(anonymous.clone()).unwrap();
     Arc::make_mut(&mut rig.file.0.services[0]).checks[0].alias_is_anonymous = false;
     rig.restart_after(1);
-    rig.call(target).unwrap();
-    assert_eq!(health_after_restart(&mut rig), Some(CheckStatus::Passing));
-    rig.call(anonymous).unwrap();
+    let (mut other_target, mut other_alias) = (target.clone(), anonymous.clone());
+    for request in [target, anonymous] {
+        rig.call(request).unwrap();
+        assert_eq!(health_after_restart(&mut rig), Some(CheckStatus::Passing));
+    }
+    (other_target.id, other_alias.registration.checks[0].alias_service) = ("w".into(), "w".into());
+    rig.call(other_target).and_then(|_| rig.call(other_alias)).unwrap();
     assert_eq!(health_after_restart(&mut rig), Some(CheckStatus::Critical));
 }

@@ -118,7 +118,7 @@ pub(crate) fn replace_token(state_dir: &Path, old: &str, (secret, accessor): (&s
     }
     let checks = services.iter_mut().flat_map(|service| &mut service.checks);
     for check in checks.filter(|check| check.alias_token == old && !old.is_empty()) {
-        secret.clone_into(&mut check.alias_token);
+        (check.alias_token, check.alias_readable) = (secret.to_owned(), None);
     }
     save(state_dir, node_id, Registrations::new(services.into_iter().map(Arc::new).collect(), None).with_files(files))
 }
@@ -159,6 +159,9 @@ mod tests {
         let found =
             all[0].checks.iter().map(|it| (&*it.alias_token, it.alias_is_anonymous, it.alias_readable.as_deref()));
         assert_eq!(Vec::from_iter(found), [("", false, None), ("", true, None), ("t", false, Some("db"))]);
+        replace_token(folder.path(), "t", ("new", "y")).unwrap();
+        let replaced = &load(folder.path(), "n", false).unwrap().0.services[0].checks[2];
+        assert_eq!((&*replaced.alias_token, &replaced.alias_readable), ("new", &None));
     }
 
     #[test]

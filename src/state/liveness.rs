@@ -11,6 +11,7 @@ use crate::state::events::{self, Payload};
 use crate::state::node::Node;
 use crate::state::section::{Section, tag};
 use crate::state::table::{EntryPosition, Table};
+use crate::state::watch::WatchKey;
 use crate::state::{Applied, State};
 use crate::wire::body::node_agent::PINGS;
 use crate::wire::entry::CommandTag;
@@ -101,7 +102,8 @@ impl State {
         admits: fn(&Node) -> bool,
     ) -> Applied {
         let accepted = self.put_agents(at, updates, admits, |old, new| old == new);
-        self.follow_liveness(at, &accepted)
+        let applied = self.follow_liveness(at, &accepted);
+        self.follow_namesakes(at.index, &accepted, applied)
     }
 
     /// Applies `LivenessSetUnconfirmed`. A silence keeps its date when it joins or leaves a mass silence.
@@ -109,7 +111,22 @@ impl State {
         let is_silent = |contact| matches!(contact, Contact::Silent | Contact::MassSilent);
         let accepted =
             self.put_agents(at, updates, |_| true, |old, new| old == new || is_silent(old) && is_silent(new));
-        self.follow_unconfirmed(at, &accepted)
+        let applied = self.follow_unconfirmed(at, &accepted);
+        self.follow_namesakes(at.index, &accepted, applied)
+    }
+
+    /// Wakes the watchers of nodes if one of these shares its name, since it may now hide or reveal its namesake.
+    fn follow_namesakes(
+        &mut self,
+        index: Index,
+        nodes: &[(Arc<Node>, &LivenessUpdate)],
+        mut applied: Applied,
+    ) -> Applied {
+        if self.has_namesakes() && nodes.iter().any(|(node, _)| self.nodes_named(&node.name).nth(1).is_some()) {
+            self.note_namesake_liveness(index);
+            applied.touched.keys.push(WatchKey::nodes());
+        }
+        applied
     }
 
     /// Writes the rows of the admitted nodes, and returns those nodes with their updates.
@@ -175,7 +192,10 @@ pub(super) const SECTION: Section = Section {
     index: |state| state.liveness.agents.index(),
     rows: |state| Box::new(state.agents().map(|agent| row_of(state, agent).to_bytes())),
     restore_row,
-    restore_index: |state, index| state.liveness.agents.touch(index),
+    restore_index: |state, index| {
+        state.liveness.agents.touch(index);
+        state.note_namesake_liveness(index);
+    },
     reconcile: |_, _, _| {},
     on_restore: |_, _, _| {},
     lower_indexes: |state, most| state.liveness.agents.lower(most, |_| None),

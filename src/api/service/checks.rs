@@ -9,7 +9,6 @@ use crate::base::service::CheckStatus;
 use crate::config::node::url::CheckUrl;
 use crate::state::State;
 use crate::state::acl::rules::Acl;
-use crate::state::node::Node;
 use crate::state::service::{Instance, Status};
 use crate::wire::body::node_agent::{CheckedInstance, ShownCheck, ShownHealth};
 use crate::wire::entry::check::{CheckList, CheckRecord};
@@ -17,9 +16,7 @@ use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::msgpack::{Encoder, Fields};
 
 use super::catalog::{push_tags, to_value};
-
-/// The end of the version of the released agent that publishes no checks, but only whether an instance passes.
-const SUMMARIZING_AGENT: &str = "+holdfast.0.1.1";
+use super::write::is_refusal;
 
 /// The notes that Consul gives the maintenance of a node, and that of an instance, if it has no reason.
 const NO_REASON: [&str; 2] = [
@@ -141,24 +138,26 @@ pub(super) fn serf_row<'a>(node: &'a str, is_alive: bool, caveat: &'a str) -> Ch
 ///
 /// Clients judge an instance by checks alone, and Consul has none for a drain or a refusal. So unless a critical check
 /// that the caller sees explains the instance's reason, its rows have that reason and are critical if it gets no
-/// traffic. An instance without a check then gets one, as it always does if its agent publishes only a summary.
-pub(super) fn consul_rows<'a>(
-    instance: &'a Instance,
-    node: Option<&Node>,
+/// traffic. An instance without a check then gets one, as it always does if only the summary of its checks is stored.
+pub(super) fn consul_rows(
+    instance: &Instance,
+    has_only_summary: bool,
     stands_in: bool,
     sees_node_checks: bool,
-) -> impl Iterator<Item = CheckRow<'a>> + use<'a> {
+) -> impl Iterator<Item = CheckRow<'_>> {
     let (status, reason) = instance.health(stands_in);
     let is_explained = instance.checks.worst() == CheckStatus::Critical
         || (sees_node_checks && status == Status::Failing && instance.node.checks.worst() == CheckStatus::Critical);
     let is_overruled = !reason.is_empty() && !is_explained;
     let placeholder = CheckRecord { status: Some(CheckStatus::Passing), ..CheckRecord::default() };
-    let has_only_summary = || node.is_some_and(|it| it.version.ends_with(SUMMARIZING_AGENT));
-    let placeholder = (instance.checks.is_empty() && (is_overruled || has_only_summary())).then_some(placeholder);
+    let placeholder = (instance.checks.is_empty() && (is_overruled || has_only_summary)).then_some(placeholder);
     instance.checks.iter().chain(placeholder).map(move |mut record| {
         if is_overruled {
             record.output = reason;
             record.status = if status == Status::Passing { record.status } else { Some(CheckStatus::Critical) };
+        } else if record.output.is_empty() && !record.is_maintenance() && is_refusal(reason) {
+            // During a shortage, the checks of a refused instance have no room for their outputs.
+            record.output = reason;
         }
         CheckRow::of_instance(instance, record)
     })

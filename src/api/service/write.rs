@@ -41,6 +41,12 @@ const CHANGE_REFUSED: &str = "the servers cannot store a change of this instance
 /// The reason for refusing a registration while a member cannot store it.
 pub(super) const UNSUPPORTED: &str = "all servers must run this version first";
 const UNKNOWN_TOKEN: &str = "the node's token is unknown, deleted or expired";
+const TOKEN_REMEDY: &str = "node.token_file needs a token with submit-job";
+
+/// Whether this failure of a stored instance stems from the servers, and not from a check.
+pub(super) fn is_refusal(failure: &str) -> bool {
+    [CHANGE_REFUSED, REGISTRANT_DENIED].contains(&failure) || failure.contains(TOKEN_REMEDY)
+}
 
 /// The namespace and name of a service, and the ID that a program has registered it under.
 type ServiceKey = (Arc<str>, Arc<str>, Option<String>);
@@ -427,7 +433,7 @@ fn denial(grant: &Grant, namespace: &str, name: &str) -> Option<String> {
         Err(AuthError::Expired) => "the node's token has expired",
         Err(_) => UNKNOWN_TOKEN,
     };
-    Some(format!("{cause}; node.token_file needs a token with submit-job in namespace {:?}", quoted(namespace)))
+    Some(format!("{cause}; {TOKEN_REMEDY} in namespace {:?}", quoted(namespace)))
 }
 
 /// Returns the reason why a new token must not replace the old one, if any: it would lose a service, or is invalid

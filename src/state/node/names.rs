@@ -43,7 +43,7 @@ pub(super) struct Names {
     keys: OrdSet<Key>,
     /// The names that several nodes have, each with an empty ID.
     shared: OrdSet<Key>,
-    /// No node has given up a shared name after this index.
+    /// After this index, no node has given up a shared name, and the liveness of none with such a name has changed.
     pub(super) shared_until: Index,
 }
 
@@ -97,8 +97,14 @@ impl State {
         self.nodes.names.shared.iter().flat_map(|key| self.nodes_named(&key.0))
     }
 
-    /// Whether a node with a shared name may have been removed or renamed after this index.
-    pub(crate) fn has_lost_namesake(&self, seen: Index) -> bool {
+    /// Notes that the liveness of a node with a shared name may have changed at this index.
+    pub(in crate::state) fn note_namesake_liveness(&mut self, index: Index) {
+        self.nodes.names.shared_until = self.nodes.names.shared_until.max(index);
+    }
+
+    /// Whether a node with a shared name may have been removed or renamed, or has another liveness, after this index.
+    /// No node's own index shows these changes.
+    pub(crate) fn has_namesake_come_or_gone(&self, seen: Index) -> bool {
         self.nodes.names.shared_until > seen
     }
 

@@ -77,7 +77,9 @@ impl Catalog<'_> {
     /// Returns the version of a list of a service's instances. Two replies to one request that have the same version
     /// are equal. Other views depend on more than the state, and a follower's metadata changes all the time.
     pub(super) fn version(&self, meta: &QueryMeta) -> Option<[u64; 4]> {
-        let is_of_state = matches!(self.view, view::SERVICE | view::SERVICE_HEALTH) && !self.names_servers();
+        let is_of_state = matches!(self.view, view::SERVICE | view::SERVICE_HEALTH)
+            && !self.names_servers()
+            && self.writer.stores_checks;
         let (state, raft) = (self.state, &self.ctx.raft);
         // An index may have had other contents under another leader, if the cluster has lost entries since.
         let elected = raft.stable_since.filter(|_| is_of_state && self.ctx.is_leader && meta.known_leader)?;
@@ -117,14 +119,14 @@ impl Catalog<'_> {
     /// Whether a namesake may have hidden or revealed an instance of the query's service.
     fn has_replacement_changed(&self, seen: Index) -> bool {
         let state = self.state;
-        let has_lost = state.has_lost_namesake(seen);
-        let may_have_new = state.has_namesakes() && state.nodes_index().max(state.liveness_index()) > seen;
+        let has_come_or_gone = state.has_namesake_come_or_gone(seen);
+        let may_have_new = state.has_namesakes() && state.nodes_index() > seen;
         let has_changed = |machine: Machine<'_>| {
             let mut others = state.nodes_named(machine.name()).filter(|it| *it.id != *machine.id());
             machine.status(state) != ServerStatus::Alive
-                && (has_lost || others.any(|it| it.modify_index > seen.0 || state.liveness_index() > seen))
+                && (has_come_or_gone || others.any(|it| it.modify_index > seen.0))
         };
-        (has_lost || may_have_new) && self.may_hide_instances() && {
+        (has_come_or_gone || may_have_new) && self.may_hide_instances() && {
             let mut all = self.named_services().flat_map(|service| state.instances_of(service));
             all.any(|it| !it.may_be_returned() && has_changed(Machine::of(it, state)))
         }
@@ -135,15 +137,14 @@ impl Catalog<'_> {
         let state = self.state;
         let has_changed = |node: &Node| {
             let machine = Machine::of_node(node);
-            let is_replaced = machine.is_replaced(state);
             let has_new_peers = |name| state.services_changed(&Scope::all(self.namespace, name), seen);
             let mut names = self.instances_on(machine).map(|it| &*it.spec.name.service);
             node.modify_index > seen.0
-                || (is_replaced && state.services_changed(&Scope::node(&node.id), seen))
-                || names.any(|name| state.liveness_index() > seen || (is_replaced && has_new_peers(name)))
+                || (machine.is_replaced(state)
+                    && (state.services_changed(&Scope::node(&node.id), seen) || names.any(has_new_peers)))
         };
         let mut namesakes = state.namesakes().enumerate();
-        state.has_lost_namesake(seen) || namesakes.any(|(nth, node)| nth >= NAMESAKES_MAX || has_changed(node))
+        state.has_namesake_come_or_gone(seen) || namesakes.any(|(nth, node)| nth >= NAMESAKES_MAX || has_changed(node))
     }
 
     pub(super) fn keys(&self, watched: &Watched) -> Vec<WatchKey> {
@@ -152,7 +153,7 @@ impl Catalog<'_> {
             _ => watched.scopes.iter().map(Scope::watch_key).collect(),
         };
         let watches_names = watched.nodes == Nodes::Namesakes || self.may_hide_instances();
-        let has_namesakes = watches_names && self.state.has_namesakes();
+        let has_namesakes = watched.nodes == Nodes::Namesakes && self.state.has_namesakes();
         keys.extend(watches_names.then(WatchKey::nodes));
         keys.extend((watched.has_agents || has_namesakes).then(WatchKey::agents));
         let count = || self.named_services().map(|service| service.counts.all()).sum::<usize>();

@@ -88,7 +88,8 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     }
     let is_full = !matches!(view, view::SERVICE | view::SERVICE_HEALTH);
     let (reads_nodes, writes_nodes) = (access.acl.node_read(), access.acl.node_write());
-    let writer = Writer { state, datacenter: &args.datacenter, reads_nodes, writes_nodes, is_full };
+    let stores_checks = ctx.supports_checks || state.has_stored_checks();
+    let writer = Writer { state, datacenter: &args.datacenter, reads_nodes, writes_nodes, is_full, stores_checks };
     let filter = page::filter(&args.query)?;
     let catalog = Catalog { args: &args, view, state, ctx, access, namespace, filter, writer };
     let watched = catalog.watched();
@@ -200,8 +201,8 @@ impl<'a> Catalog<'a> {
     }
 
     fn checks_of(&self, instance: &'a Instance) -> impl Iterator<Item = Row<'a>> {
-        let node = instance.checks.is_empty().then(|| Machine::of(instance, self.state).node).flatten();
-        consul_rows(instance, node, self.state.stands_in(instance), self.writer.reads_nodes).map(Row::Check)
+        let is_summary = self.writer.has_only_summary(instance, || Machine::of(instance, self.state));
+        consul_rows(instance, is_summary, self.state.stands_in(instance), self.writer.reads_nodes).map(Row::Check)
     }
 
     fn passes(&self, row: Row<'a>) -> Result<bool, HandlerError> {
@@ -290,7 +291,7 @@ impl<'a> Catalog<'a> {
         let mut checks: Vec<_> = machine.checks(self.state).collect();
         if !self.args.instance.is_empty() {
             let instance = self.instances_on(machine).find(|it| it.consul_id() == self.args.instance)?;
-            checks.extend(consul_rows(instance, machine.node, self.state.stands_in(instance), true));
+            checks.extend(consul_rows(instance, false, self.state.stands_in(instance), true));
         }
         let results = checks.iter().map(|it| (it.record.status.unwrap_or(CheckStatus::Critical), it.id()));
         Some(results.max().unwrap_or_default())

@@ -70,6 +70,9 @@ pub(super) enum Row<'a> {
     Member(Machine<'a>, bool),
 }
 
+/// The end of the version of the released agent that publishes no checks, but only whether an instance passes.
+const SUMMARIZING_AGENT: &str = "+holdfast.0.1.1";
+
 /// Writes rows for one caller.
 #[derive(Clone, Copy)]
 pub(super) struct Writer<'a> {
@@ -82,9 +85,19 @@ pub(super) struct Writer<'a> {
     /// Whether rows have their indexes, and the tagged addresses that only repeat others. The lists of a service's
     /// instances lack them, because every change sends such a list to each of its watchers.
     pub(super) is_full: bool,
+    /// False until all servers of an upgraded cluster can store checks.
+    pub(super) stores_checks: bool,
 }
 
 impl<'a> Writer<'a> {
+    /// Whether an instance on this machine may have checks of which only the summary is stored.
+    pub(super) fn has_only_summary(self, instance: &Instance, machine: impl FnOnce() -> Machine<'a>) -> bool {
+        instance.checks.is_empty()
+            && machine()
+                .node
+                .is_some_and(|it| (!self.stores_checks && has_agent(it)) || it.version.ends_with(SUMMARIZING_AGENT))
+    }
+
     pub(super) fn push(self, row: Row<'a>, out: &mut JsonBuffer) {
         match row {
             Row::Service(provider) => {
@@ -171,7 +184,8 @@ impl<'a> Writer<'a> {
             (status, _) => serf_row(&node.name, status != Status::NodeDown, ""),
         });
         let of_node = serf.into_iter().chain(node_rows(&node.name, &node.checks, instance.modify_index));
-        push_joined(out, ["[", "]"], of_node.chain(consul_rows(instance, machine.node, stands_in, true)), push);
+        let own = consul_rows(instance, self.has_only_summary(instance, || machine), stands_in, true);
+        push_joined(out, ["[", "]"], of_node.chain(own), push);
     }
 
     fn member(self, machine: Machine<'_>, is_wan: bool) -> Value {

@@ -304,6 +304,8 @@ fn a_namesake_that_hides_or_reveals_an_instance_wakes_the_watchers_of_its_servic
         assert!(world.wakes(web.clone(), |world| world.add_node("N1", "r1")), "{view}");
         assert_eq!(world.read_catalog(&web), json!([]));
         assert!(!world.wakes(web.clone(), |world| world.add_node("n2", "r1")), "{view}");
+        assert!(!world.wakes(web.clone(), |world| world.silence("n2")), "{view}");
+        assert!(world.wakes(web.clone(), |world| world.silence("N1")), "{view}");
         let purge = Command::NodeDeregister { node_ids: vec!["N1".into()] };
         assert!(world.wakes(web.clone(), |world| drop(world.write(purge))), "{view}");
         assert_ne!(world.read_catalog(&web), json!([]));

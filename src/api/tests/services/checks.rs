@@ -138,6 +138,9 @@ fn the_checks_of_a_refused_instance_stay_and_fail() {
     }
     world.send(&valid);
     assert_eq!(world.shown(), "passing passing: warning:slow");
+    world.ctx.growth_refusal = Some("full".into());
+    world.call_bytes(PUBLISH, &refused.to_bytes());
+    assert_eq!(world.consul_health(false).to_string().matches("the node has no token").count(), 2);
 }
 
 #[test]
@@ -172,6 +175,8 @@ fn a_check_without_a_result_keeps_the_stored_one_and_a_new_one_unlists_nothing()
 fn older_servers_and_agents_keep_only_the_summary() {
     let mut world = world();
     world.ctx.supports_checks = false;
+    world.report(&[(Some(Passing), "")], &[]);
+    assert_eq!(world.consul_health(true)[0]["Checks"][1]["Status"], "passing");
     assert_eq!(world.send(&publication(&[(Some(Passing), "")], &[(Some(Critical), "full")])), (true, false));
     assert!(matches!(world.written.last(), Some(Command::ServicesUpdate(_))));
     assert_eq!(world.shown(), "failing critical:the check fails");

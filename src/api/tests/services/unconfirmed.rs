@@ -154,6 +154,7 @@ fn own_list_and_counts_show_unconfirmed_instances_as_passing_only_without_a_live
 #[test]
 fn consul_health_shows_unconfirmed_instances_as_passing_only_without_a_live_match() {
     let mut world = blue_is_silent();
+    world.ctx.supports_checks = true;
     for (request, shown) in [
         (health(true, &[], ""), "C"),
         (health(false, &[], ""), "abCd"),

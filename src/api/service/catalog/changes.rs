@@ -66,8 +66,8 @@ impl Catalog<'_> {
     pub(super) fn index(&self, watched: &Watched) -> Index {
         let state = self.state;
         let index = state.services_index().max(self.access.changed_at(state));
-        let has_agents = watched.has_agents || watched.nodes == Nodes::Namesakes || self.lists_unhealthy();
-        let index = if has_agents { index.max(state.liveness_index()) } else { index };
+        let has_liveness = matches!(watched.nodes, Nodes::Namesakes | Nodes::All) || self.lists_unhealthy();
+        let index = if has_liveness { index.max(state.liveness_index()) } else { index };
         match watched.nodes {
             Nodes::None if self.view == view::ENDPOINTS => index,
             _ => index.max(state.nodes_index()).max(state.servers_index()),
@@ -102,7 +102,9 @@ impl Catalog<'_> {
                     state.nodes_index() > seen && self.tagged_instances().any(|it| is_newer(&it.node.id))
                 }
                 Nodes::Namesakes => self.have_namesakes_changed(seen),
-                Nodes::All => state.nodes_index().max(state.servers_index()) > seen,
+                Nodes::All => {
+                    state.nodes_index().max(state.servers_index()) > seen || state.has_namesake_come_or_gone(seen)
+                }
             }
     }
 

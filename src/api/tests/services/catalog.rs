@@ -313,6 +313,16 @@ fn a_namesake_that_hides_or_reveals_an_instance_wakes_the_watchers_of_its_servic
 }
 
 #[test]
+fn the_liveness_of_a_namesake_wakes_the_watchers_of_nodes() {
+    for request in [ask(view::NODES, ""), ask(view::NODE, "n1")] {
+        let mut world = world();
+        ["N1", "n2"].into_iter().for_each(|name| world.add_node(name, "r1"));
+        assert!(world.wakes(request.clone(), |world| world.silence("N1")), "{}", request.view);
+        assert!(!world.wakes(request, |world| world.silence("n2")));
+    }
+}
+
+#[test]
 fn the_summary_from_a_released_agent_reads_as_a_check() {
     let mut world = world();
     world.add_instance("web", Extras::default(), CheckList::default());

@@ -331,6 +331,8 @@ pub struct Ctx {
     pub supports_registrations: bool,
     /// Whether all members can store the results of checks, and services without a port.
     pub supports_checks: bool,
+    /// The upgrade that has made `supports_checks` true.
+    pub check_upgrade: service::check_upgrade::CheckUpgrade,
     /// Whether all members know the command that keeps the names of enrolled machines unique.
     pub supports_unique_names: bool,
     /// Whether all members know the terms of join tokens, and profiles that expire.
@@ -398,6 +400,7 @@ impl Ctx {
             has_older_members: false,
             supports_registrations: false,
             supports_checks: false,
+            check_upgrade: Default::default(),
             supports_unique_names: false,
             supports_terms: false,
             older_signer: None,

@@ -2,6 +2,7 @@
 
 pub(crate) mod agentless;
 pub(crate) mod catalog;
+pub(crate) mod check_upgrade;
 pub(crate) mod checks;
 mod choose;
 mod fallback;

@@ -90,6 +90,12 @@ impl Server {
         self.ctx.supports_terms = supports(CommandTag::EnrolmentsDepart);
         self.note_standing(now);
         let address = self.peers.leader_rpc_addr(context!(self, now));
+        let state = self.current_state.load_full();
+        if self.ctx.supports_checks {
+            self.ctx.check_upgrade.on_supported(self.ctx.wall, state.services_index().0 > 0);
+        } else if !address.is_empty() && !state.has_stored_checks() {
+            self.ctx.check_upgrade.on_unsupported();
+        }
         if *self.ctx.leader_rpc_addr != *address {
             let known = !address.is_empty();
             self.ctx.leader_rpc_addr = address.into();

@@ -85,7 +85,7 @@ pub(super) struct Writer<'a> {
     /// Whether rows have their indexes, and the tagged addresses that only repeat others. The lists of a service's
     /// instances lack them, because every change sends such a list to each of its watchers.
     pub(super) is_full: bool,
-    /// False until all servers of an upgraded cluster can store checks.
+    /// False until all servers of an upgraded cluster can store checks, and the agents have had time to send them.
     pub(super) stores_checks: bool,
 }
 

@@ -183,6 +183,10 @@ fn older_servers_and_agents_keep_only_the_summary() {
     assert!(world.publish_with(ROOT, &[service("cron", 0, &[])]).refused[0].reason.contains("without a port"));
 
     world.ctx.supports_checks = true;
+    world.publish(&[service("web", 80, &[])]);
+    world.ctx.check_upgrade.on_unsupported();
+    world.ctx.check_upgrade.on_supported(world.ctx.wall, true);
+    assert_eq!(world.consul_health(true)[0]["Checks"][1]["Status"], "passing");
     assert_eq!(world.send(&publication(&[(Some(Passing), "")], &[(Some(Critical), "full")])), (true, true));
     assert_eq!(world.shown(), "failing passing: critical:full");
     world.publish(&[service("web", 80, &[]), service("cron", 0, &[])]);

@@ -15,7 +15,7 @@ pub struct CheckUpgrade {
 }
 
 impl CheckUpgrade {
-    /// Notes that a member of a working cluster cannot store checks.
+    /// Notes that an older server cannot store checks.
     pub(crate) fn on_unsupported(&mut self) {
         self.is_pending = true;
     }

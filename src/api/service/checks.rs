@@ -11,12 +11,12 @@ use crate::state::State;
 use crate::state::acl::rules::Acl;
 use crate::state::service::{Instance, Status};
 use crate::wire::body::node_agent::{CheckedInstance, ShownCheck, ShownHealth};
+use crate::wire::class::server::says_instance_is_refused;
 use crate::wire::entry::check::{CheckList, CheckRecord};
 use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::msgpack::{Encoder, Fields};
 
 use super::catalog::{push_tags, to_value};
-use super::write::is_refusal;
 
 /// The notes that Consul gives the maintenance of a node, and that of an instance, if it has no reason.
 const NO_REASON: [&str; 2] = [
@@ -155,7 +155,7 @@ pub(super) fn consul_rows(
         if is_overruled {
             record.output = reason;
             record.status = if status == Status::Passing { record.status } else { Some(CheckStatus::Critical) };
-        } else if record.output.is_empty() && !record.is_maintenance() && is_refusal(reason) {
+        } else if record.output.is_empty() && !record.is_maintenance() && says_instance_is_refused(reason) {
             // During a shortage, the checks of a refused instance have no room for their outputs.
             record.output = reason;
         }

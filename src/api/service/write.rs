@@ -22,6 +22,7 @@ use crate::state::weight::Row;
 use crate::wire::body::node_agent::{AgentPublication, AgentPublicationReply, PublishedChecks, RegisteredService};
 use crate::wire::body::query::WriteMeta;
 use crate::wire::body::service::{PublishedService, RefusedService, ServiceDeleteRequest, ServicePublishResponse};
+use crate::wire::class::server::{CHANGE_REFUSED, REGISTRANT_DENIED, TOKEN_REMEDY};
 use crate::wire::entry::Command;
 use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, ServicesUpdate};
 use crate::wire::msgpack::Raw;
@@ -34,19 +35,9 @@ use super::results::{Results, keeps_health};
 pub(super) const NAMESPACE_MAX: ServiceUsage = ServiceUsage { instances: 200_000, tag_bytes: 64 << 20 };
 /// Maximum number of characters of a namespace that an error quotes.
 const QUOTED_CHARS_MAX: usize = 128;
-const REGISTRANT_DENIED: &str =
-    "the token that registered the instance is deleted or expired, or may no longer publish this name";
-/// The reason for a stored instance that may not change. The cause is left out, since its figures vary with each attempt.
-const CHANGE_REFUSED: &str = "the servers cannot store a change of this instance; the node agent's log has the cause";
 /// The reason for refusing a registration while a member cannot store it.
 pub(super) const UNSUPPORTED: &str = "all servers must run this version first";
 const UNKNOWN_TOKEN: &str = "the node's token is unknown, deleted or expired";
-const TOKEN_REMEDY: &str = "node.token_file needs a token with submit-job";
-
-/// Whether this failure of a stored instance stems from the servers, and not from a check.
-pub(super) fn is_refusal(failure: &str) -> bool {
-    [CHANGE_REFUSED, REGISTRANT_DENIED].contains(&failure) || failure.contains(TOKEN_REMEDY)
-}
 
 /// The namespace and name of a service, and the ID that a program has registered it under.
 type ServiceKey = (Arc<str>, Arc<str>, Option<String>);

@@ -20,6 +20,20 @@ pub(crate) fn says_write_may_apply(text: &str) -> bool {
     text == LEADERSHIP_LOST || text.starts_with(OUTCOME_UNKNOWN)
 }
 
+/// The reason for an instance that its own token may not publish.
+pub(crate) const REGISTRANT_DENIED: &str =
+    "the token that registered the instance is deleted or expired, or may no longer publish this name";
+/// The reason for a stored instance that may not change. The cause is left out, since its figures vary with each attempt.
+pub(crate) const CHANGE_REFUSED: &str =
+    "the servers cannot store a change of this instance; the node agent's log has the cause";
+/// Part of the reason for an instance that its node's token may not publish.
+pub(crate) const TOKEN_REMEDY: &str = "node.token_file needs a token with submit-job";
+
+/// Returns whether this failure of a stored instance stems from the servers, and not from a check.
+pub(crate) fn says_instance_is_refused(failure: &str) -> bool {
+    [CHANGE_REFUSED, REGISTRANT_DENIED].contains(&failure) || failure.contains(TOKEN_REMEDY)
+}
+
 /// Error text for a change of the members that must wait for an earlier one.
 pub(crate) const CHANGE_IN_PROGRESS: &str = "another membership change is in progress";
 

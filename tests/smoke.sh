@@ -226,21 +226,30 @@ dial "$rpc"; cat "$in" >&3
 await 10 has_text KnownLeader || fail 'a blocking query ends at its time' KnownLeader "$(got)"
 hang_up; ok 'a blocking query whose index is far ahead ends at its time'
 
-{
-    byte 1; head 1 Node.List
-    map 3; str Region; str global; str MinQueryIndex; int 1; str MaxQueryTime; dur 0
-} >"$in"
-dial "$rpc"; cat "$in" >&3; await 10 has_text KnownLeader || fail 'Node.List' KnownLeader "$(got)"
-# The index: behind the key "Index", a byte up to 7f, or cc and one, cd and two bytes.
-index=$(got | sed -n 's/.*a5496e646578\(cd....\|cc..\|[0-7].\).*/\1/p')
-hang_up
-case $index in cd*) index=$((0x${index#cd})) ;; cc*) index=$((0x${index#cc})) ;; *) index=$((0x$index)) ;; esac
-{
-    byte 1; head 1 Node.List
-    map 3; str Region; str global; str MinQueryIndex; int "$index"; str MaxQueryTime; dur 60000000000
-} >"$in"
-dial "$rpc"; cat "$in" >&3; waiting=$dialled
-if await 1 has_bytes 1; then fail 'a blocking query waits' 'nothing' "$(got)"; fi
+# list_after INDEX NANOSECONDS: asks for the nodes.
+list_after() {
+    {
+        byte 1; head 1 Node.List
+        map 3; str Region; str global; str MinQueryIndex; int "$1"; str MaxQueryTime; dur "$2"
+    } >"$in"
+    dial "$rpc"; cat "$in" >&3
+}
+# Sets $index from the reply: behind the key "Index", a byte up to 7f, or cc and one, cd and two bytes.
+read_index() {
+    await 10 has_text KnownLeader || fail 'Node.List' KnownLeader "$(got)"
+    index=$(got | sed -n 's/.*a5496e646578\(cd....\|cc..\|[0-7].\).*/\1/p')
+    hang_up
+    case $index in cd*) index=$((0x${index#cd})) ;; cc*) index=$((0x${index#cc})) ;; *) index=$((0x$index)) ;; esac
+}
+list_after 1 0; read_index
+# The two nodes of an earlier run send no heartbeats. When one goes down, the query rightly ends with a higher index.
+for attempt in 1 2 3; do
+    seen=$index
+    list_after "$seen" 60000000000; waiting=$dialled
+    await 1 has_bytes 1 || break
+    read_index
+    if [ "$index" -le "$seen" ] || [ "$attempt" = 3 ]; then fail 'a blocking query waits' 'nothing' "$(got)"; fi
+done
 node $other $secret-2 >"$work/second"
 mkfifo "$work/in2"; "$NC" "${rpc%:*}" "${rpc##*:}" <"$work/in2" >"$work/got2" 2>/dev/null & writer=$!
 exec 4>"$work/in2"; cat "$work/second" >&4

@@ -12,7 +12,7 @@ const CRITICAL: Option<CheckStatus> = Some(CheckStatus::Critical);
 const IN_MAINTENANCE: Followed<'static> = Followed::Unavailable("is in maintenance");
 const UNDECIDED: &str = "the alias waits until a server has checked its token";
 
-/// What an alias finds.
+/// The health of an alias's target.
 #[derive(Clone, Copy)]
 enum Followed<'a> {
     /// The status and the ID of the worst check.
@@ -31,7 +31,7 @@ pub(super) fn output_of(status: Option<CheckStatus>, check: &str) -> String {
 }
 
 /// Works out the results of aliases. An alias that follows another one sees that one's new result, never its last.
-struct Follower<'a> {
+struct Resolver<'a> {
     checks: &'a Checks,
     /// The instances whose status has not been worked out yet, by ID.
     open: BTreeMap<&'a str, &'a Instance>,
@@ -39,22 +39,22 @@ struct Follower<'a> {
     known: BTreeMap<&'a str, Followed<'a>>,
 }
 
-impl<'a> Follower<'a> {
+impl<'a> Resolver<'a> {
     /// An alias of the node leaves out the node's own aliases, and the aliases in any other circle are critical.
-    fn new(checks: &'a Checks) -> Follower<'a> {
+    fn new(checks: &'a Checks) -> Resolver<'a> {
         let with_ids = checks.instances.iter().filter_map(|one| Some((one.definition.registered_id()?, one)));
-        let mut follower = Follower { checks, open: with_ids.collect(), known: BTreeMap::new() };
+        let mut resolver = Resolver { checks, open: with_ids.collect(), known: BTreeMap::new() };
         for (ids, why) in
             [(&checks.refused, "the servers refuse"), (&checks.circular, "leads into a circle of aliases")]
         {
             for id in ids {
-                follower.open.remove(id.as_str());
-                follower.known.insert(id, Followed::Unavailable(why));
+                resolver.open.remove(id.as_str());
+                resolver.known.insert(id, Followed::Unavailable(why));
             }
         }
-        let of_node = follower.worst(checks.node_checks().filter(|it| it.definition.alias().is_none()));
-        follower.known.insert("", of_node);
-        follower
+        let of_node = resolver.worst(checks.node_checks().filter(|it| it.definition.alias().is_none()));
+        resolver.known.insert("", of_node);
+        resolver
     }
 
     /// Returns the worst check. It has no status while a check has no result, unless another is critical.
@@ -106,8 +106,8 @@ impl Checks {
         if aliases.peek().is_none() {
             return BTreeMap::new();
         }
-        let mut follower = Follower::new(self);
-        let wanted = aliases.map(|(check, id)| (check, follower.result_of(check, id)));
+        let mut resolver = Resolver::new(self);
+        let wanted = aliases.map(|(check, id)| (check, resolver.result_of(check, id)));
         let stale = wanted.filter(|(check, (status, output))| !check.has_result(*status, output));
         stale.map(|(check, result)| (check.definition.id.clone(), result)).collect()
     }

@@ -7,7 +7,7 @@ use crate::base::time::WallTime;
 /// Time within which every agent offers its checks again to servers that have not stored them.
 const REPUBLISH_TIME: Duration = Duration::from_secs(35);
 
-/// What this server has seen of that upgrade.
+/// The progress of the upgrade to stored checks, as this server has observed it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CheckUpgrade {
     is_pending: bool,

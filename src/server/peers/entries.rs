@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::api::{ServerEntry, ServerStatus};
 use crate::base::health::STARTING;
+use crate::base::id::ReplicaId;
 use crate::base::time::Instant;
 use crate::server::context::ServerContext;
 use crate::wire::body::health::HealthCondition;
@@ -78,6 +79,16 @@ impl Peers {
         cx.leader.known.leader.is_some_and(|leader| self.machine.links.to_replica(leader.0).is_some())
     }
 
+    /// Whether a server is listed as a voter. Operators conclude from this list how many servers may fail, and a joint
+    /// configuration also needs a majority of the old voters. So until a change is complete, a new voter does not count
+    /// yet, and one that is being removed still counts if it is down.
+    fn counts_as_voter(&self, replica: u64, status: ServerStatus) -> bool {
+        match self.members.as_ref().map(|members| &members.voters_outgoing).filter(|old| !old.is_empty()) {
+            Some(old) => old.contains(&ReplicaId(replica)) && (self.is_voter(replica) || status != ServerStatus::Alive),
+            None => self.is_voter(replica),
+        }
+    }
+
     fn own_entry(&self, cx: &ServerContext<'_>) -> ServerEntry {
         let own = cx.settings.replica;
         // A server that knows of no configuration yet is shown as a voter, as a lone one is.
@@ -88,7 +99,7 @@ impl Peers {
             id: cx.settings.server_id.clone(),
             rpc_addr: cx.settings.advertise_rpc.clone(),
             datacenter: cx.settings.datacenter.clone(),
-            voter: !knows || self.is_voter(own.0),
+            voter: !knows || self.counts_as_voter(own.0, ServerStatus::Alive),
             is_member: !knows || self.is_member(own.0),
             replica: own.0,
             http_addr: cx.settings.advertise_http.clone(),
@@ -135,7 +146,7 @@ impl Peers {
             id: server.id.clone(),
             rpc_addr: server.rpc_addr.clone(),
             datacenter: server.datacenter.clone(),
-            voter: self.is_voter(server.replica),
+            voter: self.counts_as_voter(server.replica, status),
             is_member: self.is_member(server.replica),
             replica: server.replica,
             http_addr: server.http_addr.clone(),
@@ -161,7 +172,7 @@ impl Peers {
             id: record.id.clone(),
             rpc_addr: record.rpc_addr.clone(),
             datacenter: record.datacenter.clone(),
-            voter: self.is_voter(record.replica),
+            voter: self.counts_as_voter(record.replica, ServerStatus::Failed),
             is_member: self.is_member(record.replica),
             replica: record.replica,
             http_addr: record.http_addr.clone(),

@@ -101,3 +101,39 @@ fn an_operator_changes_the_secret_for_another() {
     assert!(kept.before.0.is_empty() && kept == world.hosts[leader].settings.belonging.kept);
     assert!(world.server(away).ctx.known_leader, "{:#?}", world.hosts[away].lines);
 }
+
+/// Kills the leader at the moment at which a server first lists three voters, and expects another leader.
+fn assert_three_voters_survive_the_leader(mut world: World, leader: usize, observer: usize) {
+    let deadline = world.now + Duration::from_secs(120);
+    while world.server(observer).ctx.servers.iter().filter(|server| server.voter).count() != 3 {
+        assert!(world.now < deadline, "{:#?}", world.hosts[leader].lines);
+        world.run(Duration::from_micros(500));
+    }
+    world.kill(leader);
+    world.run(Duration::from_secs(10));
+    assert!(world.leader().is_some(), "observer={observer}: {:#?}", world.hosts[observer].lines);
+}
+
+#[test]
+fn a_third_voter_is_listed_only_once_the_leader_may_fail() {
+    for observer in 0..3 {
+        let mut world = World::new(3, 1);
+        let leader = world.elect(1, 1 << 40, Duration::from_secs(3));
+        for n in [1, 2] {
+            world.hosts[n].settings.bootstrap_expect = 2;
+            world.join(leader, n, 1 << 40);
+        }
+        assert_three_voters_survive_the_leader(world, leader, observer);
+    }
+}
+
+#[test]
+fn a_dead_fourth_voter_is_listed_until_the_leader_may_fail() {
+    let mut world = World::new(4, 3);
+    let leader = world.elect(3, 1 << 40, Duration::from_secs(10));
+    world.join(leader, 3, 1 << 40);
+    world.run(Duration::from_secs(30));
+    assert_eq!(voters(&world, leader), 4);
+    world.kill(3);
+    assert_three_voters_survive_the_leader(world, leader, leader);
+}

@@ -13,8 +13,23 @@ use crate::wire::body::registration::{RegisteredCheck, Registration};
 pub(super) const OWN_NODE: &str = ".";
 
 pub(super) fn definition_of(registration: &Registration) -> Definition {
-    let Registration { id, name, address, extras, port, tags, meta, checks, maintenance, namespace, token, accessor } =
-        registration.clone();
+    let Registration {
+        id,
+        name,
+        address,
+        extras,
+        port,
+        tags,
+        meta,
+        mut checks,
+        maintenance,
+        namespace,
+        token,
+        accessor,
+    } = registration.clone();
+    for check in checks.iter_mut().filter(|check| lacks_caller(check)) {
+        check.set_alias_token(&token);
+    }
     let maintenance = maintenance.map(CheckKind::Maintenance).map(CheckDefinition::new);
     Definition {
         source: Source::Program(Program { id, extras, meta, token: Token(token), accessor }),
@@ -27,16 +42,25 @@ pub(super) fn definition_of(registration: &Registration) -> Definition {
     }
 }
 
+fn is_remote_alias(check: &RegisteredCheck) -> bool {
+    !["", OWN_NODE].contains(&&*check.alias_node)
+}
+
+/// Whether a local alias was stored without a record of who registered it.
+fn lacks_caller(check: &RegisteredCheck) -> bool {
+    check.is_alias() && !is_remote_alias(check) && check.alias_token.is_empty() && !check.alias_is_anonymous
+}
+
 pub(super) fn check_of(check: &RegisteredCheck) -> CheckDefinition {
     let kind = match check.ttl_millis {
-        0 if !["", OWN_NODE].contains(&&*check.alias_node) => {
+        0 if is_remote_alias(check) => {
             let (node, instance) = (check.alias_node.clone(), check.alias_service.clone());
             CheckKind::RemoteAlias { node, instance, token: Some(Token(check.alias_token.clone())) }
         }
         0 if check.is_alias() => CheckKind::Alias {
             instance: check.alias_service.clone(),
             readable: check.alias_readable.clone(),
-            token: Some(Token(check.alias_token.clone())).filter(|it| check.alias_is_anonymous || !it.0.is_empty()),
+            token: Some(Token(check.alias_token.clone())),
         },
         0 => CheckKind::Probe(Check {
             probe: probe_of(check),
@@ -198,7 +222,7 @@ mod tests {
                 ..common.clone()
             },
             RegisteredCheck { alias_service: "other".into(), alias_is_anonymous: true, ..common.clone() },
-            RegisteredCheck { alias_node: OWN_NODE.into(), ..common },
+            RegisteredCheck { alias_node: OWN_NODE.into(), alias_token: "t".into(), ..common },
             RegisteredCheck { tcp: "a:1".into(), tcp_uses_tls: true, tls_skip_verify: true, ..probe.clone() },
             RegisteredCheck { grpc: "a:1/s".into(), grpc_uses_tls: true, tls_skip_verify: true, ..probe.clone() },
             RegisteredCheck { http: http.clone(), method: "PUT".into(), body: "b".into(), ..probe.clone() },

@@ -5,10 +5,11 @@ use crate::agent::io::Registrations;
 use crate::wire::body::registration::{AGENT_SERVICE, RegisteredCheck, Registration, ServiceRights};
 
 /// Starts an agent with so many instances, each of which has an alias of the next. The last one passes.
-fn chain(length: usize, token: &str) -> Rig {
+fn chain(length: usize, has_verdicts: bool) -> Rig {
     let instance = |nth: usize| {
         let (id, alias_service) = (format!("s{nth}"), format!("s{}", nth + 1));
-        let alias = RegisteredCheck { id: id.clone(), alias_service, alias_token: token.into(), ..Default::default() };
+        let alias_readable = has_verdicts.then(|| alias_service.clone());
+        let alias = RegisteredCheck { id: id.clone(), alias_service, alias_readable, ..Default::default() };
         let checks = Vec::from_iter((nth < length).then_some(alias));
         Arc::new(Registration { name: id.clone(), id, checks, ..Default::default() })
     };
@@ -19,7 +20,8 @@ fn chain(length: usize, token: &str) -> Rig {
 
 #[test]
 fn no_alias_of_the_longest_chain_fails_at_a_start() {
-    let mut rig = chain(crate::base::service::SERVICES_PER_NODE_MAX - 1, "");
+    let mut rig = chain(crate::base::service::SERVICES_PER_NODE_MAX - 1, true);
+    rig.answers.insert(AGENT_SERVICE, None);
     rig.run(seconds(1));
     assert!(rig.agent.instances().iter().all(|it| !it.is_failing()));
     assert_eq!(rig.log.iter().find(|line| line.contains("check fails")), None);
@@ -28,7 +30,7 @@ fn no_alias_of_the_longest_chain_fails_at_a_start() {
 #[test]
 fn a_publication_waits_briefly_for_the_verdict_on_a_new_alias() {
     for is_answered in [true, false] {
-        let mut rig = chain(2, "token");
+        let mut rig = chain(2, false);
         rig.answers.insert(AGENT_SERVICE, None);
         rig.run(Duration::from_millis(500));
         assert_eq!((rig.registrations().len(), rig.published().len()), (1, 0));

@@ -45,7 +45,7 @@ pub(crate) enum CheckKind {
     Alias {
         instance: String,
         /// The token that has registered the check, and must be able to read the instance. A check of a file needs
-        /// none, and neither does one that was stored without its token.
+        /// none.
         token: Option<Token>,
         /// The service that the token may read by the last verdict, which is saved for a start without servers. It is
         /// empty after a denial.
@@ -123,14 +123,12 @@ impl CheckDefinition {
         if let CheckKind::Alias { instance, .. } = &self.kind { Some(instance) } else { None }
     }
 
-    /// Takes what the agent has saved about the check that this one replaces. An alias without a token needs none
-    /// while it keeps its target.
+    /// Takes what the agent has saved about the check that this one replaces.
     pub(crate) fn inherit(&mut self, old: &CheckDefinition) {
         self.saved = old.saved.clone();
         if let CheckKind::Alias { instance, token, .. } = &self.kind
             && let CheckKind::Alias { instance: old_instance, token: old_token, .. } = &old.kind
-            && instance == old_instance
-            && (token == old_token || old_token.is_none())
+            && (instance, token) == (old_instance, old_token)
         {
             self.kind = old.kind.clone();
         }

@@ -104,23 +104,15 @@ fn an_alias_keeps_its_token_when_another_token_registers_its_instance() {
 }
 
 #[test]
-fn an_alias_that_was_stored_without_its_token_is_judged_only_once_it_has_another_target() {
-    let (mut rig, [anonymous, target]) = (Rig::new(), alias_and_target(""));
-    let health_after_restart = |rig: &mut Rig| {
+fn an_alias_that_was_stored_without_its_caller_is_judged_by_the_token_of_its_registration() {
+    for (readable, status) in [("a", CheckStatus::Critical), ("vault", CheckStatus::Passing)] {
+        let mut rig = Rig::new();
+        rig.readable = vec![readable.into()];
+        alias_and_target("alias").into_iter().for_each(|request| drop(rig.call(request).unwrap()));
+        let stored = &mut Arc::make_mut(&mut rig.file.0.services[0]).checks[0];
+        (stored.alias_token, stored.alias_readable) = (String::new(), None);
         rig.restart_after(1);
         rig.run(12);
-        rig.health()
-    };
-    rig.readable = vec!["a".into()];
-    rig.call(anonymous.clone()).unwrap();
-    Arc::make_mut(&mut rig.file.0.services[0]).checks[0].alias_is_anonymous = false;
-    rig.restart_after(1);
-    let (mut other_target, mut other_alias) = (target.clone(), anonymous.clone());
-    for request in [target, anonymous] {
-        rig.call(request).unwrap();
-        assert_eq!(health_after_restart(&mut rig), Some(CheckStatus::Passing));
+        assert_eq!((rig.health(), &*rig.file.0.services[0].checks[0].alias_token), (Some(status), "alias"));
     }
-    (other_target.id, other_alias.registration.checks[0].alias_service) = ("w".into(), "w".into());
-    rig.call(other_target).and_then(|_| rig.call(other_alias)).unwrap();
-    assert_eq!(health_after_restart(&mut rig), Some(CheckStatus::Critical));
 }

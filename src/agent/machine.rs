@@ -27,6 +27,8 @@ use super::step::{Action, Channel, Step, UNAVAILABLE};
 
 /// Time after which a lookup of the address that has not been answered is repeated.
 const LOOKUP_LIMIT: Duration = Duration::from_secs(10);
+/// Delay of a registration that only changes [`HostInfo::is_summarized`]. It lets a heartbeat revive the node first.
+const MARK_DELAY: Duration = Duration::from_millis(10);
 /// Maximum length of the message about a file that a health condition quotes, in bytes.
 const FAULT_BYTES_MAX: usize = 220;
 
@@ -40,8 +42,9 @@ struct Host {
 }
 
 impl Host {
-    fn info(&self) -> Option<HostInfo<'_>> {
-        Some(HostInfo { settings: &self.settings, setup: &self.setup, address: self.address? })
+    fn info(&self, publisher: &Publisher) -> Option<HostInfo<'_>> {
+        let is_summarized = publisher.is_summarized;
+        Some(HostInfo { settings: &self.settings, setup: &self.setup, address: self.address?, is_summarized })
     }
 }
 
@@ -81,6 +84,8 @@ impl Agent {
 
     /// Returns the agent with the permissions that an earlier process has stored.
     pub(crate) fn with_permissions(mut self, stored: Option<Permissions>) -> Agent {
+        // Permissions arrive with the first publication whose checks are stored.
+        self.publisher.is_summarized = self.host.settings.has_run_before && stored.is_none();
         self.publisher.permissions = stored;
         self
     }
@@ -244,7 +249,7 @@ impl Agent {
             step.actions.push(Action::FindAddress);
         }
         self.checks.ask_about_alias(step, &self.host.settings.region, self.host.setup.service_token.as_ref());
-        let Some(info) = self.host.info() else { return };
+        let Some(info) = self.host.info(&self.publisher) else { return };
         self.registration.on_due(step, info);
         if self.registration.is_holder() {
             self.publisher.on_due(step, info, &self.checks);
@@ -317,7 +322,7 @@ impl Agent {
         if channel == Channel::Alias && self.checks.on_alias_answer(step, result) {
             self.publisher.on_health_changed();
         }
-        let Some(info) = self.host.info() else { return };
+        let Some(info) = self.host.info(&self.publisher) else { return };
         match channel {
             Channel::Node => {
                 if self.registration.awaits_heartbeat()
@@ -337,20 +342,23 @@ impl Agent {
                 self.publisher.on_answer(step, result);
                 self.checks.set_refused(&self.publisher.refused_ids);
                 self.registration.on_published(step, result.map(drop));
+                if self.publisher.is_summarized != info.is_summarized {
+                    self.registration.on_info_changed(step.now + MARK_DELAY);
+                }
             }
         }
     }
 
     /// Answers a machine that asks for the holder of the node. Returns `None` if this machine is not the holder.
     pub(crate) fn on_claim(&mut self, step: &mut Step<'_>, claimant: &Claimant) -> Option<Claimant> {
-        let info = self.host.info().filter(|_| self.registration.is_holder())?;
+        let info = self.host.info(&self.publisher).filter(|_| self.registration.is_holder())?;
         self.registration.on_claim(step, info, claimant);
         Some(info.claimant())
     }
 
     /// Tells the servers that the agent is stopping.
     pub(crate) fn announce_stop(&self, step: &mut Step<'_>) {
-        if let Some(info) = self.host.info() {
+        if let Some(info) = self.host.info(&self.publisher) {
             self.registration.leave(step, info);
         }
     }

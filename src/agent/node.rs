@@ -129,10 +129,10 @@ impl Registration {
         self.register_at.into_iter().chain(call_at).min().filter(|_| self.in_flight.is_none())
     }
 
-    /// Registers the node at once, because its description has changed.
-    pub(super) fn on_info_changed(&mut self, now: Instant) {
+    /// Registers the node at this time, because its description has changed.
+    pub(super) fn on_info_changed(&mut self, at: Instant) {
         if matches!(self.standing, Standing::Unregistered | Standing::Holder) {
-            self.register_at = Some(now);
+            self.register_at = Some(at);
         }
     }
 

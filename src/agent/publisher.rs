@@ -71,6 +71,8 @@ pub(super) struct Publisher {
     has_new_conditions: bool,
     /// Whether the last publication had a check, a condition or an optional field.
     has_sent_checks: bool,
+    /// Whether the stored instances may lack their checks because an older server or agent has written them.
+    pub(super) is_summarized: bool,
     pub(super) token: ServiceToken,
     /// The rights of the service token, as the servers have last reported them.
     pub(super) permissions: Option<Permissions>,
@@ -213,9 +215,11 @@ impl Publisher {
                     self.on_health_changed();
                 }
                 self.remember(step, &answer.own_rights);
+                let has_checks = answer.stores_checks || !self.has_sent_checks;
+                self.is_summarized = !has_checks && (self.is_summarized || !answer.lacks_room);
                 let reply = answer.reply;
                 self.revision = self.revision.max(reply.meta.index);
-                self.on_published(step, &sent, &reply.refused, answer.stores_checks || !self.has_sent_checks);
+                self.on_published(step, &sent, &reply.refused, has_checks);
             }
             Err(error) => self.on_error(step, &sent, error),
         }

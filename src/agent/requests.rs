@@ -11,7 +11,7 @@ use crate::conn::Refusal;
 use crate::state::node::NodeStatus;
 use crate::wire::body::node_agent::{
     AGENT_VERSION, AgentFields, AgentHeartbeat, AgentPublication, AgentRegistration, BOOT_ID, Claimant,
-    NodeHolderRequest, PINGS, PublishedChecks, RegisteredService,
+    NodeHolderRequest, PINGS, PublishedChecks, RegisteredService, SUMMARIZED,
 };
 use crate::wire::body::node_call::{NodeArgument, NodeHead, NodeRegisterRequest, NodeUpdateStatusRequest};
 use crate::wire::body::query::{QueryOptions, WriteRequest};
@@ -78,6 +78,8 @@ pub(crate) struct HostSettings {
     pub(crate) version: String,
     pub(crate) http_port: u16,
     pub(crate) has_https: bool,
+    /// Whether an earlier process with this state directory has reached the servers.
+    pub(crate) has_run_before: bool,
 }
 
 /// All that the agent says about its machine.
@@ -86,6 +88,8 @@ pub(super) struct HostInfo<'a> {
     pub(super) settings: &'a HostSettings,
     pub(super) setup: &'a NodeSetup,
     pub(super) address: IpAddr,
+    /// Whether the servers may have only the summaries of the checks. Consul's API then shows those as checks.
+    pub(super) is_summarized: bool,
 }
 
 impl HostInfo<'_> {
@@ -101,10 +105,10 @@ impl HostInfo<'_> {
     }
 
     fn node(self) -> OwnNode {
-        let HostInfo { settings, setup, address } = self;
+        let HostInfo { settings, setup, address, is_summarized } = self;
         let mut attributes = setup.attributes.clone();
         let own = [
-            ("nomad.version", NOMAD_VERSION.to_owned()),
+            ("nomad.version", [NOMAD_VERSION, if is_summarized { SUMMARIZED } else { "" }].concat()),
             (AGENT_VERSION, settings.version.clone()),
             (PINGS, "true".to_owned()),
             (BOOT_ID, setup.boot_id.clone()),

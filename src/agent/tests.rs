@@ -3,6 +3,7 @@
 mod aliases;
 mod checks;
 mod node;
+mod upgrade;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

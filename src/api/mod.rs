@@ -54,6 +54,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::api::service::results::StoredChecks;
 use crate::base::time::WallTime;
 use crate::state::{ApplyResult, State};
 use crate::wire::body::health::HealthCondition;
@@ -225,12 +226,12 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
         Finish::KvWrite => kv::write::finish(resolved, ctx),
         Finish::KvSessionCreated(id) => kv::session::finish_create(id, index),
         Finish::KvSessionRenewed(id) => kv::session::finish_renew(id, index, state, ctx),
-        Finish::ServicePublish(refused) => service::write::finish_publish(refused, None, None, index),
+        Finish::ServicePublish(refused) => service::write::finish_publish(refused, None, &StoredChecks::None, index),
         Finish::ServicePublishWithToken(refused, why) => {
-            service::write::finish_publish(refused, Some(why.clone()), None, index)
+            service::write::finish_publish(refused, Some(why.clone()), &StoredChecks::None, index)
         }
-        Finish::ServicePublishWithChecks(refused, why, rights) => {
-            service::write::finish_publish(refused, why.clone(), Some(rights.clone()), index)
+        Finish::ServicePublishWithChecks(refused, why, stored) => {
+            service::write::finish_publish(refused, why.clone(), stored, index)
         }
         Finish::Decided(ReplyResult::Error(text)) => Err(stored(text)),
         Finish::Decided(result) => Ok(Outcome::Reply(Reply::of(result.clone()))),
@@ -331,8 +332,6 @@ pub struct Ctx {
     pub supports_registrations: bool,
     /// Whether all members can store the results of checks, and services without a port.
     pub supports_checks: bool,
-    /// The upgrade that has made `supports_checks` true.
-    pub check_upgrade: service::check_upgrade::CheckUpgrade,
     /// Whether all members know the command that keeps the names of enrolled machines unique.
     pub supports_unique_names: bool,
     /// Whether all members know the terms of join tokens, and profiles that expire.
@@ -400,7 +399,6 @@ impl Ctx {
             has_older_members: false,
             supports_registrations: false,
             supports_checks: false,
-            check_upgrade: Default::default(),
             supports_unique_names: false,
             supports_terms: false,
             older_signer: None,

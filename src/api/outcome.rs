@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::operator::archive_stream::ArchiveStream;
+use crate::api::service::results::StoredChecks;
 use crate::base::id::Index;
 use crate::state::ApplyResult;
 use crate::state::acl::rules::{Acl, JobCapability, VarCapability};
@@ -16,7 +17,6 @@ use crate::wire::body::session::SessionKey;
 use crate::wire::class::{Class, ErrorCode, ErrorKind};
 use crate::wire::entry::Command;
 use crate::wire::entry::var::VarOpKind;
-use crate::wire::msgpack::Raw;
 
 use super::ProvenNode;
 use super::reserve::ReservedWrite;
@@ -289,8 +289,8 @@ pub enum Finish {
     ServicePublish(Vec<RefusedService>),
     /// Holdfast.ServicePublish with a new token: also the reason why that was not used, which is empty if it was.
     ServicePublishWithToken(Vec<RefusedService>, String),
-    /// Holdfast.ServicePublish whose checks are all stored, with that reason if there is a new token.
-    ServicePublishWithChecks(Vec<RefusedService>, Option<String>, Raw),
+    /// Holdfast.ServicePublish whose checks the servers support, with that reason if there is a new token.
+    ServicePublishWithChecks(Vec<RefusedService>, Option<String>, StoredChecks),
     /// A resent write that its handler answered without a change. The entry only takes the write's sequence number.
     Decided(ReplyResult),
 }

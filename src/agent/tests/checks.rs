@@ -50,8 +50,9 @@ fn checks_are_published_again_until_the_servers_store_them() {
     rig.run(seconds(200));
     rig.calls.clear();
     rig.recover();
-    rig.run(seconds(30));
-    assert_eq!(rig.published().len(), 1);
+    rig.run(seconds(31));
+    // The node is then registered without its mark, and a publication follows every registration.
+    assert_eq!((rig.published().len(), rig.registrations().len()), (2, 1));
 }
 
 #[test]

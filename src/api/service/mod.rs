@@ -2,7 +2,6 @@
 
 pub(crate) mod agentless;
 pub(crate) mod catalog;
-pub(crate) mod check_upgrade;
 pub(crate) mod checks;
 mod choose;
 mod fallback;
@@ -10,5 +9,5 @@ mod freshness;
 mod nomad_json;
 mod published;
 pub(super) mod read;
-mod results;
+pub(super) mod results;
 pub(crate) mod write;

@@ -13,6 +13,7 @@ use crate::wire::body::health::HealthCondition;
 use crate::wire::body::node_agent::PublishedChecks;
 use crate::wire::entry::check::{CheckList, CheckRecord, NodeReport, kind};
 use crate::wire::entry::liveness::Contact;
+use crate::wire::msgpack::Raw;
 
 /// The output of a new check that has no result.
 pub(super) const NO_RESULT: &str = "the check has no result yet";
@@ -52,6 +53,24 @@ fn settled(published: &CheckList, before: Option<(&CheckList, bool)>) -> CheckLi
     }))
 }
 
+/// Returns the smallest list that stands for these checks. Clients such as Fabio ignore an instance without a check.
+fn summary_of(checks: &CheckList) -> CheckList {
+    let worst = checks.iter().filter(|it| !it.is_maintenance()).max_by_key(|it| (it.status, !it.is_presumed));
+    CheckList::of(worst.map(|it| CheckRecord { status: it.status, is_presumed: it.is_presumed, ..Default::default() }))
+}
+
+/// The part of a publication's checks that the servers store.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub enum StoredChecks {
+    /// The agent or a server is too old for checks.
+    None,
+    /// The servers lack the room for some.
+    Partial,
+    /// All are stored. The reply then has these encoded rights of the service token.
+    All(Raw),
+}
+
 /// The check results of one publication.
 pub(super) struct Results<'a> {
     /// Empty if the agent has sent none.
@@ -62,6 +81,8 @@ pub(super) struct Results<'a> {
     /// Whether checks can be stored at all, and whether they may grow.
     can_store: bool,
     may_grow: bool,
+    /// Whether new instances are accepted, if only from the reserve. Each may then have the summary of its checks.
+    accepts_instances: bool,
     records: usize,
     /// Whether everything that was published is stored.
     pub(super) is_complete: bool,
@@ -88,6 +109,7 @@ impl<'a> Results<'a> {
             of_node,
             can_store,
             may_grow,
+            accepts_instances: ctx.growth_refusal.is_none(),
             records: 0,
             is_complete: can_store,
             by_instance: BTreeMap::new(),
@@ -134,11 +156,17 @@ impl<'a> Results<'a> {
     /// Returns what is stored of an instance's settled checks, and whether that is worth a write.
     pub(super) fn fit_instance(&mut self, checks: Option<CheckList>, stored: Option<&Instance>) -> (CheckList, bool) {
         let none = CheckList::default();
-        if self.can_store {
-            self.fitted(checks.unwrap_or_default(), stored.map_or(&none, |it| &it.checks))
-        } else {
-            (none, false)
+        if !self.can_store {
+            return (none, false);
         }
+        let (checks, stored) = (checks.unwrap_or_default(), stored.map_or(&none, |it| &it.checks));
+        let (fitted, differs) = self.fitted(checks.clone(), stored);
+        if !fitted.is_empty() || checks.is_empty() || (stored.is_empty() && !self.accepts_instances) {
+            return (fitted, differs);
+        }
+        let summary = summary_of(&checks);
+        let differs = summary.differs_from(stored);
+        (summary, differs)
     }
 
     /// Keeps the checks of an instance that is unlisted for a reason. They fail, because no new result reaches them.

@@ -25,11 +25,10 @@ use crate::wire::body::service::{PublishedService, RefusedService, ServiceDelete
 use crate::wire::class::server::{CHANGE_REFUSED, REGISTRANT_DENIED, TOKEN_REMEDY};
 use crate::wire::entry::Command;
 use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, ServicesUpdate};
-use crate::wire::msgpack::Raw;
 
 pub(crate) use super::published::instance_id;
 use super::published::{keep_last_address, own_rights, printable_reason, spec_of, vacated};
-use super::results::{Results, keeps_health};
+use super::results::{Results, StoredChecks, keeps_health};
 
 /// The most that the instances of one namespace may take. Publishes that are in flight together may exceed it.
 pub(super) const NAMESPACE_MAX: ServiceUsage = ServiceUsage { instances: 200_000, tag_bytes: 64 << 20 };
@@ -89,17 +88,22 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     let report = difference.results.report(&node.id).map(Box::new);
     let (details, checks) =
         (std::mem::take(&mut difference.details), std::mem::take(&mut difference.results.by_instance));
-    let stores_checks = has_checks && difference.results.is_complete;
     let token = new_token.filter(|_| token_refusal.as_deref() == Some("")).unwrap_or(args.service_token);
-    let rights = stores_checks.then(|| own_rights(&token, grant.as_ref().ok(), node, state, ctx));
+    let stored = if !has_checks || !ctx.supports_checks {
+        StoredChecks::None
+    } else if difference.results.is_complete {
+        StoredChecks::All(own_rights(&token, grant.as_ref().ok(), node, state, ctx))
+    } else {
+        StoredChecks::Partial
+    };
     let update = difference.into_update();
     if update.put.is_empty() && update.remove.is_empty() && report.is_none() {
-        return finish_publish(&refused, token_refusal, rights, Index(0));
+        return finish_publish(&refused, token_refusal, &stored, Index(0));
     }
-    let finish = match (token_refusal, rights) {
-        (why, Some(rights)) => Finish::ServicePublishWithChecks(refused, why, rights),
-        (Some(why), None) => Finish::ServicePublishWithToken(refused, why),
-        (None, None) => Finish::ServicePublish(refused),
+    let finish = match (token_refusal, stored) {
+        (Some(why), StoredChecks::None) => Finish::ServicePublishWithToken(refused, why),
+        (None, StoredChecks::None) => Finish::ServicePublish(refused),
+        (why, stored) => Finish::ServicePublishWithChecks(refused, why, stored),
     };
     let command = if !checks.is_empty() || report.is_some() || details.values().any(|one| one.extras.is_some()) {
         Command::ServicesCheck { update, details, checks, report }
@@ -114,19 +118,22 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     })
 }
 
-/// Builds the reply of Holdfast.ServicePublish. `own_rights` is present if the servers have stored all checks.
+/// Builds the reply of Holdfast.ServicePublish.
 pub(in crate::api) fn finish_publish(
     refused: &[RefusedService],
     token_refusal: Option<String>,
-    own_rights: Option<Raw>,
+    stored: &StoredChecks,
     index: Index,
 ) -> HandlerResult {
     let reply = ServicePublishResponse { refused: refused.to_vec(), meta: WriteMeta { index: index.0 } };
-    let (stores_checks, own_rights) = (own_rights.is_some(), own_rights.unwrap_or_default());
-    Ok(if token_refusal.is_some() || stores_checks {
-        body(&AgentPublicationReply { token_refusal, stores_checks, own_rights, reply })
-    } else {
-        body(&reply)
+    let answer = AgentPublicationReply { token_refusal, reply, ..AgentPublicationReply::default() };
+    Ok(match stored {
+        StoredChecks::None if answer.token_refusal.is_none() => body(&answer.reply),
+        StoredChecks::None => body(&answer),
+        StoredChecks::Partial => body(&AgentPublicationReply { lacks_room: true, ..answer }),
+        StoredChecks::All(rights) => {
+            body(&AgentPublicationReply { stores_checks: true, own_rights: rights.clone(), ..answer })
+        }
     })
 }
 

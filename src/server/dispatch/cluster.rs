@@ -88,11 +88,6 @@ impl Server {
         self.ctx.supports_checks = supports(CommandTag::ServicesCheck);
         self.ctx.supports_unique_names = supports(CommandTag::EnrolReplacing);
         self.ctx.supports_terms = supports(CommandTag::EnrolmentsDepart);
-        if self.ctx.supports_checks {
-            self.ctx.check_upgrade.on_supported(self.ctx.wall, self.current_state.load().services_index().0 > 0);
-        } else if self.peers.has_heard_build_without(CommandTag::ServicesCheck) {
-            self.ctx.check_upgrade.on_unsupported();
-        }
         self.note_standing(now);
         let address = self.peers.leader_rpc_addr(context!(self, now));
         if *self.ctx.leader_rpc_addr != *address {

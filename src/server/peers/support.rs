@@ -23,12 +23,6 @@ impl Peers {
         }
     }
 
-    /// Whether a server has announced a build that lacks this command. A build that is only unknown does not count.
-    pub(in crate::server) fn has_heard_build_without(&self, command: CommandTag) -> bool {
-        let mut hellos = self.machine.peer_table.peers().filter_map(|(_, peer)| peer.hello.as_ref());
-        hellos.any(|hello| !is_known_to(hello.newest_command, command as u64))
-    }
-
     /// Checks that every member is known to support the command with the tag `command`.
     ///
     /// # Errors

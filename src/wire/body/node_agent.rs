@@ -21,6 +21,8 @@ pub(crate) const BOOT_ID: &str = "unique.holdfast.boot_id";
 pub(crate) const AGENT_VERSION: &str = "holdfast.version";
 /// The node attribute that is present if the agent sends pings.
 pub(crate) const PINGS: &str = "holdfast.pings";
+/// The end of the attribute `nomad.version` while the servers may have only the summaries of the agent's checks.
+pub(crate) const SUMMARIZED: &str = ".summarized";
 /// Interval between an agent's pings, and the longest to which a large fleet stretches it.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const PING_INTERVAL_MAX: Duration = Duration::from_millis(1250);
@@ -131,6 +133,8 @@ wire_structs! {
         token_refusal: Option<String> = "HoldfastTokenRefusal",
         /// Whether the servers have stored the checks in full, rather than each instance's summary.
         stores_checks: bool = "HoldfastStoresChecks",
+        /// Whether only a lack of room has kept them from that.
+        lacks_room: bool = "HoldfastLacksRoom",
         /// The encoded `OwnRights` of the service token, if the servers have stored the checks.
         own_rights: Raw = "HoldfastOwnRights",
         ..reply: ServicePublishResponse,

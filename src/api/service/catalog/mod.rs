@@ -88,7 +88,7 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     }
     let is_full = !matches!(view, view::SERVICE | view::SERVICE_HEALTH);
     let (reads_nodes, writes_nodes) = (access.acl.node_read(), access.acl.node_write());
-    let stores_checks = (ctx.supports_checks || state.has_stored_checks()) && !ctx.check_upgrade.is_recent(ctx.wall);
+    let stores_checks = ctx.supports_checks || state.has_stored_checks();
     let writer = Writer { state, datacenter: &args.datacenter, reads_nodes, writes_nodes, is_full, stores_checks };
     let filter = page::filter(&args.query)?;
     let catalog = Catalog { args: &args, view, state, ctx, access, namespace, filter, writer };

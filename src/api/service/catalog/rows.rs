@@ -6,6 +6,7 @@ use crate::api::service::checks::{CheckRow, consul_rows, node_rows, serf_row};
 use crate::state::State;
 use crate::state::service::{Instance, Status};
 use crate::wire::body::catalog::SERVERS_SERVICE;
+use crate::wire::body::node_agent::SUMMARIZED;
 use crate::wire::entry::kv::SERF_HEALTH;
 use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::msgpack::owned;
@@ -85,17 +86,16 @@ pub(super) struct Writer<'a> {
     /// Whether rows have their indexes, and the tagged addresses that only repeat others. The lists of a service's
     /// instances lack them, because every change sends such a list to each of its watchers.
     pub(super) is_full: bool,
-    /// False until all servers of an upgraded cluster can store checks, and the agents have had time to send them.
+    /// False until all servers of an upgraded cluster can store checks.
     pub(super) stores_checks: bool,
 }
 
 impl<'a> Writer<'a> {
     /// Whether an instance on this machine may have checks of which only the summary is stored.
     pub(super) fn has_only_summary(self, instance: &Instance, machine: impl FnOnce() -> Machine<'a>) -> bool {
+        let says_so = |version: &str| version.ends_with(SUMMARIZING_AGENT) || version.ends_with(SUMMARIZED);
         instance.checks.is_empty()
-            && machine()
-                .node
-                .is_some_and(|it| (!self.stores_checks && has_agent(it)) || it.version.ends_with(SUMMARIZING_AGENT))
+            && machine().node.is_some_and(|it| (!self.stores_checks && has_agent(it)) || says_so(&it.version))
     }
 
     pub(super) fn push(self, row: Row<'a>, out: &mut JsonBuffer) {

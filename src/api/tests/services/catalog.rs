@@ -326,7 +326,11 @@ fn the_liveness_of_a_namesake_wakes_the_watchers_of_nodes() {
 fn the_summary_from_a_released_agent_reads_as_a_check() {
     let mut world = world();
     world.add_instance("web", Extras::default(), CheckList::default());
-    for (version, shown) in [("1.10.0+holdfast.0.1.1", "service:web:passing"), ("1.10.0+holdfast.0.1.2", "")] {
+    for (version, shown) in [
+        ("1.10.0+holdfast.0.1.1", "service:web:passing"),
+        ("1.10.0+holdfast.0.1.2.summarized", "service:web:passing"),
+        ("1.10.0+holdfast.0.1.2", ""),
+    ] {
         let head = [("ID", "n1"), ("SecretID", "n1"), ("Name", "n1"), ("Datacenter", "dc1"), ("Status", "ready")];
         let mut fields = head.map(|(key, value)| (key, text(value))).to_vec();
         fields.push(("Attributes", texts(&[("nomad.version", version)])));

@@ -183,10 +183,6 @@ fn older_servers_and_agents_keep_only_the_summary() {
     assert!(world.publish_with(ROOT, &[service("cron", 0, &[])]).refused[0].reason.contains("without a port"));
 
     world.ctx.supports_checks = true;
-    world.publish(&[service("web", 80, &[])]);
-    world.ctx.check_upgrade.on_unsupported();
-    world.ctx.check_upgrade.on_supported(world.ctx.wall, true);
-    assert_eq!(world.consul_health(true)[0]["Checks"][1]["Status"], "passing");
     assert_eq!(world.send(&publication(&[(Some(Passing), "")], &[(Some(Critical), "full")])), (true, true));
     assert_eq!(world.shown(), "failing passing: critical:full");
     world.publish(&[service("web", 80, &[]), service("cron", 0, &[])]);
@@ -206,6 +202,25 @@ fn a_shortage_lets_no_check_grow_and_keeps_the_status_right() {
     ] {
         assert_eq!([(); 2].map(|()| world.send(&publication(own, of_node))), [(true, false), (false, false)]);
         assert_eq!((world.shown().as_str(), world.state.bytes_about() <= before), (shown, true));
+    }
+}
+
+#[test]
+fn an_instance_from_the_reserve_has_the_summary_of_its_checks() {
+    use crate::api::reserve::{InstanceReserve, Part};
+
+    let mut world = world();
+    let part = Part::new("nodes", 1 << 20);
+    world.ctx.instance_reserve = Some(InstanceReserve { refusal: "full".into(), part, allows_exchange: true });
+    for status in [Passing, Critical, Warning] {
+        let body = publication(&[(Some(Passing), "up"), (Some(status), "why")], &[]).to_bytes();
+        let outcome = run_call(method(PUBLISH).unwrap(), &body, 0, &world.caller, false, &world.state, &world.ctx);
+        let Outcome::ProposeFromReserve(write) = outcome else { panic!("no write") };
+        world.write(write.command);
+        let checks = &world.consul_health(false)[0]["Checks"];
+        assert_eq!((&checks[1]["Status"], &checks[2]), (&json!(status.as_str()), &Value::Null));
+        let repeated: AgentPublicationReply = world.call_bytes(PUBLISH, &body).body();
+        assert_eq!((repeated.reply.meta.index, repeated.lacks_room), (0, true));
     }
 }
 

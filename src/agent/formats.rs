@@ -13,23 +13,8 @@ use crate::wire::body::registration::{RegisteredCheck, Registration};
 pub(super) const OWN_NODE: &str = ".";
 
 pub(super) fn definition_of(registration: &Registration) -> Definition {
-    let Registration {
-        id,
-        name,
-        address,
-        extras,
-        port,
-        tags,
-        meta,
-        mut checks,
-        maintenance,
-        namespace,
-        token,
-        accessor,
-    } = registration.clone();
-    for check in checks.iter_mut().filter(|check| lacks_caller(check)) {
-        check.set_alias_token(&token);
-    }
+    let Registration { id, name, address, extras, port, tags, meta, checks, maintenance, namespace, token, accessor } =
+        registration.clone();
     let maintenance = maintenance.map(CheckKind::Maintenance).map(CheckDefinition::new);
     Definition {
         source: Source::Program(Program { id, extras, meta, token: Token(token), accessor }),
@@ -47,7 +32,7 @@ fn is_remote_alias(check: &RegisteredCheck) -> bool {
 }
 
 /// Whether a local alias was stored without a record of who registered it.
-fn lacks_caller(check: &RegisteredCheck) -> bool {
+pub(super) fn lacks_caller(check: &RegisteredCheck) -> bool {
     check.is_alias() && !is_remote_alias(check) && check.alias_token.is_empty() && !check.alias_is_anonymous
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::formats::lacks_caller;
 use crate::base::secret::Token;
 use crate::base::service::{CheckDefinition, Definition, Maintenance, Probe, Service};
 use crate::wire::body::registration::{OwnRights, Registration};
@@ -121,6 +122,16 @@ impl Registrations {
     /// Adds the facts about Consul's files.
     pub(crate) fn with_files(self, files: FileMemory) -> Registrations {
         Registrations(Saved { files, ..self.0 })
+    }
+
+    /// Gives a token to each local alias that was stored without its caller: that of its instance, or else the agent's.
+    /// The stored token of the node would not do, because it is that of whoever last changed any of the node's checks.
+    pub(crate) fn with_alias_tokens(mut self, of_agent: Option<&Token>) -> Registrations {
+        for owner in self.0.services.iter_mut().map(Arc::make_mut) {
+            let token = if owner.id.is_empty() { of_agent.map_or("", |it| &it.0) } else { &owner.token };
+            owner.checks.iter_mut().filter(|check| lacks_caller(check)).for_each(|check| check.set_alias_token(token));
+        }
+        self
     }
 
     /// Gives each TTL check the time that [`NodeOutput::SaveRenewals`] has stored for it, if that is later.

@@ -83,7 +83,8 @@ pub(super) fn serve(
         Settings { shares: Quotas::default(), ..common_settings(config, &loaded, id, seed, &listeners)? };
     if let Some(node) = settings.relay.as_ref().and_then(|relay| relay.node.as_ref()) {
         let stored = registrations::load(&config.node.state_dir, &node.id, upgrade::is_successor());
-        settings.registrations = stored.map_err(|why| config.node.state_dir_error(&why))?;
+        let stored = stored.map_err(|why| config.node.state_dir_error(&why))?;
+        settings.registrations = stored.with_alias_tokens(node.service_token.as_ref());
     }
     let addresses = addresses(&listeners)?;
     let (name, region, version) = (&settings.name, &settings.region, &settings.version);

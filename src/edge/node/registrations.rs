@@ -165,6 +165,20 @@ mod tests {
     }
 
     #[test]
+    fn only_a_local_alias_without_a_caller_gets_a_token() {
+        let folder = tempfile::tempdir().unwrap();
+        for (fixture, expected) in [
+            (include_str!("../../../tests/released/node/registrations-2-aliases"), ["s", "", "t"]),
+            (include_str!("../../../tests/released/node/registrations-2"), ["agent", "t", ""]),
+        ] {
+            std::fs::write(folder.path().join(FILE), fixture).unwrap();
+            let of_agent = crate::base::secret::Token("agent".into());
+            let all = load(folder.path(), "n", false).unwrap().with_alias_tokens(Some(&of_agent)).0.services;
+            assert_eq!(Vec::from_iter(all.last().unwrap().checks.iter().map(|it| &*it.alias_token)), expected);
+        }
+    }
+
+    #[test]
     fn format_2_is_written_only_while_format_1_would_drop_a_check() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join(FILE);

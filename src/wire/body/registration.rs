@@ -75,7 +75,7 @@ wire_structs! {
         alias_node: String = "AliasNode",
         /// The token that has registered an alias.
         alias_token: String = "AliasToken",
-        /// Whether that caller had no token. A stored local alias with neither field gets its registration's token.
+        /// Whether that caller had no token. A stored local alias with neither field gets a token when it is loaded.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         alias_is_anonymous: bool = "AliasAnonymous",
         /// The service on the same node that this token was last allowed to read; empty after a denial.

@@ -104,13 +104,14 @@ fn an_alias_keeps_its_token_when_another_token_registers_its_instance() {
 }
 
 #[test]
-fn an_alias_that_was_stored_without_its_caller_is_judged_by_the_token_of_its_registration() {
+fn an_alias_that_was_stored_without_its_caller_is_judged_by_the_token_of_its_instance() {
     for (readable, status) in [("a", CheckStatus::Critical), ("vault", CheckStatus::Passing)] {
         let mut rig = Rig::new();
         rig.readable = vec![readable.into()];
         alias_and_target("alias").into_iter().for_each(|request| drop(rig.call(request).unwrap()));
         let stored = &mut Arc::make_mut(&mut rig.file.0.services[0]).checks[0];
         (stored.alias_token, stored.alias_readable) = (String::new(), None);
+        rig.file = rig.file.with_alias_tokens(None);
         rig.restart_after(1);
         rig.run(12);
         assert_eq!((rig.health(), &*rig.file.0.services[0].checks[0].alias_token), (Some(status), "alias"));

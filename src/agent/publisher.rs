@@ -73,6 +73,8 @@ pub(super) struct Publisher {
     has_sent_checks: bool,
     /// Whether the stored instances may lack their checks because an older server or agent has written them.
     pub(super) is_summarized: bool,
+    /// Whether the servers had no room for a part of the last publication's checks.
+    lacks_room: bool,
     pub(super) token: ServiceToken,
     /// The rights of the service token, as the servers have last reported them.
     pub(super) permissions: Option<Permissions>,
@@ -217,11 +219,20 @@ impl Publisher {
                 self.remember(step, &answer.own_rights);
                 let has_checks = answer.stores_checks || !self.has_sent_checks;
                 self.is_summarized = !has_checks && (self.is_summarized || !answer.lacks_room);
+                self.note_room(step, answer.lacks_room && !has_checks);
                 let reply = answer.reply;
                 self.revision = self.revision.max(reply.meta.index);
                 self.on_published(step, &sent, &reply.refused, has_checks);
             }
             Err(error) => self.on_error(step, &sent, error),
+        }
+    }
+
+    fn note_room(&mut self, step: &mut Step<'_>, lacks_room: bool) {
+        if !std::mem::replace(&mut self.lacks_room, lacks_room) && lacks_room {
+            let text = "the servers lack memory or disk space, so they leave out new checks and outputs; a failing check \
+                        still unlists its instance";
+            step.log(Level::Warn, text.to_owned());
         }
     }
 

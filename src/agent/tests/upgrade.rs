@@ -19,6 +19,7 @@ impl Rig {
 fn the_mark_stays_from_an_older_servers_reply_until_the_checks_are_stored() {
     let mut rig = Rig::new(setup());
     assert_eq!(rig.marks_after(false, true), [false]);
+    assert_eq!(rig.log.iter().filter(|line| line.contains("leave out new checks")).count(), 1);
     assert_eq!(rig.marks_after(false, false), [true]);
     assert!(rig.marks_after(false, true).is_empty());
     assert_eq!(rig.marks_after(true, false), [false]);

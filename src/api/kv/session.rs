@@ -135,7 +135,8 @@ fn require_readable(checks: &KvSessionChecks, acl: &Acl, namespace: &str, state:
     let of_node = state.node_report(&checks.node_id).filter(|_| acl.node_read()).map(|report| (None, &report.checks));
     let is_readable =
         |name: &InstanceName| *name.namespace == *namespace && acl.reads_service(namespace, &name.service);
-    let instances = state.instances_on(&checks.node_id).filter(|it| is_readable(&it.spec.name));
+    let instances =
+        state.instances_on(&checks.node_id).filter(|it| is_readable(&it.spec.name) && !it.checks.is_omitted());
     let lists = of_node.into_iter().chain(instances.map(|it| (Some(it.consul_id()), &it.checks)));
     let readable: BTreeSet<_> =
         lists.flat_map(|(owner, list)| list.iter().map(move |it| it.consul_id(owner))).collect();

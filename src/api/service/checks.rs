@@ -150,8 +150,10 @@ pub(super) fn consul_rows(
         || (sees_node_checks && status == Status::Failing && instance.node.checks.worst() == CheckStatus::Critical);
     let is_overruled = !reason.is_empty() && !is_explained;
     let placeholder = CheckRecord { status: Some(CheckStatus::Passing), ..CheckRecord::default() };
-    let placeholder = (instance.checks.is_empty() && (is_overruled || has_only_summary)).then_some(placeholder);
-    instance.checks.iter().chain(placeholder).map(move |mut record| {
+    let is_omitted = instance.checks.is_omitted();
+    let needs_placeholder = is_omitted || (instance.checks.is_empty() && (is_overruled || has_only_summary));
+    let placeholder = needs_placeholder.then_some(placeholder);
+    instance.checks.iter().filter(move |_| !is_omitted).chain(placeholder).map(move |mut record| {
         if is_overruled {
             record.output = reason;
             record.status = if status == Status::Passing { record.status } else { Some(CheckStatus::Critical) };

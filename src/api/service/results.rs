@@ -53,12 +53,6 @@ fn settled(published: &CheckList, before: Option<(&CheckList, bool)>) -> CheckLi
     }))
 }
 
-/// Returns the smallest list that stands for these checks. Clients such as Fabio ignore an instance without a check.
-fn summary_of(checks: &CheckList) -> CheckList {
-    let worst = checks.iter().filter(|it| !it.is_maintenance()).max_by_key(|it| (it.status, !it.is_presumed));
-    CheckList::of(worst.map(|it| CheckRecord { status: it.status, is_presumed: it.is_presumed, ..Default::default() }))
-}
-
 /// The part of a publication's checks that the servers store.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
@@ -81,8 +75,6 @@ pub(super) struct Results<'a> {
     /// Whether checks can be stored at all, and whether they may grow.
     can_store: bool,
     may_grow: bool,
-    /// Whether new instances are accepted, if only from the reserve. Each may then have the summary of its checks.
-    accepts_instances: bool,
     records: usize,
     /// Whether everything that was published is stored.
     pub(super) is_complete: bool,
@@ -109,7 +101,6 @@ impl<'a> Results<'a> {
             of_node,
             can_store,
             may_grow,
-            accepts_instances: ctx.growth_refusal.is_none(),
             records: 0,
             is_complete: can_store,
             by_instance: BTreeMap::new(),
@@ -160,18 +151,17 @@ impl<'a> Results<'a> {
             return (none, false);
         }
         let (checks, stored) = (checks.unwrap_or_default(), stored.map_or(&none, |it| &it.checks));
-        let (fitted, differs) = self.fitted(checks.clone(), stored);
-        if !fitted.is_empty() || checks.is_empty() || (stored.is_empty() && !self.accepts_instances) {
-            return (fitted, differs);
+        let has_checks = checks.iter().any(|record| !record.is_maintenance());
+        match self.fitted(checks, stored) {
+            // Clients such as Fabio ignore an instance that shows no check.
+            (fitted, _) if fitted.is_empty() && has_checks => (CheckList::omitted(), !stored.is_omitted()),
+            result => result,
         }
-        let summary = summary_of(&checks);
-        let differs = summary.differs_from(stored);
-        (summary, differs)
     }
 
     /// Keeps the checks of an instance that is unlisted for a reason. They fail, because no new result reaches them.
     pub(super) fn fail_all(&mut self, stored: &Instance, reason: &str) {
-        let failed = stored.checks.iter().map(|record| match record.is_maintenance() {
+        let failed = stored.checks.iter().map(|record| match record.is_maintenance() || stored.checks.is_omitted() {
             true => record,
             false => CheckRecord { status: Some(CheckStatus::Critical), is_presumed: false, output: reason, ..record },
         });

@@ -190,10 +190,12 @@ impl Instance {
 
     /// Returns the instance's own checks. A failure without stored checks reads as one.
     pub(crate) fn own_checks(&self) -> impl Iterator<Item = CheckRecord<'_>> {
-        let is_explained = !self.checks.is_empty() || self.node.checks.worst() == CheckStatus::Critical;
+        let has_checks = !self.checks.is_empty() && !self.checks.is_omitted();
+        let is_explained = has_checks || self.node.checks.worst() == CheckStatus::Critical;
         let failure = self.spec.failure.as_deref().filter(|_| !is_explained);
         let status = Some(CheckStatus::Critical);
-        self.checks.iter().chain(failure.map(|output| CheckRecord { status, output, ..CheckRecord::default() }))
+        let stored = self.checks.iter().filter(move |_| has_checks);
+        stored.chain(failure.map(|output| CheckRecord { status, output, ..CheckRecord::default() }))
     }
 
     /// Returns the worst status among the checks of the instance and of its node.

@@ -28,6 +28,10 @@ pub(crate) mod kind {
 const RECORD_VALUES: usize = 7;
 /// The code of a status that is [presumed](CheckRecord::is_presumed). A reader that lacks a code takes it as critical.
 const PRESUMED_CODE: u64 = 3;
+/// The number of the only record in a list whose checks are [omitted](CheckList::omitted). No check has it.
+const OMITTED_NUMBER: u64 = 0xffff;
+/// Size of that list, which is less than that of any check of an agent.
+const OMITTED_BYTES: usize = 10;
 /// Maximum length of a kind, and of a target.
 const KIND_BYTES_MAX: usize = 16;
 const TARGET_BYTES_MAX: usize = 128;
@@ -149,6 +153,20 @@ impl CheckList {
             }
         });
         CheckList { packed: Some(packed).filter(|bytes| !bytes.is_empty()), worst }
+    }
+
+    /// Returns the list that the servers store for an instance if they have no room for its checks. It always passes,
+    /// so that the instance's summary alone decides.
+    pub(crate) fn omitted() -> CheckList {
+        CheckList::of([CheckRecord {
+            number: OMITTED_NUMBER,
+            status: Some(CheckStatus::Passing),
+            ..Default::default()
+        }])
+    }
+
+    pub(crate) fn is_omitted(&self) -> bool {
+        self.bytes() == OMITTED_BYTES && self.iter().all(|record| record.number == OMITTED_NUMBER)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = CheckRecord<'_>> {

@@ -212,16 +212,43 @@ fn an_instance_from_the_reserve_has_the_summary_of_its_checks() {
     let mut world = world();
     let part = Part::new("nodes", 1 << 20);
     world.ctx.instance_reserve = Some(InstanceReserve { refusal: "full".into(), part, allows_exchange: true });
-    for status in [Passing, Critical, Warning] {
+    for (status, output) in [(Passing, ""), (Critical, "the check fails"), (Passing, "")] {
         let body = publication(&[(Some(Passing), "up"), (Some(status), "why")], &[]).to_bytes();
         let outcome = run_call(method(PUBLISH).unwrap(), &body, 0, &world.caller, false, &world.state, &world.ctx);
         let Outcome::ProposeFromReserve(write) = outcome else { panic!("no write") };
         world.write(write.command);
         let checks = &world.consul_health(false)[0]["Checks"];
         assert_eq!((&checks[1]["Status"], &checks[2]), (&json!(status.as_str()), &Value::Null));
+        assert_eq!(checks[1]["Output"], output);
+        assert_eq!(world.shown(), if status == Passing { "passing" } else { "failing critical:the check fails" });
         let repeated: AgentPublicationReply = world.call_bytes(PUBLISH, &body).body();
         assert_eq!((repeated.reply.meta.index, repeated.lacks_room), (0, true));
     }
+}
+
+#[test]
+fn checks_without_room_on_disk_show_as_a_summary_that_holds_no_session() {
+    use crate::wire::body::kv::{KvSessionCreateRequest, KvSessionCreateResponse};
+    use crate::wire::entry::kv::KvSessionChecks;
+
+    let (mut world, mut first) = (world(), publication(&[], &[]));
+    let record = CheckRecord { kind: kind::TTL, status: Some(Passing), ..CheckRecord::default() };
+    first.checks.as_mut().unwrap().instances[0] = CheckList::of([record]);
+    world.send(&first);
+    let shown_id = |world: &mut World| world.consul_health(true)[0]["Checks"][1]["CheckID"].as_str().map(str::to_owned);
+    let id = shown_id(&mut world).unwrap();
+    let checks = Some(KvSessionChecks { node_id: NODE.into(), checks: vec![id.clone()], ..Default::default() });
+    let create = KvSessionCreateRequest { ttl: "1h".into(), checks, ..Default::default() }.to_bytes();
+    let session = world.call_bytes("Holdfast.KVSessionCreateChecked", &create).body::<KvSessionCreateResponse>().id;
+    world.ctx.growth_refusal = Some("full".into());
+    for own in [&[(Some(Passing), "")][..], &[], &[(Some(Passing), "")]] {
+        world.report(own, &[]);
+        assert_eq!(shown_id(&mut world), own.first().map(|_| id.clone()));
+        assert!(world.state.kv_session(&session).is_none());
+    }
+    world.ctx.growth_refusal = None;
+    world.report(&[(Some(Passing), "")], &[]);
+    assert_eq!(shown_id(&mut world), Some(id + ":1"));
 }
 
 #[test]

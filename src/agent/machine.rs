@@ -27,8 +27,8 @@ use super::step::{Action, Channel, Step, UNAVAILABLE};
 
 /// Time after which a lookup of the address that has not been answered is repeated.
 const LOOKUP_LIMIT: Duration = Duration::from_secs(10);
-/// Delay of a registration that only changes [`HostInfo::is_summarized`]. It lets a heartbeat revive the node first.
-const MARK_DELAY: Duration = Duration::from_millis(10);
+/// Delay of a registration that only changes [`HostInfo::is_summarized`]. A reviving heartbeat is due sooner.
+const MARK_DELAY: Duration = Duration::from_millis(100);
 /// Maximum length of the message about a file that a health condition quotes, in bytes.
 const FAULT_BYTES_MAX: usize = 220;
 
@@ -84,8 +84,9 @@ impl Agent {
 
     /// Returns the agent with the permissions that an earlier process has stored.
     pub(crate) fn with_permissions(mut self, stored: Option<Permissions>) -> Agent {
-        // Permissions arrive with the first publication whose checks are stored.
-        self.publisher.is_summarized = self.host.settings.has_run_before && stored.is_none();
+        // Permissions arrive with the first publication whose checks are stored, or marked as omitted.
+        self.publisher.is_summarized =
+            self.host.settings.has_run_before && stored.is_none() && self.has_instance_checks();
         self.publisher.permissions = stored;
         self
     }
@@ -342,6 +343,7 @@ impl Agent {
                 self.publisher.on_answer(step, result);
                 self.checks.set_refused(&self.publisher.refused_ids);
                 self.registration.on_published(step, result.map(drop));
+                self.publisher.is_summarized &= self.has_instance_checks();
                 if self.publisher.is_summarized != info.is_summarized {
                     self.registration.on_info_changed(step.now + MARK_DELAY);
                 }
@@ -400,6 +402,10 @@ impl Agent {
         let of_services = self.publisher.delay().filter(|_| self.publisher.fault().is_none());
         let of_services = of_services.filter(|it| is_unexplained || has_begun(it.name));
         of_node.filter(|it| can_call || has_begun(it.name)).into_iter().chain(of_services).collect()
+    }
+
+    fn has_instance_checks(&self) -> bool {
+        self.instances().iter().any(|instance| !instance.checks.is_empty())
     }
 
     fn has_services_to_publish(&self) -> bool {

@@ -218,7 +218,8 @@ impl Publisher {
                 }
                 self.remember(step, &answer.own_rights);
                 let has_checks = answer.stores_checks || !self.has_sent_checks;
-                self.is_summarized = !has_checks && (self.is_summarized || !answer.lacks_room);
+                let has_stored_none = !has_checks && answer.own_rights.is_nil();
+                self.is_summarized = has_stored_none && (self.is_summarized || !answer.lacks_room);
                 self.note_room(step, answer.lacks_room && !has_checks);
                 let reply = answer.reply;
                 self.revision = self.revision.max(reply.meta.index);

@@ -36,3 +36,11 @@ fn only_an_upgraded_agent_starts_with_the_mark() {
         assert_eq!(Rig { agent, ..Rig::new(setup()) }.marks_after(true, false), marks);
     }
 }
+
+#[test]
+fn an_agent_without_checks_never_has_the_mark() {
+    let (settings, mut unchecked) = (HostSettings { has_run_before: true, ..HostSettings::default() }, setup());
+    unchecked.services[0].check = None;
+    let agent = Agent::new(Instant::ZERO, settings, Arc::new(unchecked), Checks::default()).with_permissions(None);
+    assert_eq!(Rig { agent, ..Rig::new(setup()) }.marks_after(false, false), [false]);
+}

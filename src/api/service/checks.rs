@@ -149,7 +149,7 @@ pub(super) fn consul_rows(
     let is_explained = instance.checks.worst() == CheckStatus::Critical
         || (sees_node_checks && status == Status::Failing && instance.node.checks.worst() == CheckStatus::Critical);
     let is_overruled = !reason.is_empty() && !is_explained;
-    let placeholder = CheckRecord { status: Some(CheckStatus::Passing), ..CheckRecord::default() };
+    let placeholder = CheckRecord { status: Some(instance.checks.worst()), ..CheckRecord::default() };
     let is_omitted = instance.checks.is_omitted();
     let needs_placeholder = is_omitted || (instance.checks.is_empty() && (is_overruled || has_only_summary));
     let placeholder = needs_placeholder.then_some(placeholder);
@@ -157,6 +157,8 @@ pub(super) fn consul_rows(
         if is_overruled {
             record.output = reason;
             record.status = if status == Status::Passing { record.status } else { Some(CheckStatus::Critical) };
+        } else if is_omitted && record.is_critical() {
+            record.output = instance.spec.failure.as_deref().unwrap_or_default();
         } else if record.output.is_empty() && !record.is_maintenance() && says_instance_is_refused(reason) {
             // During a shortage, the checks of a refused instance have no room for their outputs.
             record.output = reason;

@@ -59,9 +59,11 @@ fn settled(published: &CheckList, before: Option<(&CheckList, bool)>) -> CheckLi
 pub enum StoredChecks {
     /// The agent or a server is too old for checks.
     None,
-    /// The servers lack the room for some.
-    Partial,
-    /// All are stored. The reply then has these encoded rights of the service token.
+    /// The servers have no room at all.
+    NoRoom,
+    /// Some are omitted. The reply has these encoded rights of the service token.
+    Partial(Raw),
+    /// All are stored. The reply has the rights too.
     All(Raw),
 }
 
@@ -77,7 +79,7 @@ pub(super) struct Results<'a> {
     may_grow: bool,
     records: usize,
     /// Whether everything that was published is stored.
-    pub(super) is_complete: bool,
+    is_complete: bool,
     /// The checks of the instances that are written, by ID. One without an entry has none.
     pub(super) by_instance: BTreeMap<String, CheckList>,
 }
@@ -104,6 +106,15 @@ impl<'a> Results<'a> {
             records: 0,
             is_complete: can_store,
             by_instance: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the part of the checks that is stored, given that all servers support checks.
+    pub(super) fn stored(&self, rights: impl FnOnce() -> Raw) -> StoredChecks {
+        match (self.can_store, self.is_complete) {
+            (false, _) => StoredChecks::NoRoom,
+            (true, false) => StoredChecks::Partial(rights()),
+            (true, true) => StoredChecks::All(rights()),
         }
     }
 
@@ -151,12 +162,14 @@ impl<'a> Results<'a> {
             return (none, false);
         }
         let (checks, stored) = (checks.unwrap_or_default(), stored.map_or(&none, |it| &it.checks));
-        let has_checks = checks.iter().any(|record| !record.is_maintenance());
-        match self.fitted(checks, stored) {
-            // Clients such as Fabio ignore an instance that shows no check.
-            (fitted, _) if fitted.is_empty() && has_checks => (CheckList::omitted(), !stored.is_omitted()),
-            result => result,
-        }
+        let worst = checks.iter().filter(|record| !record.is_maintenance()).filter_map(|record| record.status).max();
+        let (fitted, differs) = self.fitted(checks, stored);
+        // Clients such as Fabio ignore an instance that shows no check.
+        let Some(omitted) = worst.filter(|_| fitted.is_empty()).map(CheckList::omitted) else {
+            return (fitted, differs);
+        };
+        let differs = omitted != *stored;
+        (omitted, differs)
     }
 
     /// Keeps the checks of an instance that is unlisted for a reason. They fail, because no new result reaches them.

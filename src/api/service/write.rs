@@ -89,13 +89,8 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     let (details, checks) =
         (std::mem::take(&mut difference.details), std::mem::take(&mut difference.results.by_instance));
     let token = new_token.filter(|_| token_refusal.as_deref() == Some("")).unwrap_or(args.service_token);
-    let stored = if !has_checks || !ctx.supports_checks {
-        StoredChecks::None
-    } else if difference.results.is_complete {
-        StoredChecks::All(own_rights(&token, grant.as_ref().ok(), node, state, ctx))
-    } else {
-        StoredChecks::Partial
-    };
+    let rights = || own_rights(&token, grant.as_ref().ok(), node, state, ctx);
+    let stored = if has_checks && ctx.supports_checks { difference.results.stored(rights) } else { StoredChecks::None };
     let update = difference.into_update();
     if update.put.is_empty() && update.remove.is_empty() && report.is_none() {
         return finish_publish(&refused, token_refusal, &stored, Index(0));
@@ -127,13 +122,12 @@ pub(in crate::api) fn finish_publish(
 ) -> HandlerResult {
     let reply = ServicePublishResponse { refused: refused.to_vec(), meta: WriteMeta { index: index.0 } };
     let answer = AgentPublicationReply { token_refusal, reply, ..AgentPublicationReply::default() };
-    Ok(match stored {
+    Ok(match stored.clone() {
         StoredChecks::None if answer.token_refusal.is_none() => body(&answer.reply),
         StoredChecks::None => body(&answer),
-        StoredChecks::Partial => body(&AgentPublicationReply { lacks_room: true, ..answer }),
-        StoredChecks::All(rights) => {
-            body(&AgentPublicationReply { stores_checks: true, own_rights: rights.clone(), ..answer })
-        }
+        StoredChecks::NoRoom => body(&AgentPublicationReply { lacks_room: true, ..answer }),
+        StoredChecks::Partial(own_rights) => body(&AgentPublicationReply { lacks_room: true, own_rights, ..answer }),
+        StoredChecks::All(own_rights) => body(&AgentPublicationReply { stores_checks: true, own_rights, ..answer }),
     })
 }
 

@@ -135,7 +135,7 @@ wire_structs! {
         stores_checks: bool = "HoldfastStoresChecks",
         /// Whether only a lack of room has kept them from that.
         lacks_room: bool = "HoldfastLacksRoom",
-        /// The encoded `OwnRights` of the service token, if the servers have stored the checks.
+        /// The encoded `OwnRights` of the service token, if the servers have stored the checks or marked them as omitted.
         own_rights: Raw = "HoldfastOwnRights",
         ..reply: ServicePublishResponse,
     }

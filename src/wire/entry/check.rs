@@ -155,14 +155,9 @@ impl CheckList {
         CheckList { packed: Some(packed).filter(|bytes| !bytes.is_empty()), worst }
     }
 
-    /// Returns the list that the servers store for an instance if they have no room for its checks. It always passes,
-    /// so that the instance's summary alone decides.
-    pub(crate) fn omitted() -> CheckList {
-        CheckList::of([CheckRecord {
-            number: OMITTED_NUMBER,
-            status: Some(CheckStatus::Passing),
-            ..Default::default()
-        }])
+    /// Returns the list that the servers store for an instance if they have no room for its checks.
+    pub(crate) fn omitted(worst: CheckStatus) -> CheckList {
+        CheckList::of([CheckRecord { number: OMITTED_NUMBER, status: Some(worst), ..CheckRecord::default() }])
     }
 
     pub(crate) fn is_omitted(&self) -> bool {

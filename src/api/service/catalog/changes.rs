@@ -53,7 +53,7 @@ impl Catalog<'_> {
                 scopes.extend(self.named_servers().into_iter().filter_map(of_node));
                 let nodes = match self.view {
                     _ if self.names_servers() => Nodes::All,
-                    view::ENDPOINTS | view::SERVICE_CHECKS if !has_meta => Nodes::None,
+                    view::ENDPOINTS if !has_meta => Nodes::None,
                     _ => Nodes::OfInstances,
                 };
                 (scopes, nodes)
@@ -69,7 +69,7 @@ impl Catalog<'_> {
         let has_liveness = matches!(watched.nodes, Nodes::Namesakes | Nodes::All) || self.lists_unhealthy();
         let index = if has_liveness { index.max(state.liveness_index()) } else { index };
         match watched.nodes {
-            Nodes::None if self.view == view::ENDPOINTS => index,
+            Nodes::None => index,
             _ => index.max(state.nodes_index()).max(state.servers_index()),
         }
     }

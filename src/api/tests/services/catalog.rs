@@ -334,7 +334,8 @@ fn the_summary_from_a_released_agent_reads_as_a_check() {
         let head = [("ID", "n1"), ("SecretID", "n1"), ("Name", "n1"), ("Datacenter", "dc1"), ("Status", "ready")];
         let mut fields = head.map(|(key, value)| (key, text(value))).to_vec();
         fields.push(("Attributes", texts(&[("nomad.version", version)])));
-        world.write(Command::NodeRegister { node: Raw(map(&fields).into()) });
+        let register = Command::NodeRegister { node: Raw(map(&fields).into()) };
+        assert!(world.wakes(ask(view::SERVICE_CHECKS, "web"), |world| drop(world.write(register))));
         assert_eq!(world.statuses(&ask(view::SERVICE_CHECKS, "web")), shown);
         assert_eq!(world.statuses(&ask(view::SERVICE_HEALTH, "web")), format!("serfHealth:passing {shown}").trim());
     }

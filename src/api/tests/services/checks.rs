@@ -212,7 +212,7 @@ fn an_instance_from_the_reserve_has_the_summary_of_its_checks() {
     let mut world = world();
     let part = Part::new("nodes", 1 << 20);
     world.ctx.instance_reserve = Some(InstanceReserve { refusal: "full".into(), part, allows_exchange: true });
-    for (status, output) in [(Passing, ""), (Critical, "the check fails"), (Passing, "")] {
+    for (status, output) in [(Passing, ""), (Critical, "the check fails"), (Warning, ""), (Passing, "")] {
         let body = publication(&[(Some(Passing), "up"), (Some(status), "why")], &[]).to_bytes();
         let outcome = run_call(method(PUBLISH).unwrap(), &body, 0, &world.caller, false, &world.state, &world.ctx);
         let Outcome::ProposeFromReserve(write) = outcome else { panic!("no write") };
@@ -220,9 +220,9 @@ fn an_instance_from_the_reserve_has_the_summary_of_its_checks() {
         let checks = &world.consul_health(false)[0]["Checks"];
         assert_eq!((&checks[1]["Status"], &checks[2]), (&json!(status.as_str()), &Value::Null));
         assert_eq!(checks[1]["Output"], output);
-        assert_eq!(world.shown(), if status == Passing { "passing" } else { "failing critical:the check fails" });
+        assert_eq!(world.shown(), if status == Critical { "failing critical:the check fails" } else { "passing" });
         let repeated: AgentPublicationReply = world.call_bytes(PUBLISH, &body).body();
-        assert_eq!((repeated.reply.meta.index, repeated.lacks_room), (0, true));
+        assert_eq!((repeated.reply.meta.index, repeated.lacks_room, repeated.own_rights.is_nil()), (0, true, false));
     }
 }
 

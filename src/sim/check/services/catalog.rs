@@ -57,7 +57,8 @@ fn apply(command: &Command, catalog: &mut Catalog) {
 /// Returns whether the only check of an instance exists and has not failed. It is named after the instance.
 fn holds(state: &State, node_id: &str, check: &str) -> bool {
     let owner = state.instances_on(node_id).find(|it| it.consul_id() == check.trim_start_matches("service:"));
-    let record = owner.and_then(|it| it.checks.iter().find(|record| !record.is_maintenance()));
+    let checks = owner.map(|it| &it.checks).filter(|checks| !checks.is_omitted());
+    let record = checks.and_then(|checks| checks.iter().find(|record| !record.is_maintenance()));
     record.is_some_and(|record| !record.is_critical() || record.is_presumed)
 }
 

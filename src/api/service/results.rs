@@ -38,10 +38,14 @@ fn settled(published: &CheckList, before: Option<(&CheckList, bool)>) -> CheckLi
         if record.status.is_some() {
             return record;
         }
-        let old = before.and_then(|(stored, _)| stored.iter().find(|old| old.is_of_same_check(&record)));
+        // A shortage may have removed the stored target, or left only the worst status of all checks.
+        let forms = [record, CheckRecord { target: "", ..record }];
+        let old =
+            before.and_then(|(stored, _)| stored.iter().find(|old| forms.iter().any(|it| old.is_of_same_check(it))));
+        let of_omitted = before.filter(|(stored, _)| stored.is_omitted()).map(|(stored, _)| stored.worst());
         // The first result of a TTL check may never come.
         let is_trusted = before.is_some_and(|(_, passed)| passed) && record.kind != kind::TTL;
-        let assumed = if is_trusted { CheckStatus::Passing } else { CheckStatus::Critical };
+        let assumed = if is_trusted { of_omitted.unwrap_or(CheckStatus::Passing) } else { CheckStatus::Critical };
         let status = old.and_then(|old| old.status).unwrap_or(assumed);
         let output = match status {
             CheckStatus::Passing => "",
@@ -118,8 +122,9 @@ impl<'a> Results<'a> {
         }
     }
 
-    /// Returns as much of `new` as may take the place of `stored`, and whether that is worth a write.
-    fn fitted(&mut self, new: CheckList, stored: &CheckList) -> (CheckList, bool) {
+    /// Returns as much of `new` as may take the place of `stored`, and whether that is worth a write. `owner` is
+    /// `None` for the node, and any text for an instance.
+    fn fitted(&mut self, new: CheckList, stored: &CheckList, owner: Option<&str>) -> (CheckList, bool) {
         let differs = new.differs_from(stored);
         if self.may_grow || new.bytes() <= stored.bytes() {
             return (new, differs);
@@ -130,11 +135,16 @@ impl<'a> Results<'a> {
         self.is_complete = false;
         let bare = || new.iter().map(|record| CheckRecord { output: "", ..record });
         // The stored checks stay if they can, because a session ends with the removal of a check that it names.
-        let is_stored = |new: &CheckRecord<'_>| stored.iter().any(|old| (old.id, old.number) == (new.id, new.number));
-        let known = || bare().filter(is_stored);
-        // A target may have grown with its instance's address.
-        let without_targets = known().map(|record| CheckRecord { target: "", ..record });
-        let mut choices = [CheckList::of(bare()), CheckList::of(known()), CheckList::of(without_targets)].into_iter();
+        let find_stored = |new: &CheckRecord<'_>| {
+            stored.iter().find(|old| old.number == new.number && old.consul_id(owner) == new.consul_id(owner))
+        };
+        let known = bare().filter(|new| find_stored(new).is_some());
+        // A name or the notes may have grown, and a target does with its instance's address.
+        let only_statuses = bare().filter_map(|new| {
+            let (status, is_presumed) = (new.status, new.is_presumed);
+            Some(CheckRecord { status, is_presumed, target: "", output: "", ..find_stored(&new)? })
+        });
+        let mut choices = [CheckList::of(bare()), CheckList::of(known), CheckList::of(only_statuses)].into_iter();
         let fitted = choices.find(|list| list.bytes() <= stored.bytes()).unwrap_or_default();
         let differs = fitted.differs_from(stored);
         (fitted, differs)
@@ -163,7 +173,7 @@ impl<'a> Results<'a> {
         }
         let (checks, stored) = (checks.unwrap_or_default(), stored.map_or(&none, |it| &it.checks));
         let worst = checks.iter().filter(|record| !record.is_maintenance()).filter_map(|record| record.status).max();
-        let (fitted, differs) = self.fitted(checks, stored);
+        let (fitted, differs) = self.fitted(checks, stored, Some(""));
         // Clients such as Fabio ignore an instance that shows no check.
         let Some(omitted) = worst.filter(|_| fitted.is_empty()).map(CheckList::omitted) else {
             return (fitted, differs);
@@ -191,7 +201,7 @@ impl<'a> Results<'a> {
         if !self.can_store {
             return None;
         }
-        let (checks, differs) = self.fitted(self.of_node.clone(), &old.checks);
+        let (checks, differs) = self.fitted(self.of_node.clone(), &old.checks, None);
         let mut conditions = HealthCondition::bounded(&self.published.node.conditions);
         if !self.may_grow {
             self.is_complete &= conditions.iter().all(|one| old.conditions.contains(one));

@@ -133,7 +133,7 @@ pub struct Instance {
     pub(crate) spec: InstanceSpec,
     /// `None` unless a program has registered the instance.
     pub(crate) details: Option<Arc<InstanceDetails>>,
-    /// Empty if the instance has no check, or only their summary is stored: the failure in `spec`.
+    /// The instance's own checks. If only their summary is stored, the list is empty or [`CheckList::omitted`].
     pub(crate) checks: CheckList,
     pub(crate) node: Arc<NodeView>,
     /// Date at which the status began, in nanoseconds since the Unix epoch.

@@ -252,6 +252,31 @@ fn checks_without_room_on_disk_show_as_a_summary_that_holds_no_session() {
 }
 
 #[test]
+fn a_stored_check_outlasts_a_maintenance_longer_notes_and_a_missing_result_during_a_shortage() {
+    let (mut world, mut sent) = (world(), publication(&[], &[]));
+    let check = CheckRecord { kind: kind::TCP, target: "a:1", status: Some(Warning), ..CheckRecord::default() };
+    let order = CheckRecord { kind: kind::MAINTENANCE, status: Some(Critical), ..CheckRecord::default() };
+    let longer = CheckRecord { notes: "longer than the target", ..check };
+    for records in [vec![check], vec![check, order], vec![longer], vec![CheckRecord { status: None, ..longer }]] {
+        sent.checks.as_mut().unwrap().instances[0] = CheckList::of(records);
+        world.send(&sent);
+        assert_eq!(world.shown(), "passing warning:");
+        world.ctx.growth_refusal = Some("full".into());
+    }
+}
+
+#[test]
+fn omitted_checks_keep_their_warning_while_they_have_no_result() {
+    let mut world = world();
+    world.report(&[], &[]);
+    world.ctx.growth_refusal = Some("full".into());
+    for status in [Some(Warning), None] {
+        world.report(&[(status, "")], &[]);
+        assert_eq!(world.consul_health(false)[0]["Checks"][1]["Status"], "warning");
+    }
+}
+
+#[test]
 fn a_publication_cannot_carry_a_definition() {
     let (mut world, mut publication) = (world(), publication(&[], &[]));
     let record = CheckRecord { name: "disk", status: Some(Passing), definition: "{}}", ..CheckRecord::default() };

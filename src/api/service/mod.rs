@@ -9,5 +9,5 @@ mod freshness;
 mod nomad_json;
 mod published;
 pub(super) mod read;
-pub(super) mod results;
+pub(crate) mod results;
 pub(crate) mod write;

@@ -29,9 +29,41 @@ pub(super) fn keeps_health(stored: &Instance, is_stale: bool, state: &State) -> 
         || state.is_relied_on(stored)
 }
 
+/// Stands for any instance as the owner of checks that are compared with each other. `None` is the node.
+const INSTANCE: Option<&str> = Some("");
+
+/// Returns the record in a list that has the same ID as this one.
+fn find<'a>(list: &'a CheckList, record: &CheckRecord<'_>, owner: Option<&str>) -> Option<CheckRecord<'a>> {
+    list.iter().find(|other| {
+        (other.id, other.number) == (record.id, record.number) && other.consul_id(owner) == record.consul_id(owner)
+    })
+}
+
+/// Returns the stored checks with only the failures and the removals in `new`. Sessions must end with those even on a
+/// critically full disk. They add no byte, and each happens once.
+fn worsened(new: &CheckList, stored: &CheckList, owner: Option<&str>) -> CheckList {
+    CheckList::of(stored.iter().filter_map(|old| {
+        let new = find(new, &old, owner)?;
+        let fails = new.is_critical() && (!old.is_critical() || (old.is_presumed && !new.is_presumed));
+        Some(if fails {
+            CheckRecord { status: new.status, is_presumed: new.is_presumed, output: "", ..old }
+        } else {
+            old
+        })
+    }))
+}
+
+/// Returns the checks of an instance that is unlisted for a reason. They fail, because no new result reaches them.
+pub(super) fn all_failed(stored: &Instance, reason: &str) -> CheckList {
+    CheckList::of(stored.checks.iter().map(|record| match record.is_maintenance() || stored.checks.is_omitted() {
+        true => record,
+        false => CheckRecord { status: Some(CheckStatus::Critical), is_presumed: false, output: reason, ..record },
+    }))
+}
+
 /// Gives a status to each check without one. `before` has the stored checks if they still count, and whether their owner
 /// passed: a check that a reload adds must not unlist an instance before its first result.
-fn settled(published: &CheckList, before: Option<(&CheckList, bool)>) -> CheckList {
+fn settled(published: &CheckList, before: Option<(&CheckList, bool)>, owner: Option<&str>) -> CheckList {
     CheckList::of(published.iter().map(|record| {
         // Only the catalog validates a definition, which replies repeat as it is.
         let record = CheckRecord { definition: "", ..record };
@@ -39,12 +71,13 @@ fn settled(published: &CheckList, before: Option<(&CheckList, bool)>) -> CheckLi
             return record;
         }
         // A shortage may have removed the stored target, or left only the worst status of all checks.
-        let forms = [record, CheckRecord { target: "", ..record }];
-        let old =
-            before.and_then(|(stored, _)| stored.iter().find(|old| forms.iter().any(|it| old.is_of_same_check(it))));
+        let is_ttl = |it: &CheckRecord<'_>| it.kind == kind::TTL;
+        let old = before.and_then(|(stored, _)| find(stored, &record, owner));
+        let old = old
+            .filter(|old| old.is_of_same_check(&record) || (old.target.is_empty() && is_ttl(old) == is_ttl(&record)));
         let of_omitted = before.filter(|(stored, _)| stored.is_omitted()).map(|(stored, _)| stored.worst());
         // The first result of a TTL check may never come.
-        let is_trusted = before.is_some_and(|(_, passed)| passed) && record.kind != kind::TTL;
+        let is_trusted = before.is_some_and(|(_, passed)| passed) && !is_ttl(&record);
         let assumed = if is_trusted { of_omitted.unwrap_or(CheckStatus::Passing) } else { CheckStatus::Critical };
         let status = old.and_then(|old| old.status).unwrap_or(assumed);
         let output = match status {
@@ -63,7 +96,7 @@ fn settled(published: &CheckList, before: Option<(&CheckList, bool)>) -> CheckLi
 pub enum StoredChecks {
     /// The agent or a server is too old for checks.
     None,
-    /// The servers have no room at all.
+    /// The servers have room only for failures and removals.
     NoRoom,
     /// Some are omitted. The reply has these encoded rights of the service token.
     Partial(Raw),
@@ -81,6 +114,8 @@ pub(super) struct Results<'a> {
     /// Whether checks can be stored at all, and whether they may grow.
     can_store: bool,
     may_grow: bool,
+    /// Whether the disk is so full that checks may only fail or go.
+    only_worsens: bool,
     records: usize,
     /// Whether everything that was published is stored.
     is_complete: bool,
@@ -90,7 +125,7 @@ pub(super) struct Results<'a> {
 
 impl<'a> Results<'a> {
     pub(super) fn new(published: &'a PublishedChecks, node_id: &str, state: &'a State, ctx: &Ctx) -> Results<'a> {
-        let can_store = ctx.supports_checks && ctx.refusal_scope != RefusalScope::Changed;
+        let can_store = ctx.supports_checks;
         let may_grow = ctx.instance_reserve.is_none() && ctx.growth_refusal.is_none();
         let mut of_node = CheckList::default();
         if can_store && !published.node.checks.is_empty() {
@@ -99,7 +134,7 @@ impl<'a> Results<'a> {
                 kept().next().is_some() || (!published.is_stale && state.instances_on(node_id).next().is_none());
             let stored = state.node_report(node_id).map_or(&of_node, |report| &report.checks);
             let before = still_count.then(|| (stored, kept().any(|stored| stored.passes_checks())));
-            of_node = settled(&published.node.checks, before);
+            of_node = settled(&published.node.checks, before, None);
         }
         Results {
             published,
@@ -107,24 +142,27 @@ impl<'a> Results<'a> {
             of_node,
             can_store,
             may_grow,
+            only_worsens: ctx.refusal_scope == RefusalScope::Changed,
             records: 0,
             is_complete: can_store,
             by_instance: BTreeMap::new(),
         }
     }
 
-    /// Returns the part of the checks that is stored, given that all servers support checks.
-    pub(super) fn stored(&self, rights: impl FnOnce() -> Raw) -> StoredChecks {
-        match (self.can_store, self.is_complete) {
-            (false, _) => StoredChecks::NoRoom,
-            (true, false) => StoredChecks::Partial(rights()),
-            (true, true) => StoredChecks::All(rights()),
+    /// Returns the part of the checks that is stored. `rights` is `None` for an agent that sends no checks.
+    pub(super) fn stored(&self, rights: Option<impl FnOnce() -> Raw>) -> StoredChecks {
+        match rights {
+            _ if !self.can_store => StoredChecks::None,
+            _ if self.only_worsens => StoredChecks::NoRoom,
+            None => StoredChecks::None,
+            Some(rights) if self.is_complete => StoredChecks::All(rights()),
+            Some(rights) => StoredChecks::Partial(rights()),
         }
     }
 
-    /// Returns as much of `new` as may take the place of `stored`, and whether that is worth a write. `owner` is
-    /// `None` for the node, and any text for an instance.
+    /// Returns as much of `new` as may take the place of `stored`, and whether that is worth a write.
     fn fitted(&mut self, new: CheckList, stored: &CheckList, owner: Option<&str>) -> (CheckList, bool) {
+        let new = if self.only_worsens { worsened(&new, stored, owner) } else { new };
         let differs = new.differs_from(stored);
         if self.may_grow || new.bytes() <= stored.bytes() {
             return (new, differs);
@@ -135,14 +173,11 @@ impl<'a> Results<'a> {
         self.is_complete = false;
         let bare = || new.iter().map(|record| CheckRecord { output: "", ..record });
         // The stored checks stay if they can, because a session ends with the removal of a check that it names.
-        let find_stored = |new: &CheckRecord<'_>| {
-            stored.iter().find(|old| old.number == new.number && old.consul_id(owner) == new.consul_id(owner))
-        };
-        let known = bare().filter(|new| find_stored(new).is_some());
+        let known = bare().filter(|new| find(stored, new, owner).is_some());
         // A name or the notes may have grown, and a target does with its instance's address.
         let only_statuses = bare().filter_map(|new| {
             let (status, is_presumed) = (new.status, new.is_presumed);
-            Some(CheckRecord { status, is_presumed, target: "", output: "", ..find_stored(&new)? })
+            Some(CheckRecord { status, is_presumed, target: "", output: "", ..find(stored, &new, owner)? })
         });
         let mut choices = [CheckList::of(bare()), CheckList::of(known), CheckList::of(only_statuses)].into_iter();
         let fitted = choices.find(|list| list.bytes() <= stored.bytes()).unwrap_or_default();
@@ -157,7 +192,7 @@ impl<'a> Results<'a> {
         self.records += published.iter().count();
         let before = stored.filter(|stored| keeps_health(stored, self.published.is_stale, self.state));
         let before = before.map(|stored| (&stored.checks, stored.passes_checks()));
-        (self.records <= RECORDS_MAX).then(|| settled(published, before))
+        (self.records <= RECORDS_MAX).then(|| settled(published, before, INSTANCE))
     }
 
     /// Returns the reason why an instance with these settled checks fails, if it does.
@@ -173,24 +208,23 @@ impl<'a> Results<'a> {
         }
         let (checks, stored) = (checks.unwrap_or_default(), stored.map_or(&none, |it| &it.checks));
         let worst = checks.iter().filter(|record| !record.is_maintenance()).filter_map(|record| record.status).max();
-        let (fitted, differs) = self.fitted(checks, stored, Some(""));
+        let (fitted, differs) = self.fitted(checks, stored, INSTANCE);
         // Clients such as Fabio ignore an instance that shows no check.
         let Some(omitted) = worst.filter(|_| fitted.is_empty()).map(CheckList::omitted) else {
             return (fitted, differs);
         };
         let differs = omitted != *stored;
+        let is_no_failure = stored.is_omitted() && omitted.worst() != CheckStatus::Critical;
+        if self.only_worsens && (stored.is_empty() || is_no_failure) {
+            return (stored.clone(), false);
+        }
         (omitted, differs)
     }
 
-    /// Keeps the checks of an instance that is unlisted for a reason. They fail, because no new result reaches them.
-    pub(super) fn fail_all(&mut self, stored: &Instance, reason: &str) {
-        let failed = stored.checks.iter().map(|record| match record.is_maintenance() || stored.checks.is_omitted() {
-            true => record,
-            false => CheckRecord { status: Some(CheckStatus::Critical), is_presumed: false, output: reason, ..record },
-        });
-        let (checks, _) = self.fit_instance(Some(CheckList::of(failed)), Some(stored));
+    /// Sets the checks of an instance that is written.
+    pub(super) fn put(&mut self, id: &str, checks: CheckList) {
         if !checks.is_empty() {
-            self.by_instance.insert(stored.spec.name.id.to_string(), checks);
+            self.by_instance.insert(id.to_owned(), checks);
         }
     }
 

@@ -24,11 +24,12 @@ use crate::wire::body::query::WriteMeta;
 use crate::wire::body::service::{PublishedService, RefusedService, ServiceDeleteRequest, ServicePublishResponse};
 use crate::wire::class::server::{CHANGE_REFUSED, REGISTRANT_DENIED, TOKEN_REMEDY};
 use crate::wire::entry::Command;
+use crate::wire::entry::check::CheckList;
 use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, ServicesUpdate};
 
 pub(crate) use super::published::instance_id;
 use super::published::{keep_last_address, own_rights, printable_reason, spec_of, vacated};
-use super::results::{Results, StoredChecks, keeps_health};
+use super::results::{Results, StoredChecks, all_failed, keeps_health};
 
 /// The most that the instances of one namespace may take. Publishes that are in flight together may exceed it.
 pub(super) const NAMESPACE_MAX: ServiceUsage = ServiceUsage { instances: 200_000, tag_bytes: 64 << 20 };
@@ -90,7 +91,7 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
         (std::mem::take(&mut difference.details), std::mem::take(&mut difference.results.by_instance));
     let token = new_token.filter(|_| token_refusal.as_deref() == Some("")).unwrap_or(args.service_token);
     let rights = || own_rights(&token, grant.as_ref().ok(), node, state, ctx);
-    let stored = if has_checks && ctx.supports_checks { difference.results.stored(rights) } else { StoredChecks::None };
+    let stored = difference.results.stored(has_checks.then_some(rights));
     let update = difference.into_update();
     if update.put.is_empty() && update.remove.is_empty() && report.is_none() {
         return finish_publish(&refused, token_refusal, &stored, Index(0));
@@ -274,16 +275,14 @@ impl<'a> Difference<'a> {
             // With a part of its tags, the instance could get traffic that is not meant for it.
             if let Some(former) = stored.or(former.filter(|it| !self.holds_room_for_move(it))) {
                 let tags = former.spec.tags.iter().filter(|tag| spec.tags.contains(tag)).cloned().collect();
-                self.keep_unlisted(former, InstanceSpec { tags, ..former.spec.clone() }, CHANGE_REFUSED);
+                self.keep_unlisted(former, InstanceSpec { tags, ..former.spec.clone() }, CHANGE_REFUSED, checks);
             }
             return Err(reason);
         }
         self.accepted.insert(Arc::clone(&spec.name.id));
         let (checks, have_changed) = self.results.fit_instance(checks, former);
         if have_changed || details.is_some() || stored.is_none_or(|stored| is_worth_writing(&spec, stored)) {
-            if !checks.is_empty() {
-                self.results.by_instance.insert(spec.name.id.to_string(), checks);
-            }
+            self.results.put(&spec.name.id, checks);
             self.details.extend(details.map(|details| (spec.name.id.to_string(), details)));
             self.put.push(spec);
         }
@@ -382,14 +381,22 @@ impl<'a> Difference<'a> {
         (1..=freed).contains(&self.claims.iter().map(Claim::growth).sum())
     }
 
-    /// Keeps a stored instance, unlisted, so that operators and alerts see it. `kept` adds nothing to it.
-    fn keep_unlisted(&mut self, stored: &Instance, kept: InstanceSpec, reason: &str) {
+    /// Keeps a stored instance, unlisted, so that operators and alerts see it. `kept` adds nothing to it. If there is
+    /// no room for the reason, only the checks fail: those that fail in `published`, or else all.
+    fn keep_unlisted(&mut self, stored: &Instance, kept: InstanceSpec, reason: &str, published: Option<CheckList>) {
         let spec = InstanceSpec { failure: Some(printable_reason(reason).into()), ..kept };
         self.accepted.insert(Arc::clone(&spec.name.id));
         let writes_reasons = self.ctx.refusal_scope != RefusalScope::Changed;
         if stored.is_only_unlisted_by(&spec) || (writes_reasons && stored.spec.failure != spec.failure) {
-            self.results.fail_all(stored, reason);
+            let (checks, _) = self.results.fit_instance(Some(all_failed(stored, reason)), Some(stored));
+            self.results.put(&spec.name.id, checks);
             self.put.push(spec);
+        } else if !writes_reasons
+            && let (checks, true) =
+                self.results.fit_instance(published.or_else(|| Some(all_failed(stored, reason))), Some(stored))
+        {
+            self.results.put(&spec.name.id, checks);
+            self.put.push(stored.spec.clone());
         }
     }
 
@@ -399,7 +406,7 @@ impl<'a> Difference<'a> {
         for stored @ Instance { spec, details, .. } in self.state.instances_on(&self.node.id).map(Arc::as_ref) {
             let reason = denied.get(&service_key(&spec.name, details.as_deref()));
             if let Some(reason) = reason.filter(|_| self.accepted.len() < SERVICES_PER_NODE_MAX) {
-                self.keep_unlisted(stored, spec.clone(), reason);
+                self.keep_unlisted(stored, spec.clone(), reason, None);
             }
         }
     }

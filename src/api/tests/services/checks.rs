@@ -277,6 +277,37 @@ fn omitted_checks_keep_their_warning_while_they_have_no_result() {
 }
 
 #[test]
+fn a_critically_full_disk_stores_each_failure_and_removal_once_and_no_recovery() {
+    let (mut world, up, down) = (world(), (Some(Passing), ""), (Some(Critical), "dead"));
+    world.report(&[up; 4], &[up]);
+    (world.ctx.refusal_scope, world.ctx.growth_refusal) = (RefusalScope::Changed, Some("full".into()));
+    for (own, of_node, reason, shown) in [
+        ([up, up, up], up, "", "passing passing: passing: passing: passing:"),
+        ([down, up, up], up, "first", "failing critical: passing: passing: passing:"),
+        ([up, down, up], up, "second", "failing critical: critical: passing: passing:"),
+        ([down, up, down], up, "first", "failing critical: critical: critical: passing:"),
+        ([up, up, up], down, "node", "failing critical: critical: critical: critical:"),
+    ] {
+        let mut sent = publication(&own, &[of_node]);
+        sent.request.services[0].reason = reason.to_owned();
+        let answers = [(); 2].map(|()| world.call_bytes(PUBLISH, &sent.to_bytes()).body::<AgentPublicationReply>());
+        assert_eq!((answers.map(|it| it.reply.meta.index > 0), world.shown().as_str()), ([true, false], shown));
+    }
+}
+
+#[test]
+fn a_nodes_check_without_a_result_keeps_its_own_status_and_not_a_similar_checks() {
+    let (mut world, mut sent) = (world(), publication(&[], &[]));
+    let check =
+        |name, status| CheckRecord { name, kind: kind::HTTP, target: "http://a/", status, ..Default::default() };
+    for status in [Some(Warning), None] {
+        sent.checks.as_mut().unwrap().node.checks = CheckList::of([check("a", Some(Passing)), check("b", status)]);
+        world.send(&sent);
+        assert_eq!(world.shown(), "passing passing: warning:");
+    }
+}
+
+#[test]
 fn a_publication_cannot_carry_a_definition() {
     let (mut world, mut publication) = (world(), publication(&[], &[]));
     let record = CheckRecord { name: "disk", status: Some(Passing), definition: "{}}", ..CheckRecord::default() };

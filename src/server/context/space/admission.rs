@@ -2,6 +2,7 @@
 
 use crate::api::ServerEntry;
 use crate::api::outcome::Finish;
+use crate::api::service::results::StoredChecks;
 use crate::server::budget::growth::{REMARK_BYTES, may_store_much};
 use crate::state::State;
 use crate::state::service::catalog::ChangeInPlace;
@@ -85,6 +86,8 @@ pub(in crate::server) fn refused_from_for_call(command: &Command, finish: &Finis
     let unlists = |spec: &InstanceSpec| state.instance(&spec.name).is_some_and(|it| it.is_only_unlisted_by(spec));
     match (command, finish) {
         (Command::ServicesUpdate(update), _) if update.put.iter().all(unlists) => Shortage::Exhausted,
+        // The handler knew of the shortage, and has kept only failures and removals.
+        (_, Finish::ServicePublishWithChecks(.., StoredChecks::NoRoom)) => Shortage::Exhausted,
         (_, Finish::NodeRegister { node_id, .. }) if state.node(node_id).is_some() => Shortage::Critical,
         (
             Command::ServicesUpdate(update)
@@ -152,5 +155,15 @@ mod tests {
             let found = refused_from_for_call(&command(checks), &Finish::WriteMeta, &rig.current_state.load());
             assert_eq!(found, level, "{checks:?}");
         }
+    }
+
+    #[test]
+    fn failed_checks_count_as_a_deletion_only_if_their_handler_knew_of_the_shortage() {
+        let (update, details, checks, report) = Default::default();
+        let command = Command::ServicesCheck { update, details, checks, report };
+        let levels = [StoredChecks::NoRoom, StoredChecks::All(Default::default())].map(|stored| {
+            refused_from_for_call(&command, &Finish::ServicePublishWithChecks(Vec::new(), None, stored), &State::new())
+        });
+        assert_eq!(levels, [Shortage::Exhausted, Shortage::Critical]);
     }
 }

@@ -73,7 +73,10 @@ impl Server {
                     self.outputs.log(if refuses { Level::Error } else { Level::Info }, text);
                     self.health.check_soon();
                 }
-                space::SpaceAction::ResumeExpiry => self.drive_tasks(now, tasks::Input::Applied),
+                space::SpaceAction::ResumeExpiry => {
+                    self.tasks.heartbeat_expiry.heartbeats.on_shortage_ended(now);
+                    self.drive_tasks(now, tasks::Input::Applied);
+                }
                 space::SpaceAction::Tell(disks) => self.writes.send_input(raft::Input::Disks(disks).into()),
                 space::SpaceAction::LeadElsewhere(to, what) => {
                     self.outputs.log(Level::Warn, what.clone());

@@ -135,7 +135,17 @@ impl Heartbeats {
     ///
     /// A node that tried in vain gets at least as long again to come back, up to the failover TTL.
     pub fn stood_still(&mut self, now: Instant, time: Duration) {
-        let least = now + time.min(self.times.failover_ttl);
+        self.postpone(time, now + time.min(self.times.failover_ttl));
+    }
+
+    /// Gives each node time to repeat a registration that a full disk has refused, up to the failover TTL.
+    pub(crate) fn on_shortage_ended(&mut self, now: Instant) {
+        let retry = *crate::agent::step::REFUSED.end() + self.times.grace;
+        self.postpone(Duration::ZERO, now + retry.min(self.times.failover_ttl));
+    }
+
+    /// Extends all timers by `time`, and to at least `least`.
+    fn postpone(&mut self, time: Duration, least: Instant) {
         self.timers.clear();
         for key in self.slots.keys() {
             if let Some(timer) = self.slots.get_mut(key) {

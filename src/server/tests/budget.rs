@@ -278,6 +278,19 @@ fn a_disk_that_takes_only_deletions_takes_failed_checks_too() {
 }
 
 #[test]
+fn a_node_has_time_to_register_after_a_full_disk() {
+    let mut rig = with_settings(Settings { min_free_bytes: 64 << 20, ..roomy() });
+    learn_members(&mut rig);
+    assert!(register(&mut rig, 0, 1).is_ok());
+    let are_down = [(4 << 20, 60), (1 << 30, 25), (1 << 30, 20)].map(|(free_bytes, seconds)| {
+        rig.feed(Input::DiskSpace { free_bytes, surplus_bytes: 0 });
+        rig.wait(Duration::from_secs(seconds));
+        rig.current_state.load().node(&node_id(0)).unwrap().status.as_str() == "down"
+    });
+    assert_eq!(are_down, [false, false, true]);
+}
+
+#[test]
 fn other_data_does_not_take_the_room_in_which_known_instances_grow() {
     let mut rig = with_acls_and(Settings { memory_bytes: 16 << 20, ..roomy() });
     learn_members(&mut rig);

@@ -183,9 +183,10 @@ impl Instance {
 
     /// Returns whether this specification is a failing one that only takes something away: the passing check, or tags.
     pub(crate) fn is_only_unlisted_by(&self, spec: &InstanceSpec) -> bool {
-        let mut stored = self.spec.tags.iter();
+        let mut stored = Vec::from_iter(&self.spec.tags);
+        let is_stored = |tag| stored.iter().position(|own| *own == tag).map(|at| stored.swap_remove(at)).is_some();
         let takes_away = self.spec.failure.is_none() || spec.tags.len() < self.spec.tags.len();
-        spec.failure.is_some() && takes_away && spec.tags.iter().all(|tag| stored.any(|own| own == tag))
+        spec.failure.is_some() && takes_away && spec.tags.iter().all(is_stored)
     }
 
     /// Returns the instance's own checks. A failure without stored checks reads as one.

@@ -279,7 +279,9 @@ fn omitted_checks_keep_their_warning_while_they_have_no_result() {
 #[test]
 fn a_critically_full_disk_stores_each_failure_and_removal_once_and_no_recovery() {
     let (mut world, up, down) = (world(), (Some(Passing), ""), (Some(Critical), "dead"));
-    world.report(&[up; 4], &[up]);
+    let mut first = publication(&[up; 4], &[up]);
+    first.request.services[0].tags = vec!["a".into(), "b".into()];
+    world.send(&first);
     (world.ctx.refusal_scope, world.ctx.growth_refusal) = (RefusalScope::Changed, Some("full".into()));
     for (own, of_node, reason, shown) in [
         ([up, up, up], up, "", "passing passing: passing: passing: passing:"),
@@ -290,6 +292,8 @@ fn a_critically_full_disk_stores_each_failure_and_removal_once_and_no_recovery()
     ] {
         let mut sent = publication(&own, &[of_node]);
         sent.request.services[0].reason = reason.to_owned();
+        sent.request.services[0].tags = vec!["a".into(), "b".into()];
+        sent.request.services[0].tags.rotate_left(usize::from(!reason.is_empty()));
         let answers = [(); 2].map(|()| world.call_bytes(PUBLISH, &sent.to_bytes()).body::<AgentPublicationReply>());
         assert_eq!((answers.map(|it| it.reply.meta.index > 0), world.shown().as_str()), ([true, false], shown));
     }

@@ -357,6 +357,8 @@ pub struct ProcessRecord {
     pub led: Vec<(Instant, Option<Instant>)>,
     /// Intervals in which the process reported a health condition.
     pub unwell: Vec<(Instant, Option<Instant>)>,
+    /// Times at which the process learned that a critical shortage of disk space had ended.
+    pub shortage_ends: Vec<Instant>,
     /// Whether the process is the relay of the clients.
     pub is_relay: bool,
 }

@@ -168,7 +168,8 @@ fn check_downs(case: &Case<'_>, life: usize, node: NodeNumber, resets: &[Reset],
     let mut is_alive = false;
     for (at, now_alive) in changes {
         if is_alive && at > ready {
-            let failover = ready + FAILOVER_TTL + GRACE;
+            let resumed = of_life.shortage_ends.iter().copied().filter(|end| *end <= at).fold(ready, Instant::max);
+            let failover = resumed + FAILOVER_TTL + GRACE;
             let of_resets = resets.iter().filter(|reset| reset.from <= at).map(|reset| reset.to + reset.most + GRACE);
             let latest = of_resets.chain([failover]).max().unwrap_or(failover) + WRITE_SLACK;
             if at > latest {

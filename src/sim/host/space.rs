@@ -132,9 +132,13 @@ impl Process {
         let now = cx.now;
         let space = &mut cx.site(self.site).space;
         if is_periodic || disk.has_moved_from(space.reported_bytes) {
+            let has_ended = space.reported_bytes < disk.critical_bytes() && disk.free_bytes >= disk.critical_bytes();
             space.reported_bytes = disk.free_bytes;
             if disk.free_bytes < disk.critical_bytes() {
                 space.critical_since.get_or_insert(now);
+            }
+            if has_ended && let Some(life) = cx.history.lives.get_mut(self.life) {
+                life.shortage_ends.push(now);
             }
             self.feed(cx, Input::DiskSpace { free_bytes: disk.free_bytes, surplus_bytes: disk.surplus_bytes });
         }

@@ -14,7 +14,7 @@ pub(super) mod tombstones;
 pub(crate) mod txn;
 mod writes;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use imbl::{OrdMap, OrdSet};
 
@@ -180,7 +180,8 @@ impl Kv {
 
 /// Records a change to a key for parked queries.
 fn record_change(key: &Arc<str>, applied: &mut Applied) {
-    applied.touched.vars.push((KV_NAMESPACE.into(), Arc::clone(key)));
+    static NAMESPACE: LazyLock<Arc<str>> = LazyLock::new(|| KV_NAMESPACE.into());
+    applied.touched.vars.push((Arc::clone(&NAMESPACE), Arc::clone(key)));
 }
 
 impl State {

@@ -12,6 +12,8 @@
 mod tests;
 
 use std::fmt;
+use std::iter::Zip;
+use std::slice;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
@@ -28,9 +30,11 @@ pub(super) struct Tree<T> {
 }
 
 struct Node<T> {
-    /// The entries in key order: either all rows or all children.
-    entries: Vec<(Arc<str>, Slot<T>)>,
-    /// Length of a prefix that all keys of `entries` share.
+    /// The entries' keys, in order. The copies of a node share them, so the update of a row touches no other key.
+    keys: Arc<Vec<Arc<str>>>,
+    /// The entries' values: either all rows or all children.
+    slots: Vec<Slot<T>>,
+    /// Length of a prefix that all keys share.
     shared_bytes: usize,
     /// For each entry, [`head_of`] its key after that prefix.
     heads: [u64; ENTRIES_MAX],
@@ -43,7 +47,7 @@ enum Slot<T> {
 
 impl<T> Default for Tree<T> {
     fn default() -> Tree<T> {
-        Tree { root: Arc::new(Node::of(Vec::new())), len: 0 }
+        Tree { root: Arc::new(Node::of(Vec::new(), Vec::new())), len: 0 }
     }
 }
 
@@ -61,11 +65,11 @@ impl<T: fmt::Debug> fmt::Debug for Tree<T> {
 
 impl<T> Clone for Node<T> {
     fn clone(&self) -> Node<T> {
-        let copy = |(key, slot): &(Arc<str>, Slot<T>)| match slot {
-            Slot::Row(row) => (Arc::clone(key), Slot::Row(Arc::clone(row))),
-            Slot::Child(child) => (Arc::clone(key), Slot::Child(Arc::clone(child))),
+        let copy = |slot: &Slot<T>| match slot {
+            Slot::Row(row) => Slot::Row(Arc::clone(row)),
+            Slot::Child(child) => Slot::Child(Arc::clone(child)),
         };
-        Node { entries: self.entries.iter().map(copy).collect(), ..*self }
+        Node { keys: Arc::clone(&self.keys), slots: self.slots.iter().map(copy).collect(), ..*self }
     }
 }
 
@@ -79,10 +83,10 @@ impl<T> Tree<T> {
     pub(super) fn get(&self, key: &str) -> Option<(&Arc<str>, &Arc<T>)> {
         let mut node = &*self.root;
         loop {
-            let (found, slot) = node.entries.get(node.count_through(key.as_bytes()).checked_sub(1)?)?;
-            match slot {
+            let at = node.count_through(key.as_bytes()).checked_sub(1)?;
+            match &node.slots[at] {
                 Slot::Child(child) => node = child,
-                Slot::Row(row) => return (**found == *key).then_some((found, row)),
+                Slot::Row(row) => return (*node.keys[at] == *key).then_some((&node.keys[at], row)),
             }
         }
     }
@@ -92,9 +96,9 @@ impl<T> Tree<T> {
         let mut node = Arc::make_mut(&mut self.root);
         loop {
             let at = node.count_through(key.as_bytes()).checked_sub(1)?;
-            match node.entries.get_mut(at)? {
-                (_, Slot::Child(child)) => node = Arc::make_mut(child),
-                (found, Slot::Row(row)) => return (**found == *key).then_some(row),
+            match &mut node.slots[at] {
+                Slot::Child(child) => node = Arc::make_mut(child),
+                Slot::Row(row) => return (*node.keys[at] == *key).then_some(row),
             }
         }
     }
@@ -103,10 +107,11 @@ impl<T> Tree<T> {
     pub(super) fn insert(&mut self, key: Arc<str>, row: Arc<T>) {
         let root = Arc::make_mut(&mut self.root);
         self.len += usize::from(root.insert(key, row));
-        if root.entries.len() == ENTRIES_MAX {
-            let mut lower = std::mem::take(&mut root.entries);
-            let upper = lower.split_off(ENTRIES_MAX / 2);
-            *root = Node::of(vec![child_of(lower), child_of(upper)]);
+        if root.slots.len() == ENTRIES_MAX {
+            let upper = root.split();
+            let lower = std::mem::replace(root, Node::of(Vec::new(), Vec::new()));
+            root.add_entry(0, lower.into_child());
+            root.add_entry(1, upper);
         }
     }
 
@@ -116,7 +121,7 @@ impl<T> Tree<T> {
         let removed = Arc::clone(self.get(key)?.1);
         Arc::make_mut(&mut self.root).remove(key.as_bytes());
         self.len -= 1;
-        if let [(_, Slot::Child(only))] = self.root.entries.as_slice() {
+        if let [Slot::Child(only)] = self.root.slots.as_slice() {
             self.root = Arc::clone(only);
         }
         Some(removed)
@@ -145,62 +150,66 @@ impl<T> Tree<T> {
         let (mut node, mut runs) = (&*self.root, SmallVec::new());
         loop {
             let count = node.count_through(from);
-            let (through, after) = node.entries.split_at(count);
-            match through.last() {
-                Some((_, Slot::Child(child))) => node = child,
-                last => {
-                    let is_exact = last.is_some_and(|(key, _)| key.as_bytes() == from);
-                    runs.push(node.entries[count - usize::from(is_exact)..].iter());
-                    return Range { runs };
-                }
-            }
-            runs.push(after.iter());
+            let Some(Slot::Child(child)) = node.slots[..count].last() else {
+                let is_exact = node.keys[..count].last().is_some_and(|key| key.as_bytes() == from);
+                runs.push(node.run_from(count - usize::from(is_exact)));
+                return Range { runs };
+            };
+            runs.push(node.run_from(count));
+            node = child;
         }
     }
 }
 
 impl<T> Node<T> {
     /// Creates a node of at most [`ENTRIES_MAX`] sorted entries.
-    fn of(entries: Vec<(Arc<str>, Slot<T>)>) -> Node<T> {
-        let mut node = Node { entries, shared_bytes: 0, heads: [0; ENTRIES_MAX] };
+    fn of(keys: Vec<Arc<str>>, slots: Vec<Slot<T>>) -> Node<T> {
+        let mut node = Node { keys: Arc::new(keys), slots, shared_bytes: 0, heads: [0; ENTRIES_MAX] };
         node.compute_heads();
         node
     }
 
+    /// Returns a parent's entry for a node that is not empty.
+    fn into_child(self) -> (Arc<str>, Slot<T>) {
+        (Arc::clone(&self.keys[0]), Slot::Child(Arc::new(self)))
+    }
+
+    fn run_from(&self, at: usize) -> Run<'_, T> {
+        self.keys[at..].iter().zip(&self.slots[at..])
+    }
+
     fn compute_heads(&mut self) {
-        let (Some((first, _)), Some((last, _))) = (self.entries.first(), self.entries.last()) else { return };
+        let (Some(first), Some(last)) = (self.keys.first(), self.keys.last()) else { return };
         self.shared_bytes = first.bytes().zip(last.bytes()).take_while(|(a, b)| a == b).count();
-        for (head, (key, _)) in self.heads.iter_mut().zip(&self.entries) {
+        for (head, key) in self.heads.iter_mut().zip(&*self.keys) {
             *head = head_of(&key.as_bytes()[self.shared_bytes..]);
         }
     }
 
     /// Returns the number of entries whose keys are at most `key`.
     fn count_through(&self, key: &[u8]) -> usize {
-        let Some((first, _)) = self.entries.first() else { return 0 };
+        let Some(first) = self.keys.first() else { return 0 };
         let Some(rest) = key.strip_prefix(&first.as_bytes()[..self.shared_bytes]) else {
-            return if key < first.as_bytes() { 0 } else { self.entries.len() };
+            return if key < first.as_bytes() { 0 } else { self.slots.len() };
         };
-        let (head, heads) = (head_of(rest), &self.heads[..self.entries.len()]);
+        let (head, heads) = (head_of(rest), &self.heads[..self.slots.len()]);
         let below = heads.iter().filter(|other| **other < head).count();
         let equal = heads[below..].iter().take_while(|other| **other == head).count();
         let (mut low, mut high) = (below, below + equal);
         while low < high {
             let middle = low.midpoint(high);
-            if self.entries[middle].0.as_bytes() <= key { low = middle + 1 } else { high = middle }
+            if self.keys[middle].as_bytes() <= key { low = middle + 1 } else { high = middle }
         }
         low
     }
 
     /// Adds an entry to a node that is not full.
-    fn add_entry(&mut self, at: usize, entry: (Arc<str>, Slot<T>)) {
-        let prefix = self.entries.first().map(|(first, _)| &first.as_bytes()[..self.shared_bytes]);
-        let head = prefix.and_then(|prefix| entry.0.as_bytes().strip_prefix(prefix)).map(head_of);
-        self.heads.copy_within(at..self.entries.len(), at + 1);
-        if self.entries.len() == self.entries.capacity() {
-            self.entries.reserve_exact(ENTRIES_MAX - self.entries.len());
-        }
-        self.entries.insert(at, entry);
+    fn add_entry(&mut self, at: usize, (key, slot): (Arc<str>, Slot<T>)) {
+        let prefix = self.keys.first().map(|first| &first.as_bytes()[..self.shared_bytes]);
+        let head = prefix.and_then(|prefix| key.as_bytes().strip_prefix(prefix)).map(head_of);
+        self.heads.copy_within(at..self.slots.len(), at + 1);
+        insert_at(Arc::make_mut(&mut self.keys), at, key);
+        insert_at(&mut self.slots, at, slot);
         match head {
             Some(head) => self.heads[at] = head,
             None => self.compute_heads(),
@@ -209,26 +218,30 @@ impl<T> Node<T> {
 
     fn remove_entry(&mut self, at: usize) -> Slot<T> {
         self.heads.copy_within(at + 1.., at);
-        self.entries.remove(at).1
+        Arc::make_mut(&mut self.keys).remove(at);
+        self.slots.remove(at)
     }
 
     /// Adds or replaces a row below this node, which may leave it full. Returns whether the key is new.
     fn insert(&mut self, key: Arc<str>, row: Arc<T>) -> bool {
         let count = self.count_through(key.as_bytes());
         let at = count.saturating_sub(1);
-        match self.entries.get_mut(at) {
-            Some((_, Slot::Child(child))) => {
+        match self.slots.get_mut(at) {
+            Some(Slot::Child(child)) => {
                 let child = Arc::make_mut(child);
                 let is_new = child.insert(key, row);
-                let upper = (child.entries.len() == ENTRIES_MAX).then(|| child.split());
+                let upper = (child.slots.len() == ENTRIES_MAX).then(|| child.split());
                 self.follow_first_key(at);
                 if let Some(upper) = upper {
                     self.add_entry(at + 1, upper);
                 }
                 is_new
             }
-            Some((found, slot)) if *found == key => {
-                (*found, *slot) = (key, Slot::Row(row));
+            Some(slot) if self.keys[at] == key => {
+                *slot = Slot::Row(row);
+                if !Arc::ptr_eq(&self.keys[at], &key) {
+                    Arc::make_mut(&mut self.keys)[at] = key;
+                }
                 false
             }
             _ => {
@@ -240,22 +253,21 @@ impl<T> Node<T> {
 
     /// Moves the upper half of the entries to a new node, and returns the parent's entry for it.
     fn split(&mut self) -> (Arc<str>, Slot<T>) {
-        let upper = self.entries.split_off(self.entries.len() / 2);
-        self.entries.shrink_to_fit();
+        let upper = Node::of(take_upper_half(Arc::make_mut(&mut self.keys)), take_upper_half(&mut self.slots));
         self.compute_heads();
-        child_of(upper)
+        upper.into_child()
     }
 
     /// Removes a row that exists below this node, which may leave it with too few entries.
     fn remove(&mut self, key: &[u8]) {
         let at = self.count_through(key) - 1;
-        let Slot::Child(child) = &mut self.entries[at].1 else {
+        let Slot::Child(child) = &mut self.slots[at] else {
             self.remove_entry(at);
             return;
         };
         let child = Arc::make_mut(child);
         child.remove(key);
-        let is_sparse = child.entries.len() < ENTRIES_MIN;
+        let is_sparse = child.slots.len() < ENTRIES_MIN;
         self.follow_first_key(at);
         if is_sparse {
             self.merge(at.saturating_sub(1));
@@ -267,19 +279,21 @@ impl<T> Node<T> {
         let (Slot::Child(lower), Slot::Child(upper)) = (self.remove_entry(at), self.remove_entry(at)) else {
             unreachable!("the neighbour of a child is a child")
         };
-        let mut entries = Arc::unwrap_or_clone(lower).entries;
-        entries.extend(Arc::unwrap_or_clone(upper).entries);
-        if entries.len() >= ENTRIES_MAX {
-            self.add_entry(at, child_of(entries.split_off(entries.len() / 2)));
+        let (lower, upper) = (Arc::unwrap_or_clone(lower), Arc::unwrap_or_clone(upper));
+        let mut keys: Vec<_> =
+            Arc::unwrap_or_clone(lower.keys).into_iter().chain(Arc::unwrap_or_clone(upper.keys)).collect();
+        let mut slots: Vec<_> = lower.slots.into_iter().chain(upper.slots).collect();
+        if slots.len() >= ENTRIES_MAX {
+            self.add_entry(at, Node::of(take_upper_half(&mut keys), take_upper_half(&mut slots)).into_child());
         }
-        self.add_entry(at, child_of(entries));
+        self.add_entry(at, Node::of(keys, slots).into_child());
     }
 
     /// Updates the key of the child at `at`, if the first row below it has changed.
     fn follow_first_key(&mut self, at: usize) {
-        if let (key, Slot::Child(child)) = &self.entries[at]
-            && let Some((first, _)) = child.entries.first()
-            && !Arc::ptr_eq(key, first)
+        if let Slot::Child(child) = &self.slots[at]
+            && let Some(first) = child.keys.first()
+            && !Arc::ptr_eq(&self.keys[at], first)
         {
             let (first, slot) = (Arc::clone(first), self.remove_entry(at));
             self.add_entry(at, (first, slot));
@@ -287,10 +301,18 @@ impl<T> Node<T> {
     }
 }
 
-/// Returns a parent's entry for a new node with these entries, of which there is at least one.
-fn child_of<T>(mut entries: Vec<(Arc<str>, Slot<T>)>) -> (Arc<str>, Slot<T>) {
-    entries.shrink_to_fit();
-    (Arc::clone(&entries[0].0), Slot::Child(Arc::new(Node::of(entries))))
+/// Inserts into a node's list, which never gets room for more than [`ENTRIES_MAX`] items.
+fn insert_at<I>(list: &mut Vec<I>, at: usize, item: I) {
+    if list.len() == list.capacity() {
+        list.reserve_exact(ENTRIES_MAX - list.len());
+    }
+    list.insert(at, item);
+}
+
+fn take_upper_half<I>(list: &mut Vec<I>) -> Vec<I> {
+    let upper = list.split_off(list.len() / 2);
+    list.shrink_to_fit();
+    upper
 }
 
 /// Returns the first eight bytes, padded with zeros. Heads that differ are in the order of their texts.
@@ -302,12 +324,12 @@ fn head_of(text: &[u8]) -> u64 {
 }
 
 /// The remaining entries of one node.
-type Run<'a, T> = std::slice::Iter<'a, (Arc<str>, Slot<T>)>;
+type Run<'a, T> = Zip<slice::Iter<'a, Arc<str>>, slice::Iter<'a, Slot<T>>>;
 
 /// An iterator over keys and rows.
 pub(super) struct Range<'a, T> {
     /// The remaining rows, as runs of entries in descending key order.
-    runs: SmallVec<[Run<'a, T>; 8]>,
+    runs: SmallVec<[Run<'a, T>; 6]>,
 }
 
 impl<'a, T> Iterator for Range<'a, T> {
@@ -318,7 +340,7 @@ impl<'a, T> Iterator for Range<'a, T> {
         loop {
             match self.runs.last_mut()?.next() {
                 Some((key, Slot::Row(row))) => return Some((key, row)),
-                Some((_, Slot::Child(child))) => self.runs.push(child.entries.iter()),
+                Some((_, Slot::Child(child))) => self.runs.push(child.run_from(0)),
                 None => self.runs.truncate(self.runs.len() - 1),
             }
         }
@@ -331,7 +353,9 @@ impl<'a, T> Iterator for Range<'a, T> {
             let Some(more) = skipped.checked_sub(1) else { return Some(row) };
             let leaf = self.runs.last_mut()?;
             let passed = more.min(leaf.len());
-            *leaf = leaf.as_slice()[passed..].iter();
+            if let Some(last) = passed.checked_sub(1) {
+                leaf.nth(last);
+            }
             skipped = more - passed;
         }
     }
@@ -342,7 +366,7 @@ impl<T> DoubleEndedIterator for Range<'_, T> {
         loop {
             match self.runs.first_mut()?.next_back() {
                 Some((key, Slot::Row(row))) => return Some((key, row)),
-                Some((_, Slot::Child(child))) => self.runs.insert(0, child.entries.iter()),
+                Some((_, Slot::Child(child))) => self.runs.insert(0, child.run_from(0)),
                 None => drop(self.runs.remove(0)),
             }
         }

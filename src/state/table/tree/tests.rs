@@ -9,16 +9,17 @@ type Model = BTreeMap<String, u64>;
 
 /// Checks the invariants of a node and of all below it, and returns its height.
 fn checked_height(node: &Node<u64>, entries_min: usize) -> usize {
-    assert!((entries_min..ENTRIES_MAX).contains(&node.entries.len()));
-    assert!(node.entries.is_sorted_by(|a, b| a.0 < b.0));
+    assert!((entries_min..ENTRIES_MAX).contains(&node.slots.len()));
+    assert_eq!(node.keys.len(), node.slots.len());
+    assert!(node.keys.is_sorted_by(|a, b| a < b));
     let mut heights = Vec::new();
-    for ((key, slot), head) in node.entries.iter().zip(node.heads) {
-        let rest = key.as_bytes().strip_prefix(&node.entries[0].0.as_bytes()[..node.shared_bytes]).unwrap();
+    for ((key, slot), head) in node.run_from(0).zip(node.heads) {
+        let rest = key.as_bytes().strip_prefix(&node.keys[0].as_bytes()[..node.shared_bytes]).unwrap();
         assert_eq!(head, head_of(rest));
         heights.push(match slot {
             Slot::Row(_) => 1,
             Slot::Child(child) => {
-                assert!(Arc::ptr_eq(key, &child.entries[0].0));
+                assert!(Arc::ptr_eq(key, &child.keys[0]));
                 1 + checked_height(child, ENTRIES_MIN)
             }
         });
@@ -110,4 +111,16 @@ fn rows_under_a_prefix_and_skipped_rows_are_those_of_a_map() {
         tree.insert(key.as_str().into(), Arc::new(step));
         model.insert(key, step);
     }
+}
+
+#[test]
+fn the_update_of_a_row_in_a_shared_tree_copies_no_key() {
+    let keys: Vec<Arc<str>> = (0..1000).map(|nth| format!("k{nth}").into()).collect();
+    let mut tree = Tree::default();
+    keys.iter().for_each(|key| tree.insert(Arc::clone(key), Arc::new(0)));
+    let references = || keys.iter().map(Arc::strong_count).sum::<usize>();
+    let (earlier, before) = (tree.clone(), references());
+    tree.insert(Arc::clone(&keys[7]), Arc::new(1));
+    assert_eq!(references(), before);
+    assert_eq!([&earlier, &tree].map(|tree| **tree.get("k7").unwrap().1), [0, 1]);
 }

@@ -9,7 +9,7 @@ pub(super) mod background;
 mod calendar;
 mod clock;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use self::background::Background;
 use self::calendar::Calendar;
@@ -41,6 +41,8 @@ const CALENDAR_ID: CallId = CallId(u64::MAX);
 /// The replicated state, with its pending proposals and unpublished notices.
 pub(crate) struct Applier {
     state: State,
+    /// The copy of the state that was published last.
+    published: Weak<State>,
     clock: EntryClock,
     calendar: Calendar,
     /// Index of the last entry in the leader's log that may acquire a lock. Until it is applied, the state does not show
@@ -71,11 +73,11 @@ pub(crate) struct Stamped {
 /// Size of the largest entry that is also kept in decoded form, which doubles its memory use.
 const KEPT_BYTES_MAX: usize = 16 * 1024;
 
-/// Whether to keep a proposal's decoded entry. Only variable writes qualify: they are by far the most common, and they
-/// decode to exactly what was encoded. Other commands may have empty fields that decode as nil, so applying the
-/// original would make this server's state diverge.
+/// Whether to keep a proposal's decoded entry. Only writes of variables and keys qualify: they are by far the most
+/// common, and they decode to exactly what was encoded. Other commands may have empty fields that decode as nil, so
+/// applying the original would make this server's state diverge.
 fn is_kept(command: &Command, bytes: usize) -> bool {
-    matches!(command, Command::VarApply(_)) && bytes <= KEPT_BYTES_MAX
+    matches!(command, Command::VarApply(_) | Command::KvApply(_)) && bytes <= KEPT_BYTES_MAX
 }
 
 /// Whether a state has readable secrets. A converted cluster converts the archive of a restore before it stages it.
@@ -127,6 +129,7 @@ impl Applier {
     pub(crate) fn new(state: State, limits: &Limits) -> Applier {
         Applier {
             clock: EntryClock::new(state.time_unix_nanos()),
+            published: Weak::new(),
             calendar: Calendar::default(),
             log_end: state.index(),
             waiting: Proposals::new(limits.max_waiting_proposals, limits.max_waiting_bytes),
@@ -148,7 +151,8 @@ impl Applier {
 
     /// Returns the current state.
     pub(crate) fn current_state(&self) -> Arc<State> {
-        Arc::new(self.state.clone())
+        let published = self.published.upgrade().filter(|_| !self.round.state_changed);
+        published.unwrap_or_else(|| Arc::new(self.state.clone()))
     }
 
     /// Returns the current state without cloning it.
@@ -316,13 +320,13 @@ impl Applier {
     fn apply_entry(&mut self, index: Index, term: Term, entry: &Entry, bytes: usize) {
         let offset = self.state.index_offset();
         let done = self.advance_state(index, term, entry);
+        self.round.state_changed = true;
         self.is_exposed = self.is_exposed || has_secret(&entry.command) || exposes_secrets(&self.state);
         self.notify_offset(offset);
         if matches!(entry.command, Command::DigestMark) {
             self.round.applied.push(Notice::Marked { index, state: self.current_state() });
         }
         self.snapshots.bytes_since += bytes as u64 + ENTRY_OVERHEAD_BYTES;
-        self.round.state_changed = true;
         self.round.applied.push(Notice::Applied { index, touched: done.touched, events: done.events });
         if matches!(entry.command, Command::IndexRaise { .. } | Command::IndexSkip { .. })
             && self.state.index_offset() > offset
@@ -390,7 +394,10 @@ impl Applier {
         for list in [&mut round.applied, &mut round.resolved, &mut round.others] {
             list.shrink_to(NOTICES_KEPT);
         }
-        let root = std::mem::take(&mut round.state_changed).then(|| self.current_state());
+        let root = std::mem::take(&mut round.state_changed).then(|| Arc::new(self.state.clone()));
+        if let Some(root) = &root {
+            self.published = Arc::downgrade(root);
+        }
         (root.is_some() || !notices.is_empty()).then_some(Output::Publish { root, notices })
     }
 

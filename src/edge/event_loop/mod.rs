@@ -398,12 +398,6 @@ impl<M: Machine> EventLoop<M> {
         self.drain_outputs();
     }
 
-    pub(super) fn drain_outputs(&mut self) {
-        while let Some(output) = self.machine.poll_output() {
-            self.perform(output);
-        }
-    }
-
     fn handle_signals(&mut self) {
         let Some(caught) = self.signals.as_mut().map(Signals::take) else { return };
         for _ in 0..caught.stop {

@@ -14,6 +14,17 @@ use crate::edge::workers::reload::{LoadedConfig, Reloader, ServiceFiles};
 const LOG_TARGET: &str = "holdfast::edge::perform";
 
 impl<M: Machine> EventLoop<M> {
+    pub(super) fn drain_outputs(&mut self) {
+        let mut has_audited = false;
+        while let Some(output) = self.machine.poll_output() {
+            has_audited |= matches!(output, Output::Audit(_));
+            self.perform(output);
+        }
+        if let Some(audit) = self.services.audit.as_ref().filter(|_| has_audited) {
+            audit.wake();
+        }
+    }
+
     pub(in crate::edge) fn perform(&mut self, output: Output) {
         match output {
             Output::Flush(conn) => self.connections.queue_write(conn),
@@ -36,7 +47,7 @@ impl<M: Machine> EventLoop<M> {
             }
             Output::Audit(line) => {
                 if let Some(audit) = &self.services.audit {
-                    audit.line(line);
+                    audit.queue(line);
                 }
             }
             Output::Node(output) => self.perform_for_node(output),

@@ -36,6 +36,8 @@ enum Queued {
 #[derive(Debug)]
 pub struct Audit {
     queue: Sender<Queued>,
+    /// Wakes the thread. It does not wait on `queue`, where it would wake for each line of a batch of writes.
+    bell: Sender<()>,
     lost: Arc<AtomicU64>,
     thread: JoinHandle<()>,
 }
@@ -71,18 +73,34 @@ impl Audit {
         let wrong = |error: io::Error| format!("audit.file = {path:?}: {error}");
         let target = Target::open(path).map_err(wrong)?;
         let (queue, lines) = crossbeam_channel::bounded(QUEUED_LINES_MAX);
+        let (bell, rung) = crossbeam_channel::bounded(1);
         let lost = Arc::new(AtomicU64::new(0));
         let counter = Arc::clone(&lost);
         let thread = thread::Builder::new().name("audit-writer".to_owned());
-        let thread = thread.spawn(move || write_lines(&lines, target, &counter)).map_err(wrong)?;
-        Ok(Audit { queue, lost, thread })
+        let thread = thread.spawn(move || write_lines(&lines, &rung, target, &counter)).map_err(wrong)?;
+        Ok(Audit { queue, bell, lost, thread })
     }
 
     /// Queues a line for writing.
     pub fn line(&self, line: String) {
+        self.queue(line);
+        self.wake();
+    }
+
+    /// Queues one of several lines. Call [`Audit::wake`] after the last one.
+    pub(in crate::edge) fn queue(&self, line: String) {
         if self.queue.try_send(Queued::Line(line)).is_err() {
             self.lost.fetch_add(1, Ordering::Relaxed);
         }
+        if self.queue.len() as u64 >= BATCH_LINES_MAX {
+            self.wake();
+        }
+    }
+
+    /// Makes the thread write the queued lines.
+    pub(in crate::edge) fn wake(&self) {
+        // A full channel already holds the same signal.
+        let _ = self.bell.try_send(());
     }
 
     /// Reopens the file once the lines queued so far are written.
@@ -91,6 +109,7 @@ impl Audit {
         if self.queue.try_send(Queued::Reopen).is_err() {
             log::warn!(target: LOG_TARGET, "audit log not reopened: too many lines are waiting");
         }
+        self.wake();
     }
 
     /// Returns the number of lines lost.
@@ -100,17 +119,18 @@ impl Audit {
 
     /// Writes the queued lines and joins the thread.
     pub fn finish(self) {
-        drop(self.queue);
+        drop(self.bell);
         // A panic there has left its own line in the log.
         let _ = self.thread.join();
     }
 }
 
-/// Writes lines until every sender is dropped.
-fn write_lines(lines: &Receiver<Queued>, mut target: Target, lost: &AtomicU64) {
+/// Writes lines until the sender of `rung` is dropped.
+fn write_lines(lines: &Receiver<Queued>, rung: &Receiver<()>, mut target: Target, lost: &AtomicU64) {
     let mut failing = false;
     let mut reopen = false;
-    while let Some(first) = next_message(lines) {
+    while !lines.is_empty() || next_message(rung).is_some() || !lines.is_empty() {
+        let Ok(first) = lines.try_recv() else { continue };
         let mut batch = Vec::new();
         let mut count: u64 = 0;
         let mut next = Some(first);

@@ -21,12 +21,17 @@ const GAP_MAX: Duration = Duration::from_millis(20);
 const SERIES_MIN: usize = 64;
 /// Maximum time that a new commit index waits for the next append.
 const WAIT_MAX: Duration = Duration::from_millis(2);
+/// The same after an append of [`BATCH_MIN`] entries or more, because many writers take longer to gather again.
+const WAIT_AFTER_BATCH: Duration = Duration::from_millis(15);
+const BATCH_MIN: usize = 12;
 
 /// The commit index last sent to followers, and the timing of recent appends.
 #[derive(Debug, Default)]
 pub(super) struct CommitBroadcast {
     last_append: Instant,
     series: usize,
+    /// Time for which the next commit index may wait.
+    wait: Duration,
     announced: u64,
     due: Option<Instant>,
 }
@@ -35,7 +40,8 @@ impl CommitBroadcast {
     /// Records that an append of so many `entries` has carried the commit index `applied` to the followers.
     pub(super) fn on_append(&mut self, now: Instant, entries: usize, applied: u64) {
         let series = if now.since(self.last_append) <= GAP_MAX { self.series.saturating_add(entries) } else { entries };
-        *self = CommitBroadcast { last_append: now, series, announced: applied, due: None };
+        let wait = if entries < BATCH_MIN { WAIT_MAX } else { WAIT_AFTER_BATCH };
+        *self = CommitBroadcast { last_append: now, series, wait, announced: applied, due: None };
     }
 
     /// Whether another append is expected soon.
@@ -46,7 +52,7 @@ impl CommitBroadcast {
     /// Records the leader's applied index. Returns whether it must be sent in a separate message now.
     pub(super) fn on_applied(&mut self, now: Instant, applied: u64) -> bool {
         let is_due =
-            applied > self.announced && (self.series < SERIES_MIN || *self.due.get_or_insert(now + WAIT_MAX) <= now);
+            applied > self.announced && (self.series < SERIES_MIN || *self.due.get_or_insert(now + self.wait) <= now);
         if is_due {
             (self.announced, self.due) = (applied, None);
         }

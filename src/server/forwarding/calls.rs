@@ -46,7 +46,7 @@ impl Forwarding {
     /// Forwards a call to the leader, or holds it if none is known.
     pub(in crate::server) fn forward_to_leader(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Next {
         match self.servers.leader() {
-            Some(_) if self.batches.join(cx, id) => Next::Wait,
+            Some(_) if self.batches.join(cx, id) || self.write_batches.join(cx, id) => Next::Wait,
             Some(address) => self.forward_to(cx, id, Arc::clone(address), Destination::Leader),
             None => Next::Hold,
         }
@@ -170,7 +170,9 @@ impl Forwarding {
         match how {
             OutboundResult::Answered(Ok(body)) => {
                 let body = self.batches.on_reply(cx.now, &mut attempt.batched, body);
+                let took = cx.now.since(attempt.since);
                 let Some(active) = cx.calls.active(id) else { return Next::Wait };
+                self.write_batches.on_reply(active, took);
                 let confirmed = active.last_reply.take().filter(|_| *body == *UNCHANGED);
                 let body = confirmed.unwrap_or_else(|| for_client(cx.settings, active.query.method, body).into());
                 self.shared.on_reply(cx.now, id, &active.query, &body);

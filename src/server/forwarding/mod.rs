@@ -9,15 +9,16 @@ mod node_calls;
 pub(super) mod node_proof;
 mod node_search;
 mod own_sessions;
+mod pace;
 mod query_moves;
 mod read_batches;
-mod read_pace;
 mod routing;
 mod shared_queries;
 mod streams;
 #[cfg(test)]
 mod tests;
 mod trust;
+mod write_batches;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +39,7 @@ use self::query_moves::QueryMoves;
 use self::read_batches::ReadBatches;
 use self::shared_queries::SharedQueries;
 use self::streams::PendingStreams;
+use self::write_batches::WriteBatches;
 use super::context::ServerContext;
 use super::io::{Settings, Token};
 
@@ -65,6 +67,7 @@ pub(super) struct Forwarding {
     queries: QueryMoves,
     pub(super) shared: SharedQueries,
     batches: ReadBatches,
+    pub(in crate::server) write_batches: WriteBatches,
     pub(super) stamps: OwnSessions,
     /// The last token of this relay that the servers have accepted. Sessions use it until they accept a reloaded one.
     pub(super) accepted_token: Option<Token>,
@@ -126,6 +129,7 @@ impl Forwarding {
             queries: QueryMoves::default(),
             shared: SharedQueries::default(),
             batches: ReadBatches::default(),
+            write_batches: WriteBatches::default(),
             stamps: OwnSessions::default(),
             accepted_token: None,
             refresh_at,
@@ -136,7 +140,8 @@ impl Forwarding {
     /// Returns the earliest deadline.
     pub(super) fn next(&self) -> Option<Instant> {
         let times = [self.outbound.poll_timeout(), self.refresh_at, self.streams.next(), self.stamps.next()];
-        times.into_iter().chain([self.queries.next(), self.shared.next(), self.batches.next()]).flatten().min()
+        let waits = [self.queries.next(), self.shared.next(), self.batches.next(), self.write_batches.next()];
+        times.into_iter().chain(waits).flatten().min()
     }
 
     /// Whether this is a relay whose servers are Nomad's.

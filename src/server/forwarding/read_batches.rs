@@ -20,14 +20,14 @@ use crate::wire::body::kv::batch::{BATCH_KEYS_MAX, KV_READ, split_key, split_rep
 use crate::wire::msgpack::Encoder;
 
 use super::Forwarding;
-use super::read_pace::ReadPace;
+use super::pace::ReadPace;
 
 /// Maximum number of batches that gather reads at one time.
 const BATCHES_MAX: usize = 8;
 /// Maximum size of a read's request, and of the other keys of a batch, in bytes. The call must stay a small one.
 const BYTES_MAX: usize = 4 * 1024;
-/// Time after which a read stops waiting for its batch.
-const WAIT_MAX: Duration = Duration::from_secs(1);
+/// Time after which a call stops waiting for its batch.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(1);
 /// Time without batches after the leader has declined one, which has cost its reads a round trip.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -72,8 +72,8 @@ impl std::fmt::Debug for ReadBatches {
     }
 }
 
-/// Returns a read that still waits for its batch.
-fn waiting(calls: &mut Calls, id: CallId) -> Option<&mut ActiveCall> {
+/// Returns a call that still waits for its batch.
+pub(super) fn waiting(calls: &mut Calls, id: CallId) -> Option<&mut ActiveCall> {
     calls.active(id).filter(|active| matches!(active.step(), Step::Sharing { .. }))
 }
 
@@ -86,11 +86,12 @@ impl ReadBatches {
     /// Considers a call that is about to be forwarded to the leader. Returns `true` if it waits in a batch instead.
     pub(super) fn join(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> bool {
         let Some(active) = cx.calls.active(id).filter(|it| it.query.method.name == KV_READ) else { return false };
-        if active.read_count.is_some() || active.may_wait() || active.query.body.len() > BYTES_MAX {
+        if active.batch_count.is_some() || active.may_wait() || active.query.body.len() > BYTES_MAX {
             return false;
         }
-        active.read_count = Some(Arc::clone(&self.in_progress));
-        if cx.now < self.paused_until || !self.pace.expects_others(Arc::strong_count(&self.in_progress) - 1) {
+        active.batch_count = Some(Arc::clone(&self.in_progress));
+        let in_progress = Arc::strong_count(&self.in_progress) - 1;
+        if cx.now < self.paused_until || !(self.pace.note_callers(cx.now, in_progress) || in_progress > 1) {
             return false;
         }
         let ActiveCall { query, retries, .. } = active;

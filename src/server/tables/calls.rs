@@ -120,8 +120,8 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) reply_claim: Option<Claim>,
     /// The last reply to an equal lookup, which the leader may confirm instead of sending it again.
     pub(in crate::server) last_reply: Option<Arc<[u8]>>,
-    /// Set once a read has had its one chance to be forwarded in a batch. The reference counts the read while it lasts.
-    pub(in crate::server) read_count: Option<Arc<()>>,
+    /// Set once a call has had its one chance to be forwarded in a batch. The reference counts the call while it lasts.
+    pub(in crate::server) batch_count: Option<Arc<()>>,
 }
 
 /// A command to a relay whose token the servers are checking.
@@ -203,7 +203,7 @@ impl ActiveCall {
             is_audited: false,
             reply_claim: None,
             last_reply: None,
-            read_count: None,
+            batch_count: None,
         }
     }
 }
@@ -218,7 +218,7 @@ pub(in crate::server) enum Step {
     CatchingUp { deadline: Instant },
     /// Forwarded to another server, or waiting for a connection to it.
     Forwarded(Box<Forwarded>),
-    /// Waiting for the reply to an equal query that is forwarded, or to a batch of reads.
+    /// Waiting in a batch of reads or writes, or for the reply to an equal query that is forwarded.
     Sharing { deadline: Instant },
     /// Waiting to learn which server a node is connected to.
     LocatingNode { ask: u64 },

@@ -15,6 +15,7 @@ mod silence;
 mod slow;
 mod trust;
 mod waiters;
+mod write_batches;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -77,3 +77,14 @@ fn applied_writes_are_on_a_majority_and_all_replicas_converge_despite_losses() {
         assert!(group.rigs.iter().all(|rig| rig.state.digest() == group.rigs[leader].state.digest()), "{seed}");
     }
 }
+
+#[test]
+fn the_commit_of_a_large_batch_waits_longer_for_the_next_one() {
+    let (mut group, [leader, fast, _]) = busy();
+    group.rigs[leader].propose(1..=12);
+    group.deliver();
+    group.wait(14);
+    assert!(group.rigs[fast].state.index() < group.rigs[leader].state.index());
+    group.wait(1);
+    assert!(group.rigs.iter().all(|rig| rig.state.index() == group.rigs[leader].state.index()));
+}

@@ -9,7 +9,7 @@ pub(super) mod background;
 mod calendar;
 mod clock;
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use self::background::Background;
 use self::calendar::Calendar;
@@ -41,8 +41,6 @@ const CALENDAR_ID: CallId = CallId(u64::MAX);
 /// The replicated state, with its pending proposals and unpublished notices.
 pub(crate) struct Applier {
     state: State,
-    /// The copy of the state that was published last.
-    published: Weak<State>,
     clock: EntryClock,
     calendar: Calendar,
     /// Index of the last entry in the leader's log that may acquire a lock. Until it is applied, the state does not show
@@ -129,7 +127,6 @@ impl Applier {
     pub(crate) fn new(state: State, limits: &Limits) -> Applier {
         Applier {
             clock: EntryClock::new(state.time_unix_nanos()),
-            published: Weak::new(),
             calendar: Calendar::default(),
             log_end: state.index(),
             waiting: Proposals::new(limits.max_waiting_proposals, limits.max_waiting_bytes),
@@ -151,8 +148,7 @@ impl Applier {
 
     /// Returns the current state.
     pub(crate) fn current_state(&self) -> Arc<State> {
-        let published = self.published.upgrade().filter(|_| !self.round.state_changed);
-        published.unwrap_or_else(|| Arc::new(self.state.clone()))
+        Arc::new(self.state.clone())
     }
 
     /// Returns the current state without cloning it.
@@ -320,13 +316,13 @@ impl Applier {
     fn apply_entry(&mut self, index: Index, term: Term, entry: &Entry, bytes: usize) {
         let offset = self.state.index_offset();
         let done = self.advance_state(index, term, entry);
-        self.round.state_changed = true;
         self.is_exposed = self.is_exposed || has_secret(&entry.command) || exposes_secrets(&self.state);
         self.notify_offset(offset);
         if matches!(entry.command, Command::DigestMark) {
             self.round.applied.push(Notice::Marked { index, state: self.current_state() });
         }
         self.snapshots.bytes_since += bytes as u64 + ENTRY_OVERHEAD_BYTES;
+        self.round.state_changed = true;
         self.round.applied.push(Notice::Applied { index, touched: done.touched, events: done.events });
         if matches!(entry.command, Command::IndexRaise { .. } | Command::IndexSkip { .. })
             && self.state.index_offset() > offset
@@ -394,10 +390,7 @@ impl Applier {
         for list in [&mut round.applied, &mut round.resolved, &mut round.others] {
             list.shrink_to(NOTICES_KEPT);
         }
-        let root = std::mem::take(&mut round.state_changed).then(|| Arc::new(self.state.clone()));
-        if let Some(root) = &root {
-            self.published = Arc::downgrade(root);
-        }
+        let root = std::mem::take(&mut round.state_changed).then(|| self.current_state());
         (root.is_some() || !notices.is_empty()).then_some(Output::Publish { root, notices })
     }
 

@@ -41,6 +41,8 @@ struct AuditRecord<'a> {
     result: &'static str,
     error: &'a str,
     index: u64,
+    /// Whether the call got the stored result of an earlier attempt.
+    is_repeated: bool,
     /// IDs of the tokens, roles, key or Consul session that the write concerns, which the request may not contain.
     ids: &'a [String],
     /// The objects of the call's log command, if it has proposed one.
@@ -99,6 +101,7 @@ impl<'a> AuditRecord<'a> {
             result,
             error,
             index,
+            is_repeated: matches!(&call.phase, Phase::Active(active) if active.is_replayed),
         })
     }
 
@@ -127,6 +130,9 @@ impl<'a> AuditRecord<'a> {
         text(&mut line, "error", &subject.without_secrets(self.error));
         if self.index > 0 {
             let _ = write!(line, ",\"index\":{}", self.index);
+        }
+        if self.is_repeated {
+            line.push_str(",\"repeated\":true");
         }
         line.push('}');
         line
@@ -255,6 +261,7 @@ fn write_of_stream(cx: &mut ServerContext<'_>, streams: &ServedStreams, key: Key
         result,
         error,
         index: 0,
+        is_repeated: false,
         ids: &[],
         objects: None,
     };

@@ -7,7 +7,6 @@ use log::Level;
 use crate::api::audit::WrittenObjects;
 use crate::api::auth::stored::for_log;
 use crate::api::outcome::{Finish, ReplyResult, Resolved};
-use crate::api::replay;
 use crate::base::id::CallId;
 use crate::consensus::{Proposal, Resolution};
 use crate::state::ApplyResult;
@@ -51,10 +50,7 @@ pub(in crate::server) fn settle(
         active.retries.restart(cx.now, active.since, forwarding.leaderless_since);
     }
     ControlFlow::Break(match resolution {
-        Resolution::Applied { result: ApplyResult::Repeated(answered), .. } => {
-            active.written = Some(Written::of(answered.index, &replay::result_of(&answered)));
-            Next::Repeat(answered)
-        }
+        Resolution::Applied { result: ApplyResult::Repeated(answered), .. } => Next::Repeat(answered),
         Resolution::Applied { result: ApplyResult::OutOfPlace(text), .. } => {
             on_out_of_place(cx, &mut forwarding.stamps, id, &text)
         }

@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crate::api::outcome::{Effect, Finish, Outcome, ReplyResult, Resolved};
-use crate::api::{self, Access, cost};
+use crate::api::{self, Access, cost, replay};
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::Id;
 use crate::base::time::Instant;
@@ -33,7 +33,7 @@ use crate::server::io::Output;
 use crate::server::io::work::AppliedWrite;
 use crate::server::lookups;
 use crate::server::report::top;
-use crate::server::tables::calls::{ExpiredWait, Origin, Phase, Step};
+use crate::server::tables::calls::{ExpiredWait, Origin, Phase, Step, Written};
 use crate::server::tables::parked::Query;
 use crate::server::tasks;
 use crate::server::usage::Usage;
@@ -255,6 +255,8 @@ impl Server {
     fn answer_again(&mut self, now: Instant, id: CallId, answered: Arc<StoredResult>) {
         let Some(active) = self.calls.active(id) else { return };
         active.is_replayed = true;
+        // The leader that proposed the write may have died before it audited it.
+        active.written = Some(Written::of(answered.index, &replay::result_of(&answered)));
         let query = active.query.clone();
         self.outputs.metrics.count(Id::SessionRepeats);
         // The body is hashed, and the handler may have to run again.

@@ -68,6 +68,7 @@ impl WriteBatches {
     /// Returns the next write to route again, in the order of arrival. Call it until it returns `None`.
     pub(in crate::server) fn pop_due(&mut self, cx: &mut ServerContext<'_>) -> Option<CallId> {
         self.next().filter(|at| *at <= cx.now || cx.shutdown.is_draining())?;
+        // From here on, the rest of the batch is due too.
         self.pace.on_sent();
         std::iter::from_fn(|| self.gathered.pop_front()).find(|id| waiting(cx.calls, *id).is_some())
     }

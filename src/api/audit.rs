@@ -14,7 +14,7 @@ use super::auth::identity::{Identity, Verification};
 use super::auth::node::is_of_nodes;
 use super::{Access, Caller, Ctx, methods};
 
-pub(crate) use self::written::WrittenObjects;
+pub(crate) use self::written::{WrittenObjects, written_ids};
 
 /// Maximum number of objects in the line of a refused request, which anybody can send; any others are only counted.
 pub const MAX_OBJECTS: usize = 64;

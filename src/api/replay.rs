@@ -259,6 +259,12 @@ pub(crate) fn result_of(answered: &StoredResult) -> ApplyResult {
     }
 }
 
+/// Returns the IDs for the audit line of a write that has already been applied.
+pub(crate) fn ids_of(answered: &StoredResult) -> Box<[String]> {
+    let finish = read(&answered.finish).ok().flatten().filter(|_| !answered.result.is_refusal());
+    finish.as_ref().map(super::audit::written_ids).unwrap_or_default()
+}
+
 /// Rebuilds the reply that an already applied write received, or would have received.
 pub fn repeat(method: &Method, request: &Request<'_>, answered: &StoredResult, state: &State, ctx: &Ctx) -> Outcome {
     if let (Some(stored), Some(stamp)) = (split(&answered.finish).0, &ctx.stamp) {

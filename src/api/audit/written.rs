@@ -161,3 +161,13 @@ fn variables(ops: &[VarOp]) -> WrittenObjects {
         None => named(ops.iter().map(|op| format!("{}:{}", op.namespace, op.path))).within("*"),
     }
 }
+
+/// Returns the IDs of the tokens, roles or Consul session that a successful write has created or updated.
+pub(crate) fn written_ids(finish: &Finish) -> Box<[String]> {
+    match finish {
+        Finish::AclTokens(ids) | Finish::AclRoles(ids) => ids.as_slice().into(),
+        Finish::OneTimeToken(id) | Finish::Exchanged(id) => [id.clone()].into(),
+        Finish::KvSessionCreated(id) => [id.to_string()].into(),
+        _ => Box::default(),
+    }
+}

@@ -85,14 +85,14 @@ impl<'a> AuditRecord<'a> {
             Origin::Dns => "dns",
             Origin::Agent(_) => return None,
         };
-        let index = written.map_or(0, |written| written.index);
-        let (ids, objects) = match &call.phase {
-            Phase::Active(active) => (&*active.written_ids, active.written_objects.as_deref()),
-            Phase::Parked { .. } => (&[][..], None),
+        let active = match &call.phase {
+            // A stored result may be that of another write with the same number, unless the call has succeeded.
+            Phase::Active(active) if !active.is_replayed || error.is_empty() => Some(active),
+            _ => None,
         };
         Some(AuditRecord {
-            ids,
-            objects,
+            ids: active.map_or(&[], |active| &active.written_ids),
+            objects: active.and_then(|active| active.written_objects.as_deref()),
             method: query.method.name,
             via,
             body: &query.body,
@@ -100,8 +100,8 @@ impl<'a> AuditRecord<'a> {
             caller: call.caller(),
             result,
             error,
-            index,
-            is_repeated: matches!(&call.phase, Phase::Active(active) if active.is_replayed),
+            index: active.and(written).map_or(0, |written| written.index),
+            is_repeated: active.is_some_and(|active| active.is_replayed),
         })
     }
 
@@ -171,7 +171,7 @@ pub(in crate::server) fn abandoned(cx: &mut ServerContext<'_>, id: CallId) {
         Step::Forwarded(_) => false,
         _ => active.written.is_some() || active.maybe_applied,
     };
-    let error = if active.written.is_some() { "" } else { OUTCOME_UNKNOWN };
+    let error = if active.written.is_some() && !active.is_replayed { "" } else { OUTCOME_UNKNOWN };
     if may_take_effect && let Some(record) = AuditRecord::of(call, None, error, false, &cx.current_state.load()) {
         let line = line_of(cx, &record);
         emit(cx, line);

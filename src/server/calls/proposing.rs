@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use log::Level;
 
-use crate::api::audit::WrittenObjects;
+use crate::api::audit::{WrittenObjects, written_ids};
 use crate::api::auth::stored::for_log;
 use crate::api::outcome::{Finish, ReplyResult, Resolved};
 use crate::base::id::CallId;
@@ -63,12 +63,7 @@ pub(in crate::server) fn settle(
             if result.is_refusal() {
                 active.written_objects.iter_mut().for_each(|objects| objects.truncate_for_refusal());
             } else if cx.settings.audit {
-                active.written_ids = match &finish {
-                    Finish::AclTokens(ids) | Finish::AclRoles(ids) => ids.as_slice().into(),
-                    Finish::OneTimeToken(id) | Finish::Exchanged(id) => [id.clone()].into(),
-                    Finish::KvSessionCreated(id) => [id.to_string()].into(),
-                    _ => Box::default(),
-                };
+                active.written_ids = written_ids(&finish);
             }
             active.decided_at = index.0;
             let resolved = Resolved { index, result };

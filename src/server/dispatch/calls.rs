@@ -257,6 +257,7 @@ impl Server {
         active.is_replayed = true;
         // The leader that proposed the write may have died before it audited it.
         active.written = Some(Written::of(answered.index, &replay::result_of(&answered)));
+        active.written_ids = replay::ids_of(&answered);
         let query = active.query.clone();
         self.outputs.metrics.count(Id::SessionRepeats);
         // The body is hashed, and the handler may have to run again.

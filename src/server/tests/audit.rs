@@ -6,14 +6,15 @@ use serde_json::{Value, json};
 
 use super::large_bodies::{request, response};
 use super::rig::{Rig, settings};
-use super::sessions::manager;
+use super::sessions::{manager, stamped};
 use super::stored_secrets::learn_members;
 use crate::base::id::ConnId;
 use crate::server::io::{Input, Listener, Settings};
 use crate::state::State;
-use crate::wire::body::acl::{AclPolicy, AclPolicyUpsertRequest};
+use crate::wire::body::acl::{AclPolicy, AclPolicyUpsertRequest, AclToken, AclTokenUpsertRequest};
 use crate::wire::body::kv::{KvListRequest, KvOperation, KvWriteRequest};
 use crate::wire::body::query::{QueryOptions, WriteRequest};
+use crate::wire::body::session::{SessionOpenRequest, SessionReply};
 use crate::wire::body::var::{Variable, VariablesApplyRequest};
 use crate::wire::msgpack::{Decoder, Msg, Raw, owned};
 use crate::wire::rpc::RequestHead;
@@ -197,4 +198,47 @@ fn each_caller_of_a_shared_blocking_read_is_recorded_with_its_own_address() {
     rig.audited.clear();
     rig.wait(Duration::from_secs(2));
     assert_eq!(peers.map(|peer| rig.audited.iter().filter(|line| line.contains(peer)).count()), [1, 1]);
+}
+
+/// Returns a server with a session, and the options of a management token's writes.
+fn with_session() -> (Rig, SessionReply, WriteRequest) {
+    let (mut rig, auth_token) = audited();
+    learn_members(&mut rig);
+    let write = WriteRequest { region: "global".to_owned(), auth_token, ..WriteRequest::default() };
+    let conn = rig.call("Session.Open", &SessionOpenRequest { write: write.clone(), ..Default::default() });
+    let session = rig.answer(conn).unwrap();
+    (rig, session, write)
+}
+
+#[test]
+fn a_retried_write_is_audited_in_case_the_first_leader_died() {
+    let (mut rig, session, write) = with_session();
+    let token = AclToken { name: "new".to_owned(), kind: "management".to_owned(), ..AclToken::default() };
+    let body = stamped(&session, 1, &AclTokenUpsertRequest { tokens: vec![token], write }.to_bytes());
+    let [first, again] = [(); 2].map(|()| {
+        rig.call("ACL.UpsertTokens", &body);
+        last_line(&rig)
+    });
+    assert_eq!([&first["repeated"], &again["repeated"]], [&Value::Null, &json!(true)]);
+    for field in ["method", "accessor", "objects", "ids", "result", "index"] {
+        assert!(!first[field].is_null() && again[field] == first[field], "{field}: {first} {again}");
+    }
+}
+
+#[test]
+fn another_write_with_a_used_number_is_never_audited_as_applied() {
+    for (leaves, result) in [(true, "unknown"), (false, "refused")] {
+        let (mut rig, session, write) = with_session();
+        let [applied, other] = ["set", "delete-tree"].map(|verb| {
+            let ops = vec![KvOperation { verb: verb.to_owned(), key: "prod/".to_owned(), ..KvOperation::default() }];
+            stamped(&session, 1, &KvWriteRequest { ops, write: write.clone() }.to_bytes())
+        });
+        rig.call("Holdfast.KVApply", &applied);
+        assert_eq!(last_line(&rig)["result"], "ok");
+        rig.held_jobs = leaves.then(Vec::new);
+        let conn = rig.call("Holdfast.KVApply", &other);
+        rig.feed(Input::Failed { conn, error: "reset".to_owned() });
+        let line = last_line(&rig);
+        assert!(line["result"] == result && line["index"].is_null() && line["repeated"].is_null(), "{line}");
+    }
 }

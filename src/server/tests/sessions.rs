@@ -90,21 +90,6 @@ fn retried_write_gets_an_identical_reply() {
     assert_eq!(answered, bytes(&mut rig, "Variables.Apply", &again));
 }
 
-#[test]
-fn a_retried_write_is_audited_in_case_the_first_leader_died() {
-    let mut rig = Rig::with(Settings { audit: true, ..settings() }, State::new(), Default::default());
-    let body = stamped(&open(&mut rig, Duration::ZERO), 1, &set("a", "one"));
-    rig.call("Variables.Apply", &body);
-    let mut expected: serde_json::Value = serde_json::from_str(&rig.audited.pop().unwrap()).unwrap();
-    assert!(expected["repeated"].is_null());
-    expected["repeated"] = true.into();
-    rig.call("Variables.Apply", &body);
-    let line: serde_json::Value = serde_json::from_str(&rig.audited.pop().unwrap()).unwrap();
-    for field in ["method", "objects", "result", "index", "repeated"] {
-        assert_eq!(line[field], expected[field], "{field}");
-    }
-}
-
 // R2.24: what a handler would refuse by now was done all the same.
 #[test]
 fn a_write_whose_handler_looks_at_the_state_is_answered_from_the_session() {

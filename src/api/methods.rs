@@ -47,6 +47,8 @@ pub(crate) struct Row {
     pub(crate) repeatable: bool,
     /// Flag for a method that keeps a lock or reports health, and so has a reserve in the memory budget.
     vital: bool,
+    /// Flag for a write that a forwarder may hold briefly, so that the leader commits it together with others.
+    pub(crate) batched: bool,
     /// Flag for a write that only prolongs a session.
     pub(crate) keepalive: bool,
     /// Flag for a method that is about a client session, and is authorized by that session's key.
@@ -91,6 +93,7 @@ impl Row {
             without_acls: false,
             repeatable: false,
             vital: false,
+            batched: false,
             keepalive: false,
             of_session: false,
             registers: false,
@@ -258,7 +261,7 @@ methods! {
     "Holdfast.JoinTokenCreate" Light => admin::create_join_token, "management" (nomad "no such call"), COMMON;
     "Holdfast.JoinTokenList" Heavy => admin::list_join_tokens, "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.JoinTokenRevoke" Heavy => admin::revoke_join_token, "management" (nomad "no such call"), COMMON;
-    "Holdfast.KVApply" Light small(cost::kv_write) => kv::write::apply,
+    "Holdfast.KVApply" Light batched small(cost::kv_write) => kv::write::apply,
         "variables:write" (nomad "no such call"), COMMON;
     "Holdfast.KVList" Heavy small(cost::kv_list) => kv::read::list, "filtered" (nomad "no such call"),
         Audit::with(&[Name("Prefix")]).records(WithValues);
@@ -272,7 +275,8 @@ methods! {
     "Holdfast.KVSessionRead" Light => kv::session::read, "filtered" (nomad "no such call"), COMMON;
     "Holdfast.KVSessionRenew" Light repeatable keepalive => kv::session::renew,
         "own session" (nomad "no such call"), COMMON;
-    "Holdfast.KVTxn" Light small(cost::kv_write) => kv::txn::write, "variables:write" (nomad "no such call"), COMMON;
+    "Holdfast.KVTxn" Light batched small(cost::kv_write) => kv::txn::write,
+        "variables:write" (nomad "no such call"), COMMON;
     "Holdfast.KVTxnRead" Heavy small(cost::never) => kv::txn::read, "variables:read" (nomad "no such call"),
         ALWAYS;
     "Holdfast.LockBreak" Light => var::lock::lock_break, "variables:destroy" (nomad "no such call"), NAMESPACED;
@@ -306,7 +310,7 @@ methods! {
     "Holdfast.ServiceSummaries" Heavy => service::read::summaries,
         "namespace:read-job" (nomad "no such call"), NAMESPACED;
     "Holdfast.Top" Light regional => operator::top::clients, "operator:read" (nomad "no such call"), COMMON;
-    "Holdfast.VariablesTxn" Heavy => var::write::txn, "variables:write" (nomad "no such call"), NAMESPACED;
+    "Holdfast.VariablesTxn" Heavy batched => var::write::txn, "variables:write" (nomad "no such call"), NAMESPACED;
     "HostVolume.List" Light => stubs::list, "filtered" (nomad "namespace:host-volume-read"), COMMON;
     "Job.List" Light => stubs::list, "namespace:list-jobs", COMMON;
     "Keyring.Delete" Light => keyring::delete, "operator:keyring-delete", COMMON;
@@ -374,7 +378,7 @@ methods! {
     "Status.Ping" Light vital any_region => status::ping, "none", COMMON;
     "Status.RaftStats" Light regional => status::raft_stats, "none", COMMON;
     "System.GarbageCollect" Light => stubs::collect_garbage, "management", COMMON;
-    "Variables.Apply" Light => var::write::apply, "variables:write", NAMESPACED;
+    "Variables.Apply" Light batched => var::write::apply, "variables:write", NAMESPACED;
     "Variables.List" Heavy small(cost::var_list) => var::read::list,
         "filtered", Audit::with(&[Name("Prefix")]).in_namespace().records(WithLockIds);
     "Variables.Read" Light => var::read::read, "variables:read", NAMESPACED;

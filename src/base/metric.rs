@@ -72,7 +72,7 @@ metrics! {
     RpcQuery: Counter "holdfast.rpc.query" "holdfast_rpc_queries_total" None,
         "Runs of reads, each run of a blocking query too.";
     RpcQueryShared: Counter "holdfast.rpc.query_shared" "holdfast_rpc_queries_shared_total" None,
-        "Answers given to parked queries from a run that another one paid for.";
+        "Queries answered with the result of an identical query.";
     RpcCrossRegion: Counter "holdfast.rpc.cross-region" "holdfast_rpc_cross_region_requests_total" Some("region"),
         "Calls passed on to another region.";
     Forwarded: Counter "holdfast.forward.calls" "holdfast_forwarded_calls_total" Some("outcome"),

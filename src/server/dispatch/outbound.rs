@@ -46,15 +46,15 @@ impl Server {
             let Some((id, next)) = self.forwarding.shared.pop_due(context!(self, now)) else { break };
             self.advance_call(now, id, next);
         }
-        while let Some((id, next)) = self.forwarding.pop_due_read(context!(self, now)) {
-            self.advance_call(now, id, next);
-        }
-        self.forward_due_writes(now);
+        self.forward_due_batches(now);
         self.forwarding.stamps.on_due(now);
     }
 
-    /// Forwards the writes that have waited long enough for each other. During the drain, that is all of them.
-    pub(super) fn forward_due_writes(&mut self, now: Instant) {
+    /// Forwards the reads and writes that have waited long enough for each other. During the drain, that is all of them.
+    pub(super) fn forward_due_batches(&mut self, now: Instant) {
+        while let Some((id, next)) = self.forwarding.pop_due_read(context!(self, now)) {
+            self.advance_call(now, id, next);
+        }
         while let Some(id) = self.forwarding.write_batches.pop_due(context!(self, now)) {
             self.route_call(now, id);
         }

@@ -72,7 +72,7 @@ impl Server {
         self.outputs.output(Output::StopAccepting);
         // HTTP responses from here on announce that their connection closes.
         self.conns.drain_http(now);
-        self.forward_due_writes(now);
+        self.forward_due_batches(now);
         self.answer_all_parked(now);
         self.with_streams(now, ServedStreams::end_all);
         self.with_peers(now, Peers::broadcast_status);

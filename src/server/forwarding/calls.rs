@@ -26,6 +26,7 @@ use crate::wire::class::{
 
 use super::Forwarding;
 use super::Purpose;
+use super::batching::is_lookup;
 use super::body::body_for;
 use super::callers::{early_effects, effects_of, for_client};
 use super::errors::{no_path_to_region, region_unreachable, reply_too_large, request_too_large};
@@ -45,8 +46,9 @@ const MIN_DEPOSED_WAIT: Duration = Duration::from_secs(1);
 impl Forwarding {
     /// Forwards a call to the leader, or holds it if none is known.
     pub(in crate::server) fn forward_to_leader(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Next {
+        let may_wait = !cx.shutdown.is_draining();
         match self.servers.leader() {
-            Some(_) if self.batches.join(cx, id) || self.write_batches.join(cx, id) => Next::Wait,
+            Some(_) if may_wait && (self.batches.join(cx, id) || self.write_batches.join(cx, id)) => Next::Wait,
             Some(address) => self.forward_to(cx, id, Arc::clone(address), Destination::Leader),
             None => Next::Hold,
         }
@@ -169,12 +171,17 @@ impl Forwarding {
         let Some(attempt) = attempt.filter(|attempt| attempt.ticket == ticket) else { return Next::Wait };
         match how {
             OutboundResult::Answered(Ok(body)) => {
-                let body = self.batches.on_reply(cx.now, &mut attempt.batched, body);
-                let took = cx.now.since(attempt.since);
+                let (batched, took) = (std::mem::take(&mut attempt.batched), cx.now.since(attempt.since));
                 let Some(active) = cx.calls.active(id) else { return Next::Wait };
                 self.write_batches.on_reply(active, took);
                 let confirmed = active.last_reply.take().filter(|_| *body == *UNCHANGED);
                 let body = confirmed.unwrap_or_else(|| for_client(cx.settings, active.query.method, body).into());
+                let body = if is_lookup(&active.query) {
+                    self.shared.answer_all(&batched, &body);
+                    body
+                } else {
+                    self.batches.on_reply(cx.now, &batched, body)
+                };
                 self.shared.on_reply(cx.now, id, &active.query, &body);
                 self.cancel_forward(cx, id);
                 cx.outputs.metrics.count_labelled(Id::Forwarded, "ok");

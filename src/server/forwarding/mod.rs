@@ -1,6 +1,7 @@
 //! Forwards calls and streams to other servers and to nodes: picks the destination, sends through [`Outbound`], and
 //! retries or reroutes after a failure.
 
+mod batching;
 mod body;
 mod callers;
 mod calls;

@@ -1,4 +1,5 @@
-//! Forwards the reads of Consul's keys that arrive together as one call, if they differ only in their keys.
+//! Forwards reads that arrive together as one call: reads of Consul's keys that differ only in their keys, and equal
+//! lookups in Consul's catalog.
 //!
 //! The first read of a batch is forwarded like any call, with the keys of the others. Unless that attempt brings all
 //! replies, each of the others is forwarded by itself, with its own retries and error.
@@ -14,20 +15,17 @@ use crate::api::outcome::{Reply, ReplyResult};
 use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::server::context::{Next, ServerContext};
-use crate::server::tables::calls::{ActiveCall, Calls, Step};
+use crate::server::tables::calls::Origin;
 use crate::server::tables::parked::Query;
 use crate::wire::body::kv::batch::{BATCH_KEYS_MAX, KV_READ, split_key, split_replies, with_other_keys};
 use crate::wire::msgpack::Encoder;
 
 use super::Forwarding;
+use super::batching::{BYTES_MAX, InProgress, hold, is_lookup, waiting};
 use super::pace::ReadPace;
 
 /// Maximum number of batches that gather reads at one time.
-const BATCHES_MAX: usize = 8;
-/// Maximum size of a read's request, and of the other keys of a batch, in bytes. The call must stay a small one.
-const BYTES_MAX: usize = 4 * 1024;
-/// Time after which a call stops waiting for its batch.
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(1);
+const BATCHES_MAX: usize = 32;
 /// Time without batches after the leader has declined one, which has cost its reads a round trip.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -36,26 +34,36 @@ struct Batch {
     first: CallId,
     query: Query,
     others: Vec<CallId>,
-    /// The keys of `others`.
+    /// The keys of `others`. Their size is limited, because the call must stay a small one.
     keys: Encoder,
 }
 
 impl Batch {
     /// Whether the batch has room for a read, and the leader would judge and count that read like the first.
-    fn takes(&self, Caller { peer, tls_names, proven_node: _, provenance }: &Caller, options: &[u8]) -> bool {
-        let Query { body, caller, .. } = &self.query;
+    fn takes(&self, other: &Query, common: &[u8]) -> bool {
+        let Query { method, caller, .. } = &self.query;
+        let Caller { peer, tls_names, proven_node: _, provenance } = &*other.caller;
         self.others.len() + 1 < BATCH_KEYS_MAX
             && self.keys.out.len() < BYTES_MAX
-            && split_key(body).is_some_and(|(_, own)| own == options)
+            && split(&self.query).is_some_and(|(_, own)| own == common)
+            && method.name == other.method.name
             && (peer.ip(), tls_names, provenance) == (caller.peer.ip(), &caller.tls_names, &caller.provenance)
+    }
+}
+
+/// Splits a request into its key, if it has one, and the part that all reads of a batch have in common.
+fn split(query: &Query) -> Option<(Option<&[u8]>, &[u8])> {
+    if is_lookup(query) {
+        Some((None, &query.body))
+    } else {
+        split_key(&query.body).map(|(key, rest)| (Some(key), rest))
     }
 }
 
 /// The reads that wait for a batch to be sent, or for their next step.
 #[derive(Default)]
 pub(super) struct ReadBatches {
-    /// Each read in progress that could have joined a batch has a reference, so the references count them.
-    in_progress: Arc<()>,
+    in_progress: InProgress,
     pace: ReadPace,
     gathering: VecDeque<Batch>,
     /// The batch whose first read is being forwarded at this moment.
@@ -72,11 +80,6 @@ impl std::fmt::Debug for ReadBatches {
     }
 }
 
-/// Returns a call that still waits for its batch.
-pub(super) fn waiting(calls: &mut Calls, id: CallId) -> Option<&mut ActiveCall> {
-    calls.active(id).filter(|active| matches!(active.step(), Step::Sharing { .. }))
-}
-
 impl ReadBatches {
     /// Returns the time at which to call [`Forwarding::pop_due_read`].
     pub(super) fn next(&self) -> Option<Instant> {
@@ -85,20 +88,23 @@ impl ReadBatches {
 
     /// Considers a call that is about to be forwarded to the leader. Returns `true` if it waits in a batch instead.
     pub(super) fn join(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> bool {
-        let Some(active) = cx.calls.active(id).filter(|it| it.query.method.name == KV_READ) else { return false };
-        if active.batch_count.is_some() || active.may_wait() || active.query.body.len() > BYTES_MAX {
+        // The DNS port merges its equal lookups itself.
+        let is_http = cx.calls.get(id).is_some_and(|call| matches!(call.origin, Origin::Http { .. }));
+        let may_join = |query: &Query| query.method.name == KV_READ || (is_http && is_lookup(query));
+        let Some(active) = cx.calls.active(id).filter(|active| may_join(&active.query)) else { return false };
+        let Some(in_progress) = self.in_progress.count(active) else { return false };
+        let query = &active.query;
+        // Among few callers, lookups are seldom equal.
+        let may_share = in_progress > 1 && !is_lookup(query);
+        if cx.now < self.paused_until || !(self.pace.note_callers(cx.now, in_progress) || may_share) {
             return false;
         }
-        active.batch_count = Some(Arc::clone(&self.in_progress));
-        let in_progress = Arc::strong_count(&self.in_progress) - 1;
-        if cx.now < self.paused_until || !(self.pace.note_callers(cx.now, in_progress) || in_progress > 1) {
-            return false;
-        }
-        let ActiveCall { query, retries, .. } = active;
-        let Some((key, options)) = split_key(&query.body) else { return false };
-        if let Some(batch) = self.gathering.iter_mut().find(|batch| batch.takes(&query.caller, options)) {
+        let Some((key, common)) = split(query) else { return false };
+        if let Some(batch) = self.gathering.iter_mut().find(|batch| batch.takes(query, common)) {
             batch.others.push(id);
-            batch.keys.bytes(key);
+            if let Some(key) = key {
+                batch.keys.bytes(key);
+            }
         } else if self.gathering.len() < BATCHES_MAX {
             self.gathering.push_back(Batch {
                 first: id,
@@ -112,30 +118,32 @@ impl ReadBatches {
             return false;
         }
         self.pace.on_gathered(cx.now);
-        retries.wait(cx.now);
-        cx.calls.enter(id, Step::Sharing { deadline: cx.now + WAIT_MAX });
+        hold(cx, id);
         true
     }
 
     /// Adds the other keys to a request that is about to be sent, if it is the first of a batch. Returns their reads.
     pub(super) fn attach(&mut self, request: &mut Arc<[u8]>) -> Vec<CallId> {
         let Some(batch) = self.leaving.as_mut().filter(|batch| !batch.others.is_empty()) else { return Vec::new() };
-        let Some(whole) = with_other_keys(request, batch.others.len(), &batch.keys) else { return Vec::new() };
-        *request = whole;
+        if !is_lookup(&batch.query) {
+            let Some(whole) = with_other_keys(request, batch.others.len(), &batch.keys) else { return Vec::new() };
+            *request = whole;
+        }
         std::mem::take(&mut batch.others)
     }
 
-    /// Handles the reply to a call, and returns the call's own part. Takes the reads that it answers out of `others`.
-    pub(super) fn on_reply(&mut self, now: Instant, others: &mut Vec<CallId>, reply: Box<[u8]>) -> Box<[u8]> {
+    /// Handles the reply to a call that also had the keys of `others`, and returns the call's own part.
+    pub(super) fn on_reply(&mut self, now: Instant, others: &[CallId], reply: Arc<[u8]>) -> Arc<[u8]> {
         if others.is_empty() {
             return reply;
         }
         let Some((_, mut d)) = split_replies(&reply) else {
             self.paused_until = now + PAUSE;
+            self.release(others);
             return reply;
         };
         let own = d.raw().unwrap_or_default().into();
-        self.ended.extend(others.drain(..).map(|id| (id, d.raw().ok().map(Arc::from))));
+        self.ended.extend(others.iter().map(|id| (*id, d.raw().ok().map(Arc::from))));
         own
     }
 
@@ -148,7 +156,7 @@ impl ReadBatches {
 impl Forwarding {
     /// Sends a batch, or returns the next step of a read whose batch has ended. Returns `None` if neither is due.
     pub(in crate::server) fn pop_due_read(&mut self, cx: &mut ServerContext<'_>) -> Option<(CallId, Next)> {
-        if self.batches.pace.send_at() <= cx.now
+        if (self.batches.pace.send_at() <= cx.now || cx.shutdown.is_draining())
             && let Some(batch) = self.batches.gathering.pop_front()
         {
             self.batches.pace.on_sent();

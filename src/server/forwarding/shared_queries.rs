@@ -147,6 +147,11 @@ impl SharedQueries {
         }
     }
 
+    /// Queues the answers to calls that have waited in a batch for the reply to an equal call.
+    pub(super) fn answer_all(&mut self, calls: &[CallId], body: &Arc<[u8]>) {
+        self.work.extend(calls.iter().map(|id| Work::Answer(*id, Arc::clone(body))));
+    }
+
     /// Handles the failure of a forwarded call. Each equal query is then forwarded, with its own retries and error.
     pub(super) fn on_error(&mut self, id: CallId) {
         if let Some((key, _)) = self.by_call.get(&id) {
@@ -181,7 +186,7 @@ impl SharedQueries {
 
 /// Returns the step that answers a query with a shared reply, unless the query has stopped waiting.
 fn answer(cx: &mut ServerContext<'_>, id: CallId, body: Arc<[u8]>) -> Option<Next> {
-    let active = cx.calls.active(id).filter(|active| matches!(active.step(), Step::Sharing { .. }))?;
+    let active = super::batching::waiting(cx.calls, id)?;
     active.answered_remotely = true;
     let usage = Usage::call(active.query.body.len(), body.len());
     cx.calls.enter(id, Step::Running { seen: 0 });

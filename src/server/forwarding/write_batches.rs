@@ -3,33 +3,20 @@
 //! Each write remains a call of its own, with its own sequence number, retries and reply. It waits at most once.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::server::context::ServerContext;
-use crate::server::tables::calls::{ActiveCall, Step};
+use crate::server::tables::calls::ActiveCall;
 
+use super::batching::{InProgress, fits, hold, waiting};
 use super::pace::WritePace;
-use super::read_batches::{WAIT_MAX, waiting};
-
-/// Size of the largest request that waits, in bytes. A larger one gains little.
-const BYTES_MAX: usize = 4 * 1024;
-
-/// Whether a call may wait for other writes. Heartbeats, renewals and changes of health never do.
-fn is_batched(active: &ActiveCall) -> bool {
-    let name = active.query.method.name;
-    matches!(name, "Holdfast.KVApply" | "Holdfast.KVTxn" | "Holdfast.VariablesTxn" | "Variables.Apply")
-        && active.query.body.len() <= BYTES_MAX
-        && !active.may_wait()
-}
 
 /// The writes that wait to be forwarded to the leader.
 #[derive(Debug, Default)]
 pub(in crate::server) struct WriteBatches {
-    /// Each write in progress that could have joined a batch has a reference, so the references count them.
-    in_progress: Arc<()>,
+    in_progress: InProgress,
     pace: WritePace,
     gathered: VecDeque<CallId>,
 }
@@ -42,25 +29,20 @@ impl WriteBatches {
 
     /// Considers a call that is about to be forwarded to the leader. Returns `true` if it waits in a batch instead.
     pub(super) fn join(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> bool {
-        if cx.shutdown.is_draining() {
-            return false;
-        }
-        let is_new = |active: &&mut ActiveCall| active.batch_count.is_none() && is_batched(active);
-        let Some(active) = cx.calls.active(id).filter(is_new) else { return false };
-        active.batch_count = Some(Arc::clone(&self.in_progress));
-        if !self.pace.note_callers(cx.now, Arc::strong_count(&self.in_progress) - 1) && self.gathered.is_empty() {
+        let active = cx.calls.active(id).filter(|active| active.query.method.row().batched);
+        let Some(in_progress) = active.and_then(|active| self.in_progress.count(active)) else { return false };
+        if !self.pace.note_callers(cx.now, in_progress) && self.gathered.is_empty() {
             return false;
         }
         self.pace.on_gathered(cx.now);
         self.gathered.push_back(id);
-        active.retries.wait(cx.now);
-        cx.calls.enter(id, Step::Sharing { deadline: cx.now + WAIT_MAX });
+        hold(cx, id);
         true
     }
 
     /// Notes how long the leader took to answer a call.
     pub(super) fn on_reply(&mut self, active: &ActiveCall, took: Duration) {
-        if is_batched(active) {
+        if active.query.method.row().batched && fits(active) {
             self.pace.on_completed(took);
         }
     }

@@ -102,3 +102,70 @@ fn the_reads_of_a_batch_that_brings_no_replies_are_forwarded_singly() {
         assert_eq!(in_flight(&rig.server.forwarding).len() - calls, if nth == 0 { 2 } else { 1 }, "{nth}");
     }
 }
+
+#[test]
+fn a_shutdown_forwards_the_waiting_reads_at_once() {
+    let mut rig = follower(2);
+    connect(&mut rig, SECOND);
+    send(&mut rig, &["a"; 20]);
+    let sent = |rig: &Rig| rig.server.forwarding.forwarded_to(|to| to == SECOND).len();
+    let before = sent(&rig);
+    send(&mut rig, &["b", "c"]);
+    assert_eq!(sent(&rig), before);
+    rig.hand_in(Input::Stop);
+    assert_eq!(sent(&rig), before + 1);
+}
+
+/// Sends lookups over HTTP within one turn of the event loop. Each has a path and a token.
+fn look_up(rig: &mut Rig, lookups: &[(&str, &str)]) -> Vec<ConnId> {
+    let conns: Vec<_> = lookups.iter().map(|_| rig.accept(Listener::Consul, "127.0.0.1:1")).collect();
+    for (&conn, (path, token)) in conns.iter().zip(lookups) {
+        let head = format!("GET /v1/{path} HTTP/1.1\r\nHost: localhost\r\nX-Consul-Token: {token}\r\n\r\n");
+        rig.hand_in(Input::Received { conn, bytes: head.as_bytes() });
+    }
+    rig.feed(Input::Timeout);
+    rig.wait(Duration::from_millis(1));
+    conns
+}
+
+const WEB: (&str, &str) = ("health/service/web", "t");
+
+#[test]
+fn among_many_callers_only_equal_lookups_share_a_call_that_has_not_left() {
+    let mut rig = follower(2);
+    connect(&mut rig, SECOND);
+    for (lookups, calls) in [
+        (&[WEB; 15][..], 15),
+        (&[WEB; 10], 1),
+        (&[WEB], 1),
+        (&[WEB, WEB, (WEB.0, "other"), ("health/service/db", "t"), ("health/service/web?passing", "t")], 4),
+    ] {
+        let before = in_flight(&rig.server.forwarding).len();
+        look_up(&mut rig, lookups);
+        assert_eq!(in_flight(&rig.server.forwarding).len() - before, calls, "{lookups:?}");
+    }
+    // A slow reply must still count for all callers.
+    let before = in_flight(&rig.server.forwarding).len();
+    rig.wait(crate::server::lookups::END_AFTER);
+    assert_eq!(in_flight(&rig.server.forwarding).len(), before);
+}
+
+#[test]
+fn each_shared_lookup_gets_the_response_that_it_gets_alone() {
+    for via in [Via::Follower, Via::Relay] {
+        let mut pair = Pair::with_leader(via, own_sessions::leader_with(settings(), 1));
+        let mut responses = |lookups: &[(&str, &str)]| {
+            let conns = look_up(pair.entry(), lookups);
+            pair.exchange();
+            pair.entry().feed(Input::Timeout);
+            pair.exchange();
+            let texts = conns.into_iter().map(|conn| String::from_utf8(pair.entry().received(conn)).unwrap());
+            texts.map(|text| format!("{} {}", &text[9..12], text.split_once("\r\n\r\n").unwrap().1)).collect::<Vec<_>>()
+        };
+        let kinds = [WEB, ("catalog/services", "t"), ("health/service/web?filter=(", "t")];
+        let alone = responses(&kinds);
+        assert!(alone[0].starts_with("200 []") && alone[1].starts_with("200 {"), "{alone:?}");
+        assert_eq!(responses(&kinds.repeat(10)), vec![alone; 10].concat(), "{via:?}");
+        assert_eq!(pair.entry().server.metrics().counter(Id::RpcQueryShared), 8, "{via:?}");
+    }
+}

@@ -1,7 +1,7 @@
 //! Consul's service discovery at an agent with a real server: registration, reads, DNS and permissions.
 
 use std::fs;
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
@@ -163,6 +163,25 @@ fn registrations_survive_a_kill_an_upgrade_and_a_restore() {
     );
     register(&consul, ("web", 3), json!({}), 200);
     until_dig(&agent, "web", Ok(vec![1, 2, 3]));
+}
+
+#[test]
+fn a_stopping_process_refuses_dns_questions() {
+    let server = Daemon::start(&format!("{PORTS}rpc.drain_timeout = '60s'"));
+    // An unfinished request prolongs the drain.
+    let mut client = TcpStream::connect(server.http).unwrap();
+    client.write_all(b"PUT /v1/var/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n{").unwrap();
+    assert_eq!(dig(&server, "web"), NXDOMAIN);
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    socket.connect(dns_of(&server)).unwrap();
+    socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
+    server.signal(Signal::TERM);
+    eventually("a refusal", || {
+        let error = socket.send(&question("web")).and_then(|_| socket.recv(&mut [0; 512])).err()?;
+        (error.kind() == ErrorKind::ConnectionRefused).then_some(())
+    });
+    client.set_nonblocking(true).unwrap();
+    assert_eq!(client.read(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock), "the drain has ended");
 }
 
 #[test]

@@ -91,6 +91,7 @@ impl<M: Machine> EventLoop<M> {
                 }
             }
             Output::StopAccepting => self.close_listeners(),
+            Output::CloseDns => self.dns_sockets.clear(),
             Output::Status(text) => {
                 self.services.notifier.status(&text);
                 self.notify_waiting();

@@ -37,6 +37,10 @@ impl Server {
     }
 
     pub(super) fn exit_when_drained(&mut self, now: Instant) {
+        // A closed port refuses questions, so resolvers need not wait for their timeout.
+        if self.conns.is_draining && self.dns.close_if_idle() {
+            self.outputs.output(Output::CloseDns);
+        }
         let is_active =
             || self.relay.as_ref().is_some_and(|relay| relay.agent.is_active() || self.forwarding.is_closing_session());
         let is_deserted =

@@ -74,6 +74,7 @@ pub(super) struct Dns {
     by_lookup: BTreeMap<Lookup, CallId>,
     timers: Timers<CallId>,
     waiting: usize,
+    is_closed: bool,
     /// The last times at which a question got no current answer, and at which a read was denied.
     unconfirmed_at: Option<Instant>,
     denied_at: Option<Instant>,
@@ -122,6 +123,11 @@ impl Dns {
 
     pub(super) fn is_idle(&self) -> bool {
         self.waiting == 0
+    }
+
+    /// Returns `true` once, when a port that takes no more questions has answered the last one.
+    pub(super) fn close_if_idle(&mut self) -> bool {
+        self.is_idle() && !std::mem::replace(&mut self.is_closed, true)
     }
 
     /// Handles a message. Returns a new call, which must be routed.

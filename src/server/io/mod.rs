@@ -499,6 +499,8 @@ pub enum Output {
     Monitor(Option<Level>),
     /// Stops accepting connections on all listeners.
     StopAccepting,
+    /// Closes the UDP sockets of the DNS port, which have stayed open for the last responses.
+    CloseDns,
     /// Sends a changed status text to the service manager (`STATUS=`).
     Status(String),
     /// Reports that requests can be served (`READY=1`). Emitted once.

@@ -261,7 +261,7 @@ impl Process {
             Output::Backup(_) => {}
             Output::Node(output) => self.serve_agent(cx, output),
             Output::Datagram { bytes, .. } => self.on_dns_response(cx, &bytes),
-            Output::RememberServers(_) | Output::Renew(_) | Output::NeedsOperator => {}
+            Output::RememberServers(_) | Output::Renew(_) | Output::NeedsOperator | Output::CloseDns => {}
             Output::Audit(line) => cx.trace.bytes(line.as_bytes()),
             Output::Stop => self.follow_ups.push_back(Input::Stop),
             Output::Reload | Output::ReloadServices => cx.trace.step("reload", &[]),

@@ -14,6 +14,7 @@ mod full_memory;
 mod health;
 mod keys;
 mod lease;
+mod many_writers;
 mod mutants;
 mod one_server;
 mod operations;

@@ -1,0 +1,28 @@
+//! So many clients write through one relay that their writes wait for each other there, while leaders fail.
+
+use std::time::Duration;
+
+use holdfast::sim::Options;
+use holdfast::sim::drills::Scenario;
+
+use crate::rig::{run, seeds, try_all};
+
+fn options(seed: u64) -> Options {
+    let scenarios = [Scenario::KillLeader, Scenario::PauseLeader, Scenario::Restart];
+    Options {
+        keepers: 80,
+        busy: Duration::from_secs(15),
+        // Slow syncs keep many writes in progress.
+        sync_time: Duration::from_millis(50),
+        snapshot_entries: 500,
+        drill: Some(scenarios[(seed % 3) as usize]),
+        ..Options::relayed(seed)
+    }
+}
+
+#[test]
+fn all_is_well_with_many_writers() {
+    let mut entries = 0;
+    try_all(seeds(6), options, run, |report| entries += report.entries);
+    assert!(entries > 100, "the clients have hardly written: {entries}");
+}

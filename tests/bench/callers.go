@@ -32,6 +32,7 @@ var (
 	client   = http.Client{Timeout: timeout, Transport: &http.Transport{
 		MaxIdleConnsPerHost: 1024,
 		ForceAttemptHTTP2:   true,
+		DisableCompression:  os.Getenv("NO_GZIP") != "",
 		// The script has started etcd on loopback, with a self-signed certificate.
 		TLSClientConfig: &tls.Config{InsecureSkipVerify: true},
 	}}

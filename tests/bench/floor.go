@@ -17,6 +17,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"syscall"
+	"time"
 	"unsafe"
 )
 
@@ -26,6 +27,8 @@ const (
 	logBytes    = 16 << 20
 	// The offset at which "GET /v1/health" differs from "GET /v1/kv".
 	pathOffset = 8
+	// The interval between the batches for the follower that no commit needs.
+	spareInterval = 10 * time.Millisecond
 )
 
 func must[T any](value T, err error) T {
@@ -96,6 +99,11 @@ func (p *process) response(request []byte) []byte {
 	return p.responses["read"]
 }
 
+// reply returns what the leader sends for a response. It need only confirm a large one that the agent has cached.
+func reply(response []byte) []byte {
+	return response[:min(len(response), recordBytes)]
+}
+
 // follow acknowledges each entry with one byte.
 func (p *process) follow() {
 	stored := 0
@@ -109,11 +117,12 @@ func (p *process) follow() {
 
 // lead replicates one batch at a time, and answers it when one follower has it.
 func (p *process) lead() {
-	var waiting, batch, replies []byte
+	var waiting, batch, replies, held []byte
+	var spareSentAt time.Time
 	agent, proposed, acknowledged := 0, 0, map[int]int{p.peers[0]: 0, p.peers[1]: 0}
 	answer := func() {
 		for at := 0; at < len(batch); at += recordBytes {
-			replies = append(replies, p.response(batch[at:])...)
+			replies = append(replies, reply(p.response(batch[at:]))...)
 		}
 		send(agent, replies)
 		batch, replies = batch[:0], replies[:0]
@@ -138,7 +147,10 @@ func (p *process) lead() {
 		}
 		proposed += len(batch) / recordBytes
 		send(p.peers[0], batch)
-		send(p.peers[1], batch)
+		if held = append(held, batch...); time.Since(spareSentAt) >= spareInterval {
+			send(p.peers[1], held)
+			held, spareSentAt = held[:0], time.Now()
+		}
 		p.persist(batch)
 	})
 }
@@ -153,7 +165,7 @@ func (p *process) relay() {
 			callers, requests, response = append(callers, fd), append(requests, data[:recordBytes]...), p.response(data)
 			return
 		}
-		for arrived += len(data); arrived >= len(response); arrived -= len(response) {
+		for arrived += len(data); arrived >= len(reply(response)); arrived -= len(reply(response)) {
 			send(callers[0], response)
 			callers = append(callers[:0], callers[1:]...)
 		}

@@ -326,12 +326,14 @@ class Process:
     def resident_bytes(self) -> int:
         return int(Path(f"/proc/{self.child.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
-    def settle(self) -> None:
-        """Waits up to 20 s for the end of work that earlier calls have caused, such as a snapshot."""
+    def settle(self, *others: "Process") -> None:
+        """Waits up to 20 s until this process and `others` end the work of earlier calls, such as a snapshot."""
+        busy = [self, *others]
         for _ in range(200):
-            before = self.cpu_seconds()
+            before = [process.cpu_seconds() for process in busy]
             time.sleep(0.1)
-            if self.cpu_seconds() == before:
+            busy = [process for process, used in zip(busy, before, strict=True) if process.cpu_seconds() != used]
+            if not busy:
                 return
 
     def wrk(self, path: str, count: int, seconds: int, seed: int, body: str = "", gzip: bool = False) -> float:

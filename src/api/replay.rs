@@ -252,17 +252,15 @@ pub fn place(stamp: &WriteStamp, state: &State) -> Result<SequenceStatus, &'stat
 }
 
 /// Returns the result of a write as its caller sees it: an entry that only records a handler's refusal is a refusal.
-pub(crate) fn result_of(answered: &StoredResult) -> ApplyResult {
+/// Also returns the IDs for its audit line.
+pub(crate) fn result_and_ids(answered: &StoredResult) -> (ApplyResult, Box<[String]>) {
     match read(&answered.finish) {
-        Ok(Some(Finish::Decided(ReplyResult::Error(text)))) => ApplyResult::Refused(text),
-        _ => answered.result.clone(),
+        Ok(Some(Finish::Decided(ReplyResult::Error(text)))) => (ApplyResult::Refused(text), Box::default()),
+        Ok(Some(finish)) if !answered.result.is_refusal() => {
+            (answered.result.clone(), super::audit::written_ids(&finish))
+        }
+        _ => (answered.result.clone(), Box::default()),
     }
-}
-
-/// Returns the IDs for the audit line of a write that has already been applied.
-pub(crate) fn ids_of(answered: &StoredResult) -> Box<[String]> {
-    let finish = read(&answered.finish).ok().flatten().filter(|_| !answered.result.is_refusal());
-    finish.as_ref().map(super::audit::written_ids).unwrap_or_default()
 }
 
 /// Rebuilds the reply that an already applied write received, or would have received.

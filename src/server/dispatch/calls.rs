@@ -256,8 +256,8 @@ impl Server {
         let Some(active) = self.calls.active(id) else { return };
         active.is_replayed = true;
         // The leader that proposed the write may have died before it audited it.
-        active.written = Some(Written::of(answered.index, &replay::result_of(&answered)));
-        active.written_ids = replay::ids_of(&answered);
+        let (result, ids) = replay::result_and_ids(&answered);
+        (active.written, active.written_ids) = (Some(Written::of(answered.index, &result)), ids);
         let query = active.query.clone();
         self.outputs.metrics.count(Id::SessionRepeats);
         // The body is hashed, and the handler may have to run again.

@@ -41,7 +41,7 @@ pub(super) fn is_lookup(query: &Query) -> bool {
 }
 
 /// Lets a call wait for its batch.
-pub(super) fn hold(cx: &mut ServerContext<'_>, id: CallId) {
+pub(super) fn await_batch(cx: &mut ServerContext<'_>, id: CallId) {
     let Some(active) = cx.calls.active(id) else { return };
     active.retries.wait(cx.now);
     let deadline = cx.now + if is_lookup(&active.query) { LOOKUP_WAIT_MAX } else { WAIT_MAX };

@@ -174,13 +174,14 @@ impl Forwarding {
                 let (batched, took) = (std::mem::take(&mut attempt.batched), cx.now.since(attempt.since));
                 let Some(active) = cx.calls.active(id) else { return Next::Wait };
                 self.write_batches.on_reply(active, took);
-                let confirmed = active.last_reply.take().filter(|_| *body == *UNCHANGED);
-                let body = confirmed.unwrap_or_else(|| for_client(cx.settings, active.query.method, body).into());
+                let body = for_client(cx.settings, active.query.method, body);
                 let body = if is_lookup(&active.query) {
+                    let confirmed = active.last_reply.take().filter(|_| *body == *UNCHANGED);
+                    let body = confirmed.unwrap_or_else(|| body.into());
                     self.shared.answer_all(&batched, &body);
                     body
                 } else {
-                    self.batches.on_reply(cx.now, &batched, body)
+                    self.batches.on_reply(cx.now, &batched, &body)
                 };
                 self.shared.on_reply(cx.now, id, &active.query, &body);
                 self.cancel_forward(cx, id);

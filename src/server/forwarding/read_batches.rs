@@ -21,7 +21,7 @@ use crate::wire::body::kv::batch::{BATCH_KEYS_MAX, KV_READ, split_key, split_rep
 use crate::wire::msgpack::Encoder;
 
 use super::Forwarding;
-use super::batching::{BYTES_MAX, InProgress, hold, is_lookup, waiting};
+use super::batching::{BYTES_MAX, InProgress, await_batch, is_lookup, waiting};
 use super::pace::ReadPace;
 
 /// Maximum number of batches that gather reads at one time.
@@ -88,10 +88,11 @@ impl ReadBatches {
 
     /// Considers a call that is about to be forwarded to the leader. Returns `true` if it waits in a batch instead.
     pub(super) fn join(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> bool {
+        let Some((origin, active)) = cx.calls.origin_and_active(id) else { return false };
         // The DNS port merges its equal lookups itself.
-        let is_http = cx.calls.get(id).is_some_and(|call| matches!(call.origin, Origin::Http { .. }));
-        let may_join = |query: &Query| query.method.name == KV_READ || (is_http && is_lookup(query));
-        let Some(active) = cx.calls.active(id).filter(|active| may_join(&active.query)) else { return false };
+        if active.query.method.name != KV_READ && !(matches!(origin, Origin::Http { .. }) && is_lookup(&active.query)) {
+            return false;
+        }
         let Some(in_progress) = self.in_progress.count(active) else { return false };
         let query = &active.query;
         // Among few callers, lookups are seldom equal.
@@ -118,7 +119,7 @@ impl ReadBatches {
             return false;
         }
         self.pace.on_gathered(cx.now);
-        hold(cx, id);
+        await_batch(cx, id);
         true
     }
 
@@ -133,14 +134,14 @@ impl ReadBatches {
     }
 
     /// Handles the reply to a call that also had the keys of `others`, and returns the call's own part.
-    pub(super) fn on_reply(&mut self, now: Instant, others: &[CallId], reply: Arc<[u8]>) -> Arc<[u8]> {
+    pub(super) fn on_reply(&mut self, now: Instant, others: &[CallId], reply: &[u8]) -> Arc<[u8]> {
         if others.is_empty() {
-            return reply;
+            return reply.into();
         }
-        let Some((_, mut d)) = split_replies(&reply) else {
+        let Some((_, mut d)) = split_replies(reply) else {
             self.paused_until = now + PAUSE;
             self.release(others);
-            return reply;
+            return reply.into();
         };
         let own = d.raw().unwrap_or_default().into();
         self.ended.extend(others.iter().map(|id| (*id, d.raw().ok().map(Arc::from))));

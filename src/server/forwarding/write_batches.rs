@@ -10,7 +10,7 @@ use crate::base::time::Instant;
 use crate::server::context::ServerContext;
 use crate::server::tables::calls::ActiveCall;
 
-use super::batching::{InProgress, fits, hold, waiting};
+use super::batching::{InProgress, await_batch, fits, waiting};
 use super::pace::WritePace;
 
 /// The writes that wait to be forwarded to the leader.
@@ -36,7 +36,7 @@ impl WriteBatches {
         }
         self.pace.on_gathered(cx.now);
         self.gathered.push_back(id);
-        hold(cx, id);
+        await_batch(cx, id);
         true
     }
 

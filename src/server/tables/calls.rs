@@ -377,8 +377,13 @@ impl Calls {
 
     /// Returns the call if it is active, or `None` if it is parked or gone.
     pub(in crate::server) fn active(&mut self, id: CallId) -> Option<&mut ActiveCall> {
-        match self.table.get_mut(id.0).map(|call| &mut call.phase) {
-            Some(Phase::Active(active)) => Some(active),
+        self.origin_and_active(id).map(|(_, active)| active)
+    }
+
+    /// Like [`Calls::active`], with the call's origin.
+    pub(in crate::server) fn origin_and_active(&mut self, id: CallId) -> Option<(&Origin, &mut ActiveCall)> {
+        match self.table.get_mut(id.0)? {
+            Call { origin, phase: Phase::Active(active), .. } => Some((origin, active)),
             _ => None,
         }
     }

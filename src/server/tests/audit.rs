@@ -214,14 +214,21 @@ fn with_session() -> (Rig, SessionReply, WriteRequest) {
 fn a_retried_write_is_audited_in_case_the_first_leader_died() {
     let (mut rig, session, write) = with_session();
     let token = AclToken { name: "new".to_owned(), kind: "management".to_owned(), ..AclToken::default() };
-    let body = stamped(&session, 1, &AclTokenUpsertRequest { tokens: vec![token], write }.to_bytes());
-    let [first, again] = [(); 2].map(|()| {
-        rig.call("ACL.UpsertTokens", &body);
-        last_line(&rig)
-    });
-    assert_eq!([&first["repeated"], &again["repeated"]], [&Value::Null, &json!(true)]);
-    for field in ["method", "accessor", "objects", "ids", "result", "index"] {
-        assert!(!first[field].is_null() && again[field] == first[field], "{field}: {first} {again}");
+    let tokens = AclTokenUpsertRequest { tokens: vec![token], write: write.clone() };
+    let items = Some([("k".to_owned(), "v".to_owned())].into());
+    let var = Variable { path: "app".to_owned(), items, ..Variable::default() };
+    let variable = VariablesApplyRequest { op: "set".to_owned(), var: Some(var), write, ..Default::default() };
+    for (sequence, method, body, own_field) in
+        [(1, "ACL.UpsertTokens", tokens.to_bytes(), "ids"), (2, "Variables.Apply", variable.to_bytes(), "namespace")]
+    {
+        let [first, again] = [(); 2].map(|()| {
+            rig.call(method, &stamped(&session, sequence, &body));
+            last_line(&rig)
+        });
+        assert_eq!([&first["repeated"], &again["repeated"]], [&Value::Null, &json!(true)]);
+        for field in ["method", "accessor", "objects", own_field, "result", "index"] {
+            assert!(!first[field].is_null() && again[field] == first[field], "{field}: {first} {again}");
+        }
     }
 }
 

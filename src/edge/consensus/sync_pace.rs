@@ -9,8 +9,8 @@ use crate::base::time::Instant;
 
 /// The mean time of a write on a fast disk is below this.
 const FAST: Duration = Duration::from_millis(1);
-/// After a longer pause the disk has to show again that it is fast.
-const PAUSE_MAX: Duration = Duration::from_millis(10);
+/// After a longer pause the disk has to show again that it is fast. Batches of many writers can be over 10 ms apart.
+const PAUSE_MAX: Duration = Duration::from_millis(20);
 /// Mean write time assumed after a pause. It takes six writes or more to fall below [`FAST`].
 const UNKNOWN: Duration = Duration::from_millis(2);
 /// Bytes of entries in a small write.
@@ -62,7 +62,8 @@ mod tests {
             ("one that stalls", 1, 100, 300, 50_000, true),
             ("those after it", 10, 100, 300, 200, false),
             ("much later ones", 20, 100, 300, 200, true),
-            ("one now and then", 50, 11_000, 300, 200, false),
+            ("batches", 50, 11_000, 20_000, 200, true),
+            ("one now and then", 50, 21_000, 300, 200, false),
             ("a slow disk", 50, 100, 300, 1_500, false),
         ] {
             let mut is_brief = false;

@@ -12,9 +12,9 @@ const CALLERS_MIN: usize = 16;
 const CALLERS_MAX: usize = 128;
 /// Time after which the callers are counted anew. Waiting raises the number of calls in progress, so a steady stream of
 /// independent calls would otherwise go on waiting after one burst.
-const RECOUNT_AFTER: Duration = Duration::from_millis(500);
+const RECOUNT_AFTER: Duration = Duration::from_secs(2);
 /// Time for which reads wait for each other, and the longest time for writes.
-const READ_DELAY: Duration = Duration::from_millis(1);
+const READ_DELAY: Duration = Duration::from_millis(2);
 const WRITE_DELAY_MAX: Duration = Duration::from_millis(10);
 
 /// Reads wait for half of the callers. The other half keeps the leader busy.
@@ -128,7 +128,7 @@ mod tests {
             let (mut ends, mut last_wait) = (Vec::new(), Duration::ZERO);
             pace.on_completed(took);
             pace.note_callers(Instant::ZERO, 20);
-            for elapsed in (0..8000).map(|nth| interval * nth) {
+            for elapsed in (0..32_000).map(|nth| interval * nth) {
                 let now = Instant::ZERO + elapsed;
                 ends.retain(|end| *end > now);
                 pace.note_callers(now, ends.len() + pace.gathered + 1);
@@ -140,7 +140,7 @@ mod tests {
                     pace.on_sent();
                 }
             }
-            assert!(!last_wait.is_zero() && last_wait < Duration::from_millis(500), "{interval:?} {last_wait:?}");
+            assert!(!last_wait.is_zero() && last_wait < RECOUNT_AFTER, "{interval:?} {last_wait:?}");
         }
     }
 }

@@ -29,7 +29,7 @@ fn send(rig: &mut Rig, keys: &[&str]) -> Vec<ConnId> {
 
 fn read_together(pair: &mut Pair, keys: &[&str]) -> Vec<Result<KvReadResponse, String>> {
     let conns = send(pair.entry(), keys);
-    pair.entry().wait(Duration::from_millis(1));
+    pair.entry().wait(Duration::from_millis(2));
     pair.exchange();
     conns.into_iter().map(|conn| pair.entry().answer(conn)).collect()
 }
@@ -124,7 +124,7 @@ fn look_up(rig: &mut Rig, lookups: &[(&str, &str)]) -> Vec<ConnId> {
         rig.hand_in(Input::Received { conn, bytes: head.as_bytes() });
     }
     rig.feed(Input::Timeout);
-    rig.wait(Duration::from_millis(1));
+    rig.wait(Duration::from_millis(2));
     conns
 }
 

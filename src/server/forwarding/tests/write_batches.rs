@@ -67,7 +67,7 @@ fn a_lone_write_waits_once_and_no_longer_than_the_last_one_took() {
 
 #[test]
 fn no_write_waits_among_few_callers_after_a_pause_or_if_it_is_large() {
-    for (callers, pause, bytes) in [(15, 0, 1), (16, 500, 1), (16, 0, 5000)] {
+    for (callers, pause, bytes) in [(15, 0, 1), (16, 2000, 1), (16, 0, 5000)] {
         let mut rig = follower_after(callers, MILLISECOND);
         rig.now += pause * MILLISECOND;
         put(&mut rig, 1, bytes);

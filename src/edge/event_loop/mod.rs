@@ -1,9 +1,10 @@
 //! The event loop: one thread that owns every socket. It turns mio's events into inputs of the server state machine,
 //! and the outputs of that into system calls.
 //!
-//! The loop blocks only in the poll, and only until the next deadline of the state machine or of its own timers. An idle
-//! daemon is woken by its peers, by the watchdog and, if it has certificates, once an hour. All work in a turn is
-//! bounded: the remainder is done in the next turn, after every other source has been served.
+//! The loop blocks briefly for the audit log, and otherwise only in the poll, until the next deadline of the state
+//! machine or of its own timers. An idle daemon is woken by its peers, by the watchdog and, if it has certificates, once
+//! an hour. All work in a turn is bounded: the remainder is done in the next turn, after every other source has been
+//! served.
 //!
 //! This file is slightly over 500 lines. It holds the loop's state and the order of a turn; the steps are in the files
 //! beside it.

@@ -15,13 +15,15 @@ const LOG_TARGET: &str = "holdfast::edge::perform";
 
 impl<M: Machine> EventLoop<M> {
     pub(super) fn drain_outputs(&mut self) {
-        let mut has_audited = false;
         while let Some(output) = self.machine.poll_output() {
-            has_audited |= matches!(output, Output::Audit(_));
             self.perform(output);
         }
-        if let Some(audit) = self.services.audit.as_ref().filter(|_| has_audited) {
-            audit.wake();
+    }
+
+    /// Writes the queued audit lines. Call it before sending anything that may be a reply.
+    pub(super) fn flush_audit(&mut self) {
+        if let Some(audit) = &mut self.services.audit {
+            audit.flush(&self.clock);
         }
     }
 
@@ -46,7 +48,7 @@ impl<M: Machine> EventLoop<M> {
                 self.set_proposals_timer(self.clock.now());
             }
             Output::Audit(line) => {
-                if let Some(audit) = &self.services.audit {
+                if let Some(audit) = &mut self.services.audit {
                     audit.queue(line);
                 }
             }

@@ -15,6 +15,7 @@ use super::{EventLoop, Timer};
 use crate::edge::net::listener::{Accepted, owner_uid};
 use crate::edge::net::read_batch::{READ_BUFFER_BYTES, ReadBatch};
 use crate::edge::net::socket::{ReadStep, WriteStep};
+use crate::edge::workers::audit::Audit;
 
 const LOG_TARGET: &str = "holdfast::edge::traffic";
 
@@ -162,12 +163,15 @@ impl<M: Machine> EventLoop<M> {
             self.write_socket(*conn);
         }
         self.connections.reuse(list);
+        // Some lines belong to no reply.
+        self.flush_audit();
     }
 
     fn write_socket(&mut self, conn: ConnId) {
         let now = self.clock.now();
         let mut left = WRITE_BYTES_PER_TURN;
         loop {
+            self.flush_audit();
             let Some(socket) = self.connections.get_mut(conn) else { return };
             if socket.lingering.is_some() {
                 return self.continue_lingering(conn);
@@ -243,6 +247,10 @@ impl<M: Machine> EventLoop<M> {
         }
         socket.start_lingering(now, tail);
         self.timers.reschedule(None, socket.linger_deadline(), Timer::Linger(conn));
+        if self.services.audit.as_ref().is_some_and(Audit::has_new_lines) {
+            // The replies of a turn share one wait for their lines.
+            return self.connections.queue_write(conn);
+        }
         self.continue_lingering(conn);
     }
 
@@ -261,6 +269,7 @@ impl<M: Machine> EventLoop<M> {
     }
 
     pub(in crate::edge) fn continue_lingering(&mut self, conn: ConnId) {
+        self.flush_audit();
         let now = self.clock.now();
         let Some(socket) = self.connections.get_mut(conn) else { return };
         let Some(before) = socket.linger_deadline() else { return };

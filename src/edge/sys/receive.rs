@@ -3,6 +3,8 @@
 //! `recv` of crossbeam-channel spins and yields before it sleeps. If the next message is a whole sync or call away,
 //! that only takes CPU time from other threads.
 
+use std::time::Duration;
+
 use crossbeam_channel::{Receiver, Select};
 
 /// Blocks until the next message. Returns `None` once all senders are dropped.
@@ -10,6 +12,13 @@ pub(in crate::edge) fn next_message<T>(from: &Receiver<T>) -> Option<T> {
     let mut select = Select::new();
     select.recv(from);
     select.select().recv(from).ok()
+}
+
+/// Like [`next_message`], and also returns `None` after `limit`.
+pub(in crate::edge) fn next_message_within<T>(from: &Receiver<T>, limit: Duration) -> Option<T> {
+    let mut select = Select::new();
+    select.recv(from);
+    select.select_timeout(limit).ok()?.recv(from).ok()
 }
 
 #[cfg(test)]

@@ -1,8 +1,11 @@
 //! The audit log writer: a thread that takes lines from a bounded queue and appends them to a file or to standard error
 //! (R8.15).
 //!
-//! Logging a line never blocks. A line is dropped and counted if the queue is full or the write fails. SIGHUP reopens
+//! Queuing a line never blocks. A line is dropped and counted if the queue is full or the write fails. SIGHUP reopens
 //! the file, so that it can be rotated.
+//!
+//! The event loop calls [`Audit::flush`] before it sends replies, so a crash of the process cannot lose the line of an
+//! answered call. That wait needs a limit and a write to a file cannot time out, so a thread does the writing.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -11,10 +14,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender};
 
-use crate::edge::sys::receive::next_message;
+use crate::base::time::{Clock, Instant};
+use crate::edge::sys::receive::{next_message, next_message_within};
 
 const LOG_TARGET: &str = "holdfast::edge::audit";
 
@@ -26,10 +31,16 @@ const BATCH_LINES_MAX: u64 = 256;
 const STANDARD_ERROR: &str = "stderr";
 /// Mode of the file. Only its owner may read it, because audit lines are sensitive.
 const FILE_MODE: u32 = 0o600;
+/// The longest wait of the event loop for the file.
+const WAIT_MAX: Duration = Duration::from_millis(100);
+/// Minimum interval between warnings about a slow file.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 enum Queued {
     Line(String),
     Reopen,
+    /// Asks for a message once the earlier lines are written or counted as lost.
+    Receipt,
 }
 
 /// Handle to the audit log thread.
@@ -40,6 +51,34 @@ pub struct Audit {
     bell: Sender<()>,
     lost: Arc<AtomicU64>,
     thread: JoinHandle<()>,
+    receipts: Receiver<()>,
+    waits: Waits,
+}
+
+/// The state of the event loop's waits for the file.
+#[derive(Debug, Default)]
+struct Waits {
+    has_new_lines: bool,
+    /// Whether the last receipt has not been received. No other wait begins until it has.
+    lacks_receipt: bool,
+    limit: Duration,
+    /// Time by which the recent waits exceed the time between them. It counts against `limit`, so that the loop waits
+    /// for at most half of its time.
+    debt: Duration,
+    last_end: Instant,
+    next_warning: Instant,
+}
+
+impl Waits {
+    /// Returns the limit of a wait that begins now.
+    fn begin(&mut self, now: Instant) -> Duration {
+        self.debt = self.debt.saturating_sub(now.since(self.last_end));
+        self.limit.saturating_sub(self.debt)
+    }
+
+    fn end(&mut self, began: Instant, now: Instant) {
+        (self.debt, self.last_end) = (self.limit.min(self.debt + now.since(began)), now);
+    }
 }
 
 enum Target {
@@ -74,21 +113,62 @@ impl Audit {
         let target = Target::open(path).map_err(wrong)?;
         let (queue, lines) = crossbeam_channel::bounded(QUEUED_LINES_MAX);
         let (bell, rung) = crossbeam_channel::bounded(1);
+        let (written, receipts) = crossbeam_channel::bounded(1);
         let lost = Arc::new(AtomicU64::new(0));
         let counter = Arc::clone(&lost);
         let thread = thread::Builder::new().name("audit-writer".to_owned());
-        let thread = thread.spawn(move || write_lines(&lines, &rung, target, &counter)).map_err(wrong)?;
-        Ok(Audit { queue, bell, lost, thread })
+        let thread = thread.spawn(move || write_lines(&lines, &rung, &written, target, &counter)).map_err(wrong)?;
+        Ok(Audit { queue, bell, lost, thread, receipts, waits: Waits { limit: WAIT_MAX, ..Waits::default() } })
     }
 
-    /// Queues a line for writing.
+    /// Shortens the waits, if necessary, so that they cause no election.
+    pub(in crate::edge) fn with_election_timeout(mut self, timeout: Duration) -> Audit {
+        self.waits.limit = WAIT_MAX.min(timeout / 5);
+        self
+    }
+
+    /// Queues a line for writing. No reply waits for it.
     pub fn line(&self, line: String) {
-        self.queue(line);
+        self.push(line);
         self.wake();
     }
 
-    /// Queues one of several lines. Call [`Audit::wake`] after the last one.
-    pub(in crate::edge) fn queue(&self, line: String) {
+    /// Queues one of several lines. Call [`Audit::flush`] after the last one.
+    pub(in crate::edge) fn queue(&mut self, line: String) {
+        self.waits.has_new_lines = true;
+        self.push(line);
+    }
+
+    /// Whether [`Audit::flush`] has anything to wait for.
+    pub(in crate::edge) fn has_new_lines(&self) -> bool {
+        self.waits.has_new_lines
+    }
+
+    /// Waits until the kernel has the queued lines, unless the file is too slow.
+    pub(in crate::edge) fn flush(&mut self, clock: &impl Clock) {
+        if !std::mem::take(&mut self.waits.has_new_lines) || self.await_receipt(clock) {
+            return;
+        }
+        if clock.now() >= self.waits.next_warning {
+            self.waits.next_warning = clock.now() + WARNING_INTERVAL;
+            log::warn!(target: LOG_TARGET, "audit log is slow: replies are sent before their lines are written");
+        }
+    }
+
+    /// Makes the thread write the queued lines. Returns whether it has finished in time.
+    fn await_receipt(&mut self, clock: &impl Clock) -> bool {
+        self.waits.lacks_receipt &= self.receipts.try_recv().is_err();
+        let has_asked = !self.waits.lacks_receipt && self.queue.try_send(Queued::Receipt).is_ok();
+        self.wake();
+        if has_asked {
+            let began = clock.now();
+            self.waits.lacks_receipt = next_message_within(&self.receipts, self.waits.begin(began)).is_none();
+            self.waits.end(began, clock.now());
+        }
+        has_asked && !self.waits.lacks_receipt
+    }
+
+    fn push(&self, line: String) {
         if self.queue.try_send(Queued::Line(line)).is_err() {
             self.lost.fetch_add(1, Ordering::Relaxed);
         }
@@ -98,7 +178,7 @@ impl Audit {
     }
 
     /// Makes the thread write the queued lines.
-    pub(in crate::edge) fn wake(&self) {
+    fn wake(&self) {
         // A full channel already holds the same signal.
         let _ = self.bell.try_send(());
     }
@@ -126,17 +206,25 @@ impl Audit {
 }
 
 /// Writes lines until the sender of `rung` is dropped.
-fn write_lines(lines: &Receiver<Queued>, rung: &Receiver<()>, mut target: Target, lost: &AtomicU64) {
+fn write_lines(
+    lines: &Receiver<Queued>,
+    rung: &Receiver<()>,
+    written: &Sender<()>,
+    mut target: Target,
+    lost: &AtomicU64,
+) {
     let mut failing = false;
     let mut reopen = false;
     while !lines.is_empty() || next_message(rung).is_some() || !lines.is_empty() {
         let Ok(first) = lines.try_recv() else { continue };
         let mut batch = Vec::new();
         let mut count: u64 = 0;
+        let mut wants_receipt = false;
         let mut next = Some(first);
         while let Some(queued) = next.take() {
             match queued {
                 Queued::Reopen => reopen = true,
+                Queued::Receipt => wants_receipt = true,
                 Queued::Line(line) => {
                     batch.extend_from_slice(line.as_bytes());
                     batch.push(b'\n');
@@ -148,7 +236,7 @@ fn write_lines(lines: &Receiver<Queued>, rung: &Receiver<()>, mut target: Target
             }
         }
         match target.write(&batch) {
-            Ok(()) => failing = false,
+            Ok(()) => failing &= count == 0,
             Err(error) => {
                 lost.fetch_add(count, Ordering::Relaxed);
                 // Once, not for every line.
@@ -156,6 +244,10 @@ fn write_lines(lines: &Receiver<Queued>, rung: &Receiver<()>, mut target: Target
                     log::error!(target: LOG_TARGET, "audit log not written: error=\"{error}\"");
                 }
             }
+        }
+        if wants_receipt {
+            // The channel has room, because only one receipt is outstanding at a time.
+            let _ = written.try_send(());
         }
         if std::mem::take(&mut reopen)
             && let Target::File(path, _) = &target
@@ -196,6 +288,18 @@ mod tests {
         assert_eq!(fs::read_to_string(&old).unwrap(), "before\none\n");
         assert_eq!(fs::read_to_string(&path).unwrap(), "two\n");
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+    }
+
+    #[test]
+    fn a_slow_file_takes_at_most_half_of_the_time_and_a_recovered_one_is_awaited_again() {
+        let (mut waits, mut now) = (Waits { limit: WAIT_MAX, ..Waits::default() }, Instant::ZERO);
+        let waited = [0, 1, 1, 5, 30, 100].map(|pause| {
+            let began = now + Duration::from_millis(pause);
+            now = began + waits.begin(began).min(Duration::from_millis(60));
+            waits.end(began, now);
+            now.since(began).as_millis()
+        });
+        assert_eq!(waited, [60, 41, 1, 5, 30, 60]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Messages from other threads to the event loop: a bounded channel, and the waker that interrupts the poll.
 //!
-//! The loop never blocks on a channel. It drains each one in every turn, up to a limit.
+//! The loop never blocks on these channels. It drains each one in every turn, up to a limit.
 
 use std::io;
 use std::net::SocketAddr;

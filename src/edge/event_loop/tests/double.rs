@@ -249,6 +249,15 @@ impl Rig {
         self.waker.ring();
     }
 
+    /// Makes the double emit an audit line and a reply of one byte in the same turn.
+    pub(super) fn answer_audited(&self, conn: ConnId, line: String, closes: bool) {
+        let close = closes.then_some(ToDo::Output(Output::Close { conn, linger: true, abort: false }));
+        self.seen()
+            .to_do
+            .extend([ToDo::Output(Output::Audit(line)), ToDo::Send(conn, vec![0])].into_iter().chain(close));
+        self.waker.ring();
+    }
+
     /// Waits until `happened` is true of the recorded inputs.
     pub(in crate::edge) fn wait(&self, what: &str, mut happened: impl FnMut(&Seen) -> bool) {
         let waited = self.shared.1.wait_timeout_while(self.seen(), DEADLINE, |seen| !happened(seen)).unwrap();

@@ -2,7 +2,7 @@
 //! not depend on how it agrees.
 
 use holdfast::consensus::engine::Engine;
-use holdfast::sim::Options;
+use holdfast::sim::{Options, World};
 
 use crate::rig::Worlds;
 
@@ -20,4 +20,11 @@ fn all_is_well_in_even_seeds() {
 #[test]
 fn all_is_well_in_odd_seeds() {
     SECOND.try_seeds(1);
+}
+
+// The server loses power during a pause, and the next process accepts a connection that was waiting.
+#[test]
+fn a_read_may_be_answered_by_the_successor_of_a_paused_process() {
+    let report = World::new(world(1_798_840_975_006)).run();
+    assert!(report.wrongs.is_empty(), "{}", report.wrongs.join("\n"));
 }

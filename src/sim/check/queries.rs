@@ -98,8 +98,8 @@ fn check_answer(case: &Case<'_>, operation: &Operation, request: (u64, Duration,
     let drained = match case.history.is_cluster {
         true => case.is_stopping(operation.invoked, operation.returned),
         false => {
-            let stopping = case.history.lives.get(operation.life).and_then(|life| life.stopping);
-            stopping.is_some_and(|at| at <= operation.returned)
+            let mut may_have_answered = case.history.lives.iter().skip(operation.life);
+            may_have_answered.any(|life| life.stopping.is_some_and(|at| at <= operation.returned))
         }
     };
     let well = !case.history.is_cluster || case.is_steady(operation.invoked, operation.returned);

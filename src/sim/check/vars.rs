@@ -114,7 +114,10 @@ impl Times {
             Some((_, index)) => *index,
             None => applied.first().map_or(u64::MAX, |(_, index)| index - 1),
         };
-        (least, most)
+        // A connection that a paused process never accepted can be served by its successor.
+        let later = self.applied.iter().skip(operation.life).skip(1).filter(|_| self.anywhere.is_none());
+        let of_successors = later.flat_map(|applied| applied.iter().take_while(|(at, _)| *at <= operation.returned));
+        (least, of_successors.map(|(_, index)| *index).fold(most, u64::max))
     }
 }
 

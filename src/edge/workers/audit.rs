@@ -9,7 +9,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,6 +33,8 @@ const STANDARD_ERROR: &str = "stderr";
 const FILE_MODE: u32 = 0o600;
 /// The longest wait of the event loop for the file.
 const WAIT_MAX: Duration = Duration::from_millis(100);
+/// Time for which a stopping process waits for the last lines.
+const FINISH_MAX: Duration = Duration::from_secs(5);
 /// Minimum interval between warnings about a slow file.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -93,6 +95,16 @@ impl Target {
         }
         let file = OpenOptions::new().append(true).create(true).mode(FILE_MODE).open(path)?;
         Ok(Target::File(path.to_owned(), file))
+    }
+
+    /// Whether the file ends within a line, as it can after a failed write or a crash of the machine.
+    fn is_torn(&self) -> bool {
+        let Target::File(path, file) = self else { return false };
+        let length = file.metadata().ok().filter(|metadata| metadata.is_file()).map_or(0, |metadata| metadata.len());
+        let mut last = [0];
+        length > 0
+            && File::open(path).and_then(|file| file.read_exact_at(&mut last, length - 1)).is_ok()
+            && last != *b"\n"
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -197,9 +209,15 @@ impl Audit {
         self.lost.load(Ordering::Relaxed)
     }
 
-    /// Writes the queued lines and joins the thread.
+    /// Writes the queued lines and joins the thread, unless the file has stalled.
     pub fn finish(self) {
         drop(self.bell);
+        // The channel disconnects when the thread ends. At most one receipt precedes that.
+        let end = self.receipts.recv_timeout(FINISH_MAX).and_then(|()| self.receipts.recv_timeout(FINISH_MAX));
+        if end.is_err_and(|error| error.is_timeout()) {
+            log::error!(target: LOG_TARGET, "audit log has stalled: stopping without its last lines");
+            return;
+        }
         // A panic there has left its own line in the log.
         let _ = self.thread.join();
     }
@@ -215,9 +233,13 @@ fn write_lines(
 ) {
     let mut failing = false;
     let mut reopen = false;
+    let mut is_new_file = true;
     while !lines.is_empty() || next_message(rung).is_some() || !lines.is_empty() {
         let Ok(first) = lines.try_recv() else { continue };
         let mut batch = Vec::new();
+        if (std::mem::take(&mut is_new_file) || failing) && target.is_torn() {
+            batch.push(b'\n');
+        }
         let mut count: u64 = 0;
         let mut wants_receipt = false;
         let mut next = Some(first);
@@ -253,7 +275,7 @@ fn write_lines(
             && let Target::File(path, _) = &target
         {
             match Target::open(path) {
-                Ok(new) => target = new,
+                Ok(new) => (target, is_new_file) = (new, true),
                 Err(error) => {
                     log::error!(
                         target: LOG_TARGET,
@@ -268,6 +290,7 @@ fn write_lines(
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::os::fd::AsRawFd;
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
@@ -288,6 +311,29 @@ mod tests {
         assert_eq!(fs::read_to_string(&old).unwrap(), "before\none\n");
         assert_eq!(fs::read_to_string(&path).unwrap(), "two\n");
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+    }
+
+    #[test]
+    fn a_torn_line_does_not_spoil_the_next_one() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, "to").unwrap();
+        let audit = Audit::start(file.path()).unwrap();
+        audit.line("one".to_owned());
+        audit.finish();
+        assert_eq!(fs::read_to_string(&file).unwrap(), "to\none\n");
+    }
+
+    #[test]
+    fn a_stalled_file_does_not_prevent_a_stop() {
+        let (_reader, writer) = io::pipe().unwrap();
+        let audit = Audit::start(Path::new(&format!("/proc/self/fd/{}", writer.as_raw_fd()))).unwrap();
+        audit.line("x".repeat(2 * 1024 * 1024));
+        let (stopped, result) = crossbeam_channel::bounded(1);
+        thread::spawn(move || {
+            audit.finish();
+            stopped.send(())
+        });
+        assert_eq!(result.recv_timeout(FINISH_MAX * 6), Ok(()));
     }
 
     #[test]

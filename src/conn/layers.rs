@@ -24,6 +24,9 @@ use super::{Conn, Event, Limits, Protocol, sniff};
 const ENROLMENT_BYTES_MAX: usize = 16 * 1024;
 const ENROLMENT_TIME_MAX: Duration = Duration::from_secs(30);
 
+/// Size from which plaintext is encrypted without waiting for more. A TLS record holds twice as much.
+const FULL_RECORD_BYTES: usize = 8 * 1024;
+
 /// Reply to a client that sends plaintext HTTP to a TLS port.
 const IN_CLEAR: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\
     Content-Length: 72\r\n\r\nClient sent an HTTP request to an HTTPS server: write https:// instead.\n";
@@ -402,16 +405,30 @@ impl Conn {
             Layer::Http(http) => (http.is_over(), false),
             _ => (false, false),
         };
-        if let Some(tls) = &mut self.tls
-            && !matches!(self.layer, Layer::Over)
-        {
-            tls.encrypt(self.outbox.tail());
+        // The frames of a session share a TLS record until the table has drained the events.
+        let may_wait = self.is_in_table && matches!(self.layer, Layer::Streams(_)) && !over && !drops_unsent;
+        if !(may_wait && self.has_partial_record()) {
+            self.encrypt();
         }
         if over {
             self.end_after_flush(now);
         }
         if drops_unsent {
             self.outbox.clear();
+        }
+    }
+
+    /// Whether a little plaintext is pending, which could share its TLS record with more.
+    pub(super) fn has_partial_record(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| (1..FULL_RECORD_BYTES).contains(&tls.plain.len()))
+    }
+
+    /// Moves the pending output of the TLS layer, if there is one, to the outbox.
+    pub(super) fn encrypt(&mut self) {
+        if let Some(tls) = &mut self.tls
+            && !matches!(self.layer, Layer::Over)
+        {
+            tls.encrypt(self.outbox.tail());
         }
     }
 
@@ -428,9 +445,7 @@ impl Conn {
         self.events.retain(|event| matches!(event, Event::Report(_)));
         let (layer_cx, _) = self.parts(now);
         layer_cx.out.extend_from_slice(bytes);
-        if let Some(tls) = &mut self.tls {
-            tls.encrypt(self.outbox.tail());
-        }
+        self.encrypt();
         self.end();
     }
 

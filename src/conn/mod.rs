@@ -325,6 +325,8 @@ pub struct Conn {
     flush_until: Option<Instant>,
     /// Maximum size of another server's answer if large messages wait for grants, and otherwise 0.
     answer_bytes_max: usize,
+    /// Whether a [`table::Table`] owns the connection, and encrypts a partial record before it asks for a write.
+    is_in_table: bool,
     /// Time at which bytes last arrived.
     pub(crate) received_at: Instant,
     /// Whether the PROXY header says that a relay has opened the connection for one of its nodes.
@@ -369,6 +371,7 @@ impl Conn {
             drain_requested: false,
             flush_until: None,
             answer_bytes_max: 0,
+            is_in_table: false,
             received_at: Instant::ZERO,
             is_from_relay: false,
         }

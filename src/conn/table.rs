@@ -114,7 +114,8 @@ impl<T> Table<T> {
     // Insertion and removal.
 
     /// Adds a connection.
-    pub fn insert(&mut self, id: ConnId, conn: Conn, own: T) {
+    pub fn insert(&mut self, id: ConnId, mut conn: Conn, own: T) {
+        conn.is_in_table = true;
         let slot = slot_of(id);
         if slot >= self.slots.len() {
             self.slots.resize_with(slot + 1, || None);
@@ -129,7 +130,9 @@ impl<T> Table<T> {
     /// [`Table::part`].
     pub fn remove(&mut self, id: ConnId) -> Option<(Conn, T)> {
         self.entry(id)?;
-        let entry = self.slots.get_mut(slot_of(id)).and_then(Option::take)?;
+        let mut entry = self.slots.get_mut(slot_of(id)).and_then(Option::take)?;
+        entry.conn.is_in_table = false;
+        entry.conn.encrypt();
         self.open -= 1;
         self.timers.reschedule(entry.timer, None, id);
         Some((entry.conn, entry.own))
@@ -232,6 +235,9 @@ impl<T> Table<T> {
         }
         if !std::mem::take(&mut entry.touched) {
             return None;
+        }
+        if entry.conn.has_partial_record() {
+            entry.conn.encrypt();
         }
         let (wanted, reads) = (entry.conn.poll_timeout(), entry.conn.wants_read());
         entry.is_timer_early = entry.conn.protocol() == Protocol::Http

@@ -1,8 +1,8 @@
-//! The table of connections: the deadlines that it reports.
+//! The table of connections: the deadlines that it reports, and its TLS records.
 
 use super::*;
 use crate::base::id::ConnId;
-use crate::conn::table::Table;
+use crate::conn::table::{Output, Table};
 use crate::wire::http::HttpReply;
 
 const ID: ConnId = ConnId(1);
@@ -59,4 +59,24 @@ fn scheduled_check_fires_at_the_time_of_a_postponed_deadline() {
     assert_eq!(table.pop_due(at(30)), Some(ID));
     work(&mut table, |conn| conn.handle_timeout(at(30)));
     assert_eq!(table.poll_timeout(), Some(at(62)));
+}
+
+#[test]
+fn the_calls_of_one_step_share_a_tls_record() {
+    let (world, now) = (tls::layer_cx(true), Instant::ZERO);
+    let client = world.dialler("server.global.nomad");
+    let dialler = Conn::dial_mux(now, Arc::new(limits()), Some((&client, "server.global.nomad")));
+    let mut pair = dialled::Pair::new(dialler, &world.security, 100_000);
+    pair.carry();
+    let mut table = Table::default();
+    table.insert(ID, pair.dialler.conn, ());
+    for method in ["A.B", "C.D", "E.F"] {
+        table.work(ID, |c| c.call(now, method, &[0x80]).unwrap());
+    }
+    while table.poll_event().is_some() {}
+    assert_eq!(table.poll_output(), Some(Output::Flush(ID)));
+    let (head, record) = table.to_send(ID).split_at(5);
+    assert_eq!(usize::from(u16::from_be_bytes([head[3], head[4]])), record.len());
+    pair.server.bytes(table.to_send(ID));
+    assert_eq!(pair.server.methods(), ["A.B", "C.D", "E.F"]);
 }

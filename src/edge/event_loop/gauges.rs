@@ -40,7 +40,7 @@ const SPACE_AGE_MIN: Duration = Duration::from_millis(10);
 const FILL_BYTES_PER_MILLI: u64 = 1024 * 1024;
 
 /// Elapsed time of turns after which the thread's processor time is read again.
-const TURN_RESOLUTION: Duration = Duration::from_micros(200);
+const TURN_RESOLUTION: Duration = Duration::from_millis(1);
 
 /// Monitor of the free space on the data directory's disk.
 pub struct DiskSpace {
@@ -142,7 +142,8 @@ impl<M: Machine> EventLoop<M> {
     pub(super) fn report_gauges(&mut self) {
         let now = self.clock.now();
         let audit_lines_lost = self.services.audit.as_ref().map_or(0, Audit::lost);
-        let is_urgent = self.disk_is_short || audit_lines_lost != self.audit_lines_lost;
+        let audit_is_stalled = self.services.audit.as_ref().is_some_and(Audit::is_stalled);
+        let is_urgent = self.disk_is_short || (audit_lines_lost, audit_is_stalled) != self.audit_report;
         let age = if is_urgent { GAUGES_AGE_SHORT } else { GAUGES_AGE };
         let is_gone = |services: &Services| services.disk.as_ref().is_some_and(|disk| disk.is_gone);
         let was_gone = is_gone(&self.services);
@@ -163,7 +164,7 @@ impl<M: Machine> EventLoop<M> {
             return;
         }
         self.gauges_at = Some(now);
-        self.audit_lines_lost = audit_lines_lost;
+        self.audit_report = (audit_lines_lost, audit_is_stalled);
         if self.disk_is_short {
             self.timers.set(now + GAUGES_AGE_SHORT, Timer::Gauges);
         }
@@ -178,6 +179,7 @@ impl<M: Machine> EventLoop<M> {
             handler_queue: self.services.pool.queued(),
             log_lines_lost: self.services.logs.as_ref().map_or(0, Logs::lost),
             audit_lines_lost,
+            audit_is_stalled,
             data_dir_is_gone,
             disk_free_bytes: disk.map(|disk| disk.free_bytes),
             disk_surplus_bytes: disk.map_or(0, |disk| disk.surplus_bytes),

@@ -216,8 +216,8 @@ pub struct EventLoop<M> {
     pub(super) secret_to_keep: Option<SecretFile>,
     /// Whether the disk is low on free space.
     pub(super) disk_is_short: bool,
-    /// Number of lost audit lines that was last reported.
-    pub(super) audit_lines_lost: u64,
+    /// The last report of the audit log: its lost lines, and whether it has stalled.
+    audit_report: (u64, bool),
     /// ID of the signing key that failed to load.
     wanted_key: Option<String>,
     /// Whether the single [`Timer::SigningKey`] timer is set.
@@ -288,7 +288,7 @@ impl<M: Machine> EventLoop<M> {
             cluster_to_keep: None,
             secret_to_keep: None,
             disk_is_short: false,
-            audit_lines_lost: 0,
+            audit_report: (0, false),
             wanted_key: None,
             key_timer_set: false,
             more_messages: false,

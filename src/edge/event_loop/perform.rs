@@ -49,7 +49,7 @@ impl<M: Machine> EventLoop<M> {
             }
             Output::Audit(line) => {
                 if let Some(audit) = &mut self.services.audit {
-                    audit.queue(line);
+                    audit.queue(&line);
                 }
             }
             Output::Node(output) => self.perform_for_node(output),

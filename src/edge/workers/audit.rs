@@ -7,51 +7,63 @@
 //! The event loop calls [`Audit::flush`] before it sends replies, so a crash of the process cannot lose the line of an
 //! answered call. That wait needs a limit and a write to a file cannot time out, so a thread does the writing.
 
-use std::fs::{File, OpenOptions};
+mod status;
+mod syncer;
+mod target;
+
 use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::mem::take;
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender};
 
+use self::status::Status;
+use self::target::Target;
 use crate::base::time::{Clock, Instant};
+use crate::edge::sys::panics::lock;
 use crate::edge::sys::receive::{next_message, next_message_within};
 
 const LOG_TARGET: &str = "holdfast::edge::audit";
 
 /// Lines that may wait to be written; one more is lost and counted.
 const QUEUED_LINES_MAX: usize = 8192;
-/// Maximum number of lines in one write call.
-const BATCH_LINES_MAX: u64 = 256;
-/// The value of `audit.file` that selects standard error.
-const STANDARD_ERROR: &str = "stderr";
-/// Mode of the file. Only its owner may read it, because audit lines are sensitive.
-const FILE_MODE: u32 = 0o600;
+/// Number of queued lines at which the thread begins to write without being asked.
+const BATCH_LINES: usize = 256;
+/// Time after which a write counts as stalled.
+const STALLED_AFTER: Duration = Duration::from_secs(2);
 /// The longest wait of the event loop for the file.
 const WAIT_MAX: Duration = Duration::from_millis(100);
-/// Time for which a stopping process waits for the last lines.
-const FINISH_MAX: Duration = Duration::from_secs(5);
+/// Time for which a stopping process waits for the file, and then for standard error.
+const FINISH_MAX: Duration = Duration::from_secs(3);
+const FALLBACK_MAX: Duration = Duration::from_secs(2);
 /// Minimum interval between warnings about a slow file.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-enum Queued {
-    Line(String),
-    Reopen,
-    /// Asks for a message once the earlier lines are written or counted as lost.
-    Receipt,
+/// The work that the thread has not taken yet.
+#[derive(Debug, Default)]
+struct Queue {
+    /// Lines, each with its line feed.
+    bytes: Vec<u8>,
+    lines: usize,
+    /// The offset in `bytes` at which the file is reopened.
+    reopen_at: Option<usize>,
+    /// Asks for a message once the lines are written or counted as lost.
+    wants_receipt: bool,
+    /// The earlier lines, while the thread is writing them.
+    writing: Weak<Vec<u8>>,
 }
 
 /// Handle to the audit log thread.
 #[derive(Debug)]
 pub struct Audit {
-    queue: Sender<Queued>,
-    /// Wakes the thread. It does not wait on `queue`, where it would wake for each line of a batch of writes.
+    queue: Arc<Mutex<Queue>>,
+    /// Wakes the thread.
     bell: Sender<()>,
-    lost: Arc<AtomicU64>,
+    status: Arc<Status>,
     thread: JoinHandle<()>,
     receipts: Receiver<()>,
     waits: Waits,
@@ -83,38 +95,6 @@ impl Waits {
     }
 }
 
-enum Target {
-    StandardError,
-    File(PathBuf, File),
-}
-
-impl Target {
-    fn open(path: &Path) -> io::Result<Target> {
-        if path == Path::new(STANDARD_ERROR) {
-            return Ok(Target::StandardError);
-        }
-        let file = OpenOptions::new().append(true).create(true).mode(FILE_MODE).open(path)?;
-        Ok(Target::File(path.to_owned(), file))
-    }
-
-    /// Whether the file ends within a line, as it can after a failed write or a crash of the machine.
-    fn is_torn(&self) -> bool {
-        let Target::File(path, file) = self else { return false };
-        let length = file.metadata().ok().filter(|metadata| metadata.is_file()).map_or(0, |metadata| metadata.len());
-        let mut last = [0];
-        length > 0
-            && File::open(path).and_then(|file| file.read_exact_at(&mut last, length - 1)).is_ok()
-            && last != *b"\n"
-    }
-
-    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        match self {
-            Target::StandardError => io::stderr().lock().write_all(bytes),
-            Target::File(_, file) => file.write_all(bytes),
-        }
-    }
-}
-
 impl Audit {
     /// Opens the log and starts its thread. `path` is a file, or `stderr`.
     ///
@@ -122,15 +102,14 @@ impl Audit {
     /// The file cannot be opened or the thread cannot be spawned. The message names the configuration key.
     pub fn start(path: &Path) -> Result<Audit, String> {
         let wrong = |error: io::Error| format!("audit.file = {path:?}: {error}");
-        let target = Target::open(path).map_err(wrong)?;
-        let (queue, lines) = crossbeam_channel::bounded(QUEUED_LINES_MAX);
+        let (queue, status) = (Arc::default(), Arc::default());
+        let target = Target::open(path, Arc::clone(&status)).map_err(wrong)?;
         let (bell, rung) = crossbeam_channel::bounded(1);
         let (written, receipts) = crossbeam_channel::bounded(1);
-        let lost = Arc::new(AtomicU64::new(0));
-        let counter = Arc::clone(&lost);
+        let (lines, shared) = (Arc::clone(&queue), Arc::clone(&status));
         let thread = thread::Builder::new().name("audit-writer".to_owned());
-        let thread = thread.spawn(move || write_lines(&lines, &rung, &written, target, &counter)).map_err(wrong)?;
-        Ok(Audit { queue, bell, lost, thread, receipts, waits: Waits { limit: WAIT_MAX, ..Waits::default() } })
+        let thread = thread.spawn(move || write_lines(&lines, &rung, &written, target, &shared)).map_err(wrong)?;
+        Ok(Audit { queue, bell, status, thread, receipts, waits: Waits { limit: WAIT_MAX, ..Waits::default() } })
     }
 
     /// Shortens the waits, if necessary, so that they cause no election.
@@ -141,12 +120,12 @@ impl Audit {
 
     /// Queues a line for writing. No reply waits for it.
     pub fn line(&self, line: String) {
-        self.push(line);
+        self.push(&line);
         self.wake();
     }
 
     /// Queues one of several lines. Call [`Audit::flush`] after the last one.
-    pub(in crate::edge) fn queue(&mut self, line: String) {
+    pub(in crate::edge) fn queue(&mut self, line: &str) {
         self.waits.has_new_lines = true;
         self.push(line);
     }
@@ -158,7 +137,7 @@ impl Audit {
 
     /// Waits until the kernel has the queued lines, unless the file is too slow.
     pub(in crate::edge) fn flush(&mut self, clock: &impl Clock) {
-        if !std::mem::take(&mut self.waits.has_new_lines) || self.await_receipt(clock) {
+        if !take(&mut self.waits.has_new_lines) || self.await_receipt(clock) {
             return;
         }
         if clock.now() >= self.waits.next_warning {
@@ -170,7 +149,8 @@ impl Audit {
     /// Makes the thread write the queued lines. Returns whether it has finished in time.
     fn await_receipt(&mut self, clock: &impl Clock) -> bool {
         self.waits.lacks_receipt &= self.receipts.try_recv().is_err();
-        let has_asked = !self.waits.lacks_receipt && self.queue.try_send(Queued::Receipt).is_ok();
+        let has_asked = !self.waits.lacks_receipt;
+        lock(&self.queue).wants_receipt |= has_asked;
         self.wake();
         if has_asked {
             let began = clock.now();
@@ -180,11 +160,21 @@ impl Audit {
         has_asked && !self.waits.lacks_receipt
     }
 
-    fn push(&self, line: String) {
-        if self.queue.try_send(Queued::Line(line)).is_err() {
-            self.lost.fetch_add(1, Ordering::Relaxed);
+    /// Whether a write or sync has been in progress for a long time.
+    pub(in crate::edge) fn is_stalled(&self) -> bool {
+        self.status.write.has_passed() || self.status.sync.has_passed()
+    }
+
+    fn push(&self, line: &str) {
+        let mut queue = lock(&self.queue);
+        if queue.lines == QUEUED_LINES_MAX {
+            self.status.lost.fetch_add(1, Ordering::Relaxed);
+            return;
         }
-        if self.queue.len() as u64 >= BATCH_LINES_MAX {
+        queue.bytes.extend_from_slice(line.as_bytes());
+        queue.bytes.push(b'\n');
+        queue.lines += 1;
+        if queue.lines == BATCH_LINES {
             self.wake();
         }
     }
@@ -197,25 +187,36 @@ impl Audit {
 
     /// Reopens the file once the lines queued so far are written.
     pub fn reopen(&self) {
-        // If the queue is full, the operator must send the signal again once it has drained.
-        if self.queue.try_send(Queued::Reopen).is_err() {
-            log::warn!(target: LOG_TARGET, "audit log not reopened: too many lines are waiting");
-        }
+        let mut queue = lock(&self.queue);
+        queue.reopen_at = queue.reopen_at.or(Some(queue.bytes.len()));
         self.wake();
     }
 
     /// Returns the number of lines lost.
     pub fn lost(&self) -> u64 {
-        self.lost.load(Ordering::Relaxed)
+        self.status.lost.load(Ordering::Relaxed)
     }
 
-    /// Writes the queued lines and joins the thread, unless the file has stalled.
+    /// Writes and syncs the queued lines, and joins the thread. If the file has stalled, they go to standard error.
     pub fn finish(self) {
+        self.finish_or(io::stderr());
+    }
+
+    fn finish_or(self, mut fallback: impl Write + Send + 'static) {
         drop(self.bell);
         // The channel disconnects when the thread ends. At most one receipt precedes that.
-        let end = self.receipts.recv_timeout(FINISH_MAX).and_then(|()| self.receipts.recv_timeout(FINISH_MAX));
+        let deadline = std::time::Instant::now() + FINISH_MAX;
+        let end = self.receipts.recv_deadline(deadline).and_then(|()| self.receipts.recv_deadline(deadline));
         if end.is_err_and(|error| error.is_timeout()) {
-            log::error!(target: LOG_TARGET, "audit log has stalled: stopping without its last lines");
+            log::error!(target: LOG_TARGET, "audit log has stalled and is not synced: any unwritten lines go to standard error");
+            let Queue { writing, bytes, .. } = take(&mut *lock(&self.queue));
+            let (done, ended) = crossbeam_channel::bounded(1);
+            // Standard error may have stalled too.
+            let _ = thread::Builder::new().name("audit-rest".to_owned()).spawn(move || {
+                let first = writing.upgrade().unwrap_or_default();
+                done.send(fallback.write_all(&first).and_then(|()| fallback.write_all(&bytes)))
+            });
+            next_message_within(&ended, FALLBACK_MAX);
             return;
         }
         // A panic there has left its own line in the log.
@@ -224,65 +225,29 @@ impl Audit {
 }
 
 /// Writes lines until the sender of `rung` is dropped.
-fn write_lines(
-    lines: &Receiver<Queued>,
-    rung: &Receiver<()>,
-    written: &Sender<()>,
-    mut target: Target,
-    lost: &AtomicU64,
-) {
-    let mut failing = false;
-    let mut reopen = false;
-    let mut is_new_file = true;
-    while !lines.is_empty() || next_message(rung).is_some() || !lines.is_empty() {
-        let Ok(first) = lines.try_recv() else { continue };
-        let mut batch = Vec::new();
-        if (std::mem::take(&mut is_new_file) || failing) && target.is_torn() {
-            batch.push(b'\n');
-        }
-        let mut count: u64 = 0;
-        let mut wants_receipt = false;
-        let mut next = Some(first);
-        while let Some(queued) = next.take() {
-            match queued {
-                Queued::Reopen => reopen = true,
-                Queued::Receipt => wants_receipt = true,
-                Queued::Line(line) => {
-                    batch.extend_from_slice(line.as_bytes());
-                    batch.push(b'\n');
-                    count += 1;
-                }
+fn write_lines(queue: &Mutex<Queue>, rung: &Receiver<()>, written: &Sender<()>, mut target: Target, status: &Status) {
+    loop {
+        let is_last = next_message(rung).is_none();
+        let mut queue = lock(queue);
+        let Queue { bytes, reopen_at, wants_receipt, .. } = take(&mut *queue);
+        let bytes = Arc::new(bytes);
+        queue.writing = Arc::downgrade(&bytes);
+        drop(queue);
+        let (before, after) = bytes.split_at(reopen_at.unwrap_or(0));
+        status.write.watch(STALLED_AFTER, || {
+            target.write(before);
+            if reopen_at.is_some() {
+                target.reopen();
             }
-            if !reopen && count < BATCH_LINES_MAX {
-                next = lines.try_recv().ok();
-            }
-        }
-        match target.write(&batch) {
-            Ok(()) => failing &= count == 0,
-            Err(error) => {
-                lost.fetch_add(count, Ordering::Relaxed);
-                // Once, not for every line.
-                if !std::mem::replace(&mut failing, true) {
-                    log::error!(target: LOG_TARGET, "audit log not written: error=\"{error}\"");
-                }
-            }
-        }
+            target.write(after);
+        });
+        drop(bytes);
         if wants_receipt {
             // The channel has room, because only one receipt is outstanding at a time.
             let _ = written.try_send(());
         }
-        if std::mem::take(&mut reopen)
-            && let Target::File(path, _) = &target
-        {
-            match Target::open(path) {
-                Ok(new) => (target, is_new_file) = (new, true),
-                Err(error) => {
-                    log::error!(
-                        target: LOG_TARGET,
-                        "audit log not reopened, still writing to the old file: error=\"{error}\""
-                    )
-                }
-            }
+        if is_last {
+            return target.finish();
         }
     }
 }
@@ -324,16 +289,25 @@ mod tests {
     }
 
     #[test]
-    fn a_stalled_file_does_not_prevent_a_stop() {
-        let (_reader, writer) = io::pipe().unwrap();
-        let audit = Audit::start(Path::new(&format!("/proc/self/fd/{}", writer.as_raw_fd()))).unwrap();
-        audit.line("x".repeat(2 * 1024 * 1024));
+    fn a_stalled_file_is_reported_and_neither_prevents_a_stop_nor_loses_lines_in_it() {
+        let ((mut reader, writer), clock) = (io::pipe().unwrap(), crate::edge::sys::clock::SystemClock::start());
+        let mut audit = Audit::start(Path::new(&format!("/proc/self/fd/{}", writer.as_raw_fd()))).unwrap();
+        let (long, status) = ("x".repeat(2 * 1024 * 1024), Arc::clone(&audit.status));
+        assert!(!audit.is_stalled());
+        audit.queue(&long);
+        audit.flush(&clock);
+        io::Read::read_exact(&mut reader, &mut [0]).unwrap();
+        (0..=QUEUED_LINES_MAX).for_each(|_| audit.queue("y"));
+        assert_eq!(audit.lost(), 1);
+        let (fallback, path) = tempfile::NamedTempFile::new().unwrap().into_parts();
         let (stopped, result) = crossbeam_channel::bounded(1);
         thread::spawn(move || {
-            audit.finish();
+            audit.finish_or(fallback);
             stopped.send(())
         });
-        assert_eq!(result.recv_timeout(FINISH_MAX * 6), Ok(()));
+        assert_eq!(result.recv_timeout(FINISH_MAX * 10), Ok(()));
+        assert!(status.write.has_passed());
+        assert!(fs::read_to_string(&path).unwrap() == long + "\n" + &"y\n".repeat(QUEUED_LINES_MAX));
     }
 
     #[test]
@@ -364,8 +338,8 @@ mod tests {
         for _ in 0..10 {
             audit.line("x".to_owned());
         }
-        let lost = Arc::clone(&audit.lost);
+        let status = Arc::clone(&audit.status);
         audit.finish();
-        assert_eq!(lost.load(Ordering::Relaxed), 10);
+        assert_eq!(status.lost.load(Ordering::Relaxed), 10);
     }
 }

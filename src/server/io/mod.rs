@@ -291,6 +291,8 @@ pub struct ProcessStats {
     pub log_lines_lost: u64,
     /// Audit lines lost because they could not be written.
     pub audit_lines_lost: u64,
+    /// Whether audit lines wait for a file that has stopped taking them.
+    pub audit_is_stalled: bool,
     /// A reset index for ACL.Bootstrap. The event loop passes none here: it adds the index to each job of that method.
     pub acl_bootstrap_reset: Option<u64>,
     /// Bytes available to this process on the data directory's disk; `None` if unknown.

@@ -89,6 +89,7 @@ pub(in crate::server) struct Observations {
     /// Whether keys were missing at the last check.
     misses_keys: bool,
     audit_lines_lost: u64,
+    audit_is_stalled: bool,
     audit_failed_at: Option<Instant>,
 }
 
@@ -109,6 +110,7 @@ impl Observations {
         self.certificates = periods.map(|(nth, (_, ends))| Validity { begins: begins(nth), ends: *ends }).collect();
         self.tls.clone_from(&stats.tls);
         self.data_dir_is_gone = stats.data_dir_is_gone;
+        self.audit_is_stalled = stats.audit_is_stalled;
         if stats.audit_lines_lost > std::mem::replace(&mut self.audit_lines_lost, stats.audit_lines_lost) {
             self.audit_failed_at = Some(now);
         }
@@ -384,7 +386,10 @@ impl Observations {
     fn audit(&mut self, now: Instant) -> Option<Condition> {
         self.audit_failed_at.take_if(|at| now.since(*at) >= AUDIT_LINGER);
         let remedy = "check the space and permissions of the audit log, then reload the server";
-        self.audit_failed_at.map(|_| Condition::degraded("audit_failing", "lines of the audit log were lost", remedy))
+        let lost = self.audit_failed_at.map(|_| ("lines of the audit log were lost", remedy));
+        let stalled = ("the audit log has stalled", "check the disk or the reader of audit.file");
+        let (cause, remedy) = lost.or(self.audit_is_stalled.then_some(stalled))?;
+        Some(Condition::degraded("audit_failing", cause, remedy))
     }
 }
 

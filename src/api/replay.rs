@@ -80,7 +80,10 @@ kinds! {
 
 /// Encodes a write's continuation for storage. The result is empty if the request suffices to rebuild it.
 pub fn kept(finish: &Finish) -> Arc<[u8]> {
-    let mut e = Encoder::new();
+    shared(|e| encode(finish, e))
+}
+
+fn encode(finish: &Finish, e: &mut Encoder) {
     let mut head = |kind: Kind, len: usize| {
         e.array(1 + len);
         e.u64(kind as u64);
@@ -104,7 +107,7 @@ pub fn kept(finish: &Finish) -> Arc<[u8]> {
         }
         Finish::NodeDeregister { node_ids } => {
             head(Kind::NodeDeregister, 1);
-            node_ids.encode(&mut e);
+            node_ids.encode(e);
         }
         Finish::NodeUpdateDrain { node_id } => {
             head(Kind::NodeUpdateDrain, 1);
@@ -120,11 +123,11 @@ pub fn kept(finish: &Finish) -> Arc<[u8]> {
         }
         Finish::AclTokens(ids) => {
             head(Kind::AclTokens, 1);
-            ids.encode(&mut e);
+            ids.encode(e);
         }
         Finish::AclRoles(ids) => {
             head(Kind::AclRoles, 1);
-            ids.encode(&mut e);
+            ids.encode(e);
         }
         Finish::OneTimeToken(id) | Finish::Exchanged(id) => {
             let is_exchange = matches!(finish, Finish::Exchanged(_));
@@ -156,7 +159,6 @@ pub fn kept(finish: &Finish) -> Arc<[u8]> {
         // A reply's body may hold secrets, so it is not stored.
         Finish::Decided(ReplyResult::Body(_)) => head(Kind::Unchanged, 0),
     }
-    e.out.into()
 }
 
 /// Like [`kept`], for a call of `method` with this stamp. Once the state is converted, a lock's ID is stored as a digest,
@@ -252,14 +254,11 @@ pub fn place(stamp: &WriteStamp, state: &State) -> Result<SequenceStatus, &'stat
 }
 
 /// Returns the result of a write as its caller sees it: an entry that only records a handler's refusal is a refusal.
-/// Also returns the IDs for its audit line.
-pub(crate) fn result_and_ids(answered: &StoredResult) -> (ApplyResult, Box<[String]>) {
-    match read(&answered.finish) {
-        Ok(Some(Finish::Decided(ReplyResult::Error(text)))) => (ApplyResult::Refused(text), Box::default()),
-        Ok(Some(finish)) if !answered.result.is_refusal() => {
-            (answered.result.clone(), super::audit::written_ids(&finish))
-        }
-        _ => (answered.result.clone(), Box::default()),
+/// Also returns the stored continuation of any other entry.
+pub(crate) fn result_and_finish(answered: &StoredResult) -> (ApplyResult, Option<Finish>) {
+    match read(&answered.finish).unwrap_or(None) {
+        Some(Finish::Decided(ReplyResult::Error(text))) => (ApplyResult::Refused(text), None),
+        finish => (answered.result.clone(), finish),
     }
 }
 

@@ -138,7 +138,7 @@ pub(super) fn outcome(request: &Request<'_>, state: &State, ctx: &Ctx) -> Handle
     match session.place(args.sequence, None) {
         SequenceStatus::Free => reply("not-applied", 0, String::new()),
         SequenceStatus::Refused(text) => Err(coded(400, text)),
-        SequenceStatus::Answered(answered) => match refusal(&replay::result_and_ids(&answered).0) {
+        SequenceStatus::Answered(answered) => match refusal(&replay::result_and_finish(&answered).0) {
             None => reply("applied", answered.index.0, String::new()),
             Some(text) => reply("refused", answered.index.0, text),
         },

@@ -148,17 +148,28 @@ pub fn format_rfc3339(seconds: i64, nanos: u32) -> String {
     let utc = UtcDateTime::from_unix_timestamp(seconds.rem_euclid(CYCLE_SECONDS)).expect("between 1970 and 2370");
     let ((year, month, day), (hour, minute, second)) = (utc.to_calendar_date(), utc.as_hms());
     let (year, month) = (i64::from(year) + 400 * seconds.div_euclid(CYCLE_SECONDS), u8::from(month));
-    let mut text = format!("{year:04}");
-    text.reserve("-00-00T00:00:00.000000000Z".len());
-    // Every line of the audit log has a time, and padded formats take several times as long.
+    let mut text = String::with_capacity("0000-00-00T00:00:00.000000000Z".len());
+    push_padded::<4>(&mut text, year);
     for (separator, number) in [('-', month), ('-', day), ('T', hour), (':', minute), (':', second)] {
-        text.extend([separator, char::from(b'0' + number / 10), char::from(b'0' + number % 10)]);
+        text.push(separator);
+        push_padded::<2>(&mut text, number.into());
     }
     if nanos != 0 {
-        text.extend([".", format!("{nanos:09}").trim_end_matches('0')]);
+        text.push('.');
+        push_padded::<9>(&mut text, nanos.into());
+        text.truncate(text.trim_end_matches('0').len());
     }
     text.push('Z');
     text
+}
+
+/// Appends a number with leading zeros. Every line of the audit log has a time, and `format!` takes several times as long.
+fn push_padded<const DIGITS: usize>(text: &mut String, number: i64) {
+    let (mut digits, mut rest) = ([0; DIGITS], number.cast_unsigned());
+    for digit in digits.iter_mut().rev() {
+        (*digit, rest) = (b'0' + (rest % 10) as u8, rest / 10);
+    }
+    if rest == 0 { text.extend(digits.map(char::from)) } else { text.push_str(&format!("{number:0DIGITS$}")) }
 }
 
 /// A wall clock that does not jump. It starts from the system's wall clock and advances with the monotonic clock, so

@@ -295,15 +295,16 @@ impl Applier {
             return Ok(());
         }
         let read = || Entry::decode(data).map_err(|error| error.to_string());
-        let entry = match self.waiting.entry_at(index, term) {
+        let kept = self.waiting.entry_at(index, term);
+        let entry = match kept.as_deref() {
             Some(entry) => {
-                debug_assert_eq!(read().as_ref(), Ok(&*entry), "another server reads another entry");
+                debug_assert_eq!(read().as_ref(), Ok(entry), "another server reads another entry");
                 entry
             }
-            None => Box::new(read()?),
+            None => &read()?,
         };
         self.clock.on_applied(entry.time_unix_nanos);
-        self.apply_entry(index, term, &entry, data.len());
+        self.apply_entry(index, term, entry, data.len());
         Ok(())
     }
 

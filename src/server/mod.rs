@@ -27,7 +27,9 @@
 //! | `tasks` | the leader's background work: expiry, backups, re-encryption, restores |
 //! | `usage` | the calls, bytes and refusals of each client |
 //! | `report` | health, statistics and status for operators |
+//! | `address_text` | the formatting of callers' addresses |
 
+mod address_text;
 mod budget;
 pub(crate) mod calls;
 mod compat;

@@ -268,9 +268,13 @@ impl Storage for MemoryLog {
             let page = page.ok_or(raft::Error::Store(StorageError::LogTemporarilyUnavailable))?;
             page.iter().take(wanted).take_while(may_fit).cloned().collect()
         } else {
-            self.after(low - 1).take(wanted).take_while(may_fit).cloned().collect()
+            let count = self.after(low - 1).take(wanted).take_while(may_fit).count();
+            self.after(low - 1).take(count).cloned().collect()
         };
-        raft::util::limit_size(&mut entries, max_size);
+        // The exact sizes are computed only near the limit.
+        if max_size.is_some_and(|max| entries.iter().map(disk_bytes).sum::<u64>() > max) {
+            raft::util::limit_size(&mut entries, max_size);
+        }
         Ok(entries)
     }
 

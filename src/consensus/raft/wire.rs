@@ -65,8 +65,11 @@ pub(super) fn from_wire(message: RaftMessage) -> Option<Message> {
         ..Message::default()
     };
     out.set_msg_type(MessageType::from_i32(i32::from(message.kind))?);
-    let entries: Option<Vec<Entry>> = message.entries.into_iter().map(entry_from_wire).collect();
-    out.set_entries(entries?.into());
+    let mut entries = Vec::with_capacity(message.entries.len());
+    for entry in message.entries {
+        entries.push(entry_from_wire(entry)?);
+    }
+    out.set_entries(entries.into());
     if let Some(place) = message.snapshot {
         out.set_snapshot(snapshot_at(place));
     }

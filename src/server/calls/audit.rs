@@ -22,6 +22,7 @@ use crate::wire::class::{ErrorCode, ErrorKind, OUTCOME_UNKNOWN};
 use crate::wire::json::push_json_string;
 use crate::wire::patch::text_at;
 
+use crate::server::address_text::address_text;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::caller_of_stream;
 use crate::server::io::Output;
@@ -110,11 +111,11 @@ impl<'a> AuditRecord<'a> {
         let mut line = line_start(time, region, server, self.method);
         text(&mut line, "operation", &subject.operation);
         text(&mut line, "via", self.via);
-        text(&mut line, "peer", &self.caller.peer.to_string());
+        text(&mut line, "peer", &address_text(self.caller.peer));
         let tls_name = self.caller.tls_names.as_deref().and_then(|names| names.first());
         text(&mut line, "tls_name", tls_name.map_or("", String::as_str));
         if let Some(relay) = &self.caller.provenance.relay {
-            text(&mut line, "relay", &relay.peer.to_string());
+            text(&mut line, "relay", &address_text(relay.peer));
             text(&mut line, "relay_name", &relay.name);
         }
         text(&mut line, "accessor", &subject.accessor);
@@ -297,13 +298,15 @@ fn emit(cx: &mut ServerContext<'_>, line: String) {
 fn line_start(time: &str, region: &str, server: &str, method: &str) -> String {
     let mut line = String::with_capacity(512);
     line.push('{');
-    for (name, value) in [("time", time), ("region", region), ("server", server), ("method", method)] {
-        text(&mut line, name, value);
-    }
+    text(&mut line, "time", time);
+    text(&mut line, "region", region);
+    text(&mut line, "server", server);
+    text(&mut line, "method", method);
     line
 }
 
 /// Adds a field; an empty one is left out.
+#[inline(always)]
 fn text(line: &mut String, name: &str, value: &str) {
     if value.is_empty() {
         return;
@@ -311,7 +314,9 @@ fn text(line: &mut String, name: &str, value: &str) {
     if !line.ends_with('{') {
         line.push(',');
     }
-    line.extend(["\"", name, "\":"]);
+    line.push('"');
+    line.push_str(name);
+    line.push_str("\":");
     push_json_string(value, line);
 }
 

@@ -121,7 +121,7 @@ impl Server {
         self.http.info.has_node = self.settings.relay.as_ref().is_some_and(|relay| relay.node.is_some());
         self.http.info.fronts_nomad = self.forwarding.fronts_nomad();
         self.refresh_consul_node(&request);
-        let state = self.current_state.load_full();
+        let state = self.current_state.load();
         match self.stream_context(now).1.on_http(conn, request, lacks_body, &state) {
             None => {}
             Some(HttpWork::Metrics { prometheus, pretty, gzip }) => {
@@ -256,7 +256,8 @@ impl Server {
         let Some(active) = self.calls.active(id) else { return };
         active.is_replayed = true;
         // The leader that proposed the write may have died before it audited it.
-        let (result, ids) = replay::result_and_ids(&answered);
+        let (result, finish) = replay::result_and_finish(&answered);
+        let ids = finish.filter(|_| !result.is_refusal()).as_ref().map(api::audit::written_ids).unwrap_or_default();
         (active.written, active.written_ids) = (Some(Written::of(answered.index, &result)), ids);
         let query = active.query.clone();
         self.outputs.metrics.count(Id::SessionRepeats);

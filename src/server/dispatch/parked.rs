@@ -115,7 +115,7 @@ impl Server {
             self.recall_skipped_indexes();
         }
         self.parking.touch(touched, index);
-        let state = self.current_state.load_full();
+        let state = self.current_state.load();
         if state.liveness_index().max(state.services_index()).0 >= index.0 + self.index_offset {
             self.parking.touch(&Touched::from([WatchKey::agents()]), index);
         }

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use crate::api::auth::node::{is_of_nodes, same_secret};
 use crate::api::outcome::Effect;
 use crate::api::{Caller, Method, ProvenNode};
-use crate::base::ascii::push_decimal;
 use crate::base::uuid::is_uuid;
 use crate::forward::patch::{Patch, patched, text_at};
+use crate::server::address_text::push_ipv4_address;
 use crate::server::io::Settings;
 use crate::server::tables::calls::ActiveCall;
 use crate::server::tables::parked::Query;
@@ -69,11 +69,7 @@ fn push_address(e: &mut Encoder, address: SocketAddr) {
     // The text has at most 21 bytes, so its length fits the header of the empty string.
     let start = e.out.len();
     e.str("");
-    for (octet, separator) in v4.ip().octets().into_iter().zip(*b"...:") {
-        push_decimal(&mut e.out, octet.into());
-        e.out.push(separator);
-    }
-    push_decimal(&mut e.out, v4.port().into());
+    push_ipv4_address(&mut e.out, v4);
     e.out[start] |= (e.out.len() - start - 1) as u8;
 }
 

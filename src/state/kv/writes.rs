@@ -157,8 +157,9 @@ impl Kv {
             return;
         }
         let is_new_holder = session.is_some() && old.is_none_or(|old| old.session != session);
+        let key = old.map_or(&op.key, |old| &old.key);
         let row = KvRow {
-            key: Arc::clone(old.map_or(&op.key, |old| &old.key)),
+            key: Arc::clone(key),
             sealed: op.sealed.clone(),
             flags: op.flags,
             lock_index: old.map_or(0, |old| old.lock_index) + u64::from(is_new_holder),
@@ -167,7 +168,7 @@ impl Kv {
             modify_index: at.index.0,
         };
         self.store(at.index, old, row);
-        record_change(&op.key, applied);
+        record_change(key, applied);
     }
 
     fn delete_tree(

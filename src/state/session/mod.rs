@@ -145,6 +145,10 @@ impl Session {
 
     fn forget_below(&mut self, below: u64) {
         self.acknowledged_below = self.acknowledged_below.max(below);
+        if self.answers.len() > 1 && self.answers.get_max().is_some_and(|(last, _)| *last < self.acknowledged_below) {
+            // Removing the answers of a batch one by one would copy and rebalance the nodes.
+            (self.answers, self.answer_bytes) = Default::default();
+        }
         while let Some((first, bytes)) = self.answers.get_min().filter(|(first, _)| *first < self.acknowledged_below) {
             let (first, size) = (*first, size_of(bytes));
             self.answer_bytes = self.answer_bytes.saturating_sub(size);

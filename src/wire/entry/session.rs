@@ -50,15 +50,10 @@ impl SessionStamp {
             return Err(d.error("the session lacks a field"));
         }
         let (session, sequence, acknowledged_below) = (d.u64()?, d.u64()?, d.u64()?);
-        let mut stamp = SessionStamp { session, sequence, acknowledged_below, ..SessionStamp::default() };
-        if len >= FIELDS {
-            stamp.finish = d.bytes()?.into();
-            stamp.forgets_refusal = d.bool()?;
-            skip_fields(d, len - FIELDS)?;
-        } else {
-            skip_fields(d, len - FIRST_FIELDS)?;
-        }
-        Ok(Some(stamp))
+        let (finish, forgets_refusal, known) =
+            if len >= FIELDS { (d.bytes()?.into(), d.bool()?, FIELDS) } else { (Arc::default(), false, FIRST_FIELDS) };
+        skip_fields(d, len - known)?;
+        Ok(Some(SessionStamp { session, sequence, acknowledged_below, finish, forgets_refusal }))
     }
 }
 

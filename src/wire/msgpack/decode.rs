@@ -297,6 +297,9 @@ impl<'a> Decoder<'a> {
     }
 
     fn any_bytes(&mut self) -> Result<&'a [u8]> {
+        if let Some(payload) = self.fast(FastReader::bytes) {
+            return Ok(payload);
+        }
         let mismatch = "invalid byte descriptor for decoding bytes";
         let (len, head) = match self.marker()? {
             Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => self.peek(decode::read_bin_len, mismatch)?,

@@ -13,7 +13,6 @@ impl<'a> FastReader<'a> {
     }
 
     /// Reads a fixstr or a str16.
-    #[cfg(feature = "server")]
     #[inline]
     pub(crate) fn bytes(&mut self) -> Option<&'a [u8]> {
         let len = match self.take()? {

@@ -182,7 +182,7 @@ impl<T: Msg> Msg for Vec<T> {
         let len = d.array()?.unwrap_or(0);
         // Charge the declared length up front, but grow the vector only as elements are actually decoded.
         d.charge(len.saturating_mul(size_of::<T>()))?;
-        let mut values = Vec::new();
+        let mut values = Vec::with_capacity(len.min(4));
         for _ in 0..len {
             values.push(T::decode(d)?);
         }

@@ -110,11 +110,12 @@ fn put_list<T: Field>(values: &[T], e: &mut Encoder) {
     values.iter().for_each(|value| value.put(e));
 }
 
-/// Reads a list. Charges the declared length up front, but grows the vector only as elements are actually decoded.
+/// Reads a list. Charges the declared length up front, but grows a long vector only as elements are decoded.
 fn list<T: Field>(d: &mut Decoder<'_>) -> Result<Vec<T>> {
+    const RESERVED_MAX: usize = 512;
     let len = d.array()?.unwrap_or(0);
     d.charge(len.saturating_mul(size_of::<T>()))?;
-    let mut values = Vec::new();
+    let mut values = Vec::with_capacity(len.min(RESERVED_MAX));
     for _ in 0..len {
         values.push(T::take(d)?);
     }

@@ -296,8 +296,7 @@ impl RaftReplica {
         let handing_over = self.handing_over.as_ref().map(|one| one.until);
         let change = self.change_until.filter(|_| self.changing.is_some());
         let all = [self.next_tick, self.applier.poll_timeout(), disk, handing_over, change, self.reads.poll_timeout()];
-        let held = self.spare.poll_timeout(self.node.raft.raft_log.committed);
-        let delayed = [self.unapplied_since, self.commit_news.poll_timeout(), held];
+        let delayed = [self.unapplied_since, self.commit_news.poll_timeout(), self.spare.poll_timeout()];
         all.into_iter().chain(delayed).flatten().min()
     }
 

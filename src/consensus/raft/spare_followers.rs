@@ -19,12 +19,10 @@ use super::RaftReplica;
 use super::log::disk_bytes;
 use crate::base::time::Instant;
 
-/// Time for which held entries may have been uncommitted before they leave with the next append.
+/// Age from which a held append leaves with the next one.
 const HOLD: Duration = Duration::from_millis(10);
-/// The same before they leave by themselves. A write waits at most this much longer if a fast follower fails.
+/// Age at which a held append leaves by itself. A write waits at most this much longer if a fast follower fails.
 const HOLD_MAX: Duration = Duration::from_millis(15);
-/// Age from which even committed entries leave with the next append. [`HOLD_MAX`] later they leave by themselves.
-const HOLD_COMMITTED: Duration = Duration::from_millis(50);
 /// Size from which an append is worth a sync of its own.
 const HELD_BYTES_MAX: u64 = 128 * 1024;
 
@@ -41,25 +39,13 @@ pub(super) struct SpareFollowers {
 struct HeldAppend {
     message: Message,
     since: Instant,
-    /// Time at which entries were last added while all earlier ones were committed.
-    awaited_since: Instant,
     bytes: u64,
 }
 
 impl HeldAppend {
-    fn last_index(&self) -> u64 {
-        self.message.index + self.message.entries.len() as u64
-    }
-
     fn is_continued_by(&self, next: &Message) -> bool {
-        next.get_msg_type() == MessageType::MsgAppend
-            && next.term == self.message.term
-            && next.index == self.last_index()
-    }
-
-    /// Returns the time at which the append leaves by itself.
-    fn deadline(&self, committed: u64) -> Instant {
-        (if committed < self.last_index() { self.awaited_since } else { self.since + HOLD_COMMITTED }) + HOLD_MAX
+        let last = self.message.index + self.message.entries.len() as u64;
+        next.get_msg_type() == MessageType::MsgAppend && next.term == self.message.term && next.index == last
     }
 }
 
@@ -74,8 +60,8 @@ impl SpareFollowers {
     }
 
     /// Returns the time at which to call [`RaftReplica::release_appends`].
-    pub(super) fn poll_timeout(&self, committed: u64) -> Option<Instant> {
-        self.held.values().map(|held| held.deadline(committed)).min()
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.held.values().map(|held| held.since + HOLD_MAX).min()
     }
 
     /// Merges a message with the append that is held for its recipient, and adds what must leave now to `ready`.
@@ -83,20 +69,16 @@ impl SpareFollowers {
         let bytes = message.entries.iter().map(disk_bytes).sum();
         let next = match self.held.remove(&message.to) {
             Some(mut held) if held.is_continued_by(&message) && bytes < HELD_BYTES_MAX => {
-                if message.commit >= held.last_index() {
-                    held.awaited_since = now;
-                }
                 held.message.entries.extend(message.take_entries());
                 (held.message.commit, held.bytes) = (message.commit, held.bytes + bytes);
                 held
             }
             earlier => {
                 ready.extend(earlier.map(|held| held.message));
-                HeldAppend { message, since: now, awaited_since: now, bytes }
+                HeldAppend { message, since: now, bytes }
             }
         };
-        let is_recent = now.since(next.awaited_since) < HOLD && now.since(next.since) < HOLD_COMMITTED;
-        if may_wait && next.bytes < HELD_BYTES_MAX && is_recent {
+        if may_wait && next.bytes < HELD_BYTES_MAX && now.since(next.since) < HOLD {
             self.held.insert(next.message.to, next);
         } else {
             ready.push(next.message);
@@ -137,8 +119,7 @@ impl RaftReplica {
 
     /// Sends the appends that have been held for the longest time allowed.
     pub(super) fn release_appends(&mut self, now: Instant) {
-        let committed = self.node.raft.raft_log.committed;
-        let due = self.spare.held.extract_if(.., |_, held| now >= held.deadline(committed));
+        let due = self.spare.held.extract_if(.., |_, held| now >= held.since + HOLD_MAX);
         let messages = due.map(|(_, held)| held.message).collect();
         self.send(messages);
     }

@@ -48,25 +48,6 @@ fn the_spare_follower_takes_the_place_of_a_failed_one() {
 }
 
 #[test]
-fn committed_entries_are_held_longer_but_a_failure_still_delays_a_write_only_briefly() {
-    let (mut group, [leader, fast, spare]) = busy();
-    let lags = [(); 6].map(|()| {
-        group.rigs[leader].propose(1..=12);
-        group.deliver();
-        group.wait(12);
-        group.stored(spare) < group.stored(leader)
-    });
-    assert_eq!(lags, [true, true, true, true, true, false]);
-    assert!(group.commits(leader));
-    group.cut = vec![group.rigs[fast].replica.id.0];
-    for _ in 0..3 {
-        assert!(!group.commits(leader));
-    }
-    group.wait(15);
-    assert_eq!(group.rigs[leader].state.index().0, group.stored(leader));
-}
-
-#[test]
 fn a_full_window_releases_the_held_entries() {
     let (mut group, [leader, fast, spare]) = busy();
     assert!((0..300).all(|_| group.commits(leader)));

@@ -171,18 +171,8 @@ const COMMON_FIELDS: &[Field] = &[
     Field::Objects("PolicyNames", &[]),
 ];
 
-/// The keys of [`COMMON_FIELDS`], which are searched for each field of each audited request.
-const COMMON_KEYS: [&[u8]; COMMON_FIELDS.len()] = {
-    let (mut keys, mut nth): ([&[u8]; COMMON_FIELDS.len()], _) = ([&[]; COMMON_FIELDS.len()], 0);
-    while nth < keys.len() {
-        keys[nth] = COMMON_FIELDS[nth].key().as_bytes();
-        nth += 1;
-    }
-    keys
-};
-
 impl Field {
-    const fn key(self) -> &'static str {
+    fn key(self) -> &'static str {
         match self {
             Field::Name(key) | Field::Number(key) | Field::Secret(key) | Field::MapKeys(key) => key,
             Field::Object(key, _) | Field::Objects(key, _) | Field::AllNames(key) => key,
@@ -400,9 +390,7 @@ fn find_fields<'a>(d: &mut Decoder<'a>, audit: Audit, values: &mut Vec<(Field, D
     let applies = |field: &&Field| audit.recorded == Recorded::NoOthers || !matches!(field, Field::Var | Field::Ops);
     for _ in 0..d.map()?.unwrap_or(0) {
         let key = d.bytes()?;
-        let is_key = |known: &&[u8]| known.len() == key.len() && known.first() == key.first() && *known == key;
-        let own = audit.fields.iter().find(|field| field.key().as_bytes() == key);
-        let field = own.or_else(|| COMMON_FIELDS.get(COMMON_KEYS.iter().position(is_key)?));
+        let field = audit.fields.iter().chain(COMMON_FIELDS).find(|field| field.key().as_bytes() == key);
         if let Some(field) = field.filter(applies) {
             values.retain(|(known, _)| known.key() != field.key());
             values.push((*field, d.clone()));

@@ -271,10 +271,7 @@ impl Storage for MemoryLog {
             let count = self.after(low - 1).take(wanted).take_while(may_fit).count();
             self.after(low - 1).take(count).cloned().collect()
         };
-        // The exact sizes are computed only near the limit.
-        if max_size.is_some_and(|max| entries.iter().map(disk_bytes).sum::<u64>() > max) {
-            raft::util::limit_size(&mut entries, max_size);
-        }
+        raft::util::limit_size(&mut entries, max_size);
         Ok(entries)
     }
 

@@ -290,16 +290,17 @@ fn cluster_secrets(config: &Config, data_dir: &Path, wrapping: &WrappingKeys) ->
     Ok(ClusterSecrets { kept, given })
 }
 
-/// Runs the event loop on a named thread, then stops the handler pool and the audit log.
+/// Runs the event loop on a named thread, then stops the audit log and the handler pool.
 pub(super) fn run_loop(event_loop: EventLoop<Server>) -> std::io::Result<u8> {
     let thread = thread::Builder::new().name("event-loop".to_owned()).spawn(|| event_loop.run())?;
     match thread.join() {
         Ok(Ok((status, services))) => {
-            if !services.pool.stop() {
-                warn!(target: LOG_TARGET, "a request is still being handled: it ends with the process");
-            }
+            // The audit log comes first, because the service manager may be about to kill the process.
             if let Some(audit) = services.audit {
                 audit.finish();
+            }
+            if !services.pool.stop() {
+                warn!(target: LOG_TARGET, "a request is still being handled: it ends with the process");
             }
             Ok(status)
         }

@@ -25,7 +25,6 @@ use crate::wire::raft::DiskStatus;
 use super::{EventLoop, Services, Timer};
 use crate::edge::database::DATABASE;
 use crate::edge::sys::procfs;
-use crate::edge::workers::audit::Audit;
 use crate::edge::workers::logging::Logs;
 
 /// Maximum age of the gauges before they are sampled again.
@@ -139,19 +138,23 @@ fn thread_time() -> Duration {
 }
 
 impl<M: Machine> EventLoop<M> {
+    /// Returns the number of lost audit lines, and whether the audit file has stalled.
+    fn audit_status(&self) -> (u64, bool) {
+        self.services.audit.as_ref().map_or((0, false), |audit| (audit.lost(), audit.is_stalled()))
+    }
+
     pub(super) fn report_gauges(&mut self) {
         let now = self.clock.now();
-        let audit_lines_lost = self.services.audit.as_ref().map_or(0, Audit::lost);
-        let audit_is_stalled = self.services.audit.as_ref().is_some_and(Audit::is_stalled);
-        let is_urgent = self.disk_is_short || (audit_lines_lost, audit_is_stalled) != self.audit_report;
-        let age = if is_urgent { GAUGES_AGE_SHORT } else { GAUGES_AGE };
+        let has_age = |age| self.gauges_at.is_none_or(|at| now.since(at) >= age);
+        let is_urgent = || self.disk_is_short || self.audit_status() != self.audit_report;
+        let is_old = has_age(GAUGES_AGE_SHORT) && (has_age(GAUGES_AGE) || is_urgent());
         let is_gone = |services: &Services| services.disk.as_ref().is_some_and(|disk| disk.is_gone);
         let was_gone = is_gone(&self.services);
         let disk = self.services.disk.as_mut().and_then(|disk| disk.status(now));
         let data_dir_is_gone = is_gone(&self.services);
         let was_short = std::mem::replace(&mut self.disk_is_short, disk.is_some_and(|disk| disk.is_short));
         let has_changed = self.disk_is_short != was_short || data_dir_is_gone != was_gone;
-        let is_due = has_changed || self.gauges_at.is_none_or(|at| now.since(at) >= age);
+        let is_due = has_changed || is_old;
         if let (Some(monitor), Some(disk)) = (&mut self.services.disk, disk)
             && (is_due || disk.has_moved_from(monitor.reported_bytes))
         {
@@ -164,7 +167,8 @@ impl<M: Machine> EventLoop<M> {
             return;
         }
         self.gauges_at = Some(now);
-        self.audit_report = (audit_lines_lost, audit_is_stalled);
+        self.audit_report = self.audit_status();
+        let (audit_lines_lost, audit_is_stalled) = self.audit_report;
         if self.disk_is_short {
             self.timers.set(now + GAUGES_AGE_SHORT, Timer::Gauges);
         }

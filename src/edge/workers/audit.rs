@@ -7,16 +7,17 @@
 //! The event loop calls [`Audit::flush`] before it sends replies, so a crash of the process cannot lose the line of an
 //! answered call. That wait needs a limit and a write to a file cannot time out, so a thread does the writing.
 
+mod shutdown;
 mod status;
 mod syncer;
 mod target;
 
-use std::io::{self, Write};
+use std::io;
 use std::mem::take;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Weak};
-use std::thread::{self, JoinHandle};
+use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender};
@@ -31,15 +32,12 @@ const LOG_TARGET: &str = "holdfast::edge::audit";
 
 /// Lines that may wait to be written; one more is lost and counted.
 const QUEUED_LINES_MAX: usize = 8192;
-/// Number of queued lines at which the thread begins to write without being asked.
+/// Number of queued lines at which the thread begins to write without being asked, and the most in one write.
 const BATCH_LINES: usize = 256;
 /// Time after which a write counts as stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
 /// The longest wait of the event loop for the file.
 const WAIT_MAX: Duration = Duration::from_millis(100);
-/// Time for which a stopping process waits for the file, and then for standard error.
-const FINISH_MAX: Duration = Duration::from_secs(3);
-const FALLBACK_MAX: Duration = Duration::from_secs(2);
 /// Minimum interval between warnings about a slow file.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -61,10 +59,10 @@ struct Queue {
 #[derive(Debug)]
 pub struct Audit {
     queue: Arc<Mutex<Queue>>,
-    /// Wakes the thread.
-    bell: Sender<()>,
+    /// Wakes the thread, and ends it when it is dropped.
+    bell: Option<Sender<()>>,
     status: Arc<Status>,
-    thread: JoinHandle<()>,
+    is_file: bool,
     receipts: Receiver<()>,
     waits: Waits,
 }
@@ -106,10 +104,11 @@ impl Audit {
         let target = Target::open(path, Arc::clone(&status)).map_err(wrong)?;
         let (bell, rung) = crossbeam_channel::bounded(1);
         let (written, receipts) = crossbeam_channel::bounded(1);
-        let (lines, shared) = (Arc::clone(&queue), Arc::clone(&status));
+        let (lines, shared, is_file) = (Arc::clone(&queue), Arc::clone(&status), target.is_file());
         let thread = thread::Builder::new().name("audit-writer".to_owned());
-        let thread = thread.spawn(move || write_lines(&lines, &rung, &written, target, &shared)).map_err(wrong)?;
-        Ok(Audit { queue, bell, status, thread, receipts, waits: Waits { limit: WAIT_MAX, ..Waits::default() } })
+        thread.spawn(move || write_lines(&lines, &rung, &written, target, &shared)).map_err(wrong)?;
+        let waits = Waits { limit: WAIT_MAX, ..Waits::default() };
+        Ok(Audit { queue, bell: Some(bell), status, is_file, receipts, waits })
     }
 
     /// Shortens the waits, if necessary, so that they cause no election.
@@ -182,7 +181,7 @@ impl Audit {
     /// Makes the thread write the queued lines.
     fn wake(&self) {
         // A full channel already holds the same signal.
-        let _ = self.bell.try_send(());
+        let _ = self.bell.as_ref().map(|bell| bell.try_send(()));
     }
 
     /// Reopens the file once the lines queued so far are written.
@@ -197,30 +196,9 @@ impl Audit {
         self.status.lost.load(Ordering::Relaxed)
     }
 
-    /// Writes and syncs the queued lines, and joins the thread. If the file has stalled, they go to standard error.
+    /// Writes and syncs the queued lines, and ends the thread. If the file has stalled, they go to standard error.
     pub fn finish(self) {
-        self.finish_or(io::stderr());
-    }
-
-    fn finish_or(self, mut fallback: impl Write + Send + 'static) {
-        drop(self.bell);
-        // The channel disconnects when the thread ends. At most one receipt precedes that.
-        let deadline = std::time::Instant::now() + FINISH_MAX;
-        let end = self.receipts.recv_deadline(deadline).and_then(|()| self.receipts.recv_deadline(deadline));
-        if end.is_err_and(|error| error.is_timeout()) {
-            log::error!(target: LOG_TARGET, "audit log has stalled and is not synced: any unwritten lines go to standard error");
-            let Queue { writing, bytes, .. } = take(&mut *lock(&self.queue));
-            let (done, ended) = crossbeam_channel::bounded(1);
-            // Standard error may have stalled too.
-            let _ = thread::Builder::new().name("audit-rest".to_owned()).spawn(move || {
-                let first = writing.upgrade().unwrap_or_default();
-                done.send(fallback.write_all(&first).and_then(|()| fallback.write_all(&bytes)))
-            });
-            next_message_within(&ended, FALLBACK_MAX);
-            return;
-        }
-        // A panic there has left its own line in the log.
-        let _ = self.thread.join();
+        drop(self);
     }
 }
 
@@ -302,12 +280,15 @@ mod tests {
         let (fallback, path) = tempfile::NamedTempFile::new().unwrap().into_parts();
         let (stopped, result) = crossbeam_channel::bounded(1);
         thread::spawn(move || {
-            audit.finish_or(fallback);
+            audit.shut_down(Some(fallback));
             stopped.send(())
         });
-        assert_eq!(result.recv_timeout(FINISH_MAX * 10), Ok(()));
+        assert_eq!(result.recv_timeout(Duration::from_secs(30)), Ok(()));
         assert!(status.write.has_passed());
         assert!(fs::read_to_string(&path).unwrap() == long + "\n" + &"y\n".repeat(QUEUED_LINES_MAX));
+        // A file that recovers still gets every line.
+        drop(writer);
+        assert!(io::read_to_string(reader).unwrap() == fs::read_to_string(&path).unwrap()[1..]);
     }
 
     #[test]

@@ -289,9 +289,9 @@ pub struct ProcessStats {
     pub handler_queue: usize,
     /// Log lines lost because nobody read them.
     pub log_lines_lost: u64,
-    /// Audit lines lost because they could not be written.
+    /// Audit lines that could not be queued, written or synced.
     pub audit_lines_lost: u64,
-    /// Whether audit lines wait for a file that has stopped taking them.
+    /// Whether a write or sync of the audit file has stalled.
     pub audit_is_stalled: bool,
     /// A reset index for ACL.Bootstrap. The event loop passes none here: it adds the index to each job of that method.
     pub acl_bootstrap_reset: Option<u64>,

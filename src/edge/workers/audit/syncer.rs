@@ -16,33 +16,41 @@ use crate::edge::sys::receive::{next_message, next_message_within};
 const SYNC_DELAY: Duration = Duration::from_secs(1);
 /// Time after which a sync counts as stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
+/// Files that may wait for a sync. There are several only after reloads.
+const QUEUED_FILES_MAX: usize = 64;
 
-/// Handle to the thread that syncs one file.
+/// The number of lines that one file has taken since its last sync, and the call that syncs it.
+pub(super) struct Unsynced {
+    lines: AtomicU64,
+    sync: Box<dyn Fn() -> io::Result<()> + Send + Sync>,
+}
+
+impl Unsynced {
+    pub(super) fn new(sync: impl Fn() -> io::Result<()> + Send + Sync + 'static) -> Arc<Unsynced> {
+        Arc::new(Unsynced { lines: AtomicU64::new(0), sync: Box::new(sync) })
+    }
+}
+
+/// Handle to the thread that syncs the current file and the rotated ones.
 pub(super) struct Syncer {
-    unsynced: Arc<AtomicU64>,
-    bell: Sender<()>,
-    /// Ends the thread's delay when it is dropped.
-    stop: Sender<()>,
+    files: Sender<Arc<Unsynced>>,
+    status: Arc<Status>,
     thread: JoinHandle<()>,
 }
 
 impl Syncer {
     /// Starts the thread. The lines of a failed sync count as lost, because the kernel may have dropped them.
-    pub(super) fn start(
-        mut sync: impl FnMut() -> io::Result<()> + Send + 'static,
-        status: Arc<Status>,
-    ) -> io::Result<Syncer> {
-        let ((bell, rung), (stop, stopped)) = (bounded(1), bounded(0));
-        let unsynced = Arc::new(AtomicU64::new(0));
-        let lines = Arc::clone(&unsynced);
+    pub(super) fn start(status: Arc<Status>) -> io::Result<Syncer> {
+        let ((files, queued), shared) = (bounded::<Arc<Unsynced>>(QUEUED_FILES_MAX), Arc::clone(&status));
         let thread = thread::Builder::new().name("audit-sync".to_owned()).spawn(move || {
-            let mut is_failing = false;
-            while next_message(&rung).is_some() {
-                next_message_within(&stopped, SYNC_DELAY);
-                let count = lines.swap(0, Ordering::AcqRel);
-                let result = status.sync.watch(STALLED_AFTER, &mut sync);
+            let (mut next, mut is_failing) = (None, false);
+            while let Some(file) = next.or_else(|| next_message(&queued)) {
+                // A line in another file ends the delay, and so does a stop.
+                next = next_message_within(&queued, SYNC_DELAY);
+                let count = file.lines.swap(0, Ordering::AcqRel);
+                let result = shared.sync.watch(STALLED_AFTER, &file.sync);
                 if let Err(error) = &result {
-                    status.lost.fetch_add(count, Ordering::Relaxed);
+                    shared.lost.fetch_add(count, Ordering::Relaxed);
                     if !is_failing {
                         log::error!(target: LOG_TARGET, "audit log not synced: error=\"{error}\"");
                     }
@@ -50,20 +58,20 @@ impl Syncer {
                 is_failing = result.is_err();
             }
         })?;
-        Ok(Syncer { unsynced, bell, stop, thread })
+        Ok(Syncer { files, status, thread })
     }
 
-    /// Notes that the kernel has taken so many lines.
-    pub(super) fn on_written(&self, lines: u64) {
-        if self.unsynced.fetch_add(lines, Ordering::AcqRel) == 0 {
-            // A full channel already holds the same signal.
-            let _ = self.bell.try_send(());
+    /// Notes that the kernel has taken so many lines. Never waits.
+    pub(super) fn on_written(&self, file: &Arc<Unsynced>, lines: u64) {
+        let is_first = lines > 0 && file.lines.fetch_add(lines, Ordering::AcqRel) == 0;
+        if is_first && self.files.try_send(Arc::clone(file)).is_err() {
+            self.status.lost.fetch_add(file.lines.swap(0, Ordering::AcqRel), Ordering::Relaxed);
         }
     }
 
     /// Syncs the remaining lines at once, and waits for that.
     pub(super) fn finish(self) {
-        drop((self.bell, self.stop));
+        drop(self.files);
         // A panic there has left its own line in the log.
         let _ = self.thread.join();
     }
@@ -76,14 +84,14 @@ mod tests {
     #[test]
     fn lines_are_synced_after_a_while_and_at_the_end_and_a_failure_counts_them_as_lost() {
         let ((called, syncs), status) = (bounded(8), Arc::default());
-        let sync = move || {
+        let file = Unsynced::new(move || {
             called.send(()).unwrap();
             Err(io::Error::other("broken"))
-        };
-        let syncer = Syncer::start(sync, Arc::clone(&status)).unwrap();
-        syncer.on_written(3);
-        syncs.recv_timeout(SYNC_DELAY * 30).unwrap();
-        syncer.on_written(2);
+        });
+        let syncer = Syncer::start(Arc::clone(&status)).unwrap();
+        syncer.on_written(&file, 3);
+        syncs.recv_timeout(Duration::from_secs(30)).unwrap();
+        syncer.on_written(&file, 2);
         syncer.finish();
         assert_eq!((syncs.len(), status.lost.load(Ordering::Relaxed)), (1, 5));
     }

@@ -5,11 +5,11 @@ use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::LOG_TARGET;
 use super::status::Status;
-use super::syncer::Syncer;
+use super::syncer::{Syncer, Unsynced};
+use super::{BATCH_LINES, LOG_TARGET};
 use crate::edge::storage::files::{sync, sync_name};
 
 /// The value of `audit.file` that selects standard error.
@@ -17,12 +17,35 @@ const STANDARD_ERROR: &str = "stderr";
 /// Mode of the file. Only its owner may read it, because audit lines are sensitive.
 const FILE_MODE: u32 = 0o600;
 
+/// An open audit file.
+struct AuditFile {
+    file: Arc<File>,
+    unsynced: Arc<Unsynced>,
+}
+
+impl AuditFile {
+    fn open(path: &Path) -> io::Result<AuditFile> {
+        let file = Arc::new(OpenOptions::new().append(true).create(true).mode(FILE_MODE).open(path)?);
+        // A new file needs its directory entry on disk too.
+        let name = path.canonicalize().ok().filter(|path| path.is_file());
+        let (shared, is_new) = (Arc::clone(&file), AtomicBool::new(true));
+        let unsynced = Unsynced::new(move || {
+            sync(&shared)?;
+            // A directory that cannot be synced now loses no line yet. The next sync tries again.
+            if is_new.load(Ordering::Relaxed) && name.as_deref().is_none_or(|name| sync_name(name).is_ok()) {
+                is_new.store(false, Ordering::Relaxed);
+            }
+            Ok(())
+        });
+        Ok(AuditFile { file, unsynced })
+    }
+}
+
 /// The destination of the audit log.
 pub(super) struct Target {
     path: PathBuf,
     /// `None` stands for standard error.
-    file: Option<Arc<File>>,
-    syncer: Option<Syncer>,
+    file: Option<(AuditFile, Syncer)>,
     /// Whether the last write succeeded, if there was one.
     was_written: Option<bool>,
     status: Arc<Status>,
@@ -30,46 +53,54 @@ pub(super) struct Target {
 
 impl Target {
     pub(super) fn open(path: &Path, status: Arc<Status>) -> io::Result<Target> {
-        let open = || OpenOptions::new().append(true).create(true).mode(FILE_MODE).open(path).map(Arc::new);
-        let file = (path != Path::new(STANDARD_ERROR)).then(open).transpose()?;
-        let start = |file: Arc<File>| {
-            // A new file needs its directory entry on disk too.
-            let mut name = path.canonicalize().ok().filter(|path| path.is_file());
-            let work = move || sync(&file).and_then(|()| name.take().map_or(Ok(()), |name| sync_name(&name)));
-            Syncer::start(work, Arc::clone(&status))
-        };
-        let syncer = file.clone().map(start).transpose()?;
-        Ok(Target { path: path.to_owned(), file, syncer, was_written: None, status })
+        let is_file = path != Path::new(STANDARD_ERROR);
+        let file = if is_file { Some((AuditFile::open(path)?, Syncer::start(Arc::clone(&status))?)) } else { None };
+        Ok(Target { path: path.to_owned(), file, was_written: None, status })
     }
 
-    /// Writes whole lines.
-    pub(super) fn write(&mut self, lines: &[u8]) {
-        let count @ 1.. = memchr::memchr_iter(b'\n', lines).count() as u64 else { return };
-        let result = self.append(lines);
-        match &result {
-            Ok(()) => self.syncer.iter().for_each(|syncer| syncer.on_written(count)),
-            Err(error) => {
-                self.status.lost.fetch_add(count, Ordering::Relaxed);
-                if self.was_written != Some(false) {
-                    log::error!(target: LOG_TARGET, "audit log not written: error=\"{error}\"");
-                }
+    /// Whether the lines go to a file, and not to standard error.
+    pub(super) fn is_file(&self) -> bool {
+        self.file.is_some()
+    }
+
+    /// Writes whole lines, in batches, so that a transient error does not cost a whole backlog.
+    pub(super) fn write(&mut self, mut lines: &[u8]) {
+        while let Some((nth, end)) = memchr::memchr_iter(b'\n', lines).take(BATCH_LINES).enumerate().last() {
+            self.write_batch(&lines[..=end], nth as u64 + 1);
+            lines = &lines[end + 1..];
+        }
+    }
+
+    fn write_batch(&mut self, mut lines: &[u8], count: u64) {
+        let result = self.append(&mut lines);
+        let lost = memchr::memchr_iter(b'\n', lines).count() as u64;
+        if let Some((current, syncer)) = &self.file {
+            syncer.on_written(&current.unsynced, count - lost);
+        }
+        if let Err(error) = &result {
+            self.status.lost.fetch_add(lost, Ordering::Relaxed);
+            if self.was_written != Some(false) {
+                log::error!(target: LOG_TARGET, "audit log not written: error=\"{error}\"");
             }
         }
         self.was_written = Some(result.is_ok());
     }
 
-    fn append(&self, lines: &[u8]) -> io::Result<()> {
-        let Some(mut file) = self.file.as_deref() else { return io::stderr().lock().write_all(lines) };
+    /// Leaves the unwritten part in `lines`.
+    fn append(&self, lines: &mut &[u8]) -> io::Result<()> {
+        let Some((current, _)) = &self.file else { return write_from(io::stderr().lock(), lines) };
+        let mut file = &*current.file;
         if self.was_written != Some(true) && is_torn(&self.path, file) {
             file.write_all(b"\n")?;
         }
-        file.write_all(lines)
+        write_from(file, lines)
     }
 
-    /// Continues in the file that has the path now.
+    /// Continues in the file that has the path now, without waiting for the sync of the old one.
     pub(super) fn reopen(&mut self) {
-        match Target::open(&self.path, Arc::clone(&self.status)) {
-            Ok(new) => std::mem::replace(self, new).finish(),
+        let Some((current, _)) = &mut self.file else { return };
+        match AuditFile::open(&self.path) {
+            Ok(new) => (*current, self.was_written) = (new, None),
             Err(error) => {
                 log::error!(target: LOG_TARGET, "audit log not reopened, still writing to the old file: error=\"{error}\"")
             }
@@ -78,8 +109,23 @@ impl Target {
 
     /// Syncs and closes the file.
     pub(super) fn finish(self) {
-        self.syncer.into_iter().for_each(Syncer::finish);
+        if let Some((_, syncer)) = self.file {
+            syncer.finish();
+        }
     }
+}
+
+/// Like `write_all`, but leaves the unwritten part in `rest`.
+fn write_from(mut out: impl Write, rest: &mut &[u8]) -> io::Result<()> {
+    while !rest.is_empty() {
+        match out.write(rest) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(written) => *rest = &rest[written..],
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 /// Whether a file ends within a line, as it can after a failed write or a crash of the machine.
@@ -91,17 +137,71 @@ fn is_torn(path: &Path, file: &File) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read;
+    use std::os::fd::OwnedFd;
+    use std::os::unix::net::{UnixDatagram, UnixStream};
+    use std::time::Duration;
+
     use super::*;
+
+    fn current(target: &mut Target) -> &mut AuditFile {
+        &mut target.file.as_mut().unwrap().0
+    }
+
+    #[test]
+    fn a_rotation_does_not_wait_for_the_sync_of_the_old_file_but_a_stop_does() {
+        let (file, status) = (tempfile::NamedTempFile::new().unwrap(), Arc::default());
+        let mut target = Target::open(file.path(), Arc::clone(&status)).unwrap();
+        let (release, released) = crossbeam_channel::bounded(1);
+        let stalled = move || released.recv_timeout(Duration::from_secs(30)).map_err(io::Error::other);
+        current(&mut target).unsynced = Unsynced::new(stalled);
+        target.write(b"old\n");
+        std::fs::remove_file(&file).unwrap();
+        target.reopen();
+        target.write(b"new\n");
+        assert_eq!(std::fs::read_to_string(&file).unwrap(), "new\n");
+        release.send(()).unwrap();
+        target.finish();
+        assert_eq!((release.len(), status.lost.load(Ordering::Relaxed)), (0, 0));
+    }
+
+    #[test]
+    fn a_failed_write_costs_only_one_batch_of_a_backlog() {
+        let (reader, writer) = UnixDatagram::pair().unwrap();
+        reader.set_nonblocking(true).unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut target = Target::open(file.path(), Arc::default()).unwrap();
+        current(&mut target).file = Arc::new(OwnedFd::from(writer).into());
+        // The first batch is too large for a datagram.
+        target.write(("x".repeat(32 << 20) + &"\n".repeat(BATCH_LINES) + "last\n").as_bytes());
+        assert_eq!(target.status.lost.load(Ordering::Relaxed), BATCH_LINES as u64);
+        assert_eq!(reader.recv(&mut [0; 16]).unwrap(), "last\n".len());
+    }
+
+    #[test]
+    fn only_the_unwritten_lines_of_a_failed_write_count_as_lost() {
+        let (mut reader, writer) = UnixStream::pair().unwrap();
+        writer.set_nonblocking(true).unwrap();
+        let (file, status) = (tempfile::NamedTempFile::new().unwrap(), Arc::default());
+        let mut target = Target::open(file.path(), Arc::clone(&status)).unwrap();
+        current(&mut target).file = Arc::new(OwnedFd::from(writer).into());
+        target.write(("x".repeat(9_999) + "\n").repeat(3_000).as_bytes());
+        target.finish();
+        let written = reader.read_to_end(&mut Vec::new()).unwrap() as u64 / 10_000;
+        assert!((1..3_000).contains(&written), "{written}");
+        assert_eq!(status.lost.load(Ordering::Relaxed), 3_000 - written);
+    }
 
     #[test]
     fn a_line_that_a_full_disk_has_torn_does_not_spoil_the_next_one() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let mut target = Target::open(file.path(), Arc::default()).unwrap();
         target.write(b"one\n");
-        let working = target.file.replace(Arc::new(File::options().write(true).open("/dev/full").unwrap()));
+        let full = Arc::new(File::options().write(true).open("/dev/full").unwrap());
+        let mut working = std::mem::replace(&mut current(&mut target).file, full);
         target.write(b"torn\n");
-        working.as_deref().unwrap().write_all(b"to").unwrap();
-        target.file = working;
+        working.write_all(b"to").unwrap();
+        current(&mut target).file = working;
         target.write(b"two\n");
         assert_eq!(std::fs::read_to_string(&file).unwrap(), "one\nto\ntwo\n");
         assert_eq!(target.status.lost.load(Ordering::Relaxed), 1);

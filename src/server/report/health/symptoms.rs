@@ -385,10 +385,12 @@ impl Observations {
 
     fn audit(&mut self, now: Instant) -> Option<Condition> {
         self.audit_failed_at.take_if(|at| now.since(*at) >= AUDIT_LINGER);
-        let remedy = "check the space and permissions of the audit log, then reload the server";
-        let lost = self.audit_failed_at.map(|_| ("lines of the audit log were lost", remedy));
-        let stalled = ("the audit log has stalled", "check the disk or the reader of audit.file");
-        let (cause, remedy) = lost.or(self.audit_is_stalled.then_some(stalled))?;
+        let lost = self.audit_failed_at.map(|_| "lines of the audit log were lost");
+        let cause = lost.or(self.audit_is_stalled.then_some("the audit log has stalled"))?;
+        let remedy = match self.audit_is_stalled {
+            true => "check the disk or the reader of audit.file",
+            false => "check the space and permissions of the audit log, then reload the server",
+        };
         Some(Condition::degraded("audit_failing", cause, remedy))
     }
 }

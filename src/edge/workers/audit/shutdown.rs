@@ -36,7 +36,7 @@ impl Audit {
         let lines = unwritten(&self.queue);
         let is_kept = lines.is_empty() || fallback.is_some_and(|to| copy(lines, to, began + WAIT_MAX));
         if !self.ends_by(began + if is_kept { WAIT_MAX } else { WAIT_WITHOUT_COPY_MAX }) {
-            let outcome = if is_kept { "it is not synced" } else { "its last lines may be lost" };
+            let outcome = if is_kept { "the file may lack its last lines" } else { "its last lines may be lost" };
             log::error!(target: LOG_TARGET, "audit log has stalled: {outcome}");
         }
     }

@@ -2,7 +2,8 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -48,6 +49,8 @@ pub(super) struct Target {
     file: Option<(AuditFile, Syncer)>,
     /// Whether the last write succeeded, if there was one.
     was_written: Option<bool>,
+    /// Whether the last reopen failed, so that a rotation may delete the file that is still in use.
+    is_outdated: bool,
     status: Arc<Status>,
 }
 
@@ -55,7 +58,7 @@ impl Target {
     pub(super) fn open(path: &Path, status: Arc<Status>) -> io::Result<Target> {
         let is_file = path != Path::new(STANDARD_ERROR);
         let file = if is_file { Some((AuditFile::open(path)?, Syncer::start(Arc::clone(&status))?)) } else { None };
-        Ok(Target { path: path.to_owned(), file, was_written: None, status })
+        Ok(Target { path: path.to_owned(), file, was_written: None, is_outdated: false, status })
     }
 
     /// Whether the lines go to a file, and not to standard error.
@@ -90,7 +93,10 @@ impl Target {
     fn append(&self, lines: &mut &[u8]) -> io::Result<()> {
         let Some((current, _)) = &self.file else { return write_from(io::stderr().lock(), lines) };
         let mut file = &*current.file;
-        if self.was_written != Some(true) && is_torn(&self.path, file) {
+        if self.is_outdated && file.metadata().is_ok_and(|metadata| metadata.nlink() == 0) {
+            return Err(io::Error::other("the old file was deleted, and the new one could not be opened"));
+        }
+        if self.was_written != Some(true) && is_torn(file) {
             file.write_all(b"\n")?;
         }
         write_from(file, lines)
@@ -99,7 +105,9 @@ impl Target {
     /// Continues in the file that has the path now, without waiting for the sync of the old one.
     pub(super) fn reopen(&mut self) {
         let Some((current, _)) = &mut self.file else { return };
-        match AuditFile::open(&self.path) {
+        let opened = AuditFile::open(&self.path);
+        self.is_outdated = opened.is_err();
+        match opened {
             Ok(new) => (*current, self.was_written) = (new, None),
             Err(error) => {
                 log::error!(target: LOG_TARGET, "audit log not reopened, still writing to the old file: error=\"{error}\"")
@@ -129,7 +137,9 @@ fn write_from(mut out: impl Write, rest: &mut &[u8]) -> io::Result<()> {
 }
 
 /// Whether a file ends within a line, as it can after a failed write or a crash of the machine.
-fn is_torn(path: &Path, file: &File) -> bool {
+fn is_torn(file: &File) -> bool {
+    // The file is open only for writing, and may have been renamed.
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
     let length = file.metadata().ok().filter(|metadata| metadata.is_file()).map_or(0, |metadata| metadata.len());
     let mut last = [0];
     length > 0 && File::open(path).and_then(|file| file.read_exact_at(&mut last, length - 1)).is_ok() && last != *b"\n"
@@ -179,6 +189,24 @@ mod tests {
     }
 
     #[test]
+    fn lines_count_as_lost_after_a_failed_reopen_once_the_old_file_is_deleted() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, old) = (folder.path().join("audit"), folder.path().join("old"));
+        let mut target = Target::open(&path, Arc::default()).unwrap();
+        std::fs::rename(&path, &old).unwrap();
+        std::fs::create_dir(&path).unwrap();
+        target.reopen();
+        target.write(b"kept\n");
+        std::fs::remove_file(&old).unwrap();
+        target.write(b"lost\n");
+        std::fs::remove_dir(&path).unwrap();
+        target.reopen();
+        target.write(b"new\n");
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "new\n");
+        assert_eq!(target.status.lost.load(Ordering::Relaxed), 1);
+    }
+
+    #[test]
     fn only_the_unwritten_lines_of_a_failed_write_count_as_lost() {
         let (mut reader, writer) = UnixStream::pair().unwrap();
         writer.set_nonblocking(true).unwrap();
@@ -202,8 +230,10 @@ mod tests {
         target.write(b"torn\n");
         working.write_all(b"to").unwrap();
         current(&mut target).file = working;
+        let moved = tempfile::NamedTempFile::new().unwrap();
+        std::fs::rename(&file, &moved).unwrap();
         target.write(b"two\n");
-        assert_eq!(std::fs::read_to_string(&file).unwrap(), "one\nto\ntwo\n");
+        assert_eq!(std::fs::read_to_string(&moved).unwrap(), "one\nto\ntwo\n");
         assert_eq!(target.status.lost.load(Ordering::Relaxed), 1);
     }
 }

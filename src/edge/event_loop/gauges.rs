@@ -146,7 +146,11 @@ impl<M: Machine> EventLoop<M> {
     pub(super) fn report_gauges(&mut self) {
         let now = self.clock.now();
         let has_age = |age| self.gauges_at.is_none_or(|at| now.since(at) >= age);
-        let is_urgent = || self.disk_is_short || self.audit_status() != self.audit_report;
+        let polls_audit = has_age(GAUGES_AGE_SHORT) && self.audit_poll_at <= now;
+        if polls_audit {
+            self.audit_poll_at = now + GAUGES_AGE_SHORT;
+        }
+        let is_urgent = || self.disk_is_short || (polls_audit && self.audit_status() != self.audit_report);
         let is_old = has_age(GAUGES_AGE_SHORT) && (has_age(GAUGES_AGE) || is_urgent());
         let is_gone = |services: &Services| services.disk.as_ref().is_some_and(|disk| disk.is_gone);
         let was_gone = is_gone(&self.services);

@@ -218,6 +218,8 @@ pub struct EventLoop<M> {
     pub(super) disk_is_short: bool,
     /// The last report of the audit log: its lost lines, and whether it has stalled.
     audit_report: (u64, bool),
+    /// Time at which the status of the audit log is next compared with that report.
+    audit_poll_at: Instant,
     /// ID of the signing key that failed to load.
     wanted_key: Option<String>,
     /// Whether the single [`Timer::SigningKey`] timer is set.
@@ -289,6 +291,7 @@ impl<M: Machine> EventLoop<M> {
             secret_to_keep: None,
             disk_is_short: false,
             audit_report: (0, false),
+            audit_poll_at: Instant::ZERO,
             wanted_key: None,
             key_timer_set: false,
             more_messages: false,

@@ -152,6 +152,7 @@ fn certificates_and_the_audit_log_are_reported() {
     }
     rig.wait(61 * SECOND);
     assert_eq!(logged(&rig, "ended: name=audit_failing"), 1);
+    assert_eq!(logged(&rig, "check the space and permissions of the audit log"), 1);
     for (audit_is_stalled, expected) in [(true, &["degraded audit_failing"][..]), (false, &NONE)] {
         rig.feed(Input::Process(ProcessStats { audit_is_stalled, ..ProcessStats::default() }));
         assert_eq!(conditions(&mut rig), expected);

@@ -1,5 +1,6 @@
 //! Syncs the audit file shortly after each write. That has a thread of its own, because replies wait for the writer.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -36,6 +37,8 @@ pub(super) struct Syncer {
     files: Sender<Arc<Unsynced>>,
     status: Arc<Status>,
     thread: JoinHandle<()>,
+    /// Whether the last file found the queue full.
+    is_full: Cell<bool>,
 }
 
 impl Syncer {
@@ -58,14 +61,20 @@ impl Syncer {
                 is_failing = result.is_err();
             }
         })?;
-        Ok(Syncer { files, status, thread })
+        Ok(Syncer { files, status, thread, is_full: Cell::new(false) })
     }
 
     /// Notes that the kernel has taken so many lines. Never waits.
     pub(super) fn on_written(&self, file: &Arc<Unsynced>, lines: u64) {
-        let is_first = lines > 0 && file.lines.fetch_add(lines, Ordering::AcqRel) == 0;
-        if is_first && self.files.try_send(Arc::clone(file)).is_err() {
+        if lines == 0 || file.lines.fetch_add(lines, Ordering::AcqRel) > 0 {
+            return;
+        }
+        let was_full = self.is_full.replace(self.files.try_send(Arc::clone(file)).is_err());
+        if self.is_full.get() {
             self.status.lost.fetch_add(file.lines.swap(0, Ordering::AcqRel), Ordering::Relaxed);
+            if !was_full {
+                log::error!(target: LOG_TARGET, "audit log not synced: {QUEUED_FILES_MAX} earlier files await their syncs");
+            }
         }
     }
 
@@ -80,6 +89,19 @@ impl Syncer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lines_count_as_lost_if_too_many_files_await_their_syncs() {
+        let ((release, released), status) = (bounded::<()>(0), Arc::default());
+        let syncer = Syncer::start(Arc::clone(&status)).unwrap();
+        for released in vec![released; QUEUED_FILES_MAX + 10] {
+            syncer.on_written(&Unsynced::new(move || released.recv().or(Ok(()))), 1);
+        }
+        drop(release);
+        syncer.finish();
+        // The thread has taken up to two files from the queue.
+        assert!((8..=10).contains(&status.lost.load(Ordering::Relaxed)));
+    }
 
     #[test]
     fn lines_are_synced_after_a_while_and_at_the_end_and_a_failure_counts_them_as_lost() {

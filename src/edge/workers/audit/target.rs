@@ -22,6 +22,8 @@ const FILE_MODE: u32 = 0o600;
 struct AuditFile {
     file: Arc<File>,
     unsynced: Arc<Unsynced>,
+    /// Whether this is a regular file that had a directory entry when it was opened.
+    had_name: bool,
 }
 
 impl AuditFile {
@@ -29,16 +31,25 @@ impl AuditFile {
         let file = Arc::new(OpenOptions::new().append(true).create(true).mode(FILE_MODE).open(path)?);
         // A new file needs its directory entry on disk too.
         let name = path.canonicalize().ok().filter(|path| path.is_file());
-        let (shared, is_new) = (Arc::clone(&file), AtomicBool::new(true));
+        let (shared, had_name) = (Arc::clone(&file), name.is_some());
+        let (is_new, has_warned) = (AtomicBool::new(true), AtomicBool::new(false));
         let unsynced = Unsynced::new(move || {
             sync(&shared)?;
             // A directory that cannot be synced now loses no line yet. The next sync tries again.
-            if is_new.load(Ordering::Relaxed) && name.as_deref().is_none_or(|name| sync_name(name).is_ok()) {
-                is_new.store(false, Ordering::Relaxed);
+            match name.as_deref().filter(|_| is_new.load(Ordering::Relaxed)).map_or(Ok(()), sync_name) {
+                Ok(()) => is_new.store(false, Ordering::Relaxed),
+                Err(_) if has_warned.swap(true, Ordering::Relaxed) => {}
+                Err(error) => {
+                    log::warn!(target: LOG_TARGET, "directory of the audit log not synced: error=\"{error}\"")
+                }
             }
             Ok(())
         });
-        Ok(AuditFile { file, unsynced })
+        Ok(AuditFile { file, unsynced, had_name })
+    }
+
+    fn is_deleted(&self) -> bool {
+        self.had_name && self.file.metadata().is_ok_and(|metadata| metadata.nlink() == 0)
     }
 }
 
@@ -49,8 +60,6 @@ pub(super) struct Target {
     file: Option<(AuditFile, Syncer)>,
     /// Whether the last write succeeded, if there was one.
     was_written: Option<bool>,
-    /// Whether the last reopen failed, so that a rotation may delete the file that is still in use.
-    is_outdated: bool,
     status: Arc<Status>,
 }
 
@@ -58,7 +67,7 @@ impl Target {
     pub(super) fn open(path: &Path, status: Arc<Status>) -> io::Result<Target> {
         let is_file = path != Path::new(STANDARD_ERROR);
         let file = if is_file { Some((AuditFile::open(path)?, Syncer::start(Arc::clone(&status))?)) } else { None };
-        Ok(Target { path: path.to_owned(), file, was_written: None, is_outdated: false, status })
+        Ok(Target { path: path.to_owned(), file, was_written: None, status })
     }
 
     /// Whether the lines go to a file, and not to standard error.
@@ -90,12 +99,15 @@ impl Target {
     }
 
     /// Leaves the unwritten part in `lines`.
-    fn append(&self, lines: &mut &[u8]) -> io::Result<()> {
-        let Some((current, _)) = &self.file else { return write_from(io::stderr().lock(), lines) };
-        let mut file = &*current.file;
-        if self.is_outdated && file.metadata().is_ok_and(|metadata| metadata.nlink() == 0) {
-            return Err(io::Error::other("the old file was deleted, and the new one could not be opened"));
+    fn append(&mut self, lines: &mut &[u8]) -> io::Result<()> {
+        let Some((current, _)) = &mut self.file else { return write_from(io::stderr().lock(), lines) };
+        if current.is_deleted() {
+            let explain =
+                |error| io::Error::other(format!("the file was deleted, and cannot be created again: {error}"));
+            (*current, self.was_written) = (AuditFile::open(&self.path).map_err(explain)?, None);
+            log::warn!(target: LOG_TARGET, "audit log was deleted, continuing in a new file");
         }
+        let mut file = &*current.file;
         if self.was_written != Some(true) && is_torn(file) {
             file.write_all(b"\n")?;
         }
@@ -105,9 +117,7 @@ impl Target {
     /// Continues in the file that has the path now, without waiting for the sync of the old one.
     pub(super) fn reopen(&mut self) {
         let Some((current, _)) = &mut self.file else { return };
-        let opened = AuditFile::open(&self.path);
-        self.is_outdated = opened.is_err();
-        match opened {
+        match AuditFile::open(&self.path) {
             Ok(new) => (*current, self.was_written) = (new, None),
             Err(error) => {
                 log::error!(target: LOG_TARGET, "audit log not reopened, still writing to the old file: error=\"{error}\"")
@@ -204,6 +214,15 @@ mod tests {
         target.write(b"new\n");
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "new\n");
         assert_eq!(target.status.lost.load(Ordering::Relaxed), 1);
+    }
+
+    #[test]
+    fn a_file_that_is_deleted_without_a_reload_is_created_again() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut target = Target::open(file.path(), Arc::default()).unwrap();
+        std::fs::remove_file(&file).unwrap();
+        target.write(b"kept\n");
+        assert_eq!(std::fs::read_to_string(&file).unwrap(), "kept\n");
     }
 
     #[test]

@@ -305,6 +305,12 @@ impl Extract {
         written.replace_in(&mut self.subject);
     }
 
+    /// Names these objects instead of those of the request. Each keeps its position.
+    pub(crate) fn set_objects(&mut self, mut names: Vec<String>) {
+        names.iter_mut().for_each(|name| name.truncate(name.floor_char_boundary(MAX_NAME_BYTES)));
+        (self.subject.objects, self.subject.more) = (names, 0);
+    }
+
     /// Identifies the caller.
     pub(crate) fn into_subject(self, method: &str, state: &State, ctx: &Ctx, caller: &Caller) -> Subject {
         let Extract { mut subject, token, .. } = self;

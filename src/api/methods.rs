@@ -263,6 +263,8 @@ methods! {
     "Holdfast.JoinTokenRevoke" Heavy => admin::revoke_join_token, "management" (nomad "no such call"), COMMON;
     "Holdfast.KVApply" Light batched small(cost::kv_write) => kv::write::apply,
         "variables:write" (nomad "no such call"), COMMON;
+    "Holdfast.KVBatch" Light => kv::write::apply_batch, "variables:write" (nomad "no such call"),
+        Audit::with(&[Objects("Writes", &["Key"])]);
     "Holdfast.KVList" Heavy small(cost::kv_list) => kv::read::list, "filtered" (nomad "no such call"),
         Audit::with(&[Name("Prefix")]).records(WithValues);
     "Holdfast.KVRead" Light small(cost::kv_read) => kv::read::read, "variables:read" (nomad "no such call"),

@@ -336,6 +336,8 @@ pub struct Ctx {
     pub supports_unique_names: bool,
     /// Whether all members know the terms of join tokens, and profiles that expire.
     pub supports_terms: bool,
+    /// Whether all members know batches of writes.
+    pub supports_batches: bool,
     /// The previous signing key.
     pub older_signer: Option<Arc<auth::identity::Signer>>,
     /// Encrypts and decrypts the items of variables, once there is a key.
@@ -401,6 +403,7 @@ impl Ctx {
             supports_checks: false,
             supports_unique_names: false,
             supports_terms: false,
+            supports_batches: false,
             older_signer: None,
             sealer: None,
             acl_bootstrap_reset: None,

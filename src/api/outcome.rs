@@ -279,7 +279,7 @@ pub enum Finish {
         /// The session's TTL in nanoseconds.
         ttl: i64,
     },
-    /// Holdfast.KVApply and Holdfast.KVTxn.
+    /// Holdfast.KVApply, Holdfast.KVBatch and Holdfast.KVTxn.
     KvWrite,
     /// Holdfast.KVSessionCreate: the session's ID.
     KvSessionCreated(Arc<str>),

@@ -310,6 +310,7 @@ fn is_result_of(method: &Method, kept: &Finish, answered: &StoredResult) -> bool
         Finish::AclRoles(_) => &["ACL.UpsertRoles", "Holdfast.RoleCas"],
         Finish::OneTimeToken(_) => &["ACL.UpsertOneTimeToken"],
         Finish::Exchanged(_) => &["ACL.ExchangeOneTimeToken"],
+        Finish::KvWrite if answered.tag == CommandTag::KvBatch as u64 => &["Holdfast.KVBatch"],
         Finish::KvWrite => &["Holdfast.KVApply", "Holdfast.KVTxn"],
         Finish::KvSessionCreated(_) => &["Holdfast.KVSessionCreate", "Holdfast.KVSessionCreateChecked"],
         Finish::Decided(_) => return true,

@@ -41,9 +41,9 @@ wire_structs! {
         drain: Raw = "DrainStrategy",
         /// The last ten events of the node.
         events: Vec<NodeEvent> = "Events",
-        /// Log index of the node's registration.
+        /// Index of the node's registration.
         create_index: u64 = "CreateIndex",
-        /// Log index of the node's last change.
+        /// Index of the node's last change.
         modify_index: u64 = "ModifyIndex",
     }
 }

@@ -63,12 +63,12 @@ impl std::fmt::Debug for SessionOptions {
 pub enum Outcome {
     /// The write was carried out.
     Applied {
-        /// The log index of the write, or 0 if the servers no longer know it.
+        /// The index of the write, or 0 if the servers no longer know it.
         index: u64,
     },
     /// The servers refused the write. Nothing changed.
     Refused {
-        /// The log index of the refusal.
+        /// The index of the refusal.
         index: u64,
         /// The reason for the refusal.
         error: String,

@@ -125,6 +125,8 @@ pub struct Server {
     notified_index: u64,
     /// API index minus log index at that entry.
     index_offset: u64,
+    /// Log index of the state at the start. The offsets of the entries up to it are unknown.
+    start_index: u64,
     // Streams.
     streams: ServedStreams,
     stalls: StallDetector,
@@ -162,13 +164,14 @@ pub struct Server {
 impl Server {
     /// Creates a server that reads the current replicated state from `root`.
     pub fn new(settings: Settings, root: Arc<ArcSwap<State>>, now: Instant, wall: WallTime) -> Server {
-        let (index, index_offset) = (root.load().index().0, root.load().index_offset());
+        let state = root.load_full();
+        let (index, index_offset) = (state.index().0, state.index_offset());
         // Raft's internal entries produce no events, so a fresh server has lost none.
-        let events_index = root.load().events_index().0;
+        let events_index = state.events_index().0;
         let mut events = EventBuffer::new(settings.events_buffer_bytes, events_index)
             .within(portions::EVENTS.of(settings.memory_bytes));
         // A raise of the index that follows the last event may hide lost writes.
-        events.skip_indexes(events_index + 1..index_offset);
+        events.skip_indexes(events_index + 1..state.raised_offset());
         let agent = ConsulAgent {
             name: settings.name.clone(),
             datacenter: settings.datacenter.clone(),
@@ -209,6 +212,7 @@ impl Server {
             http,
             notified_index: index,
             index_offset,
+            start_index: index,
             streams: ServedStreams::new(events),
             stalls: StallDetector::default(),
             dns: Dns::default(),

@@ -62,6 +62,8 @@ pub struct Options {
     pub sessions: usize,
     /// Clients that use Consul's keys and sessions.
     pub consul_clients: usize,
+    /// Lanes of one client that write Consul's keys at the same time, so that a forwarder merges their writes.
+    pub key_writers: usize,
     /// Approximate one-way latency of a link.
     pub latency: Duration,
     /// The uplink of each host, by number. Hosts beyond the end of the list have no limit.
@@ -132,6 +134,7 @@ impl Options {
             sessions: pick(&mut rng, &[0, 0, 1]) as usize,
             uplinks: Vec::new(),
             consul_clients: 0,
+            key_writers: 0,
             drill: None,
             operations: false,
             restores: false,

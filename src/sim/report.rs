@@ -23,6 +23,8 @@ pub struct Report {
     pub answered: usize,
     /// Entries of the log.
     pub entries: u64,
+    /// Entries that hold a batch of writes.
+    pub batches: usize,
     /// Number of server processes started.
     pub lives: usize,
     /// Virtual duration of the run.
@@ -69,6 +71,12 @@ impl Report {
             steps: cx.trace.steps(),
             answered: history.operations.iter().filter(|one| matches!(one.outcome, Outcome::Done(_))).count(),
             entries: cx.truth.last(),
+            batches: cx
+                .truth
+                .indexes()
+                .filter_map(|index| cx.truth.entry(index))
+                .filter(|entry| entry.command.write_count() > 1)
+                .count(),
             lives: history.lives.len(),
             time: cx.now.since(Instant::ZERO),
             reigns: history.reigns.len(),

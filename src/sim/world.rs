@@ -481,6 +481,13 @@ fn clients(cx: &mut SimContext) -> Vec<Client> {
     for _ in 0..cx.options.consul_clients {
         clients.push(Client::new(clients.len(), &MUX, KvRole::of_client(cx).map(Role::Kv).into()));
     }
+    if cx.options.key_writers > 0 {
+        clients.push(Client::new(
+            clients.len(),
+            &MUX,
+            (0..cx.options.key_writers).map(|_| Role::Kv(KvRole::Writer { seen: 0 })).collect(),
+        ));
+    }
     if cx.options.agents > 0 {
         clients.push(Client::new(clients.len(), &MUX, ServiceRole::watchers().map(Role::Service).collect()));
         clients.push(Client::new(clients.len(), &ANY, vec![Role::Service(ServiceRole::Operator(None))]));

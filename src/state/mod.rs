@@ -49,6 +49,7 @@ use self::enrolment::Enrolments;
 use self::events::Events;
 use self::keyring::{SigningKey, SigningKeys};
 use self::kv::Kv;
+use self::kv::batches::Batches;
 use self::liveness::Liveness;
 use self::namespaces::Namespaces;
 use self::node::Node;
@@ -89,6 +90,7 @@ pub struct State {
     sessions: Sessions,
     restore: Restore,
     offsets: Offsets,
+    batches: Batches,
     kv: Kv,
     services: Services,
     secret_copies: SecretCopies,
@@ -141,13 +143,20 @@ pub enum ApplyResult {
     KvTxn(Arc<KvTxnOutcome>),
     /// The outcome of a [`Command::KvTransact`].
     KvResults(Arc<kv::txn::KvResults>),
+    /// The outcome of a [`Command::KvBatch`]. The entry's API index is that of the last write.
+    KvBatch {
+        /// The number of writes.
+        count: u8,
+        /// Has bit N set if the condition of write N did not hold.
+        unmet: u64,
+    },
 }
 
 impl ApplyResult {
     /// Returns whether the write was refused and therefore changed nothing.
     pub fn is_refusal(&self) -> bool {
         match self {
-            ApplyResult::Done | ApplyResult::DrainStarted => false,
+            ApplyResult::Done | ApplyResult::DrainStarted | ApplyResult::KvBatch { .. } => false,
             ApplyResult::Refused(_) | ApplyResult::NoMatch | ApplyResult::OutOfPlace(_) => true,
             ApplyResult::Vars(outcomes) => !outcomes.iter().all(|outcome| matches!(outcome, VarOutcome::Ok(_))),
             ApplyResult::KvTxn(outcome) => outcome.error.is_some(),
@@ -187,6 +196,9 @@ impl State {
         // The leader never gives an entry an earlier time than the previous one. If it did, the clock would not go
         // back.
         self.time_unix_nanos = self.time_unix_nanos.max(entry.time_unix_nanos);
+        if matches!(entry.command, Command::KvBatch { .. }) {
+            self.take_batch_indexes(entry.command.write_count());
+        }
         let at = EntryPosition {
             index: self.api_index(),
             time_unix_nanos: self.time_unix_nanos,
@@ -330,6 +342,7 @@ impl State {
             Command::SessionClose { id } => self.sessions.close(at, *id),
             Command::SessionsExpire { ids } => self.sessions.expire(at, ids),
             Command::KvApply(op) => self.kv.apply_one(at, op),
+            Command::KvBatch { ops } => self.kv.apply_batch(at, ops),
             Command::KvTxn { ops } => self.kv.apply_all(at, ops),
             Command::KvSessionCreate(spec) => self.kv.create_session(at, spec),
             Command::KvSessionRenew { id } => self.kv.renew_session(at, id),

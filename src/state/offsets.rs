@@ -2,7 +2,7 @@
 //!
 //! The log's index has no gaps, and its time is never set back, because locks and sessions expire in it. Clients need
 //! indexes that jump at a restore, and dates that follow a clock in both directions. Both offsets are 0 until a command
-//! sets one, so earlier logs replay unchanged.
+//! sets one, so earlier logs replay unchanged. A batch of writes also advances the API index: see `kv/batches.rs`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(crate) const SKIPS_KEPT: usize = 16;
 /// The two offsets.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Offsets {
-    /// API index minus log index. Never decreases.
+    /// The sum of all raises of the API index. Never decreases.
     index: u64,
     /// Calendar time minus log time, in nanoseconds.
     calendar: i64,
@@ -73,7 +73,7 @@ impl Offsets {
 impl State {
     /// Returns the index of the last applied entry as clients see it. Every index in a table is of this kind.
     pub fn api_index(&self) -> Index {
-        Index(self.index.0.saturating_add(self.offsets.index))
+        Index(self.index.0.saturating_add(self.index_offset()))
     }
 
     /// Returns the recorded ranges of API indexes that lost entries may have had, newest first.
@@ -83,6 +83,11 @@ impl State {
 
     /// Returns the API index minus the log index.
     pub(crate) fn index_offset(&self) -> u64 {
+        self.offsets.index.saturating_add(self.batches.extra_indexes)
+    }
+
+    /// Returns the part of [`State::index_offset`] that restores and raises have caused. Writes do not change it.
+    pub(crate) fn raised_offset(&self) -> u64 {
         self.offsets.index
     }
 

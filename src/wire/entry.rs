@@ -566,9 +566,20 @@ commands! {
         /// The changes.
         departures: enrolment::Departures,
     },
+    /// Applies operations like so many [`Command::KvApply`]: each has its own API index and result (Holdfast.KVBatch).
+    94 "KVSRequestType" KvBatch {
+        /// Up to 64 operations, in order.
+        ops: Vec<KvOp>,
+    },
 }
 
 impl Command {
+    /// Returns the number of writes that the command stands for. Each takes one API index.
+    #[cfg(feature = "server")]
+    pub(crate) fn write_count(&self) -> usize {
+        if let Command::KvBatch { ops } = self { ops.len().clamp(1, kv::BATCH_WRITES_MAX) } else { 1 }
+    }
+
     /// Returns the updates of a command that records the liveness of node agents.
     #[cfg(feature = "server")]
     pub(crate) fn liveness_updates(&self) -> Option<&[liveness::LivenessUpdate]> {

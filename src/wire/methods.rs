@@ -116,6 +116,7 @@ pub(crate) const METHODS: &[MethodSpec] = &[
     read("Holdfast.JoinTokenList"),
     write("Holdfast.JoinTokenRevoke"),
     write("Holdfast.KVApply"),
+    write("Holdfast.KVBatch"),
     read("Holdfast.KVList"),
     read("Holdfast.KVRead"),
     write("Holdfast.KVSessionCreate"),

@@ -34,6 +34,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-86", 86),
     ("command-88", 88),
     ("command-93", 93),
+    ("command-94", 94),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

@@ -7,6 +7,7 @@
 #[macro_use]
 mod rig;
 
+mod batches;
 mod cluster;
 mod consul;
 mod failed_syncs;

@@ -69,7 +69,7 @@ pub(super) fn bootstrap(request: &Request<'_>, state: &State, ctx: &Ctx) -> Hand
     }
     let made = state.acl_bootstrap_index().0;
     // A restore can bring back the index in a used file. It also raises the offset, and so makes that file stale.
-    let wanted = made.max(state.index_offset());
+    let wanted = made.max(state.raised_offset());
     match ctx.acl_bootstrap_reset {
         _ if made == 0 => {}
         None | Some(0) => {

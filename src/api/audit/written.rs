@@ -72,7 +72,9 @@ impl WrittenObjects {
                 | ObjectWrite::DeleteNamespace(name) => named([name]),
             },
             Command::KvApply(op) | Command::KvDeleteTree { op, .. } => named(keys(op, state)),
-            Command::KvTxn { ops } | Command::KvTransact { ops } => named(ops.iter().flat_map(|op| keys(op, state))),
+            Command::KvTxn { ops } | Command::KvTransact { ops } | Command::KvBatch { ops } => {
+                named(ops.iter().flat_map(|op| keys(op, state)))
+            }
             Command::KvSessionDestroy { id } => {
                 named([&**id].into_iter().chain(state.kv_held_by(id).map(|key| &**key)))
             }

@@ -49,7 +49,7 @@ fn check_all(ops: &[KvOperation], ctx: &Ctx) -> Result<Vec<KvVerb>, HandlerError
 /// Holdfast.KVTxn.
 pub(in crate::api) fn write(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvWriteRequest = arguments(request)?;
-    let permissions = permissions_of(&args, state, ctx)?;
+    let permissions = permissions_of(&args.write, state, ctx)?;
     let mut ops: Vec<KvOp> = Vec::new();
     for (verb, requested) in check_all(&args.ops, ctx)?.into_iter().zip(&args.ops) {
         if verb == KvVerb::DeleteTree {

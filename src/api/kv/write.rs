@@ -1,10 +1,11 @@
-//! Holdfast.KVApply, and the checks of each operation that transactions share with it.
+//! Holdfast.KVApply and Holdfast.KVBatch, and the checks of each operation that transactions share with them.
 //!
 //! Every well-formed write is proposed: only the state decides its conditions.
 
 use std::collections::BTreeMap;
 
 use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded};
+use crate::api::cost::SMALL_BODY_BYTES;
 use crate::api::outcome::{Finish, Outcome, Resolved};
 use crate::api::quotas::used_in;
 use crate::api::var::read::NO_KEY_RING;
@@ -12,11 +13,12 @@ use crate::api::{Ctx, Request};
 use crate::state::acl::rules::VarCapability;
 use crate::state::var::usage::VarUsage;
 use crate::state::{ApplyResult, State};
+use crate::wire::body::kv::merged::{BatchOffer, MergedRequest, MergedResponse};
 use crate::wire::body::kv::{KvOperation, KvTxnOutcome, KvWriteRequest, KvWriteResponse};
-use crate::wire::body::query::WriteMeta;
+use crate::wire::body::query::{WriteMeta, WriteRequest};
 use crate::wire::class::without_prefixes;
 use crate::wire::entry::Command;
-use crate::wire::entry::kv::{KvOp, KvVerb};
+use crate::wire::entry::kv::{BATCH_WRITES_MAX, KvOp, KvVerb};
 
 use super::session::check_id;
 use super::{Permissions, check_key, open};
@@ -24,7 +26,7 @@ use super::{Permissions, check_key, open};
 /// Holdfast.KVApply.
 pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvWriteRequest = arguments(request)?;
-    let permissions = permissions_of(&args, state, ctx)?;
+    let permissions = permissions_of(&args.write, state, ctx)?;
     let [requested] = args.ops.as_slice() else { return Err(coded(400, "exactly one operation must be given")) };
     let verb = check(requested, ctx).map_err(|(status, text)| coded(status, text))?;
     if verb.reads() {
@@ -46,6 +48,35 @@ pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
     Ok(Outcome::Propose { command, finish: Finish::KvWrite })
 }
 
+/// Holdfast.KVBatch. A write that fails a check refuses the whole batch.
+pub(in crate::api) fn apply_batch(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: MergedRequest = arguments(request)?;
+    let permissions = permissions_of(&args.write, state, ctx)?;
+    if !(1..=BATCH_WRITES_MAX).contains(&args.writes.len()) || request.body.len() > SMALL_BODY_BYTES {
+        let text = format!("a batch must have 1 to {BATCH_WRITES_MAX} writes, and at most {SMALL_BODY_BYTES} bytes");
+        return Err(coded(400, text));
+    }
+    let mut ops = Vec::with_capacity(args.writes.len());
+    for (nth, requested) in args.writes.iter().enumerate() {
+        let verb =
+            check(requested, ctx).map_err(|(status, text)| coded(status, format_args!("write {nth}: {text}")))?;
+        if !verb.fits_batch() {
+            return Err(coded(400, format_args!("write {nth}: a batch does not take the verb {:?}", verb.as_word())));
+        }
+        ops.push(prepare(verb, requested, &permissions, state, ctx)?);
+    }
+    // Any write may fail, so none that frees room can pay for another.
+    let grows =
+        |op: &&KvOp| op.verb.writes() && state.kv(&op.key).is_none_or(|row| row.usage().bytes < usage(op).bytes);
+    if !fits_quota(&ops, state, ctx) {
+        let mut growing: Vec<KvOp> = ops.iter().filter(grows).cloned().collect();
+        // The last write of a key counts, so that must be its largest.
+        growing.sort_by_key(|op| usage(op).bytes);
+        check_quota(&growing, state, ctx)?;
+    }
+    Ok(Outcome::Propose { command: Command::KvBatch { ops }, finish: Finish::KvWrite })
+}
+
 /// Returns the error text for a value, body or transaction that exceeds the limit of the process `name`. Terraform
 /// looks for "too large", and Vault for "is too large".
 pub(crate) fn too_large(what: &str, bytes: usize, limit: usize, name: &str) -> String {
@@ -54,11 +85,11 @@ pub(crate) fn too_large(what: &str, bytes: usize, limit: usize, name: &str) -> S
 
 /// Returns the permissions of a caller that has any rule for keys.
 pub(super) fn permissions_of<'a>(
-    args: &KvWriteRequest,
+    write: &WriteRequest,
     state: &State,
     ctx: &'a Ctx,
 ) -> Result<Permissions<'a>, HandlerError> {
-    let permissions = Permissions::of(&args.write.auth_token, state, ctx)?;
+    let permissions = Permissions::of(&write.auth_token, state, ctx)?;
     permissions.access.require(permissions.access.acl.has_variable_rules(permissions.namespace))?;
     Ok(permissions)
 }
@@ -143,14 +174,7 @@ pub(super) fn prepare(
 /// Succeeds if the writes keep the namespace within its quotas, or do not increase its usage. The keys that a
 /// `delete-tree` removes are not deducted.
 pub(super) fn check_quota(ops: &[KvOp], state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
-    let server = &ctx.server;
-    let usage = |op: &KvOp| {
-        if op.verb.writes() { VarUsage::of_stored(&op.key, op.sealed.as_ref()) } else { VarUsage::default() }
-    };
-    let before = used_in(server, state, &server.consul_namespace);
-    let mut at_most = before;
-    ops.iter().for_each(|op| at_most += usage(op));
-    if server.shares.taken(at_most) < 1.0 {
+    if fits_quota(ops, state, ctx) {
         return Ok(());
     }
     let changes = ops.iter().filter(|op| op.verb.changes());
@@ -160,12 +184,27 @@ pub(super) fn check_quota(ops: &[KvOp], state: &State, ctx: &Ctx) -> Result<(), 
         less += state.kv(key).map(|row| row.usage()).unwrap_or_default();
         more += written;
     }
-    server.shares.check_change(&server.consul_namespace, before, less, more)
+    let (server, namespace) = (&ctx.server, &ctx.server.consul_namespace);
+    server.shares.check_change(namespace, used_in(server, state, namespace), less, more)
 }
 
-/// The reply of Holdfast.KVApply and Holdfast.KVTxn.
+/// Whether the namespace has room for the writes even if they replace nothing.
+fn fits_quota(ops: &[KvOp], state: &State, ctx: &Ctx) -> bool {
+    let mut at_most = used_in(&ctx.server, state, &ctx.server.consul_namespace);
+    ops.iter().for_each(|op| at_most += usage(op));
+    ctx.server.shares.taken(at_most) < 1.0
+}
+
+/// Returns the usage of the key that an operation leaves.
+fn usage(op: &KvOp) -> VarUsage {
+    if op.verb.writes() { VarUsage::of_stored(&op.key, op.sealed.as_ref()) } else { VarUsage::default() }
+}
+
+/// The reply of Holdfast.KVApply, Holdfast.KVBatch and Holdfast.KVTxn.
 pub(in crate::api) fn finish(resolved: &Resolved, ctx: &Ctx) -> HandlerResult {
+    let meta = WriteMeta { index: resolved.index.0 };
     let mut outcome = match &resolved.result {
+        ApplyResult::KvBatch { unmet, .. } => return Ok(body(&MergedResponse { unmet: *unmet, meta })),
         ApplyResult::KvTxn(outcome) => KvTxnOutcome::clone(outcome),
         ApplyResult::KvResults(outcome) => return super::txn::finish(outcome, resolved.index, ctx),
         _ => KvTxnOutcome::default(),
@@ -173,6 +212,6 @@ pub(in crate::api) fn finish(resolved: &Resolved, ctx: &Ctx) -> HandlerResult {
     if let Some(error) = &mut outcome.error {
         error.what = without_prefixes(&error.what).to_owned();
     }
-    let meta = WriteMeta { index: resolved.index.0 };
-    Ok(body(&KvWriteResponse { applied: !resolved.result.is_refusal(), errors: Vec::new(), outcome, meta }))
+    let reply = KvWriteResponse { applied: !resolved.result.is_refusal(), errors: Vec::new(), outcome, meta };
+    Ok(if ctx.supports_batches { body(&BatchOffer { takes_batches: true, reply }) } else { body(&reply) })
 }

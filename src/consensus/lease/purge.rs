@@ -21,7 +21,9 @@ pub(super) struct Purge {
 impl Purge {
     /// Takes note of a snapshot from the database. Its writer may have stopped before the second one.
     pub(super) fn on_loaded(&mut self, state: &State) {
-        if state.stores_digests() && state.api_index().0 < state.conversion_index().0 + RECENT_INDEXES {
+        // A batch of writes counts once.
+        let index = state.index().0 + state.raised_offset();
+        if state.stores_digests() && index < state.conversion_index().0 + RECENT_INDEXES {
             self.snapshots_left = self.snapshots_left.max(1);
         }
         self.observe(state);

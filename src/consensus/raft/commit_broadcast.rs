@@ -17,11 +17,11 @@ use crate::base::time::Instant;
 
 /// Appends that are no further apart than this form a series.
 const GAP_MAX: Duration = Duration::from_millis(20);
-/// Entries of a series after which another append is expected. This many indicate sustained load, not a few commands.
+/// Writes of a series after which another append is expected. This many indicate sustained load, not a few commands.
 const SERIES_MIN: usize = 64;
 /// Maximum time that a new commit index waits for the next append.
 const WAIT_MAX: Duration = Duration::from_millis(2);
-/// The same after an append of [`BATCH_MIN`] entries or more, because many writers take longer to gather again.
+/// The same after an append of [`BATCH_MIN`] writes or more, because many writers take longer to gather again.
 const WAIT_AFTER_BATCH: Duration = Duration::from_millis(15);
 const BATCH_MIN: usize = 12;
 
@@ -37,10 +37,10 @@ pub(super) struct CommitBroadcast {
 }
 
 impl CommitBroadcast {
-    /// Records that an append of so many `entries` has carried the commit index `applied` to the followers.
-    pub(super) fn on_append(&mut self, now: Instant, entries: usize, applied: u64) {
-        let series = if now.since(self.last_append) <= GAP_MAX { self.series.saturating_add(entries) } else { entries };
-        let wait = if entries < BATCH_MIN { WAIT_MAX } else { WAIT_AFTER_BATCH };
+    /// Records that an append of so many `writes` has carried the commit index `applied` to the followers.
+    pub(super) fn on_append(&mut self, now: Instant, writes: usize, applied: u64) {
+        let series = if now.since(self.last_append) <= GAP_MAX { self.series.saturating_add(writes) } else { writes };
+        let wait = if writes < BATCH_MIN { WAIT_MAX } else { WAIT_AFTER_BATCH };
         *self = CommitBroadcast { last_append: now, series, wait, announced: applied, due: None };
     }
 

@@ -15,6 +15,7 @@ impl RaftReplica {
         if self.stopping || self.handing_over.is_some() || self.node.raft.state != StateRole::Leader {
             return self.applier.reject_not_leader(&batches);
         }
+        let writes = batches.iter().flat_map(|(_, all)| all).map(|one| one.command.write_count()).sum();
         let stamped = self.applier.stamp(now, wall, batches);
         if stamped.is_empty() {
             return;
@@ -30,7 +31,7 @@ impl RaftReplica {
             return taken.into_iter().for_each(|one| self.applier.drop_stamped(one.id));
         };
         if !self.is_alone() {
-            self.commit_news.on_append(now, taken.len(), self.applier.index().0);
+            self.commit_news.on_append(now, writes, self.applier.index().0);
             self.disk.timer.on_append(now, first);
         }
         let term = Term(self.node.raft.term);

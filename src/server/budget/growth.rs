@@ -91,7 +91,7 @@ impl Write<'_> {
         match self.command {
             Command::VarApply(apply) => of_lock(apply.ops.iter().any(names_lock)),
             Command::KvApply(op) => of_lock(op.verb.takes_session()),
-            Command::KvTxn { ops } | Command::KvTransact { ops } => {
+            Command::KvTxn { ops } | Command::KvTransact { ops } | Command::KvBatch { ops } => {
                 of_lock(ops.iter().any(|op| op.verb.takes_session()))
             }
             Command::CatalogRegister { .. } | Command::CatalogRegisterDefined { .. } => {
@@ -133,7 +133,9 @@ impl Write<'_> {
             Claim { row, owner: writer.owner(), before, after }
         };
         let mut claims: Vec<Claim> = rows.into_iter().map(claim).collect();
-        let is_offset = operations > 1 && !is_wary && state_bytes(&after) <= state_bytes(state);
+        // The writes of a batch have different callers, so none pays for another.
+        let is_atomic = !matches!(self.command, Command::KvBatch { .. });
+        let is_offset = operations > 1 && is_atomic && !is_wary && state_bytes(&after) <= state_bytes(state);
         claims.retain(|claim| !is_offset && claim.growth() > 0);
         Growth { writer, claims }
     }
@@ -161,7 +163,9 @@ impl Write<'_> {
                 apply.ops.iter().map(|op| Row::Variable(Arc::clone(&op.namespace), Arc::clone(&op.path))).collect()
             }
             Command::KvApply(op) => vec![key(op)],
-            Command::KvTxn { ops } | Command::KvTransact { ops } => ops.iter().map(key).collect(),
+            Command::KvTxn { ops } | Command::KvTransact { ops } | Command::KvBatch { ops } => {
+                ops.iter().map(key).collect()
+            }
             Command::KvSessionCreate(spec)
             | Command::KvSessionOpen { spec, .. }
             | Command::KvSessionBind { spec, .. } => {

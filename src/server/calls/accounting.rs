@@ -142,13 +142,13 @@ pub(super) fn answered(
     kind: ErrorKind,
 ) {
     let Some(account) = &call.account else { return };
-    let bytes_in = match &call.phase {
+    let (bytes_in, writes) = match &call.phase {
         Phase::Active(active) if active.answered_remotely => return,
-        Phase::Active(active) => request_bytes(active),
-        Phase::Parked { .. } => parked.map_or(0, |query| query.body.len()),
+        Phase::Active(active) => (request_bytes(active), active.written.map_or(1, |written| written.count.into())),
+        Phase::Parked { .. } => (parked.map_or(0, |query| query.body.len()), 1),
     };
     let (calls, bytes_out) = match result {
-        ReplyResult::Body(body) => (split_replies(body).map_or(1, |(count, _)| count), body.len()),
+        ReplyResult::Body(body) => (split_replies(body).map_or(writes, |(count, _)| count), body.len()),
         ReplyResult::Error(text) | ReplyResult::BadArguments(text) => {
             note_error(cx, account, call.caller().peer, kind, text);
             (1, text.len())
@@ -161,7 +161,7 @@ pub(super) fn answered(
 pub(in crate::server) fn abandoned(cx: &mut ServerContext<'_>, id: CallId) {
     let Some(Call { account: Some(account), phase, .. }) = cx.calls.get(id) else { return };
     let bytes_in = match phase {
-        Phase::Active(active) if matches!(active.step(), Step::Forwarded(_)) => return,
+        Phase::Active(active) if matches!(active.step(), Step::Forwarded(_) | Step::Merged { .. }) => return,
         Phase::Active(active) => request_bytes(active),
         Phase::Parked { .. } => 0,
     };

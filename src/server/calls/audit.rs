@@ -4,8 +4,11 @@
 //! Heartbeats and other writes that had nothing to do produce neither a log entry nor a line. The details of a request
 //! are extracted by `api::audit`, which reveals no secrets.
 
+mod batch;
+
 use std::cell::OnceCell;
 use std::fmt::Write as _;
+use std::net::SocketAddr;
 
 use log::Level;
 
@@ -39,6 +42,8 @@ struct AuditRecord<'a> {
     /// The details of the body, if it has been read already.
     extract: Option<Extract>,
     caller: &'a Caller,
+    /// The caller's address, whose port differs between the writes of a batch.
+    peer: SocketAddr,
     result: &'static str,
     error: &'a str,
     index: u64,
@@ -84,7 +89,7 @@ impl<'a> AuditRecord<'a> {
             Origin::Rpc { .. } => "rpc",
             Origin::Http { .. } => "http",
             Origin::Dns => "dns",
-            Origin::Agent(_) => return None,
+            Origin::Agent(_) | Origin::Batch => return None,
         };
         let active = match &call.phase {
             // A stored result may be that of another write with the same number, unless the call has succeeded.
@@ -99,6 +104,7 @@ impl<'a> AuditRecord<'a> {
             body: &query.body,
             extract: extract.into_inner(),
             caller: call.caller(),
+            peer: call.caller().peer,
             result,
             error,
             index: active.and(written).map_or(0, |written| written.index),
@@ -111,7 +117,7 @@ impl<'a> AuditRecord<'a> {
         let mut line = line_start(time, region, server, self.method);
         text(&mut line, "operation", &subject.operation);
         text(&mut line, "via", self.via);
-        text(&mut line, "peer", &address_text(self.caller.peer));
+        text(&mut line, "peer", &address_text(self.peer));
         let tls_name = self.caller.tls_names.as_deref().and_then(|names| names.first());
         text(&mut line, "tls_name", tls_name.map_or("", String::as_str));
         if let Some(relay) = &self.caller.provenance.relay {
@@ -158,7 +164,10 @@ pub(in crate::server) fn answer(
     if cx.settings.audit
         && let Some(record) = AuditRecord::of(call, parked, error, refusal.is_some(), &cx.current_state.load())
     {
-        write(cx, &record);
+        match batch::lines_of(cx, call, &record) {
+            Some(lines) => lines.into_iter().for_each(|line| emit(cx, line)),
+            None => write(cx, &record),
+        }
     }
 }
 
@@ -169,13 +178,13 @@ pub(in crate::server) fn abandoned(cx: &mut ServerContext<'_>, id: CallId) {
     let may_take_effect = match active.step() {
         Step::Proposing(_) | Step::MakingKey | Step::Reloading { .. } | Step::AtNode { .. } => true,
         // The server that has received the call audits it.
-        Step::Forwarded(_) => false,
+        Step::Forwarded(_) | Step::Merged { .. } => false,
         _ => active.written.is_some() || active.maybe_applied,
     };
     let error = if active.written.is_some() && !active.is_replayed { "" } else { OUTCOME_UNKNOWN };
     if may_take_effect && let Some(record) = AuditRecord::of(call, None, error, false, &cx.current_state.load()) {
-        let line = line_of(cx, &record);
-        emit(cx, line);
+        let lines = batch::lines_of(cx, call, &record).unwrap_or_else(|| vec![line_of(cx, &record)]);
+        lines.into_iter().for_each(|line| emit(cx, line));
     }
 }
 
@@ -259,6 +268,7 @@ fn write_of_stream(cx: &mut ServerContext<'_>, streams: &ServedStreams, key: Key
         body: &body,
         extract: None,
         caller: &caller,
+        peer: caller.peer,
         result,
         error,
         index: 0,

@@ -5,10 +5,12 @@
 //! `on_resolved` once its entry is applied. `answer` sends the reply. Between these steps, the state machines return a
 //! [`Next`], which `advance_call` carries out.
 
+mod effects;
+
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use crate::api::outcome::{Effect, Finish, Outcome, ReplyResult, Resolved};
+use crate::api::outcome::{Effect, Finish, Outcome, Reply, ReplyResult, Resolved};
 use crate::api::{self, Access, cost, replay};
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::Id;
@@ -28,8 +30,7 @@ use crate::server::calls::sessions;
 use crate::server::conns::StreamUse;
 use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::{Next, context};
-use crate::server::forwarding::{SessionOpenResult, count_node_session, is_on_loopback, node_proof};
-use crate::server::io::Output;
+use crate::server::forwarding::{NOT_REPEATED, SessionOpenResult, is_on_loopback};
 use crate::server::io::work::AppliedWrite;
 use crate::server::lookups;
 use crate::server::report::top;
@@ -40,6 +41,7 @@ use crate::server::usage::Usage;
 use crate::server::waiting::holding;
 use crate::state::secret::commands::has_secret;
 use crate::state::session::results::StoredResult;
+use crate::wire::body::kv::merged::KV_BATCH;
 use crate::wire::class::{ErrorCode, ErrorKind};
 use crate::wire::entry::Command;
 use crate::wire::http::HttpRequest;
@@ -85,7 +87,13 @@ impl Server {
                 (Arc::default(), Some((call.body, claim)))
             }
         };
+        let peer = caller.peer;
         let id = handlers::begin(context!(self, now), origin, method, body, call.base, caller);
+        if method.name == KV_BATCH
+            && let Some(batch) = self.calls.active(id)
+        {
+            batch.has_trusted_ports = batch.query.caller.peer != peer;
+        }
         self.conns.set_busy(conn, call.stream, Some(StreamUse::Call(id)));
         match large {
             Some((body, claim)) => {
@@ -229,6 +237,9 @@ impl Server {
         if let Some(next) = sessions::before_run(context!(self, now), &mut self.forwarding.stamps, id, has_other_voters)
         {
             return self.advance_call(now, id, next);
+        }
+        if query.method.name == KV_BATCH && self.calls.active(id).is_some_and(|batch| batch.is_resent()) {
+            return self.on_outcome(now, id, Outcome::Reply(Reply::of(ReplyResult::Error(NOT_REPEATED.to_owned()))));
         }
         let heavy = is_heavy(&self.current_state, &query);
         if heavy
@@ -382,6 +393,11 @@ impl Server {
         self.forwarding.cancel_forward(context!(self, now), id);
         if let Some(call) = self.calls.remove(id) {
             self.forwarding.stamps.call_is_over(&call);
+            if let Phase::Active(active) = &call.phase
+                && let Step::Merged { batch } = *active.step()
+            {
+                self.forward(now, batch, |forwarding, cx| forwarding.on_member_gone(cx, batch));
+            }
         }
     }
 
@@ -420,6 +436,10 @@ impl Server {
         let Some(call) = self.calls.remove(id) else { return };
         self.forwarding.stamps.call_is_over(&call);
         if let Phase::Active(active) = &call.phase {
+            if matches!(call.origin, Origin::Batch) {
+                let members = self.forwarding.merged.on_ended(context!(self, now), (id, active), (result, code));
+                return members.into_iter().for_each(|(member, next)| self.advance_call(now, member, next));
+            }
             self.health.outages.on_answer(now, active, &self.settings.region, (result, code));
         }
         if let Origin::Agent(asker) = call.origin {
@@ -436,56 +456,5 @@ impl Server {
         let is_watched = !matches!(&call.phase, Phase::Active(active) if active.fields.min_query_index == 0);
         let warning = self.space.warning();
         self.stream_context(now).1.http_answer(conn, view, (result, code), is_watched, &warning);
-    }
-
-    pub(super) fn effects_for(&mut self, now: Instant, id: CallId, effects: Vec<Effect>) {
-        let Some(call) = self.calls.get(id).filter(|_| !effects.is_empty()) else { return };
-        let Some(conn) = call.origin.conn() else { return };
-        let passed_on = matches!(&call.phase, Phase::Active(active) if active.fields.hop);
-        let registers = matches!(&call.phase, Phase::Active(active) if active.query.method.row().registers);
-        for effect in effects {
-            let effect = match effect {
-                Effect::ProveNode(node) if node.lacks_secret() => {
-                    let caller = self.conns.caller_of(conn);
-                    let known = caller.as_ref().and_then(|caller| caller.proven_node.as_ref());
-                    let query = self.calls.active(id).map(|active| &active.query);
-                    Effect::ProveNode(crate::server::forwarding::with_shown_secret(node, known, query))
-                }
-                effect => effect,
-            };
-            self.on_effect(now, conn, (passed_on, registers), effect);
-        }
-    }
-
-    fn on_effect(&mut self, now: Instant, conn: ConnId, (passed_on, registers): (bool, bool), effect: Effect) {
-        match effect {
-            Effect::ProveNode(node) => {
-                // Replies to a node's calls reach a relay in any order, so it may know a better credential already.
-                let caller = self.conns.caller_of(conn).filter(|_| self.relay.is_some() && !registers);
-                let known = caller.as_ref().and_then(|caller| caller.proven_node.as_ref());
-                if !known.is_some_and(|known| node_proof::is_better(known, &node)) {
-                    self.conns.prove_node(conn, node);
-                }
-            }
-            Effect::BindNode(node_id) => {
-                self.conns.bind_node(conn, &node_id, self.ctx.wall);
-                match &mut self.relay {
-                    Some(relay) => relay.node_sessions.ensure_session(context!(self, now), conn, &node_id, registers),
-                    None => count_node_session(context!(self, now), conn),
-                }
-            }
-            Effect::ResetHeartbeat(node_id) => self.note_heartbeat(now, &node_id, passed_on),
-            Effect::ClearHeartbeat(node_id) => self.tasks.heartbeat_expiry.heartbeats.clear(&node_id),
-            Effect::ShortenHeartbeat(node_id) => {
-                self.tasks.heartbeat_expiry.heartbeats.shorten(now, &node_id);
-                self.tasks.liveness.on_leaving(now, &node_id);
-            }
-            Effect::Ping(ping) => self.tasks.liveness.on_ping(now, &ping),
-            Effect::Propose(command) => self.writes.propose_own(command, OwnProposal::Other),
-            Effect::Reload => self.outputs.output(Output::Reload),
-            // The caller is answered before the server stops.
-            Effect::Drain => self.outputs.output(Output::Stop),
-            Effect::Reseal | Effect::ForgetKey(_) | Effect::ReportUsage => {}
-        }
     }
 }

@@ -88,6 +88,7 @@ impl Server {
         self.ctx.supports_checks = supports(CommandTag::ServicesCheck);
         self.ctx.supports_unique_names = supports(CommandTag::EnrolReplacing);
         self.ctx.supports_terms = supports(CommandTag::EnrolmentsDepart);
+        self.ctx.supports_batches = supports(CommandTag::KvBatch);
         self.note_standing(now);
         let address = self.peers.leader_rpc_addr(context!(self, now));
         if *self.ctx.leader_rpc_addr != *address {

@@ -48,7 +48,7 @@ impl Server {
         let (view, lags) = match call.origin {
             Origin::Http { view, .. } => (Some(view), false),
             // The reply is decoded at once.
-            Origin::Dns | Origin::Agent(_) => return ControlFlow::Continue(None),
+            Origin::Dns | Origin::Agent(_) | Origin::Batch => return ControlFlow::Continue(None),
             Origin::Rpc { conn, .. } => {
                 (None, self.conns.table.conn(conn).is_some_and(|c| c.unread().0 > BACKLOG_BYTES))
             }

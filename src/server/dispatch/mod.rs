@@ -217,7 +217,7 @@ impl Server {
             match notice {
                 Notice::Applied { index, touched, events } => {
                     self.on_touched(now, index, &touched);
-                    if !events.is_empty() {
+                    if !events.is_empty() && index.0 > self.start_index {
                         let api_index = Index(index.0 + self.index_offset);
                         for id in rechecks::replaced_nodes(&self.current_state, api_index, &events) {
                             self.recheck_node(now, index, id);

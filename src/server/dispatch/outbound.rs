@@ -55,8 +55,16 @@ impl Server {
         while let Some((id, next)) = self.forwarding.pop_due_read(context!(self, now)) {
             self.advance_call(now, id, next);
         }
+        let mut groups = Vec::new();
         while let Some(id) = self.forwarding.write_batches.pop_due(context!(self, now)) {
-            self.route_call(now, id);
+            if !self.forwarding.group_write(context!(self, now), id, &mut groups) {
+                self.route_call(now, id);
+            }
+        }
+        for group in groups {
+            for (id, next) in self.forwarding.send_group(context!(self, now), group) {
+                self.advance_call(now, id, next);
+            }
         }
     }
 

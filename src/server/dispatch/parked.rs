@@ -124,9 +124,11 @@ impl Server {
         }
         self.with_lock_queue(now, |locks, cx| locks.advance_queues(cx, &touched.vars, touched.everything));
         if touched.everything {
-            let api_index = index.0 + self.index_offset;
-            self.streams.events.begin_anew(api_index);
-            self.with_streams(now, |streams, cx| streams.close_subscribers(cx, api_index));
+            if index.0 > self.start_index {
+                let api_index = index.0 + self.index_offset;
+                self.streams.events.begin_anew(api_index);
+                self.with_streams(now, |streams, cx| streams.close_subscribers(cx, api_index));
+            }
             self.tasks.expiry.grace_again();
             self.recheck_permissions(now);
             let index = self.current_state.load().index();

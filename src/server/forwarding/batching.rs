@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::api::Caller;
 use crate::base::id::CallId;
 use crate::server::context::ServerContext;
 use crate::server::tables::calls::{ActiveCall, Calls, Step};
@@ -33,6 +34,12 @@ impl InProgress {
 /// Whether a call is small, and waits neither for a change nor for a lock.
 pub(super) fn fits(active: &ActiveCall) -> bool {
     active.query.body.len() <= BYTES_MAX && !active.may_wait()
+}
+
+/// Whether the leader would judge and count the calls of two callers alike, given equal tokens.
+pub(super) fn are_judged_alike(one: &Caller, other: &Caller) -> bool {
+    let Caller { peer, tls_names, proven_node: _, provenance } = one;
+    (peer.ip(), tls_names, provenance) == (other.peer.ip(), &other.tls_names, &other.provenance)
 }
 
 /// Whether a call reads Consul's catalog.

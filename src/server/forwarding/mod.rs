@@ -6,6 +6,7 @@ mod body;
 mod callers;
 mod calls;
 mod errors;
+mod merged_writes;
 mod node_calls;
 pub(super) mod node_proof;
 mod node_search;
@@ -35,6 +36,7 @@ use crate::forward::patch::{Patch, patched};
 use crate::forward::servers::{Neighbour, Servers};
 use crate::wire::msgpack::Msg;
 
+use self::merged_writes::MergedWrites;
 use self::node_search::NodeSearches;
 use self::query_moves::QueryMoves;
 use self::read_batches::ReadBatches;
@@ -46,6 +48,7 @@ use super::io::{Settings, Token};
 
 pub(super) use self::callers::with_shown_secret;
 pub(super) use self::calls::is_repeatable;
+pub(super) use self::merged_writes::NOT_REPEATED;
 pub(super) use self::node_search::{SearchOwner, SearchResult};
 pub use self::own_sessions::OWN_TTL;
 pub(super) use self::own_sessions::{OwnSessions, SequenceGrant, SessionOpenResult};
@@ -69,6 +72,7 @@ pub(super) struct Forwarding {
     pub(super) shared: SharedQueries,
     batches: ReadBatches,
     pub(in crate::server) write_batches: WriteBatches,
+    pub(super) merged: MergedWrites,
     pub(super) stamps: OwnSessions,
     /// The last token of this relay that the servers have accepted. Sessions use it until they accept a reloaded one.
     pub(super) accepted_token: Option<Token>,
@@ -131,6 +135,7 @@ impl Forwarding {
             shared: SharedQueries::default(),
             batches: ReadBatches::default(),
             write_batches: WriteBatches::default(),
+            merged: MergedWrites::default(),
             stamps: OwnSessions::default(),
             accepted_token: None,
             refresh_at,

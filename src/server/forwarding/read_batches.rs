@@ -10,7 +10,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api::Caller;
 use crate::api::outcome::{Reply, ReplyResult};
 use crate::base::id::CallId;
 use crate::base::time::Instant;
@@ -21,7 +20,7 @@ use crate::wire::body::kv::batch::{BATCH_KEYS_MAX, KV_READ, split_key, split_rep
 use crate::wire::msgpack::Encoder;
 
 use super::Forwarding;
-use super::batching::{BYTES_MAX, InProgress, await_batch, is_lookup, waiting};
+use super::batching::{BYTES_MAX, InProgress, are_judged_alike, await_batch, is_lookup, waiting};
 use super::pace::ReadPace;
 
 /// Maximum number of batches that gather reads at one time.
@@ -42,12 +41,11 @@ impl Batch {
     /// Whether the batch has room for a read, and the leader would judge and count that read like the first.
     fn takes(&self, other: &Query, common: &[u8]) -> bool {
         let Query { method, caller, .. } = &self.query;
-        let Caller { peer, tls_names, proven_node: _, provenance } = &*other.caller;
         self.others.len() + 1 < BATCH_KEYS_MAX
             && self.keys.out.len() < BYTES_MAX
             && split(&self.query).is_some_and(|(_, own)| own == common)
             && method.name == other.method.name
-            && (peer.ip(), tls_names, provenance) == (caller.peer.ip(), &caller.tls_names, &caller.provenance)
+            && are_judged_alike(caller, &other.caller)
     }
 }
 

@@ -18,9 +18,9 @@ use crate::wire::body::query::TOKEN_INDEX;
 use crate::wire::class::{Class, ErrorCode, ErrorKind, SERVER_REVOKED};
 use crate::wire::patch::{number_at, text_at};
 
-use super::Forwarding;
 use super::errors::no_path_to_region;
 use super::trust::{DENIED, borrows_node_certificate, log_refusal};
+use super::{Forwarding, NOT_REPEATED};
 
 /// The alternative to returning an error that only means that this server cannot answer yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,8 +124,11 @@ impl Forwarding {
     /// Decides where a call is served, and sends it there if that is elsewhere.
     pub(in crate::server) fn route_call(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Next {
         self.shared.leave(id);
-        let is_rpc = cx.calls.get(id).is_some_and(|call| matches!(call.origin, Origin::Rpc { .. }));
-        let Some(active) = cx.calls.active(id) else { return Next::Wait };
+        let Some((origin, active)) = cx.calls.origin_and_active(id) else { return Next::Wait };
+        if matches!(origin, Origin::Batch) && !active.maybe_applied {
+            return Next::fail(NOT_REPEATED);
+        }
+        let is_rpc = matches!(origin, Origin::Rpc { .. });
         let (method, caller) = (active.query.method.name, Arc::clone(&active.query.caller));
         if cx.leader.standing == Standing::Revoked && method != "Holdfast.Health" {
             return Next::fail(SERVER_REVOKED);

@@ -1,6 +1,6 @@
 //! Lets concurrent writes of keys and variables wait for each other, so that the leader commits them with one sync.
 //!
-//! Each write remains a call of its own, with its own sequence number, retries and reply. It waits at most once.
+//! A write waits at most once. Afterwards, `merged_writes` may put several writes of keys into one call.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::server::context::ServerContext;
 use crate::server::tables::calls::ActiveCall;
+use crate::wire::body::kv::merged::KV_BATCH;
 
 use super::batching::{InProgress, await_batch, fits, waiting};
 use super::pace::WritePace;
@@ -42,7 +43,7 @@ impl WriteBatches {
 
     /// Notes how long the leader took to answer a call.
     pub(super) fn on_reply(&mut self, active: &ActiveCall, took: Duration) {
-        if active.query.method.row().batched && fits(active) {
+        if active.query.method.name == KV_BATCH || (active.query.method.row().batched && fits(active)) {
             self.pace.on_completed(took);
         }
     }

@@ -37,13 +37,15 @@ pub(in crate::server) enum Origin {
     Dns,
     // The node agent's question about the permissions of this call's caller.
     Agent(CallId),
+    // A batch that carries the writes of other calls to the leader.
+    Batch,
 }
 
 impl Origin {
     pub(in crate::server) fn conn(self) -> Option<ConnId> {
         match self {
             Origin::Rpc { conn, .. } | Origin::Http { conn, .. } => Some(conn),
-            Origin::Dns | Origin::Agent(_) => None,
+            Origin::Dns | Origin::Agent(_) | Origin::Batch => None,
         }
     }
 }
@@ -114,6 +116,8 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) is_replayed: bool,
     /// The command to a relay that waits while `query` asks the servers about its token.
     pub(in crate::server) command: Option<Box<PendingCommand>>,
+    /// Whether this is a batch whose forwarder is believed about its callers.
+    pub(in crate::server) has_trusted_ports: bool,
     /// Whether the call's audit line has been written.
     pub(in crate::server) is_audited: bool,
     /// The memory that a read has waited for, until it has run again.
@@ -200,6 +204,7 @@ impl ActiveCall {
             renumberings: 0,
             is_replayed: false,
             command: None,
+            has_trusted_ports: false,
             is_audited: false,
             reply_claim: None,
             last_reply: None,
@@ -220,6 +225,8 @@ pub(in crate::server) enum Step {
     Forwarded(Box<Forwarded>),
     /// Waiting in a batch of reads or writes, or for the reply to an equal query that is forwarded.
     Sharing { deadline: Instant },
+    /// Waiting for the end of the batch that carries this write. The batch has the deadline.
+    Merged { batch: CallId },
     /// Waiting to learn which server a node is connected to.
     LocatingNode { ask: u64 },
     /// Waiting for its entry to be applied.
@@ -272,22 +279,37 @@ pub(in crate::server) struct LockWait {
 pub(in crate::server) struct Written {
     pub(in crate::server) index: u64,
     pub(in crate::server) conflict: bool,
+    /// The number of writes, which is above 1 for a batch. `index` is that of the last.
+    pub(in crate::server) count: u8,
+    /// Has bit N set if write N of a batch has met a conflict.
+    unmet: u64,
 }
 
 impl Written {
     /// Returns the outcome of an entry that changed the cluster rather than the state.
     pub(in crate::server) fn at(index: Index) -> Written {
-        Written { index: index.0, conflict: false }
+        Written::of_batch(index.0, 1, 0)
+    }
+
+    pub(in crate::server) fn of_batch(index: u64, count: u8, unmet: u64) -> Written {
+        Written { index, conflict: false, count, unmet }
+    }
+
+    /// Returns the outcome of one write of a batch.
+    pub(in crate::server) fn nth(self, nth: u8) -> Written {
+        let index = self.index.saturating_sub(self.count.saturating_sub(nth + 1).into());
+        Written { conflict: (self.unmet >> nth) & 1 == 1, ..Written::at(Index(index)) }
     }
 
     pub(in crate::server) fn of(index: Index, result: &ApplyResult) -> Written {
         let conflict = match result {
+            ApplyResult::KvBatch { count, unmet } => return Written::of_batch(index.0, *count, *unmet),
             ApplyResult::NoMatch => true,
             ApplyResult::KvTxn(_) | ApplyResult::KvResults(_) => result.is_refusal(),
             ApplyResult::Vars(outcomes) => outcomes.iter().any(|one| matches!(one, VarOutcome::Conflict(_))),
             _ => false,
         };
-        Written { index: index.0, conflict }
+        Written { conflict, ..Written::at(index) }
     }
 }
 
@@ -310,7 +332,11 @@ impl Call {
                     Some(*deadline)
                 }
                 Step::Forwarded(elsewhere) => Some(elsewhere.deadline),
-                Step::Running { .. } | Step::LocatingNode { .. } | Step::Proposing(_) | Step::MakingKey => None,
+                Step::Running { .. }
+                | Step::LocatingNode { .. }
+                | Step::Proposing(_)
+                | Step::MakingKey
+                | Step::Merged { .. } => None,
             },
         }
     }
@@ -512,7 +538,11 @@ impl Calls {
             Step::Queued { .. } => Some(ExpiredWait::Queued),
             Step::Reloading { .. } => Some(ExpiredWait::Reloading),
             Step::AtNode { .. } => Some(ExpiredWait::AtNode),
-            Step::Running { .. } | Step::LocatingNode { .. } | Step::Proposing(_) | Step::MakingKey => None,
+            Step::Running { .. }
+            | Step::LocatingNode { .. }
+            | Step::Proposing(_)
+            | Step::MakingKey
+            | Step::Merged { .. } => None,
         }
     }
 

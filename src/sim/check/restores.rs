@@ -1,4 +1,4 @@
-//! Prepares a history with restores for the other checkers, which then apply unchanged.
+//! Prepares a history with restores or batches for the other checkers, which then apply unchanged.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -7,11 +7,12 @@ use crate::base::time::Instant;
 use crate::sim::history::{History, Operation, Outcome, Reply, Request, SERVER, Seen};
 use crate::sim::oracle::{Oracle, Step};
 use crate::state::node::Node;
+use crate::wire::entry::CommandTag;
 
 /// Returns the history with API indexes in place of log indexes, and with an operation for each node that a restore
 /// changed.
 pub(super) fn as_clients_see_it<'a>(history: &'a History, oracle: &Oracle, steps: &[Step]) -> Cow<'a, History> {
-    if steps.iter().all(|step| step.restored.is_none()) {
+    if steps.iter().all(|step| step.restored.is_none() && step.tag != CommandTag::KvBatch as u64) {
         return Cow::Borrowed(history);
     }
     let api_index: BTreeMap<u64, u64> = oracle.indexes().zip(steps.iter().map(|step| step.index)).collect();

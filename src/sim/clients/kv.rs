@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use crate::base::time::Instant;
 use crate::sim::context::SimContext;
 use crate::sim::history::{Outcome, Reply, Request};
 use crate::wire::body::kv::{
@@ -23,6 +24,8 @@ const LOCK_KEYS: [&str; 2] = ["lock/a", "lock/b"];
 const DATA_KEYS: [&str; 3] = ["data/a", "data/b", "data/c"];
 /// The time for which a watcher's query blocks.
 const WATCH: Duration = Duration::from_secs(4);
+/// The interval at which all writers send their next writes.
+const BURST_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One operation of a write. Its value is its flags as text.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -175,6 +178,8 @@ pub(crate) fn says_session_is_gone(text: &str) -> bool {
 pub enum KvRole {
     /// Holds locks and writes. `seen` is the ModifyIndex of the key that it read last.
     Holder { session: Option<String>, seen: u64 },
+    /// Writes the data keys in bursts, together with other writers. `seen` is the index of its last write.
+    Writer { seen: u64 },
     /// Follows a key or a prefix from the index `seen`.
     Watcher { key: &'static str, seen: u64 },
 }
@@ -190,6 +195,13 @@ impl KvRole {
     pub(super) fn next(&mut self, cx: &mut SimContext) -> LaneAction {
         let (session, seen) = match self {
             KvRole::Watcher { key, seen } => return LaneAction::Ask(Request::Kv(KvRequest::Read { key, min: *seen })),
+            KvRole::Writer { seen } => {
+                let verb = pick(cx, &[KvVerb::Set, KvVerb::Set, KvVerb::Cas, KvVerb::Delete, KvVerb::DeleteCas]);
+                let (key, index) = (pick(cx, &DATA_KEYS), pick(cx, &[0, *seen]));
+                let flags = if verb.writes() { cx.nonce() } else { 0 };
+                let write = KvWrite { verb, key, flags, index, session: String::new() };
+                return LaneAction::Ask(Request::Kv(KvRequest::Write(vec![write])));
+            }
             KvRole::Holder { session, seen } => (session, *seen),
         };
         let Some(id) = session.clone() else {
@@ -232,6 +244,13 @@ impl KvRole {
     /// Handles an outcome. Returns the delay before the next action.
     pub(super) fn learn(&mut self, cx: &mut SimContext, request: &Request, outcome: &Outcome) -> Duration {
         match (self, request, outcome) {
+            (KvRole::Writer { seen }, ..) => {
+                if let Outcome::Done(Reply::Kv(KvReply::Written { index, .. })) = outcome {
+                    *seen = *index;
+                }
+                let elapsed = cx.now.since(Instant::ZERO).as_nanos() % BURST_INTERVAL.as_nanos();
+                return BURST_INTERVAL - Duration::from_nanos(elapsed as u64);
+            }
             (KvRole::Watcher { seen, .. }, _, Outcome::Done(Reply::Kv(KvReply::Keys { index, .. }))) => *seen = *index,
             (KvRole::Holder { session, seen }, Request::Kv(request), Outcome::Done(Reply::Kv(reply))) => match reply {
                 KvReply::Created { id, .. } => *session = Some(id.clone()),

@@ -5,6 +5,7 @@
 //! **Invariants:** a key's holder is a session that exists, and the index of held keys has exactly those pairs; every
 //! session is in the index of deadlines; the usage and the counts per keyring key match the rows.
 
+pub(super) mod batches;
 pub(super) mod checks;
 mod restore;
 pub(super) mod rows;

@@ -41,6 +41,7 @@ mod kind {
     pub(super) const NO_MATCH: u64 = 4;
     pub(super) const KV_TXN: u64 = 5;
     pub(super) const KV_RESULTS: u64 = 6;
+    pub(super) const KV_BATCH: u64 = 7;
 }
 
 /// Tags of the outcomes of variable writes. Never reuse one.
@@ -134,6 +135,12 @@ fn encode_result(e: &mut Encoder, keeps_items: KeepsItems<'_>, result: &ApplyRes
             kind(kind::KV_RESULTS);
             return outcome.encode_stored(e);
         }
+        ApplyResult::KvBatch { count, unmet } => {
+            kind(kind::KV_BATCH);
+            e.array(2);
+            e.u64((*count).into());
+            return e.u64(*unmet);
+        }
         // Only the first result of a write is stored, and that is never `Repeated`.
         ApplyResult::Repeated(answered) => return encode_result(e, keeps_items, &answered.result),
     }
@@ -158,6 +165,9 @@ fn decode_result(d: &mut Decoder<'_>) -> Decoded<ApplyResult> {
             kind::REFUSED => return Ok(ApplyResult::Refused(d.str()?.to_owned())),
             kind::KV_TXN => return Ok(ApplyResult::KvTxn(Arc::new(Msg::decode(d)?))),
             kind::KV_RESULTS => return Ok(ApplyResult::KvResults(Arc::new(Msg::decode(d)?))),
+            kind::KV_BATCH => {
+                return fields(d, 2, |d| Ok(ApplyResult::KvBatch { count: Msg::decode(d)?, unmet: d.u64()? }));
+            }
             kind::VARS => {
                 let len = d.array()?.unwrap_or(0);
                 return Ok(ApplyResult::Vars((0..len).map(|_| decode_outcome(d)).collect::<Decoded<_>>()?));

@@ -63,7 +63,7 @@ impl RowChecker {
         *self.summary.rows.entry(section.tag).or_default() += 1;
         let start = d.clone();
         let (is_valid, otherwise) = match section.tag {
-            tag::SIGNING_KEYS | tag::OFFSETS => return (section.restore_row)(head, d),
+            tag::SIGNING_KEYS | tag::OFFSETS | tag::KV_BATCHES => return (section.restore_row)(head, d),
             tag::KV => {
                 (self.add_consul_row(section, d)?, "a row of the keys and their sessions is unknown or out of order")
             }

@@ -68,6 +68,7 @@ sections! {
     node::agentless::SECTION,
     kv::checks::SECTION,
     enrolment::details::SECTION,
+    kv::batches::SECTION => batches,
 }
 
 // Checks the list at compile time.

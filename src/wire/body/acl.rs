@@ -33,9 +33,9 @@ wire_structs! {
         policies: Option<Vec<AclPolicyLink>> = "Policies",
         /// Hash of the identifying fields, or nil.
         hash: Raw = "Hash",
-        /// Log index at which the object was created.
+        /// Index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// Log index of the last modification.
+        /// Index of the last modification.
         modify_index: u64 = "ModifyIndex",
     }
     /// A role as a list shows it.
@@ -50,9 +50,9 @@ wire_structs! {
         policies: Option<Vec<AclPolicyLink>> = "Policies",
         /// Hash of the identifying fields.
         hash: Raw = "Hash",
-        /// Log index at which the object was created.
+        /// Index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// Log index of the last modification.
+        /// Index of the last modification.
         modify_index: u64 = "ModifyIndex",
     }
     /// A policy.
@@ -69,9 +69,9 @@ wire_structs! {
         job_acl: Raw = "JobACL",
         /// Hash of the identifying fields, or nil.
         hash: Raw = "Hash",
-        /// Log index at which the object was created.
+        /// Index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// Log index of the last modification.
+        /// Index of the last modification.
         modify_index: u64 = "ModifyIndex",
     }
     /// A policy as a list shows it.
@@ -84,9 +84,9 @@ wire_structs! {
         job_acl: Raw = "JobACL",
         /// Hash of the identifying fields.
         hash: Raw = "Hash",
-        /// Log index at which the object was created.
+        /// Index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// Log index of the last modification.
+        /// Index of the last modification.
         modify_index: u64 = "ModifyIndex",
     }
     /// A token as a list shows it: without its secret.
@@ -109,9 +109,9 @@ wire_structs! {
         create_time: Bytes = "CreateTime",
         /// Go's binary time, or nil for never.
         expiration_time: Option<Bytes> = "ExpirationTime",
-        /// Log index at which the object was created.
+        /// Index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// Log index of the last modification.
+        /// Index of the last modification.
         modify_index: u64 = "ModifyIndex",
     }
     /// A token.
@@ -138,9 +138,9 @@ wire_structs! {
         expiration_time: Option<Bytes> = "ExpirationTime",
         /// Nanoseconds.
         expiration_ttl: i64 = "ExpirationTTL",
-        /// Log index at which the object was created.
+        /// Index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// Log index of the last modification.
+        /// Index of the last modification.
         modify_index: u64 = "ModifyIndex",
     }
     /// Arguments of ACL.ExchangeOneTimeToken.
@@ -352,9 +352,9 @@ wire_structs! {
         accessor_id: String = "AccessorID",
         /// Go's binary time.
         expires_at: Bytes = "ExpiresAt",
-        /// Log index at which the object was created.
+        /// Index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// Log index of the last modification.
+        /// Index of the last modification.
         modify_index: u64 = "ModifyIndex",
     }
     /// Arguments of ACL.CreateClientIntroductionToken.

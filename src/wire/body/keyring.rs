@@ -36,9 +36,9 @@ wire_structs! {
         algorithm: String = "Algorithm",
         /// Nanoseconds since the Unix epoch.
         create_time: i64 = "CreateTime",
-        /// Log index at which the object was created.
+        /// Index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// Log index of the last modification.
+        /// Index of the last modification.
         modify_index: u64 = "ModifyIndex",
         /// `active`, `inactive` or `rekeying`.
         state: String = "State",

@@ -3,6 +3,8 @@
 //! The namespace of a request is ignored: the servers' `consul.namespace` applies to all keys.
 
 pub(crate) mod batch;
+#[cfg(feature = "server")]
+pub(crate) mod merged;
 
 use std::sync::Arc;
 

@@ -29,9 +29,9 @@ wire_structs! {
         meta: Option<BTreeMap<String, String>> = "Meta",
         /// Hash of the identifying fields, or nil.
         hash: Raw = "Hash",
-        /// Log index at which the object was created.
+        /// Index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// Log index of the last modification.
+        /// Index of the last modification.
         modify_index: u64 = "ModifyIndex",
         /// Stored and returned, but not interpreted.
         required_extra_claims: Raw = "RequiredExtraClaims",

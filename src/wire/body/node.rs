@@ -19,7 +19,7 @@ wire_structs! {
         details: Option<BTreeMap<String, String>> = "Details",
         /// Go's binary time, see [`crate::wire::body::node::go_time`].
         timestamp: Bytes = "Timestamp",
-        /// The log index that appended it.
+        /// The index at which it was appended.
         create_index: u64 = "CreateIndex",
     }
     /// The settings of a node's drain.

@@ -260,9 +260,9 @@ wire_structs! {
         reserved_resources: Raw = "ReservedResources",
         /// The last drain.
         last_drain: Option<LastDrain> = "LastDrain",
-        /// Log index at which the node first registered.
+        /// Index at which the node first registered.
         create_index: u64 = "CreateIndex",
-        /// Log index of the last modification.
+        /// Index of the last modification.
         modify_index: u64 = "ModifyIndex",
     }
     /// Reply of Node.List.

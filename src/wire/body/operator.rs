@@ -95,9 +95,9 @@ wire_structs! {
         disable_upgrade_migration: bool = "DisableUpgradeMigration",
         /// Stored and returned, but not interpreted.
         enable_custom_upgrades: bool = "EnableCustomUpgrades",
-        /// Log index at which the object was created.
+        /// Index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// Log index of the last modification.
+        /// Index of the last modification.
         modify_index: u64 = "ModifyIndex",
     }
     /// Arguments of Operator.AutopilotSetConfiguration.
@@ -135,9 +135,9 @@ wire_structs! {
         pause_eval_broker: bool = "PauseEvalBroker",
         /// Stored and returned, but not interpreted.
         node_limit_for_feasibility_checks: u64 = "NodeLimitForFeasibilityChecks",
-        /// Log index at which the object was created.
+        /// Index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// Log index of the last modification.
+        /// Index of the last modification.
         modify_index: u64 = "ModifyIndex",
     }
     /// Reply of Operator.SchedulerGetConfiguration.

@@ -65,7 +65,7 @@ wire_structs! {
     }
     /// Metadata of a write's reply.
     pub struct WriteMeta {
-        /// The log index of the write.
+        /// The index of the write.
         index: u64 = "Index",
     }
     /// A request with options only.

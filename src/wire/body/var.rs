@@ -27,11 +27,11 @@ wire_structs! {
         path: String = "Path",
         /// The variable's lock.
         lock: Option<VariableLock> = "Lock",
-        /// Log index at which the object was created.
+        /// Index at which the object was created.
         create_index: u64 = "CreateIndex",
         /// Nanoseconds since the Unix epoch.
         create_time: i64 = "CreateTime",
-        /// Log index of the last modification.
+        /// Index of the last modification.
         modify_index: u64 = "ModifyIndex",
         /// Nanoseconds since the Unix epoch.
         modify_time: i64 = "ModifyTime",
@@ -46,11 +46,11 @@ wire_structs! {
         path: String = "Path",
         /// The variable's lock.
         lock: Option<VariableLock> = "Lock",
-        /// Log index at which the object was created.
+        /// Index at which the object was created.
         create_index: u64 = "CreateIndex",
         /// Nanoseconds since the Unix epoch.
         create_time: i64 = "CreateTime",
-        /// Log index of the last modification.
+        /// Index of the last modification.
         modify_index: u64 = "ModifyIndex",
         /// Nanoseconds since the Unix epoch.
         modify_time: i64 = "ModifyTime",

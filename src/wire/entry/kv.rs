@@ -6,6 +6,9 @@ use crate::wire::entry::var::EncryptedItems;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result};
 use crate::wire_structs;
 
+/// Maximum number of writes in a batch. Its result has one bit for each.
+pub(crate) const BATCH_WRITES_MAX: usize = 64;
+
 /// Kind of an operation on a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -85,6 +88,11 @@ impl KvVerb {
     /// Whether the verb can change a key.
     pub(crate) fn changes(self) -> bool {
         self.writes() || self.deletes()
+    }
+
+    /// Whether a batch takes the verb: it changes one key, and only a condition can make it fail.
+    pub(crate) fn fits_batch(self) -> bool {
+        matches!(self, KvVerb::Set | KvVerb::Cas | KvVerb::Delete | KvVerb::DeleteCas)
     }
 
     /// Whether the verb names a session.

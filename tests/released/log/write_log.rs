@@ -164,6 +164,7 @@ pub fn entries() -> Vec<Entry> {
     sessions_with_checks(&mut log);
     defined_checks(&mut log);
     machine_profiles(&mut log);
+    batches(&mut log);
     log.entries
 }
 
@@ -1066,4 +1067,15 @@ fn machine_profiles(log: &mut Log) {
     log.push(Command::EnrolmentsDepart { departures: departures.clone() });
     log.elapsed_seconds += 86_400;
     log.push(Command::EnrolmentsDepart { departures });
+}
+
+fn batches(log: &mut Log) {
+    let verbs = [KvVerb::Set, KvVerb::Cas, KvVerb::DeleteCas, KvVerb::Delete, KvVerb::Cas];
+    let batch =
+        Command::KvBatch { ops: verbs.map(|verb| KvOp { verb, key: "batch".into(), ..KvOp::default() }).into() };
+    log.push(batch.clone());
+    log.push(open_session(60, ""));
+    let session = log.state.api_index().0;
+    log.push_in(stamp(session, 1, 1), batch.clone());
+    log.push_in(stamp(session, 1, 1), batch);
 }

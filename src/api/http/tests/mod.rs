@@ -238,6 +238,7 @@ const NOT_OVER_HTTP: &[&str] = &[
     "Holdfast.EnrolmentGrant",
     "Holdfast.EnrolmentRenew",
     "Holdfast.JoinTokenCreate",
+    "Holdfast.KVBatch",
     "Holdfast.KVSessionCreate",
     "Holdfast.KVSessionCreateChecked",
     "Holdfast.KVSessionNode",

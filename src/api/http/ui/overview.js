@@ -19,7 +19,7 @@ export function overview({ root, signal }) {
 	// A relay has no log and no nodes of its own.
 	const plots = relay ? [plot('Requests', [['requests', 'per second']])] : [
 		plot('Requests', [['requests', 'per second']]),
-		plot('Writes', [['writes', 'per second']]),
+		plot('Log entries', [['writes', 'per second']]),
 		plot('Latency, ms', [['write', 'writes'], ['read', 'reads', 'two']]),
 		plot('Nodes', [['up', 'up'], ['down', 'down', 'down']]),
 	];

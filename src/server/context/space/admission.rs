@@ -29,7 +29,7 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
         }
         Command::KvApply(op) | Command::KvDeleteTree { op, .. } => kv_refused_from(op),
         Command::KvTxn { ops } | Command::KvTransact { ops } if may_store_much(ops) => Shortage::Reserve,
-        Command::KvTxn { ops } | Command::KvTransact { ops } => {
+        Command::KvTxn { ops } | Command::KvTransact { ops } | Command::KvBatch { ops } => {
             ops.iter().map(kv_refused_from).min().unwrap_or(Shortage::Reserve)
         }
         Command::NodeUpdateDrain { meta, .. } if meta.weight() <= REMARK_BYTES => Shortage::Critical,

@@ -6,6 +6,7 @@ mod hold;
 mod keys;
 mod leaks;
 mod loss;
+mod merged_writes;
 mod new_tokens;
 mod own_sessions;
 mod pair;

@@ -34,7 +34,7 @@ pub(super) struct Pair {
     links: Vec<(ConnId, ConnId)>,
 }
 
-fn of_cluster() -> Settings {
+pub(super) fn of_cluster() -> Settings {
     let mut settings = settings();
     settings.cluster.cluster_id = "the one cluster".to_owned();
     settings
@@ -97,6 +97,14 @@ impl Pair {
                 }
                 is_busy |= !up.is_empty() || !down.is_empty();
             }
+        }
+    }
+
+    /// Resets all connections to the leader.
+    pub(super) fn cut(&mut self) {
+        for (near, far) in std::mem::take(&mut self.links) {
+            self.leader.feed(Input::Failed { conn: far, error: "reset".to_owned() });
+            self.entry().feed(Input::Failed { conn: near, error: "reset".to_owned() });
         }
     }
 

@@ -69,7 +69,10 @@ fn is_watchable(call: &ActiveCall) -> bool {
 
 /// Whether a call waits for the leader or the log.
 fn is_waiting(call: &ActiveCall) -> bool {
-    matches!(call.step(), Step::Held { .. } | Step::CatchingUp { .. } | Step::Forwarded(_) | Step::Proposing(_))
+    matches!(
+        call.step(),
+        Step::Held { .. } | Step::CatchingUp { .. } | Step::Forwarded(_) | Step::Merged { .. } | Step::Proposing(_)
+    )
 }
 
 /// The start of the first failure and the time of the latest.

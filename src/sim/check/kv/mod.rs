@@ -13,6 +13,7 @@ use crate::base::time::Instant;
 use crate::sim::clients::kv::{KvReply, KvRequest, KvWrite, says_session_is_gone};
 use crate::sim::history::{Operation, Outcome, Reply, Request};
 use crate::sim::oracle::Step;
+use crate::state::ApplyResult;
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::{KvOp, KvVerb};
 
@@ -44,6 +45,8 @@ pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
     if calls.is_empty() {
         return;
     }
+    let steps: Vec<Step> = case.steps.iter().flat_map(single_writes).collect();
+    let case = &Case { steps: &steps, ..*case };
     calls.sort_by_key(|call| call.operation.returned);
     let versions = replay(case, violations);
     check_once(case, &calls, violations);
@@ -51,6 +54,20 @@ pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
     let promised = promised_lives(case, &calls);
     check_holders(&calls, &promised, violations);
     check_lives(&calls, &promised, &versions, violations);
+}
+
+/// Returns the single writes that a batch stands for, or any other step unchanged.
+fn single_writes(step: &Step) -> Vec<Step> {
+    let (Command::KvBatch { ops }, ApplyResult::KvBatch { unmet, .. }) = (&step.command, &step.result) else {
+        return vec![step.clone()];
+    };
+    let single = |(nth, op): (u64, &KvOp)| Step {
+        index: step.index + 1 + nth - ops.len() as u64,
+        command: Command::KvApply(op.clone()),
+        result: if unmet & (1 << nth) == 0 { ApplyResult::Done } else { ApplyResult::NoMatch },
+        ..step.clone()
+    };
+    (0..).zip(ops).map(single).collect()
 }
 
 /// Runs the log through the model, and compares the results with the state's.

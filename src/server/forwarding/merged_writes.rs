@@ -1,0 +1,182 @@
+//! Forwards gathered writes of Consul's keys as one call of Holdfast.KVBatch, which becomes one log entry.
+//!
+//! The batch is a call of its own, with one sequence number. Its *members* wait until it ends, and then get their
+//! results. If the batch was certainly not applied, each member goes on by itself, with its own retries and error.
+//!
+//! **Invariant:** only the first attempt of a batch can be applied, so no write is repeated after its caller has gone.
+//! A later attempt gets the stored result, or makes the leader take the sequence number and refuse.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::api;
+use crate::api::cost::SMALL_BODY_BYTES;
+use crate::api::outcome::{Reply, ReplyResult};
+use crate::base::id::CallId;
+use crate::base::time::Instant;
+use crate::server::context::{Next, ServerContext};
+use crate::server::tables::calls::{ActiveCall, Destination, Origin, Step, Written};
+use crate::server::tables::parked::Query;
+use crate::wire::body::kv::merged::{KV_APPLY, KV_BATCH, Mergeable, MergedResponse, offers_batches, single_reply};
+use crate::wire::class::{ErrorCode, OUTCOME_UNKNOWN, without_prefixes};
+use crate::wire::entry::kv::BATCH_WRITES_MAX;
+use crate::wire::msgpack::Msg;
+
+use super::Forwarding;
+use super::batching::{are_judged_alike, waiting};
+
+/// The error of a batch whose first attempt has not been applied.
+pub(in crate::server) const NOT_REPEATED: &str = "the batch was not applied, and its writes must be repeated singly";
+
+/// Maximum size of a batch, in bytes. The rest of a small body is for the fields that forwarding adds.
+const BYTES_MAX: usize = SMALL_BODY_BYTES - 2 * 1024;
+/// Upper bound of the bytes that a batch has for each write besides its operation.
+const OVERHEAD_BYTES: usize = 8;
+/// Maximum number of batches in progress. A batch outlives its members, and with them their claims of memory.
+const BATCHES_MAX: usize = 32;
+/// Time without batches after the leader has refused one, which has cost its writes a round trip.
+const PAUSE: Duration = Duration::from_secs(2);
+
+/// Writes that can share a batch.
+pub(in crate::server) struct Group {
+    first: Mergeable,
+    query: Query,
+    members: Vec<CallId>,
+    ports: Vec<u16>,
+    operations: Vec<u8>,
+}
+
+impl Group {
+    fn takes(&self, cx: &ServerContext<'_>, query: &Query, write: &Mergeable) -> bool {
+        let bytes = self.operations.len() + query.body.len() + OVERHEAD_BYTES * (self.members.len() + 2);
+        self.members.len() < BATCH_WRITES_MAX
+            && bytes <= BYTES_MAX
+            && cx.settings.sends_again(bytes)
+            && write.envelope() == self.first.envelope()
+            && are_judged_alike(&query.caller, &self.query.caller)
+    }
+}
+
+/// The batches in progress, and the leader's readiness to take more.
+#[derive(Debug, Default)]
+pub(in crate::server) struct MergedWrites {
+    members: BTreeMap<CallId, Vec<CallId>>,
+    is_offered: bool,
+    paused_until: Instant,
+}
+
+impl MergedWrites {
+    /// Notes the leader's reply to a call.
+    pub(super) fn on_reply(&mut self, active: &ActiveCall, reply: &[u8]) {
+        if active.query.method.name == KV_APPLY {
+            self.is_offered = offers_batches(reply);
+        }
+    }
+
+    /// Handles the end of a batch. Returns the next steps of the members that still wait.
+    pub(in crate::server) fn on_ended(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        (id, batch): (CallId, &ActiveCall),
+        (result, code): (&ReplyResult, ErrorCode),
+    ) -> Vec<(CallId, Next)> {
+        let members = self.members.remove(&id).unwrap_or_default();
+        let unknown = |cause: String| (format!("{OUTCOME_UNKNOWN}: {cause}"), ErrorCode::of_own(OUTCOME_UNKNOWN));
+        // `None` says that the batch was not applied and never will be.
+        let outcome = match result {
+            ReplyResult::Body(body) => Some(MergedResponse::from_bytes(body).map_err(|it| unknown(it.to_string()))),
+            ReplyResult::Error(text) if !code.class.surely_not_applied() => Some(Err((text.clone(), code))),
+            // Only that refusal shows that a leader has ruled out the first attempt.
+            ReplyResult::Error(text) | ReplyResult::BadArguments(text)
+                if batch.maybe_applied && without_prefixes(text) != NOT_REPEATED =>
+            {
+                Some(Err(unknown(text.clone())))
+            }
+            ReplyResult::Error(_) | ReplyResult::BadArguments(_) => None,
+        };
+        if outcome.is_none() && batch.answered_remotely {
+            (self.is_offered, self.paused_until) = (false, cx.now + PAUSE);
+        }
+        let next_of = |(nth, member): (u8, &CallId)| {
+            let active = cx.calls.active(*member)?;
+            let Some(outcome) = &outcome else {
+                active.retries = batch.retries;
+                return Some((*member, Next::Route));
+            };
+            // This server audits the members if it has become the leader and found the result itself.
+            (active.answered_remotely, active.is_replayed) = (batch.answered_remotely, batch.is_replayed);
+            active.maybe_applied = batch.maybe_applied;
+            let next = match outcome {
+                Ok(reply) => {
+                    let own = Written::of_batch(reply.meta.index, members.len() as u8, reply.unmet).nth(nth);
+                    active.written = Some(own);
+                    Next::Answer(Reply::of(ReplyResult::Body(single_reply(own.index, !own.conflict))))
+                }
+                Err((text, code)) => Next::FailAs(text.clone(), *code),
+            };
+            Some((*member, next))
+        };
+        (0..).zip(&members).filter_map(next_of).collect()
+    }
+}
+
+impl Forwarding {
+    /// Adds a write that is due to one of `groups`. Returns `false` if the write must be forwarded by itself.
+    pub(in crate::server) fn group_write(
+        &self,
+        cx: &mut ServerContext<'_>,
+        id: CallId,
+        groups: &mut Vec<Group>,
+    ) -> bool {
+        let MergedWrites { members, is_offered, paused_until } = &self.merged;
+        let active = cx.calls.active(id).filter(|_| *is_offered && *paused_until <= cx.now);
+        let active = active.filter(|active| active.query.method.name == KV_APPLY && active.stamp.is_none());
+        let Some(query) = active.map(|active| active.query.clone()) else { return false };
+        let Some(write) = Mergeable::of(&query.body) else { return false };
+        let port = query.caller.peer.port();
+        if let Some(group) = groups.iter_mut().find(|group| group.takes(cx, &query, &write)) {
+            group.members.push(id);
+            group.ports.push(port);
+            group.operations.extend_from_slice(write.operation());
+        } else if members.len() + groups.len() < BATCHES_MAX {
+            let operations = write.operation().to_vec();
+            groups.push(Group { first: write, query, members: vec![id], ports: vec![port], operations });
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// Returns the next step of a batch after the caller of a member has gone. The batch is withdrawn if it has not been
+    /// sent yet, or if nobody waits for it.
+    pub(in crate::server) fn on_member_gone(&mut self, cx: &mut ServerContext<'_>, batch: CallId) -> Next {
+        let is_awaited = self.merged.members.get(&batch).into_iter().flatten().any(|id| cx.calls.get(*id).is_some());
+        let attempt = cx.calls.active(batch).and_then(ActiveCall::forwarded_mut);
+        if is_awaited && attempt.is_none_or(|attempt| self.outbound.is_sent(attempt.ticket)) {
+            return Next::Wait;
+        }
+        self.cancel_forward(cx, batch);
+        if is_awaited { Next::Route } else { Next::fail(OUTCOME_UNKNOWN) }
+    }
+
+    /// Sends a group to the leader as a batch, if possible. Returns the next steps of the batch or of its writes.
+    pub(in crate::server) fn send_group(&mut self, cx: &mut ServerContext<'_>, group: Group) -> Vec<(CallId, Next)> {
+        let Group { first, query, members, ports, operations } = group;
+        let may_send = members.len() > 1 && self.known_leader(cx).elsewhere && !self.servers.leader_has_failed();
+        let leader = self.servers.leader().filter(|_| may_send).cloned();
+        let oldest = waiting(cx.calls, members[0]).map(|active| (active.fields.clone(), active.retries));
+        let (Some(leader), Some((fields, retries)), Ok(method)) = (leader, oldest, api::method(KV_BATCH)) else {
+            return members.into_iter().map(|id| (id, Next::Route)).collect();
+        };
+        let query =
+            Query { method, body: first.merged(&operations, &ports), base: 0, caller: Arc::clone(&query.caller) };
+        let id = cx.calls.begin(cx.now, Origin::Batch, query, fields, None);
+        if let Some(batch) = cx.calls.active(id) {
+            batch.retries = retries;
+        }
+        members.iter().for_each(|member| _ = cx.calls.enter(*member, Step::Merged { batch: id }));
+        self.merged.members.insert(id, members);
+        vec![(id, self.forward_to(cx, id, leader, Destination::Leader))]
+    }
+}

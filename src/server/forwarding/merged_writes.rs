@@ -19,15 +19,13 @@ use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{ActiveCall, Destination, Origin, Step, Written};
 use crate::server::tables::parked::Query;
 use crate::wire::body::kv::merged::{KV_APPLY, KV_BATCH, Mergeable, MergedResponse, offers_batches, single_reply};
-use crate::wire::class::{ErrorCode, OUTCOME_UNKNOWN, without_prefixes};
+use crate::wire::class::server::says_batch_is_void;
+use crate::wire::class::{ErrorCode, OUTCOME_UNKNOWN};
 use crate::wire::entry::kv::BATCH_WRITES_MAX;
 use crate::wire::msgpack::Msg;
 
 use super::Forwarding;
 use super::batching::{are_judged_alike, waiting};
-
-/// The error of a batch whose first attempt has not been applied.
-pub(in crate::server) const NOT_REPEATED: &str = "the batch was not applied, and its writes must be repeated singly";
 
 /// Maximum size of a batch, in bytes. The rest of a small body is for the fields that forwarding adds.
 const BYTES_MAX: usize = SMALL_BODY_BYTES - 2 * 1024;
@@ -89,7 +87,7 @@ impl MergedWrites {
             ReplyResult::Error(text) if !code.class.surely_not_applied() => Some(Err((text.clone(), code))),
             // Only that refusal shows that a leader has ruled out the first attempt.
             ReplyResult::Error(text) | ReplyResult::BadArguments(text)
-                if batch.maybe_applied && without_prefixes(text) != NOT_REPEATED =>
+                if batch.maybe_applied && !says_batch_is_void(text) =>
             {
                 Some(Err(unknown(text.clone())))
             }

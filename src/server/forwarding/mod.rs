@@ -48,7 +48,6 @@ use super::io::{Settings, Token};
 
 pub(super) use self::callers::with_shown_secret;
 pub(super) use self::calls::is_repeatable;
-pub(super) use self::merged_writes::NOT_REPEATED;
 pub(super) use self::node_search::{SearchOwner, SearchResult};
 pub use self::own_sessions::OWN_TTL;
 pub(super) use self::own_sessions::{OwnSessions, SequenceGrant, SessionOpenResult};

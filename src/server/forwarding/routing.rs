@@ -15,12 +15,13 @@ use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{ActiveCall, Origin};
 use crate::server::waiting::holding;
 use crate::wire::body::query::TOKEN_INDEX;
+use crate::wire::class::server::NOT_REPEATED;
 use crate::wire::class::{Class, ErrorCode, ErrorKind, SERVER_REVOKED};
 use crate::wire::patch::{number_at, text_at};
 
+use super::Forwarding;
 use super::errors::no_path_to_region;
 use super::trust::{DENIED, borrows_node_certificate, log_refusal};
-use super::{Forwarding, NOT_REPEATED};
 
 /// The alternative to returning an error that only means that this server cannot answer yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Classifies the texts that reach a server without a kind: stored results, and refusals on links between servers.
 
-use super::{LEADERSHIP_LOST, OUTCOME_UNKNOWN, without_position};
+use super::{LEADERSHIP_LOST, OUTCOME_UNKNOWN, without_position, without_prefixes};
 
 /// Suffix of the state's error for deleting a namespace that has variables.
 pub(crate) const HAS_VARIABLES: &str = "has variables associated with it";
@@ -18,6 +18,14 @@ pub(crate) fn says_path_is_invalid(text: &str) -> bool {
 /// Returns whether this server's own error leaves open that the write is applied.
 pub(crate) fn says_write_may_apply(text: &str) -> bool {
     text == LEADERSHIP_LOST || text.starts_with(OUTCOME_UNKNOWN)
+}
+
+/// The error of a batch whose first attempt has not been applied.
+pub(crate) const NOT_REPEATED: &str = "the batch was not applied, and its writes must be repeated singly";
+
+/// Returns whether an error says that no attempt of a batch was applied, or ever will be.
+pub(crate) fn says_batch_is_void(text: &str) -> bool {
+    without_prefixes(text) == NOT_REPEATED
 }
 
 /// The reason for an instance that its own token may not publish.

@@ -452,6 +452,11 @@ impl<P: Clone> Outbound<P> {
         self.calls.get(&ticket).is_some_and(|call| matches!(call.stage, Stage::Sent(_)))
     }
 
+    /// Whether a call still waits for a connection, so that no server can have it.
+    pub(crate) fn is_unsent(&self, ticket: Ticket) -> bool {
+        self.calls.get(&ticket).is_some_and(|call| matches!(call.stage, Stage::Waiting(_)))
+    }
+
     /// Whether more of a call's answer has arrived since this was last asked.
     pub(crate) fn answer_has_grown<T>(&mut self, conns: &Table<T>, ticket: Ticket) -> bool {
         let Some(Call { stage: Stage::Sent((conn, stream)), answer_bytes, .. }) = self.calls.get_mut(&ticket) else {

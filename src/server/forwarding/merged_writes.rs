@@ -151,7 +151,7 @@ impl Forwarding {
     pub(in crate::server) fn on_member_gone(&mut self, cx: &mut ServerContext<'_>, batch: CallId) -> Next {
         let is_awaited = self.merged.members.get(&batch).into_iter().flatten().any(|id| cx.calls.get(*id).is_some());
         let attempt = cx.calls.active(batch).and_then(ActiveCall::forwarded_mut);
-        if is_awaited && attempt.is_none_or(|attempt| self.outbound.is_sent(attempt.ticket)) {
+        if is_awaited && attempt.is_none_or(|attempt| !self.outbound.is_unsent(attempt.ticket)) {
             return Next::Wait;
         }
         self.cancel_forward(cx, batch);

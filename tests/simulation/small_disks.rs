@@ -23,6 +23,15 @@ fn full_disks_refuse_writes_and_nothing_is_wrong() {
     assert!(refusals > 20 || seeds.count() < 16, "{refusals}");
 }
 
+// A follower returns with a large backlog while a majority is short of space. The first world has no batches.
+#[test]
+fn a_needed_follower_keeps_the_room_for_its_snapshot_while_it_catches_up() {
+    for key_writers in [13, 24] {
+        let report = run(Options { key_writers, ..Options::with_consul(899_441_347_535) });
+        assert!(report.wrongs.is_empty(), "{key_writers}: {}", report.wrongs.join("\n"));
+    }
+}
+
 // R7.2
 mutants! {
     SMALL, all of Mutant::OF_SMALL_DISK;

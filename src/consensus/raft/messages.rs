@@ -59,7 +59,7 @@ impl RaftReplica {
         }
         let snapshot_reserve_bytes = self.disks.snapshot_reserve_bytes;
         if message.get_msg_type() == MessageType::MsgAppend
-            && !self.space.trim_append(&mut message, snapshot_reserve_bytes)
+            && !self.space.trim_append(&mut message, snapshot_reserve_bytes, self.applier.is_writing_snapshot())
         {
             return;
         }

@@ -38,6 +38,8 @@ pub(super) struct Space {
     pub(super) compacted: Index,
     /// The time since which a snapshot is wanted ahead of its schedule, to free space.
     early_since: Option<Instant>,
+    /// Whether a backlog has reached the room of the next snapshot, which is then worth writing for a small gain.
+    is_pressed: bool,
     /// After a snapshot ran out of space: the time of the next attempt, and the backoff.
     retry: Option<(Instant, Backoff)>,
     /// The value of the last [`io::Notice::SnapshotPostponed`].
@@ -47,16 +49,31 @@ pub(super) struct Space {
 impl Space {
     /// Cuts a leader's append down to the entries that fit and leave `snapshot_reserve_bytes` free. The leader sends the
     /// rest again. Returns false if no entry fits, so that the message must be treated as lost.
-    pub(super) fn trim_append(&mut self, message: &mut Message, snapshot_reserve_bytes: u64) -> bool {
+    pub(super) fn trim_append(
+        &mut self,
+        message: &mut Message,
+        snapshot_reserve_bytes: u64,
+        is_writing_snapshot: bool,
+    ) -> bool {
         let Some(disk) = self.disk.filter(|disk| disk.floor_bytes > 0) else { return true };
         let budget = disk.free_bytes.saturating_sub(disk.exhausted_bytes() / 2).max(last_resort_bytes(&disk));
         let budget = match snapshot_reserve_bytes {
             0 => budget,
             reserved => budget.min(disk.usable_bytes().saturating_sub(reserved)),
         };
+        // A backlog must not take the room of the snapshot that would drop it, even if the majority needs this replica.
+        // It waits for that snapshot. While none is worth writing, it advances by a small step for each reading.
+        let is_paced = snapshot_reserve_bytes == 0
+            && message.commit > message.index
+            && disk.fits_once_surplus_is_gone(disk.snapshot_bytes);
+        let spare = disk.usable_bytes().saturating_sub(disk.snapshot_bytes.saturating_add(disk.floor_bytes / 2));
+        let step = if is_writing_snapshot || self.early_since.is_some() { 0 } else { disk.floor_bytes.div_ceil(16) };
         let charge = |entry: &&RaftEntry| {
             let total = self.unmeasured_bytes + disk_bytes(entry);
-            (total <= budget).then(|| self.unmeasured_bytes = total).is_some()
+            let presses = is_paced && total > spare;
+            self.is_pressed |= presses;
+            let keeps_pace = !presses || self.unmeasured_bytes < step;
+            (total <= budget && keeps_pace).then(|| self.unmeasured_bytes = total).is_some()
         };
         let (fitting, sent) = (message.entries.iter().take_while(charge).count(), message.entries.len());
         message.entries.truncate(fitting);
@@ -81,7 +98,7 @@ impl Space {
     }
 
     pub(super) fn on_snapshot_begun(&mut self) {
-        self.early_since = None;
+        (self.early_since, self.is_pressed) = (None, false);
     }
 
     /// Whether the free space is less than one and a half times the reserve, or a snapshot has run out of space.
@@ -119,10 +136,11 @@ impl RaftReplica {
         let unwritten = log.entries(log.persisted + 1, None, GetEntriesContext::empty(false));
         self.space.unmeasured_bytes = unwritten.iter().flatten().map(disk_bytes).sum();
         self.compact(Index(0));
+        let worthwhile = if self.space.is_pressed { disk.floor_bytes / 64 } else { worthwhile_bytes(&disk) };
         let wants_early = disk.floor_bytes > 0
             && self.space.is_tight()
             && self.applier.can_snapshot()
-            && self.applier.reclaimable_bytes() >= worthwhile_bytes(&disk);
+            && self.applier.reclaimable_bytes() >= worthwhile;
         self.space.early_since = wants_early.then(|| self.space.early_since.unwrap_or(now));
     }
 

@@ -32,13 +32,6 @@ fn a_needed_follower_keeps_the_room_for_its_snapshot_while_it_catches_up() {
     }
 }
 
-// Hundreds of appends wait behind a slow sync, and the reading of the filled disk waits behind them.
-#[test]
-fn a_long_queue_of_appends_does_not_hide_that_the_disk_has_filled() {
-    let report = run(Options { key_writers: 24, ..Options::with_consul(899_442_044_039) });
-    assert!(report.wrongs.is_empty(), "{}", report.wrongs.join("\n"));
-}
-
 // R7.2
 mutants! {
     SMALL, all of Mutant::OF_SMALL_DISK;

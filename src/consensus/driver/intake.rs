@@ -21,8 +21,8 @@ pub(crate) const MAX_GATHERED: usize = 4096;
 /// Maximum size of a batch in bytes: no heartbeat is sent while they are copied into entries and messages.
 const MAX_GATHERED_BYTES: usize = 4 * 1024 * 1024;
 
-/// Maximum number of input batches handled before proposals are checked. It is the capacity of their channel.
-pub(crate) const MAX_INPUTS: usize = 1024;
+/// Maximum number of input batches handled before proposals are checked.
+const MAX_INPUTS: usize = 256;
 
 /// Proposals that waited longer than this for the thread are rejected, because the caller has given up (R8.23).
 pub(crate) const PROPOSAL_AGE_MAX: Duration = Duration::from_secs(30);
@@ -51,8 +51,7 @@ impl Intake {
     /// Takes up to [`MAX_INPUTS`] batches from the channel of inputs, merging consecutive Raft messages into one input.
     /// The newest reading of the disk goes first, because the entries that arrived before it are not written yet.
     pub(crate) fn on_inputs(&mut self, channel: impl IntoIterator<Item = Vec<Input>>) {
-        let mut taken = 0;
-        for input in channel.into_iter().take(MAX_INPUTS).inspect(|_| taken += 1).flatten() {
+        for input in channel.into_iter().take(MAX_INPUTS).flatten() {
             match (self.inputs.back_mut(), input) {
                 (_, Input::Raft(raft::Input::Messages(more))) if more.is_empty() => {}
                 (Some(Input::Raft(raft::Input::Messages(messages))), Input::Raft(raft::Input::Messages(more))) => {
@@ -63,15 +62,6 @@ impl Intake {
                     self.inputs.push_front(reading);
                 }
                 (_, input) => self.inputs.push_back(input),
-            }
-        }
-        if taken < MAX_INPUTS {
-            return;
-        }
-        // A newer reading may wait behind a full channel, so these entries may not fit. The leader sends them again.
-        for input in &mut self.inputs {
-            if let Input::Raft(raft::Input::Messages(messages)) = input {
-                messages.retain(|message| message.entries.is_empty());
             }
         }
     }
@@ -230,18 +220,6 @@ mod tests {
             drain(&mut intake, Vec::new())[..],
             [Input::Raft(raft::Input::Space(DiskStatus { free_bytes: 1, .. })), Input::Raft(raft::Input::Messages(_))]
         ));
-    }
-
-    #[test]
-    fn only_a_full_channel_loses_its_entries() {
-        let append = RaftMessage { entries: vec![Default::default()], ..RaftMessage::default() };
-        let batch = |_| vec![raft::Input::Messages(vec![append.clone(), RaftMessage::default()]).into()];
-        for (batches, kept) in [(MAX_INPUTS - 1, 2 * (MAX_INPUTS - 1)), (MAX_INPUTS, MAX_INPUTS)] {
-            let mut intake = Intake::default();
-            intake.on_inputs((0..batches).map(batch));
-            let inputs = drain(&mut intake, Vec::new());
-            assert!(matches!(&inputs[..], [Input::Raft(raft::Input::Messages(messages))] if messages.len() == kept));
-        }
     }
 
     #[test]

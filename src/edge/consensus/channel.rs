@@ -10,13 +10,12 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, TrySendError};
 
 use crate::base::time::Instant;
-use crate::consensus::driver::intake::MAX_INPUTS;
 use crate::consensus::{Input, raft};
 
 const LOG_TARGET: &str = "holdfast::edge::consensus_lane";
 
 /// Capacity of the channel, in batches.
-pub const LANE_BATCHES_MAX: usize = MAX_INPUTS;
+pub const LANE_BATCHES_MAX: usize = 1024;
 /// Batches queued in addition to the channel before Raft messages are dropped.
 const WAITING_MAX: usize = 1024;
 /// Interval between retries while batches are queued.

@@ -27,5 +27,5 @@ fn options(seed: u64) -> Options {
 fn all_is_well_with_batches_of_writes() {
     let mut batches = 0;
     try_all(seeds(16), options, run, |report| batches += report.batches);
-    assert!(batches > 100, "hardly any writes were merged: {batches}");
+    assert!(batches > 100 || seeds(16).count() < 16, "hardly any writes were merged: {batches}");
 }

@@ -1,7 +1,10 @@
 //! Servers on disks of limited size, which another program fills from time to time (R8.17). A quarter of the seeds in
 //! `one_server.rs` and `cluster.rs` have such disks too.
 
-use holdfast::sim::{Mutant, Options, Report};
+use std::time::Duration;
+
+use holdfast::base::time::Instant;
+use holdfast::sim::{Mutant, Options, Report, World};
 
 use crate::rig::{Worlds, run, seeds, try_all};
 
@@ -30,6 +33,27 @@ fn a_needed_follower_keeps_the_room_for_its_snapshot_while_it_catches_up() {
         let report = run(Options { key_writers, ..Options::with_consul(899_441_347_535) });
         assert!(report.wrongs.is_empty(), "{key_writers}: {}", report.wrongs.join("\n"));
     }
+}
+
+// The reading of the filled disk arrives behind hundreds of messages.
+#[test]
+fn appends_that_wait_for_a_slow_sync_are_not_written_to_a_disk_that_has_filled() {
+    let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
+    let of = |seed| {
+        let faultless = Options { nemeses: 0, drill: None, bad_wires: 0, spares: 0, ..Options::cluster(seed) };
+        let (busy, latency, sync_time) = (Duration::from_secs(16), Duration::from_millis(1), Duration::from_millis(1));
+        Options { servers: 3, keepers: 24, disk_blocks: seed % 4 > 0, busy, latency, sync_time, ..faultless }
+            .with_full_disk(2, at(10), at(14))
+    };
+    let script = |options| {
+        let mut world = World::new(options);
+        world.run_until(at(4));
+        world.ground.options.sync_delays = [0, 0, 8].map(Duration::from_secs).to_vec();
+        world.run_until(at(10));
+        world.ground.options.sync_delays.clear();
+        world.run()
+    };
+    try_all(seeds(4), of, script, drop);
 }
 
 // R7.2

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use crate::base::time::Instant;
 use crate::consensus::driver::intake::ConsensusCommand;
 use crate::consensus::driver::queue::SendResult;
-use crate::consensus::{Input, Proposal};
+use crate::consensus::{Input, Proposal, raft};
 use crate::sim::context::{Event, ProcessEvent, SimContext};
 
 /// The channel of proposals, and that of all other inputs.
@@ -48,6 +48,12 @@ impl Channels {
             cx.queue.push(self.last_command_at, Event::Process(life, ProcessEvent::Commands(since, proposals)));
             Ok(())
         }
+    }
+
+    /// Removes the readings of the disk from the inputs, and returns the newest.
+    pub(super) fn take_disk_reading(&mut self) -> Option<Input> {
+        let is_reading = |input: &mut Input| matches!(input, Input::Raft(raft::Input::Space(_)));
+        self.inputs.iter_mut().flat_map(|inputs| inputs.extract_if(.., is_reading)).last()
     }
 
     /// Handles the arrival of proposals.

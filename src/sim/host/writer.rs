@@ -346,6 +346,12 @@ impl Process {
 
     pub(in crate::sim) fn synced(&mut self, cx: &mut SimContext) {
         let Some((ticket, early)) = self.writer.syncing.take() else { return };
+        // In a cluster, the daemon's takeover thread passes on the readings that arrive during a slow sync.
+        if cx.options.servers > 1
+            && let Some(reading) = self.writer.channels.take_disk_reading()
+        {
+            self.hand_in(cx, reading);
+        }
         if let Some(installing) = self.writer.installing.take() {
             if !cx.fault(Mutant::ForgetInstall, 100) {
                 self.put_in_place(cx, installing);

@@ -66,7 +66,7 @@ impl Space {
         let is_paced = snapshot_reserve_bytes == 0
             && message.commit > message.index
             && disk.fits_once_surplus_is_gone(disk.snapshot_bytes);
-        let spare = disk.usable_bytes().saturating_sub(disk.snapshot_bytes.saturating_add(disk.floor_bytes / 2));
+        let spare = disk.usable_bytes().saturating_sub(disk.full_bytes());
         let step = if is_writing_snapshot || self.early_since.is_some() { 0 } else { disk.floor_bytes.div_ceil(16) };
         let charge = |entry: &&RaftEntry| {
             let total = self.unmeasured_bytes + disk_bytes(entry);

@@ -37,7 +37,12 @@ impl DiskStatus {
     /// Whether space is so low that entries from the leader are refused too, if the other servers can do without this
     /// one. What remains is enough for a snapshot.
     pub fn is_full(&self) -> bool {
-        self.is_short && self.usable_bytes() < self.snapshot_bytes.saturating_add(self.floor_bytes / 2)
+        self.is_short && self.usable_bytes() < self.full_bytes()
+    }
+
+    /// Returns the usable space below which the disk counts as full.
+    pub(crate) fn full_bytes(&self) -> u64 {
+        self.snapshot_bytes.saturating_add(self.floor_bytes / 2)
     }
 
     /// Returns the free space below which writes are refused, or 0 if there is no floor.

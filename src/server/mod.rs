@@ -171,7 +171,7 @@ impl Server {
         let mut events = EventBuffer::new(settings.events_buffer_bytes, events_index)
             .within(portions::EVENTS.of(settings.memory_bytes));
         // A raise of the index that follows the last event may hide lost writes.
-        events.skip_indexes(events_index + 1..state.raised_offset());
+        events.skip_indexes(events_index + 1..state.raised_index());
         let agent = ConsulAgent {
             name: settings.name.clone(),
             datacenter: settings.datacenter.clone(),

@@ -91,6 +91,12 @@ impl State {
         self.offsets.index
     }
 
+    /// Returns the API index that the last raise has reached. It is a lower bound after `IndexRaise`, which records no
+    /// range.
+    pub(crate) fn raised_index(&self) -> u64 {
+        self.offsets.skipped.first().map_or(0, |newest| newest.end).max(self.offsets.index)
+    }
+
     /// Returns calendar time minus log time in nanoseconds, or `None` while no offset has been set and log time serves
     /// as the calendar.
     pub(crate) fn calendar_offset(&self) -> Option<i64> {

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use super::large_calls::{roomy, with_settings};
 use super::operators::{frame, last_frame};
 use super::rig::{Rig, query_options, write};
+use crate::api::outcome::EventFilter;
 use crate::base::id::ReplicaId;
 use crate::consensus::{Leadership, Membership, Notice};
 use crate::server::io::{Input, Settings};
+use crate::server::streams::events::Next;
 use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotRestoreResponse};
 use crate::wire::body::query::QueryOptions;
 use crate::wire::body::var::{VariablesReadRequest, VariablesReadResponse};
@@ -158,4 +160,14 @@ fn the_watcher_of_a_lost_write_wakes_after_a_restart_and_its_index_never_falls()
         (has_waited, rig.answer::<VariablesReadResponse>(conn).unwrap().meta.index)
     };
     assert_eq!([watch(kept + 10), watch(1 << 40), watch(kept)], [(false, 1 << 40), (true, 1 << 40), (true, kept)]);
+}
+
+#[test]
+fn the_subscriber_of_the_last_lost_write_gets_a_gap_after_a_restart() {
+    let mut before = leader(false);
+    before.put("a", &before.newest(), NO_ITEMS);
+    before.apply(Command::IndexSkip { min_index: 1000 });
+    let mut rig = Rig::on((**before.current_state.load()).clone(), before.keys.clone());
+    let (events, filter) = (&mut rig.server.streams.events, EventFilter { index: 1000, ..EventFilter::default() });
+    assert_eq!(events.next(events.begin(1000).0, 0, &filter), Next::Gap { from: 1000, to: 1000, position: 1 });
 }

@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 
+use crate::edge::workers::audit::Audit;
 use crate::server::io::Input;
 use crate::server::machine::Machine;
 
@@ -31,8 +32,25 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    /// Sends a datagram from the listener with this number. One that cannot be sent counts as lost, and the caller asks again.
-    pub(super) fn send_datagram(&self, number: usize, to: SocketAddr, bytes: &[u8]) {
+    /// Sends a datagram from the listener with this number, once the queued audit lines are written.
+    pub(super) fn send_datagram(&mut self, number: usize, to: SocketAddr, bytes: Vec<u8>) {
+        if !self.services.audit.as_ref().is_some_and(Audit::has_new_lines) {
+            return self.send_at_once(number, to, &bytes);
+        }
+        // The replies of a turn share one wait for their lines.
+        self.held_datagrams.push((number, to, bytes));
+        if self.held_datagrams.len() == DATAGRAMS_PER_TURN {
+            self.flush_audit();
+        }
+    }
+
+    pub(super) fn send_held_datagrams(&mut self) {
+        self.held_datagrams.iter().for_each(|(number, to, bytes)| self.send_at_once(*number, *to, bytes));
+        self.held_datagrams.clear();
+    }
+
+    /// A datagram that cannot be sent counts as lost, and the caller asks again.
+    fn send_at_once(&self, number: usize, to: SocketAddr, bytes: &[u8]) {
         if let Some(socket) = self.dns_sockets.get(&number) {
             let _ = socket.send_to(bytes, to);
         }

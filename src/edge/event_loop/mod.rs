@@ -193,6 +193,8 @@ pub struct EventLoop<M> {
     pub(super) acceptors: Vec<Acceptor>,
     /// The UDP sockets of the DNS port by the numbers of their listeners, which they outlast for the last responses.
     dns_sockets: std::collections::BTreeMap<usize, std::net::UdpSocket>,
+    /// DNS responses that wait for audit lines: the listener's number, the address and the bytes.
+    held_datagrams: Vec<(usize, std::net::SocketAddr, Vec<u8>)>,
     signals: Option<Signals>,
     channels: Channels,
     pub(super) services: Services,
@@ -274,6 +276,7 @@ impl<M: Machine> EventLoop<M> {
             waker: parts.bell,
             clock: parts.clock,
             dns_sockets,
+            held_datagrams: Vec::new(),
             acceptors,
             signals: parts.signals,
             channels: parts.channels,
@@ -441,6 +444,8 @@ impl<M: Machine> EventLoop<M> {
         }
         self.more_messages = taken == MESSAGES_PER_TURN;
         self.drain_notices();
+        // A crash later in this turn must not lose the lines of committed writes.
+        self.flush_audit();
         for _ in 0..MESSAGES_PER_TURN {
             let Ok(line) = self.channels.log_lines.try_recv() else { return };
             self.feed(Input::LogLine(line));

@@ -24,6 +24,7 @@ impl<M: Machine> EventLoop<M> {
     pub(super) fn flush_audit(&mut self) {
         if let Some(audit) = &mut self.services.audit {
             audit.flush(&self.clock);
+            self.send_held_datagrams();
         }
     }
 
@@ -31,7 +32,7 @@ impl<M: Machine> EventLoop<M> {
         match output {
             Output::Flush(conn) => self.connections.queue_write(conn),
             Output::Close { conn, linger, abort } => self.close(conn, linger, abort),
-            Output::Datagram { socket, to, bytes } => self.send_datagram(socket, to, &bytes),
+            Output::Datagram { socket, to, bytes } => self.send_datagram(socket, to, bytes),
             Output::Read { conn, on } => self.set_reading(conn, on),
             Output::Cluster(output) => self.perform_for_cluster(output),
             Output::Run(mut job) => {
@@ -93,7 +94,10 @@ impl<M: Machine> EventLoop<M> {
                 }
             }
             Output::StopAccepting => self.close_listeners(),
-            Output::CloseDns => self.dns_sockets.clear(),
+            Output::CloseDns => {
+                self.flush_audit();
+                self.dns_sockets.clear();
+            }
             Output::Status(text) => {
                 self.services.notifier.status(&text);
                 self.notify_waiting();

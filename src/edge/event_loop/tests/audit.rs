@@ -2,13 +2,16 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
+use std::net::UdpSocket;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
 use super::double::{Rig, RigParts};
+use crate::edge::net::listener::ListenSocket;
 use crate::edge::workers::audit::Audit;
+use crate::server::io::{Listener, Output};
 
 /// The size of a line that does not fit into a pipe.
 const LONG_BYTES: usize = 2 * 1024 * 1024;
@@ -37,6 +40,24 @@ fn a_line_is_in_the_file_before_its_reply_leaves() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let rig = start(file.path());
         let took = answer(&rig, LONG_BYTES, closes);
+        assert!(fs::metadata(&file).unwrap().len() == LONG_BYTES as u64 || took >= WAIT_MAX, "{closes} {took:?}");
+        rig.stop();
+    }
+}
+
+#[test]
+fn a_line_is_in_the_file_before_its_datagram_leaves() {
+    for closes in [false, true].repeat(5) {
+        let (file, mut rig) = (tempfile::NamedTempFile::new().unwrap(), RigParts::new());
+        let [server, client] = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
+        client.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        rig.parts.hands.audit = Some(Audit::start(file.path()).unwrap());
+        rig.parts.listeners.push((Listener::Dns, ListenSocket::Udp(server)));
+        let reply = Output::Datagram { socket: 1, to: client.local_addr().unwrap(), bytes: vec![0] };
+        let (rig, line, began) = (rig.start(), Output::Audit("x".repeat(LONG_BYTES - 1)), Instant::now());
+        rig.perform_together([line, reply].into_iter().chain(closes.then_some(Output::CloseDns)));
+        client.recv(&mut [0]).unwrap();
+        let took = began.elapsed();
         assert!(fs::metadata(&file).unwrap().len() == LONG_BYTES as u64 || took >= WAIT_MAX, "{closes} {took:?}");
         rig.stop();
     }

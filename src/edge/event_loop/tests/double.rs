@@ -240,7 +240,12 @@ impl Rig {
 
     /// Makes the double emit `output`.
     pub(in crate::edge) fn perform(&self, output: Output) {
-        self.seen().to_do.push_back(ToDo::Output(output));
+        self.perform_together([output]);
+    }
+
+    /// Makes the double emit `outputs` in the same turn.
+    pub(super) fn perform_together(&self, outputs: impl IntoIterator<Item = Output>) {
+        self.seen().to_do.extend(outputs.into_iter().map(ToDo::Output));
         self.waker.ring();
     }
 

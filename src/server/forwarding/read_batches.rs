@@ -25,7 +25,7 @@ use super::pace::ReadPace;
 
 /// Maximum number of batches that gather reads at one time.
 const BATCHES_MAX: usize = 32;
-/// Time without batches after the leader has declined one, which has cost its reads a round trip.
+/// Time without batches of keys after the leader has declined one, which has cost its reads a round trip.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Reads that have not been sent yet.
@@ -95,7 +95,8 @@ impl ReadBatches {
         let query = &active.query;
         // Among few callers, lookups are seldom equal.
         let may_share = in_progress > 1 && !is_lookup(query);
-        if cx.now < self.paused_until || !(self.pace.note_callers(cx.now, in_progress) || may_share) {
+        let is_paused = cx.now < self.paused_until && !is_lookup(query);
+        if is_paused || !(self.pace.note_callers(cx.now, in_progress) || may_share) {
             return false;
         }
         let Some((key, common)) = split(query) else { return false };

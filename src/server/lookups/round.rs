@@ -9,6 +9,7 @@ use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::Forwarding;
+use crate::server::tables::calls::Step;
 
 use super::reads::{Reads, StaleResult};
 use super::request::Request;
@@ -75,7 +76,11 @@ impl Round {
         // The lookup may end before a relay has found out by itself which servers are silent.
         self.unasked.iter().for_each(|to| forwarding.servers.reachability.suspect(now, to, now));
         // The server whose answer is late is asked last.
-        let late = cx.calls.active(id).and_then(|active| active.forwarded_mut()).map(|call| &call.to);
+        let late = cx.calls.active(id).and_then(|active| match active.step() {
+            Step::Forwarded(call) => Some(&call.to),
+            Step::Sharing { .. } => forwarding.servers.leader(),
+            _ => None,
+        });
         self.unasked.sort_by_key(|address| Some(address) != late);
     }
 

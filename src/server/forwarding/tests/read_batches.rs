@@ -151,6 +151,17 @@ fn among_many_callers_only_equal_lookups_share_a_call_that_has_not_left() {
 }
 
 #[test]
+fn a_declined_batch_of_keys_does_not_keep_lookups_apart() {
+    let mut rig = follower(2);
+    connect(&mut rig, SECOND);
+    let conns = send(&mut rig, &["alone", "first", "a"]);
+    rig.feed(Input::Failed { conn: conns[0], error: "reset".to_owned() });
+    answer(&mut rig, Ok(KvReadResponse::default().to_bytes()));
+    look_up(&mut rig, &[WEB; 30]);
+    assert!(in_flight(&rig.server.forwarding).len() < 20);
+}
+
+#[test]
 fn each_shared_lookup_gets_the_response_that_it_gets_alone() {
     for via in [Via::Follower, Via::Relay] {
         let mut pair = Pair::with_leader(via, own_sessions::leader_with(settings(), 1));

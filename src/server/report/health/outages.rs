@@ -71,7 +71,12 @@ fn is_watchable(call: &ActiveCall) -> bool {
 fn is_waiting(call: &ActiveCall) -> bool {
     matches!(
         call.step(),
-        Step::Held { .. } | Step::CatchingUp { .. } | Step::Forwarded(_) | Step::Merged { .. } | Step::Proposing(_)
+        Step::Held { .. }
+            | Step::CatchingUp { .. }
+            | Step::Forwarded(_)
+            | Step::Sharing { .. }
+            | Step::Merged { .. }
+            | Step::Proposing(_)
     )
 }
 

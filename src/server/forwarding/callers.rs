@@ -56,7 +56,7 @@ impl Note<'_> {
         map.text("Certificates", caller.provenance.certificates.as_deref().unwrap_or_default().as_flattened());
         map.text("NodeSecretID", node.map_or("", |node| &node.secret_id)).flag("Resumes", resumes);
         if vouches {
-            // An agent's secret proves that its machine is in the cluster.
+            // An agent's secret shows that its machine has registered as a node.
             let agent = settings.relay.as_ref().and_then(|relay| relay.node.as_ref());
             map.field("Voucher").str(agent.map_or("", |own| &own.secret.0));
         }

@@ -457,6 +457,11 @@ impl<P: Clone> Outbound<P> {
         self.calls.get(&ticket).is_some_and(|call| matches!(call.stage, Stage::Waiting(_)))
     }
 
+    /// Whether a call is over. Its result may still be among the outputs.
+    pub(crate) fn has_ended(&self, ticket: Ticket) -> bool {
+        !self.calls.contains_key(&ticket)
+    }
+
     /// Whether more of a call's answer has arrived since this was last asked.
     pub(crate) fn answer_has_grown<T>(&mut self, conns: &Table<T>, ticket: Ticket) -> bool {
         let Some(Call { stage: Stage::Sent((conn, stream)), answer_bytes, .. }) = self.calls.get_mut(&ticket) else {

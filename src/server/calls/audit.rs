@@ -164,10 +164,7 @@ pub(in crate::server) fn answer(
     if cx.settings.audit
         && let Some(record) = AuditRecord::of(call, parked, error, refusal.is_some(), &cx.current_state.load())
     {
-        match batch::lines_of(cx, call, &record) {
-            Some(lines) => lines.into_iter().for_each(|line| emit(cx, line)),
-            None => write(cx, &record),
-        }
+        lines_of(cx, call, &record).for_each(|line| emit(cx, line));
     }
 }
 
@@ -183,8 +180,7 @@ pub(in crate::server) fn abandoned(cx: &mut ServerContext<'_>, id: CallId) {
     };
     let error = if active.written.is_some() && !active.is_replayed { "" } else { OUTCOME_UNKNOWN };
     if may_take_effect && let Some(record) = AuditRecord::of(call, None, error, false, &cx.current_state.load()) {
-        let lines = batch::lines_of(cx, call, &record).unwrap_or_else(|| vec![line_of(cx, &record)]);
-        lines.into_iter().for_each(|line| emit(cx, line));
+        lines_of(cx, call, &record).for_each(|line| emit(cx, line));
     }
 }
 
@@ -276,12 +272,14 @@ fn write_of_stream(cx: &mut ServerContext<'_>, streams: &ServedStreams, key: Key
         ids: &[],
         objects: None,
     };
-    write(cx, &record);
+    let line = line_of(cx, &record);
+    emit(cx, line);
 }
 
-fn write(cx: &mut ServerContext<'_>, record: &AuditRecord<'_>) {
-    let line = line_of(cx, record);
-    emit(cx, line);
+/// Returns the line of a call, or one for each write of a batch.
+fn lines_of(cx: &ServerContext<'_>, call: &Call, record: &AuditRecord<'_>) -> impl Iterator<Item = String> + use<> {
+    let of_batch = batch::lines_of(cx, call, record);
+    of_batch.is_none().then(|| line_of(cx, record)).into_iter().chain(of_batch.unwrap_or_default())
 }
 
 fn line_of(cx: &ServerContext<'_>, record: &AuditRecord<'_>) -> String {

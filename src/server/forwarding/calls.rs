@@ -231,7 +231,7 @@ impl Forwarding {
             return Next::Wait;
         }
         cx.outputs.metrics.count_labelled(Id::Forwarded, "timeout");
-        match ticket.map(|ticket| self.outbound.is_sent(ticket)) {
+        match ticket.map(|ticket| !self.outbound.is_unsent(ticket)) {
             Some(true) => self.on_forward_failed(cx, id, ForwardFailure::TimedOut, ErrorKind::TimedOut),
             Some(false) => self.on_forward_unsent(cx, id, "i/o timeout"),
             None => Next::Wait,
@@ -373,7 +373,11 @@ impl Forwarding {
             Destination::Region { .. } | Destination::Node { .. } => true,
         };
         let (began, deadline, is_sent) = (elsewhere.since, elsewhere.deadline, self.outbound.is_sent(elsewhere.ticket));
-        if stays || (is_sent && !cx.settings.migrates()) {
+        // The result of one call can reroute others whose results are still queued. Only its result shows whether such
+        // a write was sent.
+        let awaits_result = self.outbound.has_ended(elsewhere.ticket)
+            && (active.stamp.is_some() || kind_of(active, cx.settings, &self.servers) == Idempotency::Write);
+        if stays || awaits_result || (is_sent && !cx.settings.migrates()) {
             return Next::Wait;
         }
         if kind_of(active, cx.settings, &self.servers) != Idempotency::Write || !is_sent {

@@ -31,7 +31,7 @@ use super::batching::{are_judged_alike, waiting};
 const BYTES_MAX: usize = SMALL_BODY_BYTES - 2 * 1024;
 /// Upper bound of the bytes that a batch has for each write besides its operation.
 const OVERHEAD_BYTES: usize = 8;
-/// Maximum number of batches in progress. A batch outlives its members, and with them their claims of memory.
+/// Maximum number of batches in progress. A batch keeps the writes of callers that have gone, which claim no memory.
 const BATCHES_MAX: usize = 32;
 /// Time without batches after the leader has refused one, which has cost its writes a round trip.
 const PAUSE: Duration = Duration::from_secs(2);

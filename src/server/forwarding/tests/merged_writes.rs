@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::pair::{Pair, Via};
 use super::*;
+use crate::server::context::Next;
 use crate::server::io::Listener;
 use crate::server::tests::rig::Log;
 use crate::wire::body::kv::merged::{BatchOffer, KV_APPLY, KV_BATCH, Mergeable, MergedRequest, MergedResponse};
@@ -194,7 +195,7 @@ fn a_batch_does_not_exceed_the_quota() {
     let mut leader = own_sessions::leader_with(settings, 1);
     for (keys, is_taken) in [(["a", "b", "c"], false), (["a", "b", "a"], true), (["b", "a", "b"], true)] {
         let writes = keys.iter().flat_map(|key| request("set", key, 1).ops).collect();
-        let conn = leader.call(KV_BATCH, &MergedRequest { writes, write: rig::write() });
+        let conn = leader.call(KV_BATCH, &MergedRequest { writes, ports: Vec::new(), write: rig::write() });
         assert_eq!(leader.answer::<MergedResponse>(conn).is_ok(), is_taken, "{keys:?}");
     }
 }
@@ -227,6 +228,48 @@ fn a_direct_caller_can_neither_choose_its_ports_nor_exceed_a_batch() {
         assert_eq!(leader.answer::<MergedResponse>(conn).is_ok(), lines == 2);
         let peers = audited(&leader, "peer");
         assert_eq!(peers.iter().filter(|peer| !peer.as_str().unwrap().ends_with(":7")).count(), lines);
+    }
+}
+
+#[test]
+fn a_batch_with_malformed_ports_is_refused() {
+    let mut leader = busy(Via::Leader, 1).leader;
+    let one = Mergeable::of(&request("set", "a", 1).to_bytes().into()).unwrap();
+    let mut body = one.merged(&one.operation().repeat(2), &[7, 7]).to_vec();
+    *body.last_mut().unwrap() = 0xa0;
+    leader.call(KV_BATCH, &Raw(body.into()));
+    assert!(leader.current_state.load().kv("a").is_none());
+}
+
+#[test]
+fn the_reply_to_a_write_of_a_batch_has_all_fields() {
+    let mut pair = busy(Via::Follower, 1);
+    let conns = send(pair.entry(), &creations(2, 1));
+    pair.exchange();
+    let reply: Raw = pair.entry().answer(conns[0]).unwrap();
+    assert_eq!(entries(&pair), [2]);
+    assert_eq!(reply.0[..], KvWriteResponse::from_bytes(&reply.0).unwrap().to_bytes());
+}
+
+#[test]
+fn a_write_or_batch_whose_loss_is_still_queued_does_not_count_as_unsent() {
+    for writes in [1, 3] {
+        let mut rig = follower(2);
+        connect(&mut rig, SECOND);
+        send(&mut rig, &creations(40, 1));
+        let offer = BatchOffer { takes_batches: true, ..Default::default() }.to_bytes();
+        for (_, conn, stream) in in_flight(&rig.server.forwarding) {
+            answer_on(&mut rig, conn, stream, Ok(offer.clone().into()));
+        }
+        send(&mut rig, &creations(writes, 1));
+        let (server, now) = (&mut rig.server, rig.now);
+        let [(_, conn, stream)] = in_flight(&server.forwarding)[..] else { panic!("{writes}") };
+        let id = server.forwarding.forwarded_to(|_| true)[0];
+        server.forwarding.outbound.on_lost(now, conn, stream, true);
+        server.forwarding.servers.set_neighbours(Vec::new());
+        assert!(matches!(server.forwarding.reroute_forward(context!(server, now), id), Next::Wait));
+        assert!(writes == 1 || matches!(server.forwarding.on_member_gone(context!(server, now), id), Next::Wait));
+        assert!(!matches!(server.forwarding.on_forward_timeout(context!(server, now), id), Next::Hold));
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::wire::body::query::{WriteMeta, WriteRequest};
 use crate::wire::entry::kv::KvVerb;
-use crate::wire::msgpack::{Decoder, SparseMap, shared};
+use crate::wire::msgpack::{Decoder, Msg, shared};
 use crate::wire::patch::text_at;
 use crate::wire_structs;
 
@@ -18,13 +18,14 @@ wire_structs! {
     /// Arguments of Holdfast.KVBatch.
     pub struct MergedRequest {
         writes: Vec<KvOperation> = "Writes",
+        /// The port of each write's caller.
+        ports: Vec<u16> = "Ports",
         ..write: WriteRequest,
     }
 
     /// The part of those arguments that differs between the audit lines of the writes.
     pub struct MergedOutline {
         writes: Vec<WriteOutline> = "Writes",
-        /// The port of each write's caller.
         ports: Vec<u16> = "Ports",
     }
 
@@ -55,9 +56,7 @@ pub(crate) fn offers_batches(reply: &[u8]) -> bool {
 
 /// Encodes the reply of Holdfast.KVApply for one write of a batch.
 pub(crate) fn single_reply(index: u64, applied: bool) -> Arc<[u8]> {
-    shared(|e| {
-        SparseMap::write(e, |map| map.unsigned("Index", index).field("Applied").bool(applied));
-    })
+    shared(|e| KvWriteResponse { applied, meta: WriteMeta { index }, ..KvWriteResponse::default() }.encode(e))
 }
 
 /// A request of Holdfast.KVApply that a batch may carry.
@@ -124,7 +123,6 @@ mod tests {
     use super::*;
     use crate::base::rng::Rng;
     use crate::wire::body::kv::KvWriteRequest;
-    use crate::wire::msgpack::Msg;
 
     #[test]
     fn a_damaged_request_means_the_same_in_a_batch_or_stays_out() {
@@ -141,7 +139,7 @@ mod tests {
             let Ok(request) = Decoder::new(&bytes).raw() else { continue };
             let Some(one) = Mergeable::of(&request.into()) else { continue };
             let batch = MergedRequest::from_bytes(&one.merged(one.operation(), &[1])).ok();
-            let batch = batch.map(|MergedRequest { writes, write }| KvWriteRequest { ops: writes, write });
+            let batch = batch.map(|MergedRequest { writes, write, .. }| KvWriteRequest { ops: writes, write });
             assert_eq!(batch, KvWriteRequest::from_bytes(request).ok(), "{bytes:?}");
             merged += 1;
         }

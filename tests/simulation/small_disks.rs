@@ -38,7 +38,9 @@ fn a_needed_follower_keeps_the_room_for_its_snapshot_while_it_catches_up() {
 // The reading of the filled disk arrives behind hundreds of messages.
 #[test]
 fn appends_that_wait_for_a_slow_sync_are_not_written_to_a_disk_that_has_filled() {
-    let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
+    fn at(seconds: u64) -> Instant {
+        Instant::ZERO + Duration::from_secs(seconds)
+    }
     let of = |seed| {
         let faultless = Options { nemeses: 0, drill: None, bad_wires: 0, spares: 0, ..Options::cluster(seed) };
         let (busy, latency, sync_time) = (Duration::from_secs(16), Duration::from_millis(1), Duration::from_millis(1));

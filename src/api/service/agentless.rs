@@ -26,7 +26,8 @@ pub(crate) const CATALOG_REGISTER: &str = "Holdfast.CatalogRegister";
 pub(crate) const CATALOG_DEREGISTER: &str = "Holdfast.CatalogDeregister";
 /// The error for a caller that is not on loopback, or whose forwarder cannot vouch for that.
 pub(crate) const NOT_LOCAL: &str = "Permission denied: without ACLs, a node that has no agent can be changed only over \
-                                    loopback, at a server, a registered agent or a trusted relay of its region";
+                                    loopback, at a server, a trusted relay or a registered agent of its region; an \
+                                    agent without a certificate must be in the servers' consul.local_networks";
 
 /// Maximum size of a registration, in bytes. It holds any that fits into the body of an HTTP request.
 const REQUEST_BYTES_MAX: usize = 128 * 1024;

@@ -66,8 +66,16 @@ pub(in crate::server) fn is_on_loopback(cx: &ServerContext<'_>, own: &Caller, is
             || (is_linked && !cx.ctx.server.verify_tls_names)
             || is_cluster_server(own, cx.ctx)
             || is_trusted_relay(cx, own)
-            || (!secret.is_empty() && cx.current_state.load().node_by_secret(&secret).is_some())
+            || is_known_agent(cx, own, &secret)
     })
+}
+
+/// A node's secret alone proves nothing, because without ACLs and TLS any host can register a node.
+fn is_known_agent(cx: &ServerContext<'_>, own: &Caller, secret: &str) -> bool {
+    let is_listed = cx.settings.local_networks.iter().any(|network| network.contains(own.peer.ip()));
+    (own.tls_names.is_some() || is_listed)
+        && !secret.is_empty()
+        && cx.current_state.load().node_by_secret(secret).is_some()
 }
 
 /// Counts a connection that has just been bound to a node as that node's own, if a trusted relay opened it. A relay

@@ -337,7 +337,7 @@ fn vouched(secret: &str, body: &[u8]) -> Vec<u8> {
 fn without_acls_only_machines_of_the_cluster_vouch_for_a_local_caller() {
     let removal = CatalogRemoval { node: "db".to_owned(), ..CatalogRemoval::default() };
     let claim = DeregisterRequest { removal, write: write() }.to_bytes();
-    let mut rig = rig_with(trusting(false));
+    let mut rig = rig_with(Settings { local_networks: vec![Network::parse("192.0.2.7").unwrap()], ..trusting(false) });
     let agent = registration(1, "web1");
     assert_eq!(call(&mut rig, "10.0.0.9:1", "Node.Register", &agent.to_bytes()), Ok(()));
     let known = text_at(&agent.to_bytes(), &["Node", "SecretID"]).unwrap().to_owned();
@@ -345,6 +345,7 @@ fn without_acls_only_machines_of_the_cluster_vouch_for_a_local_caller() {
         ("192.0.2.7:1", "", false),
         ("192.0.2.7:1", "00000000-1111-4000-8000-222222222222", false),
         ("192.0.2.7:1", known.as_str(), true),
+        ("10.0.0.9:1", known.as_str(), false),
         ("10.0.0.2:1", "", true),
         ("10.0.0.8:1", "", true),
     ] {
@@ -352,6 +353,9 @@ fn without_acls_only_machines_of_the_cluster_vouch_for_a_local_caller() {
         let expected = if is_accepted { Ok(()) } else { Err(with_status(403, NOT_LOCAL)) };
         assert_eq!(result, expected, "{peer} {secret}");
     }
+    let certified = caller("10.0.0.9:1", &["client.global.nomad"]);
+    let cx: &ServerContext<'_> = context!(rig.server, rig.now);
+    assert!(is_on_loopback(cx, &certified, false, &vouched(&known, &claim)));
     let passed_on = forwarded(&relay_settings(), &caller("192.0.2.7:1", &[]), &claim);
     assert_eq!(call(&mut rig, "127.0.0.1:1", CATALOG_DEREGISTER, &passed_on), Err(with_status(403, NOT_LOCAL)));
 }

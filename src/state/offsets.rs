@@ -91,10 +91,12 @@ impl State {
         self.offsets.index
     }
 
-    /// Returns the API index that the last raise has reached. It is a lower bound after `IndexRaise`, which records no
-    /// range.
+    /// Returns the API index that the last raise has reached. It is an upper bound if any raise has no recorded range,
+    /// as after `IndexRaise`.
     pub(crate) fn raised_index(&self) -> u64 {
-        self.offsets.skipped.first().map_or(0, |newest| newest.end).max(self.offsets.index)
+        let Offsets { index, changed, skipped, .. } = &self.offsets;
+        let recorded = skipped.iter().map(|range| range.end.saturating_sub(range.start)).fold(0, u64::saturating_add);
+        if recorded == *index { skipped.first().map_or(0, |newest| newest.end) } else { changed.0 }
     }
 
     /// Returns calendar time minus log time in nanoseconds, or `None` while no offset has been set and log time serves

@@ -164,10 +164,12 @@ fn the_watcher_of_a_lost_write_wakes_after_a_restart_and_its_index_never_falls()
 
 #[test]
 fn the_subscriber_of_the_last_lost_write_gets_a_gap_after_a_restart() {
-    let mut before = leader(false);
-    before.put("a", &before.newest(), NO_ITEMS);
-    before.apply(Command::IndexSkip { min_index: 1000 });
-    let mut rig = Rig::on((**before.current_state.load()).clone(), before.keys.clone());
-    let (events, filter) = (&mut rig.server.streams.events, EventFilter { index: 1000, ..EventFilter::default() });
-    assert_eq!(events.next(events.begin(1000).0, 0, &filter), Next::Gap { from: 1000, to: 1000, position: 1 });
+    for raise in [Command::IndexSkip { min_index: 1000 }, Command::IndexRaise { min_index: 1000 }] {
+        let mut before = leader(false);
+        before.put("a", &before.newest(), NO_ITEMS);
+        before.apply(raise);
+        let mut rig = Rig::on((**before.current_state.load()).clone(), before.keys.clone());
+        let (events, filter) = (&mut rig.server.streams.events, EventFilter { index: 1000, ..EventFilter::default() });
+        assert_eq!(events.next(events.begin(1000).0, 0, &filter), Next::Gap { from: 1000, to: 1000, position: 1 });
+    }
 }

@@ -72,7 +72,12 @@ impl Space {
             let total = self.unmeasured_bytes + disk_bytes(entry);
             let presses = is_paced && total > spare;
             self.is_pressed |= presses;
-            let keeps_pace = !presses || self.unmeasured_bytes < step;
+            // A step takes at most half of the remaining room, but always one entry.
+            let leaves_room = || {
+                self.unmeasured_bytes == 0
+                    || disk.fits_once_surplus_is_gone(disk.snapshot_bytes.saturating_add(2 * total))
+            };
+            let keeps_pace = !presses || (self.unmeasured_bytes < step && leaves_room());
             (total <= budget && keeps_pace).then(|| self.unmeasured_bytes = total).is_some()
         };
         let (fitting, sent) = (message.entries.iter().take_while(charge).count(), message.entries.len());
@@ -185,5 +190,25 @@ impl RaftReplica {
         is_due
             && space.retry.is_none_or(|(at, _)| at <= now)
             && space.disk.is_none_or(|disk| disk.fits(disk.snapshot_bytes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_of_a_backlog_leaves_the_room_for_the_snapshot_and_takes_at_least_one_entry() {
+        let (floor_bytes, snapshot_bytes) = (1 << 20, 4 << 20);
+        for room in [0, 5_000, 40_000] {
+            let free_bytes = snapshot_bytes + floor_bytes / 4 + room;
+            let disk = DiskStatus { free_bytes, floor_bytes, snapshot_bytes, is_short: true, surplus_bytes: 0 };
+            let mut space = Space { disk: Some(disk), ..Space::default() };
+            let mut message = Message { commit: 200, ..Message::default() };
+            let entry = RaftEntry { data: vec![0; 1000].into(), ..RaftEntry::default() };
+            (0..200).for_each(|_| message.entries.push(entry.clone()));
+            assert!(space.trim_append(&mut message, 0, false));
+            assert!(space.unmeasured_bytes <= room.max(disk_bytes(&entry)), "{room}");
+        }
     }
 }

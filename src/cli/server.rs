@@ -180,6 +180,13 @@ pub(crate) fn health(context: &Context, out: &mut dyn Write) -> Result<Exit, Fai
     Ok(if reply.healthy && !is_degraded { Exit::Done } else { Exit::Failed })
 }
 
+/// Returns a warning for each condition that needs an operator, if the token may read the conditions.
+pub(super) fn warnings(client: &Client, request: &GenericRequest) -> Vec<String> {
+    let reports = conditions(client, request);
+    let urgent = each_condition(&reports).filter(|(_, condition)| !condition.is_notice() && condition.name != STARTING);
+    urgent.map(|(server, it)| format!("{server} is {} ({}): {}", it.severity, it.name, it.cause)).collect()
+}
+
 /// Returns the conditions of all servers. There are none from an older server.
 fn conditions(client: &Client, request: &GenericRequest) -> Vec<HealthResponse> {
     let reply = client.call::<_, ServerConditionsResponse>("Holdfast.ServerConditions", request);

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::base::size;
 use crate::cli::output;
-use crate::cli::server::{is_voter, leads, rpc_address, tag, version, yes_no};
+use crate::cli::server::{is_voter, leads, rpc_address, tag, version, warnings, yes_no};
 use crate::cli::{Context, Exit, Failure, diagnosis, enrolment};
 use crate::client;
 use crate::client::Client;
@@ -34,6 +34,7 @@ struct Overview {
     /// `None` if the server does not report it.
     data: Option<DataFill>,
     nodes: Part<BTreeMap<String, usize>>,
+    warnings: Vec<String>,
 }
 
 /// Queries the server and prints the overview. If the server refused a part, the rest is printed and the exit status is
@@ -51,6 +52,9 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write) -> Result<Exit, Failur
         if let Some(why) = is_denied.then(|| diagnosis::why_denied(context)).flatten() {
             log_line(&output::clean(&why));
         }
+    }
+    for warning in &overview.warnings {
+        log_line(&format!("warning: {}; \"holdfast server health\" shows the remedy", output::clean(warning)));
     }
     if overview.members.as_ref().is_ok_and(|reply| has_two_servers(&reply.members)) {
         log_line(enrolment::TWO_SERVERS);
@@ -82,6 +86,7 @@ fn fetch_overview(context: &Context) -> Result<Overview, Failure> {
         data: stats.as_ref().ok().and_then(|stats| stats.data.clone()),
         raft: stats.map(|stats| stats.raft),
         nodes: part::<ListedNodes>(&client, "Node.List", &of_nodes)?.map(|list| count(&list)),
+        warnings: warnings(&client, &request),
     })
 }
 

@@ -115,7 +115,7 @@ pub enum Output<P> {
 
 /// The progress of an outbound call.
 #[derive(Debug)]
-enum Stage {
+pub(crate) enum Stage {
     /// Waiting for a connection to be dialled.
     Waiting(OutboundRequest),
     /// Sent on this stream.
@@ -449,17 +449,12 @@ impl<P: Clone> Outbound<P> {
 
     /// Whether a call was sent, and is not over.
     pub fn is_sent(&self, ticket: Ticket) -> bool {
-        self.calls.get(&ticket).is_some_and(|call| matches!(call.stage, Stage::Sent(_)))
+        matches!(self.stage(ticket), Some(Stage::Sent(_)))
     }
 
-    /// Whether a call still waits for a connection, so that no server can have it.
-    pub(crate) fn is_unsent(&self, ticket: Ticket) -> bool {
-        self.calls.get(&ticket).is_some_and(|call| matches!(call.stage, Stage::Waiting(_)))
-    }
-
-    /// Whether a call is over. Its result may still be among the outputs.
-    pub(crate) fn has_ended(&self, ticket: Ticket) -> bool {
-        !self.calls.contains_key(&ticket)
+    /// Returns the stage of a call, or `None` if it is over. Its result may then still be among the outputs.
+    pub(crate) fn stage(&self, ticket: Ticket) -> Option<&Stage> {
+        self.calls.get(&ticket).map(|call| &call.stage)
     }
 
     /// Whether more of a call's answer has arrived since this was last asked.

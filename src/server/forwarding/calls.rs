@@ -8,7 +8,7 @@ use crate::api::{Access, Method, Weight};
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
-use crate::forward::outbound::{OutboundRequest, OutboundResult, Ticket};
+use crate::forward::outbound::{OutboundRequest, OutboundResult, Stage, Ticket};
 use crate::forward::retry::{self, ForwardFailure, Idempotency, LOST_AFTER_SENT, RetryDecision};
 use crate::forward::retry_budget::FailedAttempt;
 use crate::forward::route::needs_leader;
@@ -231,7 +231,7 @@ impl Forwarding {
             return Next::Wait;
         }
         cx.outputs.metrics.count_labelled(Id::Forwarded, "timeout");
-        match ticket.map(|ticket| !self.outbound.is_unsent(ticket)) {
+        match ticket.map(|ticket| !matches!(self.outbound.stage(ticket), Some(Stage::Waiting(_)))) {
             Some(true) => self.on_forward_failed(cx, id, ForwardFailure::TimedOut, ErrorKind::TimedOut),
             Some(false) => self.on_forward_unsent(cx, id, "i/o timeout"),
             None => Next::Wait,
@@ -375,7 +375,7 @@ impl Forwarding {
         let (began, deadline, is_sent) = (elsewhere.since, elsewhere.deadline, self.outbound.is_sent(elsewhere.ticket));
         // The result of one call can reroute others whose results are still queued. Only its result shows whether such
         // a write was sent.
-        let awaits_result = self.outbound.has_ended(elsewhere.ticket)
+        let awaits_result = self.outbound.stage(elsewhere.ticket).is_none()
             && (active.stamp.is_some() || kind_of(active, cx.settings, &self.servers) == Idempotency::Write);
         if stays || awaits_result || (is_sent && !cx.settings.migrates()) {
             return Next::Wait;

@@ -15,6 +15,7 @@ use crate::api::cost::SMALL_BODY_BYTES;
 use crate::api::outcome::{Reply, ReplyResult};
 use crate::base::id::CallId;
 use crate::base::time::Instant;
+use crate::forward::outbound::Stage;
 use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{ActiveCall, Destination, Origin, Step, Written};
 use crate::server::tables::parked::Query;
@@ -151,7 +152,7 @@ impl Forwarding {
     pub(in crate::server) fn on_member_gone(&mut self, cx: &mut ServerContext<'_>, batch: CallId) -> Next {
         let is_awaited = self.merged.members.get(&batch).into_iter().flatten().any(|id| cx.calls.get(*id).is_some());
         let attempt = cx.calls.active(batch).and_then(ActiveCall::forwarded_mut);
-        if is_awaited && attempt.is_none_or(|attempt| !self.outbound.is_unsent(attempt.ticket)) {
+        if is_awaited && !matches!(attempt.and_then(|it| self.outbound.stage(it.ticket)), Some(Stage::Waiting(_))) {
             return Next::Wait;
         }
         self.cancel_forward(cx, batch);

@@ -200,8 +200,8 @@ fn a_batch_does_not_exceed_the_quota() {
     }
 }
 
-#[test]
-fn writes_whose_batch_may_have_been_applied_without_a_session_are_not_repeated() {
+/// Returns a busy follower without a session, to which the leader has offered batches.
+fn merging_follower() -> Rig {
     let mut rig = follower(2);
     connect(&mut rig, SECOND);
     send(&mut rig, &creations(40, 1));
@@ -209,6 +209,12 @@ fn writes_whose_batch_may_have_been_applied_without_a_session_are_not_repeated()
     for (_, conn, stream) in in_flight(&rig.server.forwarding) {
         answer_on(&mut rig, conn, stream, Ok(offer.clone().into()));
     }
+    rig
+}
+
+#[test]
+fn writes_whose_batch_may_have_been_applied_without_a_session_are_not_repeated() {
+    let mut rig = merging_follower();
     let conns = send(&mut rig, &creations(3, 1));
     lose(&mut rig, true);
     assert!(conns.into_iter().all(|conn| rig.answer::<KvWriteResponse>(conn) == Err(LOST_AFTER_SENT.to_owned())));
@@ -254,13 +260,7 @@ fn the_reply_to_a_write_of_a_batch_has_all_fields() {
 #[test]
 fn a_write_or_batch_whose_loss_is_still_queued_does_not_count_as_unsent() {
     for writes in [1, 3] {
-        let mut rig = follower(2);
-        connect(&mut rig, SECOND);
-        send(&mut rig, &creations(40, 1));
-        let offer = BatchOffer { takes_batches: true, ..Default::default() }.to_bytes();
-        for (_, conn, stream) in in_flight(&rig.server.forwarding) {
-            answer_on(&mut rig, conn, stream, Ok(offer.clone().into()));
-        }
+        let mut rig = merging_follower();
         send(&mut rig, &creations(writes, 1));
         let (server, now) = (&mut rig.server, rig.now);
         let [(_, conn, stream)] = in_flight(&server.forwarding)[..] else { panic!("{writes}") };

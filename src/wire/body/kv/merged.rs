@@ -56,7 +56,7 @@ pub(crate) fn offers_batches(reply: &[u8]) -> bool {
 
 /// Encodes the reply of Holdfast.KVApply for one write of a batch.
 pub(crate) fn single_reply(index: u64, applied: bool) -> Arc<[u8]> {
-    shared(|e| KvWriteResponse { applied, meta: WriteMeta { index }, ..KvWriteResponse::default() }.encode(e))
+    KvWriteResponse { applied, meta: WriteMeta { index }, ..KvWriteResponse::default() }.to_shared()
 }
 
 /// A request of Holdfast.KVApply that a batch may carry.

@@ -265,7 +265,7 @@ pub fn subject(method: &str, body: &[u8], state: &State, ctx: &Ctx, caller: &Cal
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct Extract {
     subject: Subject,
-    token: String,
+    pub(crate) token: String,
     is_keys_only: bool,
 }
 

@@ -47,6 +47,8 @@ pub(crate) struct Row {
     pub(crate) repeatable: bool,
     /// Flag for a method that keeps a lock or reports health, and so has a reserve in the memory budget.
     vital: bool,
+    /// Flag for a method with which an operator repairs a failing audit log, or leaves its server.
+    pub(crate) remedy: bool,
     /// Flag for a write that a forwarder may hold briefly, so that the leader commits it together with others.
     pub(crate) batched: bool,
     /// Flag for a write that only prolongs a session.
@@ -93,6 +95,7 @@ impl Row {
             without_acls: false,
             repeatable: false,
             vital: false,
+            remedy: false,
             batched: false,
             keepalive: false,
             of_session: false,
@@ -245,7 +248,7 @@ methods! {
     "Holdfast.CatalogRegister" Heavy agentless => service::agentless::register, "node:write" (nomad "no such call"),
         Audit::with(&[Name("Node")]);
     "Holdfast.Connections" Light => operator::raft::connections, "operator:read" (nomad "no such call"), COMMON;
-    "Holdfast.Drain" Light => agent::drain, "agent:write" (nomad "no such call"), ALWAYS;
+    "Holdfast.Drain" Light remedy => agent::drain, "agent:write" (nomad "no such call"), ALWAYS;
     "Holdfast.Enrol" Heavy repeatable small(cost::never) => enrolment::enrol,
         "a join token, or management" (nomad "no such call"),
         Audit::with(&[Secret("JoinSecret"), Secret("TokenSecret")]).records(Always);
@@ -295,7 +298,7 @@ methods! {
     "Holdfast.Relay" Light => agent::no_relay, "none" (nomad "no such call"), COMMON;
     "Holdfast.RelayMove" Light => agent::no_relay,
         "none" (nomad "no such call"), Audit::with(&[Name("Server")]).records(Always);
-    "Holdfast.Reload" Light => agent::reload, "agent:write", ALWAYS;
+    "Holdfast.Reload" Light remedy => agent::reload, "agent:write", ALWAYS;
     "Holdfast.RoleCas" Light => check_and_set::put_role, "management" (nomad "no such call"), COMMON;
     "Holdfast.RoleDeleteCas" Light => check_and_set::delete_role, "management" (nomad "no such call"), COMMON;
     "Holdfast.SecretRotate" Light => operator::raft::rotate_secret, "management" (nomad "no such call"), ALWAYS;
@@ -356,7 +359,7 @@ methods! {
     "Operator.SchedulerGetConfiguration" Light => autopilot::scheduler_configuration, "operator:read", COMMON;
     "Operator.SchedulerSetConfiguration" Light => autopilot::set_scheduler_configuration, "operator:write", COMMON;
     "Operator.ServerHealth" Light vital => autopilot::server_health, "operator:read", COMMON;
-    "Operator.TransferLeadershipToPeer" Light => operator::raft::transfer_leadership,
+    "Operator.TransferLeadershipToPeer" Light remedy => operator::raft::transfer_leadership,
         "management", Audit::with(&[Name("Address")]).records(Always);
     "Region.List" Light any_region => status::regions, "none", COMMON;
     "Scaling.ListPolicies" Light => stubs::list,

@@ -56,6 +56,7 @@ impl Config {
         });
         // More fields in the macro would exceed the compiler's limit on recursion.
         json["ConsulAddresses"] = self.consul_addresses().iter().map(ToString::to_string).collect();
+        json["AuditEnforce"] = self.enforces_audit.into();
         json["ConsulLocalNetworks"] = self.local_networks.iter().map(ToString::to_string).collect();
         json["DNSAddresses"] = self.dns_addresses().iter().map(ToString::to_string).collect();
         json["DNSDomain"] = self.zone.domain.as_str().into();

@@ -385,6 +385,7 @@ pub const KEYS: &[Key] = &[
     unset("node.check", Kind::Services, "none", "The checks of the node itself, which count for all its services"),
     key("telemetry.prometheus", Kind::Flag, "true", "Whether /v1/metrics?format=prometheus is served"),
     unset("audit.file", Kind::Path, "none", "Where audit records go; \"stderr\" for standard error"),
+    key("audit.enforce", Kind::Flag, "false", "Whether a call runs only after its audit line is on disk"),
     key(
         "backup.every",
         Kind::Span(Duration::ZERO, secs(8760 * 3600)),

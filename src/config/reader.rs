@@ -214,6 +214,7 @@ impl Reader {
         self.check_tls();
         self.check_https();
         self.check_enrolment();
+        self.check_audit();
         self.check_backup();
         self.check_node();
     }
@@ -352,6 +353,12 @@ impl Reader {
         if refresh > duration / 2 && !self.is_refused(&names) {
             let what = "refresh interval must be <= half the lease duration";
             self.error(self.values.last_line(&names), "cluster.postgres.lease_refresh", what);
+        }
+    }
+
+    fn check_audit(&mut self) {
+        if self.values.flag("audit.enforce") && self.values.path("audit.file").is_none() {
+            self.error(self.values.last_line(&["audit.enforce"]), "audit.enforce", "needs audit.file");
         }
     }
 

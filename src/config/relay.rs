@@ -27,6 +27,7 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
     let mut found: Vec<String> = own.map(|own| format!("relay.servers lists the relay itself: remove {own}")).collect();
     let ignored = [
         ("acl.enabled", config.acl_enabled, "the servers decide whether callers need a token"),
+        ("audit.enforce", config.enforces_audit, "set it on the servers"),
         ("cluster.join", !config.join.is_empty(), "list the servers in relay.servers"),
         ("consul.namespace", config.consul_namespace != "default", "the servers apply their own"),
         ("[regions]", !config.regions.is_empty(), "the servers forward calls to other regions"),

@@ -34,6 +34,7 @@ impl Config {
             "heartbeat." heartbeat_min_ttl heartbeat_grace heartbeat_max_per_second heartbeat_failover_ttl,
             "heartbeat.purge_after" heartbeat_purge_after,
             "telemetry.prometheus" prometheus, "audit.file" audit_file, "backup.dir" backup_dir,
+            "audit.enforce" enforces_audit,
         };
         let role = ("role", self.relay.is_some() != other.relay.is_some());
         let node = [

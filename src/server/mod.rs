@@ -68,6 +68,7 @@ use crate::base::time::{Instant, WallTime};
 use crate::state::State;
 
 use self::budget::Budget;
+use self::calls::audit::gate::AuditGate;
 use self::calls::jobs::Jobs;
 use self::calls::quotas::QuotaMonitor;
 use self::conns::Connections;
@@ -118,6 +119,7 @@ pub struct Server {
     calls: Calls,
     parking: Parking,
     jobs: Jobs,
+    audit_gate: AuditGate,
     lock_queue: LockQueue,
     writes: ConsensusQueue,
     http: HttpState,
@@ -204,6 +206,7 @@ impl Server {
             calls: Calls::default(),
             parking: Parking::default(),
             jobs: Jobs::default(),
+            audit_gate: AuditGate::default(),
             lock_queue: LockQueue::default(),
             reload_calls: Vec::new(),
             service_reload_calls: (None, Vec::new()),

@@ -72,6 +72,8 @@ pub struct Options {
     pub sync_time: Duration,
     /// By host, the time that each sync of its log takes in addition. Hosts beyond the list add nothing.
     pub sync_delays: Vec<Duration>,
+    /// Whether the servers have `audit.enforce`.
+    pub enforces_audit: bool,
     /// Maximum delay of a message between the threads of a server.
     pub thread_delay: Duration,
     /// Percentage of client links that are reset or go silent.
@@ -151,6 +153,7 @@ impl Options {
             has_full_memory: false,
             has_catalog: false,
             sync_delays: Vec::new(),
+            enforces_audit: false,
         }
     }
 
@@ -418,6 +421,8 @@ impl Options {
         let (base, has_large_values) = (Settings::for_tests(), self.has_large_values() || self.has_full_memory);
         Settings {
             name: self.name(host),
+            audit: self.enforces_audit || base.audit,
+            enforces_audit: self.enforces_audit,
             server_id: server_id(host),
             region: REGION.to_owned(),
             advertise_rpc: address(host),

@@ -1,12 +1,13 @@
 //! Locks and the audit log of a real daemon, over real sockets (R8.1, R8.11, R8.15, R8.28).
 
 use std::fs;
+use std::io::{self, Seek, SeekFrom};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::rig::rpc::call_once;
 use crate::rig::{self, Daemon, Reply, RpcConn, Setup, TIMEOUT, Value, eventually, json, quiet_for};
-use rustix::process::Signal;
+use rustix::process::{Resource, Rlimit, Signal, prlimit};
 
 const SHORT_LOCKS: &str = "[locks]\nmin_ttl = \"2s\"";
 const PATH: &str = "jobs/leader";
@@ -271,4 +272,45 @@ fn unopenable_audit_log_prevents_startup() {
     let mut daemon = setup.spawn();
     daemon.log.until("audit.file");
     assert_eq!(daemon.exit().code(), Some(2));
+}
+
+// R8.15
+#[test]
+fn an_enforced_audit_log_refuses_calls_on_a_full_disk_until_it_is_repaired() {
+    let setup = Setup::new("");
+    let (audit, archive) = (setup.folder().join("audit.json"), setup.folder().join("state.snap"));
+    let daemon = started(&setup.config(&format!("[audit]\nfile = {audit:?}\nenforce = true")));
+    let save = || daemon.holdfast(&["operator", "snapshot", "save", archive.to_str().unwrap()]);
+    fs::remove_file(&audit).unwrap();
+    std::os::unix::fs::symlink("/dev/full", &audit).unwrap();
+    assert!(call_once(daemon.rpc, "Variables.Apply", &set("a", "1")).error.contains("audit.enforce"));
+    assert!(save().err.contains("audit.enforce"));
+    eventually("a warning", || daemon.holdfast(&["status"]).err.contains("audit_failing").then_some(()));
+
+    fs::remove_file(&audit).unwrap();
+    call_once(daemon.rpc, "Holdfast.Reload", &json!({ "Region": "global" })).ok();
+    call_once(daemon.rpc, "Variables.Apply", &set("a", "2")).ok();
+    save().ok();
+    let of_a: Vec<Value> = lines(&audit).into_iter().filter(|line| line["objects"][0] == "a").collect();
+    assert_eq!(of_a.iter().map(|line| &line["result"]).collect::<Vec<_>>(), ["refused", "received", "ok"]);
+}
+
+// R8.15
+#[test]
+fn a_line_that_a_full_disk_has_cut_is_completed_later() {
+    let setup = Setup::new("").wrapper(&["sh", "-c", "trap '' XFSZ; exec \"$@\"", "sh"]);
+    let audit = setup.folder().join("audit.json");
+    // The limit applies to every file, so this one must be the largest.
+    fs::File::create(&audit).unwrap().set_len(1 << 30).unwrap();
+    let daemon = started(&setup.config(&format!("[audit]\nfile = {audit:?}\nenforce = true")));
+    let limit = |current| prlimit(Some(daemon.pid()), Resource::Fsize, Rlimit { current, maximum: None }).unwrap();
+    limit(Some(fs::metadata(&audit).unwrap().len() + 20));
+    assert!(call_once(daemon.rpc, "Variables.Apply", &set("a", "1")).error.contains("audit.enforce"));
+    limit(None);
+    let text = eventually("the kept lines", || {
+        let mut file = fs::File::open(&audit).unwrap();
+        file.seek(SeekFrom::Start((1 << 30) + 1)).unwrap();
+        io::read_to_string(file).ok().filter(|text| text.contains("audit.enforce") && text.ends_with('\n'))
+    });
+    assert!(text.lines().all(|line| line.parse::<Value>().is_ok()), "{text}");
 }

@@ -265,7 +265,7 @@ impl Daemon {
     }
 
     /// Returns the ID of the daemon's own process, also under a wrapper.
-    fn pid(&self) -> Pid {
+    pub fn pid(&self) -> Pid {
         if self.setup.wrapper.is_empty() {
             return Pid::from_child(&self.child);
         }

@@ -29,3 +29,8 @@ fn all_is_well_with_batches_of_writes() {
     try_all(seeds(16), options, run, |report| batches += report.batches);
     assert!(batches > 100 || seeds(16).count() < 16, "hardly any writes were merged: {batches}");
 }
+
+#[test]
+fn calls_that_wait_for_the_audit_log_keep_every_guarantee() {
+    try_all(seeds(6), |seed| Options { enforces_audit: true, ..options(seed) }, run, drop);
+}

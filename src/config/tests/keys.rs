@@ -67,6 +67,7 @@ fn context_of(key: &Key) -> Vec<(&'static str, &'static str)> {
     match key {
         _ if key.is_of_relays() => RELAY.to_vec(),
         _ if key.is_of_database() => DATABASE.to_vec(),
+        _ if key.name == "audit.enforce" => vec![("audit.file", "'/audit'")],
         _ if key.name == "enrolment.dir" => ENROLLED.to_vec(),
         _ if key.name.starts_with("tls.http_") => [ENROLLED, HTTPS].concat(),
         _ => Vec::new(),

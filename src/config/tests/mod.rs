@@ -131,6 +131,7 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         heartbeat_purge_after: secs(0),
         prometheus: true,
         audit_file: None,
+        enforces_audit: false,
         backup_every: Duration::ZERO,
         backup_keep: 7,
         backup_dir: None,

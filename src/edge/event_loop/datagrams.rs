@@ -3,7 +3,6 @@
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 
-use crate::edge::workers::audit::Audit;
 use crate::server::io::Input;
 use crate::server::machine::Machine;
 
@@ -34,10 +33,9 @@ impl<M: Machine> EventLoop<M> {
 
     /// Sends a datagram from the listener with this number, once the queued audit lines are written.
     pub(super) fn send_datagram(&mut self, number: usize, to: SocketAddr, bytes: Vec<u8>) {
-        if !self.services.audit.as_ref().is_some_and(Audit::has_new_lines) {
+        if !self.has_audit_lines() {
             return self.send_at_once(number, to, &bytes);
         }
-        // The replies of a turn share one wait for their lines.
         self.held_datagrams.push((number, to, bytes));
         if self.held_datagrams.len() == DATAGRAMS_PER_TURN {
             self.flush_audit();

@@ -492,6 +492,7 @@ impl<M: Machine> EventLoop<M> {
             InboxMessage::BackedUp(report) => self.feed(Input::BackedUp(*report)),
             InboxMessage::Node(input) => self.feed_node(input),
             InboxMessage::Resolved { ticket, result } => self.resolved(ticket, result),
+            InboxMessage::AuditSynced(ticket, is_durable) => self.feed(Input::AuditSynced { ticket, is_durable }),
             InboxMessage::ClusterKept => self.feed_file_reply(Input::ClusterKept),
             InboxMessage::SecretKept => self.feed_file_reply(Input::SecretKept),
             InboxMessage::KeyFiles(files) => self.feed_file_reply(Input::KeyFiles(files)),

@@ -7,7 +7,9 @@ use crate::server::tasks::backups::BackupReport;
 
 use super::{EventLoop, Services, Timer};
 use crate::edge::enrolment::renew::{self, RenewalResult};
+use crate::edge::workers::audit::Audit;
 use crate::edge::workers::file_worker::FileRequest;
+use crate::edge::workers::inbox::InboxMessage;
 use crate::edge::workers::logging;
 use crate::edge::workers::reload::{LoadedConfig, Reloader, ServiceFiles};
 
@@ -18,6 +20,11 @@ impl<M: Machine> EventLoop<M> {
         while let Some(output) = self.machine.poll_output() {
             self.perform(output);
         }
+    }
+
+    /// Whether a reply must wait for [`Self::flush_audit`]. The replies of a turn share one such wait.
+    pub(super) fn has_audit_lines(&self) -> bool {
+        self.services.audit.as_ref().is_some_and(Audit::has_new_lines)
     }
 
     /// Writes the queued audit lines. Call it before sending anything that may be a reply.
@@ -52,6 +59,13 @@ impl<M: Machine> EventLoop<M> {
                 if let Some(audit) = &mut self.services.audit {
                     audit.queue(&line);
                 }
+            }
+            Output::SyncAudit { ticket, lines } => {
+                let Some(audit) = &self.services.audit else {
+                    return self.follow_ups.push_back(Input::AuditSynced { ticket, is_durable: false });
+                };
+                let inbox = self.services.post.clone();
+                audit.sync(&lines, move |is_durable| _ = inbox.tell(InboxMessage::AuditSynced(ticket, is_durable)));
             }
             Output::Node(output) => self.perform_for_node(output),
             Output::RememberServers(known) => {

@@ -15,7 +15,6 @@ use super::{EventLoop, Timer};
 use crate::edge::net::listener::{Accepted, owner_uid};
 use crate::edge::net::read_batch::{READ_BUFFER_BYTES, ReadBatch};
 use crate::edge::net::socket::{ReadStep, WriteStep};
-use crate::edge::workers::audit::Audit;
 
 const LOG_TARGET: &str = "holdfast::edge::traffic";
 
@@ -247,8 +246,7 @@ impl<M: Machine> EventLoop<M> {
         }
         socket.start_lingering(now, tail);
         self.timers.reschedule(None, socket.linger_deadline(), Timer::Linger(conn));
-        if self.services.audit.as_ref().is_some_and(Audit::has_new_lines) {
-            // The replies of a turn share one wait for their lines.
+        if self.has_audit_lines() {
             return self.connections.queue_write(conn);
         }
         self.continue_lingering(conn);

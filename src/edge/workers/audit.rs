@@ -1,8 +1,8 @@
 //! The audit log writer: a thread that takes lines from a bounded queue and appends them to a file or to standard error
 //! (R8.15).
 //!
-//! Queuing a line never blocks. A line is dropped and counted if the queue is full or the write fails. SIGHUP reopens
-//! the file, so that it can be rotated.
+//! Queuing a line never blocks. A line is dropped and counted if the queue is full, or if writes have failed for too
+//! many lines. SIGHUP reopens the file, so that it can be rotated.
 //!
 //! The event loop calls [`Audit::flush`] before it sends replies, so a crash of the process cannot lose the line of an
 //! answered call. That wait needs a limit and a write to a file cannot time out, so a thread does the writing.
@@ -12,6 +12,7 @@ mod status;
 mod syncer;
 mod target;
 
+use std::fmt;
 use std::io;
 use std::mem::take;
 use std::path::Path;
@@ -23,6 +24,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender};
 
 use self::status::Status;
+use self::syncer::OnSynced;
 use self::target::Target;
 use crate::base::time::{Clock, Instant};
 use crate::edge::sys::panics::lock;
@@ -32,7 +34,7 @@ const LOG_TARGET: &str = "holdfast::edge::audit";
 
 /// Lines that may wait to be written; one more is lost and counted.
 const QUEUED_LINES_MAX: usize = 8192;
-/// Number of queued lines at which the thread begins to write without being asked, and the most in one write.
+/// Number of queued lines at which the thread begins to write without being asked.
 const BATCH_LINES: usize = 256;
 /// Time after which a write counts as stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
@@ -40,6 +42,17 @@ const STALLED_AFTER: Duration = Duration::from_secs(2);
 const WAIT_MAX: Duration = Duration::from_millis(100);
 /// Minimum interval between warnings about a slow file.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval between attempts to write the lines that the file has refused.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Lines that must be on disk before their calls may run.
+struct SyncRequest(Vec<u8>, OnSynced);
+
+impl fmt::Debug for SyncRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SyncRequest")
+    }
+}
 
 /// The work that the thread has not taken yet.
 #[derive(Debug, Default)]
@@ -49,8 +62,9 @@ struct Queue {
     lines: usize,
     /// The offset in `bytes` at which the file is reopened.
     reopen_at: Option<usize>,
-    /// Asks for a message once the lines are written or counted as lost.
+    /// Asks for a message once the lines are written, or their write has failed.
     wants_receipt: bool,
+    sync: Option<SyncRequest>,
     /// The earlier lines, while the thread is writing them.
     writing: Weak<Vec<u8>>,
 }
@@ -129,6 +143,13 @@ impl Audit {
         self.push(line);
     }
 
+    /// Writes and syncs lines, and tells `done` whether they are on disk. Replaces a request that has not begun.
+    pub(in crate::edge) fn sync(&self, lines: &[String], done: impl FnOnce(bool) + Send + 'static) {
+        let text: String = lines.iter().flat_map(|line| [line.as_str(), "\n"]).collect();
+        lock(&self.queue).sync = Some(SyncRequest(text.into_bytes(), Box::new(done)));
+        self.wake();
+    }
+
     /// Whether [`Audit::flush`] has anything to wait for.
     pub(in crate::edge) fn has_new_lines(&self) -> bool {
         self.waits.has_new_lines
@@ -159,9 +180,9 @@ impl Audit {
         has_asked && !self.waits.lacks_receipt
     }
 
-    /// Whether a write or sync has been in progress for a long time.
+    /// Whether writes fail, or a write or sync has been in progress for a long time.
     pub(in crate::edge) fn is_stalled(&self) -> bool {
-        self.status.write.has_passed() || self.status.sync.has_passed()
+        self.status.is_stalled()
     }
 
     fn push(&self, line: &str) {
@@ -205,19 +226,25 @@ impl Audit {
 /// Writes lines until the sender of `rung` is dropped.
 fn write_lines(queue: &Mutex<Queue>, rung: &Receiver<()>, written: &Sender<()>, mut target: Target, status: &Status) {
     loop {
-        let is_last = next_message(rung).is_none();
+        let is_last = match target.has_backlog() {
+            true => rung.recv_timeout(RETRY_INTERVAL).is_err_and(|error| error.is_disconnected()),
+            false => next_message(rung).is_none(),
+        };
         let mut queue = lock(queue);
-        let Queue { bytes, reopen_at, wants_receipt, .. } = take(&mut *queue);
+        let Queue { bytes, reopen_at, wants_receipt, sync, .. } = take(&mut *queue);
         let bytes = Arc::new(bytes);
         queue.writing = Arc::downgrade(&bytes);
         drop(queue);
         let (before, after) = bytes.split_at(reopen_at.unwrap_or(0));
         status.write.watch(STALLED_AFTER, || {
-            target.write(before);
             if reopen_at.is_some() {
+                target.write(before);
                 target.reopen();
             }
             target.write(after);
+            if let Some(SyncRequest(lines, done)) = sync {
+                target.write_durably(&lines, done);
+            }
         });
         drop(bytes);
         if wants_receipt {
@@ -225,7 +252,7 @@ fn write_lines(queue: &Mutex<Queue>, rung: &Receiver<()>, written: &Sender<()>, 
             let _ = written.try_send(());
         }
         if is_last {
-            return target.finish();
+            return target.finish(io::stderr());
         }
     }
 }

@@ -66,6 +66,8 @@ pub enum InboxMessage {
         /// Outcome of the job.
         outcome: Box<JobOutcome>,
     },
+    /// The ticket of a sync of the audit log, and whether its lines are on disk.
+    AuditSynced(u64, bool),
     /// Nothing to handle. Dropping this shows its sender that the loop has handled its earlier messages.
     Receipt(Sender<()>),
     /// A signing key was loaded or generated, or that failed.

@@ -1,10 +1,11 @@
 //! The audit log: one line for each write, for each call of a method that changes something outside the log or hands out
 //! secrets, and for each call or stream that was denied (R8.15).
 //!
-//! Heartbeats and other writes that had nothing to do produce neither a log entry nor a line. The details of a request
-//! are extracted by `api::audit`, which reveals no secrets.
+//! Heartbeats and other writes that had nothing to do produce no line, unless `audit.enforce` has announced them. The
+//! details of a request are extracted by `api::audit`, which reveals no secrets.
 
 mod batch;
+pub(in crate::server) mod gate;
 
 use std::cell::OnceCell;
 use std::fmt::Write as _;
@@ -25,6 +26,7 @@ use crate::wire::class::{ErrorCode, ErrorKind, OUTCOME_UNKNOWN};
 use crate::wire::json::push_json_string;
 use crate::wire::patch::text_at;
 
+use self::gate::Waiter;
 use crate::server::address_text::address_text;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::caller_of_stream;
@@ -33,6 +35,9 @@ use crate::server::streams::ServedStreams;
 use crate::server::tables::calls::{Call, Origin, Phase, Step, Written};
 use crate::server::tables::parked::Query;
 use crate::server::usage::logged::RefusalKey;
+
+/// The result in the line that announces a call. Its token has not been checked yet.
+const RECEIVED: &str = "received";
 
 /// The data for one audit line.
 struct AuditRecord<'a> {
@@ -77,7 +82,8 @@ impl<'a> AuditRecord<'a> {
         let extract = extract.cloned().map_or_else(OnceCell::new, OnceCell::from);
         let request = || extract.get_or_init(|| Extract::of(query.method.name, &query.body));
         let recorded = Recorded::of(query.method.name);
-        if !is_write && !is_refusal && !recorded.includes(state, request) {
+        let is_announced = matches!(&call.phase, Phase::Active(active) if active.is_announced);
+        if !is_write && !is_refusal && !is_announced && !recorded.includes(state, request) {
             return None;
         }
         let result = match (error, written) {
@@ -144,6 +150,42 @@ impl<'a> AuditRecord<'a> {
         line.push('}');
         line
     }
+}
+
+/// Returns whether `audit.enforce` holds a call that is about to run, which happens at most once.
+///
+/// A failing audit log must neither let locks and nodes expire, nor block its own remedy. Lists pass because
+/// semaphores depend on them, and their data can be read key by key without a line.
+pub(in crate::server) fn must_announce(cx: &mut ServerContext<'_>, id: CallId) -> bool {
+    let Some((origin, active)) = cx.calls.origin_and_active(id) else { return false };
+    let method = active.query.method;
+    if active.is_announced
+        || active.was_parked
+        || origin.conn().is_none()
+        || method.row().is_vital()
+        || method.row().remedy
+    {
+        return false;
+    }
+    active.is_announced = method.access == Access::Write || Recorded::of(method.name) == Recorded::Always;
+    active.is_announced
+}
+
+/// Returns the line that announces a call or stream, unless its caller has gone.
+pub(in crate::server) fn announcement(
+    cx: &mut ServerContext<'_>,
+    streams: &ServedStreams,
+    waiter: &Waiter,
+) -> Option<String> {
+    let line = match waiter {
+        Waiter::Call(id) => {
+            let record = AuditRecord::of(cx.calls.get(*id)?, None, "", false, &cx.current_state.load())?;
+            line_of(cx, &AuditRecord { result: RECEIVED, ..record })
+        }
+        Waiter::Stream(key, ..) => line_of_stream(cx, streams, *key, "started", "")?,
+    };
+    cx.outputs.metrics.count(Id::AuditLines);
+    Some(line)
 }
 
 /// Audits a call that is about to be answered, and counts it if it was denied.
@@ -248,16 +290,33 @@ pub(in crate::server) fn refused_stream(cx: &mut ServerContext<'_>, streams: &Se
     write_of_stream(cx, streams, key, "refused", kind.fixed_text().unwrap_or_default());
 }
 
-/// Audits a streaming call that its handler has accepted, if every call of its method is recorded.
-pub(in crate::server) fn accepted_stream(cx: &mut ServerContext<'_>, streams: &ServedStreams, key: Key) {
-    if streams.starting(key).is_some_and(|(_, _, method, _)| Recorded::of(method.name) == Recorded::Always) {
-        write_of_stream(cx, streams, key, "started", "");
+/// Returns whether a streaming call is recorded even if its handler accepts it.
+pub(in crate::server) fn records_stream(streams: &ServedStreams, key: Key) -> bool {
+    streams.starting(key).is_some_and(|(_, _, method, _)| Recorded::of(method.name) == Recorded::Always)
+}
+
+/// Audits a streaming call that has not begun yet.
+pub(in crate::server) fn write_of_stream(
+    cx: &mut ServerContext<'_>,
+    streams: &ServedStreams,
+    key: Key,
+    result: &'static str,
+    error: &str,
+) {
+    if let Some(line) = line_of_stream(cx, streams, key, result, error) {
+        emit(cx, line);
     }
 }
 
-fn write_of_stream(cx: &mut ServerContext<'_>, streams: &ServedStreams, key: Key, result: &'static str, error: &str) {
-    let Some((conn, via, method, body)) = streams.starting(key).filter(|_| cx.settings.audit) else { return };
-    let Some(caller) = caller_of_stream(cx, conn, &body) else { return };
+fn line_of_stream(
+    cx: &mut ServerContext<'_>,
+    streams: &ServedStreams,
+    key: Key,
+    result: &'static str,
+    error: &str,
+) -> Option<String> {
+    let (conn, via, method, body) = streams.starting(key).filter(|_| cx.settings.audit)?;
+    let caller = caller_of_stream(cx, conn, &body)?;
     let record = AuditRecord {
         method: method.name,
         via,
@@ -272,8 +331,7 @@ fn write_of_stream(cx: &mut ServerContext<'_>, streams: &ServedStreams, key: Key
         ids: &[],
         objects: None,
     };
-    let line = line_of(cx, &record);
-    emit(cx, line);
+    Some(line_of(cx, &record))
 }
 
 /// Returns the line of a call, or one for each write of a batch.
@@ -286,7 +344,11 @@ fn line_of(cx: &ServerContext<'_>, record: &AuditRecord<'_>) -> String {
     let mut extract = record.extract.clone().unwrap_or_else(|| Extract::of(record.method, record.body));
     if let Some(objects) = record.objects {
         extract.set_written(objects);
-    } else if !record.error.is_empty() {
+    } else if !record.error.is_empty()
+        || (record.result == RECEIVED
+            && cx.ctx.server.acl_enabled
+            && cx.current_state.load().token_by_secret(&extract.token).is_none())
+    {
         extract.truncate_for_refusal();
     }
     let mut subject = extract.into_subject(record.method, &cx.current_state.load(), cx.ctx, record.caller);

@@ -5,6 +5,7 @@
 //! `on_resolved` once its entry is applied. `answer` sends the reply. Between these steps, the state machines return a
 //! [`Next`], which `advance_call` carries out.
 
+mod audit_gate;
 mod effects;
 
 use std::ops::ControlFlow;
@@ -19,7 +20,7 @@ use crate::conn::{Answer, RpcCall};
 use crate::consensus::Resolution;
 use crate::server::Server;
 use crate::server::calls::accounting;
-use crate::server::calls::audit;
+use crate::server::calls::audit::{self, gate::Waiter};
 use crate::server::calls::handlers::{self, is_heavy};
 use crate::server::calls::http::HttpWork;
 use crate::server::calls::jobs::JobPurpose;
@@ -241,6 +242,9 @@ impl Server {
         }
         if query.method.name == KV_BATCH && self.calls.active(id).is_some_and(|batch| batch.is_resent()) {
             return self.on_outcome(now, id, Outcome::Reply(Reply::of(ReplyResult::Error(NOT_REPEATED.to_owned()))));
+        }
+        if self.settings.enforces_audit && audit::must_announce(context!(self, now), id) {
+            return self.await_audit(now, Waiter::Call(id));
         }
         let heavy = is_heavy(&self.current_state, &query);
         if heavy

@@ -14,7 +14,7 @@ use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::calls::accounting;
-use crate::server::calls::audit;
+use crate::server::calls::audit::{self, gate::Waiter};
 use crate::server::calls::handlers::{self, own_caller};
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::calls::sessions;
@@ -194,13 +194,17 @@ impl Server {
             }
             (JobPurpose::Stream(key), JobOutcome::Streaming(outcome)) => {
                 accounting::stream_began(context!(self, now), &mut self.streams, key, &outcome);
+                let since = self.current_state.load().api_index().0;
                 match &outcome {
                     StreamOutcome::Refuse(message) => {
                         audit::refused_stream(context!(self, now), &self.streams, key, message)
                     }
-                    _ => audit::accepted_stream(context!(self, now), &self.streams, key),
+                    _ if !audit::records_stream(&self.streams, key) => {}
+                    _ if self.settings.enforces_audit => {
+                        return self.await_audit(now, Waiter::Stream(key, Box::new(outcome), since));
+                    }
+                    _ => audit::write_of_stream(context!(self, now), &self.streams, key, "started", ""),
                 }
-                let since = self.current_state.load().api_index().0;
                 self.with_streams(now, |streams, cx| streams.on_outcome(cx, key, outcome, since));
             }
             (JobPurpose::Show(reply), JobOutcome::Shown(response)) => self.on_rendered(now, &reply, response),

@@ -110,6 +110,7 @@ impl Server {
             Input::BackedUp(report) => self.drive_tasks(now, TaskInput::BackedUp(&report)),
             Input::Ran { job, outcome } => self.on_job_done(now, job, outcome),
             Input::Notices(notices) => self.on_notices(now, notices),
+            Input::AuditSynced { ticket, is_durable } => self.on_audit_synced(now, ticket, is_durable),
             Input::NotEnqueued { id } => self.on_not_enqueued(now, id),
             Input::Keys { signer, sealer } => self.on_keys(now, signer, sealer),
             Input::NoKey { error } => self.with_keyring(now, |keys, _| keys.on_no_key(&error)),
@@ -171,7 +172,7 @@ impl Server {
     }
 
     /// Returns each state machine's deadline by name, which helps to find one that keeps asking for a timeout.
-    pub(super) fn timers(&self) -> [(&'static str, Option<Instant>); 25] {
+    pub(super) fn timers(&self) -> [(&'static str, Option<Instant>); 26] {
         let goes_on = self.parking.has_work() || self.streams.has_pending_notifications();
         let [heartbeats, ends, sessions, reencryption, backups, purge] = self.tasks.deadlines();
         let [links, servers, members, other_keys, snapshots] = self.peers.deadlines();
@@ -205,6 +206,7 @@ impl Server {
             ("rules of the servers", server_rules),
             ("node agent", agent),
             purge,
+            ("audit log", self.audit_gate.next()),
         ]
     }
 
@@ -315,6 +317,7 @@ impl Server {
         self.check_key_files(now);
         self.with_peers(now, |peers, cx| peers.on_due(cx, read_until));
         self.drain_after_handover(now);
+        self.on_audit_due(now, read_until);
         self.on_forwarding_due(now);
         self.on_lookups_due(now, read_until);
         self.on_dns_due(now, read_until);

@@ -161,6 +161,13 @@ pub enum Input<'a> {
         /// Error message that names the file, if storing failed.
         error: Option<String>,
     },
+    /// The result of [`Output::SyncAudit`].
+    AuditSynced {
+        /// Ticket of the sync.
+        ticket: u64,
+        /// Whether its lines are on disk.
+        is_durable: bool,
+    },
     /// The result of [`Output::Backup`].
     BackedUp(BackupReport),
     /// The result of an [`Output::Node`].
@@ -291,7 +298,7 @@ pub struct ProcessStats {
     pub log_lines_lost: u64,
     /// Audit lines that could not be queued, written or synced.
     pub audit_lines_lost: u64,
-    /// Whether a write or sync of the audit file has stalled.
+    /// Whether the audit file refuses writes, or a write or sync has stalled.
     pub audit_is_stalled: bool,
     /// A reset index for ACL.Bootstrap. The event loop passes none here: it adds the index to each job of that method.
     pub acl_bootstrap_reset: Option<u64>,
@@ -480,6 +487,13 @@ pub enum Output {
     NeedsOperator,
     /// Writes a line to the audit log.
     Audit(String),
+    /// Writes lines to the audit log, and syncs it. Answered with [`Input::AuditSynced`], unless the file hangs.
+    SyncAudit {
+        /// Identifies the sync in the answer.
+        ticket: u64,
+        /// The lines.
+        lines: Vec<String>,
+    },
     /// Scans the backup directory or takes a backup. Answered with [`Input::BackedUp`].
     Backup(BackupRequest),
     /// Reloads the configuration, as SIGHUP does. Answered with [`Input::ReloadEnded`].

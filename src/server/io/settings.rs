@@ -194,6 +194,8 @@ pub struct Settings {
     pub shares: Quotas,
     /// Whether the server emits [`Output::Audit`](super::Output::Audit).
     pub audit: bool,
+    /// `audit.enforce`
+    pub enforces_audit: bool,
     /// Time between two backups; zero: none are taken.
     pub backup_every: Duration,
     /// Number of good backups to keep.
@@ -267,6 +269,7 @@ impl Settings {
                 new_nodes: config.new_nodes_per_client,
             },
             audit: config.audit_file.is_some(),
+            enforces_audit: config.enforces_audit && config.relay.is_none(),
             backup_every: config.backup_every,
             backup_keep: config.backup_keep,
             version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -14,6 +14,13 @@ use super::context::StreamContext;
 use super::{ServedStream, ServedStreams, StreamKind};
 
 impl ServedStreams {
+    /// Includes an accepted stream in the rechecks while it waits to begin.
+    pub(in crate::server) fn watch_permission(&mut self, key: Key) {
+        if let Some(ServedStream { kind: StreamKind::Starting { body, .. }, granted, .. }) = self.by_key.get_mut(key) {
+            *granted = Some(Arc::clone(body));
+        }
+    }
+
     /// Rechecks the permission that each stream was granted with. Streams that another server serves are checked there.
     pub(in crate::server) fn recheck_streams(
         &mut self,

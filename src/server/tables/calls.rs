@@ -120,6 +120,10 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) has_trusted_ports: bool,
     /// Whether the call's audit line has been written.
     pub(in crate::server) is_audited: bool,
+    /// Whether `audit.enforce` has held the call for a line that announces it.
+    pub(in crate::server) is_announced: bool,
+    /// Whether the call has already run here and been parked.
+    pub(in crate::server) was_parked: bool,
     /// The memory that a read has waited for, until it has run again.
     pub(in crate::server) reply_claim: Option<Claim>,
     /// The last reply to an equal lookup, which the leader may confirm instead of sending it again.
@@ -206,6 +210,8 @@ impl ActiveCall {
             command: None,
             has_trusted_ports: false,
             is_audited: false,
+            is_announced: false,
+            was_parked: false,
             reply_claim: None,
             last_reply: None,
             batch_count: None,
@@ -215,7 +221,7 @@ impl ActiveCall {
 
 /// The current step of an active call.
 pub(in crate::server) enum Step {
-    /// Running in a handler, which sees every change up to index `seen`.
+    /// Running in a handler, which sees every change up to index `seen`, or waiting for the audit log before that.
     Running { seen: u64 },
     /// Waiting for a leader.
     Held { next: Instant },
@@ -493,6 +499,7 @@ impl Calls {
         let fields = route_fields(&query.body, query.base).unwrap_or_default();
         let active = ActiveCall {
             last_run: true,
+            was_parked: true,
             step: Step::Running { seen },
             until: Some(until),
             ..ActiveCall::new(now, Query { caller, ..query }, fields)

@@ -249,3 +249,85 @@ fn another_write_with_a_used_number_is_never_audited_as_applied() {
         assert!(line["result"] == result && line["index"].is_null() && line["repeated"].is_null(), "{line}");
     }
 }
+
+fn enforced() -> Rig {
+    let settings = Settings { audit: true, enforces_audit: true, ..settings() };
+    let mut rig = Rig::with(settings, State::new(), Default::default());
+    learn_members(&mut rig);
+    rig
+}
+
+fn set_key(rig: &mut Rig, key: &str) -> ConnId {
+    let ops = vec![KvOperation { verb: "set".to_owned(), key: key.to_owned(), ..KvOperation::default() }];
+    rig.call("Holdfast.KVApply", &KvWriteRequest { ops, write: super::rig::write() })
+}
+
+#[test]
+fn an_enforced_write_runs_only_after_the_sync_of_its_own_line() {
+    let mut rig = enforced();
+    let stored = |rig: &Rig| ["a", "b", "c"].map(|key| rig.current_state.load().kv(key).is_some());
+    let conns = ["a", "b", "c"].map(|key| set_key(&mut rig, key));
+    assert_eq!([&last_line(&rig)["result"], &last_line(&rig)["objects"][0]], ["received", "a"]);
+    assert_eq!(stored(&rig), [false; 3]);
+    rig.feed(Input::AuditSynced { ticket: 1, is_durable: true });
+    assert_eq!(stored(&rig), [true, false, false]);
+    rig.feed(Input::AuditSynced { ticket: 2, is_durable: false });
+    assert_eq!(stored(&rig), [true, false, false]);
+    let refused = conns.map(|conn| rig.answer::<Raw>(conn).is_err_and(|text| text.contains("audit.enforce")));
+    assert_eq!(refused, [false, true, true]);
+}
+
+#[test]
+fn a_late_sync_releases_neither_an_expired_call_nor_a_later_one() {
+    let mut rig = enforced();
+    let first = set_key(&mut rig, "a");
+    rig.wait_in_steps(60, Duration::from_millis(100));
+    assert!(rig.answer::<Raw>(first).is_err_and(|text| text.contains("audit.enforce")));
+    let node = rig.call("Node.Register", &super::rig::registration(1, "web"));
+    let list = rig.call("Holdfast.KVList", &KvListRequest { query: super::rig::query_options(), ..Default::default() });
+    assert!(rig.answer::<Raw>(node).is_ok() && rig.answer::<Raw>(list).is_ok());
+    set_key(&mut rig, "b");
+    assert_eq!(last_line(&rig)["objects"][0], "b", "a sync that hangs must not delay the next one");
+    for (ticket, expected) in [(1, [false, false]), (2, [false, true])] {
+        rig.feed(Input::AuditSynced { ticket, is_durable: true });
+        assert_eq!(["a", "b"].map(|key| rig.current_state.load().kv(key).is_some()), expected);
+    }
+}
+
+#[test]
+fn a_blocking_read_of_tokens_is_announced_once() {
+    let (mut rig, auth_token) = audited();
+    rig.server.settings.enforces_audit = true;
+    let (min_query_index, max_query_time) = (rig.current_state.load().api_index().0, 1_000_000_000);
+    let query = QueryOptions { auth_token, min_query_index, max_query_time, ..super::rig::query_options() };
+    let conn = rig.call("ACL.GetTokens", &crate::wire::body::query::GenericRequest { query });
+    assert_eq!(last_line(&rig)["result"], "received");
+    rig.feed(Input::AuditSynced { ticket: 1, is_durable: true });
+    assert!(rig.received(conn).is_empty());
+    rig.wait_in_steps(20, Duration::from_millis(100));
+    assert!(rig.answer::<Raw>(conn).is_ok());
+}
+
+#[test]
+fn a_snapshot_is_not_sent_if_its_token_is_deleted_during_the_wait() {
+    for is_deleted in [false, true] {
+        let (mut rig, auth_token) = audited();
+        rig.server.settings.enforces_audit = true;
+        let accessor = rig.current_state.load().token_by_secret(&auth_token).unwrap().body.accessor_id.clone();
+        let query = QueryOptions { auth_token, allow_stale: true, ..super::rig::query_options() };
+        let header = owned(|e| {
+            e.map(1);
+            e.str("Method");
+            e.str("Operator.SnapshotSave");
+        });
+        let conn = rig.dial(5);
+        rig.say(conn, &[header, crate::wire::body::query::GenericRequest { query }.to_bytes()].concat());
+        assert_eq!(last_line(&rig)["result"], "started");
+        if is_deleted {
+            rig.apply_and_notify(crate::wire::entry::Command::AclDeleteTokens { accessor_ids: vec![accessor] });
+        }
+        rig.feed(Input::AuditSynced { ticket: 1, is_durable: true });
+        let text = String::from_utf8_lossy(&rig.received(conn)).into_owned();
+        assert_eq!((text.contains("Permission denied"), text.contains("sha-256")), (is_deleted, !is_deleted));
+    }
+}

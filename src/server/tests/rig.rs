@@ -236,6 +236,7 @@ impl Rig {
             }
             Output::Cluster(ClusterOutput::Consensus(inputs)) => self.inputs.extend(inputs),
             Output::Audit(line) => self.audited.push(line),
+            Output::SyncAudit { lines, .. } => self.audited.extend(lines),
             Output::Log { text, .. } => self.lines.push(text),
             _ => {}
         }

@@ -35,6 +35,8 @@ pub enum BackgroundOp {
     ReadKeys(Vec<String>),
     /// Writes a key file.
     KeepKey(String, KeyFile),
+    /// Syncs the audit log.
+    SyncAudit(u64),
 }
 
 /// The dials and snapshot transfers in progress.
@@ -122,6 +124,10 @@ impl Process {
         host.deleted_keys.extend(host.signing_keys.remove_entry(key_id));
     }
 
+    pub(super) fn sync_audit(&mut self, cx: &mut SimContext, ticket: u64) {
+        self.after_sync(cx, BackgroundOp::SyncAudit(ticket));
+    }
+
     fn after_a_while(&mut self, cx: &mut SimContext, operation: BackgroundOp) {
         let wait = cx.a_while(cx.options.thread_delay);
         cx.after(wait, Event::Process(self.life, ProcessEvent::Done(operation)));
@@ -144,6 +150,7 @@ impl Process {
                 cx.site(self.site).secret = file;
                 Input::SecretKept
             }
+            BackgroundOp::SyncAudit(ticket) => Input::AuditSynced { ticket, is_durable: true },
             BackgroundOp::Chunk(ticket) => {
                 let Some((chunks, next)) = self.background.reading.get_mut(&ticket) else { return };
                 let Some(bytes) = chunks.get(*next).cloned() else { return };

@@ -263,6 +263,7 @@ impl Process {
             Output::Datagram { bytes, .. } => self.on_dns_response(cx, &bytes),
             Output::RememberServers(_) | Output::Renew(_) | Output::NeedsOperator | Output::CloseDns => {}
             Output::Audit(line) => cx.trace.bytes(line.as_bytes()),
+            Output::SyncAudit { ticket, .. } => self.sync_audit(cx, ticket),
             Output::Stop => self.follow_ups.push_back(Input::Stop),
             Output::Reload | Output::ReloadServices => cx.trace.step("reload", &[]),
             Output::Monitor(_) => cx.trace.step("monitor", &[]),

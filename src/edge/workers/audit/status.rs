@@ -1,7 +1,7 @@
 //! The counter and deadlines by which the threads of the audit log report trouble to the event loop.
 
-use std::sync::Mutex;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use crate::edge::sys::panics::lock;
@@ -11,7 +11,26 @@ pub(super) struct Status {
     /// Number of lost lines.
     pub(super) lost: AtomicU64,
     pub(super) write: Deadline,
-    pub(super) sync: Deadline,
+    /// Whether the last write has failed.
+    pub(super) is_failing: AtomicBool,
+    /// One for each open file.
+    syncs: Mutex<Vec<Weak<Deadline>>>,
+}
+
+impl Status {
+    /// Returns the deadline for the syncs of one more file.
+    pub(super) fn watch_syncs(&self) -> Arc<Deadline> {
+        let (deadline, mut syncs) = (Arc::default(), lock(&self.syncs));
+        syncs.retain(|other| other.strong_count() > 0);
+        syncs.push(Arc::downgrade(&deadline));
+        deadline
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        self.is_failing.load(Ordering::Relaxed)
+            || self.write.has_passed()
+            || lock(&self.syncs).iter().filter_map(Weak::upgrade).any(|sync| sync.has_passed())
+    }
 }
 
 /// The time at which a blocking call counts as stalled, while one is in progress.

@@ -1,4 +1,4 @@
-//! Appends audit lines to their file or to standard error, and counts those that fail. Every call may block.
+//! Appends audit lines to their file or to standard error, and keeps those that fail. Every call may block.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -6,46 +6,52 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
 
+use super::LOG_TARGET;
 use super::status::Status;
-use super::syncer::{Syncer, Unsynced};
-use super::{BATCH_LINES, LOG_TARGET};
+use super::syncer::{OnSynced, Syncer};
 use crate::edge::storage::files::{sync, sync_name};
 
 /// The value of `audit.file` that selects standard error.
 const STANDARD_ERROR: &str = "stderr";
 /// Mode of the file. Only its owner may read it, because audit lines are sensitive.
 const FILE_MODE: u32 = 0o600;
+/// The most bytes of lines that are kept while writes fail.
+const BACKLOG_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The most rotated files whose last sync may be in progress.
+const CLOSING_FILES_MAX: usize = 64;
 
 /// An open audit file.
 struct AuditFile {
     file: Arc<File>,
-    unsynced: Arc<Unsynced>,
+    syncer: Syncer,
     /// Whether this is a regular file that had a directory entry when it was opened.
     had_name: bool,
 }
 
 impl AuditFile {
-    fn open(path: &Path) -> io::Result<AuditFile> {
+    fn open(path: &Path, status: &Arc<Status>) -> io::Result<AuditFile> {
         let file = Arc::new(OpenOptions::new().append(true).create(true).mode(FILE_MODE).open(path)?);
         // A new file needs its directory entry on disk too.
         let name = path.canonicalize().ok().filter(|path| path.is_file());
         let (shared, had_name) = (Arc::clone(&file), name.is_some());
-        let (is_new, has_warned) = (AtomicBool::new(true), AtomicBool::new(false));
-        let unsynced = Unsynced::new(move || {
+        let (mut is_new, mut has_warned) = (true, false);
+        let sync_file = move |is_awaited| {
             sync(&shared)?;
             // A directory that cannot be synced now loses no line yet. The next sync tries again.
-            match name.as_deref().filter(|_| is_new.load(Ordering::Relaxed)).map_or(Ok(()), sync_name) {
-                Ok(()) => is_new.store(false, Ordering::Relaxed),
-                Err(_) if has_warned.swap(true, Ordering::Relaxed) => {}
+            match name.as_deref().filter(|_| is_new).map_or(Ok(()), sync_name) {
+                Ok(()) => is_new = false,
+                Err(error) if is_awaited => return Err(error),
+                Err(_) if std::mem::replace(&mut has_warned, true) => {}
                 Err(error) => {
                     log::warn!(target: LOG_TARGET, "directory of the audit log not synced: error=\"{error}\"")
                 }
             }
             Ok(())
-        });
-        Ok(AuditFile { file, unsynced, had_name })
+        };
+        Ok(AuditFile { file, syncer: Syncer::start(sync_file, status)?, had_name })
     }
 
     fn is_deleted(&self) -> bool {
@@ -57,7 +63,13 @@ impl AuditFile {
 pub(super) struct Target {
     path: PathBuf,
     /// `None` stands for standard error.
-    file: Option<(AuditFile, Syncer)>,
+    file: Option<AuditFile>,
+    /// The threads that sync rotated files.
+    closing: Vec<JoinHandle<()>>,
+    /// Whole lines that the file has refused so far.
+    backlog: Vec<u8>,
+    /// Bytes of the backlog's first line that the file already has.
+    torn_bytes: usize,
     /// Whether the last write succeeded, if there was one.
     was_written: Option<bool>,
     status: Arc<Status>,
@@ -66,8 +78,16 @@ pub(super) struct Target {
 impl Target {
     pub(super) fn open(path: &Path, status: Arc<Status>) -> io::Result<Target> {
         let is_file = path != Path::new(STANDARD_ERROR);
-        let file = if is_file { Some((AuditFile::open(path)?, Syncer::start(Arc::clone(&status))?)) } else { None };
-        Ok(Target { path: path.to_owned(), file, was_written: None, status })
+        let file = is_file.then(|| AuditFile::open(path, &status)).transpose()?;
+        Ok(Target {
+            path: path.to_owned(),
+            file,
+            closing: Vec::new(),
+            backlog: Vec::new(),
+            torn_bytes: 0,
+            was_written: None,
+            status,
+        })
     }
 
     /// Whether the lines go to a file, and not to standard error.
@@ -75,61 +95,125 @@ impl Target {
         self.file.is_some()
     }
 
-    /// Writes whole lines, in batches, so that a transient error does not cost a whole backlog.
-    pub(super) fn write(&mut self, mut lines: &[u8]) {
-        while let Some((nth, end)) = memchr::memchr_iter(b'\n', lines).take(BATCH_LINES).enumerate().last() {
-            self.write_batch(&lines[..=end], nth as u64 + 1);
-            lines = &lines[end + 1..];
+    /// Whether lines wait for another attempt.
+    pub(super) fn has_backlog(&self) -> bool {
+        !self.backlog.is_empty()
+    }
+
+    /// Writes the backlog, and then these whole lines. The lines that fail join the backlog, as far as they fit.
+    pub(super) fn write(&mut self, lines: &[u8]) {
+        let mut backlog = std::mem::take(&mut self.backlog);
+        backlog.drain(..self.try_write(&backlog));
+        let rest = if backlog.is_empty() { &lines[self.try_write(lines)..] } else { lines };
+        for line in rest.split_inclusive(|byte| *byte == b'\n') {
+            if backlog.len() + line.len() <= BACKLOG_BYTES_MAX {
+                backlog.extend_from_slice(line);
+            } else {
+                self.status.lost.fetch_add(1, Ordering::Relaxed);
+                if backlog.is_empty() {
+                    self.torn_bytes = 0;
+                }
+            }
+        }
+        if !backlog.is_empty() {
+            self.backlog = backlog;
+        }
+        self.status.is_failing.store(self.has_backlog(), Ordering::Relaxed);
+    }
+
+    /// Writes and syncs whole lines. Of those that fail, only a torn one is kept, because their calls are refused.
+    pub(super) fn write_durably(&mut self, lines: &[u8], done: OnSynced) {
+        if self.has_backlog() || self.replace_deleted().is_err() {
+            return done(false);
+        }
+        let failures = self.file.as_ref().map_or(0, |current| current.syncer.failures());
+        let rest = &lines[self.try_write(lines)..];
+        if self.torn_bytes > 0 {
+            self.write(rest.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default());
+        }
+        match (rest.is_empty(), &self.file) {
+            (true, Some(current)) => current.syncer.sync_now(failures, done),
+            (is_written, _) => done(is_written),
         }
     }
 
-    fn write_batch(&mut self, mut lines: &[u8], count: u64) {
-        let result = self.append(&mut lines);
-        let lost = memchr::memchr_iter(b'\n', lines).count() as u64;
-        if let Some((current, syncer)) = &self.file {
-            syncer.on_written(&current.unsynced, count - lost);
+    /// Returns the bytes of the lines that were written completely.
+    fn try_write(&mut self, lines: &[u8]) -> usize {
+        if lines.is_empty() {
+            return 0;
         }
-        if let Err(error) = &result {
-            self.status.lost.fetch_add(lost, Ordering::Relaxed);
-            if self.was_written != Some(false) {
-                log::error!(target: LOG_TARGET, "audit log not written: error=\"{error}\"");
-            }
+        let mut rest = lines;
+        let result = self.append(&mut rest);
+        let written = &lines[..lines.len() - rest.len()];
+        if let Some(current) = &self.file {
+            current.syncer.on_written(memchr::memchr_iter(b'\n', written).count() as u64);
+        }
+        if let Err(error) = &result
+            && self.was_written != Some(false)
+        {
+            log::error!(target: LOG_TARGET, "audit log not written: error=\"{error}\"");
         }
         self.was_written = Some(result.is_ok());
+        let whole = memchr::memrchr(b'\n', written).map_or(0, |end| end + 1);
+        self.torn_bytes = written.len() - whole;
+        whole
     }
 
     /// Leaves the unwritten part in `lines`.
     fn append(&mut self, lines: &mut &[u8]) -> io::Result<()> {
-        let Some((current, _)) = &mut self.file else { return write_from(io::stderr().lock(), lines) };
-        if current.is_deleted() {
-            let explain =
-                |error| io::Error::other(format!("the file was deleted, and cannot be created again: {error}"));
-            (*current, self.was_written) = (AuditFile::open(&self.path).map_err(explain)?, None);
-            log::warn!(target: LOG_TARGET, "audit log was deleted, continuing in a new file");
-        }
+        self.replace_deleted()?;
+        let Some(current) = &self.file else { return write_from(io::stderr().lock(), lines) };
         let mut file = &*current.file;
         if self.was_written != Some(true) && is_torn(file) {
-            file.write_all(b"\n")?;
+            match self.torn_bytes {
+                0 => file.write_all(b"\n")?,
+                done => *lines = &lines[done..],
+            }
         }
         write_from(file, lines)
     }
 
+    fn replace_deleted(&mut self) -> io::Result<()> {
+        if self.file.as_ref().is_some_and(AuditFile::is_deleted) {
+            let explain =
+                |error| io::Error::other(format!("the file was deleted, and cannot be created again: {error}"));
+            self.replace_file().map_err(explain)?;
+            log::warn!(target: LOG_TARGET, "audit log was deleted, continuing in a new file");
+        }
+        Ok(())
+    }
+
     /// Continues in the file that has the path now, without waiting for the sync of the old one.
     pub(super) fn reopen(&mut self) {
-        let Some((current, _)) = &mut self.file else { return };
-        match AuditFile::open(&self.path) {
-            Ok(new) => (*current, self.was_written) = (new, None),
-            Err(error) => {
-                log::error!(target: LOG_TARGET, "audit log not reopened, still writing to the old file: error=\"{error}\"")
-            }
+        if self.is_file()
+            && let Err(error) = self.replace_file()
+        {
+            log::error!(target: LOG_TARGET, "audit log not reopened, still writing to the old file: error=\"{error}\"");
         }
     }
 
-    /// Syncs and closes the file.
-    pub(super) fn finish(self) {
-        if let Some((_, syncer)) = self.file {
-            syncer.finish();
+    fn replace_file(&mut self) -> io::Result<()> {
+        self.closing.retain(|thread| !thread.is_finished());
+        if self.closing.len() == CLOSING_FILES_MAX {
+            return Err(io::Error::other(format!("{CLOSING_FILES_MAX} earlier files await their syncs")));
         }
+        let old = self.file.replace(AuditFile::open(&self.path, &self.status)?);
+        self.closing.extend(old.map(|old| old.syncer.finish()));
+        (self.was_written, self.torn_bytes) = (None, 0);
+        Ok(())
+    }
+
+    /// Syncs and closes the files. The backlog goes to `fallback`, and counts as lost.
+    pub(super) fn finish(mut self, mut fallback: impl Write) {
+        self.closing.extend(self.file.take().map(|last| last.syncer.finish()));
+        if self.has_backlog() {
+            self.status.lost.fetch_add(memchr::memchr_iter(b'\n', &self.backlog).count() as u64, Ordering::Relaxed);
+            log::error!(target: LOG_TARGET, "audit log not written: its unwritten lines go to standard error");
+            // There is no other place for the lines, or for an error.
+            let _ = fallback.write_all(&self.backlog);
+        }
+        // A panic there has left its own line in the log.
+        self.closing.into_iter().for_each(|thread| drop(thread.join()));
     }
 }
 
@@ -159,13 +243,23 @@ fn is_torn(file: &File) -> bool {
 mod tests {
     use std::io::Read;
     use std::os::fd::OwnedFd;
-    use std::os::unix::net::{UnixDatagram, UnixStream};
+    use std::os::unix::net::UnixStream;
     use std::time::Duration;
 
     use super::*;
 
     fn current(target: &mut Target) -> &mut AuditFile {
-        &mut target.file.as_mut().unwrap().0
+        target.file.as_mut().unwrap()
+    }
+
+    fn full_disk() -> Arc<File> {
+        Arc::new(File::options().write(true).open("/dev/full").unwrap())
+    }
+
+    fn is_durable(target: &mut Target, lines: &[u8]) -> bool {
+        let (done, answer) = crossbeam_channel::bounded(1);
+        target.write_durably(lines, Box::new(move |result| done.send(result).unwrap()));
+        answer.recv_timeout(Duration::from_secs(20)).unwrap()
     }
 
     #[test]
@@ -173,33 +267,46 @@ mod tests {
         let (file, status) = (tempfile::NamedTempFile::new().unwrap(), Arc::default());
         let mut target = Target::open(file.path(), Arc::clone(&status)).unwrap();
         let (release, released) = crossbeam_channel::bounded(1);
-        let stalled = move || released.recv_timeout(Duration::from_secs(30)).map_err(io::Error::other);
-        current(&mut target).unsynced = Unsynced::new(stalled);
+        let stalled = move |_| released.recv_timeout(Duration::from_secs(30)).map_err(io::Error::other);
+        current(&mut target).syncer = Syncer::start(stalled, &status).unwrap();
         target.write(b"old\n");
         std::fs::remove_file(&file).unwrap();
         target.reopen();
-        target.write(b"new\n");
+        assert!(is_durable(&mut target, b"new\n"));
         assert_eq!(std::fs::read_to_string(&file).unwrap(), "new\n");
         release.send(()).unwrap();
-        target.finish();
+        target.finish(io::sink());
         assert_eq!((release.len(), status.lost.load(Ordering::Relaxed)), (0, 0));
     }
 
     #[test]
-    fn a_failed_write_costs_only_one_batch_of_a_backlog() {
-        let (reader, writer) = UnixDatagram::pair().unwrap();
-        reader.set_nonblocking(true).unwrap();
-        let file = tempfile::NamedTempFile::new().unwrap();
+    fn a_file_stays_in_use_if_too_many_others_await_their_syncs() {
+        let (file, (_release, released)) =
+            (tempfile::NamedTempFile::new().unwrap(), crossbeam_channel::bounded::<()>(0));
         let mut target = Target::open(file.path(), Arc::default()).unwrap();
-        current(&mut target).file = Arc::new(OwnedFd::from(writer).into());
-        // The first batch is too large for a datagram.
-        target.write(("x".repeat(32 << 20) + &"\n".repeat(BATCH_LINES) + "last\n").as_bytes());
-        assert_eq!(target.status.lost.load(Ordering::Relaxed), BATCH_LINES as u64);
-        assert_eq!(reader.recv(&mut [0; 16]).unwrap(), "last\n".len());
+        for (nth, released) in vec![released; CLOSING_FILES_MAX + 1].into_iter().enumerate() {
+            current(&mut target).syncer = Syncer::start(move |_| released.recv().or(Ok(())), &target.status).unwrap();
+            target.write(b"line\n");
+            assert_eq!(target.replace_file().is_ok(), nth < CLOSING_FILES_MAX);
+        }
     }
 
     #[test]
-    fn lines_count_as_lost_after_a_failed_reopen_once_the_old_file_is_deleted() {
+    fn a_full_disk_loses_only_the_lines_beyond_the_backlog() {
+        let (file, line) = (tempfile::NamedTempFile::new().unwrap(), "x".repeat(BACKLOG_BYTES_MAX / 4 - 1) + "\n");
+        let mut target = Target::open(file.path(), Arc::default()).unwrap();
+        current(&mut target).file = full_disk();
+        assert!(!is_durable(&mut target, b"refused\n"));
+        target.write(line.repeat(6).as_bytes());
+        assert!(target.status.is_stalled());
+        target.reopen();
+        target.write(b"");
+        assert!(std::fs::read_to_string(&file).unwrap() == line.repeat(4));
+        assert_eq!((target.status.is_stalled(), target.status.lost.load(Ordering::Relaxed)), (false, 2));
+    }
+
+    #[test]
+    fn lines_are_kept_after_a_failed_reopen_once_the_old_file_is_deleted() {
         let folder = tempfile::tempdir().unwrap();
         let (path, old) = (folder.path().join("audit"), folder.path().join("old"));
         let mut target = Target::open(&path, Arc::default()).unwrap();
@@ -208,12 +315,11 @@ mod tests {
         target.reopen();
         target.write(b"kept\n");
         std::fs::remove_file(&old).unwrap();
-        target.write(b"lost\n");
+        target.write(b"late\n");
         std::fs::remove_dir(&path).unwrap();
         target.reopen();
         target.write(b"new\n");
-        assert_eq!(std::fs::read_to_string(&path).unwrap(), "new\n");
-        assert_eq!(target.status.lost.load(Ordering::Relaxed), 1);
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "late\nnew\n");
     }
 
     #[test]
@@ -226,17 +332,19 @@ mod tests {
     }
 
     #[test]
-    fn only_the_unwritten_lines_of_a_failed_write_count_as_lost() {
+    fn a_stop_copies_and_counts_only_the_unwritten_lines_of_a_failed_write() {
         let (mut reader, writer) = UnixStream::pair().unwrap();
         writer.set_nonblocking(true).unwrap();
         let (file, status) = (tempfile::NamedTempFile::new().unwrap(), Arc::default());
         let mut target = Target::open(file.path(), Arc::clone(&status)).unwrap();
         current(&mut target).file = Arc::new(OwnedFd::from(writer).into());
-        target.write(("x".repeat(9_999) + "\n").repeat(3_000).as_bytes());
-        target.finish();
+        target.write(("x".repeat(9_999) + "\n").repeat(400).as_bytes());
+        let mut copy = Vec::new();
+        target.finish(&mut copy);
         let written = reader.read_to_end(&mut Vec::new()).unwrap() as u64 / 10_000;
-        assert!((1..3_000).contains(&written), "{written}");
-        assert_eq!(status.lost.load(Ordering::Relaxed), 3_000 - written);
+        assert!((1..400).contains(&written), "{written}");
+        assert_eq!(status.lost.load(Ordering::Relaxed), 400 - written);
+        assert_eq!(copy.len() as u64, (400 - written) * 10_000);
     }
 
     #[test]
@@ -244,15 +352,13 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let mut target = Target::open(file.path(), Arc::default()).unwrap();
         target.write(b"one\n");
-        let full = Arc::new(File::options().write(true).open("/dev/full").unwrap());
-        let mut working = std::mem::replace(&mut current(&mut target).file, full);
+        let mut working = std::mem::replace(&mut current(&mut target).file, full_disk());
         target.write(b"torn\n");
         working.write_all(b"to").unwrap();
         current(&mut target).file = working;
         let moved = tempfile::NamedTempFile::new().unwrap();
         std::fs::rename(&file, &moved).unwrap();
         target.write(b"two\n");
-        assert_eq!(std::fs::read_to_string(&moved).unwrap(), "one\nto\ntwo\n");
-        assert_eq!(target.status.lost.load(Ordering::Relaxed), 1);
+        assert_eq!(std::fs::read_to_string(&moved).unwrap(), "one\nto\ntorn\ntwo\n");
     }
 }

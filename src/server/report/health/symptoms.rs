@@ -158,7 +158,7 @@ impl Observations {
         certain.extend(super::public_certificate::conditions(&self.tls.public, cx.ctx.wall.unix_seconds()));
         certain.extend(large_state(cx.current_state.load().bytes_about()));
         certain.extend(liveness::condition(&cx.current_state.load()));
-        certain.extend(self.audit(cx.now));
+        certain.extend(self.audit(cx.now, cx.settings.enforces_audit));
         certain.extend(subjects.relay.iter().flat_map(|relay| relay.agent.faults(cx.now, subjects.forwarding)));
         if self.has_refused_reload {
             let cause = "the last reload was refused, so the files differ from the configuration in force";
@@ -383,12 +383,13 @@ impl Observations {
         })
     }
 
-    fn audit(&mut self, now: Instant) -> Option<Condition> {
+    fn audit(&mut self, now: Instant, is_enforced: bool) -> Option<Condition> {
         self.audit_failed_at.take_if(|at| now.since(*at) >= AUDIT_LINGER);
         let lost = self.audit_failed_at.map(|_| "lines of the audit log were lost");
-        let cause = lost.or(self.audit_is_stalled.then_some("the audit log has stalled"))?;
+        let cause = lost.or(self.audit_is_stalled.then_some("the audit log cannot be written"))?;
         let remedy = match self.audit_is_stalled {
-            true => "check the disk or the reader of audit.file",
+            true if is_enforced => "check the disk of audit.file, or let another server lead: this one refuses writes",
+            true => "check the free space, the disk or the reader of audit.file",
             false => "check the space and permissions of the audit log, then reload the server",
         };
         Some(Condition::degraded("audit_failing", cause, remedy))

@@ -298,7 +298,7 @@ fn an_enforced_audit_log_refuses_calls_on_a_full_disk_until_it_is_repaired() {
 // R8.15
 #[test]
 fn a_line_that_a_full_disk_has_cut_is_completed_later() {
-    let setup = Setup::new("").wrapper(&["sh", "-c", "trap '' XFSZ; \"$@\"; exit", "sh"]);
+    let setup = Setup::new("").wrapper(&["sh", "-c", "trap '' XFSZ; setpriv --pdeathsig KILL \"$@\"; exit", "sh"]);
     let audit = setup.folder().join("audit.json");
     // The limit applies to every file, so this one must be the largest.
     fs::File::create(&audit).unwrap().set_len(1 << 30).unwrap();

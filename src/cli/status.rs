@@ -85,8 +85,9 @@ fn fetch_overview(context: &Context) -> Result<Overview, Failure> {
         regions: part(&client, "Region.List", &request)?,
         data: stats.as_ref().ok().and_then(|stats| stats.data.clone()),
         raft: stats.map(|stats| stats.raft),
-        nodes: part::<ListedNodes>(&client, "Node.List", &of_nodes)?.map(|list| count(&list)),
         warnings: warnings(&client, &request),
+        // This call comes last, because only the last denial is explained.
+        nodes: part::<ListedNodes>(&client, "Node.List", &of_nodes)?.map(|list| count(&list)),
     })
 }
 

@@ -11,6 +11,8 @@
 set -u
 
 NC=${NC:-nc}
+# Even without TLS, each ncat would parse the system's certificate authorities from this file.
+export SSL_CERT_FILE=/dev/null
 HOLDFASTD=${HOLDFASTD:-$(dirname "$0")/../target/debug/holdfastd}
 work=$(mktemp -d)
 pids=

@@ -7,6 +7,7 @@
 //! The event loop calls [`Audit::flush`] before it sends replies, so a crash of the process cannot lose the line of an
 //! answered call. That wait needs a limit and a write to a file cannot time out, so a thread does the writing.
 
+mod backlog;
 mod shutdown;
 mod status;
 mod syncer;

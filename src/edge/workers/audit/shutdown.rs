@@ -1,13 +1,12 @@
 //! Waits for the audit writer when the process ends, and copies the lines of a stalled file to standard error.
 
 use std::io::{self, IsTerminal, Write};
-use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::fs::{FileType, fstat};
 
-use super::{Audit, LOG_TARGET, Queue};
+use super::{Audit, LOG_TARGET};
 use crate::edge::sys::panics::lock;
 
 /// Time after which the unwritten lines are copied. The relay's unit leaves only one second after a full drain.
@@ -33,12 +32,20 @@ impl Audit {
         if self.ends_by(began + COPY_AFTER) {
             return;
         }
-        let lines = unwritten(&self.queue);
+        let lines = self.unwritten();
         let is_kept = lines.is_empty() || fallback.is_some_and(|to| copy(lines, to, began + WAIT_MAX));
         if !self.ends_by(began + if is_kept { WAIT_MAX } else { WAIT_WITHOUT_COPY_MAX }) {
             let outcome = if is_kept { "the file may lack its last lines" } else { "its last lines may be lost" };
             log::error!(target: LOG_TARGET, "audit log has stalled: {outcome}");
         }
+    }
+
+    /// Returns a copy of the lines that the kernel may not have yet.
+    fn unwritten(&self) -> Vec<u8> {
+        let queue = lock(&self.queue);
+        // Lines move from `writing` to the backlog, so they are read in that order.
+        let writing = queue.writing.upgrade().unwrap_or_default();
+        [&self.status.backlog.lines()[..], &writing, &queue.bytes].concat()
     }
 
     fn ends_by(&self, deadline: Instant) -> bool {
@@ -52,12 +59,6 @@ impl Audit {
 fn discards_standard_error() -> bool {
     let kind = fstat(io::stderr()).map(|stat| FileType::from_raw_mode(stat.st_mode));
     kind == Ok(FileType::CharacterDevice) && !io::stderr().is_terminal()
-}
-
-/// Returns a copy of the lines that the kernel may not have yet.
-fn unwritten(queue: &Mutex<Queue>) -> Vec<u8> {
-    let queue = lock(queue);
-    [&queue.writing.upgrade().unwrap_or_default()[..], &queue.bytes].concat()
 }
 
 /// Returns whether the lines were written in time. Standard error may have stalled too.
@@ -83,6 +84,20 @@ mod tests {
         audit.queue("one");
         drop(audit);
         assert_eq!(std::fs::read_to_string(&file).unwrap(), "one\n");
+    }
+
+    #[test]
+    fn a_stop_copies_the_backlog_if_its_write_hangs() {
+        let ((reader, writer), copy) = (io::pipe().unwrap(), tempfile::NamedTempFile::new().unwrap());
+        let mut audit = Audit::start(Path::new(&format!("/proc/self/fd/{}", writer.as_raw_fd()))).unwrap();
+        let kept = "x".repeat(2 << 20) + "\n";
+        assert!(audit.status.backlog.keep(kept.as_bytes()));
+        audit.queue("last");
+        audit.shut_down(Some(copy.reopen().unwrap()));
+        drop(writer);
+        let expected = kept + "last\n";
+        assert!(io::read_to_string(reader).unwrap() == expected);
+        assert!(std::fs::read_to_string(&copy).unwrap() == expected);
     }
 
     #[test]

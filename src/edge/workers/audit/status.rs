@@ -1,9 +1,10 @@
-//! The counter and deadlines by which the threads of the audit log report trouble to the event loop.
+//! The state by which the threads of the audit log report trouble to the event loop.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
+use super::backlog::Backlog;
 use crate::edge::sys::panics::lock;
 
 #[derive(Debug, Default)]
@@ -11,8 +12,7 @@ pub(super) struct Status {
     /// Number of lost lines.
     pub(super) lost: AtomicU64,
     pub(super) write: Deadline,
-    /// Whether the last write has failed.
-    pub(super) is_failing: AtomicBool,
+    pub(super) backlog: Backlog,
     /// One for each open file.
     syncs: Mutex<Vec<Weak<Deadline>>>,
 }
@@ -27,7 +27,7 @@ impl Status {
     }
 
     pub(super) fn is_stalled(&self) -> bool {
-        self.is_failing.load(Ordering::Relaxed)
+        !self.backlog.is_empty()
             || self.write.has_passed()
             || lock(&self.syncs).iter().filter_map(Weak::upgrade).any(|sync| sync.has_passed())
     }

@@ -18,8 +18,6 @@ use crate::edge::storage::files::{sync, sync_name};
 const STANDARD_ERROR: &str = "stderr";
 /// Mode of the file. Only its owner may read it, because audit lines are sensitive.
 const FILE_MODE: u32 = 0o600;
-/// The most bytes of lines that are kept while writes fail.
-const BACKLOG_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The most rotated files whose last sync may be in progress.
 const CLOSING_FILES_MAX: usize = 64;
 
@@ -66,8 +64,6 @@ pub(super) struct Target {
     file: Option<AuditFile>,
     /// The threads that sync rotated files.
     closing: Vec<JoinHandle<()>>,
-    /// Whole lines that the file has refused so far.
-    backlog: Vec<u8>,
     /// Bytes of the backlog's first line that the file already has.
     torn_bytes: usize,
     /// Whether the last write succeeded, if there was one.
@@ -79,15 +75,7 @@ impl Target {
     pub(super) fn open(path: &Path, status: Arc<Status>) -> io::Result<Target> {
         let is_file = path != Path::new(STANDARD_ERROR);
         let file = is_file.then(|| AuditFile::open(path, &status)).transpose()?;
-        Ok(Target {
-            path: path.to_owned(),
-            file,
-            closing: Vec::new(),
-            backlog: Vec::new(),
-            torn_bytes: 0,
-            was_written: None,
-            status,
-        })
+        Ok(Target { path: path.to_owned(), file, closing: Vec::new(), torn_bytes: 0, was_written: None, status })
     }
 
     /// Whether the lines go to a file, and not to standard error.
@@ -97,28 +85,22 @@ impl Target {
 
     /// Whether lines wait for another attempt.
     pub(super) fn has_backlog(&self) -> bool {
-        !self.backlog.is_empty()
+        !self.status.backlog.is_empty()
     }
 
     /// Writes the backlog, and then these whole lines. The lines that fail join the backlog, as far as they fit.
     pub(super) fn write(&mut self, lines: &[u8]) {
-        let mut backlog = std::mem::take(&mut self.backlog);
-        backlog.drain(..self.try_write(&backlog));
-        let rest = if backlog.is_empty() { &lines[self.try_write(lines)..] } else { lines };
+        let written = self.try_write(&self.status.backlog.lines());
+        self.status.backlog.remove(written);
+        let rest = if self.has_backlog() { lines } else { &lines[self.try_write(lines)..] };
         for line in rest.split_inclusive(|byte| *byte == b'\n') {
-            if backlog.len() + line.len() <= BACKLOG_BYTES_MAX {
-                backlog.extend_from_slice(line);
-            } else {
+            if !self.status.backlog.keep(line) {
                 self.status.lost.fetch_add(1, Ordering::Relaxed);
-                if backlog.is_empty() {
+                if !self.has_backlog() {
                     self.torn_bytes = 0;
                 }
             }
         }
-        if !backlog.is_empty() {
-            self.backlog = backlog;
-        }
-        self.status.is_failing.store(self.has_backlog(), Ordering::Relaxed);
     }
 
     /// Writes and syncs whole lines. Of those that fail, only a torn one is kept, because their calls are refused.
@@ -155,22 +137,27 @@ impl Target {
         }
         self.was_written = Some(result.is_ok());
         let whole = memchr::memrchr(b'\n', written).map_or(0, |end| end + 1);
-        self.torn_bytes = written.len() - whole;
+        self.torn_bytes += written.len() - whole;
         whole
     }
 
     /// Leaves the unwritten part in `lines`.
     fn append(&mut self, lines: &mut &[u8]) -> io::Result<()> {
         self.replace_deleted()?;
-        let Some(current) = &self.file else { return write_from(io::stderr().lock(), lines) };
-        let mut file = &*current.file;
-        if self.was_written != Some(true) && is_torn(file) {
-            match self.torn_bytes {
-                0 => file.write_all(b"\n")?,
-                done => *lines = &lines[done..],
-            }
+        let mut file = self.file.as_ref().map(|current| &*current.file);
+        let is_torn = if self.was_written == Some(true) { Some(false) } else { file.and_then(is_torn) };
+        let out: &mut dyn Write = match &mut file {
+            Some(file) => file,
+            None => &mut io::stderr().lock(),
+        };
+        match (is_torn, self.torn_bytes) {
+            (Some(false), _) | (None, 0) => {}
+            (Some(true), done @ 1..) => *lines = &lines[done..],
+            // The fragment cannot be continued, so the line starts again after it.
+            _ => out.write_all(b"\n")?,
         }
-        write_from(file, lines)
+        self.torn_bytes = 0;
+        write_from(out, lines)
     }
 
     fn replace_deleted(&mut self) -> io::Result<()> {
@@ -207,10 +194,12 @@ impl Target {
     pub(super) fn finish(mut self, mut fallback: impl Write) {
         self.closing.extend(self.file.take().map(|last| last.syncer.finish()));
         if self.has_backlog() {
-            self.status.lost.fetch_add(memchr::memchr_iter(b'\n', &self.backlog).count() as u64, Ordering::Relaxed);
+            let lines = self.status.backlog.lines();
+            self.status.lost.fetch_add(memchr::memchr_iter(b'\n', &lines).count() as u64, Ordering::Relaxed);
             log::error!(target: LOG_TARGET, "audit log not written: its unwritten lines go to standard error");
             // There is no other place for the lines, or for an error.
-            let _ = fallback.write_all(&self.backlog);
+            let _ = fallback.write_all(&lines);
+            self.status.backlog.remove(lines.len());
         }
         // A panic there has left its own line in the log.
         self.closing.into_iter().for_each(|thread| drop(thread.join()));
@@ -230,13 +219,16 @@ fn write_from(mut out: impl Write, rest: &mut &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a file ends within a line, as it can after a failed write or a crash of the machine.
-fn is_torn(file: &File) -> bool {
+/// Whether a file ends within a line, as it can after a failed write or a crash of the machine. Returns `None` if
+/// its end cannot be read.
+fn is_torn(file: &File) -> Option<bool> {
     // The file is open only for writing, and may have been renamed.
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-    let length = file.metadata().ok().filter(|metadata| metadata.is_file()).map_or(0, |metadata| metadata.len());
-    let mut last = [0];
-    length > 0 && File::open(path).and_then(|file| file.read_exact_at(&mut last, length - 1)).is_ok() && last != *b"\n"
+    let mut last = *b"\n";
+    if let Some(end) = file.metadata().ok().filter(|metadata| metadata.is_file())?.len().checked_sub(1) {
+        File::open(path).ok()?.read_exact_at(&mut last, end).ok()?;
+    }
+    Some(last != *b"\n")
 }
 
 #[cfg(test)]
@@ -246,6 +238,7 @@ mod tests {
     use std::os::unix::net::UnixStream;
     use std::time::Duration;
 
+    use super::super::backlog::BACKLOG_BYTES_MAX;
     use super::*;
 
     fn current(target: &mut Target) -> &mut AuditFile {
@@ -345,6 +338,25 @@ mod tests {
         assert!((1..400).contains(&written), "{written}");
         assert_eq!(status.lost.load(Ordering::Relaxed), 400 - written);
         assert_eq!(copy.len() as u64, (400 - written) * 10_000);
+    }
+
+    #[test]
+    fn a_torn_line_starts_again_on_a_line_of_its_own_if_the_file_cannot_be_read() {
+        let (mut reader, writer) = UnixStream::pair().unwrap();
+        [&reader, &writer].iter().for_each(|end| end.set_nonblocking(true).unwrap());
+        let (file, line) = (tempfile::NamedTempFile::new().unwrap(), "x".repeat(9_999));
+        let mut target = Target::open(file.path(), Arc::default()).unwrap();
+        current(&mut target).file = Arc::new(OwnedFd::from(writer).into());
+        target.write(format!("{line}\n").repeat(400).as_bytes());
+        let mut read = String::new();
+        for _ in 0..400 {
+            // The second attempt finds no room even for a line break.
+            target.write(b"");
+            target.write(b"");
+            reader.read_to_string(&mut read).unwrap_err();
+        }
+        assert_eq!(read.lines().filter(|it| *it == line).count(), 400);
+        assert!(read.lines().count() > 400);
     }
 
     #[test]

@@ -2,6 +2,8 @@
 
 /// Name of the condition of a process that has not been able to serve yet.
 pub(crate) const STARTING: &str = "starting";
+/// Name of the condition of a process whose audit log loses lines or cannot be written.
+pub(crate) const AUDIT_FAILING: &str = "audit_failing";
 
 /// The effect of a condition on clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use serde_json::{Value, json};
 
-use crate::base::health::STARTING;
+use crate::base::health::{AUDIT_FAILING, STARTING};
 use crate::base::time::{WallTime, format_duration};
 use crate::cli::args::ServerCommand;
 use crate::cli::output;
@@ -184,7 +184,14 @@ pub(crate) fn health(context: &Context, out: &mut dyn Write) -> Result<Exit, Fai
 pub(super) fn warnings(client: &Client, request: &GenericRequest) -> Vec<String> {
     let reports = conditions(client, request);
     let urgent = each_condition(&reports).filter(|(_, condition)| !condition.is_notice() && condition.name != STARTING);
-    urgent.map(|(server, it)| format!("{server} is {} ({}): {}", it.severity, it.name, it.cause)).collect()
+    urgent.map(|(server, condition)| condition_text(server, condition)).collect()
+}
+
+/// Returns a warning for each server whose audit log fails, which may make it unfit to lead.
+pub(super) fn audit_warnings(client: &Client, request: &GenericRequest) -> Vec<String> {
+    let reports = conditions(client, request);
+    let failing = each_condition(&reports).filter(|(_, condition)| condition.name == AUDIT_FAILING);
+    failing.map(|(server, condition)| condition_text(server, condition)).collect()
 }
 
 /// Returns the conditions of all servers. There are none from an older server.
@@ -203,11 +210,15 @@ fn condition_json((server, condition): (&str, &HealthCondition)) -> Value {
     json!({ "server": server, "name": name, "severity": severity, "cause": cause, "remedy": remedy })
 }
 
+fn condition_text(server: &str, condition: &HealthCondition) -> String {
+    let verb = if condition.is_notice() { "has a" } else { "is" };
+    format!("{server} {verb} {} ({}): {}", condition.severity, condition.name, condition.cause)
+}
+
 fn print_conditions(out: &mut dyn Write, reports: &[HealthResponse]) -> std::io::Result<()> {
-    for (server, condition @ HealthCondition { name, severity, cause, remedy }) in each_condition(reports) {
-        let verb = if condition.is_notice() { "has a" } else { "is" };
-        writeln!(out, "{}", output::clean(&format!("{server} {verb} {severity} ({name}): {cause}")))?;
-        writeln!(out, "  Remedy: {}", output::clean(remedy))?;
+    for (server, condition) in each_condition(reports) {
+        writeln!(out, "{}", output::clean(&condition_text(server, condition)))?;
+        writeln!(out, "  Remedy: {}", output::clean(&condition.remedy))?;
     }
     Ok(())
 }

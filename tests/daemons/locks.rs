@@ -286,6 +286,8 @@ fn an_enforced_audit_log_refuses_calls_on_a_full_disk_until_it_is_repaired() {
     assert!(call_once(daemon.rpc, "Variables.Apply", &set("a", "1")).error.contains("audit.enforce"));
     assert!(save().err.contains("audit.enforce"));
     eventually("a warning", || daemon.holdfast(&["status"]).err.contains("audit_failing").then_some(()));
+    let transfer = daemon.holdfast(&["operator", "raft", "transfer-leadership", &daemon.rpc.to_string()]);
+    assert!(transfer.err.contains("writes whenever this server leads"), "{}", transfer.err);
 
     fs::remove_file(&audit).unwrap();
     call_once(daemon.rpc, "Holdfast.Reload", &json!({ "Region": "global" })).ok();

@@ -118,7 +118,7 @@ pub enum RaftCommand {
     /// Remove a server that is permanently gone
     #[command(after_help = "Example: holdfast operator raft remove-peer hf2", arg = server_option("The same as ID"))]
     RemovePeer {
-        /// ID, name or RPC address of the server
+        /// ID, name or RPC address of the server; required without --server
         #[arg(value_name = "ID", required = false, required_unless_present = SERVER_ID, conflicts_with = SERVER_ID)]
         #[arg(default_value_if(SERVER_ID, ArgPredicate::IsPresent, ""))]
         id: String,
@@ -127,7 +127,7 @@ pub enum RaftCommand {
     #[command(after_help = "Example: holdfast operator raft transfer-leadership hf2")]
     #[command(arg = server_option("The same as ID"))]
     TransferLeadership {
-        /// ID, name or RPC address of the server
+        /// ID, name or RPC address of the server; required without --server
         #[arg(value_name = "ID", required = false, required_unless_present = SERVER_ID, conflicts_with = SERVER_ID)]
         #[arg(default_value_if(SERVER_ID, ArgPredicate::IsPresent, ""))]
         id: String,

@@ -16,6 +16,7 @@ use crate::cli::output;
 use crate::cli::server;
 use crate::cli::server::yes_no;
 use crate::cli::{Context, Exit, Failure, target};
+use crate::console::log_line;
 use crate::edge::storage::secret_file;
 use crate::edge::storage::wrapping::WrappingKeys;
 use crate::wire::body::agent::ReloadResponse;
@@ -180,6 +181,9 @@ fn raft(context: &Context, out: &mut dyn Write, command: &RaftCommand) -> Result
             let (id, address) = if id.contains(':') { ("", id.as_str()) } else { (id.as_str(), "") };
             let request = RaftPeerRequest { id: id.to_owned(), address: address.to_owned(), write: context.write() };
             let reply: LeadershipTransferResponse = client.call("Operator.TransferLeadershipToPeer", &request)?;
+            for warning in server::audit_warnings(&client, &GenericRequest { query: context.query() }) {
+                log_line(&format!("warning: {}", output::clean(&warning)));
+            }
             let value = json!({"id": reply.to.id, "address": reply.to.address, "led_already": reply.noop});
             let what = if reply.noop { "Already the leader:" } else { "New leader:" };
             context.print(out, &value, &format!("{what} {}", output::clean(&reply.to.address)))

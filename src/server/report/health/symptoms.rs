@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::api::enrolment::lacks_authority_key;
 use crate::api::quotas::used_in;
 use crate::api::{DATABASE_UNREACHABLE, ServerStatus};
-use crate::base::health::{Condition, STARTING, Severity};
+use crate::base::health::{AUDIT_FAILING, Condition, STARTING, Severity};
 use crate::base::time::Instant;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::Forwarding;
@@ -387,12 +387,17 @@ impl Observations {
         self.audit_failed_at.take_if(|at| now.since(*at) >= AUDIT_LINGER);
         let lost = self.audit_failed_at.map(|_| "lines of the audit log were lost");
         let cause = lost.or(self.audit_is_stalled.then_some("the audit log cannot be written"))?;
+        if self.audit_is_stalled && is_enforced {
+            let cause = format!("{cause}, and audit.enforce refuses or delays writes whenever this server leads");
+            let remedy = "check the disk of audit.file; if this server leads, choose another with \
+                          \"holdfast operator raft transfer-leadership\"";
+            return Some(Condition::degraded(AUDIT_FAILING, cause, remedy));
+        }
         let remedy = match self.audit_is_stalled {
-            true if is_enforced => "check the disk of audit.file, or let another server lead: this one refuses writes",
             true => "check the free space, the disk or the reader of audit.file",
             false => "check the space and permissions of the audit log, then reload the server",
         };
-        Some(Condition::degraded("audit_failing", cause, remedy))
+        Some(Condition::degraded(AUDIT_FAILING, cause, remedy))
     }
 }
 

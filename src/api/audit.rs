@@ -3,23 +3,28 @@
 //! Only known fields of the body are read. Items, SecretIDs, lock IDs and tokens are never returned, and the request's
 //! secrets are redacted from error texts.
 
+mod fields;
 mod written;
 
 use crate::base::uuid::is_uuid;
 use crate::state::State;
 use crate::wire::class::ErrorKind;
-use crate::wire::msgpack::{Decoder, Kind, Result};
+use crate::wire::msgpack::Decoder;
 
+use self::fields::find_fields;
 use super::auth::identity::{Identity, Verification};
 use super::auth::node::is_of_nodes;
 use super::{Access, Caller, Ctx, methods};
 
+pub(super) use self::fields::Field;
 pub(crate) use self::written::{WrittenObjects, written_ids};
 
 /// Maximum number of objects in the line of a refused request, which anybody can send; any others are only counted.
 pub const MAX_OBJECTS: usize = 64;
 /// Maximum number of objects in the line of a request that was authorized.
 const MAX_AUTHORIZED_OBJECTS: usize = 65_536;
+/// Maximum number of objects in the line that announces the call of a client token. Every transaction fits.
+const MAX_ANNOUNCED_OBJECTS: usize = 256;
 /// Maximum number of secrets that an error text is searched for. With more, the whole text is redacted.
 const MAX_SECRETS: usize = 1024;
 /// Maximum length of a name in bytes; longer names are truncated.
@@ -32,7 +37,7 @@ const TAKEN_OUT: &str = "<secret>";
 /// The part of a method's row that tells the audit log how to read its requests.
 #[derive(Clone, Copy)]
 pub(super) struct Audit {
-    /// The method's own fields. They are read in addition to [`COMMON_FIELDS`], and take precedence.
+    /// The method's own fields. They are read in addition to the common fields, and take precedence.
     fields: &'static [Field],
     /// Whether the method acts in a namespace, so that a request without one is logged as `default`.
     namespaced: bool,
@@ -45,6 +50,8 @@ pub(crate) enum Recorded {
     NoOthers,
     /// Every call, because the method changes something outside the log or hands out secrets.
     Always,
+    /// Every call, but `audit.enforce` does not hold it: the same data can be read key by key without a line.
+    Afterwards,
     /// Every call, with the result `ignored`: the method exists for Nomad's tools, and has no effect.
     AsIgnored,
     /// Lists that have the values of Consul's keys.
@@ -63,7 +70,7 @@ impl Recorded {
     pub(crate) fn includes<'a>(self, state: &State, request: impl FnOnce() -> &'a Extract) -> bool {
         match self {
             Recorded::NoOthers => false,
-            Recorded::Always | Recorded::AsIgnored => true,
+            Recorded::Always | Recorded::Afterwards | Recorded::AsIgnored => true,
             Recorded::WithValues => !request().is_keys_only,
             Recorded::WithLockIds => {
                 state.lock_count() > 0
@@ -73,7 +80,7 @@ impl Recorded {
     }
 }
 
-/// For a method whose objects and secrets are all in [`COMMON_FIELDS`], or that has none.
+/// For a method whose objects and secrets are all in the common fields, or that has none.
 pub(super) const COMMON: Audit = Audit::with(&[]);
 /// Like [`COMMON`], for a method that acts in a namespace.
 pub(super) const NAMESPACED: Audit = COMMON.in_namespace();
@@ -110,108 +117,6 @@ impl Audit {
     }
 }
 
-/// A top-level field of a request: its key, and the way the audit log reads its value.
-#[derive(Clone, Copy)]
-pub(super) enum Field {
-    /// A string that names an object.
-    Name(&'static str),
-    /// A number that names an object.
-    Number(&'static str),
-    /// A string that must be redacted from error texts.
-    Secret(&'static str),
-    /// An object: either its name, or a map in which the first of these keys with a value names it.
-    Object(&'static str, &'static [&'static str]),
-    /// A list of objects, each read like [`Field::Object`].
-    Objects(&'static str, &'static [&'static str]),
-    /// A list of the names of secrets that a management token fetches, which a successful call's line has in full.
-    AllNames(&'static str),
-    /// A map whose keys name objects.
-    MapKeys(&'static str),
-    /// The caller's token. This variant and the following ones are named after their keys.
-    AuthToken,
-    Namespace,
-    Op,
-    KeysOnly,
-    Var,
-    Ops,
-}
-
-/// The fields that are read in every request.
-const COMMON_FIELDS: &[Field] = &[
-    Field::AuthToken,
-    Field::Namespace,
-    Field::Op,
-    Field::KeysOnly,
-    Field::Var,
-    Field::Ops,
-    Field::Name("Path"),
-    Field::Name("NodeID"),
-    Field::Name("AccessorID"),
-    Field::Name("Name"),
-    Field::Name("RoleName"),
-    Field::Name("RoleID"),
-    Field::Name("KeyID"),
-    Field::Name("ID"),
-    Field::Secret("LockID"),
-    Field::Secret("BootstrapSecret"),
-    Field::Secret("SecretID"),
-    Field::Secret("OneTimeSecretID"),
-    Field::Object("Node", &["ID"]),
-    Field::Objects("Tokens", &["AccessorID", "Name"]),
-    Field::Objects("Policies", &["Name"]),
-    Field::Objects("Roles", &["ID", "Name"]),
-    Field::Objects("ACLRoles", &["ID", "Name"]),
-    Field::Objects("Namespaces", &["Name"]),
-    Field::Objects("NodePools", &["Name"]),
-    Field::Objects("NodeIDs", &[]),
-    Field::Objects("Names", &[]),
-    Field::Objects("AccessorIDs", &[]),
-    Field::Objects("AccessorIDS", &[]),
-    Field::Objects("ACLRoleIDs", &[]),
-    Field::Objects("PolicyNames", &[]),
-];
-
-impl Field {
-    fn key(self) -> &'static str {
-        match self {
-            Field::Name(key) | Field::Number(key) | Field::Secret(key) | Field::MapKeys(key) => key,
-            Field::Object(key, _) | Field::Objects(key, _) | Field::AllNames(key) => key,
-            Field::AuthToken => "AuthToken",
-            Field::Namespace => "Namespace",
-            Field::Op => "Op",
-            Field::KeysOnly => "KeysOnly",
-            Field::Var => "Var",
-            Field::Ops => "Ops",
-        }
-    }
-
-    /// Reads the field's value into `extract`.
-    fn read(self, d: &mut Decoder<'_>, extract: &mut Extract) -> Result<()> {
-        let Extract { subject, token, is_keys_only } = extract;
-        match self {
-            Field::AuthToken => *token = d.str()?.to_owned(),
-            Field::Namespace => subject.namespace = cut(d.str()?, MAX_NAME_BYTES),
-            Field::Op => subject.operation = cut(d.str()?, MAX_NAME_BYTES),
-            Field::KeysOnly => *is_keys_only = d.bool()?,
-            Field::Var => read_variable(d, subject)?,
-            Field::Ops => each(d, |d| read_op(d, subject))?,
-            Field::Name(_) => subject.add(text(d)?),
-            Field::Number(_) => subject.add(&d.u64()?.to_string()),
-            Field::Secret(_) => subject.secrets.push(text(d)?.to_owned()),
-            Field::Object(_, keys) => read_names(d, keys, subject)?,
-            Field::Objects(_, keys) => each(d, |d| read_names(d, keys, subject))?,
-            Field::AllNames(_) => each(d, |d| d.str().map(|name| subject.add_up_to(MAX_AUTHORIZED_OBJECTS, name)))?,
-            Field::MapKeys(_) => {
-                for _ in 0..d.map()?.unwrap_or(0) {
-                    subject.add(d.str()?);
-                    d.skip()?;
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
 /// The caller of a call and the objects that it concerns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subject {
@@ -229,6 +134,8 @@ pub struct Subject {
     pub objects: Vec<String>,
     /// Number of objects omitted from `objects`.
     pub more: usize,
+    /// The most entries in `objects`, if that is not [`MAX_OBJECTS`].
+    objects_max: Option<usize>,
     secrets: Vec<String>,
 }
 
@@ -272,8 +179,12 @@ pub(crate) struct Extract {
 impl Extract {
     /// Reads a request's body.
     pub(crate) fn of(method: &str, body: &[u8]) -> Extract {
+        Extract::up_to(None, method, body)
+    }
+
+    fn up_to(objects_max: Option<usize>, method: &str, body: &[u8]) -> Extract {
         let audit = Audit::of(method);
-        let mut read = Extract::default();
+        let mut read = Extract { subject: Subject { objects_max, ..Subject::default() }, ..Extract::default() };
         let mut values = Vec::new();
         // Fields before a malformed part are kept.
         let _ = find_fields(&mut Decoder::new(body), audit, &mut values);
@@ -296,8 +207,26 @@ impl Extract {
 
     /// Keeps only as many objects as the line of a refused request has.
     pub(crate) fn truncate_for_refusal(&mut self) {
-        self.subject.more += self.subject.objects.len().saturating_sub(MAX_OBJECTS);
-        self.subject.objects.truncate(MAX_OBJECTS);
+        self.truncate(MAX_OBJECTS);
+    }
+
+    /// Names as many objects as the caller may put in a line before its permissions are checked.
+    pub(crate) fn resize_for_announcement(&mut self, method: &str, body: &[u8], state: &State, ctx: &Ctx) {
+        let limit = match state.token_by_secret(&self.token) {
+            _ if !ctx.server.acl_enabled => MAX_AUTHORIZED_OBJECTS,
+            Some(token) if token.is_management() => MAX_AUTHORIZED_OBJECTS,
+            Some(_) => MAX_ANNOUNCED_OBJECTS,
+            None => MAX_OBJECTS,
+        };
+        if self.subject.more > 0 && self.subject.objects.len() < limit {
+            *self = Extract::up_to(Some(limit), method, body);
+        }
+        self.truncate(limit);
+    }
+
+    fn truncate(&mut self, limit: usize) {
+        self.subject.more += self.subject.objects.len().saturating_sub(limit);
+        self.subject.objects.truncate(limit);
     }
 
     /// Names the objects of the write's log command instead of those of its request.
@@ -348,7 +277,7 @@ impl Subject {
     }
 
     fn add(&mut self, name: &str) {
-        self.add_up_to(MAX_OBJECTS, name);
+        self.add_up_to(self.objects_max.unwrap_or(MAX_OBJECTS), name);
     }
 
     fn add_up_to(&mut self, limit: usize, name: &str) {
@@ -388,110 +317,6 @@ fn who(method: &str, token: &str, state: &State, ctx: &Ctx, caller: &Caller) -> 
         (true, false, None) => "unknown",
     };
     (accessor.to_owned(), proven)
-}
-
-/// Adds the known fields of a request to `values`. Of a repeated field, the last value counts, as it does for a handler.
-fn find_fields<'a>(d: &mut Decoder<'a>, audit: Audit, values: &mut Vec<(Field, Decoder<'a>)>) -> Result<()> {
-    // Only writes have variables. In a list of variables, one would only falsify the namespace.
-    let applies = |field: &&Field| audit.recorded == Recorded::NoOthers || !matches!(field, Field::Var | Field::Ops);
-    for _ in 0..d.map()?.unwrap_or(0) {
-        let key = d.bytes()?;
-        let field = audit.fields.iter().chain(COMMON_FIELDS).find(|field| field.key().as_bytes() == key);
-        if let Some(field) = field.filter(applies) {
-            values.retain(|(known, _)| known.key() != field.key());
-            values.push((*field, d.clone()));
-        }
-        d.skip()?;
-    }
-    Ok(())
-}
-
-fn read_op(d: &mut Decoder<'_>, subject: &mut Subject) -> Result<()> {
-    for _ in 0..d.map()?.unwrap_or(0) {
-        match d.bytes()? {
-            b"Var" => read_variable(d, subject)?,
-            b"Key" => subject.add(text(d)?),
-            b"Verb" => {
-                let verb = cut(text(d)?, MAX_NAME_BYTES);
-                let is_only_verb = subject.operation.is_empty() || subject.operation == verb;
-                subject.operation = if is_only_verb { verb } else { "several".to_owned() };
-            }
-            _ => d.skip()?,
-        }
-    }
-    Ok(())
-}
-
-fn read_variable(d: &mut Decoder<'_>, subject: &mut Subject) -> Result<()> {
-    for _ in 0..d.map()?.unwrap_or(0) {
-        match d.bytes()? {
-            b"Path" => subject.add(text(d)?),
-            // The variable's namespace overrides the request's.
-            b"Namespace" => {
-                let namespace = text(d)?;
-                if !namespace.is_empty() {
-                    subject.namespace = cut(namespace, MAX_NAME_BYTES);
-                }
-            }
-            b"Lock" => {
-                for _ in 0..d.map()?.unwrap_or(0) {
-                    match d.bytes()? {
-                        b"ID" => subject.secrets.push(text(d)?.to_owned()),
-                        _ => d.skip()?,
-                    }
-                }
-            }
-            _ => d.skip()?,
-        }
-    }
-    Ok(())
-}
-
-/// Reads an object's name: either a string, or a map that has the name under one of `keys`.
-fn read_names(d: &mut Decoder<'_>, keys: &[&str], subject: &mut Subject) -> Result<()> {
-    if d.kind()? != Kind::Map {
-        return text(d).map(|name| subject.add(name));
-    }
-    // The first of the keys that is there names the thing.
-    let mut best: Option<(usize, String)> = None;
-    for _ in 0..d.map()?.unwrap_or(0) {
-        let key = d.bytes()?;
-        if key == b"SecretID" {
-            subject.secrets.push(text(d)?.to_owned());
-            continue;
-        }
-        match keys.iter().position(|wanted| wanted.as_bytes() == key) {
-            Some(rank) => {
-                let name = text(d)?;
-                if !name.is_empty() && best.as_ref().is_none_or(|(held, _)| rank < *held) {
-                    best = Some((rank, name.to_owned()));
-                }
-            }
-            None => d.skip()?,
-        }
-    }
-    if let Some((_, name)) = best {
-        subject.add(&name);
-    }
-    Ok(())
-}
-
-fn each(d: &mut Decoder<'_>, mut one: impl FnMut(&mut Decoder<'_>) -> Result<()>) -> Result<()> {
-    if d.kind()? != Kind::Array {
-        return d.skip();
-    }
-    for _ in 0..d.array()?.unwrap_or(0) {
-        one(d)?;
-    }
-    Ok(())
-}
-
-/// Reads a string. A value of any other type counts as an empty one.
-fn text<'a>(d: &mut Decoder<'a>) -> Result<&'a str> {
-    match d.kind()? {
-        Kind::Str => d.str(),
-        _ => d.skip().map(|()| ""),
-    }
 }
 
 #[cfg(test)]

@@ -10,8 +10,8 @@ use super::Access::{AnyServer, Read, Write};
 use super::Weight::{Heavy, Light};
 use super::acl::{self, one_time, token_write};
 use super::answer::into_outcome;
-use super::audit::Field::{AllNames, MapKeys, Name, Objects, Secret};
-use super::audit::Recorded::{Always, AsIgnored, WithLockIds, WithValues};
+use super::audit::Field::{AllNames, MapKeys, Name, Objects, Ops, Secret};
+use super::audit::Recorded::{Afterwards, Always, AsIgnored, WithLockIds, WithValues};
 use super::audit::{ALWAYS, Audit, COMMON, NAMESPACED, SESSION};
 use super::enrolment::{self, admin};
 use super::node::{self, heartbeat, registration, to_node};
@@ -283,7 +283,7 @@ methods! {
     "Holdfast.KVTxn" Light batched small(cost::kv_write) => kv::txn::write,
         "variables:write" (nomad "no such call"), COMMON;
     "Holdfast.KVTxnRead" Heavy small(cost::never) => kv::txn::read, "variables:read" (nomad "no such call"),
-        ALWAYS;
+        Audit::with(&[Ops]).records(Afterwards);
     "Holdfast.LockBreak" Light => var::lock::lock_break, "variables:destroy" (nomad "no such call"), NAMESPACED;
     "Holdfast.LockList" Heavy => var::lock::lock_list, "filtered" (nomad "no such call"), NAMESPACED;
     "Holdfast.LockRead" Light => var::lock::lock_read, "variables:lock-read" (nomad "no such call"), NAMESPACED;

@@ -32,7 +32,7 @@ use crate::server::context::ServerContext;
 use crate::server::forwarding::caller_of_stream;
 use crate::server::io::Output;
 use crate::server::streams::ServedStreams;
-use crate::server::tables::calls::{Call, Origin, Phase, Step, Written};
+use crate::server::tables::calls::{Announcement, Call, Origin, Phase, Step, Written};
 use crate::server::tables::parked::Query;
 use crate::server::usage::logged::RefusalKey;
 
@@ -82,7 +82,7 @@ impl<'a> AuditRecord<'a> {
         let extract = extract.cloned().map_or_else(OnceCell::new, OnceCell::from);
         let request = || extract.get_or_init(|| Extract::of(query.method.name, &query.body));
         let recorded = Recorded::of(query.method.name);
-        let is_announced = matches!(&call.phase, Phase::Active(active) if active.is_announced);
+        let is_announced = matches!(&call.phase, Phase::Active(active) if active.announcement == Announcement::Made);
         if !is_write && !is_refusal && !is_announced && !recorded.includes(state, request) {
             return None;
         }
@@ -159,16 +159,13 @@ impl<'a> AuditRecord<'a> {
 pub(in crate::server) fn must_announce(cx: &mut ServerContext<'_>, id: CallId) -> bool {
     let Some((origin, active)) = cx.calls.origin_and_active(id) else { return false };
     let method = active.query.method;
-    if active.is_announced
-        || active.was_parked
-        || origin.conn().is_none()
-        || method.row().is_vital()
-        || method.row().remedy
-    {
-        return false;
+    let is_recorded = method.access == Access::Write || Recorded::of(method.name) == Recorded::Always;
+    let is_exempt = origin.conn().is_none() || method.row().is_vital() || method.row().remedy;
+    let must_wait = is_recorded && !is_exempt && active.announcement == Announcement::NotMade;
+    if must_wait {
+        active.announcement = Announcement::Made;
     }
-    active.is_announced = method.access == Access::Write || Recorded::of(method.name) == Recorded::Always;
-    active.is_announced
+    must_wait
 }
 
 /// Returns the line that announces a call or stream, unless its caller has gone.
@@ -344,11 +341,9 @@ fn line_of(cx: &ServerContext<'_>, record: &AuditRecord<'_>) -> String {
     let mut extract = record.extract.clone().unwrap_or_else(|| Extract::of(record.method, record.body));
     if let Some(objects) = record.objects {
         extract.set_written(objects);
-    } else if !record.error.is_empty()
-        || (record.result == RECEIVED
-            && cx.ctx.server.acl_enabled
-            && cx.current_state.load().token_by_secret(&extract.token).is_none())
-    {
+    } else if record.result == RECEIVED {
+        extract.resize_for_announcement(record.method, record.body, &cx.current_state.load(), cx.ctx);
+    } else if !record.error.is_empty() {
         extract.truncate_for_refusal();
     }
     let mut subject = extract.into_subject(record.method, &cx.current_state.load(), cx.ctx, record.caller);

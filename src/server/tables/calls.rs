@@ -71,6 +71,16 @@ pub(in crate::server) enum Phase {
     },
 }
 
+/// The state of the line with which `audit.enforce` announces a call.
+#[derive(Clone, Copy, PartialEq)]
+pub(in crate::server) enum Announcement {
+    NotMade,
+    /// The call has been held for the line, so its outcome gets a line too.
+    Made,
+    /// The call has already run here and been parked.
+    NotNeeded,
+}
+
 /// A call that is being processed, as opposed to parked.
 pub(in crate::server) struct ActiveCall {
     pub(in crate::server) query: Query,
@@ -120,10 +130,7 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) has_trusted_ports: bool,
     /// Whether the call's audit line has been written.
     pub(in crate::server) is_audited: bool,
-    /// Whether `audit.enforce` has held the call for a line that announces it.
-    pub(in crate::server) is_announced: bool,
-    /// Whether the call has already run here and been parked.
-    pub(in crate::server) was_parked: bool,
+    pub(in crate::server) announcement: Announcement,
     /// The memory that a read has waited for, until it has run again.
     pub(in crate::server) reply_claim: Option<Claim>,
     /// The last reply to an equal lookup, which the leader may confirm instead of sending it again.
@@ -210,8 +217,7 @@ impl ActiveCall {
             command: None,
             has_trusted_ports: false,
             is_audited: false,
-            is_announced: false,
-            was_parked: false,
+            announcement: Announcement::NotMade,
             reply_claim: None,
             last_reply: None,
             batch_count: None,
@@ -499,7 +505,7 @@ impl Calls {
         let fields = route_fields(&query.body, query.base).unwrap_or_default();
         let active = ActiveCall {
             last_run: true,
-            was_parked: true,
+            announcement: Announcement::NotNeeded,
             step: Step::Running { seen },
             until: Some(until),
             ..ActiveCall::new(now, Query { caller, ..query }, fields)

@@ -309,19 +309,89 @@ fn a_blocking_read_of_tokens_is_announced_once() {
 }
 
 #[test]
+fn the_token_limits_the_objects_in_the_line_that_announces_a_call() {
+    let (mut rig, root) = audited();
+    let [accessor_id, secret_id] = [1, 2].map(|nth| format!("c11e0000-0000-4000-8000-00000000000{nth}"));
+    let client =
+        AclToken { accessor_id, secret_id: secret_id.clone(), kind: "client".to_owned(), ..Default::default() };
+    rig.apply_and_notify(crate::wire::entry::Command::AclUpsertTokens { tokens: vec![client] });
+    rig.server.settings.enforces_audit = true;
+    let mut tickets = 1..;
+    for (method, field) in [("ACL.GetTokens", "AccessorIDS"), ("ACL.DeleteTokens", "AccessorIDs")] {
+        for ((token, expected), ticket) in [(&*root, 300), (&secret_id, 256), ("", 64)].into_iter().zip(&mut tickets) {
+            let body = owned(|e| {
+                e.map(3);
+                ["Region", "global", "AuthToken", token, field].into_iter().for_each(|text| e.str(text));
+                vec!["name".to_owned(); 300].encode(e);
+            });
+            rig.call(method, &Raw(body.into()));
+            let line = last_line(&rig);
+            assert_eq!((&line["result"], line["objects"].as_array().unwrap().len()), (&json!("received"), expected));
+            rig.feed(Input::AuditSynced { ticket, is_durable: false });
+        }
+    }
+}
+
+#[test]
+fn large_requests_are_announced_in_several_syncs() {
+    let mut rig = enforced();
+    rig.audited.clear();
+    for _ in 0..20 {
+        set_key(&mut rig, &"k".repeat(256 * 1024));
+    }
+    for (ticket, expected) in [(1, 17), (2, 20)] {
+        rig.feed(Input::AuditSynced { ticket, is_durable: false });
+        assert_eq!(rig.audited.iter().filter(|line| line.contains("received")).count(), expected);
+    }
+}
+
+#[test]
+fn a_transaction_that_only_reads_is_recorded_with_its_keys_and_does_not_wait() {
+    let mut rig = enforced();
+    let body = owned(|e| {
+        e.map(2);
+        ["Region", "global", "Ops"].into_iter().for_each(|text| e.str(text));
+        vec![KvOperation { verb: "get-tree".to_owned(), key: "app/".to_owned(), ..KvOperation::default() }].encode(e);
+    });
+    let conn = rig.call("Holdfast.KVTxnRead", &Raw(body.into()));
+    assert_eq!([&last_line(&rig)["result"], &last_line(&rig)["objects"][0]], ["ok", "app/"]);
+    assert!(rig.answer::<Raw>(conn).is_ok());
+}
+
+fn save_snapshot(rig: &mut Rig, auth_token: String) -> ConnId {
+    let query = QueryOptions { auth_token, allow_stale: true, ..super::rig::query_options() };
+    let header = owned(|e| {
+        e.map(1);
+        e.str("Method");
+        e.str("Operator.SnapshotSave");
+    });
+    let conn = rig.dial(5);
+    rig.say(conn, &[header, crate::wire::body::query::GenericRequest { query }.to_bytes()].concat());
+    conn
+}
+
+#[test]
+fn refused_streams_and_calls_share_one_audit_line_in_ten_seconds() {
+    let mut rig = enforced();
+    let mut tickets = 1..;
+    for expected in [1, 2] {
+        for (is_stream, ticket) in [true, true, false].into_iter().zip(&mut tickets) {
+            let conn = if is_stream { save_snapshot(&mut rig, String::new()) } else { set_key(&mut rig, "a") };
+            rig.feed(Input::AuditSynced { ticket, is_durable: false });
+            assert!(String::from_utf8_lossy(&rig.received(conn)).contains("audit.enforce"));
+        }
+        assert_eq!(rig.audited.iter().filter(|line| line.contains("audit.enforce")).count(), expected);
+        rig.wait_in_steps(10, Duration::from_secs(1));
+    }
+}
+
+#[test]
 fn a_snapshot_is_not_sent_if_its_token_is_deleted_during_the_wait() {
     for is_deleted in [false, true] {
         let (mut rig, auth_token) = audited();
         rig.server.settings.enforces_audit = true;
         let accessor = rig.current_state.load().token_by_secret(&auth_token).unwrap().body.accessor_id.clone();
-        let query = QueryOptions { auth_token, allow_stale: true, ..super::rig::query_options() };
-        let header = owned(|e| {
-            e.map(1);
-            e.str("Method");
-            e.str("Operator.SnapshotSave");
-        });
-        let conn = rig.dial(5);
-        rig.say(conn, &[header, crate::wire::body::query::GenericRequest { query }.to_bytes()].concat());
+        let conn = save_snapshot(&mut rig, auth_token);
         assert_eq!(last_line(&rig)["result"], "started");
         if is_deleted {
             rig.apply_and_notify(crate::wire::entry::Command::AclDeleteTokens { accessor_ids: vec![accessor] });

@@ -1,4 +1,4 @@
-//! With `audit.enforce`, holds each recorded call until a line that announces it is on disk.
+//! With `audit.enforce`, holds calls and streams until the lines that announce them are on disk.
 //!
 //! One sync is awaited at a time, and the calls that arrive meanwhile share the next one.
 
@@ -15,6 +15,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 const WAITERS_MAX: usize = 65_536;
 /// The most lines in one sync. It also limits the calls that one turn of the event loop releases.
 const SYNC_LINES_MAX: usize = 512;
+/// A sync takes no further line once its requests have this many bytes, because the event loop formats the lines.
+const SYNC_REQUEST_BYTES: usize = 4 * 1024 * 1024;
 
 pub(in crate::server) enum Waiter {
     Call(CallId),
@@ -45,11 +47,19 @@ impl AuditGate {
     }
 
     /// Begins a sync if one is needed and none is awaited. Returns its ticket, and the waiters whose lines it includes.
-    pub(in crate::server) fn begin_sync(&mut self) -> Option<(u64, impl Iterator<Item = &Waiter>)> {
+    pub(in crate::server) fn begin_sync(
+        &mut self,
+        request_bytes: &mut dyn FnMut(&Waiter) -> usize,
+    ) -> Option<(u64, impl Iterator<Item = &Waiter> + use<'_>)> {
         if self.covered > 0 || self.waiters.is_empty() {
             return None;
         }
-        (self.ticket, self.covered) = (self.ticket + 1, self.waiters.len().min(SYNC_LINES_MAX));
+        let mut bytes = 0;
+        while self.covered < self.waiters.len().min(SYNC_LINES_MAX) && bytes < SYNC_REQUEST_BYTES {
+            bytes += request_bytes(&self.waiters[self.covered].1);
+            self.covered += 1;
+        }
+        self.ticket += 1;
         Some((self.ticket, self.waiters.iter().take(self.covered).map(|(_, waiter)| waiter)))
     }
 

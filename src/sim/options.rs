@@ -72,7 +72,7 @@ pub struct Options {
     pub sync_time: Duration,
     /// By host, the time that each sync of its log takes in addition. Hosts beyond the list add nothing.
     pub sync_delays: Vec<Duration>,
-    /// Whether the servers have `audit.enforce`.
+    /// Whether the servers have `audit.enforce`. Until the quiet phase, one in 50 syncs of their audit logs fails.
     pub enforces_audit: bool,
     /// Maximum delay of a message between the threads of a server.
     pub thread_delay: Duration,

@@ -150,7 +150,9 @@ impl Process {
                 cx.site(self.site).secret = file;
                 Input::SecretKept
             }
-            BackgroundOp::SyncAudit(ticket) => Input::AuditSynced { ticket, is_durable: true },
+            BackgroundOp::SyncAudit(ticket) => {
+                Input::AuditSynced { ticket, is_durable: cx.quiet || !cx.rng.chance(1, 50) }
+            }
             BackgroundOp::Chunk(ticket) => {
                 let Some((chunks, next)) = self.background.reading.get_mut(&ticket) else { return };
                 let Some(bytes) = chunks.get(*next).cloned() else { return };

@@ -34,3 +34,16 @@ fn all_is_well_with_batches_of_writes() {
 fn calls_that_wait_for_the_audit_log_keep_every_guarantee() {
     try_all(seeds(6), |seed| Options { enforces_audit: true, ..options(seed) }, run, drop);
 }
+
+// The checkers excuse an unanswered call after any other fault.
+#[test]
+fn a_call_whose_audit_sync_fails_is_answered() {
+    let calm = |seed| Options { nemeses: 0, drill: None, bad_wires: 0, keep_log: true, ..Options::relayed(seed) };
+    let mut refusals = 0;
+    for seed in seeds(4) {
+        let report = run(Options { enforces_audit: true, ..calm(seed) });
+        assert!(report.wrongs.is_empty(), "seed {seed}: {:?}", report.wrongs);
+        refusals += report.log.iter().filter(|line| line.contains("audit.enforce")).count();
+    }
+    assert!(refusals > 0 || seeds(4).count() < 4);
+}

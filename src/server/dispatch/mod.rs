@@ -161,7 +161,10 @@ impl Server {
     /// inputs.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.timers().into_iter().filter_map(|(_, at)| at).min()
+        // Every turn of the event loop asks, and this form compiles to fewer instructions than `filter_map` and `min`.
+        let never = Instant::from_nanos(u64::MAX);
+        let first = self.timers().iter().fold(never, |first, (_, at)| first.min(at.unwrap_or(never)));
+        (first < never).then_some(first)
     }
 
     /// Returns the first of the deadlines by name. [`Machine::deadlines`](crate::server::machine::Machine::deadlines)

@@ -46,7 +46,7 @@ impl UnitStatus {
             _ if cx.leader.known.leader.is_some() => "follower",
             _ => "server without a leader",
         };
-        let mut line = format!("{role}, region {}", cx.settings.region);
+        let mut line = [role, ", region ", &cx.settings.region].concat();
         for condition in conditions {
             line.push_str(&format!(", {}", condition.cause));
         }

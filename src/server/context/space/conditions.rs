@@ -14,16 +14,16 @@ impl SpaceMonitor {
     pub(in crate::server) fn conditions(&self) -> Vec<Condition> {
         let mut found: Vec<Condition> = self.leader_refusal.iter().map(cluster_condition).collect();
         let disk = self.own.unwrap_or_default();
-        let (free, snapshot) = (size::at_least(disk.free_bytes), size::at_least(disk.snapshot_bytes));
         if disk.is_short {
             found.push(self.own_condition(&self.once_caught_up(disk)));
         } else if !disk.fits_once_surplus_is_gone(self.leader_snapshot_bytes) && self.own.is_some() {
-            let leaders = size::at_least(self.leader_snapshot_bytes);
+            let (free, leaders) = (size::at_least(disk.free_bytes), size::at_least(self.leader_snapshot_bytes));
             let cause =
                 format!("the data disk has {free} free, too little for the leader's snapshot of about {leaders}");
             found.push(Condition::degraded("disk_space", cause, FREE_SPACE));
         }
         if self.is_postponed {
+            let (free, snapshot) = (size::at_least(disk.free_bytes), size::at_least(disk.snapshot_bytes));
             let cause = format!(
                 "a snapshot of about {snapshot} does not fit on the data disk, which reports {free} free, so the log \
                  cannot be shortened"

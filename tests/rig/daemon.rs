@@ -299,6 +299,19 @@ impl Daemon {
         Duration::from_millis(ticks * 10)
     }
 
+    /// Returns the fraction of a core that the daemon's threads got while they were ready to run.
+    pub fn cpu_share(&self) -> f64 {
+        let (mut ran, mut waited) = (0.0, 0.0);
+        for task in fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap().flatten() {
+            // A thread may have ended meanwhile.
+            let stat = fs::read_to_string(task.path().join("schedstat")).unwrap_or_default();
+            let mut nanos = stat.split_whitespace().map(|field| field.parse::<f64>().unwrap());
+            ran += nanos.next().unwrap_or(0.0);
+            waited += nanos.next().unwrap_or(0.0);
+        }
+        ran / (ran + waited)
+    }
+
     /// Returns the daemon's resident memory in bytes.
     pub fn resident(&self) -> usize {
         let statm = fs::read_to_string(format!("/proc/{}/statm", self.child.id())).unwrap();

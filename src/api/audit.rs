@@ -12,6 +12,7 @@ use crate::wire::class::ErrorKind;
 use crate::wire::msgpack::Decoder;
 
 use self::fields::find_fields;
+use super::answer::namespace_or_default;
 use super::auth::identity::{Identity, Verification};
 use super::auth::node::is_of_nodes;
 use super::{Access, Caller, Ctx, methods};
@@ -23,7 +24,8 @@ pub(crate) use self::written::{WrittenObjects, written_ids};
 pub const MAX_OBJECTS: usize = 64;
 /// Maximum number of objects in the line of a request that was authorized.
 const MAX_AUTHORIZED_OBJECTS: usize = 65_536;
-/// Maximum number of objects in the line that announces the call of a client token. Every transaction fits.
+/// Maximum number of objects in the line that announces the call of a client token, or in that of a transaction which
+/// only reads. Every transaction fits.
 const MAX_ANNOUNCED_OBJECTS: usize = 256;
 /// Maximum number of secrets that an error text is searched for. With more, the whole text is redacted.
 const MAX_SECRETS: usize = 1024;
@@ -111,7 +113,9 @@ impl Audit {
         match methods::row(method) {
             Some(row) => row.audit,
             None if method.starts_with("Session.") => SESSION,
-            None if namespaced.iter().any(|prefix| method.starts_with(prefix)) => NAMESPACED,
+            None if namespaced.iter().any(|prefix| method.starts_with(prefix)) => {
+                Audit::with(&[Field::Var, Field::VarOps]).in_namespace()
+            }
             None => COMMON,
         }
     }
@@ -134,7 +138,7 @@ pub struct Subject {
     pub objects: Vec<String>,
     /// Number of objects omitted from `objects`.
     pub more: usize,
-    /// The most entries in `objects`, if that is not [`MAX_OBJECTS`].
+    /// The most entries in `objects`, if that is not [`MAX_ANNOUNCED_OBJECTS`].
     objects_max: Option<usize>,
     secrets: Vec<String>,
 }
@@ -191,7 +195,7 @@ impl Extract {
         // Lists come last, so that none can push a single name over the limit. A variable overrides the namespace.
         values.sort_by_key(|(field, _)| match field {
             Field::Objects(..) | Field::MapKeys(_) => 2,
-            Field::AllNames(_) | Field::Var | Field::Ops => 1,
+            Field::AllNames(_) | Field::Var | Field::KeyOps | Field::VarOps => 1,
             _ => 0,
         });
         for (field, mut value) in values {
@@ -199,10 +203,17 @@ impl Extract {
             let _ = field.read(&mut value, &mut read);
         }
         if read.subject.namespace.is_empty() && audit.namespaced {
-            read.subject.namespace = "default".to_owned();
+            read.subject.namespace = namespace_or_default("").to_owned();
         }
-        read.subject.secrets.retain(|secret| !secret.is_empty());
         read
+    }
+
+    /// Keeps as many objects as the line of a successful call without a log command has.
+    pub(crate) fn truncate_for_success(&mut self, method: &str) {
+        let is_read_in_full = |field: &Field| matches!(field, Field::AllNames(_) | Field::KeyOps);
+        if self.subject.objects.len() > MAX_OBJECTS && !Audit::of(method).fields.iter().any(is_read_in_full) {
+            self.truncate(MAX_OBJECTS);
+        }
     }
 
     /// Keeps only as many objects as the line of a refused request has.
@@ -218,6 +229,7 @@ impl Extract {
             Some(_) => MAX_ANNOUNCED_OBJECTS,
             None => MAX_OBJECTS,
         };
+        // Only a caller that may do anything can make the event loop read a body again.
         if self.subject.more > 0 && self.subject.objects.len() < limit {
             *self = Extract::up_to(Some(limit), method, body);
         }
@@ -277,7 +289,14 @@ impl Subject {
     }
 
     fn add(&mut self, name: &str) {
-        self.add_up_to(self.objects_max.unwrap_or(MAX_OBJECTS), name);
+        self.add_up_to(self.objects_max.unwrap_or(MAX_ANNOUNCED_OBJECTS), name);
+    }
+
+    /// Remembers a secret to redact. One more than [`MAX_SECRETS`] suffices to redact a whole text.
+    fn add_secret(&mut self, secret: &str) {
+        if !secret.is_empty() && self.secrets.len() <= MAX_SECRETS {
+            self.secrets.push(secret.to_owned());
+        }
     }
 
     fn add_up_to(&mut self, limit: usize, name: &str) {

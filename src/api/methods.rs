@@ -10,7 +10,7 @@ use super::Access::{AnyServer, Read, Write};
 use super::Weight::{Heavy, Light};
 use super::acl::{self, one_time, token_write};
 use super::answer::into_outcome;
-use super::audit::Field::{AllNames, MapKeys, Name, Objects, Ops, Secret};
+use super::audit::Field::{AllNames, KeyOps, MapKeys, Name, Objects, Secret, Var, VarOps};
 use super::audit::Recorded::{Afterwards, Always, AsIgnored, WithLockIds, WithValues};
 use super::audit::{ALWAYS, Audit, COMMON, NAMESPACED, SESSION};
 use super::enrolment::{self, admin};
@@ -265,9 +265,9 @@ methods! {
     "Holdfast.JoinTokenList" Heavy => admin::list_join_tokens, "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.JoinTokenRevoke" Heavy => admin::revoke_join_token, "management" (nomad "no such call"), COMMON;
     "Holdfast.KVApply" Light batched small(cost::kv_write) => kv::write::apply,
-        "variables:write" (nomad "no such call"), COMMON;
+        "variables:write" (nomad "no such call"), Audit::with(&[KeyOps]);
     "Holdfast.KVBatch" Light => kv::write::apply_batch, "variables:write" (nomad "no such call"),
-        Audit::with(&[Objects("Writes", &["Key"])]);
+        Audit::with(&[Objects("Writes", &["Verb", "Key"])]);
     "Holdfast.KVList" Heavy small(cost::kv_list) => kv::read::list, "filtered" (nomad "no such call"),
         Audit::with(&[Name("Prefix")]).records(WithValues);
     "Holdfast.KVRead" Light small(cost::kv_read) => kv::read::read, "variables:read" (nomad "no such call"),
@@ -281,9 +281,9 @@ methods! {
     "Holdfast.KVSessionRenew" Light repeatable keepalive => kv::session::renew,
         "own session" (nomad "no such call"), COMMON;
     "Holdfast.KVTxn" Light batched small(cost::kv_write) => kv::txn::write,
-        "variables:write" (nomad "no such call"), COMMON;
+        "variables:write" (nomad "no such call"), Audit::with(&[KeyOps]);
     "Holdfast.KVTxnRead" Heavy small(cost::never) => kv::txn::read, "variables:read" (nomad "no such call"),
-        Audit::with(&[Ops]).records(Afterwards);
+        Audit::with(&[KeyOps]).records(Afterwards);
     "Holdfast.LockBreak" Light => var::lock::lock_break, "variables:destroy" (nomad "no such call"), NAMESPACED;
     "Holdfast.LockList" Heavy => var::lock::lock_list, "filtered" (nomad "no such call"), NAMESPACED;
     "Holdfast.LockRead" Light => var::lock::lock_read, "variables:lock-read" (nomad "no such call"), NAMESPACED;
@@ -311,11 +311,12 @@ methods! {
         Audit::with(&[Name("ServiceName")]).in_namespace().records(Always);
     "Holdfast.ServicePublish" Light vital of_node repeatable => service::write::publish,
         "own secret" (nomad "no such call"),
-        Audit::with(&[Secret("ServiceToken"), Secret("HoldfastNewToken"), Objects("Services", &["Name"])]);
+        Audit::with(&[Secret("ServiceToken"), Secret("HoldfastNewToken"), Objects("Services", &["Namespace", "Name"])]);
     "Holdfast.ServiceSummaries" Heavy => service::read::summaries,
         "namespace:read-job" (nomad "no such call"), NAMESPACED;
     "Holdfast.Top" Light regional => operator::top::clients, "operator:read" (nomad "no such call"), COMMON;
-    "Holdfast.VariablesTxn" Heavy batched => var::write::txn, "variables:write" (nomad "no such call"), NAMESPACED;
+    "Holdfast.VariablesTxn" Heavy batched => var::write::txn, "variables:write" (nomad "no such call"),
+        Audit::with(&[VarOps]).in_namespace();
     "HostVolume.List" Light => stubs::list, "filtered" (nomad "namespace:host-volume-read"), COMMON;
     "Job.List" Light => stubs::list, "namespace:list-jobs", COMMON;
     "Keyring.Delete" Light => keyring::delete, "operator:keyring-delete", COMMON;
@@ -383,7 +384,7 @@ methods! {
     "Status.Ping" Light vital any_region => status::ping, "none", COMMON;
     "Status.RaftStats" Light regional => status::raft_stats, "none", COMMON;
     "System.GarbageCollect" Light => stubs::collect_garbage, "management", COMMON;
-    "Variables.Apply" Light batched => var::write::apply, "variables:write", NAMESPACED;
+    "Variables.Apply" Light batched => var::write::apply, "variables:write", Audit::with(&[Var]).in_namespace();
     "Variables.List" Heavy small(cost::var_list) => var::read::list,
         "filtered", Audit::with(&[Name("Prefix")]).in_namespace().records(WithLockIds);
     "Variables.Read" Light => var::read::read, "variables:read", NAMESPACED;

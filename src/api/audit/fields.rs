@@ -1,8 +1,12 @@
 //! Reads the names of objects, and the secrets to redact, from the fields of a request.
+//!
+//! A line must name what the handler acts on, so this module reads a struct as a handler does: from a map or from an
+//! array, and with the last value of a repeated key.
 
+use crate::api::answer::namespace_or_default;
 use crate::wire::msgpack::{Decoder, Kind, Result};
 
-use super::{Audit, Extract, MAX_AUTHORIZED_OBJECTS, MAX_NAME_BYTES, Recorded, Subject, cut};
+use super::{Audit, Extract, MAX_ANNOUNCED_OBJECTS, MAX_AUTHORIZED_OBJECTS, MAX_NAME_BYTES, Subject, cut};
 
 /// A top-level field of a request: its key, and the way the audit log reads its value.
 #[derive(Clone, Copy)]
@@ -13,7 +17,7 @@ pub(in crate::api) enum Field {
     Number(&'static str),
     /// A string that must be redacted from error texts.
     Secret(&'static str),
-    /// An object: either its name, or a map in which the first of these keys with a value names it.
+    /// An object: either its name, or a struct that begins with these fields, which include the [`NAMING_KEYS`] it has.
     Object(&'static str, &'static [&'static str]),
     /// A list of objects, each read like [`Field::Object`].
     Objects(&'static str, &'static [&'static str]),
@@ -27,8 +31,14 @@ pub(in crate::api) enum Field {
     Op,
     KeysOnly,
     Var,
-    Ops,
+    /// Operations on Consul's keys, under the key `Ops`.
+    KeyOps,
+    /// Operations on variables, under the key `Ops`.
+    VarOps,
 }
+
+/// The fields that can name an object. The first one with a value counts.
+const NAMING_KEYS: [&str; 4] = ["AccessorID", "ID", "Name", "Key"];
 
 /// The fields that are read in every request.
 const COMMON_FIELDS: &[Field] = &[
@@ -36,8 +46,6 @@ const COMMON_FIELDS: &[Field] = &[
     Field::Namespace,
     Field::Op,
     Field::KeysOnly,
-    Field::Var,
-    Field::Ops,
     Field::Name("Path"),
     Field::Name("NodeID"),
     Field::Name("AccessorID"),
@@ -51,12 +59,12 @@ const COMMON_FIELDS: &[Field] = &[
     Field::Secret("SecretID"),
     Field::Secret("OneTimeSecretID"),
     Field::Object("Node", &["ID"]),
-    Field::Objects("Tokens", &["AccessorID", "Name"]),
+    Field::Objects("Tokens", &["AccessorID", "SecretID", "Name"]),
     Field::Objects("Policies", &["Name"]),
     Field::Objects("Roles", &["ID", "Name"]),
     Field::Objects("ACLRoles", &["ID", "Name"]),
     Field::Objects("Namespaces", &["Name"]),
-    Field::Objects("NodePools", &["Name"]),
+    Field::Objects("NodePools", &["CreateIndex", "Description", "Hash", "Meta", "ModifyIndex", "Name"]),
     Field::Objects("NodeIDs", &[]),
     Field::Objects("Names", &[]),
     Field::Objects("AccessorIDs", &[]),
@@ -75,7 +83,7 @@ impl Field {
             Field::Op => "Op",
             Field::KeysOnly => "KeysOnly",
             Field::Var => "Var",
-            Field::Ops => "Ops",
+            Field::KeyOps | Field::VarOps => "Ops",
         }
     }
 
@@ -87,11 +95,12 @@ impl Field {
             Field::Namespace => subject.namespace = cut(d.str()?, MAX_NAME_BYTES),
             Field::Op => subject.operation = cut(d.str()?, MAX_NAME_BYTES),
             Field::KeysOnly => *is_keys_only = d.bool()?,
-            Field::Var => read_variable(d, subject)?,
-            Field::Ops => each(d, |d| read_op(d, subject))?,
+            Field::Var => read_variables(subject, |one| one(read_variable(&mut d.clone())?))?,
+            Field::KeyOps => each(d, |d| read_key_op(d, subject))?,
+            Field::VarOps => read_variables(subject, |one| each(&mut d.clone(), |d| one(read_variable_op(d)?)))?,
             Field::Name(_) => subject.add(text(d)?),
             Field::Number(_) => subject.add(&d.u64()?.to_string()),
-            Field::Secret(_) => subject.secrets.push(text(d)?.to_owned()),
+            Field::Secret(_) => subject.add_secret(text(d)?),
             Field::Object(_, keys) => read_names(d, keys, subject)?,
             Field::Objects(_, keys) => each(d, |d| read_names(d, keys, subject))?,
             Field::AllNames(_) => each(d, |d| d.str().map(|name| subject.add_up_to(MAX_AUTHORIZED_OBJECTS, name)))?,
@@ -108,13 +117,9 @@ impl Field {
 
 /// Adds the known fields of a request to `values`. Of a repeated field, the last value counts, as it does for a handler.
 pub(super) fn find_fields<'a>(d: &mut Decoder<'a>, audit: Audit, values: &mut Vec<(Field, Decoder<'a>)>) -> Result<()> {
-    // Only writes have variables. In a list of variables, one would only falsify the namespace.
-    let applies = |field: &&Field| audit.recorded == Recorded::NoOthers || !matches!(field, Field::Var | Field::Ops);
     for _ in 0..d.map()?.unwrap_or(0) {
         let key = d.bytes()?;
-        let field =
-            audit.fields.iter().chain(COMMON_FIELDS.iter().filter(applies)).find(|field| field.key().as_bytes() == key);
-        if let Some(field) = field {
+        if let Some(field) = audit.fields.iter().chain(COMMON_FIELDS).find(|field| field.key().as_bytes() == key) {
             values.retain(|(known, _)| known.key() != field.key());
             values.push((*field, d.clone()));
         }
@@ -123,77 +128,110 @@ pub(super) fn find_fields<'a>(d: &mut Decoder<'a>, audit: Audit, values: &mut Ve
     Ok(())
 }
 
-fn read_op(d: &mut Decoder<'_>, subject: &mut Subject) -> Result<()> {
-    for _ in 0..d.map()?.unwrap_or(0) {
-        match d.bytes()? {
-            b"Var" => read_variable(d, subject)?,
-            b"Key" => subject.add(text(d)?),
-            b"Verb" => {
-                let verb = cut(text(d)?, MAX_NAME_BYTES);
-                let is_only_verb = subject.operation.is_empty() || subject.operation == verb;
-                subject.operation = if is_only_verb { verb } else { "several".to_owned() };
-            }
-            _ => d.skip()?,
-        }
+fn read_key_op(d: &mut Decoder<'_>, subject: &mut Subject) -> Result<()> {
+    let (mut verb, mut name) = ("", "");
+    each_field(d, &["Verb", "Key"], |key, d| match key {
+        b"Verb" => text(d).map(|text| verb = text),
+        b"Key" => text(d).map(|text| name = text),
+        _ => d.skip(),
+    })?;
+    // The empty prefix stands for all keys.
+    if name.is_empty() && verb.ends_with("-tree") && subject.objects.len() < MAX_ANNOUNCED_OBJECTS {
+        subject.objects.push(String::new());
     }
+    subject.add(name);
+    let is_only_verb = subject.operation.is_empty() || subject.operation == verb;
+    subject.operation = cut(if is_only_verb { verb } else { "several" }, MAX_NAME_BYTES);
     Ok(())
 }
 
-fn read_variable(d: &mut Decoder<'_>, subject: &mut Subject) -> Result<()> {
-    for _ in 0..d.map()?.unwrap_or(0) {
-        match d.bytes()? {
-            b"Path" => subject.add(text(d)?),
-            // The variable's namespace overrides the request's.
-            b"Namespace" => {
-                let namespace = text(d)?;
-                if !namespace.is_empty() {
-                    subject.namespace = cut(namespace, MAX_NAME_BYTES);
-                }
-            }
-            b"Lock" => {
-                for _ in 0..d.map()?.unwrap_or(0) {
-                    match d.bytes()? {
-                        b"ID" => subject.secrets.push(text(d)?.to_owned()),
-                        _ => d.skip()?,
-                    }
-                }
-            }
-            _ => d.skip()?,
-        }
-    }
-    Ok(())
+/// The fields of a variable that the audit log reads.
+#[derive(Default)]
+struct VariableFields<'a> {
+    namespace: &'a str,
+    path: &'a str,
+    lock_id: &'a str,
 }
 
-/// Reads an object's name: either a string, or a map that has the name under one of `keys`.
-fn read_names(d: &mut Decoder<'_>, keys: &[&str], subject: &mut Subject) -> Result<()> {
-    if d.kind()? != Kind::Map {
+/// Adds the variables that `walk` visits, as `namespace:path` if their namespaces differ.
+fn read_variables<'a>(
+    subject: &mut Subject,
+    walk: impl Fn(&mut dyn FnMut(VariableFields<'a>) -> Result<()>) -> Result<()>,
+) -> Result<()> {
+    // A variable's namespace overrides the request's.
+    let of_request = namespace_or_default(&subject.namespace).to_owned();
+    let (mut first, mut is_mixed) = (None, false);
+    // The second walk meets the same error, after it has added the variables before it.
+    let _ = walk(&mut |var| {
+        let namespace = if var.namespace.is_empty() { of_request.as_str() } else { var.namespace };
+        is_mixed |= *first.get_or_insert(namespace) != namespace;
+        Ok(())
+    });
+    subject.namespace = cut(if is_mixed { "*" } else { first.unwrap_or(&of_request) }, MAX_NAME_BYTES);
+    walk(&mut |var| {
+        if is_mixed {
+            let namespace = if var.namespace.is_empty() { &of_request } else { var.namespace };
+            subject.add(&[namespace, var.path].join(":"));
+        } else {
+            subject.add(var.path);
+        }
+        subject.add_secret(var.lock_id);
+        Ok(())
+    })
+}
+
+fn read_variable_op<'a>(d: &mut Decoder<'a>) -> Result<VariableFields<'a>> {
+    let mut var = VariableFields::default();
+    each_field(d, &["Op", "Var"], |key, d| if key == b"Var" { read_variable(d).map(|it| var = it) } else { d.skip() })?;
+    Ok(var)
+}
+
+fn read_variable<'a>(d: &mut Decoder<'a>) -> Result<VariableFields<'a>> {
+    let mut var = VariableFields::default();
+    each_field(d, &["Namespace", "Path", "Lock"], |key, d| match key {
+        b"Namespace" => text(d).map(|text| var.namespace = text),
+        b"Path" => text(d).map(|text| var.path = text),
+        b"Lock" => {
+            each_field(d, &["ID"], |key, d| if key == b"ID" { text(d).map(|id| var.lock_id = id) } else { d.skip() })
+        }
+        _ => d.skip(),
+    })?;
+    Ok(var)
+}
+
+/// Reads an object's name: either a string, or a struct that begins with the fields `order`.
+fn read_names(d: &mut Decoder<'_>, order: &[&str], subject: &mut Subject) -> Result<()> {
+    if !matches!(d.kind()?, Kind::Map | Kind::Array) {
         return text(d).map(|name| subject.add(name));
     }
-    // The first of the keys that is there names the thing.
-    let mut best: Option<(usize, String)> = None;
-    for _ in 0..d.map()?.unwrap_or(0) {
-        let key = d.bytes()?;
-        if key == b"SecretID" {
-            subject.secrets.push(text(d)?.to_owned());
-            continue;
-        }
-        match keys.iter().position(|wanted| wanted.as_bytes() == key) {
-            Some(rank) => {
-                let name = text(d)?;
-                if !name.is_empty() && best.as_ref().is_none_or(|(held, _)| rank < *held) {
-                    best = Some((rank, name.to_owned()));
-                }
-            }
-            None => d.skip()?,
-        }
-    }
-    if let Some((_, name)) = best {
-        subject.add(&name);
-    }
+    let mut names = NAMING_KEYS.map(|key| (key, ""));
+    each_field(d, order, |key, d| match names.iter_mut().find(|(known, _)| known.as_bytes() == key) {
+        Some((known, name)) if order.contains(known) => text(d).map(|text| *name = text),
+        _ if key == b"SecretID" => text(d).map(|secret| subject.add_secret(secret)),
+        _ => d.skip(),
+    })?;
+    subject.add(names.into_iter().map(|(_, name)| name).find(|name| !name.is_empty()).unwrap_or_default());
     Ok(())
 }
 
-fn each(d: &mut Decoder<'_>, mut one: impl FnMut(&mut Decoder<'_>) -> Result<()>) -> Result<()> {
+/// Calls `one` with the key of each field of a struct, to read or skip its value. In the form of an array, the first
+/// fields have the keys `order`, and the others an empty key.
+fn each_field<'a>(
+    d: &mut Decoder<'a>,
+    order: &[&str],
+    mut one: impl FnMut(&[u8], &mut Decoder<'a>) -> Result<()>,
+) -> Result<()> {
+    match d.kind()? {
+        Kind::Map => (0..d.map()?.unwrap_or(0)).try_for_each(|_| one(d.bytes()?, d)),
+        Kind::Array => {
+            let keys = order.iter().chain(std::iter::repeat(&""));
+            keys.take(d.array()?.unwrap_or(0)).try_for_each(|key| one(key.as_bytes(), d))
+        }
+        _ => d.skip(),
+    }
+}
+
+fn each<'a>(d: &mut Decoder<'a>, mut one: impl FnMut(&mut Decoder<'a>) -> Result<()>) -> Result<()> {
     if d.kind()? != Kind::Array {
         return d.skip();
     }

@@ -7,15 +7,19 @@ use proptest::prelude::*;
 use super::super::tests::{NODE, SECRET, World, proven};
 use super::*;
 use crate::api::outcome::Finish;
-use crate::wire::body::acl::{AclPolicy, AclToken};
+use crate::wire::body::acl::{AclPolicy, AclRole, AclToken};
+use crate::wire::body::kv::KvOperation;
+use crate::wire::body::namespace::Namespace;
+use crate::wire::body::node_pool::NodePool;
 use crate::wire::body::query::{WriteRequest, route_fields};
+use crate::wire::body::service::PublishedService;
 use crate::wire::body::session::{
     STAMP, SessionKey, SessionOpenRequest, SessionOutcomeRequest, SessionReply, SessionRequest, WriteStamp,
 };
 use crate::wire::body::var::{TxnOp, TxnRequest, Variable, VariableLock, VariablesApplyRequest};
 use crate::wire::entry::Command;
 use crate::wire::entry::session::SessionOpen;
-use crate::wire::msgpack::{Encoder, Fields, Msg};
+use crate::wire::msgpack::{Encoder, Fields, Msg, owned};
 
 const CLUSTER: &str = "c1u57e40-0000-4000-8000-000000000001";
 
@@ -102,7 +106,7 @@ fn an_introduction_a_list_and_a_drain_say_what_they_concern() {
 
 #[test]
 fn extra_fields_neither_hide_what_is_read_nor_inflate_an_error() {
-    let body = crate::wire::msgpack::owned(|e| {
+    let body = owned(|e| {
         e.map(6);
         e.str("AccessorIDS");
         vec!["fetched".to_owned(); 70].encode(e);
@@ -114,8 +118,124 @@ fn extra_fields_neither_hide_what_is_read_nor_inflate_an_error() {
     let subject = of(&World::new(), "ACL.GetToken", &body);
     assert_eq!([&subject.namespace, &subject.objects[0]], ["real", "read"]);
     assert_eq!(subject.without_secrets("denied"), "d<secret>ni<secret>d");
-    let count = |method| Extract::of(method, &body).subject.objects.len();
-    assert_eq!(["ACL.GetTokens", "ACL.GetToken"].map(count), [71, MAX_OBJECTS]);
+    let count = |method| {
+        let mut extract = Extract::of(method, &body);
+        extract.truncate_for_success(method);
+        extract.subject.objects.len()
+    };
+    assert_eq!(["ACL.GetTokens", "ACL.GetToken"].map(count), [141, MAX_OBJECTS]);
+}
+
+/// Encodes a request whose only field is a list of these encoded values.
+fn with_list(key: &str, values: &[Vec<u8>]) -> Vec<u8> {
+    owned(|e| {
+        e.map(1);
+        e.str(key);
+        e.array(values.len());
+        values.iter().for_each(|value| e.raw(value));
+    })
+}
+
+/// Encodes a struct as the array of its values, which handlers accept in the place of a map.
+fn as_array(value: &impl Msg) -> Vec<u8> {
+    let bytes = value.to_bytes();
+    let mut d = Decoder::new(&bytes);
+    let count = d.map().unwrap().unwrap();
+    owned(|e| {
+        e.array(count);
+        for _ in 0..count {
+            d.skip().unwrap();
+            e.raw(d.with_raw(Decoder::skip).unwrap().1);
+        }
+    })
+}
+
+#[test]
+fn a_transaction_across_namespaces_names_the_namespace_of_each_variable() {
+    for (of_request, of_ops, namespace, objects) in [
+        ("", ["prod", "default"], "*", ["prod:p0", "default:p1"]),
+        ("", ["prod", ""], "*", ["prod:p0", "default:p1"]),
+        ("dev", ["", "prod"], "*", ["dev:p0", "prod:p1"]),
+        ("dev", ["", "dev"], "dev", ["p0", "p1"]),
+        ("dev", ["prod", "prod"], "prod", ["p0", "p1"]),
+    ] {
+        let op = |(nth, namespace): (usize, &str)| {
+            let var = Variable { namespace: namespace.to_owned(), ..variable(&format!("p{nth}")) };
+            TxnOp { var: Some(var), ..TxnOp::default() }
+        };
+        let write = WriteRequest { namespace: of_request.to_owned(), ..WriteRequest::default() };
+        let request = TxnRequest { ops: of_ops.into_iter().enumerate().map(op).collect(), write };
+        let subject = of(&World::new(), "Holdfast.VariablesTxn", &request.to_bytes());
+        assert_eq!((subject.namespace.as_str(), subject.objects), (namespace, objects.map(str::to_owned).to_vec()));
+    }
+}
+
+#[test]
+fn a_struct_in_the_form_of_an_array_is_named_like_a_map() {
+    let name = || "named".to_owned();
+    let key_op = as_array(&KvOperation { verb: "get-tree".to_owned(), key: name(), ..KvOperation::default() });
+    let token = AclToken { name: name(), secret_id: LOCK_ID.to_owned(), ..AclToken::default() };
+    for (method, key, value) in [
+        ("Holdfast.KVTxnRead", "Ops", key_op.clone()),
+        ("Holdfast.KVApply", "Ops", key_op.clone()),
+        ("Holdfast.KVTxn", "Ops", key_op.clone()),
+        ("Holdfast.KVBatch", "Writes", key_op),
+        ("Holdfast.VariablesTxn", "Ops", [&b"\x92\xa3set"[..], &as_array(&variable("named"))].concat()),
+        ("ACL.UpsertTokens", "Tokens", as_array(&token)),
+        ("ACL.UpsertPolicies", "Policies", as_array(&AclPolicy { name: name(), ..AclPolicy::default() })),
+        ("ACL.UpsertRoles", "ACLRoles", as_array(&AclRole { name: name(), ..AclRole::default() })),
+        ("Namespace.UpsertNamespaces", "Namespaces", as_array(&Namespace { name: name(), ..Namespace::default() })),
+        ("NodePool.UpsertNodePools", "NodePools", as_array(&NodePool { name: name(), ..NodePool::default() })),
+        ("Holdfast.ServicePublish", "Services", as_array(&PublishedService { name: name(), ..Default::default() })),
+    ] {
+        let subject = of(&World::new(), method, &with_list(key, &[value.clone(), value]));
+        assert_eq!(subject.objects, ["named"; 2], "{method}");
+        let has_secret = matches!(method, "ACL.UpsertTokens" | "Holdfast.VariablesTxn");
+        assert_eq!(subject.without_secrets(LOCK_ID) == TAKEN_OUT, has_secret, "{method}");
+    }
+}
+
+#[test]
+fn neither_other_operations_nor_repeated_keys_hide_a_key_that_is_read() {
+    let decoys = owned(|e| {
+        e.map(300);
+        ["Key", "decoy"].repeat(300).into_iter().for_each(|text| e.str(text));
+    });
+    let mut ops = vec![decoys; 127];
+    ops.push(KvOperation { key: "secret/".to_owned(), ..KvOperation::default() }.to_bytes());
+    let mut extract = Extract::of("Holdfast.KVTxnRead", &with_list("Ops", &ops));
+    extract.truncate_for_success("Holdfast.KVTxnRead");
+    assert_eq!((extract.subject.objects.get(127).map(String::as_str), extract.subject.more), (Some("secret/"), 0));
+}
+
+#[test]
+fn the_empty_prefix_and_a_variable_with_a_malformed_lock_are_named() {
+    let op = |verb: &str, key: &str| KvOperation { verb: verb.to_owned(), key: key.to_owned(), ..Default::default() };
+    let body = with_list("Ops", &[op("get-tree", "").to_bytes(), op("get", "x").to_bytes()]);
+    assert_eq!(of(&World::new(), "Holdfast.KVTxnRead", &body).objects, ["", "x"]);
+    let subject = of(&World::new(), "Variables.Apply", b"\x81\xa3Var\x93\xa4prod\xa2db\xa1x");
+    assert_eq!([&subject.namespace, &subject.objects[0]], ["prod", "db"]);
+}
+
+// The event loop copies the extract of a large request, and must not read its body.
+#[test]
+fn the_extract_of_a_large_request_is_small_and_suffices_for_a_client_token() {
+    let mut world = World::new();
+    std::sync::Arc::make_mut(&mut world.ctx.server).acl_enabled = true;
+    let token = AclToken {
+        accessor_id: NODE.to_owned(),
+        secret_id: BAD_TOKEN.to_owned(),
+        kind: "client".to_owned(),
+        ..AclToken::default()
+    };
+    let mut extract = Extract::of("ACL.UpsertTokens", &with_list("Tokens", &vec![token.to_bytes(); 5_000]));
+    assert_eq!(extract.subject.secrets.len(), MAX_SECRETS + 1);
+    assert_eq!(extract.subject.without_secrets("denied"), TAKEN_OUT);
+
+    world.write(Command::AclUpsertTokens { tokens: vec![token] });
+    BAD_TOKEN.clone_into(&mut extract.token);
+    extract.resize_for_announcement("ACL.UpsertTokens", b"", &world.state, &world.ctx);
+    assert_eq!((extract.subject.objects.len(), extract.subject.more), (256, 5_000 - 256));
 }
 
 #[test]

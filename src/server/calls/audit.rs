@@ -343,7 +343,9 @@ fn line_of(cx: &ServerContext<'_>, record: &AuditRecord<'_>) -> String {
         extract.set_written(objects);
     } else if record.result == RECEIVED {
         extract.resize_for_announcement(record.method, record.body, &cx.current_state.load(), cx.ctx);
-    } else if !record.error.is_empty() {
+    } else if record.error.is_empty() {
+        extract.truncate_for_success(record.method);
+    } else {
         extract.truncate_for_refusal();
     }
     let mut subject = extract.into_subject(record.method, &cx.current_state.load(), cx.ctx, record.caller);

@@ -297,6 +297,22 @@ fn an_enforced_audit_log_refuses_calls_on_a_full_disk_until_it_is_repaired() {
     assert_eq!(of_a.iter().map(|line| &line["result"]).collect::<Vec<_>>(), ["refused", "received", "ok"]);
 }
 
+// R8.15: a follower, or a server that has just started, has no line to write.
+#[test]
+fn an_enforced_audit_log_reports_a_full_disk_before_any_call_fails() {
+    let setup = Setup::new("");
+    let folder = setup.folder().join("audit");
+    let disk = rig::cluster::SmallDisk::at(&folder, "1m");
+    let daemon = started(&setup.config(&format!("[audit]\nfile = {:?}\nenforce = true", folder.join("audit.json"))));
+    let is_reported = || daemon.http("GET /v1/agent/health").text().contains("audit.enforce");
+    assert!(!is_reported());
+    disk.fill(0);
+    eventually("the condition", || is_reported().then_some(()));
+    disk.clear();
+    eventually("the end of the condition", || (!is_reported()).then_some(()));
+    assert_eq!(daemon.log.count("audit log not written"), 0);
+}
+
 // R8.15
 #[test]
 fn a_line_that_a_full_disk_has_cut_is_completed_later() {

@@ -43,7 +43,8 @@ const STALLED_AFTER: Duration = Duration::from_secs(2);
 const WAIT_MAX: Duration = Duration::from_millis(100);
 /// Minimum interval between warnings about a slow file.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// Interval between attempts to write the lines that the file has refused.
+/// Interval between attempts to write the lines that the file has refused, and the longest between checks of the free
+/// space.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Lines that must be on disk before their calls may run.
@@ -132,6 +133,14 @@ impl Audit {
         self
     }
 
+    /// With `audit.enforce`, reports a full disk before a write fails. A follower writes few lines, and would otherwise
+    /// seem fit to lead.
+    pub(in crate::edge) fn with_enforcement(self, is_enforced: bool) -> Audit {
+        self.status.watches_space.store(is_enforced, Ordering::Relaxed);
+        self.wake();
+        self
+    }
+
     /// Queues a line for writing. No reply waits for it.
     pub fn line(&self, line: String) {
         self.push(&line);
@@ -181,9 +190,9 @@ impl Audit {
         has_asked && !self.waits.lacks_receipt
     }
 
-    /// Whether writes fail, or a write or sync has been in progress for a long time.
+    /// Whether writes fail or are about to, or a write or sync has been in progress for a long time.
     pub(in crate::edge) fn is_stalled(&self) -> bool {
-        self.status.is_stalled()
+        self.status.is_stalled() || self.status.lacks_space.load(Ordering::Relaxed)
     }
 
     fn push(&self, line: &str) {
@@ -226,8 +235,9 @@ impl Audit {
 
 /// Writes lines until the sender of `rung` is dropped.
 fn write_lines(queue: &Mutex<Queue>, rung: &Receiver<()>, written: &Sender<()>, mut target: Target, status: &Status) {
+    let watches_space = || status.watches_space.load(Ordering::Relaxed);
     loop {
-        let is_last = match target.has_backlog() {
+        let is_last = match target.has_backlog() || watches_space() {
             true => rung.recv_timeout(RETRY_INTERVAL).is_err_and(|error| error.is_disconnected()),
             false => next_message(rung).is_none(),
         };
@@ -246,6 +256,7 @@ fn write_lines(queue: &Mutex<Queue>, rung: &Receiver<()>, written: &Sender<()>, 
             if let Some(SyncRequest(lines, done)) = sync {
                 target.write_durably(&lines, done);
             }
+            status.lacks_space.store(watches_space() && target.lacks_space(), Ordering::Relaxed);
         });
         drop(bytes);
         if wants_receipt {

@@ -1,6 +1,6 @@
 //! The state by which the threads of the audit log report trouble to the event loop.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
@@ -11,6 +11,9 @@ use crate::edge::sys::panics::lock;
 pub(super) struct Status {
     /// Number of lost lines.
     pub(super) lost: AtomicU64,
+    /// Whether the writer checks the free space of the file's disk, and whether it has found too little.
+    pub(super) watches_space: AtomicBool,
+    pub(super) lacks_space: AtomicBool,
     pub(super) write: Deadline,
     pub(super) backlog: Backlog,
     /// One for each open file.

@@ -20,6 +20,8 @@ const STANDARD_ERROR: &str = "stderr";
 const FILE_MODE: u32 = 0o600;
 /// The most rotated files whose last sync may be in progress.
 const CLOSING_FILES_MAX: usize = 64;
+/// Free bytes below which the file's disk counts as full. A file system may refuse writes before it reports none.
+const FREE_BYTES_MIN: u64 = 64 * 1024;
 
 /// An open audit file.
 struct AuditFile {
@@ -86,6 +88,13 @@ impl Target {
     /// Whether lines wait for another attempt.
     pub(super) fn has_backlog(&self) -> bool {
         !self.status.backlog.is_empty()
+    }
+
+    /// Whether the disk of a regular file is full. A file system that reports no size is never full.
+    pub(super) fn lacks_space(&self) -> bool {
+        let file = self.file.as_ref().filter(|current| current.had_name);
+        let disk = file.and_then(|current| rustix::fs::fstatvfs(&*current.file).ok());
+        disk.is_some_and(|disk| disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN)
     }
 
     /// Writes the backlog, and then these whole lines. The lines that fail join the backlog, as far as they fit.

@@ -390,7 +390,7 @@ impl Observations {
         if self.audit_is_stalled && is_enforced {
             let cause = format!("{cause}, and audit.enforce refuses or delays writes whenever this server leads");
             let remedy = "check the disk of audit.file; if this server leads, choose another with \
-                          \"holdfast operator raft transfer-leadership\"";
+                          \"holdfast operator raft transfer-leadership ID\"";
             return Some(Condition::degraded(AUDIT_FAILING, cause, remedy));
         }
         let remedy = match self.audit_is_stalled {

@@ -90,9 +90,12 @@ pub(super) fn arguments<T: Msg>(request: &Request<'_>) -> Result<T, DecodeError>
     T::decode(&mut d)
 }
 
+/// The namespace of a request that names none.
+pub(super) const DEFAULT_NAMESPACE: &str = "default";
+
 /// Returns the namespace that a request means.
 pub(super) fn namespace_or_default(namespace: &str) -> &str {
-    if namespace.is_empty() { "default" } else { namespace }
+    if namespace.is_empty() { DEFAULT_NAMESPACE } else { namespace }
 }
 
 /// An error for malformed input whose text must stay Nomad's, and so has no status.

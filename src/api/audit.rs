@@ -4,6 +4,7 @@
 //! secrets are redacted from error texts.
 
 mod fields;
+mod variables;
 mod written;
 
 use crate::base::uuid::is_uuid;
@@ -12,7 +13,7 @@ use crate::wire::class::ErrorKind;
 use crate::wire::msgpack::Decoder;
 
 use self::fields::find_fields;
-use super::answer::namespace_or_default;
+use super::answer::DEFAULT_NAMESPACE;
 use super::auth::identity::{Identity, Verification};
 use super::auth::node::is_of_nodes;
 use super::{Access, Caller, Ctx, methods};
@@ -24,9 +25,9 @@ pub(crate) use self::written::{WrittenObjects, written_ids};
 pub const MAX_OBJECTS: usize = 64;
 /// Maximum number of objects in the line of a request that was authorized.
 const MAX_AUTHORIZED_OBJECTS: usize = 65_536;
-/// Maximum number of objects in the line that announces the call of a client token, or in that of a transaction which
-/// only reads. Every transaction fits.
-const MAX_ANNOUNCED_OBJECTS: usize = 256;
+/// Maximum number of objects that are read from a request by default, and so in the line that announces the call of a
+/// client token. Every transaction fits.
+const MAX_READ_OBJECTS: usize = 256;
 /// Maximum number of secrets that an error text is searched for. With more, the whole text is redacted.
 const MAX_SECRETS: usize = 1024;
 /// Maximum length of a name in bytes; longer names are truncated.
@@ -138,7 +139,7 @@ pub struct Subject {
     pub objects: Vec<String>,
     /// Number of objects omitted from `objects`.
     pub more: usize,
-    /// The most entries in `objects`, if that is not [`MAX_ANNOUNCED_OBJECTS`].
+    /// The most entries in `objects`, if that is not [`MAX_READ_OBJECTS`].
     objects_max: Option<usize>,
     secrets: Vec<String>,
 }
@@ -203,7 +204,7 @@ impl Extract {
             let _ = field.read(&mut value, &mut read);
         }
         if read.subject.namespace.is_empty() && audit.namespaced {
-            read.subject.namespace = namespace_or_default("").to_owned();
+            DEFAULT_NAMESPACE.clone_into(&mut read.subject.namespace);
         }
         read
     }
@@ -226,7 +227,7 @@ impl Extract {
         let limit = match state.token_by_secret(&self.token) {
             _ if !ctx.server.acl_enabled => MAX_AUTHORIZED_OBJECTS,
             Some(token) if token.is_management() => MAX_AUTHORIZED_OBJECTS,
-            Some(_) => MAX_ANNOUNCED_OBJECTS,
+            Some(_) => MAX_READ_OBJECTS,
             None => MAX_OBJECTS,
         };
         // Only a caller that may do anything can make the event loop read a body again.
@@ -288,8 +289,15 @@ impl Subject {
         cut(&text, MAX_ERROR_BYTES)
     }
 
+    /// Adds the name in an optional field, unless the field is empty.
     fn add(&mut self, name: &str) {
-        self.add_up_to(self.objects_max.unwrap_or(MAX_ANNOUNCED_OBJECTS), name);
+        if !name.is_empty() {
+            self.push(name);
+        }
+    }
+
+    fn push(&mut self, name: &str) {
+        self.push_up_to(self.objects_max.unwrap_or(MAX_READ_OBJECTS), name);
     }
 
     /// Remembers a secret to redact. One more than [`MAX_SECRETS`] suffices to redact a whole text.
@@ -299,9 +307,8 @@ impl Subject {
         }
     }
 
-    fn add_up_to(&mut self, limit: usize, name: &str) {
-        if name.is_empty() {
-        } else if self.objects.len() < limit {
+    fn push_up_to(&mut self, limit: usize, name: &str) {
+        if self.objects.len() < limit {
             self.objects.push(cut(name, MAX_NAME_BYTES));
         } else {
             self.more += 1;

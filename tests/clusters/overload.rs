@@ -212,8 +212,8 @@ fn flood(rpc: SocketAddr, number: u64, flood: &Flood) {
 }
 
 // R8.23: far more is written than the log takes. Nobody is elected, nodes are heard, and refusals say why.
-// The leader copies and applies entries for up to about 60 ms of CPU time between two messages to a follower. With a
-// tenth of a core, that outlasts the election timeout, so `tests/run` runs this test alone.
+// The leader copies and applies entries between two messages to a follower. With a tenth of a core, that can outlast
+// the election timeout, so `tests/run` runs this test alone.
 #[test]
 fn a_flood_of_writes_costs_neither_the_leader_nor_a_heartbeat() {
     // The first line extends the rig's `[limits]`. The machine's own memory must not decide the outcome: below about

@@ -6,7 +6,8 @@
 use crate::api::answer::namespace_or_default;
 use crate::wire::msgpack::{Decoder, Kind, Result};
 
-use super::{Audit, Extract, MAX_ANNOUNCED_OBJECTS, MAX_AUTHORIZED_OBJECTS, MAX_NAME_BYTES, Subject, cut};
+use super::variables::CommonNamespace;
+use super::{Audit, Extract, MAX_AUTHORIZED_OBJECTS, MAX_NAME_BYTES, Subject, cut};
 
 /// A top-level field of a request: its key, and the way the audit log reads its value.
 #[derive(Clone, Copy)]
@@ -95,15 +96,21 @@ impl Field {
             Field::Namespace => subject.namespace = cut(d.str()?, MAX_NAME_BYTES),
             Field::Op => subject.operation = cut(d.str()?, MAX_NAME_BYTES),
             Field::KeysOnly => *is_keys_only = d.bool()?,
-            Field::Var => read_variables(subject, |one| one(read_variable(&mut d.clone())?))?,
+            Field::Var => add_variables(subject, [read_variable(d)?].into_iter()),
             Field::KeyOps => each(d, |d| read_key_op(d, subject))?,
-            Field::VarOps => read_variables(subject, |one| each(&mut d.clone(), |d| one(read_variable_op(d)?)))?,
+            Field::VarOps => add_variables(subject, variables_of_ops(d.clone())?),
             Field::Name(_) => subject.add(text(d)?),
             Field::Number(_) => subject.add(&d.u64()?.to_string()),
             Field::Secret(_) => subject.add_secret(text(d)?),
             Field::Object(_, keys) => read_names(d, keys, subject)?,
             Field::Objects(_, keys) => each(d, |d| read_names(d, keys, subject))?,
-            Field::AllNames(_) => each(d, |d| d.str().map(|name| subject.add_up_to(MAX_AUTHORIZED_OBJECTS, name)))?,
+            Field::AllNames(_) => each(d, |d| {
+                let name = d.str()?;
+                if !name.is_empty() {
+                    subject.push_up_to(MAX_AUTHORIZED_OBJECTS, name);
+                }
+                Ok(())
+            })?,
             Field::MapKeys(_) => {
                 for _ in 0..d.map()?.unwrap_or(0) {
                     subject.add(d.str()?);
@@ -135,49 +142,37 @@ fn read_key_op(d: &mut Decoder<'_>, subject: &mut Subject) -> Result<()> {
         b"Key" => text(d).map(|text| name = text),
         _ => d.skip(),
     })?;
-    // The empty prefix stands for all keys.
-    if name.is_empty() && verb.ends_with("-tree") && subject.objects.len() < MAX_ANNOUNCED_OBJECTS {
-        subject.objects.push(String::new());
-    }
-    subject.add(name);
+    // An empty key is named too: as a prefix, it stands for all keys.
+    subject.push(name);
     let is_only_verb = subject.operation.is_empty() || subject.operation == verb;
     subject.operation = cut(if is_only_verb { verb } else { "several" }, MAX_NAME_BYTES);
     Ok(())
 }
 
 /// The fields of a variable that the audit log reads.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct VariableFields<'a> {
     namespace: &'a str,
     path: &'a str,
     lock_id: &'a str,
 }
 
-/// Adds the variables that `walk` visits, as `namespace:path` if their namespaces differ.
-fn read_variables<'a>(
-    subject: &mut Subject,
-    walk: impl Fn(&mut dyn FnMut(VariableFields<'a>) -> Result<()>) -> Result<()>,
-) -> Result<()> {
+fn add_variables<'a>(subject: &mut Subject, variables: impl Iterator<Item = VariableFields<'a>> + Clone) {
     // A variable's namespace overrides the request's.
     let of_request = namespace_or_default(&subject.namespace).to_owned();
-    let (mut first, mut is_mixed) = (None, false);
-    // The second walk meets the same error, after it has added the variables before it.
-    let _ = walk(&mut |var| {
-        let namespace = if var.namespace.is_empty() { of_request.as_str() } else { var.namespace };
-        is_mixed |= *first.get_or_insert(namespace) != namespace;
-        Ok(())
-    });
-    subject.namespace = cut(if is_mixed { "*" } else { first.unwrap_or(&of_request) }, MAX_NAME_BYTES);
-    walk(&mut |var| {
-        if is_mixed {
-            let namespace = if var.namespace.is_empty() { &of_request } else { var.namespace };
-            subject.add(&[namespace, var.path].join(":"));
-        } else {
-            subject.add(var.path);
-        }
+    let namespace_of = |var: &VariableFields<'a>| if var.namespace.is_empty() { &*of_request } else { var.namespace };
+    let Some(common) = CommonNamespace::of(variables.clone().map(|var| namespace_of(&var))) else { return };
+    subject.namespace = cut(common.text(), MAX_NAME_BYTES);
+    for var in variables {
+        subject.add(&common.name(namespace_of(&var), var.path));
         subject.add_secret(var.lock_id);
-        Ok(())
-    })
+    }
+}
+
+/// Returns the variables of a list of operations, up to the first malformed one. Nothing is collected, because a list
+/// can have an element for each byte of the request.
+fn variables_of_ops<'a>(mut d: Decoder<'a>) -> Result<impl Iterator<Item = VariableFields<'a>> + Clone> {
+    Ok((0..d.array()?.unwrap_or(0)).map_while(move |_| read_variable_op(&mut d).ok()))
 }
 
 fn read_variable_op<'a>(d: &mut Decoder<'a>) -> Result<VariableFields<'a>> {

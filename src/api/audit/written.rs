@@ -8,8 +8,8 @@ use crate::state::State;
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::{KvOp, KvVerb};
 use crate::wire::entry::object::ObjectWrite;
-use crate::wire::entry::var::VarOp;
 
+use super::variables::CommonNamespace;
 use super::{MAX_AUTHORIZED_OBJECTS, MAX_NAME_BYTES, MAX_OBJECTS, Subject, cut};
 
 /// Maximum number of further objects that are counted, which happens on the event loop.
@@ -49,7 +49,10 @@ impl WrittenObjects {
             | Command::NodePoolDelete { names }
             | Command::KeysRetire { key_ids: names } => named(names),
             Command::NodeEmitEvents { events } => named(events.keys()),
-            Command::VarApply(apply) => variables(&apply.ops),
+            Command::VarApply(apply) => {
+                let common = CommonNamespace::of(apply.ops.iter().map(|op| &*op.namespace))?;
+                named(apply.ops.iter().map(|op| common.name(&op.namespace, &op.path))).within(common.text())
+            }
             Command::LockRenew(lock) => named([&lock.path]).within(&lock.namespace),
             Command::LockBreak { namespace, path } => named([path]).within(namespace),
             Command::AclUpsertTokens { tokens } => {
@@ -71,9 +74,9 @@ impl WrittenObjects {
                 | ObjectWrite::DeleteRole(name)
                 | ObjectWrite::DeleteNamespace(name) => named([name]),
             },
-            Command::KvApply(op) | Command::KvDeleteTree { op, .. } => named(keys(op, state)),
+            Command::KvApply(op) | Command::KvDeleteTree { op, .. } => listed(keys(op, state)),
             Command::KvTxn { ops } | Command::KvTransact { ops } | Command::KvBatch { ops } => {
-                named(ops.iter().flat_map(|op| keys(op, state)))
+                listed(ops.iter().flat_map(|op| keys(op, state)))
             }
             Command::KvSessionDestroy { id } => {
                 named([&**id].into_iter().chain(state.kv_held_by(id).map(|key| &**key)))
@@ -141,8 +144,12 @@ impl WrittenObjects {
     }
 }
 
+/// Lists the names in optional fields, without the empty ones.
 fn named(names: impl IntoIterator<Item = impl AsRef<str>>) -> WrittenObjects {
-    let mut rest = names.into_iter().filter(|name| !name.as_ref().is_empty());
+    listed(names.into_iter().filter(|name| !name.as_ref().is_empty()))
+}
+
+fn listed(mut rest: impl Iterator<Item = impl AsRef<str>>) -> WrittenObjects {
     let names = rest.by_ref().take(MAX_AUTHORIZED_OBJECTS).map(|name| cut(name.as_ref(), MAX_NAME_BYTES)).collect();
     WrittenObjects { namespace: None, operation: None, names, more: rest.take(MAX_COUNTED_OBJECTS).count() }
 }
@@ -154,14 +161,6 @@ fn keys<'a>(op: &'a KvOp, state: &'a State) -> impl Iterator<Item = &'a Arc<str>
         .into_iter()
         .flatten();
     [&op.key].into_iter().chain(rows.map(|row| &row.key).filter(|key| **key != op.key))
-}
-
-/// Names variables by their paths, or as `namespace:path` if their namespaces differ.
-fn variables(ops: &[VarOp]) -> WrittenObjects {
-    match ops.first().filter(|first| ops.iter().all(|op| op.namespace == first.namespace)) {
-        Some(first) => named(ops.iter().map(|op| &op.path)).within(&first.namespace),
-        None => named(ops.iter().map(|op| format!("{}:{}", op.namespace, op.path))).within("*"),
-    }
 }
 
 /// Returns the IDs of the tokens, roles or Consul session that a successful write has created or updated.

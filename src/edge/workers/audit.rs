@@ -43,7 +43,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(2);
 const WAIT_MAX: Duration = Duration::from_millis(100);
 /// Minimum interval between warnings about a slow file.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// Interval between attempts to write the lines that the file has refused, and the longest between checks of the free
+/// Interval between attempts to write the lines that the file has refused, and the shortest between checks of the free
 /// space.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -236,6 +236,7 @@ impl Audit {
 /// Writes lines until the sender of `rung` is dropped.
 fn write_lines(queue: &Mutex<Queue>, rung: &Receiver<()>, written: &Sender<()>, mut target: Target, status: &Status) {
     let watches_space = || status.watches_space.load(Ordering::Relaxed);
+    let mut space_checked_at = None::<std::time::Instant>;
     loop {
         let is_last = match target.has_backlog() || watches_space() {
             true => rung.recv_timeout(RETRY_INTERVAL).is_err_and(|error| error.is_disconnected()),
@@ -256,7 +257,10 @@ fn write_lines(queue: &Mutex<Queue>, rung: &Receiver<()>, written: &Sender<()>, 
             if let Some(SyncRequest(lines, done)) = sync {
                 target.write_durably(&lines, done);
             }
-            status.lacks_space.store(watches_space() && target.lacks_space(), Ordering::Relaxed);
+            if watches_space() && space_checked_at.is_none_or(|at| at.elapsed() >= RETRY_INTERVAL) {
+                status.lacks_space.store(target.lacks_space(), Ordering::Relaxed);
+                space_checked_at = Some(std::time::Instant::now());
+            }
         });
         drop(bytes);
         if wants_receipt {

@@ -153,12 +153,17 @@ fn a_recursive_read_of_values_is_recorded_and_a_list_of_keys_is_not() {
 fn a_recursive_delete_names_its_keys() {
     let (mut rig, auth_token) = audited();
     learn_members(&mut rig);
-    for (verb, key) in [("set", "app/a"), ("set", "app/b"), ("set", "other"), ("delete-tree", "app/")] {
+    let mut objects_of = |verb: &str, key: &str| {
         let write = WriteRequest { region: "global".to_owned(), auth_token: auth_token.clone(), ..Default::default() };
         let ops = vec![KvOperation { verb: verb.to_owned(), key: key.to_owned(), ..KvOperation::default() }];
         rig.call("Holdfast.KVApply", &KvWriteRequest { ops, write });
+        last_line(&rig)["objects"].clone()
+    };
+    for key in ["app/a", "app/b", "other"] {
+        assert_eq!(objects_of("set", key), json!([key]));
     }
-    assert_eq!(last_line(&rig)["objects"], json!(["app/", "app/a", "app/b"]));
+    assert_eq!(objects_of("delete-tree", "app/"), json!(["app/", "app/a", "app/b"]));
+    assert_eq!(objects_of("delete-tree", ""), json!(["", "other"]));
 }
 
 #[test]

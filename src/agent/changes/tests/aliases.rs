@@ -1,6 +1,7 @@
 //! Tests of the checks that follow another instance of the same machine.
 
 use super::*;
+use crate::base::service::CheckDefinition;
 
 #[test]
 fn an_alias_follows_its_instance_and_no_circle_is_accepted() {
@@ -116,4 +117,22 @@ fn an_alias_that_was_stored_without_its_caller_is_judged_by_the_token_of_its_ins
         rig.run(12);
         assert_eq!((rig.health(), &*rig.file.0.services[0].checks[0].alias_token), (Some(status), "alias"));
     }
+}
+
+#[test]
+fn an_alias_does_not_set_a_check_that_was_renamed_to_its_id() {
+    let (mut rig, [mut alias, mut target]) = (Rig::new(), alias_and_target("alias"));
+    alias.registration.checks[0] =
+        RegisteredCheck { id: "c:v".into(), alias_service: "t".into(), ..Default::default() };
+    (target.id, target.registration.id, target.registration.name) = ("t".into(), "t".into(), "a".into());
+    [alias, target, register()].into_iter().for_each(|request| drop(rig.call(request).unwrap()));
+    // A file takes the ID of the check of "v", which becomes the failing check "c:v".
+    let mut setup = setup();
+    setup.checks.push(CheckDefinition { id: "c".into(), ..CheckDefinition::stand_in("", String::new()) });
+    rig.agent =
+        Agent::new(rig.now, Default::default(), Arc::new(setup), Checks::resume(rig.now, rig.wall(), &rig.file));
+    rig.run(2);
+    let checks = rig.agent.instances().iter().flat_map(|one| &one.checks).filter(|it| it.definition.id == "c:v");
+    let statuses: Vec<_> = checks.map(|it| (it.definition.alias().is_some(), it.status)).collect();
+    assert_eq!(statuses, [(true, Some(CheckStatus::Passing)), (false, Some(CheckStatus::Critical))]);
 }

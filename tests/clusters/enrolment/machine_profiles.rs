@@ -159,6 +159,22 @@ fn a_clone_does_not_use_the_profile_of_its_original() {
 }
 
 #[test]
+fn a_downgrade_keeps_the_profile_of_a_newer_version() {
+    let ((_fleet, _hf1, token), web) = (with_secret(), Machine::new("web"));
+    join(&web, &[&token]);
+    let set_format = |format: u32| edit(&web.dir().join("access/machine.json"), |it| it["format"] = json!(format));
+    set_format(2);
+    for refusal in [on(&web, &READ).failed(1), try_join(&web, &[]).failed(1)] {
+        assert!(refusal.contains("machine.json has format 2, which is from a newer version"), "{refusal}");
+    }
+    set_format(1);
+    assert_reads(&web);
+    set_format(2);
+    join(&web, &["--reset", &token]);
+    assert_reads(&web);
+}
+
+#[test]
 fn a_join_secret_goes_only_to_servers_under_the_tokens_ca() {
     let ((fleet, _hf1), (other, _elsewhere)) = (Fleet::init(&[]), Fleet::init(&[]));
     let web = Machine::new("web");

@@ -40,6 +40,10 @@ impl Join<'_> {
     /// Brings the machine profile in line with the agent's enrolment and the token. Returns whether it has changed.
     pub(super) fn settle_profile(&self, agent: &Credentials, is_repair: bool) -> Result<bool, Failure> {
         let (dir, id) = (self.access_dir(), agent.id().map_err(Failure::Other)?);
+        // A new enrolment replaces the former one's profile, whatever its format.
+        if is_repair {
+            dir.require_known_format()?;
+        }
         let granting = self.token.as_ref().filter(|token| token.grants_profile);
         let former = dir.binding().filter(|former| former.agent == id);
         let is_removed = former.is_none() && dir.clear()?;

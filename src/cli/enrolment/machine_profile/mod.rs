@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::suggest::shell_path;
 use crate::cli::Failure;
 use crate::cli::args::AccessArgs;
 use crate::cli::private_file::access;
@@ -111,6 +112,20 @@ impl AccessDir {
     pub(in crate::cli) fn binding(&self) -> Option<Binding> {
         let binding: Binding = serde_json::from_str(&read_text(&self.0.join(BINDING)).ok()??).ok()?;
         (binding.format == BINDING_FORMAT).then_some(binding)
+    }
+
+    /// Fails if a later version has written the binding, so that its profile is not taken for that of another machine.
+    pub(super) fn require_known_format(&self) -> Result<(), Failure> {
+        let file = self.0.join(BINDING);
+        let binding = read_text(&file).ok().flatten().and_then(|text| text.parse::<serde_json::Value>().ok());
+        match binding.and_then(|binding| binding.get("format")?.as_u64()) {
+            Some(format) if format > BINDING_FORMAT.into() => Err(Failure::Other(format!(
+                "{} has format {format}, which is from a newer version; upgrade holdfast, or run \"holdfast join --reset\" \
+                 with a token from \"holdfast join-token --agent --policy\"",
+                shell_path(&file)
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// Stores the binding, and creates the directory if it is missing.

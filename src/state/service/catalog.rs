@@ -195,7 +195,7 @@ fn instance_id(node_id: &str, given_id: &str, service: &str, has_address: bool) 
     [service.to_owned(), "-".to_owned()].into_iter().chain(digits).collect::<String>().into()
 }
 
-/// A registration that needs no more room.
+/// A registration that adds no object. Only the texts of its checks can grow, up to their limits.
 pub(crate) enum ChangeInPlace {
     /// A check turns critical, and none recovers.
     Failure,

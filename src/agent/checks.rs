@@ -57,6 +57,17 @@ impl Instance {
     }
 }
 
+/// Returns an ID that is not in `used`, and adds it. The ID is `wanted`, shortened and numbered if necessary.
+fn claim_id(wanted: &str, used: &mut BTreeSet<String>) -> String {
+    let with = |suffix: &str| [&wanted[..wanted.floor_char_boundary(ID_BYTES_MAX - suffix.len())], suffix].concat();
+    let (mut id, mut number) = (with(""), 1);
+    while !used.insert(id.clone()) {
+        number += 1;
+        id = with(&format!(":{number}"));
+    }
+    id
+}
+
 /// Returns the states of checks. One that is unchanged keeps its results and its schedule, and the others stay in `old`.
 fn carry_over(now: Instant, definitions: &[CheckDefinition], old: &mut Vec<CheckState>) -> Vec<CheckState> {
     let state_of = |definition: &CheckDefinition| match old.iter().position(|one| one.continues_as(definition)) {
@@ -272,6 +283,8 @@ impl Checks {
         let of_files = all.iter().filter(|one| one.program().is_none()).flat_map(|one| &one.checks);
         let of_files = of_files.chain(self.of_node.iter().map(|check| &check.definition));
         let taken: BTreeSet<String> = of_files.map(|check| check.id.clone()).filter(|id| !id.is_empty()).collect();
+        let mut used = taken.clone();
+        used.extend(all.iter().flat_map(|one| &one.checks).map(|check| check.id.clone()));
         for definition in all {
             // A file takes the place of a program's instance with the same ID.
             let id = definition.registered_id();
@@ -281,7 +294,7 @@ impl Checks {
             }
             let old = before.iter().position(|old| old.continues_as(&definition)).map(|at| before.swap_remove(at));
             let mut old = old.map(|old| old.checks).unwrap_or_default();
-            let checks = carry_over(now, &self.checks_to_run(&definition, &taken), &mut old);
+            let checks = carry_over(now, &self.checks_to_run(&definition, &taken, &mut used), &mut old);
             replaced.push(Instance { definition: Arc::clone(&definition), checks: old });
             match definition.is_node() {
                 true => self.registered_node = Some(Instance { definition, checks }),
@@ -296,11 +309,16 @@ impl Checks {
     }
 
     /// Returns the checks that an instance gets, so that it never passes unchecked. `taken` has the IDs of the checks in
-    /// files, which no other check may have.
-    fn checks_to_run(&self, instance: &Definition, taken: &BTreeSet<String>) -> Vec<CheckDefinition> {
+    /// files, which no other check may have. `used` has the IDs of all checks, and gets those of the renamed ones.
+    fn checks_to_run(
+        &self,
+        instance: &Definition,
+        taken: &BTreeSet<String>,
+        used: &mut BTreeSet<String>,
+    ) -> Vec<CheckDefinition> {
         let runnable = |check: &CheckDefinition| match instance.program().filter(|_| taken.contains(&check.id)) {
             Some(owner) => {
-                let id = format!("{}:{}", check.id, owner.id);
+                let id = claim_id(&format!("{}:{}", check.id, owner.id), used);
                 CheckDefinition { id, remove_after: None, ..check.clone() }.unserved(ID_TAKEN)
             }
             None => check.clone(),

@@ -116,9 +116,7 @@ impl Checks {
     pub(super) fn follow_aliases(&mut self, step: &mut Step<'_>) -> bool {
         let stale = self.stale_aliases();
         for (owner, check) in self.all_mut().take_while(|_| !stale.is_empty()) {
-            // A check that was renamed because a file has its ID can have the ID of an alias.
-            let result = check.definition.alias().and(stale.get(&check.definition.id));
-            let Some((status, output)) = result else { continue };
+            let Some((status, output)) = stale.get(&check.definition.id) else { continue };
             check.set(step.now, *status, output);
             report(step, owner, check);
         }

@@ -120,19 +120,20 @@ fn an_alias_that_was_stored_without_its_caller_is_judged_by_the_token_of_its_ins
 }
 
 #[test]
-fn an_alias_does_not_set_a_check_that_was_renamed_to_its_id() {
+fn a_renamed_check_does_not_get_the_id_of_an_alias() {
     let (mut rig, [mut alias, mut target]) = (Rig::new(), alias_and_target("alias"));
     alias.registration.checks[0] =
         RegisteredCheck { id: "c:v".into(), alias_service: "t".into(), ..Default::default() };
     (target.id, target.registration.id, target.registration.name) = ("t".into(), "t".into(), "a".into());
     [alias, target, register()].into_iter().for_each(|request| drop(rig.call(request).unwrap()));
-    // A file takes the ID of the check of "v", which becomes the failing check "c:v".
+    // A file takes the ID of the check of "v", which becomes a failing check with another ID.
     let mut setup = setup();
     setup.checks.push(CheckDefinition { id: "c".into(), ..CheckDefinition::stand_in("", String::new()) });
     rig.agent =
         Agent::new(rig.now, Default::default(), Arc::new(setup), Checks::resume(rig.now, rig.wall(), &rig.file));
     rig.run(2);
-    let checks = rig.agent.instances().iter().flat_map(|one| &one.checks).filter(|it| it.definition.id == "c:v");
-    let statuses: Vec<_> = checks.map(|it| (it.definition.alias().is_some(), it.status)).collect();
-    assert_eq!(statuses, [(true, Some(CheckStatus::Passing)), (false, Some(CheckStatus::Critical))]);
+    let checks =
+        rig.agent.instances().iter().flat_map(|one| &one.checks).filter(|it| it.definition.id.starts_with("c:v"));
+    let statuses: Vec<_> = checks.map(|it| (&*it.definition.id, it.definition.alias().is_some(), it.status)).collect();
+    assert_eq!(statuses, [("c:v", true, Some(CheckStatus::Passing)), ("c:v:2", false, Some(CheckStatus::Critical))]);
 }

@@ -1,5 +1,8 @@
 //! Decides which changes end the wait of a blocking query of the catalog, and which make an earlier reply out of date.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use crate::api::ServerStatus;
 use crate::base::id::Index;
 use crate::state::node::Node;
@@ -123,10 +126,15 @@ impl Catalog<'_> {
         let state = self.state;
         let has_come_or_gone = state.has_namesake_come_or_gone(seen);
         let may_have_new = state.has_namesakes() && state.nodes_index() > seen;
-        let has_changed = |machine: Machine<'_>| {
-            let mut others = state.nodes_named(machine.name()).filter(|it| *it.id != *machine.id());
-            machine.status(state) != ServerStatus::Alive
-                && (has_come_or_gone || others.any(|it| it.modify_index > seen.0))
+        // Thousands of dead nodes can share a name, so the written ones are looked up once for each name.
+        let mut written_by_name = BTreeMap::<String, Vec<&Arc<Node>>>::new();
+        let written = |name: &String| state.nodes_named(name).filter(|it| it.modify_index > seen.0).collect();
+        let mut has_written_namesake = |machine: Machine<'_>| {
+            let nodes = written_by_name.entry(machine.name().to_ascii_lowercase()).or_insert_with_key(written);
+            nodes.iter().any(|it| *it.id != *machine.id())
+        };
+        let mut has_changed = |machine: Machine<'_>| {
+            machine.status(state) != ServerStatus::Alive && (has_come_or_gone || has_written_namesake(machine))
         };
         (has_come_or_gone || may_have_new) && self.may_hide_instances() && {
             let mut all = self.named_services().flat_map(|service| state.instances_of(service));

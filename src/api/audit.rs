@@ -297,21 +297,17 @@ impl Subject {
     }
 
     fn push(&mut self, name: &str) {
-        self.push_up_to(self.objects_max.unwrap_or(MAX_READ_OBJECTS), name);
+        if self.objects.len() < self.objects_max.unwrap_or(MAX_READ_OBJECTS) {
+            self.objects.push(cut(name, MAX_NAME_BYTES));
+        } else {
+            self.more += 1;
+        }
     }
 
     /// Remembers a secret to redact. One more than [`MAX_SECRETS`] suffices to redact a whole text.
     fn add_secret(&mut self, secret: &str) {
         if !secret.is_empty() && self.secrets.len() <= MAX_SECRETS {
             self.secrets.push(secret.to_owned());
-        }
-    }
-
-    fn push_up_to(&mut self, limit: usize, name: &str) {
-        if self.objects.len() < limit {
-            self.objects.push(cut(name, MAX_NAME_BYTES));
-        } else {
-            self.more += 1;
         }
     }
 }

@@ -15,16 +15,13 @@ use crate::wire::class::server::{HAS_VARIABLES, says_namespace_is_in_use};
 use crate::wire::entry::Command;
 
 use super::acl::policies::{description_error, is_name};
-use super::answer::{HandlerResult, arguments, blocking, body};
+use super::answer::{DEFAULT_NAMESPACE, HandlerResult, arguments, blocking, body};
 use super::auth::access::access;
 use super::list::page;
 use super::memory::check_list;
 use super::outcome::{Finish, Outcome};
 use super::var::check::errors;
 use super::{Ctx, Request};
-
-/// The namespace that is always there.
-const DEFAULT: &str = "default";
 
 /// Namespace.ListNamespaces: those that the caller may see.
 pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
@@ -96,7 +93,7 @@ pub(super) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> Handler
     if args.namespaces.is_empty() {
         return Err("must specify at least one namespace to delete".into());
     }
-    if args.namespaces.iter().any(|name| name == DEFAULT) {
+    if args.namespaces.iter().any(|name| name == DEFAULT_NAMESPACE) {
         return Err("can not delete default namespace".into());
     }
     let full = args.namespaces.iter().filter(|name| state.has_vars_in(name));

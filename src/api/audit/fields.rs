@@ -104,13 +104,10 @@ impl Field {
             Field::Secret(_) => subject.add_secret(text(d)?),
             Field::Object(_, keys) => read_names(d, keys, subject)?,
             Field::Objects(_, keys) => each(d, |d| read_names(d, keys, subject))?,
-            Field::AllNames(_) => each(d, |d| {
-                let name = d.str()?;
-                if !name.is_empty() {
-                    subject.push_up_to(MAX_AUTHORIZED_OBJECTS, name);
-                }
-                Ok(())
-            })?,
+            Field::AllNames(_) => {
+                subject.objects_max = Some(MAX_AUTHORIZED_OBJECTS);
+                each(d, |d| d.str().map(|name| subject.add(name)))?;
+            }
             Field::MapKeys(_) => {
                 for _ in 0..d.map()?.unwrap_or(0) {
                     subject.add(d.str()?);

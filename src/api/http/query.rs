@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 
+use crate::api::answer::DEFAULT_NAMESPACE;
 use crate::base::ascii::{percent_decoded, split_at_byte};
 use crate::base::suggest::edit_distance;
 use crate::base::time::parse_go_duration;
@@ -223,9 +224,6 @@ fn resembles(name: &str, known: &str) -> bool {
     let distance = || edit_distance(&String::from_iter(letters(name)), &String::from_iter(letters(known)));
     letters(name).eq(letters(known)) || (known_bytes > 3 && bytes.abs_diff(known_bytes) <= 1 && distance() == 1)
 }
-
-/// The namespace of a request that names none.
-const DEFAULT_NAMESPACE: &str = "default";
 
 /// Returns the caller's token: `X-Nomad-Token`, else the bearer token of `Authorization`, else an empty string.
 pub(super) fn token(request: &HttpRequest) -> &str {

@@ -41,11 +41,9 @@ impl Join<'_> {
     pub(super) fn settle_profile(&self, agent: &Credentials, is_repair: bool) -> Result<bool, Failure> {
         let (dir, id) = (self.access_dir(), agent.id().map_err(Failure::Other)?);
         // A new enrolment replaces the former one's profile, whatever its format.
-        if is_repair {
-            dir.require_known_format()?;
-        }
+        let stored = if is_repair { dir.checked_binding()? } else { dir.binding() };
         let granting = self.token.as_ref().filter(|token| token.grants_profile);
-        let former = dir.binding().filter(|former| former.agent == id);
+        let former = stored.filter(|former| former.agent == id);
         let is_removed = former.is_none() && dir.clear()?;
         if is_removed && granting.is_none() {
             log_line("the machine profile of the former enrolment is removed, and this machine has no permissions");

@@ -29,8 +29,7 @@ pub(in crate::cli::enrolment) fn readable() -> Result<Option<PathBuf>, Failure> 
     if !dir.has_profile() || dir.is_closed() {
         return Ok(None);
     }
-    if dir.binding().is_none_or(|binding| binding.is_copy()) {
-        dir.require_known_format()?;
+    if dir.checked_binding()?.is_none_or(|binding| binding.is_copy()) {
         let file = shell_path(&dir.profile_file());
         return Err(Failure::Other(format!("the profile in {file} is a copy of another machine's; {JOIN_AGAIN}")));
     }

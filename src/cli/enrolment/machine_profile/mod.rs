@@ -110,21 +110,24 @@ impl AccessDir {
 
     /// Returns the binding; `None` if it is missing, damaged or of an unknown format.
     pub(in crate::cli) fn binding(&self) -> Option<Binding> {
-        let binding: Binding = serde_json::from_str(&read_text(&self.0.join(BINDING)).ok()??).ok()?;
-        (binding.format == BINDING_FORMAT).then_some(binding)
+        self.checked_binding().ok().flatten()
     }
 
-    /// Fails if a later version has written the binding, so that its profile is not taken for that of another machine.
-    pub(super) fn require_known_format(&self) -> Result<(), Failure> {
+    /// Like [`AccessDir::binding`], but fails if a later version has written the binding, so that its profile is not
+    /// taken for that of another machine.
+    pub(super) fn checked_binding(&self) -> Result<Option<Binding>, Failure> {
         let file = self.0.join(BINDING);
         let binding = read_text(&file).ok().flatten().and_then(|text| text.parse::<serde_json::Value>().ok());
-        match binding.and_then(|binding| binding.get("format")?.as_u64()) {
+        match binding.as_ref().and_then(|binding| binding.get("format")?.as_u64()) {
             Some(format) if format > BINDING_FORMAT.into() => Err(Failure::Other(format!(
                 "{} has format {format}, which is from a newer version; upgrade holdfast, or run \"holdfast join --reset\" \
                  with a token from \"holdfast join-token --agent --policy\"",
                 shell_path(&file)
             ))),
-            _ => Ok(()),
+            Some(format) if format == u64::from(BINDING_FORMAT) => {
+                Ok(binding.and_then(|it| serde_json::from_value(it).ok()))
+            }
+            _ => Ok(None),
         }
     }
 

@@ -338,6 +338,8 @@ pub struct Ctx {
     pub supports_terms: bool,
     /// Whether all members know batches of writes.
     pub supports_batches: bool,
+    /// Whether all members know guarded commands.
+    pub supports_guards: bool,
     /// The previous signing key.
     pub older_signer: Option<Arc<auth::identity::Signer>>,
     /// Encrypts and decrypts the items of variables, once there is a key.
@@ -404,6 +406,7 @@ impl Ctx {
             supports_unique_names: false,
             supports_terms: false,
             supports_batches: false,
+            supports_guards: false,
             older_signer: None,
             sealer: None,
             acl_bootstrap_reset: None,

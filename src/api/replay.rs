@@ -381,7 +381,7 @@ fn is_same_lock(finish: &Finish, place: (&str, &str), stored: &str) -> bool {
 /// the caller has on the command's variables.
 fn is_same_write(command: &Command, answered: &StoredResult) -> bool {
     let (Command::VarApply(apply), ApplyResult::Vars(outcomes)) = (command, &answered.result) else {
-        return command.tag() == answered.tag;
+        return command.inner().tag() == answered.tag;
     };
     apply.ops.len() == outcomes.len()
         && apply.ops.iter().zip(outcomes).all(|(op, outcome)| match outcome {

@@ -14,6 +14,7 @@ pub(crate) mod enrolment;
 pub mod events;
 pub(crate) mod first_index;
 pub(crate) mod fnv;
+mod guard;
 pub mod keyring;
 pub(crate) mod kv;
 pub(crate) mod liveness;
@@ -193,8 +194,7 @@ impl State {
     pub fn apply(&mut self, index: Index, _term: Term, entry: &Entry) -> Applied {
         debug_assert!(index > self.index, "entry {index} came after {}", self.index);
         self.index = self.index.max(index);
-        // The leader never gives an entry an earlier time than the previous one. If it did, the clock would not go
-        // back.
+        // The leader never gives an entry an earlier time than the last one. If it did, the clock would not go back.
         self.time_unix_nanos = self.time_unix_nanos.max(entry.time_unix_nanos);
         if matches!(entry.command, Command::KvBatch { .. }) {
             self.take_batch_indexes(entry.command.write_count());
@@ -243,6 +243,7 @@ impl State {
     fn apply_command(&mut self, at: EntryPosition, command: &Command) -> Applied {
         match command {
             Command::Noop | Command::DigestMark => Applied::default(),
+            Command::Guarded(guarded) => self.apply_guarded(at, guarded),
 
             Command::NodeRegister { node } => self.nodes.register(at, &node.0),
             Command::NodeUpdateStatus {

@@ -19,6 +19,7 @@ pub mod check;
 mod codec;
 pub mod enrolment;
 mod extras;
+pub mod guarded;
 pub mod key;
 pub mod kv;
 pub mod liveness;
@@ -571,9 +572,20 @@ commands! {
         /// Up to 64 operations, in order.
         ops: Vec<KvOp>,
     },
+    /// Applies a command, unless the objects that it affects have changed since the caller's permissions were checked.
+    95 "GuardedRequestType" Guarded(body: guarded::Guarded),
 }
 
 impl Command {
+    /// Returns the command that a [`Command::WithSecrets`] or a [`Command::Guarded`] carries, or else this one.
+    pub(crate) fn inner(&self) -> &Command {
+        match self {
+            Command::WithSecrets(with) => with.command.inner(),
+            Command::Guarded(guarded) => &guarded.command,
+            _ => self,
+        }
+    }
+
     /// Returns the number of writes that the command stands for. Each takes one API index.
     #[cfg(feature = "server")]
     pub(crate) fn write_count(&self) -> usize {

@@ -35,6 +35,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-88", 88),
     ("command-93", 93),
     ("command-94", 94),
+    ("command-95", 95),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

@@ -32,7 +32,7 @@ impl WrittenObjects {
     pub(crate) fn of(command: &Command, finish: &Finish, state: &State) -> Option<WrittenObjects> {
         // A new token or role is named as in its request. Its ID is in the line's `ids`.
         let id_or_name = |exists: bool, id: &str, name: &str| if exists { id } else { name }.to_owned();
-        Some(match command {
+        Some(match command.inner() {
             Command::NodeRegister { .. } => match finish {
                 Finish::NodeRegister { node_id, .. } => named([node_id]),
                 _ => return None,

@@ -41,9 +41,14 @@ impl<'a> Permissions<'a> {
         self.access.acl.allows_all_under(self.namespace, prefix, capability)
     }
 
-    /// Whether the caller may use, renew and destroy a session. Its ID is no secret, since readers of its keys see it.
+    /// Whether the caller may do everything with a session, whichever keys it holds.
+    fn owns(&self, session: &KvSession) -> bool {
+        self.access.acl.management || self.access.owner() == Owner::parse(&session.spec.owner)
+    }
+
+    /// Whether the caller may use and renew a session. Its ID is no secret, since readers of its keys see it.
     fn may_use(&self, session: &KvSession, state: &State) -> bool {
-        if self.access.acl.management || self.access.owner() == Owner::parse(&session.spec.owner) {
+        if self.owns(session) {
             return true;
         }
         let mut held = state.kv_held_by(&session.spec.id).peekable();

@@ -202,8 +202,16 @@ pub(in crate::api) fn destroy(request: &Request<'_>, state: &State, ctx: &Ctx) -
     let Some(session) = state.kv_session(&args.id) else {
         return Ok(body(&GenericResponse { meta: WriteMeta { index: state.api_index().0 } }));
     };
-    permissions.access.require(permissions.may_use(session, state))?;
-    Ok(Outcome::Propose { command: Command::KvSessionDestroy { id: args.id }, finish: Finish::WriteMeta })
+    let mut command = Command::KvSessionDestroy { id: args.id };
+    if !permissions.owns(session) {
+        let mut deleted = state.kv_held_by(&session.spec.id).take_while(|_| session.spec.deletes);
+        permissions.access.require(permissions.may_use(session, state))?;
+        permissions.access.require(deleted.all(|key| permissions.allow(key, VarCapability::Destroy)))?;
+        if ctx.supports_guards {
+            command = state.guard(command);
+        }
+    }
+    Ok(Outcome::Propose { command, finish: Finish::WriteMeta })
 }
 
 /// Holdfast.KVSessionRead.

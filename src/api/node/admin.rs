@@ -18,7 +18,7 @@ use super::heartbeat::{NODE_NOT_FOUND, servers_reply};
 use crate::api::answer::{HandlerError, HandlerResult, arguments, body, body_with, malformed};
 use crate::api::auth::access::{Authorization, access};
 use crate::api::outcome::{Effect, Finish, Outcome};
-use crate::api::service::agentless::admit_operator;
+use crate::api::service::agentless::{admit_operator, guard_operator};
 use crate::api::{Ctx, Request};
 
 /// Node.Deregister.
@@ -57,7 +57,7 @@ fn remove(request: &Request<'_>, ids: Vec<String>, access: &Authorization, state
         node_ids.push(node.id.clone());
     }
     Ok(Outcome::Propose {
-        command: Command::NodeDeregister { node_ids: ids },
+        command: guard_operator(request, access, Command::NodeDeregister { node_ids: ids }, state, ctx),
         finish: Finish::NodeDeregister { node_ids },
     })
 }
@@ -94,6 +94,7 @@ pub(in crate::api) fn update_drain(request: &Request<'_>, state: &State, ctx: &C
         meta: args.meta,
         accessor_id: access.subject(),
     };
+    let command = guard_operator(request, &access, command, state, ctx);
     Ok(Outcome::Propose { command, finish: Finish::NodeUpdateDrain { node_id: node.id.clone() } })
 }
 
@@ -124,6 +125,7 @@ pub(in crate::api) fn update_eligibility(request: &Request<'_>, state: &State, c
         return finish_eligibility(Index(0));
     }
     let command = Command::NodeUpdateEligibility { node_id: args.node_id, eligibility: args.eligibility };
+    let command = guard_operator(request, &access, command, state, ctx);
     Ok(Outcome::Propose { command, finish: Finish::NodeUpdateEligibility })
 }
 

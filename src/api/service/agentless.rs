@@ -123,6 +123,19 @@ pub(in crate::api) fn admit_operator(
     access.require(names.all(|name| access.acl.publishes_service(&name.namespace, &name.service)))
 }
 
+/// Limits an action that [`admit_operator`] has allowed to the nodes and services that it saw, unless the caller may
+/// change all. No release that lacks guards has nodes without an agent.
+pub(in crate::api) fn guard_operator(
+    request: &Request<'_>,
+    access: &Authorization,
+    command: Command,
+    state: &State,
+    ctx: &Ctx,
+) -> Command {
+    let may_change_all = access.acl.management && admit(request, access, ctx).is_ok();
+    if ctx.supports_guards && !may_change_all { state.guard(command) } else { command }
+}
+
 fn require_no_agent(name: &str, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
     let is_server = ctx.servers.iter().any(|server| server.name.eq_ignore_ascii_case(name));
     if is_server || state.nodes_named(name).any(|node| !node.is_agentless()) {

@@ -189,6 +189,35 @@ fn session_is_usable_by_its_creator_or_a_writer_of_all_its_keys() {
 }
 
 #[test]
+fn the_end_of_anothers_session_spares_a_key_that_was_locked_meanwhile() {
+    let (mut world, token) = world_with_rules(&[("a/*", &["write"])]);
+    world.ctx.supports_guards = true;
+    let id = world.session_as(ROOT, "", 0);
+    assert!(world.kv("lock", "a/1", "", &id));
+    let before = world.state.clone();
+    world.call_as(&token, "Holdfast.KVSessionDestroy", &[("ID", text(&id))]).body::<Raw>();
+    let late = world.written.pop().unwrap();
+    world.state = before;
+    assert!(world.kv("lock", "b/1", "", &id));
+    assert!(world.write(late.clone()).result.is_refusal() && world.state.kv_held_by(&id).count() == 2);
+    assert!(world.kv("unlock", "b/1", "", &id) && world.kv("lock", "a/1", "new", &id));
+    assert!(!world.write(late.clone()).result.is_refusal() && world.state.kv_session(&id).is_none());
+    assert!(!world.write(late).result.is_refusal(), "the second of two concurrent calls succeeds too");
+}
+
+#[test]
+fn the_end_of_anothers_session_deletes_only_keys_that_the_caller_may_delete() {
+    let (mut world, token) = world_with_rules(&[("kept", &["write"]), ("gone", &["write", "destroy"])]);
+    for (key, stays) in [("kept", true), ("gone", false)] {
+        let id = world.session_as(ROOT, "delete", 0);
+        assert!(world.kv("lock", key, "", &id));
+        let result = world.call_as(&token, "Holdfast.KVSessionDestroy", &[("ID", text(&id))]);
+        assert_eq!(world.state.kv_under(key, "").next().is_some(), stays, "{key}");
+        assert!(!stays || result.error() == DENIED);
+    }
+}
+
+#[test]
 fn a_blocking_list_returns_when_its_caller_may_see_more() {
     let mut world = World::with_acls();
     assert!(world.kv("set", "a/1", "", ""));

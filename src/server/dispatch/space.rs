@@ -142,6 +142,7 @@ impl Server {
         if let Err(text) = self.peers.check_all_support(state, command.tag()) {
             return Some(Next::fail(text));
         }
+        let command = command.inner();
         let write = Write { command, level, body: &self.calls.active(id)?.query.body, is_alone: self.writes.is_idle() };
         let memory = &mut self.budget.state;
         memory.update(now, state, &self.ctx, write.body.len(), |call| self.writes.is_unresolved(call));

@@ -8,11 +8,14 @@ use super::rig::{Rig, node_id, registration, write};
 use super::stored_secrets::learn_members;
 use crate::api::memory::state_bytes;
 use crate::server::budget::state::StateMemory;
+use crate::server::context::space::refused_from;
 use crate::server::io::{Listener, Settings};
 use crate::wire::body::node_agent::{AgentPublication, RegisteredService};
 use crate::wire::body::query::WriteRequest;
 use crate::wire::body::service::{PublishedService, ServicePublishRequest, ServicePublishResponse};
+use crate::wire::entry::Command;
 use crate::wire::msgpack::Raw;
+use crate::wire::raft::disk::Shortage;
 
 const NONE: [u64; 0] = [];
 const LARGE: usize = 60_000;
@@ -193,4 +196,22 @@ fn nodes_without_an_agent_count_towards_the_budget_and_leave_the_agents_their_ro
     full.ask(ROOT, "PUT /v1/catalog/deregister", r#"{"Node":"rds0","ServiceID":"db"}"#).unwrap();
     let conn = full.rig.call("Node.Register", &registration(1, "rds1"));
     full.rig.answer::<Raw>(conn).unwrap();
+}
+
+#[test]
+fn a_client_token_can_still_drain_and_purge_a_node() {
+    let mut full = Full::new();
+    full.ask(ROOT, "PUT /v1/acl/policy/all", r#"{"Name":"all","Rules":"node { policy = \"write\" }"}"#).unwrap();
+    let token = full.tokens[0].clone();
+    for (action, body, level) in [
+        ("eligibility", r#"{"Eligibility":"ineligible"}"#, Shortage::Critical),
+        ("drain", r#"{"DrainSpec":{}}"#, Shortage::Critical),
+        ("purge", "", Shortage::Exhausted),
+    ] {
+        full.rig.proposed.clear();
+        full.ask(&token, &format!("PUT /v1/node/{}/{action}", node_id(0)), body).unwrap();
+        let guarded = full.rig.proposed.iter().find(|it| matches!(it, Command::Guarded(_)));
+        assert_eq!(guarded.map(refused_from), Some(level), "{action}");
+    }
+    assert_eq!(full.rig.current_state.load().node_count(), 0);
 }

@@ -10,7 +10,7 @@ use super::fault::Mutant;
 /// Mutates proposals as they leave the server.
 pub(super) fn proposals(cx: &mut SimContext, proposals: &mut [Proposal]) {
     for Proposal { command, .. } in proposals {
-        if let Command::NodeUpdateDrain { node_id, strategy: Some(_), .. } = command
+        if let Command::NodeUpdateDrain { node_id, strategy: Some(_), .. } = command.inner()
             && cx.options.agents > 0
             && cx.fault(Mutant::ServiceIgnoreDrain, 100)
         {

@@ -120,6 +120,30 @@ impl Command {
         skip_fields(d, later)?;
         Ok(command)
     }
+
+    /// Encodes a command that another one carries, as an array of the other's `data`, the tag and the fields.
+    pub(super) fn encode_wrapped(&self, data: &impl Msg, e: &mut Encoder) {
+        let (tag, fields) = self.tag_and_len();
+        e.array(2 + fields);
+        data.encode(e);
+        e.u64(tag);
+        self.encode_fields(e);
+    }
+
+    /// Reverses [`Command::encode_wrapped`]. Fails with `refusal` unless the tag `is_allowed`, which bounds the nesting.
+    pub(super) fn decode_wrapped<T: Msg>(
+        d: &mut Decoder<'_>,
+        is_allowed: fn(u64) -> bool,
+        refusal: &'static str,
+    ) -> Result<(T, Box<Command>)> {
+        let lacking = d.error("the entry lacks a field");
+        let fields = d.array()?.unwrap_or(0).checked_sub(2).ok_or(lacking)?;
+        let data = T::decode(d)?;
+        if !is_allowed(d.clone().u64()?) {
+            return Err(d.error(refusal));
+        }
+        Ok((data, Box::new(Command::decode(d, fields)?)))
+    }
 }
 
 /// Encodes a field that names no codec of its own.

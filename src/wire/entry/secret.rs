@@ -40,27 +40,12 @@ impl Default for WithSecrets {
 /// An array of the copies, the command's tag and the command's fields.
 impl Msg for WithSecrets {
     fn encode(&self, e: &mut Encoder) {
-        let (tag, fields) = self.command.tag_and_len();
-        e.array(2 + fields);
-        self.copies.encode(e);
-        e.u64(tag);
-        self.command.encode_fields(e);
+        self.command.encode_wrapped(&self.copies, e);
     }
 
     fn decode(d: &mut Decoder<'_>) -> Result<WithSecrets> {
-        let lacking = d.error("the entry lacks a field");
-        let fields = d.array()?.unwrap_or(0).checked_sub(2).ok_or(lacking)?;
-        let copies = Msg::decode(d)?;
-        if d.clone().u64()? == CommandTag::WithSecrets as u64 {
-            return Err(d.error("commands with secrets are nested"));
-        }
-        Ok(WithSecrets { command: Box::new(Command::decode(d, fields)?), copies })
-    }
-}
-
-impl Command {
-    /// Returns the command that a [`Command::WithSecrets`] carries, or else this one.
-    pub(crate) fn inner(&self) -> &Command {
-        if let Command::WithSecrets(with) = self { &with.command } else { self }
+        let is_other = |tag| tag != CommandTag::WithSecrets as u64;
+        let (copies, command) = Command::decode_wrapped(d, is_other, "commands with secrets are nested")?;
+        Ok(WithSecrets { command, copies })
     }
 }

@@ -241,7 +241,10 @@ fn session_command() -> impl Strategy<Value = Command> {
 }
 
 fn command() -> impl Strategy<Value = Command> {
-    prop_oneof![node_command(), var_command(), acl_command(), operator_command(), session_command()]
+    let guarded = (".{0,8}", bytes()).prop_map(|(id, permitted)| {
+        Command::Guarded(guarded::Guarded { command: Box::new(Command::KvSessionDestroy { id }), permitted })
+    });
+    prop_oneof![node_command(), var_command(), acl_command(), operator_command(), session_command(), guarded]
 }
 
 fn entry() -> impl Strategy<Value = Entry> {
@@ -327,6 +330,8 @@ fn unknown_version_or_command_is_named_in_the_error() {
         (&[0x94, 1, 0, 0xc0, 5], 5, "the entry lacks a field"),
         (&[0x94, 1, 0, 0xc0, 0, 0], 5, "bytes after the entry"),
         (&[0x94, 1, 0, 0x91, 0, 0], 4, "the session lacks a field"),
+        (&[0x95, 1, 0, 0xc0, 95, 0x92, 0xa0, 95], 7, "the command cannot be guarded"),
+        (&[0x95, 1, 0, 0xc0, 95, 0x92, 0xa0, 62], 7, "the command cannot be guarded"),
         (&[0xc0], 1, "an entry is a list"),
     ] {
         let error = Entry::decode(bytes).unwrap_err();

@@ -30,6 +30,7 @@ use holdfast::wire::entry::check::{CheckList, NodeReport};
 use holdfast::wire::entry::enrolment::{
     Departures, EnrolledRole, Enrolment, Grant, JoinTerms, JoinTokenRecord, NewAuthority, Renewal,
 };
+use holdfast::wire::entry::guarded::Guarded;
 use holdfast::wire::entry::key::RootKey;
 use holdfast::wire::entry::kv::{KvOp, KvSessionChecks, KvSessionSpec, KvVerb, ReencryptedKey};
 use holdfast::wire::entry::liveness::{Contact, LivenessUpdate};
@@ -165,6 +166,7 @@ pub fn entries() -> Vec<Entry> {
     defined_checks(&mut log);
     machine_profiles(&mut log);
     batches(&mut log);
+    guarded_actions(&mut log);
     log.entries
 }
 
@@ -1078,4 +1080,44 @@ fn batches(log: &mut Log) {
     let session = log.state.api_index().0;
     log.push_in(stamp(session, 1, 1), batch.clone());
     log.push_in(stamp(session, 1, 1), batch);
+}
+
+/// Each command that can be guarded, first with other permitted objects and then with its own.
+fn guarded_actions(log: &mut Log) {
+    let registration = catalog_registration("guarded", "192.0.2.95", "passing");
+    let node_id = registration.node_id.clone();
+    log.push(Command::CatalogRegister { registration, namespace: "default".into(), permitted: None });
+    for command in [
+        Command::NodeUpdateEligibility { node_id: node_id.clone(), eligibility: "ineligible".into() },
+        Command::NodeUpdateDrain {
+            node_id: node_id.clone(),
+            strategy: Some(decoded(DrainStrategy::default())),
+            mark_eligible: false,
+            meta: BTreeMap::new(),
+            accessor_id: "token:t".into(),
+        },
+        Command::NodeDeregister { node_ids: vec![node_id.clone()] },
+    ] {
+        for permitted in [["default\0db", "other"], ["default\0web", &node_id], ["default\0db", &node_id]] {
+            log.push(guard(&command, &permitted));
+        }
+    }
+    let spec = KvSessionSpec { id: "guarded".into(), lifetime: 3_600 * SECOND, ..KvSessionSpec::default() };
+    log.push(Command::KvSessionCreate(spec));
+    log.push(Command::KvApply(KvOp {
+        verb: KvVerb::Lock,
+        key: "g".into(),
+        session: "guarded".into(),
+        ..KvOp::default()
+    }));
+    for key in ["other", "g", "g"] {
+        log.push(guard(&Command::KvSessionDestroy { id: "guarded".into() }, &[key]));
+    }
+}
+
+fn guard(command: &Command, permitted: &[&str]) -> Command {
+    let mut guarded = Guarded::default();
+    let bytes: Vec<u8> = permitted.iter().flat_map(|name| name.bytes().chain([0xff])).collect();
+    (*guarded.command, guarded.permitted) = (command.clone(), Bytes(digest(&SHA256, &bytes).as_ref().into()));
+    Command::Guarded(guarded)
 }

@@ -246,6 +246,55 @@ fn an_operator_needs_what_the_catalog_needs() {
     }
 }
 
+/// Runs each of an operator's actions on the node `NODE`, and applies its command only after `overtake` has changed the
+/// state. Returns for each whether it was refused.
+fn are_refused_after(mut world: World, token: &str, overtake: impl Fn(&mut World)) -> [bool; 4] {
+    world.ctx.supports_guards = true;
+    let before = world.state.clone();
+    let fields = [
+        ("NodeID", text(NODE)),
+        ("NodeIDs", vec![NODE.to_owned()].to_bytes()),
+        ("Eligibility", text("ineligible")),
+        ("DrainStrategy", map(&[])),
+    ];
+    ["Node.Deregister", "Node.BatchDeregister", "Node.UpdateDrain", "Node.UpdateEligibility"].map(|method| {
+        (world.state, world.written) = (before.clone(), Vec::new());
+        assert!(matches!(world.call_as(token, method, &fields), CallResult::Body(_)), "{method}");
+        let late = world.written.remove(0);
+        world.state = before.clone();
+        overtake(&mut world);
+        let digests = world.state.table_digests();
+        let is_refused = world.write(late).result.is_refusal();
+        assert_eq!(world.state.table_digests() == digests, is_refused, "{method}");
+        is_refused
+    })
+}
+
+#[test]
+fn an_operators_action_spares_a_service_that_was_registered_meanwhile() {
+    let rules =
+        "node {\n policy = \"write\"\n}\nnamespace \"default\" {\n service \"db\" {\n policy = \"write\"\n }\n}\n";
+    for (is_management, service, is_refused) in [(false, "web", true), (false, "db", false), (true, "web", false)] {
+        let mut world = World::with_acls();
+        let token = if is_management { ROOT.to_owned() } else { world.token_with(1, rules) };
+        world.write(Command::NodeDeregister { node_ids: vec![NODE.to_owned()] });
+        world.change_catalog("register", rds(json!({ "ID": NODE, "Service": { "Service": "db" } })));
+        let second = rds(json!({ "Service": { "Service": service, "ID": "second" } }));
+        let refused = are_refused_after(world, &token, |world| world.change_catalog("register", second.clone()));
+        assert_eq!(refused, [is_refused; 4], "{service}");
+    }
+}
+
+#[test]
+fn an_operators_action_spares_a_node_that_has_taken_an_agents_id_meanwhile() {
+    let replace = |world: &mut World| {
+        world.write(Command::NodeDeregister { node_ids: vec![NODE.to_owned()] });
+        world.change_catalog("register", rds(json!({ "ID": NODE })));
+    };
+    assert_eq!(are_refused_after(World::with_node(), "", replace), [true; 4]);
+    assert_eq!(are_refused_after(World::with_node(), "", |_| ()), [false; 4]);
+}
+
 #[test]
 fn a_body_may_repeat_its_token_and_name_the_default_namespace() {
     let mut world = World::with_acls();

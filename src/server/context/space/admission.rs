@@ -18,7 +18,7 @@ use super::is_any_needed;
 
 /// Returns the least shortage at which a command is refused. A command that is not listed may enlarge the state.
 pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
-    match command {
+    match command.inner() {
         Command::VarApply(apply) => {
             let levels = apply.ops.iter().map(|op| match op.kind {
                 VarOpKind::Delete | VarOpKind::DeleteCas => Shortage::Exhausted,

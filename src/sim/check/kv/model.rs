@@ -49,7 +49,7 @@ impl Model {
                 (session.deadline, session.graced) = (session.deadline.max(step.time + session.lifetime), false);
                 return Some(true);
             }
-            Command::KvSessionDestroy { id } => self.end(id, step),
+            Command::KvSessionDestroy { id } if !step.result.is_refusal() => self.end(id, step),
             Command::KvSessionsExpire { ids } => {
                 for id in ids {
                     if self.sessions.get(&**id).is_some_and(|session| session.deadline <= step.time) {

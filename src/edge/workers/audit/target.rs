@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
+use rustix::fs::{AtFlags, StatxFlags, statx};
+
 use super::LOG_TARGET;
 use super::status::Status;
 use super::syncer::{OnSynced, Syncer};
@@ -55,7 +57,18 @@ impl AuditFile {
     }
 
     fn is_deleted(&self) -> bool {
-        self.had_name && self.file.metadata().is_ok_and(|metadata| metadata.nlink() == 0)
+        self.had_name && link_count(&self.file).is_ok_and(|links| links == 0)
+    }
+}
+
+/// Returns the number of a file's names, without reading its timestamps where the kernel allows that.
+///
+/// Once they were read, Linux from 6.13 on gives the next write a fine-grained timestamp, and advances those of all
+/// later writes to other files too. Each sync of Raft's log could then have to write the log's inode as well.
+fn link_count(file: &File) -> io::Result<u64> {
+    match statx(file, c"", AtFlags::EMPTY_PATH, StatxFlags::NLINK) {
+        Ok(status) if status.stx_mask & StatxFlags::NLINK.bits() != 0 => Ok(status.stx_nlink.into()),
+        _ => Ok(file.metadata()?.nlink()),
     }
 }
 

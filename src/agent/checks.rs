@@ -16,7 +16,7 @@ use std::time::Duration;
 use log::Level;
 
 use crate::base::service::{
-    CheckDefinition, CheckStatus, Definition, ID_BYTES_MAX, Maintenance, NODE_MAINTENANCE, in_alias_circles,
+    CheckDefinition, CheckStatus, Definition, ID_BYTES_MAX, Maintenance, NODE_MAINTENANCE, claim_id, in_alias_circles,
 };
 use crate::base::time::{Instant, WallTime};
 use crate::wire::entry::check::{CheckList, CheckRecord, kind};
@@ -55,17 +55,6 @@ impl Instance {
         let own = &self.definition;
         own.registered_id() == other.registered_id() && (own.details().is_some() || own.identity() == other.identity())
     }
-}
-
-/// Returns an ID that is not in `used`, and adds it. The ID is `wanted`, shortened and numbered if necessary.
-fn claim_id(wanted: &str, used: &mut BTreeSet<String>) -> String {
-    let with = |suffix: &str| [&wanted[..wanted.floor_char_boundary(ID_BYTES_MAX - suffix.len())], suffix].concat();
-    let (mut id, mut number) = (with(""), 1);
-    while !used.insert(id.clone()) {
-        number += 1;
-        id = with(&format!(":{number}"));
-    }
-    id
 }
 
 /// Returns the states of checks. One that is unchanged keeps its results and its schedule, and the others stay in `old`.

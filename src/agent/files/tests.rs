@@ -77,6 +77,15 @@ fn checks_find_their_owners_across_files_and_none_leaves_a_service_unchecked() {
 }
 
 #[test]
+fn a_renamed_check_keeps_within_the_length_of_an_id() {
+    let id = "c".repeat(256);
+    let service = |name| format!("service {{ name = \"{name}\" check {{ id = \"{id}\" ttl = \"1s\" }} }}\n");
+    let files = one(&[service("a"), service("b")].concat());
+    let all: Vec<_> = files.services.iter().flat_map(|one| ids(&one.checks)).collect();
+    assert_eq!(all, [id.clone(), format!("{}:2", &id[2..])]);
+}
+
+#[test]
 fn a_check_that_cannot_run_stays_with_its_service() {
     for (fields, cause) in [
         (r#"docker_container_id = "a" shell = "sh" args = ["x"] interval = "1s""#, "Docker"),

@@ -5,7 +5,7 @@ mod extras;
 mod usage;
 pub mod zone;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -245,6 +245,17 @@ pub(crate) fn check_tags(tags: &[String]) -> Result<(), String> {
 pub(crate) fn check_id(id: &str) -> Result<(), String> {
     let is_valid = (1..=ID_BYTES_MAX).contains(&id.len()) && !id.contains(char::is_control);
     if is_valid { Ok(()) } else { Err(format!("an ID has 1 to {ID_BYTES_MAX} bytes and no control character")) }
+}
+
+/// Returns an ID that is not in `used`, and adds it. The ID is `wanted`, shortened and numbered if necessary.
+pub(crate) fn claim_id(wanted: &str, used: &mut BTreeSet<String>) -> String {
+    let with = |suffix: &str| [&wanted[..wanted.floor_char_boundary(ID_BYTES_MAX - suffix.len())], suffix].concat();
+    let (mut id, mut number) = (with(""), 1);
+    while !used.insert(id.clone()) {
+        number += 1;
+        id = with(&format!(":{number}"));
+    }
+    id
 }
 
 /// Refuses the ID of a check that only the agent may have.

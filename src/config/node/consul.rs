@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crate::base::service::{
     CHECKS_PER_OWNER_MAX, CONFIGURED_CHECKS_MAX, CheckDefinition, CheckKind, Definition, SERVICES_PER_NODE_MAX, Usage,
+    claim_id,
 };
 
 /// One thing that a file defines.
@@ -200,8 +201,9 @@ impl ConsulFiles {
                 Part::Check(owner, check) => {
                     let (subject, mut check) = (format!("check {:?}", check.id), CheckDefinition::clone(check));
                     // Consul would leave one of the owners unchecked.
-                    while !ids.insert(check.id.clone()) {
-                        check.id = format!("{}:{}", check.id, if owner.is_empty() { "node" } else { owner });
+                    if !ids.insert(check.id.clone()) {
+                        let suffix = if owner.is_empty() { "node" } else { owner };
+                        check.id = claim_id(&format!("{}:{suffix}", check.id), &mut ids);
                     }
                     if check.alias().is_some_and(|id| !id.is_empty() && id == owner) {
                         check = check.unserved("alias_service: a service cannot follow itself");

@@ -81,6 +81,11 @@ pub(super) fn kv_write(body: &[u8], _: &State) -> bool {
     VERB.find(body).is_none()
 }
 
+/// Whether a call that checks the permissions for all keys of a Consul session is small.
+pub(super) fn kv_session(body: &[u8], state: &State) -> bool {
+    text_at(body, &["ID"]).is_none_or(|id| state.kv_held_count(Some(id)) <= SMALL_LIST_ROWS)
+}
+
 /// For a method that may read much of even a small state.
 pub(super) fn never(_: &[u8], _: &State) -> bool {
     false

@@ -274,7 +274,8 @@ methods! {
         Audit::with(&[Name("Key")]);
     "Holdfast.KVSessionCreate" Light => kv::session::create, "variables:write" (nomad "no such call"), COMMON;
     "Holdfast.KVSessionCreateChecked" Heavy => kv::session::create, "variables:write" (nomad "no such call"), COMMON;
-    "Holdfast.KVSessionDestroy" Light => kv::session::destroy, "own session" (nomad "no such call"), COMMON;
+    "Holdfast.KVSessionDestroy" Light small(cost::kv_session) => kv::session::destroy,
+        "own session" (nomad "no such call"), COMMON;
     "Holdfast.KVSessionList" Heavy => kv::session::list, "filtered" (nomad "no such call"), COMMON;
     "Holdfast.KVSessionNode" Heavy => kv::session::list_of_node, "filtered" (nomad "no such call"), COMMON;
     "Holdfast.KVSessionRead" Light => kv::session::read, "filtered" (nomad "no such call"), COMMON;

@@ -18,25 +18,24 @@ use super::{Applied, State, refused};
 impl State {
     /// Limits a command to the objects that it affects in this state.
     pub(crate) fn guard(&self, command: Command) -> Command {
-        let permitted = digest_of(&self.protected_objects(&command));
+        let permitted = self.protected_digest(&command).unwrap_or_default();
         Command::Guarded(Guarded { command: Box::new(command), permitted })
     }
 
     /// Applies `Guarded`.
     pub(super) fn apply_guarded(&mut self, at: EntryPosition, Guarded { command, permitted }: &Guarded) -> Applied {
-        let objects = self.protected_objects(command);
-        // The objects are gone if an equal command came first.
-        if objects.is_empty() || digest_of(&objects) == *permitted {
+        if self.protected_digest(command).is_none_or(|digest| digest == *permitted) {
             return self.apply_command(at, command);
         }
         let subject = if matches!(**command, Command::KvSessionDestroy { .. }) { "session" } else { "node" };
         refused(format!("the {subject} has changed since the permissions were checked; try again"))
     }
 
-    /// Returns the objects that a command affects and that need permissions of their own.
-    fn protected_objects(&self, command: &Command) -> BTreeSet<String> {
+    /// Returns the digest of the objects that a command affects and that need permissions of their own. Returns `None`
+    /// if the session is gone, or if none of the nodes exists without an agent.
+    fn protected_digest(&self, command: &Command) -> Option<Bytes> {
         let node_ids = match command {
-            Command::KvSessionDestroy { id } => return self.kv_held_by(id).map(|key| key.to_string()).collect(),
+            Command::KvSessionDestroy { id } => return self.kv_session(id).map(|_| digest_of(self.kv_held_by(id))),
             Command::NodeDeregister { node_ids } => node_ids.as_slice(),
             Command::NodeUpdateDrain { node_id, .. } | Command::NodeUpdateEligibility { node_id, .. } => {
                 std::slice::from_ref(node_id)
@@ -45,14 +44,16 @@ impl State {
         };
         let agentless = node_ids.iter().filter(|id| self.node(id).is_some_and(|node| node.is_agentless()));
         let names = agentless.clone().flat_map(|id| self.instances_on(id)).map(|it| &it.spec.name);
-        names.map(|name| service_key(&name.namespace, &name.service)).chain(agentless.cloned()).collect()
+        let objects: BTreeSet<String> =
+            names.map(|name| service_key(&name.namespace, &name.service)).chain(agentless.cloned()).collect();
+        (!objects.is_empty()).then(|| digest_of(objects))
     }
 }
 
-fn digest_of(names: &BTreeSet<String>) -> Bytes {
+fn digest_of(sorted_names: impl IntoIterator<Item = impl AsRef<str>>) -> Bytes {
     let mut context = Context::new(&SHA256);
-    for name in names {
-        context.update(name.as_bytes());
+    for name in sorted_names {
+        context.update(name.as_ref().as_bytes());
         // UTF-8 never has this byte.
         context.update(&[0xff]);
     }

@@ -200,9 +200,21 @@ fn the_end_of_anothers_session_spares_a_key_that_was_locked_meanwhile() {
     world.state = before;
     assert!(world.kv("lock", "b/1", "", &id));
     assert!(world.write(late.clone()).result.is_refusal() && world.state.kv_held_by(&id).count() == 2);
-    assert!(world.kv("unlock", "b/1", "", &id) && world.kv("lock", "a/1", "new", &id));
+    assert!(world.kv("unlock", "b/1", "", &id) && world.kv("unlock", "a/1", "", &id));
+    assert!(world.write(late.clone()).result.is_refusal(), "a session without keys is only its owner's");
+    assert!(world.kv("lock", "a/1", "new", &id));
     assert!(!world.write(late.clone()).result.is_refusal() && world.state.kv_session(&id).is_none());
     assert!(!world.write(late).result.is_refusal(), "the second of two concurrent calls succeeds too");
+}
+
+#[test]
+fn the_end_of_a_session_with_many_keys_is_checked_off_the_event_loop() {
+    let mut world = world();
+    let id = world.session_as("", "", 0);
+    let request = map(&[("ID", text(&id))]);
+    let is_small = |world: &World| is_small_call(method("Holdfast.KVSessionDestroy").unwrap(), &request, &world.state);
+    assert!(world.kv("lock", "first", "", &id) && is_small(&world));
+    assert!((0..256).all(|nth| world.kv("lock", &nth.to_string(), "", &id)) && !is_small(&world));
 }
 
 #[test]

@@ -21,7 +21,7 @@ pub struct Guarded {
     /// SHA-256 of the objects' sorted names, each followed by the byte 255. The names themselves can take megabytes.
     ///
     /// The objects of a session are its keys. Those of nodes without an agent are their IDs and their services, named as
-    /// in [`Command::CatalogRegister`].
+    /// in [`Command::CatalogRegister`]. The digest is empty if all nodes have an agent.
     pub permitted: Bytes,
 }
 

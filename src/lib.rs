@@ -164,9 +164,12 @@
 //! A number such as `R1.89` names a rule that the code implements. `tests/rules.md` lists the rules and the tests that
 //! verify them.
 
-#[cfg(feature = "server")]
+// With the feature `core` alone, the layers that would call much of it are missing.
+#![cfg_attr(all(feature = "core", not(feature = "server")), allow(dead_code, unreachable_pub, unused_imports))]
+
+#[cfg(feature = "core")]
 mod agent;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub mod api;
 pub mod base;
 #[cfg(feature = "server")]
@@ -174,24 +177,24 @@ mod bench;
 #[cfg(feature = "server")]
 pub mod cli;
 pub mod client;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub mod config;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub mod conn;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub mod consensus;
 #[cfg(feature = "server")]
 mod console;
 #[cfg(feature = "server")]
 pub mod edge;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub mod forward;
 pub mod mux;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub mod server;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 #[doc(hidden)]
 pub mod sim;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub mod state;
 pub mod wire;

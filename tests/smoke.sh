@@ -1,12 +1,13 @@
 #!/bin/sh
-# Speaks to holdfastd with nothing but nc, printf, od and timeout (openssl for TLS), and shows each byte's meaning.
+# Speaks to holdfastd with nothing but nc, printf, od and timeout, and shows each byte's meaning.
 #
 #   tests/smoke.sh                      builds nothing: starts target/debug/holdfastd, or $HOLDFASTD, on free ports
 #   RPC=host:port HTTP=host:port tests/smoke.sh     speaks to a server that runs already (steps that need another
 #                                                   configuration are left out, and said so)
-#   NC=ncat tests/smoke.sh              uses another nc (OpenBSD's and ncat are known to work)
+#   NC=ncat tests/smoke.sh              uses another nc (OpenBSD's, the traditional one and ncat work)
 #
 # Each step prints `ok` and its name, or the bytes wanted and the bytes got. The first difference ends it.
+# Where openssl is installed, a last step makes a TLS handshake with it.
 # Rules: R6.28, R6.29, R6.30.
 set -u
 
@@ -93,7 +94,7 @@ exchange() {
 }
 # ends NAME ADDRESS REQUEST-FILE SECONDS: the server closes without a byte. With nothing to say, nc only listens: its
 # own half stays open, so that it is the server who ends it.
-case $("$NC" --version 2>&1) in *Ncat*) listen_only=--recv-only ;; *) listen_only=-d ;; esac
+case $("$NC" --version 2>&1) in *Ncat*) listen_only=--recv-only ;; *) listen_only= ;; esac
 has_ended() { [ -e "$work/ended" ]; }
 is_connected() { has_ended || grep -Eq 'Connected|succeeded|open' "$work/said"; }
 ends() {
@@ -299,15 +300,11 @@ await 10 counted || fail '26 connections are let in' 26 'fewer'
 ends 'the 27th connection of an address' "$rpc" "$in" 3
 
 tls=$work/tls; mkdir "$tls"
-{
-    openssl req -x509 -newkey rsa:2048 -nodes -keyout "$tls/ca-key.pem" -out "$tls/ca.pem" -days 2 -subj /CN=ca
-    for who in server client; do
-        openssl req -newkey rsa:2048 -nodes -keyout "$tls/$who-key.pem" -out "$tls/$who.csr" -subj "/CN=$who.global.nomad"
-        printf 'subjectAltName=DNS:%s.global.nomad,DNS:localhost\n' $who >"$tls/$who.ext"
-        openssl x509 -req -in "$tls/$who.csr" -CA "$tls/ca.pem" -CAkey "$tls/ca-key.pem" -CAcreateserial -days 2 \
-            -extfile "$tls/$who.ext" -out "$tls/$who.pem"
-    done
-} >/dev/null 2>&1
+HOLDFAST=${HOLDFASTD%d}; [ -x "$HOLDFAST" ] || HOLDFAST=holdfast
+for what in ca 'cert --server' 'cert --client'; do
+    # shellcheck disable=SC2086
+    said=$("$HOLDFAST" tls $what --dir "$tls" 2>&1) || fail "holdfast tls $what" 'its files' "$said"
+done
 cat >"$work/tls.toml" <<TOML
 data_dir = "$work/tlsdata"
 [tls]
@@ -319,6 +316,11 @@ TOML
 serve tls -c "$work/tls.toml"
 { byte 1; head 1 Status.Ping; map 0; } >"$in"
 ends 'TLS on: a plain call is refused' "$rpc" "$in" 3
+case $(command -v openssl >/dev/null && "$NC" -h 2>&1) in
+*Ncat* | *OpenBSD*) listen_at=127.0.0.1 ;;
+*'[v1.'*) listen_at='-s 127.0.0.1 -p' ;;
+*) printf 'left out: a TLS handshake (it needs openssl, and an nc that can listen on one address)\n'; exit 0 ;;
+esac
 # openssl cannot say 0x04 first; a small relay of two nc does: it writes the byte, then passes bytes both ways.
 mkfifo "$work/up" "$work/down"
 # Held open by this shell alone, so that a relay which did not start ends nothing.
@@ -334,7 +336,8 @@ first=${rpc##*:}
 for guess in 0 1 2 3 4; do
     port=$(((first + guess * 1009) % 10000 + 20001))
     ! listening || continue
-    "$NC" -l 127.0.0.1 "$port" <"$work/down" >"$work/up" 2>/dev/null 8>&- 9>&- & relay=$!; pids="$pids $relay"
+    # shellcheck disable=SC2086
+    "$NC" -l $listen_at "$port" <"$work/down" >"$work/up" 2>/dev/null 8>&- 9>&- & relay=$!; pids="$pids $relay"
     ! await 3 listening || break
     kill "$relay" 2>/dev/null || :
 done

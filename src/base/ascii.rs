@@ -1,7 +1,7 @@
 //! Splits and writes the short ASCII texts of every request, for which `str`'s searchers and `fmt` are slow to set up.
 
 /// Like [`str::split_once`], for an ASCII separator.
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 #[inline]
 pub(crate) fn split_at_byte(text: &str, separator: u8) -> Option<(&str, &str)> {
     around(text, text.bytes().position(|byte| byte == separator)?)
@@ -19,7 +19,7 @@ fn around(text: &str, at: usize) -> Option<(&str, &str)> {
 }
 
 /// Decodes the percent escapes of a part of a URL (RFC 3986 section 2.1). Returns `None` for an invalid escape.
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub(crate) fn percent_decoded(text: &str) -> Option<Vec<u8>> {
     let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.bytes());
     while let Some(byte) = rest.next() {
@@ -30,7 +30,7 @@ pub(crate) fn percent_decoded(text: &str) -> Option<Vec<u8>> {
 }
 
 /// Percent-encodes the bytes that no part of a URL may have: spaces, control characters and those beyond ASCII.
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub(crate) fn percent_encoded(bytes: &[u8]) -> String {
     let encode =
         |byte: &u8| if byte.is_ascii_graphic() { char::from(*byte).to_string() } else { format!("%{byte:02X}") };
@@ -38,7 +38,7 @@ pub(crate) fn percent_encoded(bytes: &[u8]) -> String {
 }
 
 /// Appends a number in decimal digits.
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub(crate) fn push_decimal(out: &mut Vec<u8>, number: usize) {
     if number >= 10 {
         push_decimal(out, number / 10);
@@ -46,7 +46,7 @@ pub(crate) fn push_decimal(out: &mut Vec<u8>, number: usize) {
     out.push(b'0' + (number % 10) as u8);
 }
 
-#[cfg(all(test, feature = "server"))]
+#[cfg(all(test, feature = "core"))]
 mod tests {
     use super::*;
 

@@ -9,28 +9,28 @@ pub mod bounded;
 mod compat;
 pub mod crc32c;
 pub(crate) mod encoding;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub(crate) mod health;
 mod histogram;
 pub mod host;
 pub mod id;
 pub mod metric;
 pub mod network;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub(crate) mod panics;
 pub(crate) mod progress;
 pub mod rng;
 pub mod secret;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub mod service;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub(crate) mod size;
 pub mod slab;
 pub mod sorted;
 pub(crate) mod suggest;
 pub mod time;
 pub mod timers;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub(crate) mod unordered_map;
 pub(crate) mod uuid;
 

@@ -97,7 +97,7 @@ fn masked(address: IpAddr, bits: u8) -> IpAddr {
 }
 
 /// Returns whether this is the address from which a machine's own programs reach it by default: 127.0.0.1 or ::1.
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub(crate) fn is_localhost(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(address) => address == Ipv4Addr::LOCALHOST,
@@ -107,7 +107,7 @@ pub(crate) fn is_localhost(address: IpAddr) -> bool {
 
 /// Returns whether a forwarder's caller has an address that only means "the forwarder's machine" to a server. `remote`
 /// is either end's address for the other. If that is a loopback address too, both share all such addresses.
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub(crate) fn names_no_other_host(caller: IpAddr, remote: IpAddr) -> bool {
     is_localhost(caller) || (caller.to_canonical().is_loopback() && !remote.to_canonical().is_loopback())
 }

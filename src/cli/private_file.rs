@@ -145,6 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn a_link_on_the_way_is_refused_if_another_user_has_planted_it() {
         assert!(rustix::process::geteuid().is_root(), "SKIP: only root can give a file away");
         let folder = tempfile::tempdir().unwrap();

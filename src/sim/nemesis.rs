@@ -18,7 +18,7 @@ use super::scenarios::{self, Scenario};
 use super::world::World;
 
 /// Time that the cluster is allowed for recovery after a fault.
-const RECOVERY: Duration = Duration::from_secs(12);
+pub(super) const RECOVERY: Duration = Duration::from_secs(12);
 /// Maximum duration of a fault between servers.
 const LONGEST: Duration = Duration::from_secs(12);
 

@@ -327,10 +327,22 @@ impl Options {
         let scenario = |scenario| Options { drill: Some(scenario), nemeses: 0, ..usual.clone() };
         match mutant {
             Mutant::SnapshotWithoutTail | Mutant::ForgetInstall => Options { snapshot_entries: 8, ..usual },
-            Mutant::RetrySentWrite => {
-                let latency = Duration::from_millis(20);
-                Options { keepers: 3, lockers: 0, latency, ..scenario(Scenario::KillLeader) }
-            }
+            // A write must be the last bytes of its connection when the leader dies, so there is little other traffic.
+            Mutant::RetrySentWrite => Options {
+                keepers: 8,
+                lockers: 0,
+                sessions: 0,
+                nodes: 1,
+                others: 0,
+                servers: 3,
+                spares: 0,
+                bad_wires: 0,
+                pool_full: 0,
+                busy: Duration::from_secs(60),
+                latency: Duration::from_millis(40),
+                sync_time: Duration::from_millis(20),
+                ..scenario(Scenario::KillLeader)
+            },
             Mutant::ClockStopsInPause => scenario(Scenario::PauseLeader),
             // Hardly anything but parked queries waits for the lease.
             Mutant::StaleAtDeadline => {

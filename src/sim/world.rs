@@ -86,7 +86,15 @@ impl World {
     /// Runs the simulation to its end and checks the result.
     pub fn run(mut self) -> Report {
         while self.step() {}
-        self.finish()
+        self.finish(true)
+    }
+
+    /// Runs the simulation until servers and agents have recovered from the last fault, and checks what has happened so far. This
+    /// leaves out the minutes in which the servers come to rest, and the checks of their final state.
+    pub fn run_briefly(mut self) -> Report {
+        let (options, machines) = (&self.ground.options, &self.ground.history.machines);
+        self.run_until(if options.agents > 0 { machines.converged_at } else { options.quiet_at() + nemesis::RECOVERY });
+        self.finish(false)
     }
 
     /// Postpones the end of the simulation, and runs until then.
@@ -382,11 +390,11 @@ impl World {
         }
     }
 
-    fn finish(mut self) -> Report {
+    fn finish(mut self, is_at_rest: bool) -> Report {
         if self.ground.trace.steps() > self.ground.options.max_steps() {
             self.ground.wrong("the world does not come to rest".to_owned());
         }
-        if !self.broken {
+        if is_at_rest && !self.broken {
             self.check_final_state();
         }
         let now = self.ground.now;

@@ -35,7 +35,7 @@ macro_rules! delegate_signatures {
         }
     };
 }
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub(crate) use delegate_signatures;
 
 /// A server certificate verifier that checks everything except the name.

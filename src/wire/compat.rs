@@ -14,7 +14,7 @@ pub(crate) mod body {
     }
 }
 
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub(crate) mod entry {
     pub(crate) mod var {
         pub use crate::wire::entry::var::EncryptedItems as Sealed;
@@ -22,7 +22,7 @@ pub(crate) mod entry {
     }
 }
 
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub(crate) mod gzip {
     pub use crate::wire::gzip::Compressor as Packer;
 }
@@ -31,7 +31,7 @@ pub(crate) mod pem {
     pub use crate::wire::pem::PemContents as Wanted;
 }
 
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub(crate) mod raft {
     pub use crate::wire::raft::DiskStatus as DiskRoom;
     pub use crate::wire::raft::SnapshotPosition as SnapshotPlace;

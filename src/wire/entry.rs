@@ -587,13 +587,13 @@ impl Command {
     }
 
     /// Returns the number of writes that the command stands for. Each takes one API index.
-    #[cfg(feature = "server")]
+    #[cfg(feature = "core")]
     pub(crate) fn write_count(&self) -> usize {
         if let Command::KvBatch { ops } = self { ops.len().clamp(1, kv::BATCH_WRITES_MAX) } else { 1 }
     }
 
     /// Returns the updates of a command that records the liveness of node agents.
-    #[cfg(feature = "server")]
+    #[cfg(feature = "core")]
     pub(crate) fn liveness_updates(&self) -> Option<&[liveness::LivenessUpdate]> {
         match self {
             Command::LivenessSet { updates }

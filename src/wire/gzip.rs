@@ -119,11 +119,14 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_bodies_round_trip(bodies in proptest::collection::vec(
-            prop_oneof![proptest::collection::vec(any::<u8>(), 0..5000), proptest::collection::vec(0u8..3, 0..90_000)],
+            (any::<u64>(), prop_oneof![(Just(256), 0..5000), (Just(3), 0..90_000)]),
             1..4,
         )) {
             let mut compressor = Compressor::default();
-            for body in bodies {
+            // A strategy for each byte would take most of the test's time.
+            for (seed, (values, length)) in bodies {
+                let mut rng = crate::base::rng::Rng::from_seed(seed);
+                let body: Vec<u8> = (0..length).map(|_| rng.below(values) as u8).collect();
                 prop_assert_eq!(unpack(&compressor.pack(&body)), body);
             }
         }

@@ -2,37 +2,37 @@
 //!
 //! This layer depends on neither the configuration nor any state machine.
 
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub mod archive;
 pub mod body;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub(crate) mod caller;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub(crate) mod certificate;
 pub(crate) mod chain_only;
 pub mod class;
 mod compat;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub(crate) mod enrolment;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub mod entry;
 pub mod first_byte;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub mod gzip;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub(crate) mod hcl;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub mod http;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub(crate) mod join_token;
 pub mod json;
 pub(crate) mod methods;
 pub mod msgpack;
 pub mod patch;
 pub mod pem;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub mod proxy;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub mod raft;
 pub mod rpc;
 pub mod streaming;

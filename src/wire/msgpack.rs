@@ -16,7 +16,7 @@ mod fast;
 mod messages;
 mod msg;
 mod scan;
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 mod sparse;
 
 pub use decode::{Decoder, Kind};
@@ -25,7 +25,7 @@ pub use messages::Messages;
 pub(crate) use msg::charge_copy;
 pub use msg::{Bytes, Fields, Msg, Raw, SharedBytes, decode_struct};
 pub use scan::{MAX_DEPTH, Scan, Scanner};
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub(crate) use sparse::SparseMap;
 
 /// An error from decoding or scanning msgpack.
@@ -43,7 +43,7 @@ pub struct DecodeError {
 /// The problem with a value that would take more memory than [`Decoder::within_own_size`] allows.
 const OVER_BUDGET: &str = "too many elements";
 
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 impl DecodeError {
     /// Whether the input is well formed as far as it was read, but has too many elements for its size.
     pub(crate) fn is_over_budget(&self) -> bool {

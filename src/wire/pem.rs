@@ -24,7 +24,7 @@ use crate::base::suggest::shell_path;
 
 use self::blocks::{Block, blocks};
 
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 pub(crate) use self::der::{pkcs8, rsa_numbers};
 #[doc(hidden)]
 pub use crate::wire::compat::pem::*;

@@ -38,6 +38,7 @@ fn three_servers_bootstrap_and_read_each_others_writes() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn bootstrap_waits_for_all_expected_servers() {
     let mut cluster = Cluster::prepare(Shape::of(3).cluster("election_timeout = \"250ms\""));
     cluster.run(0);
@@ -55,6 +56,7 @@ fn bootstrap_waits_for_all_expected_servers() {
 
 // Two halves that do not see each other, each too small; together they are one cluster with all four in it.
 #[test]
+#[ignore = "takes long"]
 fn partitioned_halves_bootstrap_one_cluster_only_after_healing() {
     let mut cluster = Cluster::prepare(Shape { expect: 3, ..Shape::of(4).cluster("election_timeout = \"250ms\"") });
     // Three may finish the bootstrap before the fourth is linked, which then needs the cluster's secret.

@@ -69,12 +69,14 @@ fn jump_clocks(mut cluster: Cluster) {
 }
 
 #[test]
+#[ignore = "needs libfaketime"]
 fn cluster_recovers_from_clock_jumps() {
     jump_clocks(Cluster::secured());
 }
 
 #[cfg(feature = "postgres")]
 #[test]
+#[ignore = "needs libfaketime"]
 fn cluster_recovers_from_clock_jumps_on_postgres() {
     jump_clocks(Cluster::secured().on_postgres());
 }

@@ -23,6 +23,7 @@ fn fill(folder: &Path) -> PathBuf {
 
 // R8.17
 #[test]
+#[ignore = "needs root, to mount a disk"]
 fn full_disks_refuse_writes_and_recover_by_themselves() {
     let mut cluster = Cluster::prepare(Shape::of(3).cluster("min_free_space = \"16MiB\""));
     let _mounted = [0, 1, 2].map(|at| SmallDisk::at(&cluster.servers[at].setup.data_dir(), "160m"));
@@ -46,6 +47,7 @@ fn full_disks_refuse_writes_and_recover_by_themselves() {
 // A leader whose own disk is full does not stop the others.
 // R8.17
 #[test]
+#[ignore = "needs root, to mount a disk"]
 fn one_full_disk_does_not_stop_other_servers() {
     let mut cluster = Cluster::prepare(Shape::of(3).cluster("min_free_space = \"16MiB\""));
     let _mounted = SmallDisk::at(&cluster.servers[0].setup.data_dir(), "160m");

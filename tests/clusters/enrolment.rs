@@ -73,6 +73,7 @@ fn a_cluster_grows_from_five_commands_and_outlives_its_first_machine() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn no_join_costs_a_cluster_its_majority() {
     let ((fleet, _hf1), (other, _elsewhere)) = (Fleet::init(&[]), Fleet::init(&[]));
     // The first attempt enrols a key and then fails. That key must not run under another name.
@@ -200,6 +201,7 @@ fn a_caller_without_a_certificate_can_only_enrol_and_only_so_often() {
 
 /// `HOLDFAST_LONG_RENEWAL=1` makes the certificates live two minutes, and the load last ten.
 #[test]
+#[ignore = "takes long"]
 fn certificates_are_renewed_under_load_and_after_all_have_expired() {
     let (lifetime, load) = if std::env::var_os("HOLDFAST_LONG_RENEWAL").is_some() { (120, "10m") } else { (8, "14s") };
     let (fleet, mut servers) = Fleet::of_three(&["--certificate-lifetime", &format!("{lifetime}s")]);
@@ -235,6 +237,7 @@ fn certificates_are_renewed_under_load_and_after_all_have_expired() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn machines_follow_a_new_ca_unless_the_old_one_is_compromised_and_revoking_shuts_out() {
     let (fleet, [_hf1, mut hf2, mut hf3]) = Fleet::of_three(&[]);
     let [web, mut away, gone] = ["web", "away", "gone"].map(|name| fleet.join(name, &fleet.agent_token));
@@ -334,6 +337,7 @@ fn a_running_command_follows_its_profile_to_a_new_ca() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn an_unused_profile_near_its_end_is_only_a_notice() {
     let (fleet, hf1) = Fleet::init(&["--certificate-lifetime", "60s"]);
     let file = hf1.dir().join("idle.json");

@@ -14,6 +14,7 @@ fn conditions(cluster: &Cluster, at: usize) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn a_server_without_a_majority_says_so_everywhere_and_recovers() {
     let mut cluster = Cluster::three();
     let status = |cluster: &Cluster, path| Caller::default().get(cluster.http(0), path).unwrap().status;

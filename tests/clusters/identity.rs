@@ -30,6 +30,7 @@ fn owners(folder: &Path) -> Vec<u32> {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn a_server_whose_log_was_deleted_does_not_vote_until_it_has_it_again() {
     let mut cluster = Cluster::three();
     let leader = cluster.until_leader();
@@ -74,6 +75,7 @@ fn a_copy_at_another_address_does_not_lead_relays_to_the_originals() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_refused_copy_becomes_a_cluster_of_its_own_under_sudo() {
     assert!(rustix::process::geteuid().is_root(), "SKIP: needs root, to run a command on another user's folder");
     let mut cluster = Cluster::three();
@@ -110,6 +112,7 @@ fn a_data_directory_that_is_moved_away_from_a_running_server_is_reported() {
 
 #[cfg(feature = "postgres")]
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn on_postgres_a_copy_stays_out_and_a_wiped_server_replaces_itself() {
     let database = crate::rig::postgres::Postgres::start();
     let tables = format!("[cluster.postgres]\nurl = {:?}", database.url());

@@ -137,6 +137,7 @@ fn rotate_and_kill_twice(cluster: &mut Cluster, probers: &[Prober]) -> bool {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn a_full_rotation_finishes_although_the_leader_is_killed_twice() {
     let count = std::env::var("HOLDFAST_ROTATION_VARIABLES").map_or(5_000, |count| count.parse().unwrap());
     let mut cluster = Cluster::secured();
@@ -193,11 +194,13 @@ fn a_removed_key_leaves_a_server_that_was_down_and_returns_with_a_restore() {
 
 #[cfg(feature = "postgres")]
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn on_postgres_a_removed_key_leaves_a_server_that_was_down_and_returns_with_a_restore() {
     remove_while_one_is_down_then_restore(Cluster::secured().on_postgres());
 }
 
 #[test]
+#[ignore = "takes long"]
 fn a_server_that_was_down_loads_the_newest_of_many_keys() {
     let mut cluster = Cluster::secured();
     cluster.bootstrap();

@@ -69,6 +69,7 @@ fn a_leader_that_is_cut_off_serves_no_old_reads() {
 
 // What the leader says reaches nobody, what it is told does; and the other way round.
 #[test]
+#[ignore = "takes long"]
 fn cluster_keeps_serving_through_a_one_way_partition_of_the_leader() {
     for leader_is_mute in [true, false] {
         let (cluster, load, leader, others) = under_load();
@@ -88,6 +89,7 @@ fn cluster_keeps_serving_through_a_one_way_partition_of_the_leader() {
 
 // A follower that was away brings no election when it comes back: pre-vote.
 #[test]
+#[ignore = "takes long"]
 fn a_follower_is_cut_off_and_healed_without_an_election() {
     let cluster = Cluster::three();
     let leader = cluster.until_leader();
@@ -130,6 +132,7 @@ fn slow_links_make_calls_slow_and_nothing_else() {
 
 // The largest transaction takes seconds to reach the followers, which is many election timeouts.
 #[test]
+#[ignore = "takes long"]
 fn a_large_transaction_on_slow_links_is_answered_without_an_election() {
     let cluster = Cluster::three();
     let leader = cluster.until_leader();
@@ -212,6 +215,7 @@ fn write_many(cluster: &Cluster, at: usize, count: u64) {
 
 // More entries than a log keeps: who missed them gets a snapshot, in chunks, while the others serve.
 #[test]
+#[ignore = "takes long"]
 fn a_follower_far_behind_catches_up_by_a_snapshot() {
     let mut cluster = Cluster::start(Shape::of(3).tables("[heartbeat]\nmin_ttl = \"300s\"\n"));
     let leader = cluster.until_leader();

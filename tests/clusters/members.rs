@@ -13,6 +13,7 @@ fn stable_at_once(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn a_new_server_is_first_a_learner_and_then_a_voter() {
     let mut cluster = Cluster::three();
     let leader = cluster.until_leader();

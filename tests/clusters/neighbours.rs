@@ -75,6 +75,7 @@ fn upgrade(mut cluster: Cluster, make_leader: impl FnOnce(&mut Cluster, &Load, u
 
 // R6.19
 #[test]
+#[ignore = "needs an earlier release"]
 fn a_cluster_is_upgraded_server_by_server_under_load() {
     let previous = released::latest();
     let mut cluster = Cluster::prepare(Shape::of(3));
@@ -91,6 +92,7 @@ fn a_cluster_is_upgraded_server_by_server_under_load() {
 // R6.19
 #[cfg(feature = "postgres")]
 #[test]
+#[ignore = "needs an earlier release"]
 fn a_cluster_on_postgres_is_upgraded_server_by_server_under_load() {
     let previous = released::latest();
     let database = Postgres::start();
@@ -195,12 +197,14 @@ fn upgrade_spoiled(mut cluster: Cluster) {
 }
 
 #[test]
+#[ignore = "needs an earlier release"]
 fn a_spoiled_calendar_is_corrected_once_the_last_server_is_upgraded() {
     upgrade_spoiled(Cluster::secured());
 }
 
 #[cfg(feature = "postgres")]
 #[test]
+#[ignore = "needs an earlier release"]
 fn a_spoiled_calendar_on_postgres_is_corrected_once_the_last_server_is_upgraded() {
     upgrade_spoiled(Cluster::secured().on_postgres());
 }
@@ -217,6 +221,7 @@ fn assert_data_is_opened(previous: &Path, config: &str) {
 
 // R6.20
 #[test]
+#[ignore = "needs an earlier release"]
 fn data_directory_of_earlier_releases_opens() {
     for program in [released::latest(), released::before_calendar_correction()] {
         assert_data_is_opened(&program, "");
@@ -226,6 +231,7 @@ fn data_directory_of_earlier_releases_opens() {
 // R6.20
 #[cfg(feature = "postgres")]
 #[test]
+#[ignore = "needs an earlier release"]
 fn database_of_earlier_releases_opens() {
     for program in [released::latest(), released::before_calendar_correction()] {
         let database = Postgres::start();
@@ -234,6 +240,7 @@ fn database_of_earlier_releases_opens() {
 }
 
 #[test]
+#[ignore = "needs an earlier release"]
 fn a_released_server_is_not_added_to_a_cluster_whose_data_it_cannot_read() {
     let mut cluster = Cluster::three();
     let is_converted = |at: usize| cluster.daemon(at).log.count("secrets are stored as digests") > 0;

@@ -131,6 +131,7 @@ fn a_fleet_outlives_a_leader(heartbeat: &str, count: u64, quiet: Duration) {
 
 // `tests/bench/cluster_fleet` sets the variables, for a large fleet with longer TTLs.
 #[test]
+#[ignore = "takes long"]
 fn a_change_of_leader_marks_no_node_down() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let (agents, times) = match number("HOLDFAST_FLEET_AGENTS") {
@@ -150,6 +151,7 @@ const SEEN_BY_THEN: Duration = Duration::from_secs(4);
 
 // What the agents said while it was stopped waits in its sockets when it wakes up, with all timers due.
 #[test]
+#[ignore = "takes long"]
 fn stalled_server_marks_no_node_down() {
     const AGENTS: u64 = 150;
     let daemon = Daemon::start(&format!("{HASTY}[limits]\nrpc_max_conns_per_client = 0"));
@@ -167,6 +169,7 @@ fn stalled_server_marks_no_node_down() {
 
 // A host is suspended with all of them; then only a server that leads nobody, whose agents are not heard meanwhile.
 #[test]
+#[ignore = "takes long"]
 fn stalled_cluster_marks_no_node_down() {
     const AGENTS: u64 = 60;
     let mut cluster = Cluster::start(Shape::of(3).tables(HASTY).direct());

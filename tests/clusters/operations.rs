@@ -58,6 +58,7 @@ fn run(mut cluster: Cluster, round: usize, operations: &[(&str, Operation)], tim
 }
 
 #[test]
+#[ignore = "takes long"]
 fn a_cluster_survives_clones_a_wipe_a_rollback_and_a_move() {
     let mut operations = OPERATIONS.to_vec();
     if let Ok(names) = std::env::var("HOLDFAST_OPERATIONS") {
@@ -74,6 +75,7 @@ fn a_cluster_survives_clones_a_wipe_a_rollback_and_a_move() {
 
 // This test is separate because it is skipped where no file system can be mounted.
 #[test]
+#[ignore = "needs root, to mount a disk"]
 fn a_cluster_survives_full_disks() {
     for round in 0..length().0 {
         let mut cluster = Cluster::secured();

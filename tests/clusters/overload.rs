@@ -93,6 +93,7 @@ fn waiting_calls_occupy_no_handler_thread() {
 
 // R6.9: the queue of the handlers. What is over it is refused by itself, and the rest is answered.
 #[test]
+#[ignore = "takes long"]
 fn calls_over_the_handler_queue_limit_are_refused() {
     let daemon = Daemon::start(&format!("[rpc]\nhandler_threads = 1\n{NO_LIMITS}"));
     let mut writer = RpcConn::dial(daemon.rpc, 6);
@@ -213,8 +214,9 @@ fn flood(rpc: SocketAddr, number: u64, flood: &Flood) {
 
 // R8.23: far more is written than the log takes. Nobody is elected, nodes are heard, and refusals say why.
 // The leader copies and applies entries between two messages to a follower. With a tenth of a core, that can outlast
-// the election timeout, so `tests/run` runs this test alone.
+// the election timeout, so `tests/run all` runs this test alone.
 #[test]
+#[ignore = "needs an idle machine"]
 fn a_flood_of_writes_costs_neither_the_leader_nor_a_heartbeat() {
     // The first line extends the rig's `[limits]`. The machine's own memory must not decide the outcome: below about
     // 21 GiB, the budget admits fewer of one client's writes than may wait for the log.
@@ -271,6 +273,7 @@ fn on_small_disks() -> (Cluster, Vec<SmallDisk>) {
 
 // R8.17
 #[test]
+#[ignore = "needs root, to mount a disk"]
 fn leader_low_on_space_is_reported_and_fails_no_write() {
     let (cluster, disks) = on_small_disks();
     let short = cluster.until_leader();
@@ -319,6 +322,7 @@ fn leader_low_on_space_is_reported_and_fails_no_write() {
 
 // R8.17: a write that found no room would end the process
 #[test]
+#[ignore = "needs root, to mount a disk"]
 fn a_follower_on_a_full_disk_lives_on_and_catches_up() {
     let (mut cluster, disks) = on_small_disks();
     let leader = cluster.until_leader();

@@ -50,6 +50,7 @@ fn inject_into_each(cluster: &mut Cluster, load: &Load, fault: fn(&mut Cluster, 
 
 // R4.8 to R4.11, R4.14, R4.21, R4.22, R4.41
 #[test]
+#[ignore = "takes long"]
 fn relay_hides_the_loss_of_a_server_from_clients() {
     for (what, fault) in [
         ("stopped", (|cluster, at| _ = cluster.stop(at)) as fn(&mut Cluster, usize)),
@@ -75,6 +76,7 @@ fn relay_hides_the_loss_of_a_server_from_clients() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn a_write_through_a_relay_is_refused_after_the_hold_timeout_when_the_majority_is_dead() {
     let mut cluster = Cluster::start(Shape::of(3).direct());
     let relay = relay_to(&cluster, "");

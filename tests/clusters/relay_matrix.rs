@@ -316,6 +316,7 @@ const RELAY: usize = 99;
 
 // R4.17
 #[test]
+#[ignore = "takes long"]
 fn relay_clients_continue_when_move_targets_close_stall_or_lag() {
     let cluster = Cluster::three();
     let old = cluster.until_leader();

@@ -144,18 +144,21 @@ fn a_restore_in_place_keeps_locks_and_wakes_watchers() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn a_restore_onto_new_machines_needs_the_keys_and_reuses_no_index() {
     restore_onto_new_machines(Cluster::secured(), "library");
 }
 
 #[cfg(feature = "postgres")]
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_restore_in_place_on_postgres_keeps_locks_and_wakes_watchers() {
     restore_in_place(Cluster::secured().on_postgres(), "library");
 }
 
 #[cfg(feature = "postgres")]
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_restore_into_a_new_database_needs_the_keys_and_reuses_no_index() {
     restore_onto_new_machines(Cluster::secured().on_postgres(), "session");
 }

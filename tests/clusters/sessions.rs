@@ -31,6 +31,7 @@ fn until_another_leads(cluster: &Cluster) -> usize {
 
 // R2.31, R2.32: it has a session of its own before the first write leaves it, and the keys of the ring before it answers.
 #[test]
+#[ignore = "takes long"]
 fn a_server_that_was_just_started_hides_the_death_of_the_leader() {
     let mut cluster = Cluster::three();
     for _ in 0..rounds() {

@@ -33,6 +33,7 @@ impl Drop for SlowSyncs {
 }
 
 #[test]
+#[ignore = "needs strace"]
 fn a_default_read_is_never_older_than_a_consistent_read_before_it() {
     let cluster = Cluster::three();
     let leader = cluster.until_leader();
@@ -55,6 +56,7 @@ fn a_default_read_is_never_older_than_a_consistent_read_before_it() {
 }
 
 #[test]
+#[ignore = "needs strace"]
 fn a_follower_that_is_behind_marks_its_stale_reads_as_out_of_date() {
     let cluster = Cluster::start(Shape::of(3).cluster("stalled_sync = \"10m\""));
     let leader = cluster.until_leader();
@@ -72,6 +74,7 @@ fn a_follower_that_is_behind_marks_its_stale_reads_as_out_of_date() {
 
 // R8.4
 #[test]
+#[ignore = "needs strace"]
 fn a_leader_whose_sync_hangs_hands_over_long_before_its_limit() {
     let cluster = Cluster::start(Shape::of(3).cluster("stalled_sync = \"10m\""));
     let old = cluster.until_leader();
@@ -85,6 +88,7 @@ fn a_leader_whose_sync_hangs_hands_over_long_before_its_limit() {
 }
 
 #[test]
+#[ignore = "needs strace"]
 fn a_snapshot_is_installed_although_its_syncs_together_exceed_the_limit() {
     let shape = Shape::of(3).cluster("stalled_sync = \"1s\"").tables("[variables]\nmax_size = \"512KiB\"").direct();
     let mut cluster = Cluster::start(shape);

@@ -107,6 +107,7 @@ fn outgrow(shape: Shape, size: &str, fitting_bytes: u64) {
 
 // R8.17
 #[test]
+#[ignore = "needs root, to mount a disk"]
 fn a_state_that_outgrows_its_disks_is_served_and_can_be_deleted() {
     // The full size, with default settings, takes minutes.
     if std::env::var_os("HOLDFAST_FULL_SIZE").is_some() {
@@ -118,6 +119,7 @@ fn a_state_that_outgrows_its_disks_is_served_and_can_be_deleted() {
 
 // R8.17
 #[test]
+#[ignore = "needs root, to mount a disk"]
 fn a_snapshot_that_does_not_fit_is_postponed_until_variables_are_deleted() {
     let (mut cluster, disks) = on_disks(Shape::of(1), "400m");
     cluster.put(0, "small", 1).unwrap();
@@ -143,6 +145,7 @@ fn a_snapshot_that_does_not_fit_is_postponed_until_variables_are_deleted() {
 
 // R8.17
 #[test]
+#[ignore = "needs root, to mount a disk"]
 fn locks_and_nodes_stay_alive_while_writes_are_refused() {
     let (cluster, disks) = on_disks(Shape::of(3), "160m");
     lock(&cluster, 0, "acquire").unwrap();

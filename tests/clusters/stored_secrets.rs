@@ -102,6 +102,7 @@ fn upgrade(cluster: &mut Cluster) -> [Vec<Vec<u8>>; 2] {
 }
 
 #[test]
+#[ignore = "needs an earlier release"]
 fn after_an_upgrade_no_snapshot_and_no_entry_has_a_secret() {
     let mut cluster = Cluster::secured();
     let secrets = upgrade(&mut cluster).concat();
@@ -117,6 +118,7 @@ fn after_an_upgrade_no_snapshot_and_no_entry_has_a_secret() {
 
 #[cfg(feature = "postgres")]
 #[test]
+#[ignore = "needs an earlier release"]
 fn after_an_upgrade_the_database_has_no_secret() {
     let mut cluster = Cluster::secured().on_postgres();
     let secrets = upgrade(&mut cluster).concat();

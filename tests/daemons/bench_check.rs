@@ -73,6 +73,7 @@ fn check_works_through_a_relay() {
 
 #[cfg(feature = "postgres")]
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn check_works_on_the_postgres_engine() {
     let database = crate::rig::postgres::Postgres::start();
     let server = Setup::new(&database.tables("")).filter("info").start().with_keys();

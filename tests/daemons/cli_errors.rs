@@ -160,6 +160,7 @@ fn http_gives_the_rule_for_paths_and_both_lists_of_servers_give_one_version() {
 }
 
 #[test]
+#[ignore = "needs the program script"]
 fn a_long_command_shows_progress_only_on_a_terminal() {
     let daemon = Daemon::start("");
     let file = daemon.setup.folder().join("debug.tar.gz");

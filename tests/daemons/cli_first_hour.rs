@@ -120,8 +120,9 @@ fn doctor_reports_taken_ports_and_unreachable_or_silent_servers() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = silent.local_addr().unwrap();
     let gone = own_address();
+    let absent = folder.join("nowhere/at/all").display().to_string();
     let config = format!(
-        "data_dir = \"/nowhere/at/all\"\n[listen]\nrpc = \"{taken}\"\nhttp = \"127.0.0.1:0\"\n\
+        "data_dir = {absent:?}\n[listen]\nrpc = \"{taken}\"\nhttp = \"127.0.0.1:0\"\n\
          [cluster]\nbootstrap_expect = 3\njoin = [\"{}\", \"{gone}\", \"nowhere.invalid:4647\"]\n\
          [regions]\nwest = [\"{}\"]\n",
         daemon.rpc, daemon.rpc
@@ -131,7 +132,7 @@ fn doctor_reports_taken_ports_and_unreachable_or_silent_servers() {
     let ports = found(&report, "ports", "fail");
     assert!(ports.len() == 1 && ports[0].contains("another program uses") && ports[0].contains("ss -"), "{report:#}");
     assert!(
-        found(&report, "data", "note").iter().any(|one| one.contains("/nowhere/at/all does not exist")),
+        found(&report, "data", "note").iter().any(|one| one.contains(&format!("{absent} does not exist"))),
         "{report:#}"
     );
     let up = found(&report, "peers", "ok");

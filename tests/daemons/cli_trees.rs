@@ -207,6 +207,7 @@ fn purge_removes_a_tree_only_if_recursive_and_confirmed() {
 }
 
 #[test]
+#[ignore = "needs the program script"]
 fn purge_asks_on_a_terminal_and_removes_only_what_it_counted() {
     let daemon = fresh("");
     daemon.holdfast(&["var", "put", "app/a", "k=v"]).ok();

@@ -170,6 +170,7 @@ fn the_value_limit_can_be_raised() {
 }
 
 #[test]
+#[ignore = "needs the program script"]
 fn the_command_line_takes_consuls_flags_and_loses_nothing_by_mistake() {
     let (daemon, consul) = start("");
     let kv = |line: &str| daemon.holdfast(&["kv"].into_iter().chain(line.split(' ')).collect::<Vec<_>>());

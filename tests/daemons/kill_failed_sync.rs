@@ -87,6 +87,7 @@ fn get(daemon: &Daemon, name: &str) -> String {
 
 // R7.4
 #[test]
+#[ignore = "needs root, to mount a disk"]
 fn a_record_whose_sync_failed_is_not_trusted_after_a_restart() {
     let setup = Setup::new("[cluster]\nmin_free_space = \"0B\"");
     let disk = Disk::at(&setup.data_dir()).expect("SKIP: no ext4 file system can be mounted here");

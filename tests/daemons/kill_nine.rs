@@ -43,8 +43,8 @@ fn is_as(found: &nodes::Found, (mark, ready): Written) -> bool {
 }
 
 /// Waits for something while writers run, then kills the daemon, also when it never came: that ends the writers.
-fn kill_after(daemon: &mut Daemon, pause: Duration, what: &str, mut is_so: impl FnMut() -> bool) {
-    let waited = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| wait_until(what, &mut is_so)));
+fn kill_after(daemon: &mut Daemon, pause: Duration, wait: impl FnOnce()) {
+    let waited = std::panic::catch_unwind(std::panic::AssertUnwindSafe(wait));
     thread::park_timeout(pause);
     daemon.kill();
     waited.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
@@ -143,7 +143,9 @@ fn acknowledged_writes_survive_kill_9() {
                 let (next, ledger, acknowledged, rpc) = (&next, &ledger, &acknowledged, daemon.rpc);
                 scope.spawn(move || write(writer, rpc, next, ledger, acknowledged));
             }
-            kill_after(&mut daemon, pause, "writes", || acknowledged.load(Ordering::Relaxed) >= before + writes);
+            kill_after(&mut daemon, pause, || {
+                wait_until("writes", || acknowledged.load(Ordering::Relaxed) >= before + writes)
+            });
         });
     }
     let mut daemon = setup.start();
@@ -196,7 +198,13 @@ fn acknowledged_writes_survive_kill_9_around_a_snapshot() {
             let (next, ledger, acknowledged, rpc) = (&next, &ledger, &acknowledged, daemon.rpc);
             scope.spawn(move || write(writer, rpc, next, ledger, acknowledged));
         }
-        kill_after(&mut daemon, Duration::ZERO, "a snapshot", taken);
+        // The time of so many writes depends on the machine, so each wait is for a hundred more.
+        kill_after(&mut daemon, Duration::ZERO, || {
+            for writes in (100..=10_000).step_by(100) {
+                wait_until("more writes", || taken() || acknowledged.load(Ordering::Relaxed) >= writes);
+            }
+            wait_until("a snapshot", taken);
+        });
     });
     let mut last_index = 0;
     let daemon = setup.start();

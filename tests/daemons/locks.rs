@@ -299,6 +299,7 @@ fn an_enforced_audit_log_refuses_calls_on_a_full_disk_until_it_is_repaired() {
 
 // R8.15: a follower, or a server that has just started, has no line to write.
 #[test]
+#[ignore = "needs root, to mount a disk"]
 fn an_enforced_audit_log_reports_a_full_disk_before_any_call_fails() {
     let setup = Setup::new("");
     let folder = setup.folder().join("audit");

@@ -97,6 +97,7 @@ fn bootstrap(server: &Daemon) -> String {
 }
 
 #[test]
+#[ignore = "needs root, to mount a disk"]
 fn a_disk_that_takes_only_deletions_lists_no_instance_of_an_agent_that_cannot_register() {
     let setup = Setup::new("cluster.min_free_space = '16MiB'\nheartbeat.unlist_after = '2s'\n");
     let disk = SmallDisk::at(&setup.data_dir(), "48m");
@@ -114,6 +115,7 @@ fn a_disk_that_takes_only_deletions_lists_no_instance_of_an_agent_that_cannot_re
 }
 
 #[test]
+#[ignore = "needs root, to mount a disk"]
 fn lookups_are_marked_as_out_of_date_while_the_disk_takes_nothing() {
     let setup = Setup::new("cluster.min_free_space = '16MiB'\nlisten.consul = '127.0.0.1:0'\n");
     let disk = SmallDisk::at(&setup.data_dir(), "48m");

@@ -72,6 +72,7 @@ fn a_wrong_assignment_is_refused_without_its_secret() {
 }
 
 #[test]
+#[ignore = "needs root, to make a namespace"]
 fn a_wildcard_is_never_advertised_without_a_default_route() {
     let link = "ip link add here type veth peer name there && ip link set here up && ip addr add 10.9.0.2/24 dev here";
     let second = format!("{link} && ip addr add 10.8.0.2/24 dev here");

@@ -28,6 +28,7 @@ fn ports_of_a_killed_daemon_stay_reserved_for_its_restart() {
 
 #[cfg(feature = "postgres")]
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn port_of_a_halted_database_stays_reserved_for_its_restart() {
     let database = crate::rig::postgres::Postgres::start();
     database.halt();

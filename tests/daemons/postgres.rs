@@ -72,6 +72,7 @@ fn reads(server: &Daemon, path: &str) {
 
 // R5.23, R5.25, R5.26
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_standby_takes_over_from_a_server_that_died() {
     let mut pair = Pair::start();
     write(&pair.servers[1], "before");
@@ -90,6 +91,7 @@ fn a_standby_takes_over_from_a_server_that_died() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_consul_session_and_its_key_outlive_the_server_that_held_the_lease() {
     let mut pair = Pair::start();
     let consul = Consul::of(&pair.servers[1]).ready();
@@ -109,6 +111,7 @@ fn a_consul_session_and_its_key_outlive_the_server_that_held_the_lease() {
 
 // R5.20, R5.21
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn paused_holder_exits_after_its_lease_is_taken() {
     let mut pair = Pair::start();
     write(&pair.servers[0], "before");
@@ -123,6 +126,7 @@ fn paused_holder_exits_after_its_lease_is_taken() {
 
 // R5.20
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_lease_that_is_taken_by_hand_ends_its_holder() {
     let mut pair = Pair::start();
     pair.database.sql("UPDATE holdfast.lease SET client_id = gen_random_uuid(), epoch = epoch + 5, replica = 1");
@@ -133,6 +137,7 @@ fn a_lease_that_is_taken_by_hand_ends_its_holder() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_server_without_the_secret_and_one_without_the_database_are_not_ready() {
     let pair = Pair::start();
     let outsider = Setup::new(&pair.database.tables("")).without_leader().start();
@@ -158,6 +163,7 @@ fn a_server_without_the_secret_and_one_without_the_database_are_not_ready() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_relay_leaves_a_follower_that_has_lost_its_database() {
     let database = Postgres::start();
     database.sql("CREATE ROLE follower LOGIN IN ROLE holdfast");
@@ -183,6 +189,7 @@ fn a_relay_leaves_a_follower_that_has_lost_its_database() {
 
 // A database makes a leader of a server that nobody can give a key.
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn leader_without_a_key_creates_one() {
     let mut pair = Pair::start();
     write(&pair.servers[0], "before");
@@ -204,6 +211,7 @@ fn leader_without_a_key_creates_one() {
 
 // R5.22
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_server_that_is_stopped_gives_its_lease_back() {
     let mut pair = Pair::start();
     write(&pair.servers[1], "before");
@@ -218,6 +226,7 @@ fn a_server_that_is_stopped_gives_its_lease_back() {
 
 // R5.12, R5.14, R5.17
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn service_resumes_after_a_database_crash() {
     let pair = Pair::start();
     write(&pair.servers[0], "before");
@@ -241,6 +250,7 @@ fn service_resumes_after_a_database_crash() {
 
 // R5.12
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn database_refusal_fails_startup() {
     let database = Postgres::start();
     let tables = database.tables("").replace("/hf\"", "/none\"");
@@ -250,6 +260,7 @@ fn database_refusal_fails_startup() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_server_that_restarts_alone_still_names_the_other_member_to_relays() {
     let Pair { database: _database, servers: [first, second] } = Pair::start();
     write(&second, "linked");

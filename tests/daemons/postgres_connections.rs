@@ -58,6 +58,7 @@ fn doctor_of(setup: &Setup, rpc: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_commit_that_the_standby_lacks_is_neither_acknowledged_nor_read() {
     let primary = Postgres::start();
     let standby = primary.standby();
@@ -90,6 +91,7 @@ fn a_commit_that_the_standby_lacks_is_neither_acknowledged_nor_read() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn writes_resume_after_a_promotion_while_the_old_primary_is_silent() {
     let primary = Postgres::start();
     let standby = primary.standby();
@@ -109,6 +111,7 @@ fn writes_resume_after_a_promotion_while_the_old_primary_is_silent() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_primary_that_turns_read_only_is_left_for_the_promoted_standby() {
     let primary = Postgres::start();
     let standby = primary.standby();
@@ -123,6 +126,7 @@ fn a_primary_that_turns_read_only_is_left_for_the_promoted_standby() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_server_works_in_a_database_with_another_owner_and_unusual_defaults() {
     let database = Postgres::start();
     database.sql("CREATE ROLE owner LOGIN; CREATE ROLE app LOGIN");
@@ -172,6 +176,7 @@ fn a_server_works_in_a_database_with_another_owner_and_unusual_defaults() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn doctor_and_log_tell_whether_a_failover_may_lose_writes() {
     let primary = Postgres::start();
     primary.sql(
@@ -257,6 +262,7 @@ fn pooler(database: &Postgres, shares: bool) -> String {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_pooler_works_in_session_mode_and_is_named_in_transaction_mode() {
     let database = Postgres::start();
     let shared = setup(&pooler(&database, true));
@@ -272,6 +278,7 @@ fn a_pooler_works_in_session_mode_and_is_named_in_transaction_mode() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn no_output_has_a_part_of_a_password() {
     let database = Postgres::start();
     let port = database.port();

@@ -133,6 +133,7 @@ fn run_tool(database: &Postgres, tool: &str, args: &[&str], file: &Path) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_server_refuses_a_database_without_its_cluster_and_creates_nothing() {
     let database = Postgres::start();
     database.sql("CREATE DATABASE other");
@@ -159,6 +160,7 @@ fn a_server_refuses_a_database_without_its_cluster_and_creates_nothing() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn running_servers_wait_for_a_restored_dump_and_continue_above_their_fences() {
     let database = Postgres::start();
     let [mut first, mut second] = pair(&database.url());
@@ -179,6 +181,7 @@ fn running_servers_wait_for_a_restored_dump_and_continue_above_their_fences() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_copy_from_a_dump_leaves_the_originals_backups_and_a_restart_does_not() {
     let (databases, shared) = ([Postgres::start(), Postgres::start()], tempfile::tempdir().unwrap());
     let backup = format!("[backup]\nevery = '1s'\nkeep = 1\ndir = {:?}", shared.path());
@@ -206,6 +209,7 @@ fn a_copy_from_a_dump_leaves_the_originals_backups_and_a_restart_does_not() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn watchers_learn_that_a_restored_dump_has_undone_a_write() {
     let database = Postgres::start();
     let mut server = on(&Setup::new(""), &database.url()).start();
@@ -245,6 +249,7 @@ fn watchers_learn_that_a_restored_dump_has_undone_a_write() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn an_idle_leader_notices_a_promotion_that_lost_its_writes() {
     let primary = Postgres::start();
     let standby = primary.standby();
@@ -268,6 +273,7 @@ fn an_idle_leader_notices_a_promotion_that_lost_its_writes() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_killed_follower_remembers_the_fences_that_the_database_forgets() {
     let database = Postgres::start();
     let [mut first, mut second] = pair(&database.url());
@@ -284,6 +290,7 @@ fn a_killed_follower_remembers_the_fences_that_the_database_forgets() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn an_idle_leader_checks_the_end_of_the_log_when_it_renews() {
     let database = Postgres::start();
     let mut server = on(&Setup::new(""), &database.url()).start();
@@ -295,6 +302,7 @@ fn an_idle_leader_checks_the_end_of_the_log_when_it_renews() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_follower_notices_another_entry_with_the_same_index_and_epoch() {
     let database = Postgres::start();
     let [mut first, mut second] = pair(&database.url());
@@ -309,6 +317,7 @@ fn a_follower_notices_another_entry_with_the_same_index_and_epoch() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn the_leader_on_a_former_primary_stops_serving() {
     let primary = Postgres::start();
     let [mut first, mut second] = pair(&primary.url());
@@ -335,6 +344,7 @@ fn the_leader_on_a_former_primary_stops_serving() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_restarted_follower_answers_no_stale_read_before_it_has_the_log() {
     let database = Postgres::start();
     let [first, mut second] = pair(&database.url());
@@ -358,6 +368,7 @@ fn a_restarted_follower_answers_no_stale_read_before_it_has_the_log() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_holder_that_cannot_write_says_so_and_releases_the_lease() {
     let database = Postgres::start();
     database.sql("CREATE ROLE limited LOGIN; GRANT CREATE ON DATABASE hf TO limited");
@@ -382,6 +393,7 @@ fn a_holder_that_cannot_write_says_so_and_releases_the_lease() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn servers_with_the_key_ring_and_the_secret_succeed_lost_ones() {
     let database = Postgres::start();
     let mut old = pair(&database.url());
@@ -414,6 +426,7 @@ fn servers_with_the_key_ring_and_the_secret_succeed_lost_ones() {
 
 // The recipe of holdfast-postgres(7). On the way back the old tables are still there.
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn the_state_moves_to_raft_and_back() {
     let database = Postgres::start();
     let [mut server, mut second] = pair(&database.url());
@@ -466,6 +479,7 @@ fn with_slow_answers(database: &Postgres) -> String {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_default_read_is_not_behind_a_consistent_read_at_a_follower() {
     let database = Postgres::start();
     let [leader, follower] = pair_of(None, [&with_slow_answers(&database), &database.url()]);
@@ -484,6 +498,7 @@ fn a_default_read_is_not_behind_a_consistent_read_at_a_follower() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_server_on_a_promoted_copy_leaves_the_original_alone() {
     let database = Postgres::start();
     let [first, _second] = pair(&database.url());
@@ -504,6 +519,7 @@ fn a_server_on_a_promoted_copy_leaves_the_original_alone() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_member_that_starts_without_its_database_says_so_and_carries_on() {
     let database = Postgres::start();
     let mut server = on(&Setup::new(""), &database.url()).start();
@@ -517,6 +533,7 @@ fn a_member_that_starts_without_its_database_says_so_and_carries_on() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_server_waits_for_the_log_while_tables_are_restored_one_by_one() {
     let database = Postgres::start();
     let mut server = on(&Setup::new(""), &database.url()).start();
@@ -531,11 +548,13 @@ fn a_server_waits_for_the_log_while_tables_are_restored_one_by_one() {
 }
 
 #[test]
+#[ignore = "needs an earlier release"]
 fn released_and_current_servers_share_the_tables() {
     share_the_tables_with(&released::latest());
 }
 
 #[test]
+#[ignore = "needs an earlier release"]
 fn servers_of_the_first_schema_and_current_ones_share_the_tables() {
     share_the_tables_with(&released::before_calendar_correction());
 }

@@ -122,6 +122,7 @@ fn a_service_without_an_agent_and_its_session_survive_a_restart_and_a_restore() 
 
 #[cfg(feature = "postgres")]
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_service_without_an_agent_and_its_session_survive_in_postgresql() {
     let database = crate::rig::postgres::Postgres::start();
     restart_and_restore(Daemon::start(&format!("{PORTS}{}", database.tables(""))));

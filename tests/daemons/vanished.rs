@@ -19,6 +19,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 const SERVER: &str = "192.0.2.1";
 
 #[test]
+#[ignore = "needs root, to make a namespace"]
 fn readers_that_vanish_are_dropped_within_a_minute() {
     if std::env::var_os(INSIDE).is_some() {
         return inside();
@@ -30,7 +31,11 @@ fn readers_that_vanish_are_dropped_within_a_minute() {
     // The thread of a test has its name.
     let name = std::thread::current().name().unwrap().to_owned();
     let mut again = Command::new("unshare");
-    again.arg("--net").arg(std::env::current_exe().unwrap()).args(["--exact", "--nocapture", &name]).env(INSIDE, "1");
+    again
+        .arg("--net")
+        .arg(std::env::current_exe().unwrap())
+        .args(["--exact", "--ignored", "--nocapture", &name])
+        .env(INSIDE, "1");
     // Its summary would be counted as one more test that passed.
     assert!(again.stdout(Stdio::null()).status().unwrap().success());
 }

@@ -3,8 +3,8 @@
 //! Only [`hostile`] uses holdfast's library. The other clients have their own msgpack, yamux and HTTP, so that an error
 //! in a codec cannot cancel itself out. Every wait is on a condition and has a deadline.
 //!
-//! A test that lacks a tool or a privilege never returns early: it panics with a message that starts with `SKIP: `.
-//! Under `cargo test` that is a failure which says what is missing; `tests/run` counts it as a skip and names it.
+//! A test that needs a tool or a privilege is `#[ignore]`d with that reason. If it runs and lacks one, it never returns
+//! early: it panics with a message that starts with `SKIP: `, which `tests/run all` counts as a skip and names.
 
 #![allow(dead_code, unused_imports, missing_docs)]
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use holdfast::sim::Options;
 use holdfast::sim::drills::Scenario;
 
-use crate::rig::{run, seeds, try_all};
+use crate::rig::{run, run_briefly, seeds, try_all, try_few_seeds};
 
 fn options(seed: u64) -> Options {
     let scenarios = [Scenario::KillLeader, Scenario::PauseLeader, Scenario::Restart];
@@ -24,6 +24,12 @@ fn options(seed: u64) -> Options {
 }
 
 #[test]
+fn a_few_seeds_pass() {
+    try_few_seeds(2, options, run_briefly);
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
 fn all_is_well_with_batches_of_writes() {
     let mut batches = 0;
     try_all(seeds(16), options, run, |report| batches += report.batches);
@@ -31,12 +37,14 @@ fn all_is_well_with_batches_of_writes() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn calls_that_wait_for_the_audit_log_keep_every_guarantee() {
     try_all(seeds(6), |seed| Options { enforces_audit: true, ..options(seed) }, run, drop);
 }
 
 // The checkers excuse an unanswered call after any other fault.
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_call_whose_audit_sync_fails_is_answered() {
     let calm = |seed| Options { nemeses: 0, drill: None, bad_wires: 0, keep_log: true, ..Options::relayed(seed) };
     let mut refusals = 0;

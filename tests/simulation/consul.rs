@@ -2,7 +2,7 @@
 
 use holdfast::sim::{Mutant, Options, World};
 
-use crate::rig::Worlds;
+use crate::rig::{Worlds, run_briefly, try_few_seeds};
 
 const CONSUL: Worlds = Worlds {
     seeds: 24,
@@ -11,32 +11,37 @@ const CONSUL: Worlds = Worlds {
 };
 
 #[test]
+fn a_few_seeds_pass() {
+    try_few_seeds(2, CONSUL.of, run_briefly);
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
 fn all_is_well_in_even_seeds() {
     CONSUL.try_seeds(0);
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn all_is_well_in_odd_seeds() {
     CONSUL.try_seeds(1);
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn each_checker_catches_its_mutant() {
     for (mutant, finding) in [
         (Mutant::KvLoseWrite, "not linearizable"),
         (Mutant::KvStealLock, "two holders"),
         (Mutant::KvSingleTtl, "a session ended early"),
     ] {
-        let is_caught = |seed| {
-            let report = World::new((CONSUL.with_mutant)(seed, mutant)).run();
-            report.faults_done > 0 && report.wrongs.iter().any(|violation| violation.starts_with(finding))
-        };
-        assert!((0..20).any(is_caught), "{mutant:?}");
+        CONSUL.catch_with(mutant, 20, &[&[finding]]);
     }
 }
 
 // A server with a full disk forwards stale reads to a leader that cannot commit, and so is not ready.
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_leader_that_is_not_ready_answers_forwarded_stale_reads() {
     let report = World::new(Options::with_consul(1_798_606_303_015)).run();
     assert!(report.wrongs.is_empty(), "{}", report.wrongs.join("\n"));

@@ -9,7 +9,8 @@ use holdfast::base::time::Instant;
 use holdfast::sim::ground::{Event, Nemesis};
 use holdfast::sim::{Mutant, Options, Report, World};
 
-use crate::rig::{number, seeds, try_all};
+use crate::rig::{number, seeds, try_all, try_few_seeds};
+use crate::search::until_caught;
 
 /// Seeds within which a thousand power cuts must have happened.
 const SEEDS_MAX: u64 = 1000;
@@ -37,8 +38,14 @@ fn world(seed: u64) -> Options {
     if seed.is_multiple_of(8) { Options::cluster(seed) } else { Options::from_seed(seed) }
 }
 
+#[test]
+fn a_few_seeds_pass() {
+    try_few_seeds(2, world, live_with_failing_syncs);
+}
+
 // R7.4
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_thousand_power_cuts_among_failing_syncs_take_nothing_that_was_acknowledged() {
     let (cuts, failed) = (Cell::new(0), Cell::new(0));
     let has_count = number("HOLDFAST_SIM_SEEDS").or(number("HOLDFAST_SIM_SEED")).is_some();
@@ -57,16 +64,10 @@ fn a_thousand_power_cuts_among_failing_syncs_take_nothing_that_was_acknowledged(
 
 // R7.2, R7.4: `mutants.rs` has the same for a server that is alone.
 #[test]
+#[ignore = "needs an optimized build"]
 fn replica_that_acknowledges_unsynced_entries_is_caught() {
-    let found = (0..100).find_map(|seed| {
+    until_caught("TrustMemory", 100, |seed| {
         let options = Options { fault: Some(Mutant::TrustMemory), nemeses: 0, drill: None, ..Options::cluster(seed) };
-        let report = live_with_failing_syncs(options);
-        report
-            .wrongs
-            .into_iter()
-            .find(|violation| violation.contains(" vouches for entry "))
-            .map(|violation| (seed, violation))
+        live_with_failing_syncs(options).wrongs.into_iter().find(|violation| violation.contains(" vouches for entry "))
     });
-    let (seed, violation) = found.expect("it was not caught in 100 seeds");
-    eprintln!("caught in {} seeds: {violation}", seed + 1);
 }

@@ -5,9 +5,15 @@ use std::collections::BTreeMap;
 
 use holdfast::sim::{Options, Report};
 
-use crate::rig::{run, seeds, try_all};
+use crate::rig::{run, run_briefly, seeds, try_all, try_few_seeds};
 
 #[test]
+fn a_few_seeds_pass() {
+    try_few_seeds(2, Options::with_full_memory, run_briefly);
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
 fn all_is_well_while_only_growth_is_refused() {
     let (seeds, mut counts) = (seeds(3), BTreeMap::<_, u64>::new());
     let count =

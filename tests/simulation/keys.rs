@@ -1,8 +1,8 @@
 //! Worlds of all kinds in which an operator rotates and removes keys, under the usual faults.
 
-use holdfast::sim::{Mutant, Options, World};
+use holdfast::sim::{Mutant, Options};
 
-use crate::rig::Worlds;
+use crate::rig::{Worlds, run_briefly, try_few_seeds};
 
 const KEYS: Worlds = Worlds {
     seeds: 20,
@@ -12,34 +12,40 @@ const KEYS: Worlds = Worlds {
 
 /// Asserts that the checker of the keys, and not only another one, catches a mutant.
 fn catch(mutant: Mutant, words: &str) {
-    let is_caught = |seed| {
-        let report = World::new((KEYS.with_mutant)(seed, mutant)).run();
-        report.faults_done > 0 && report.wrongs.iter().any(|violation| violation.contains(words))
-    };
-    assert!((0..40).any(is_caught), "{mutant:?} was not caught");
+    KEYS.catch_with(mutant, 40, &[&[words]]);
 }
 
 #[test]
+fn a_few_seeds_pass() {
+    try_few_seeds(2, KEYS.of, run_briefly);
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
 fn all_is_well_in_even_seeds() {
     KEYS.try_seeds(0);
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn all_is_well_in_odd_seeds() {
     KEYS.try_seeds(1);
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn follower_that_keeps_a_removed_key_is_caught() {
     catch(Mutant::KeepRemovedKey, "still has the removed key");
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn deletion_of_other_keys_is_caught() {
     catch(Mutant::DeleteOtherKeys, "lacks a key");
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn unfinished_reencryption_is_caught() {
     catch(Mutant::LoseReencryption, "re-encryption has not finished");
 }

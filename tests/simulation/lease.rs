@@ -4,16 +4,23 @@
 
 use holdfast::sim::{Mutant, Options, World};
 
-use crate::rig::Worlds;
+use crate::rig::{Worlds, run_briefly, try_few_seeds};
 
 const LEASE: Worlds = Worlds { seeds: 60, of: Options::with_database, with_mutant: Options::planted_in_database };
 
 #[test]
+fn a_few_seeds_pass() {
+    try_few_seeds(2, LEASE.of, run_briefly);
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
 fn all_is_well_in_even_seeds() {
     LEASE.try_seeds(0);
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn all_is_well_in_odd_seeds() {
     LEASE.try_seeds(1);
 }
@@ -35,6 +42,7 @@ mutants! {
 
 // In this world a client subscribes between a server's installing a snapshot and its event loop's hearing of it.
 #[test]
+#[ignore = "needs an optimized build"]
 fn no_event_is_skipped_silently_after_a_snapshot() {
     let report = World::new(Options::with_database(1_798_200_185_702)).run();
     assert!(report.wrongs.is_empty(), "{}", report.wrongs.join("\n"));
@@ -48,16 +56,24 @@ const LOSSY: Worlds = Worlds {
 };
 
 #[test]
+fn a_few_seeds_pass_with_a_lossy_database() {
+    try_few_seeds(2, LOSSY.of, run_briefly);
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
 fn fences_never_repeat_in_even_seeds() {
     LOSSY.try_seeds(0);
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn fences_never_repeat_in_odd_seeds() {
     LOSSY.try_seeds(1);
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn reused_indexes_are_caught() {
     LOSSY.catch(Mutant::ReuseIndexes);
 }

@@ -1,4 +1,7 @@
 //! Seeded simulations, which check that invariants hold and that mutants (deliberate bugs) are caught.
+//!
+//! Without optimization a seed takes twenty times as long. So plain `cargo test` runs only a few seeds of each world,
+//! and `tests/run all` runs the ignored tests on an optimized build.
 
 // Clippy applies its settings for tests only to code under `cfg(test)`.
 #![cfg(test)]
@@ -22,6 +25,7 @@ mod operations;
 mod relay;
 mod restores;
 mod scripted;
+mod search;
 mod second_engine;
 mod services;
 mod slow_disks;

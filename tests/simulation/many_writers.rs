@@ -5,7 +5,7 @@ use std::time::Duration;
 use holdfast::sim::Options;
 use holdfast::sim::drills::Scenario;
 
-use crate::rig::{run, seeds, try_all};
+use crate::rig::{run, run_briefly, seeds, try_all, try_few_seeds};
 
 fn options(seed: u64) -> Options {
     let scenarios = [Scenario::KillLeader, Scenario::PauseLeader, Scenario::Restart];
@@ -21,6 +21,12 @@ fn options(seed: u64) -> Options {
 }
 
 #[test]
+fn a_few_seeds_pass() {
+    try_few_seeds(2, options, run_briefly);
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
 fn all_is_well_with_many_writers() {
     let mut entries = 0;
     try_all(seeds(6), options, run, |report| entries += report.entries);

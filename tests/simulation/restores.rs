@@ -2,7 +2,7 @@
 
 use holdfast::sim::{Mutant, Options, World};
 
-use crate::rig::Worlds;
+use crate::rig::{Worlds, run_briefly, try_few_seeds};
 
 const RESTORES: Worlds = Worlds {
     seeds: 24,
@@ -11,16 +11,24 @@ const RESTORES: Worlds = Worlds {
 };
 
 #[test]
+fn a_few_seeds_pass() {
+    try_few_seeds(2, RESTORES.of, run_briefly);
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
 fn all_is_well_in_even_seeds() {
     RESTORES.try_seeds(0);
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn all_is_well_in_odd_seeds() {
     RESTORES.try_seeds(1);
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn restores_succeed_on_both_engines_and_through_a_relay() {
     for seed in 0..3 {
         let report = World::new(Options { nemeses: 0, drill: None, ..Options::with_restores(seed) }).run();
@@ -29,11 +37,13 @@ fn restores_succeed_on_both_engines_and_through_a_relay() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn restore_that_drops_locks_and_keeps_indexes_is_caught() {
     RESTORES.catch(Mutant::PlainRestore);
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn uncorrected_calendar_is_caught() {
     RESTORES.catch(Mutant::KeepCalendar);
 }

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use holdfast::sim::{Mutant, Options, Report, World};
 
+use crate::search::until_caught;
+
 /// A mutant that is not caught in so many seeds is not caught.
 const MOST_SEEDS: u64 = 1000;
 
@@ -162,9 +164,25 @@ pub fn try_all(
     assert!(failed.is_empty(), "these seeds failed (HOLDFAST_SIM_SEED=N shows one again): {failed:?}");
 }
 
+/// Runs the seeds of a world that plain `cargo test` has time for: short ones with at most three servers. They lie
+/// beyond those of the ignored tests.
+pub fn try_few_seeds(count: usize, of: fn(u64) -> Options, run: fn(Options) -> Report) {
+    let few = || (MOST_SEEDS..).filter(|seed| of(*seed).servers <= 3).take(count).collect();
+    let seeds: Vec<u64> = number("HOLDFAST_SIM_SEED").map_or_else(few, |seed| vec![seed]);
+    let of = |seed| Options { busy: Duration::from_secs(12), ..of(seed) };
+    let mut answered = 0;
+    try_all(seeds.into_iter(), of, run, |report| answered += report.answered);
+    assert!(answered > 0, "no call was answered");
+}
+
 /// Runs a world to its end.
 pub fn run(options: Options) -> Report {
     World::new(options).run()
+}
+
+/// Runs a world without its idle end, which is most of a cluster's time.
+pub fn run_briefly(options: Options) -> Report {
+    World::new(options).run_briefly()
 }
 
 impl Worlds {
@@ -196,22 +214,29 @@ impl Worlds {
         assert_eq!(hashes.len() as u64, seeds);
     }
 
-    /// A mutant is caught, and not before it takes effect. (R7.2)
+    /// Asserts that a mutant is caught, and not before it takes effect. (R7.2)
+    #[track_caller]
     pub fn catch(&self, mutant: Mutant) {
-        self.catch_from(0, mutant);
-    }
-
-    /// Like [`Worlds::catch`], but tries the seed `first` before the others. A stale `first` costs only time.
-    pub fn catch_from(&self, first: u64, mutant: Mutant) {
-        let found = std::iter::once(first).chain((0..MOST_SEEDS).filter(|seed| *seed != first)).find_map(|seed| {
-            let report = World::new((self.with_mutant)(seed, mutant)).run();
+        until_caught(&format!("{mutant:?}"), MOST_SEEDS, |seed| {
+            let report = run((self.with_mutant)(seed, mutant));
             let shown = report.wrongs.into_iter().next()?;
             let made = report.faults_done > 0 || !is_counted(mutant);
             assert!(made, "seed {seed} is wrong before the mutant takes effect: {shown}");
-            Some((seed, shown))
+            Some(shown)
         });
-        let Some((seed, shown)) = found else { panic!("{mutant:?} was not caught in {MOST_SEEDS} seeds") };
-        println!("{mutant:?} was caught by seed {seed}: {shown}");
+    }
+
+    /// Asserts that a mutant causes each of `findings` within `limit` seeds. A finding is the parts of one violation.
+    #[track_caller]
+    pub fn catch_with(&self, mutant: Mutant, limit: u64, findings: &[&[&str]]) {
+        let mut reports = BTreeMap::new();
+        for (nth, parts) in findings.iter().enumerate() {
+            until_caught(&format!("{mutant:?}/{nth}"), limit, |seed| {
+                let report = reports.entry(seed).or_insert_with(|| run((self.with_mutant)(seed, mutant)));
+                let found = report.wrongs.iter().find(|violation| parts.iter().all(|part| violation.contains(part)));
+                found.filter(|_| report.faults_done > 0).cloned()
+            });
+        }
     }
 }
 
@@ -220,13 +245,14 @@ fn is_counted(mutant: Mutant) -> bool {
     !matches!(mutant, Mutant::SkewedTimers | Mutant::LateTimeouts | Mutant::ForgetTornTail)
 }
 
-/// A test for each mutant, and one that none of a list is left out. A number names a seed that catches a rare mutant.
+/// A test for each mutant, and one that none of a list is left out.
 macro_rules! mutants {
-    ($worlds:expr, all of $all:expr; $($name:ident: $mutant:ident $(, $seed:literal)?;)*) => {
+    ($worlds:expr, all of $all:expr; $($name:ident: $mutant:ident;)*) => {
         $(
             #[test]
+            #[ignore = "needs an optimized build"]
             fn $name() {
-                $worlds.catch_from([$($seed,)? 0][0], Mutant::$mutant);
+                $worlds.catch(Mutant::$mutant);
             }
         )*
 

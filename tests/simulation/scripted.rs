@@ -72,6 +72,7 @@ fn leave_follower_behind(options: Options) -> World {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn follower_that_is_behind_forwards_a_consistent_read() {
     let script = |options| {
         let mut world = leave_follower_behind(options);
@@ -87,6 +88,7 @@ fn follower_that_is_behind_forwards_a_consistent_read() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn follower_gets_a_snapshot_soon_after_its_disk_has_space() {
     let script = |options| {
         let mut world = leave_follower_behind(options);
@@ -102,6 +104,7 @@ fn follower_gets_a_snapshot_soon_after_its_disk_has_space() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn node_drained_as_its_ttl_expires_goes_down_promptly() {
     let of = |seed| Options { silent_nodes: 1, disk_blocks: false, ..idle(Options::cluster(seed)) };
     let script = |options| {
@@ -133,6 +136,7 @@ fn node_drained_as_its_ttl_expires_goes_down_promptly() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn only_member_is_not_retired_while_another_server_waits_to_join() {
     let of = |seed| Options { servers: 2, ..idle(Options::with_database(seed)) };
     let script = |options| {

@@ -15,6 +15,7 @@ fn calm(seed: u64, delays_ms: [u64; 3]) -> Options {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn reads_never_go_back_when_one_disk_is_slower() {
     // Leadership moves, so that the slow disk is the leader's at times.
     let of = |seed| Options { drill: Some(Scenario::Calendars), ..calm(seed, [400, 0, 0]) };
@@ -22,6 +23,7 @@ fn reads_never_go_back_when_one_disk_is_slower() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn one_election_is_enough_when_all_disks_are_slow() {
     try_all(seeds(4), |seed| calm(seed, [400; 3]), run, |report| assert_eq!(report.reigns, 1));
 }

@@ -28,11 +28,13 @@ fn large_transactions_cause_no_election(bits_per_second: u64, round_trip: Durati
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn large_transactions_at_10_mbit_and_50_ms_cause_no_election() {
     large_transactions_cause_no_election(10_000_000, Duration::from_millis(50));
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn large_transactions_at_40_mbit_cause_no_election() {
     large_transactions_cause_no_election(40_000_000, Duration::ZERO);
 }

@@ -171,6 +171,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs a file system with ACLs"]
     fn an_acl_is_kept() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("file");
@@ -188,6 +189,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn the_owner_is_kept_only_if_that_user_cannot_have_planted_the_file() {
         assert!(rustix::process::geteuid().is_root(), "SKIP: only root can give a file away");
         let folder = tempfile::tempdir().unwrap();

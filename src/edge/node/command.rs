@@ -277,6 +277,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs setsid"]
     fn no_process_outlasts_the_timeout_or_the_end_of_its_command() {
         let output = run(&["sh", "-c", "sleep 99 & echo $!; setsid sleep 99 & echo $!; wait"], Duration::from_secs(3));
         let pids: Vec<&str> = output.strip_prefix("timed out after 3s: ").unwrap().lines().collect();

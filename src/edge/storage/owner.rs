@@ -83,6 +83,7 @@ mod tests {
     use std::os::unix::fs::{MetadataExt, chown, symlink};
 
     #[test]
+    #[ignore = "needs root"]
     fn chown_of_root_files_does_not_follow_symlinks() {
         assert!(rustix::process::geteuid().is_root(), "SKIP: needs root");
         let parent = tempfile::tempdir().unwrap();

@@ -57,6 +57,7 @@ mod tests {
 
     // A time namespace whose boot clock is ahead of its monotonic clock looks like a machine that was suspended.
     #[test]
+    #[ignore = "needs root, to make a namespace"]
     fn time_includes_suspend() {
         const INSIDE: &str = "HOLDFAST_TEST_SUSPENDED";
         const SUSPENDED: Duration = Duration::from_secs(1_000_000_000);
@@ -71,7 +72,11 @@ mod tests {
         };
         let works = suspended().arg("true").output().is_ok_and(|ran| ran.status.success());
         assert!(works, "SKIP: time namespaces cannot be made here");
-        let ran = suspended().arg(std::env::current_exe().unwrap()).arg("time_includes_suspend").output().unwrap();
+        let ran = suspended()
+            .arg(std::env::current_exe().unwrap())
+            .args(["--ignored", "time_includes_suspend"])
+            .output()
+            .unwrap();
         let output = String::from_utf8_lossy(&ran.stdout);
         assert!(output.contains("1 passed"), "{output}");
     }

@@ -97,6 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn root_reads_only_regular_files_that_the_directorys_owner_may_read() {
         assert!(geteuid().is_root(), "SKIP: needs root");
         let parent = tempfile::tempdir().unwrap();

@@ -285,7 +285,9 @@ fn dead_machines(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String
 
 /// Checks that exactly the healthy instances are listed after the faults, and none once all machines are off.
 fn convergence(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> {
-    for time in [case.history.machines.converged_at, case.end] {
+    // A brief run ends while the machines are on.
+    let all_off = (case.end > case.history.machines.off_at).then_some(case.end);
+    for time in [case.history.machines.converged_at].into_iter().chain(all_off) {
         let Some(version) = at_time(versions, time) else { return Err("the log is empty".to_owned()) };
         let mut expected = BTreeSet::new();
         for (machine, id) in machines(case).filter(|(_, id)| !version.drained.contains(*id)) {
@@ -296,7 +298,7 @@ fn convergence(case: &Case<'_>, versions: &[Version<'_>]) -> Result<(), String> 
             }
         }
         // `listing` checks the registered instances while their machines are on.
-        let found = version.listed.values().filter(|one| one.port < FIRST_PORT.into() || time == case.end);
+        let found = version.listed.values().filter(|one| one.port < FIRST_PORT.into() || Some(time) == all_off);
         let found = found.filter(|one| one.service != AGENTLESS_SERVICE);
         let count = found.clone().count();
         let found: BTreeSet<_> =

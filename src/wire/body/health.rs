@@ -41,13 +41,13 @@ impl HealthCondition {
     }
 
     /// Whether the server counts as healthy in spite of this.
-    #[cfg(feature = "server")]
+    #[cfg(feature = "core")]
     pub(crate) fn is_notice(&self) -> bool {
         self.severity == "notice"
     }
 }
 
-#[cfg(feature = "server")]
+#[cfg(feature = "core")]
 impl HealthCondition {
     /// Maximum number of conditions that a server sends, or takes from another.
     const COUNT_MAX: usize = 16;

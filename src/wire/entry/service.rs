@@ -48,7 +48,7 @@ wire_structs! {
 
 impl InstanceSpec {
     /// Returns the size of the tags in bytes. The other fields are small.
-    #[cfg(feature = "server")]
+    #[cfg(feature = "core")]
     pub(crate) fn tag_bytes(&self) -> usize {
         self.tags.iter().map(|tag| tag.len()).sum()
     }
@@ -68,7 +68,7 @@ pub struct InstanceDetails {
 
 impl InstanceDetails {
     /// Returns the size of the metadata and of the optional fields in bytes.
-    #[cfg(feature = "server")]
+    #[cfg(feature = "core")]
     pub(crate) fn meta_bytes(&self) -> usize {
         let extras = self.extras.as_deref().map_or(0, Extras::bytes);
         extras + self.meta.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>()

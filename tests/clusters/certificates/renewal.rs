@@ -237,6 +237,7 @@ fn assert_no_call_failed(results: &Value) {
 
 // R1.13, R8.13
 #[test]
+#[ignore = "takes long"]
 fn three_servers_under_load_rotate_their_ca_as_the_manual_says() {
     let mut cluster = Cluster::secured();
     cluster.use_revocation_lists();

@@ -28,6 +28,7 @@ fn enrol(fleet: &Fleet, name: &str, token: &str) -> Machine {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn a_vanished_ephemeral_agent_must_join_again_even_after_a_rebuild() {
     let (fleet, mut hf1) = hasty_fleet(&["--certificate-lifetime", "10s"]);
     let token = fleet.token(&["--agent", "--reusable", "--ephemeral"]);

@@ -47,6 +47,7 @@ fn outlast(lifetime: Duration) {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn the_remedy_for_lost_keys_works_and_shuts_out_no_running_machine() {
     let (fleet, mut hf1) = Fleet::init(&[]);
     let mut web = fleet.join("web", &fleet.agent_token);
@@ -124,6 +125,7 @@ fn the_remedy_for_lost_keys_works_and_shuts_out_no_running_machine() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn root_replaces_a_lost_ca_after_all_certificates_have_expired() {
     // Two servers have a leader only if each accepts the other.
     let (fleet, mut hf1) = Fleet::init(&["--certificate-lifetime", "8s"]);

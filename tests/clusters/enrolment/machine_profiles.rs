@@ -147,6 +147,7 @@ fn a_token_for_one_machine_gives_one_profile_and_an_open_file_is_reported() {
 }
 
 #[test]
+#[ignore = "needs /etc/machine-id"]
 fn a_clone_does_not_use_the_profile_of_its_original() {
     let ((_fleet, _hf1, token), web) = (with_secret(), Machine::new("web"));
     join(&web, &[&token]);
@@ -188,6 +189,7 @@ fn a_join_secret_goes_only_to_servers_under_the_tokens_ca() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn the_profile_follows_new_servers_and_cas_and_does_not_block_a_rotation() {
     let (fleet, hf1, token) = with_secret();
     let [web, idle] = ["web", "idle"].map(|name| running(name, &token));
@@ -240,6 +242,7 @@ fn a_narrow_profile_sees_the_services_that_the_agent_shows() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_command_of_another_user_gets_the_items_and_no_credentials() {
     assert!(rustix::process::geteuid().is_root(), "SKIP: only root can change the user");
     let ((fleet, _hf1, token), web) = (with_secret(), Machine::new("web"));

@@ -14,6 +14,7 @@ use crate::rig::{Value, eventually, json, require, until};
 const RELOADED: &str = "configuration reloaded";
 
 #[test]
+#[ignore = "needs the program script"]
 fn commands_on_the_third_server_act_on_the_server_that_was_meant() {
     let (mut fleet, mut servers) = Fleet::of_three(&[]);
     fleet.until_voters(3);

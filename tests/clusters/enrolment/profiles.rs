@@ -129,6 +129,7 @@ fn a_secret_in_the_wrong_place_is_not_repeated() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn running_commands_follow_new_servers_and_a_new_profile_and_report_a_revoked_one() {
     let (fleet, mut hf1) = Fleet::init(&[]);
     let dir = tempfile::tempdir().unwrap();

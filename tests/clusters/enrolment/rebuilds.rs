@@ -162,6 +162,7 @@ fn a_rebuild_warns_of_a_revoked_server_that_has_a_namesake_or_is_not_in_the_snap
 }
 
 #[test]
+#[ignore = "takes long"]
 fn a_restore_keeps_revocations_and_a_rebuilt_cluster_keeps_its_agents() {
     let (mut fleet, [mut hf1, mut hf2, mut hf3]) = Fleet::of_three(&[]);
     let [mut web, gone] = ["web", "gone"].map(|name| fleet.join(name, &fleet.agent_token));

@@ -36,6 +36,7 @@ fn only_a_valid_join_token_replaces_a_deleted_acl_token() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn a_playbook_with_old_tokens_changes_nothing_after_the_ca_is_replaced() {
     let ((fleet, hf1), (other, _elsewhere)) = (Fleet::init(&[]), Fleet::init(&[]));
     let machines =
@@ -55,6 +56,7 @@ fn a_playbook_with_old_tokens_changes_nothing_after_the_ca_is_replaced() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn a_new_token_leads_to_a_cluster_that_was_rebuilt_at_another_address() {
     let (fleet, mut hf1) = Fleet::init(&[]);
     let [mut hf2, mut web] =
@@ -107,6 +109,7 @@ fn a_lone_server_moves_and_a_first_boot_waits_for_it() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn a_cluster_whose_servers_all_have_new_addresses_comes_back() {
     let (fleet, mut servers) = Fleet::of_three(&[]);
     fleet.until_voters(3);

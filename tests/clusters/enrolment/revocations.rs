@@ -17,6 +17,7 @@ fn calling(fleet: &Fleet, server: &Machine, line: &[&str]) -> Command {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn a_revoked_server_gets_no_call_and_serves_only_its_health() {
     let (fleet, [mut hf1, mut hf2, mut hf3]) = Fleet::of_three(&[]);
     fleet.until_voters(3);
@@ -69,6 +70,7 @@ fn https_get(server: &Machine, path: &str) -> String {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn a_name_has_one_owner_and_revokes_all_that_share_it() {
     let (fleet, hf1) = Fleet::init(&[]);
     let servers = [Machine::new("twin"), Machine::new("TWIN")];

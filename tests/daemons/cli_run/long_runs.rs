@@ -22,6 +22,7 @@ fn terminate(pid: u32) {
 }
 
 #[test]
+#[ignore = "needs setsid"]
 fn lock_runs_without_a_terminal_or_environment() {
     let daemon = fresh();
     let mut cron = Command::new("/usr/bin/setsid");
@@ -36,6 +37,7 @@ fn lock_runs_without_a_terminal_or_environment() {
 }
 
 #[test]
+#[ignore = "needs root, to make a namespace"]
 fn as_pid_1_it_reaps_orphans_and_obeys_term() {
     let daemon = fresh();
     let works = Command::new("unshare").args(["--pid", "--fork", "true"]).status().is_ok_and(|status| status.success());
@@ -61,6 +63,7 @@ fn as_pid_1_it_reaps_orphans_and_obeys_term() {
 }
 
 #[test]
+#[ignore = "needs root, to make a namespace"]
 fn a_command_is_killed_in_a_container_whose_session_leader_is_outside() {
     let daemon = fresh();
     let container = ["--pid", "--kill-child", "--mount-proc"];

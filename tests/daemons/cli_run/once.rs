@@ -74,6 +74,7 @@ fn an_aligned_period_ends_with_the_calendars() {
 }
 
 #[test]
+#[ignore = "needs libfaketime"]
 fn of_machines_that_start_together_with_wrong_clocks_one_runs() {
     let daemon = fresh();
     let folders = fs::read_dir("/usr/lib").unwrap().flatten().map(|entry| entry.path());

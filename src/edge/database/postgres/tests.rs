@@ -73,6 +73,7 @@ fn perform(step: Step, connection: &mut Connection) -> Result<Came, Error> {
 
 // R5.4, R5.30
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn old_epoch_entries_never_follow_new_ones_in_any_interleaving() {
     let server = Postgres::start();
     let (mut first, mut second) = (connect(&server, 1), connect(&server, 2));
@@ -131,6 +132,7 @@ fn old_epoch_entries_never_follow_new_ones_in_any_interleaving() {
 
 // R5.34
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn entries_that_are_there_are_not_written_twice() {
     let server = Postgres::start();
     let mut connection = connect(&server, 1);
@@ -149,6 +151,7 @@ fn entries_that_are_there_are_not_written_twice() {
 
 // R5.29
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn database_that_lost_entries_is_detected() {
     let server = Postgres::start();
     let mut connection = connect(&server, 1);
@@ -170,6 +173,7 @@ fn database_that_lost_entries_is_detected() {
 
 // R5.1, R5.2, R5.32
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn tables_are_made_once_and_epochs_never_come_again() {
     let server = Postgres::start();
     let url = server.url();
@@ -201,6 +205,7 @@ fn tables_are_made_once_and_epochs_never_come_again() {
 
 // R5.28, R5.33
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_log_that_was_damaged_by_hand_is_found_out() {
     let server = Postgres::start();
     let mut connection = connect(&server, 1);

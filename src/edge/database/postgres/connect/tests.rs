@@ -31,6 +31,7 @@ fn ask(connection: &mut Connection, sql: &str) -> Result<String, Error> {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_commit_whose_wait_for_the_standby_ends_early_has_an_unknown_outcome() {
     let server = Postgres::start();
     server.sql("CREATE TABLE t (n int); ALTER ROLE holdfast SET client_min_messages = error");
@@ -53,6 +54,7 @@ fn a_commit_whose_wait_for_the_standby_ends_early_has_an_unknown_outcome() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn all_connections_leave_a_silent_primary_once_one_has_found_the_next() {
     let (silent, primary) = (TcpListener::bind("127.0.0.1:0").unwrap(), Postgres::start());
     let standby = primary.standby();
@@ -81,6 +83,7 @@ fn the_timeout_of_the_url_applies_to_each_host() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_read_only_server_is_left_and_a_read_only_role_is_overridden() {
     let server = Postgres::start();
     let mut connection = connect(&server.url()).unwrap();

@@ -39,6 +39,7 @@ impl Member {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn the_first_schema_is_migrated_under_a_publication_and_stays_usable_for_its_release() {
     let (server, member) = (Postgres::start(), Member::new());
     server.sql(FIRST_SCHEMA);
@@ -67,6 +68,7 @@ fn the_first_schema_is_migrated_under_a_publication_and_stays_usable_for_its_rel
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_database_without_the_cluster_is_refused_and_left_as_it_is() {
     let (server, member) = (Postgres::start(), Member::new());
     let tables = "SELECT count(*) FROM pg_tables WHERE schemaname = 'holdfast'";
@@ -89,6 +91,7 @@ fn a_database_without_the_cluster_is_refused_and_left_as_it_is() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn an_ordinary_role_sees_a_promotion_at_once_and_leaves_the_former_primary() {
     let (primary, member) = (Postgres::start(), Member::new());
     primary.sql("CREATE ROLE plain LOGIN; GRANT CREATE ON DATABASE hf TO plain");

@@ -1,0 +1,86 @@
+# The parts that are not Rust tests. Sourced by tests/run.
+# shellcheck shell=bash disable=SC2154
+
+# script SECONDS COMMAND...: counts the results of a script that ends with `name: N passed, M failed`.
+script() {
+    local sums
+    logged "$@"
+    grep -av '^ok ' "$log"
+    grep '^SKIP' "$log" >>"$logs/skips"
+    sums=$(sed -nE 's/^(package|ui|python|patroni): ([0-9]+) passed, ([0-9]+) failed(, [0-9]+ skipped)?$/\2 \3/p' "$log")
+    count "${sums:-0 1}"
+}
+
+pages() {
+    if has mandoc; then
+        for page in man/*.[1578]; do check mandoc -T lint -W warning "$page"; done
+    else skip 'missing: mandoc: THE MAN PAGES WERE NOT CHECKED'; fi
+    if has shellcheck; then
+        check quietly "$part_limit" shellcheck -x tests/{run,runner/*.sh,seeds,build,released/build,smoke.sh} .ci/{run,deny,lint} tests/{data_dirs,released/enrolment}/make \
+            packaging/{build,configure,relay-access,resolver,tool,train,deb/p*,rpm/p*} \
+            tests/bench/{cluster_failover,cluster_fleet} tests/consul/{cluster.sh,move,nomad,programs,resolvers} \
+            tests/package/{make,run,pages,services,resolver,secrets.sh,migrate,tour,recipes,reproducible,fresh}
+    else skip 'missing: shellcheck: THE SCRIPTS WERE NOT CHECKED'; fi
+    if has promtool; then check promtool test rules packaging/prometheus/alerts_test.yml
+    else skip 'missing: promtool (Debian package prometheus): THE ALERT RULES WERE NOT TESTED'; fi
+}
+
+# smoke NETCAT...
+smoke() {
+    local nc
+    [ -z "$may_skip" ] || has openssl || skip 'missing: openssl: THE SMOKE TEST MADE NO TLS HANDSHAKE'
+    for nc; do
+        if ! has "$nc"; then skip "missing: $nc: THE SMOKE TEST WAS NOT RUN WITH IT"
+        else NC=$nc check quietly 180 tests/smoke.sh; fi
+    done
+}
+
+go_peers() {
+    local failed
+    install_go
+    has_go || { skip "missing: Go $go_version (https://go.dev/dl/): INTEROP WITH GO PEERS WAS NOT TESTED"; return; }
+    logged "$part_limit" env -C tests/go go test -count=1 -timeout 0 -parallel 4 -v ./...
+    grep -aE '^\s*--- (FAIL|SKIP)|^FAIL|^ok|^error|panic|_test.go' "$log"
+    # A failed test quotes its servers' logs, indented.
+    grep -aE '^ {8}.*\b(ERROR|WARN)\b' "$log" | head -n 60
+    failed=$(grep -cE '^\s*--- FAIL' "$log") || grep -q '^ok ' "$log" || failed=1
+    sed -nE 's/^\s*--- SKIP: (\S+).*/SKIP \1 (Go)/p' "$log" >>"$logs/skips"
+    count "$(grep -cE '^\s*--- PASS' "$log")" "$failed"
+}
+
+python_client() {
+    if "$venv/bin/python" -c 'import nomad' 2>/dev/null; then script "$part_limit" "$venv/bin/python" tests/python/interop.py
+    else skip 'missing: python3 with venv, or the package python-nomad: INTEROP WITH THE PYTHON CLIENT WAS NOT TESTED'; fi
+}
+
+# A longer run, with HOLDFAST_PATRONI_FAULTS, gets more time.
+patroni_cluster() {
+    if has_patroni && installed initdb; then
+        script $((part_limit + 30 * ${HOLDFAST_PATRONI_FAULTS:-0})) "$patroni/bin/python" tests/patroni/run.py
+    else skip 'missing: PostgreSQL, python3 with venv, or the package patroni: PATRONI WAS NOT TESTED'; fi
+}
+
+web_page() {
+    if has chromium && has chromedriver; then AXE=$axe/node_modules/axe-core/axe.min.js script "$part_limit" tests/ui/run
+    else skip 'missing: chromium or chromedriver: THE WEB PAGE WAS NOT TESTED'; fi
+}
+
+make_packages() {
+    if has dpkg-shlibdeps; then script "$package_limit" tests/package/make
+    else skip 'missing: dpkg-shlibdeps: NO PACKAGE WAS MADE OR INSTALLED'; fi
+}
+
+one_machine() {
+    script "$package_limit" tests/package/run "$target"/package-test/{one/*.deb,next/*.deb,one/*.rpm}
+    script "$package_limit" tests/package/services "$target"/package-test/one/*.deb
+    script "$package_limit" tests/package/resolver "$target"/package-test/one/*.{deb,rpm}
+}
+
+many_machines() { script "$package_limit" tests/package/pages "$target"/package-test/{one,next}/*.deb; }
+
+guides() {
+    script "$part_limit" tests/package/migrate
+    script "$part_limit" tests/package/tour
+    script "$part_limit" tests/package/recipes
+    for page in holdfast-{http.7,policy.5,filter.7,secrets.7}; do script "$part_limit" tests/package/recipes "man/$page"; done
+}

@@ -1,0 +1,104 @@
+# Finds and installs what the tests need. Sourced by tests/run.
+# shellcheck shell=bash disable=SC2034,SC2154
+
+need_netcat() {
+    for netcat in ${NC:-} nc ncat netcat; do ! has "$netcat" || return 0; done
+    echo 'tests/run needs netcat: apt install netcat-openbsd, or dnf install nmap-ncat' >&2
+    exit 2
+}
+
+# installed NAME: whether there is such a command or, for a name with a slash, such a library.
+installed() {
+    case $1 in
+    */*) compgen -G "/usr/lib/*/$1" || compgen -G "/usr/lib*/$1" ;;
+    # Debian has these programs outside of the path.
+    initdb) has initdb || compgen -G '/usr/lib/postgresql/*/bin/initdb' ;;
+    ensurepip) "$system_python" -c 'import ensurepip' ;;
+    *) has "$1" ;;
+    esac >/dev/null 2>&1
+}
+
+# install NAME:PACKAGE...: installs the Debian packages of what is missing, or names them all in one line.
+install() {
+    local package missing apt=(env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends)
+    mapfile -t missing < <(missing_packages "$@")
+    if [ "${#missing[@]}" -gt 0 ] && has apt-get && [ "$(id -u)" = 0 ]; then
+        printf 'installing: %s\n' "${missing[*]}"
+        {
+            apt-get update -qq
+            # One package that cannot be had must not cost the others.
+            "${apt[@]}" "${missing[@]}" || for package in "${missing[@]}"; do "${apt[@]}" "$package"; done
+        } >/dev/null 2>&1
+        mapfile -t missing < <(missing_packages "$@")
+    fi
+    [ "${#missing[@]}" = 0 ] || printf 'tools are missing, so tests will be skipped: sudo apt-get install %s\n' "${missing[*]}"
+}
+missing_packages() { for tool; do installed "${tool%:*}" || echo "${tool#*:}"; done | sort -u; }
+
+# Go from 1.21 on fetches the version that go.mod asks for. Debian 12 has 1.19, which is made to fetch the same module.
+go_version=$(sed -n 's/^go //p' tests/go/go.mod)
+own_go=${XDG_CACHE_HOME:-$HOME/.cache}/holdfast/go-$go_version
+has_go() { printf 'go%s\n' "$go_version" "$(env -C tests/go go env GOVERSION 2>/dev/null | tr -d '[:lower:]')" | sort -CV; }
+install_go() {
+    local module
+    if has_go || ! has go; then return; fi
+    if [ ! -x "$own_go/bin/go" ]; then
+        module=golang.org/toolchain@v0.0.1-go$go_version.0.linux-$(go env GOARCH)
+        timeout -k 10 "$part_limit" env -C / go mod download "$module" || return
+        # A module has no executable files, and no go.mod below its top.
+        mkdir -p "$own_go" && cp -r --no-preserve=mode "$(go env GOMODCACHE)/$module/." "$own_go" &&
+            find "$own_go" -name _go.mod -execdir cp _go.mod go.mod ';' && chmod -R +x "$own_go"/{pkg/tool,bin}
+    fi
+    PATH=$own_go/bin:$PATH
+    unset GOROOT
+}
+
+# The engine postgres is tested where libpq can be had, and PostgreSQL with it. Everything is built with the same features,
+# so that nothing is compiled twice.
+choose_features() {
+    export HOLDFAST_FEATURES=''
+    wants rust doc smoke go python patroni ui package || return 0
+    install pg_config:libpq-dev initdb:postgresql
+    if has pg_config && installed initdb; then HOLDFAST_FEATURES='--features postgres'
+    else skip 'missing: libpq or PostgreSQL: THE ENGINE POSTGRES WAS NOT TESTED'; fi
+}
+
+install_packages() {
+    local tools=()
+    ! wants rust || tools+=(strace:strace ip:iproute2 mount:mount mkfs.ext4:e2fsprogs unshare:util-linux setsid:util-linux
+        setpriv:util-linux fstrim:util-linux script:bsdutils zsh:zsh fish:fish faketime/libfaketimeMT.so.1:libfaketime)
+    ! wants man || tools+=(mandoc:mandoc shellcheck:shellcheck promtool:prometheus)
+    ! wants smoke || tools+=(nc.openbsd:netcat-openbsd nc.traditional:netcat-traditional ncat:ncat openssl:openssl)
+    ! wants go || tools+=(go:golang-go)
+    ! wants python patroni ui || tools+=(python3:python3 ensurepip:python3-venv)
+    ! wants patroni || tools+=(ip:iproute2)
+    ! wants ui || tools+=(chromium:chromium chromedriver:chromium-driver npm:npm)
+    ! wants package || tools+=(dpkg-shlibdeps:dpkg-dev lintian:lintian rpmlint:rpmlint rpm:rpm debootstrap:debootstrap
+        systemd-nspawn:systemd-container promtool:prometheus zsh:zsh fish:fish jq:jq curl:curl ip:iproute2
+        dig:bind9-dnsutils)
+    install "${tools[@]}"
+}
+
+venv=$target/python-interop patroni=$target/patroni axe=$target/axe-core
+has_patroni() { cmp -s tests/patroni/requirements.txt "$patroni/installed"; }
+
+# Under root, Patroni runs as `nobody`, who may be unable to run a Python from the path. So it gets the system's.
+system_python=python3
+[ "$(id -u)" != 0 ] || system_python=/usr/bin/python3
+install_patroni() {
+    "$system_python" -m venv --clear "$patroni" && "$patroni/bin/pip" install --quiet -r tests/patroni/requirements.txt &&
+        cp tests/patroni/requirements.txt "$patroni/installed"
+}
+
+prepare_tools() {
+    ! wants go || install_go
+    if wants python && ! "$venv/bin/python" -c 'import nomad' 2>/dev/null; then
+        python3 -m venv "$venv" && "$venv/bin/pip" install --quiet python-nomad==2.1.0
+    fi
+    if wants patroni && ! has_patroni; then install_patroni; fi
+    if wants ui && ! [ -e "$axe/node_modules" ]; then
+        npm install --silent --no-save --prefix "$axe" axe-core@4.14.1 || printf 'missing: the npm package axe-core\n'
+    fi
+    if wants go && has_go; then quietly "$part_limit" env -C tests/go go test -c -o /dev/null .; fi
+    ! wants package || quietly "$package_limit" tests/package/make prepare
+}

@@ -8,8 +8,9 @@ use crate::rig::rpc::call_once;
 use crate::rig::{eventually, json, released};
 
 #[test]
+#[ignore = "needs an earlier release"]
 fn checks_are_refused_until_the_last_server_is_upgraded_and_then_outlast_a_leader() {
-    let previous = released::before_session_checks();
+    let previous = released::before_checks();
     let mut cluster = Cluster::prepare(Shape::of(3).direct());
     for at in 0..3 {
         cluster.servers[at].setup = cluster.servers[at].setup.clone().program(Some(&previous));

@@ -141,10 +141,11 @@ fn a_ttl_that_ran_out_while_the_agent_was_dead_is_critical_at_its_start() {
 }
 
 #[test]
+#[ignore = "needs an earlier release"]
 fn a_released_server_follows_all_checks_and_shows_them_after_its_upgrade() {
     let setup = Setup::new("").rpc(&own_address().to_string());
     let (mut server, ([_app, db, disk], lines)) =
-        (setup.clone().program(Some(&released::latest())).start(), sites_and_lines());
+        (setup.clone().program(Some(&released::before_checks())).start(), sites_and_lines());
     let agent = start_agent(&server, &lines);
     for site in [&db, &disk] {
         until_dig(&agent, "web", Ok(vec![1]));

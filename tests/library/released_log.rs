@@ -35,7 +35,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-88", 88),
     ("command-93", 93),
     ("command-94", 94),
-    ("command-95", 95),
+    ("8e1abdd", 95),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {
@@ -76,30 +76,37 @@ fn released_entries_keep_their_meaning_and_their_bytes() {
     }
 }
 
+// Each log continues the one before it, as the test above shows, so the next two tests apply each entry once.
 #[test]
 fn every_released_command_takes_effect_in_the_log() {
+    let (mut state, mut effective, mut applied) = (State::new(), BTreeSet::new(), 0);
     for (release, newest_command) in RELEASES {
-        let (mut state, mut effective) = (State::new(), BTreeSet::new());
-        for entry in stored_entries(release) {
-            if takes_effect(&mut state, &entry) {
+        let entries = stored_entries(release);
+        for entry in &entries[applied..] {
+            if takes_effect(&mut state, entry) {
                 effective.insert(entry.command.tag());
             }
         }
+        applied = entries.len();
         assert_eq!(effective, (0..=*newest_command).collect(), "{release}");
     }
 }
 
 #[test]
 fn replaying_a_released_log_gives_the_same_results_and_state() {
+    let (mut state, mut results) = (State::new(), Vec::new());
     for (release, _) in RELEASES {
-        let (entries, results) = (stored_entries(release), lines(release, "results.txt"));
-        assert_eq!(entries.len(), results.len(), "{release}");
-        let mut state = State::new();
-        for (entry, expected) in entries.iter().zip(&results) {
+        for entry in &stored_entries(release)[results.len()..] {
             // A server that restarts from a snapshot at this point must get the same result.
             let mut restarted = snapshot::read(&snapshot_bytes(&state)).unwrap();
-            assert_eq!(apply(&mut state, entry).1, *expected, "{release}: {entry:?}");
-            assert_eq!(apply(&mut restarted, entry).1, *expected, "{release}, after a restart: {entry:?}");
+            let result = apply(&mut state, entry).1;
+            assert_eq!(apply(&mut restarted, entry).1, result, "{release}, after a restart: {entry:?}");
+            results.push(result);
+        }
+        let expected = lines(release, "results.txt");
+        assert_eq!(results.len(), expected.len(), "{release}");
+        for (nth, (result, expected)) in results.iter().zip(&expected).enumerate() {
+            assert_eq!(result, expected, "{release}, entry {}", nth + 1);
         }
         assert_eq!(snapshot_bytes(&state), fixture(release, "snapshot.bin"), "{release}");
     }

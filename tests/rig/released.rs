@@ -21,8 +21,13 @@ pub fn before_secret_digests() -> PathBuf {
     build("9a46b5d")
 }
 
-/// Returns the last release whose Consul sessions name no checks.
-pub fn before_session_checks() -> PathBuf {
+/// Returns the last release that stores no individual checks, neither of services nor in Consul sessions.
+pub fn before_checks() -> PathBuf {
+    build("4222412")
+}
+
+/// Returns the last release whose join tokens grant no permissions and whose enrolments do not expire.
+pub fn before_machine_permissions() -> PathBuf {
     build("4222412")
 }
 

@@ -93,6 +93,7 @@ fn assert_fixture_works(archive: &Path) {
 
 // R6.20
 #[test]
+#[ignore = "needs libfaketime"]
 fn a_server_an_agent_and_a_profile_work_on_the_files_of_each_release() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/enrolment");
     let latest = &include_str!("../../released/commit")[..7];
@@ -105,20 +106,20 @@ fn a_server_an_agent_and_a_profile_work_on_the_files_of_each_release() {
     files.filter(|file| file.extension().is_some_and(|it| it == "gz")).for_each(|file| assert_fixture_works(&file));
 }
 
-/// Runs the latest release's `holdfast` with a fleet's profile.
-fn released_cli(fleet: &Fleet) -> Command {
-    let mut command = cli::program_at(&released::latest().with_file_name("holdfast"));
+/// Runs the `holdfast` beside a release's `holdfastd` with a fleet's profile.
+fn released_cli(release: &Path, fleet: &Fleet) -> Command {
+    let mut command = cli::program_at(&release.with_file_name("holdfast"));
     command.env_remove("HOLDFAST_RPC_ADDR").env("HOLDFAST_PROFILE", &fleet.profile);
     command
 }
 
-/// Runs `init` or `join` of the latest release on a new machine, and starts that release there.
-fn released_machine(fleet: &Fleet, name: &str, line: &[&str]) -> (Machine, Value) {
+/// Runs a release's `init` or `join` on a new machine, and starts that release there.
+fn released_machine(release: &Path, fleet: &Fleet, name: &str, line: &[&str]) -> (Machine, Value) {
     let mut machine = Machine::new(name);
     let own = ["--json", "--name", name, "--advertise", &machine.rpc.to_string(), "--dir"];
-    let ran = Ran::of(released_cli(fleet).args(line).args(own).arg(machine.dir()).output().unwrap());
+    let ran = Ran::of(released_cli(release, fleet).args(line).args(own).arg(machine.dir()).output().unwrap());
     assert_eq!(ran.status, Some(0), "{ran:?}");
-    machine.process = Some(Follow::start(daemon::program_at(&released::latest()).arg("-c").arg(machine.config())));
+    machine.process = Some(Follow::start(daemon::program_at(release).arg("-c").arg(machine.config())));
     machine.log().until(LISTENING);
     (machine, serde_json::from_str(&ran.out).unwrap())
 }
@@ -133,18 +134,29 @@ fn upgrade(machine: &mut Machine) {
 
 // R6.19
 #[test]
+#[ignore = "needs an earlier release"]
 fn a_cluster_from_init_and_its_agent_are_upgraded_machine_by_machine() {
+    upgrade_machine_by_machine(&released::latest(), true);
+}
+
+#[test]
+#[ignore = "needs an earlier release"]
+fn permissions_for_machines_wait_for_the_upgrade_of_the_last_server() {
+    upgrade_machine_by_machine(&released::before_machine_permissions(), false);
+}
+
+fn upgrade_machine_by_machine(release: &Path, has_machine_permissions: bool) {
     let fleet = Fleet::default();
-    let (hf1, made) = released_machine(&fleet, "hf1", &["init"]);
+    let (hf1, made) = released_machine(release, &fleet, "hf1", &["init"]);
     hf1.log().until(SERVING);
-    let join = |name, token: &Value| released_machine(&fleet, name, &["join", token.as_str().unwrap()]).0;
+    let join = |name, token: &Value| released_machine(release, &fleet, name, &["join", token.as_str().unwrap()]).0;
     let mut servers = [hf1, join("hf2", &made["server_tokens"][0]), join("hf3", &made["server_tokens"][1])];
     let mut web = join("web", &made["agent_token"]);
     fleet.until_voters(3);
 
     // Asserts that both versions of the CLI can write, and that the agent can publish and resolve a service.
     let assert_all_work = |web: &Machine, step: &str| {
-        for mut command in [released_cli(&fleet), fleet.cli()] {
+        for mut command in [released_cli(release, &fleet), fleet.cli()] {
             command.args(["var", "put", "--force", step, "a=b"]);
             until("a write", || {
                 let ran = Ran::of(command.output().unwrap());
@@ -161,8 +173,8 @@ fn a_cluster_from_init_and_its_agent_are_upgraded_machine_by_machine() {
         &["profile", "create", "--admin", "--ttl", "1h", "--out", guest.to_str().unwrap(), "guest"],
     ];
     for at in [2, 0, 1] {
-        // `--ephemeral` and `--ttl` are refused while any server runs the old release, which would ignore them.
-        for line in limited {
+        // `--ephemeral` and `--ttl` are refused while any server runs a release that would ignore them.
+        for line in limited.iter().filter(|_| !has_machine_permissions) {
             assert!(fleet.holdfast(line).failed(1).contains("upgrade or remove the older ones"));
         }
         upgrade(&mut servers[at]);
@@ -180,7 +192,7 @@ fn a_cluster_from_init_and_its_agent_are_upgraded_machine_by_machine() {
     let granting = fleet.token(&["--agent", "--ephemeral", "--policy", policy.as_str().unwrap()]);
     join("image", &granting.into()).until_found("released");
     let image = fleet.enrolments().into_iter().find(|row| row["name"] == "image").unwrap();
-    assert!(image["ephemeral"] == true && image["machine_profile"].is_null(), "{image}");
+    assert!(image["ephemeral"] == true && image["machine_profile"].is_null() != has_machine_permissions, "{image}");
 
     upgrade(&mut web);
     assert_all_work(&web, "upgraded");

@@ -89,8 +89,8 @@ impl World {
         self.finish(true)
     }
 
-    /// Runs the simulation until servers and agents have recovered from the last fault, and checks what has happened so far. This
-    /// leaves out the minutes in which the servers come to rest, and the checks of their final state.
+    /// Runs the simulation until servers and agents have recovered from the last fault, and checks what has happened
+    /// so far. This leaves out the minutes in which the servers come to rest, and the checks of their final state.
     pub fn run_briefly(mut self) -> Report {
         let (options, machines) = (&self.ground.options, &self.ground.history.machines);
         self.run_until(if options.agents > 0 { machines.converged_at } else { options.quiet_at() + nemesis::RECOVERY });

@@ -317,7 +317,7 @@ fn an_enforced_audit_log_reports_a_full_disk_before_any_call_fails() {
 // R8.15
 #[test]
 fn a_line_that_a_full_disk_has_cut_is_completed_later() {
-    let setup = Setup::new("").wrapper(&["sh", "-c", "trap '' XFSZ; setpriv --pdeathsig KILL \"$@\"; exit", "sh"]);
+    let setup = Setup::new("").after_shell("trap '' XFSZ");
     let audit = setup.folder().join("audit.json");
     // The limit applies to every file, so this one must be the largest.
     fs::File::create(&audit).unwrap().set_len(1 << 30).unwrap();

@@ -30,7 +30,7 @@ fn writers_and_readers_beyond_the_budget_take_turns_through_a_relay() {
 
 #[test]
 fn the_budget_follows_the_limit_of_the_process() {
-    let daemon = Setup::new("rpc.handler_threads = 2").wrapper(&["prlimit", "--data=805306368"]).start();
+    let daemon = Setup::new("rpc.handler_threads = 2").after_shell("ulimit -d 786432").start();
     let _senders = [(); 20].map(|()| {
         let mut peer = Peer::dial(daemon.http);
         peer.write(b"PUT /v1/holdfast/txn HTTP/1.1\r\nHost: localhost\r\nContent-Length: 16000000\r\n\r\n");
@@ -45,7 +45,7 @@ const MANY_CORES: &str = "rpc.handler_threads = 256";
 #[test]
 fn server_refuses_writes_before_its_address_space_runs_out() {
     let setup = Setup::new(&format!("{MANY_CORES}\nlimits.memory = \"4GiB\"\n{LISTEN}"));
-    let daemon = setup.filter("info").wrapper(&["prlimit", "--as=536870912"]).start().with_keys();
+    let daemon = setup.filter("info").after_shell("ulimit -v 524288").start().with_keys();
     daemon.log.until("limits.memory is 4096 MiB, but RLIMIT_AS (ulimit -v) allows only");
     let (consul, value) = (Consul::of(&daemon).ready(), vec![b'v'; 500_000]);
     let refusal = |consul: &Consul, key: usize| {
@@ -67,8 +67,8 @@ fn server_refuses_writes_before_its_address_space_runs_out() {
 fn relay_serves_under_resource_limits_or_names_the_one_that_is_too_low() {
     let server = Daemon::start("").with_keys();
     let relay = Setup::new(&format!("role = \"relay\"\nrelay.servers = [\"{}\"]\n{MANY_CORES}", server.rpc));
-    for (option, name) in [("as", "RLIMIT_AS (ulimit -v)"), ("data", "RLIMIT_DATA (ulimit -d)")] {
-        let under = |mib: u64| relay.clone().wrapper(&["prlimit", &format!("--{option}={}", mib << 20)]);
+    for (option, name) in [("v", "RLIMIT_AS (ulimit -v)"), ("d", "RLIMIT_DATA (ulimit -d)")] {
+        let under = |mib: u64| relay.clone().after_shell(&format!("ulimit -{option} {}", mib << 10));
         under(512).start().holdfast(&["var", "put", option, "k=v"]).ok();
         let mut refused = under(120).spawn();
         refused.log.until(&format!("could not start: {name} is 120 MiB"));

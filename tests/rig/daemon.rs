@@ -112,6 +112,11 @@ impl Setup {
         self
     }
 
+    /// Starts the daemon in place of a shell that has run `line`, such as `ulimit -v 1000`.
+    pub fn after_shell(self, line: &str) -> Setup {
+        self.wrapper(&["sh", "-c", &format!("{line} && exec \"$@\""), "sh"])
+    }
+
     pub fn timeout(mut self, timeout: Duration) -> Setup {
         self.timeout = timeout;
         self
@@ -266,7 +271,7 @@ impl Daemon {
 
     /// Returns the ID of the daemon's own process, also under a wrapper.
     pub fn pid(&self) -> Pid {
-        if self.setup.wrapper.is_empty() {
+        if self.setup.wrapper.first().is_none_or(|program| program == "sh") {
             return Pid::from_child(&self.child);
         }
         let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.child.id())).unwrap();

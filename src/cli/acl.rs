@@ -51,12 +51,13 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &AclCommand) 
 fn token(context: &Context, out: &mut dyn Write, command: &TokenCommand) -> Result<Exit, Failure> {
     match command {
         TokenCommand::List => list_tokens(context, out),
-        TokenCommand::Own => {
+        TokenCommand::Own | TokenCommand::Whoami => {
             let request = GenericRequest { query: context.query() };
             let reply: WhoAmIResponse = context.client().call("ACL.WhoAmI", &request)?;
             let identity = reply.identity.unwrap_or_default();
             match identity.acl_token {
-                Some(token) => show_tokens(context, out, &[token]),
+                Some(token) if *command == TokenCommand::Own => show_tokens(context, out, &[token]),
+                Some(token) => show_tokens(context, out, &[AclToken { secret_id: String::new(), ..token }]),
                 None => {
                     let node = &identity.client_id;
                     context.print_pairs(out, &json!({"node": node}), &[("Node", output::or_dash(node))])

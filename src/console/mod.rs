@@ -103,7 +103,7 @@ impl Failure {
     /// Returns a remedy, if there is one that the error text does not already give.
     pub(crate) fn hint(&self) -> Option<&'static str> {
         match (self, self.kind()) {
-            (_, ErrorKind::Denied) => Some("see --token-file, HOLDFAST_TOKEN and \"holdfast acl token self\""),
+            (_, ErrorKind::Denied) => Some("see --token-file, HOLDFAST_TOKEN and \"holdfast acl token whoami\""),
             (_, ErrorKind::ExpiredToken) => Some("get a new one from \"holdfast acl token create\""),
             (Failure::Call(error), _) => hint_for_call(error),
             _ => None,

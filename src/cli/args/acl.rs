@@ -35,9 +35,12 @@ pub enum TokenCommand {
     #[command(after_help = "Example: holdfast acl token list")]
     #[command(visible_alias = "ls")]
     List,
-    /// Show the token that this command uses
+    /// Show the token that this command uses, including its secret
     #[command(name = "self", after_help = "Example: HOLDFAST_TOKEN=$(cat token) holdfast acl token self")]
     Own,
+    /// Show the token that this command uses, without its secret
+    #[command(after_help = "Example: holdfast acl token whoami")]
+    Whoami,
     /// Show a token, including its secret
     #[command(after_help = "Example: holdfast acl token info a42f1bb7-e831-4c9a-a34d-1205c4615129")]
     Info {

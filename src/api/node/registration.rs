@@ -4,6 +4,7 @@
 //! `nomad/node_endpoint.go`.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::base::id::Index;
@@ -44,6 +45,7 @@ pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) 
     super::size::check_node(&head, &args.node.raw.0)?;
     let names = request.caller.tls_names.as_deref().unwrap_or_default();
     state.check_node_binding(names, &head.id, &head.name).map_err(|why| coded(403, why))?;
+    check_new_name(&head, request.caller, state, ctx)?;
     if let Some(stored) = state.node(&head.id) {
         if !same_secret(&head.secret_id, &stored.secret_id) {
             return Ok(conflict(&head, stored, request.caller, ctx));
@@ -151,6 +153,33 @@ fn check(head: &NodeSummary) -> Result<(), HandlerError> {
         return Err("invalid status for node".into());
     }
     Ok(())
+}
+
+/// Refuses to rename a node to the name of a node without an agent, or to that of a server on another machine. The node
+/// would take their place in the catalog and in DNS. It may have the name that it has, or under which it has joined.
+fn check_new_name(head: &NodeSummary, caller: &Caller, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
+    let enrolment = state.enrolment_named(caller.tls_names.as_deref().unwrap_or_default());
+    let enrolled = enrolment.filter(|row| row.machine_id == head.id).map(|row| row.name.as_str());
+    let mut own = state.node(&head.id).map(|node| &*node.name).into_iter().chain(enrolled).peekable();
+    if own.peek().is_none() || own.any(|name| name.eq_ignore_ascii_case(&head.name)) {
+        return Ok(());
+    }
+    // The node's address is only its own claim, so the call must come from there too.
+    let ip_of = |address: &str| Some(address.parse::<SocketAddr>().ok()?.ip().to_canonical());
+    let peer = caller.peer.ip().to_canonical();
+    let address = ip_of(&head.http_addr).filter(|ip| *ip == peer || (ip.is_loopback() && peer.is_loopback()));
+    let mut servers = ctx.servers.iter().filter(|server| server.name.eq_ignore_ascii_case(&head.name));
+    let holder = if servers.any(|server| address.is_none() || ip_of(&server.rpc_addr) != address) {
+        "a server on another machine"
+    } else if state.agentless_node(&head.name).is_some() {
+        "a node without an agent"
+    } else {
+        return Ok(());
+    };
+    Err(coded(
+        403,
+        format_args!("{holder} is called {:?} already; give the agent its former name, or another", head.name),
+    ))
 }
 
 /// Returns the encoded node with its identity signing key set to `key_id`.

@@ -69,6 +69,8 @@ pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) 
         new.node_id = secret_uuid(ctx, 0);
     } else if state.agentless_node(&new.node).is_some_and(|node| *node.id != *new.node_id) {
         return Err(coded(400, "the node has another ID: leave ID out, or deregister the node first"));
+    } else if state.node(&new.node_id).is_none() && state.agent_of(&new.node_id).is_some() {
+        return Err(coded(400, "the ID belongs to a machine that has joined as an agent: leave ID out"));
     }
     new.datacenter.clone_from(&ctx.server.datacenter);
     let plan = state.plan_registration(&new, &definitions, namespace).map_err(|why| coded(400, why))?;

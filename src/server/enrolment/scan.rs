@@ -37,7 +37,7 @@ impl Scan {
         let (mut rows, mut revoked) = (state.enrolments_from(&self.next_id), Vec::new());
         for row in rows.by_ref().take(STEP_ROWS) {
             if is_overdue(row.expires) && row.revoked_at.is_none() && !row.is_machine_profile() {
-                let is_running = state.is_running_agent(row);
+                let is_running = state.runs_agent(row);
                 self.counted.running += usize::from(is_running);
                 self.counted.unused += usize::from(!is_running && wall.unix_seconds() < row.expires);
             }

@@ -81,7 +81,12 @@ impl DepartureWatch {
             let departures = self.step(at);
             if at.leads() && departures != Departures::default() {
                 self.in_flight = Some(departures.revoke.clone());
-                let command = Command::EnrolmentsDepart { departures };
+                // `EnrolmentsDepart` spares an agent whose ID a node without an agent has taken.
+                let is_spared = |id: &&String| at.state.enrolment(id).is_some_and(|row| at.state.is_running_agent(row));
+                let command = match departures.revoke.iter().find(is_spared).cloned() {
+                    Some(id) => Command::EnrolmentRevoke { id },
+                    None => Command::EnrolmentsDepart { departures },
+                };
                 actions.push_back(TaskAction::Propose(command, WritePurpose::Departures));
             }
         }
@@ -94,7 +99,7 @@ impl DepartureWatch {
         let mut rows = state.enrolments_from(&self.next_id);
         for row in rows.by_ref().take(STEP_ROWS) {
             let is_in_force = row.revoked_at.is_none();
-            let is_absent = is_in_force && row.role == EnrolledRole::Agent && !state.is_running_agent(row);
+            let is_absent = is_in_force && row.role == EnrolledRole::Agent && !state.runs_agent(row);
             let contact = is_absent.then(|| state.last_contact(row, now));
             if is_in_force && contact != state.recorded_contact(row) {
                 due.last_contacts.insert(row.id.clone(), contact.unwrap_or(0));
@@ -120,7 +125,7 @@ impl DepartureWatch {
             self.silences.remove(&row.id);
             return false;
         }
-        let node_index = at.state.node(&row.machine_id).map(|node| node.modify_index);
+        let node_index = at.state.node_of_agent(row).map(|node| node.modify_index);
         // The purge of the node neither ends the silence nor completes it.
         let lasts = |it: &&Silence| it.expires == row.expires && (node_index.is_none() || it.node_index == node_index);
         let Some(silence) = self.silences.get(&row.id).filter(lasts) else {

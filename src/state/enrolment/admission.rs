@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::state::node::NodeStatus;
+use crate::state::node::{Node, NodeStatus};
 use crate::state::table::EntryPosition;
 use crate::state::{Applied, State, refused};
 use crate::wire::body::acl::AclToken;
@@ -86,10 +86,21 @@ impl State {
         self.enrolment(names.first()?.strip_suffix(NAME_SUFFIX)?.split_once('.')?.0)
     }
 
-    /// Whether an enrolment is in force, and is that of an agent whose node is not down.
+    /// Whether an enrolment is in force, and is that of an agent whose node is not down. Log commands depend on this, so it
+    /// must not change. All else asks [`State::runs_agent`].
     pub(crate) fn is_running_agent(&self, row: &Enrolment) -> bool {
         let is_up = || self.node(&row.machine_id).is_some_and(|node| node.status != NodeStatus::Down);
         row.role == EnrolledRole::Agent && row.revoked_at.is_none() && is_up()
+    }
+
+    /// Returns the node of an agent's enrolment. Earlier versions let a node without an agent take its ID.
+    pub(crate) fn node_of_agent(&self, row: &Enrolment) -> Option<&Arc<Node>> {
+        self.node(&row.machine_id).filter(|node| !node.is_agentless())
+    }
+
+    /// Whether an enrolment is in force, and is that of an agent whose own node is not down.
+    pub(crate) fn runs_agent(&self, row: &Enrolment) -> bool {
+        self.is_running_agent(row) && self.node_of_agent(row).is_some()
     }
 
     /// Whether an enrolment is that of a revoked agent whose node exists, as it does after an older snapshot is restored.
@@ -177,7 +188,7 @@ impl State {
     }
 
     /// Returns the enrolment that is bound to a node. There is at most one.
-    fn agent_of(&self, node_id: &str) -> Option<&Enrolment> {
+    pub(crate) fn agent_of(&self, node_id: &str) -> Option<&Enrolment> {
         self.enrolments().find(|row| row.role == EnrolledRole::Agent && row.machine_id == node_id)
     }
 

@@ -37,7 +37,7 @@ impl State {
     /// Returns a time after which an agent was not heard. It is `now` for a running agent, and never too early, since
     /// operators revoke agents by it.
     pub(crate) fn last_contact(&self, row: &Enrolment, now: i64) -> i64 {
-        let of_node = self.node(&row.machine_id).map(|node| match self.agent(&node.id) {
+        let of_node = self.node_of_agent(row).map(|node| match self.agent(&node.id) {
             Some(agent) if agent.contact != Contact::Heard => agent.since / SECOND_NANOS,
             _ if node.status == NodeStatus::Down => node.status_updated_at,
             _ => now,

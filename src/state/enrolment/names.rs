@@ -63,7 +63,7 @@ impl State {
             matches!(agent.contact, Contact::Silent | Contact::Stopped)
                 && now_nanos.saturating_sub(agent.since) >= GONE_AFTER_NANOS
         });
-        self.is_running_agent(row) && !is_gone
+        self.runs_agent(row) && !is_gone
     }
 
     /// Checks that no node with an agent has a name, apart from those whose ID `is_exempt`. With `may_succeed`, a node

@@ -88,8 +88,7 @@ impl<'a> Catalog<'a> {
     fn found_instances(&self, name: &str) -> impl Iterator<Item = Found<'a>> {
         let instances = self.services_named(name).flat_map(|service| self.state.instances_of(service));
         let servers = if name == SERVERS_SERVICE { self.servers() } else { Vec::new() };
-        let is_up = |it: &Machine<'a>| !it.server_checks(self.state).any(|check| check.record.is_critical());
-        let servers = servers.into_iter().filter(is_up).filter_map(|it| Found::at(it.server_address()));
+        let servers = servers.into_iter().filter(|it| it.is_live_server()).filter_map(|it| Found::at(it.address()));
         instances.filter(|it| it.may_be_returned()).map(Found::of).chain(servers)
     }
 

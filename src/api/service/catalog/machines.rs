@@ -112,9 +112,11 @@ impl<'a> Machine<'a> {
         self.text(|node| &node.name, |server| &server.name)
     }
 
-    /// Returns the address or the host name, and the port of the node's HTTP API or of the server's RPC.
+    /// Returns the address or the host name, and the port of the server's RPC or else of the node's HTTP API. An agent
+    /// chooses its own address, so it must not decide where a server's name leads.
     pub(super) fn address(self) -> (&'a str, u16) {
-        split_port(self.text(|node| &node.http_addr, |server| &server.rpc_addr))
+        let of_node = || self.node.map_or("", |node| &node.http_addr);
+        split_port(self.server.map_or_else(of_node, |server| &server.rpc_addr))
     }
 
     /// Returns the indexes at which the machine was added and last changed.
@@ -165,20 +167,18 @@ impl<'a> Machine<'a> {
     }
 
     /// Returns the checks that the node's agent reports.
-    pub(super) fn own_checks(self, state: &'a State) -> impl Iterator<Item = CheckRow<'a>> {
+    fn own_checks(self, state: &'a State) -> impl Iterator<Item = CheckRow<'a>> {
         let report = self.node.and_then(|node| Some((node, state.node_report(&node.id)?)));
         report.into_iter().flat_map(|(node, report)| node_rows(&node.name, &report.checks, node.modify_index))
     }
 
-    /// Returns the checks of the server as an instance of `consul`. Its `serfHealth` is its own, not the agent's.
-    pub(super) fn server_checks(self, state: &'a State) -> impl Iterator<Item = CheckRow<'a>> {
-        let is_alive = self.server.is_some_and(|server| server.status == ServerStatus::Alive);
-        [serf_row(self.name(), is_alive, "")].into_iter().chain(self.own_checks(state))
+    /// Returns the one check of the server as an instance of `consul`. Those of an agent with its name do not count.
+    pub(super) fn server_check(self) -> CheckRow<'a> {
+        serf_row(self.name(), self.is_live_server(), "")
     }
 
-    /// Returns the address and the port of the server as an instance of `consul`.
-    pub(super) fn server_address(self) -> (&'a str, u16) {
-        split_port(self.server.map_or("", |server| &server.rpc_addr))
+    pub(super) fn is_live_server(self) -> bool {
+        self.server.is_some_and(|server| server.status == ServerStatus::Alive)
     }
 }
 

@@ -169,10 +169,7 @@ impl<'a> Catalog<'a> {
 
     /// Like [`Catalog::named_instances`], for the servers.
     fn selected_servers(&self) -> impl Iterator<Item = Provider<'a>> {
-        let passes = |it: &Machine<'a>| {
-            it.server_checks(self.state).all(|check| check.record.status == Some(CheckStatus::Passing))
-        };
-        let is_wanted = move |it: &Machine<'a>| (!self.args.passing || passes(it)) && self.is_selected(|| *it);
+        let is_wanted = move |it: &Machine<'a>| (!self.args.passing || it.is_live_server()) && self.is_selected(|| *it);
         self.named_servers().into_iter().filter(is_wanted).map(Provider::Server)
     }
 

@@ -49,7 +49,7 @@ impl<'a> Provider<'a> {
                 }
             }
             Provider::Server(machine) => {
-                let (address, port) = machine.server_address();
+                let (address, port) = machine.address();
                 InstanceRow { id: SERVERS_SERVICE, name: SERVERS_SERVICE, address, port, ..InstanceRow::default() }
             }
         }
@@ -177,7 +177,7 @@ impl<'a> Writer<'a> {
             check.push(self.writes_nodes, out);
         };
         let Provider::Instance(instance @ Instance { node, .. }) = provider else {
-            return push_joined(out, ["[", "]"], machine.server_checks(self.state), push);
+            return push_joined(out, ["[", "]"], [machine.server_check()], push);
         };
         let serf = machine.node.is_some_and(has_agent).then(|| match instance.health(stands_in) {
             (Status::Passing, reason) => serf_row(&node.name, true, reason),
@@ -189,10 +189,8 @@ impl<'a> Writer<'a> {
     }
 
     fn member(self, machine: Machine<'_>, is_wan: bool) -> Value {
-        let (status, (address, port)) = match machine.server {
-            Some(server) => (server.status, machine.server_address()),
-            None => (machine.status(self.state), machine.address()),
-        };
+        let status = machine.server.map_or_else(|| machine.status(self.state), |server| server.status);
+        let (address, port) = machine.address();
         let name = if is_wan { [machine.name(), self.datacenter].join(".") } else { machine.name().to_owned() };
         let (id, is_server) = (machine.id(), machine.server.is_some());
         Member { id, name: &name, address, port, datacenter: self.datacenter, is_server, status }.to_json()

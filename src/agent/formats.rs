@@ -13,9 +13,12 @@ use crate::wire::body::registration::{RegisteredCheck, Registration};
 pub(super) const OWN_NODE: &str = ".";
 
 pub(super) fn definition_of(registration: &Registration) -> Definition {
-    let Registration { id, name, address, extras, port, tags, meta, checks, maintenance, namespace, token, accessor } =
+    let Registration { id, name, address, extras, port, tags, meta, checks, namespace, token, accessor, .. } =
         registration.clone();
-    let maintenance = maintenance.map(CheckKind::Maintenance).map(CheckDefinition::new);
+    let maintenance = registration.maintenance.clone().map(|reason| CheckDefinition {
+        registrant: registration.maintenance_registrant.clone(),
+        ..CheckDefinition::new(CheckKind::Maintenance(reason))
+    });
     Definition {
         source: Source::Program(Program { id, extras, meta, token: Token(token), accessor }),
         namespace,
@@ -69,6 +72,7 @@ pub(super) fn check_of(check: &RegisteredCheck) -> CheckDefinition {
         failures_before_warning: check.failures_before_warning,
         remove_after: (check.remove_after_millis > 0).then(|| Duration::from_millis(check.remove_after_millis)),
         saved: SavedResult { status: Some(status), output: check.output.clone(), renewed_at: check.renewed_at },
+        registrant: check.registrant.clone(),
     }
 }
 
@@ -97,6 +101,7 @@ pub(super) fn registration_of(definition: &Definition) -> Option<Registration> {
         CheckKind::Maintenance(reason) => Some(reason.clone()),
         _ => None,
     };
+    let maintenance = definition.checks.iter().find(|check| check.is_maintenance());
     Some(Registration {
         id,
         name: definition.name.clone(),
@@ -106,7 +111,8 @@ pub(super) fn registration_of(definition: &Definition) -> Option<Registration> {
         tags: definition.tags.clone(),
         meta,
         checks: definition.checks.iter().filter(|check| !check.is_maintenance()).map(registered_check_of).collect(),
-        maintenance: definition.checks.iter().find_map(reason),
+        maintenance: maintenance.and_then(reason),
+        maintenance_registrant: maintenance.map(|check| check.registrant.clone()).unwrap_or_default(),
         namespace: definition.namespace.clone(),
         token: token.0,
         accessor,
@@ -126,6 +132,7 @@ fn registered_check_of(definition: &CheckDefinition) -> RegisteredCheck {
         remove_after_millis: definition.remove_after.map_or(0, millis),
         output: definition.saved.output.clone(),
         renewed_at: definition.saved.renewed_at,
+        registrant: definition.registrant.clone(),
         ..RegisteredCheck::default()
     };
     if let CheckKind::RemoteAlias { node, instance, .. } = definition.kind.clone() {
@@ -192,6 +199,7 @@ mod tests {
                 is_warning: true,
                 output: "o".into(),
                 renewed_at: 9,
+                registrant: "r".into(),
                 ..common.clone()
             },
             RegisteredCheck {
@@ -231,6 +239,7 @@ mod tests {
                 meta: [("k".into(), "v".into())].into(),
                 checks: vec![check],
                 maintenance: Some("why".into()),
+                maintenance_registrant: "m".into(),
                 namespace,
                 token,
                 accessor,

@@ -58,6 +58,8 @@ pub struct NodeSetup {
     pub(crate) checked_by_file: BTreeMap<String, Option<BTreeSet<String>>>,
     /// A message for each file that is skipped, and for each check that cannot run.
     pub(crate) faults: Vec<String>,
+    /// Whether a command runs as root only because `node.command_user` is not set.
+    pub(crate) runs_commands_as_root: bool,
     /// The stored orders of maintenance, with which an agent starts.
     pub(crate) maintenance: Vec<Maintenance>,
 }

@@ -9,6 +9,7 @@ use log::Level;
 use crate::agent::io::{NodeSetup, Permissions};
 use crate::base::backoff::Backoff;
 use crate::base::health::Condition;
+use crate::base::secret::Token;
 use crate::base::service::{CheckStatus, Definition, Program, Source};
 use crate::base::time::Instant;
 use crate::conn::Refusal;
@@ -174,6 +175,16 @@ impl Agent {
     fn configure_checks(&mut self, now: Instant) {
         let of_node = self.checks.note_files(&self.host.setup);
         self.checks.configure(now, self.files.configured(&self.host.setup), &of_node);
+    }
+
+    /// Returns the tokens that the servers may have refused in the last publication.
+    pub(crate) fn refused_tokens(&self) -> Vec<Token> {
+        let of_programs =
+            self.checks().registered().filter_map(|one| one.program()).filter(|it| self.is_refused(&it.id));
+        // A token that the servers do not know has no accessor.
+        let is_unknown = self.own_rights().is_some_and(|own| own.has_acls && own.accessor.is_empty());
+        let own = self.setup().service_token.iter().filter(|_| is_unknown);
+        of_programs.map(|program| &program.token).chain(own).cloned().collect()
     }
 
     /// Whether the servers have refused the instance with this ID in the last publication.
@@ -378,7 +389,11 @@ impl Agent {
     /// Returns the conditions that will last until an operator acts.
     pub(crate) fn faults(&self, now: Instant) -> Vec<Condition> {
         let of_services = self.publisher.fault().filter(|_| self.has_services_to_publish());
-        let others = [of_services, self.publisher.token.fault(), self.file_fault()];
+        let of_commands = self.setup().runs_commands_as_root.then(|| {
+            let remedy = "set node.command_user to a user such as holdfast-relay, and reload";
+            Condition::degraded("commands_as_root", "the commands of checks run as root", remedy)
+        });
+        let others = [of_services, self.publisher.token.fault(), self.file_fault(), of_commands];
         self.registration.fault(now).into_iter().chain(others.into_iter().flatten()).collect()
     }
 

@@ -69,6 +69,7 @@ pub(super) fn setup() -> NodeSetup {
         unchecked: BTreeMap::new(),
         checked_by_file: BTreeMap::new(),
         faults: Vec::new(),
+        runs_commands_as_root: false,
         services: vec![Service { namespace, name, address: None, port: 80, tags: Vec::new(), check: Some(check) }],
     }
 }

@@ -381,6 +381,7 @@ pub const KEYS: &[Key] = &[
     unset("node.intro_token_file", Kind::Path, "none", "The file with the node's introduction token"),
     unset("node.services_dir", Kind::Path, "none", "The directory with one file for each further service"),
     key("node.allow_commands", Kind::Flag, "false", "Whether the checks in the node's files may run commands"),
+    unset("node.command_user", Kind::Name, "the agent's own user", "The user who runs the commands of checks"),
     unset("node.service", Kind::Services, "none", "The services that the node publishes"),
     unset("node.check", Kind::Services, "none", "The checks of the node itself, which count for all its services"),
     key("telemetry.prometheus", Kind::Flag, "true", "Whether /v1/metrics?format=prometheus is served"),

@@ -38,6 +38,44 @@ fn until_check(agent: &Daemon, id: &str, status: &str) -> String {
 }
 
 #[test]
+fn a_command_does_not_run_while_every_user_can_write_its_file_or_directory() {
+    let (server, folder) = (Daemon::start(""), tempfile::tempdir().unwrap());
+    let file = folder.path().join("web.hcl");
+    fs::write(&file, service("web", 1, "check { args = [\"true\"] interval = \"100ms\" }")).unwrap();
+    let chmod = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+    chmod(&file, 0o644);
+    let agent = start(&server, folder.path(), "node.allow_commands = true");
+    for (path, mode) in [(folder.path(), 0o755), (&file, 0o644)] {
+        until_check(&agent, "service:web", "passing");
+        chmod(path, mode | 0o002);
+        reload(&agent, 200);
+        let why = format!("every user can write {}; run chmod", path.display());
+        assert!(until_check(&agent, "service:web", "critical").contains(&why));
+        until_health(&agent, &why, true);
+        chmod(path, mode);
+        reload(&agent, 200);
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn health_warns_of_commands_that_run_as_root() {
+    assert!(rustix::process::geteuid().is_root(), "SKIP: needs root");
+    let (server, folder) = (Daemon::start(""), tempfile::tempdir().unwrap());
+    let check = "check { args = [\"sh\", \"-c\", \"id -un; exit 1\"] interval = \"100ms\" }";
+    fs::write(folder.path().join("web.hcl"), service("web", 1, check)).unwrap();
+    let agent = start(&server, folder.path(), "node.allow_commands = true");
+    assert!(until_check(&agent, "service:web", "warning").ends_with("root"));
+    until_health(&agent, "commands_as_root", true);
+
+    let config = fs::read_to_string(agent.setup.config_file()).unwrap();
+    fs::write(agent.setup.config_file(), format!("node.command_user = 'nobody'\n{config}")).unwrap();
+    agent.reload();
+    until_health(&agent, "commands_as_root", false);
+    eventually("the user", || Consul::of(&agent).get("agent/checks").text().contains("nobody").then_some(()));
+}
+
+#[test]
 fn files_are_served_and_reloaded_and_a_broken_one_keeps_its_last_version() {
     let (server, folder) = (Daemon::start(""), tempfile::tempdir().unwrap());
     let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();

@@ -6,12 +6,17 @@ use crate::state::acl::rules::published_by_rules;
 use crate::wire::body::registration::{Registration, ServiceRights, action, token_digest};
 use crate::wire::class::{PERMISSION_DENIED, with_status};
 
+use super::edits;
 use super::program::ProgramCall;
 
 pub(super) const NOT_LOCAL: &str =
     "Permission denied: without ACLs, services are registered only over loopback or from consul.local_networks";
 const NOT_LOOPBACK: &str =
     "Permission denied: without ACLs, the node and its files' services change only over loopback";
+const LENT_ELSEWHERE: &str =
+    "Permission denied: without a token, the node's checks and maintenance change only over loopback";
+const NOT_REGISTRANT: &str =
+    "Permission denied: another token has registered this check or maintenance of the node; send one with node:write";
 
 /// The facts about a caller that the agent knows without asking the servers.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +50,13 @@ impl ProgramCall {
     /// Whether the caller has sent the token of `node.token_file`.
     pub(super) fn has_agents_token(&self, agent: &Agent) -> bool {
         agent.setup().service_token.as_ref().is_some_and(|token| !token.0.is_empty() && self.has_token(&token.0))
+    }
+
+    /// Returns the accessor under which the caller registers a check of the node. The agent's token has none, so that its
+    /// checks stay its own when it is replaced.
+    pub(super) fn registrant(&self, agent: &Agent) -> &str {
+        let is_agent = self.request.is_token_lent || self.has_agents_token(agent);
+        self.rights.as_ref().filter(|rights| rights.has_acls && !is_agent).map_or("", |rights| &rights.accessor)
     }
 
     /// Decides whether the caller may make its change to `old`, and take checks from `losers`. Returns `false` if the
@@ -101,11 +113,8 @@ impl ProgramCall {
         if let Some(obstacle) = rights.obstacle.clone().filter(|_| is_new) {
             return Err(obstacle);
         }
-        if is_for_node || losers.iter().any(|one| one.is_node()) {
-            self.authorize_for_node(agent, None)
-        } else {
-            Ok(true)
-        }
+        let node = old.iter().chain(losers).copied().find(|one| one.is_node());
+        if is_for_node || node.is_some() { self.authorize_for_node(agent, node) } else { Ok(true) }
     }
 
     /// Like [`ProgramCall::authorize`], for the node's checks and maintenance. No publication proves the token that has
@@ -120,12 +129,17 @@ impl ProgramCall {
             return Ok(open.is_some() && self.peer.is_loopback);
         };
         self.accessor = Some(rights.accessor.clone());
+        let is_lent = self.request.is_token_lent;
+        let mut checks = old.iter().flat_map(|node| &node.checks);
+        let is_foreign = checks.any(|it| !it.registrant.is_empty() && edits::changes_node_check(&self.request, it));
         match rights.has_acls {
             false if !self.peer.is_loopback => Err(with_status(403, NOT_LOOPBACK)),
             true if !is_agent && !rights.writes_node => {
                 let need = "the node's checks and maintenance need the agent's token or node:write";
                 Err(with_status(403, format_args!("{PERMISSION_DENIED}: {need}")))
             }
+            true if is_lent && !self.peer.is_loopback => Err(with_status(403, LENT_ELSEWHERE)),
+            true if is_foreign && (is_lent || !rights.writes_node) => Err(with_status(403, NOT_REGISTRANT)),
             _ => Ok(true),
         }
     }
@@ -147,7 +161,7 @@ impl ProgramCall {
             readable: writable.clone(),
             writable,
             reads_node: is_known,
-            writes_node: true,
+            writes_node: !self.has_agents_token(agent),
             takes_no_port: true,
             is_drained: own.is_drained,
             obstacle: None,

@@ -47,24 +47,35 @@ pub(super) fn losers<'a>(all: &'a [Arc<Definition>], request: &AgentServiceReque
     others.filter(|one| one.checks.iter().any(|check| replaces(request, check))).collect()
 }
 
+/// Returns whether a request changes, replaces or removes this check of the node.
+pub(super) fn changes_node_check(request: &AgentServiceRequest, check: &CheckDefinition) -> bool {
+    match &*request.action {
+        action::SET_CHECK | action::REMOVE_CHECK => check.id == request.id,
+        action::MAINTAIN => check.is_maintenance() && !request.is_on,
+        _ => replaces(request, check),
+    }
+}
+
 /// Checks the reason for a program's maintenance.
 pub(super) fn check_reason(reason: &str) -> Result<(), String> {
     let fits = reason.len() <= OUTPUT_BYTES_MAX;
     if fits { Ok(()) } else { Err(invalid(format_args!("reason has at most {OUTPUT_BYTES_MAX} bytes"))) }
 }
 
-/// Applies a request that has been authorized, or changes nothing and returns its error.
+/// Applies a request that has been authorized, or changes nothing and returns its error. `registrant` is stored with the
+/// checks that the request gives the node.
 pub(super) fn apply(
     all: &mut Vec<Arc<Definition>>,
     request: &AgentServiceRequest,
     rights: Option<&ServiceRights>,
+    registrant: &str,
     machine: Machine<'_>,
 ) -> Result<(), String> {
     let old = target(&*all, request);
     let new = match &*request.action {
         action::DEREGISTER => None,
         action::REMOVE_CHECK if old.is_none() => None,
-        _ => Some(edited(old, request, rights, machine)?),
+        _ => Some(edited(old, request, rights, if request.id.is_empty() { registrant } else { "" }, machine)?),
     };
     let at = all.iter().position(|one| old.is_some_and(|old| old.registered_id() == one.registered_id()));
     let mut changed = all.clone();
@@ -109,6 +120,7 @@ fn edited(
     old: Option<&Definition>,
     request: &AgentServiceRequest,
     rights: Option<&ServiceRights>,
+    registrant: &str,
     machine: Machine<'_>,
 ) -> Result<Definition, String> {
     let AgentServiceRequest { registration: given, is_on, note, id, query, .. } = request;
@@ -134,7 +146,8 @@ fn edited(
                 maintenance = None;
             }
             for check in &given.checks {
-                let mut check = RegisteredCheck { alias_readable: None, ..check.clone() };
+                let mut check =
+                    RegisteredCheck { alias_readable: None, registrant: registrant.to_owned(), ..check.clone() };
                 check.set_alias_token(&query.auth_token);
                 if check.alias_node.eq_ignore_ascii_case(machine.name) {
                     OWN_NODE.clone_into(&mut check.alias_node);
@@ -152,6 +165,9 @@ fn edited(
             // A maintenance keeps its first reason, as in Consul.
             let begun = || CheckDefinition::new(CheckKind::Maintenance(note.clone()));
             maintenance = is_on.then(|| maintenance.unwrap_or_else(begun));
+            if let Some(check) = maintenance.as_mut().filter(|check| check.registrant.is_empty()) {
+                registrant.clone_into(&mut check.registrant);
+            }
         }
         _ => return Err(invalid("the agent knows no such operation")),
     }

@@ -83,7 +83,7 @@ impl ProgramCall {
         let configured = agent.instances().iter().map(|one| &*one.definition).filter(|one| one.program().is_none());
         let configured = (configured.clone().count(), configured.map(Usage::of).sum());
         let machine = edits::Machine { name: &agent.setup().name, configured };
-        edits::apply(&mut draft.all, &self.request, self.rights.as_ref(), machine)?;
+        edits::apply(&mut draft.all, &self.request, self.rights.as_ref(), self.registrant(agent), machine)?;
         draft.renewed.extend(self.request.registration.checks.iter().map(|check| check.id.clone()));
         Ok(Stage::Saving)
     }

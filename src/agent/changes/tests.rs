@@ -1,6 +1,7 @@
 //! Tests of the queue of changes with a disk and a clock that the test controls. No server takes the publications.
 
 mod aliases;
+mod lent_token;
 
 use super::caller::NOT_LOCAL;
 use super::*;

@@ -77,6 +77,8 @@ pub(crate) struct CheckDefinition {
     /// Time for which the check may be critical before its instance is removed.
     pub(crate) remove_after: Option<Duration>,
     pub(crate) saved: SavedResult,
+    /// The accessor of the token that has registered a check of the node. It is empty for the agent's own token.
+    pub(crate) registrant: String,
 }
 
 /// The result with which a check begins. That of a TTL check is saved whenever it is published.
@@ -92,8 +94,8 @@ pub(crate) struct SavedResult {
 
 impl CheckDefinition {
     pub(crate) fn new(kind: CheckKind) -> CheckDefinition {
-        let (id, name, notes, failures_before_warning, remove_after, saved) = Default::default();
-        CheckDefinition { id, name, notes, kind, failures_before_warning, remove_after, saved }
+        let (id, name, notes, failures_before_warning, remove_after, saved, registrant) = Default::default();
+        CheckDefinition { id, name, notes, kind, failures_before_warning, remove_after, saved, registrant }
     }
 
     pub(crate) fn probe(&self) -> Option<&Check> {

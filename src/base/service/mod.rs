@@ -268,7 +268,8 @@ pub(crate) fn check_unreserved(id: &str) -> Result<(), String> {
 /// Returns the name under which a command is shown. The arguments may have a password, and so may a line that was meant
 /// for a shell.
 pub(crate) fn shown_program(command: &[String]) -> &str {
-    command.first().and_then(|program| program.split(' ').next()).unwrap_or_default()
+    let program = command.first().and_then(|program| program.split(char::is_whitespace).next()).unwrap_or_default();
+    if program.chars().all(|it| it.is_alphanumeric() || "/._-+~[".contains(it)) { program } else { "***" }
 }
 
 /// Checks the name of a service that a program registers. DNS serves it only if [`check_name`] accepts it too.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use crate::base::secret;
 use crate::config::node::NodeConfig;
-use crate::edge::node::services_dir;
+use crate::edge::node::{exposure, services_dir};
 
 use super::finding::Finding;
 
@@ -25,9 +25,7 @@ pub(super) fn check(node: &NodeConfig, agent: u32) -> Vec<Finding> {
     files.retain(|path| services_dir::is_consuls(path) || path.extension().is_some_and(|ending| ending == "toml"));
     files.extend(node.services_dir.clone());
     for (program, arguments) in node.commands().filter_map(<[String]>::split_first) {
-        let search = std::env::var_os("PATH").unwrap_or_default();
-        let found = std::env::split_paths(&search).map(|folder| folder.join(program)).find(|path| path.is_file());
-        files.push(found.filter(|_| !program.contains('/')).unwrap_or_else(|| Path::new("/").join(program)));
+        files.push(exposure::program_path(program));
         // An interpreter has its script among the arguments.
         files.extend(arguments.iter().map(PathBuf::from).filter(|path| path.is_absolute() && path.is_file()));
     }

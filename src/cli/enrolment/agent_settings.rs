@@ -1,4 +1,4 @@
-//! The settings of an agent that `join --from-consul` chooses, and that every later `join` keeps.
+//! The settings of an agent that `join` chooses, and that every later `join` keeps.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -21,6 +21,7 @@ pub(super) struct AgentSettings {
     /// `None` for the machine's default directory.
     pub(super) services_dir: Option<PathBuf>,
     pub(super) allows_commands: bool,
+    pub(super) command_user: Option<String>,
     /// The addresses of `listen.consul` and of `listen.dns` that follow the agent's own.
     pub(super) consul: Vec<SocketAddr>,
     pub(super) dns: Vec<SocketAddr>,
@@ -36,6 +37,7 @@ impl Default for AgentSettings {
             meta: BTreeMap::new(),
             services_dir: None,
             allows_commands: false,
+            command_user: None,
             consul: Vec::new(),
             dns: Vec::new(),
             local_networks: Vec::new(),
@@ -52,6 +54,7 @@ impl AgentSettings {
             meta: config.node.meta.clone(),
             services_dir: config.node.services_dir.clone(),
             allows_commands: config.node.allows_commands,
+            command_user: config.node.command_user.clone(),
             consul: config.more_consul.clone(),
             dns: config.more_dns.clone(),
             local_networks: config.local_networks.clone(),
@@ -71,6 +74,7 @@ impl AgentSettings {
             ("consul.local_networks", format!("{networks:?}")),
         ];
         let keys = keys.into_iter().chain(self.address.map(|address| ("node.address", format!("\"{address}\""))));
+        let keys = keys.chain(self.command_user.as_deref().map(|user| ("node.command_user", quoted(user))));
         let meta = self.meta.iter().map(|(key, value)| (format!("node.meta.{}", quoted(key)), quoted(value)));
         keys.map(|(key, value)| (key.to_owned(), value)).chain(meta).collect()
     }

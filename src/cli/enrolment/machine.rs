@@ -43,6 +43,8 @@ const SERVER_ENROLMENT: &str = "/var/lib/holdfast-enrolment";
 /// While the data is being set aside, it has the name of the folder.
 const UNFINISHED: &str = "unfinished";
 const RPC_PORT: u16 = 4647;
+/// The user of the package's agent.
+const AGENT_USER: &str = "holdfast-relay";
 
 /// A server or an agent, whether it is set up or not.
 pub(super) struct Machine {
@@ -99,7 +101,7 @@ impl Machine {
             enrolment_dir = config.tls.enrolment_dir.clone().unwrap_or(enrolment_dir);
         }
         let (user, unit) =
-            if is_server { ("holdfast", "holdfastd.service") } else { ("holdfast-relay", "holdfast-relay.service") };
+            if is_server { ("holdfast", "holdfastd.service") } else { (AGENT_USER, "holdfast-relay.service") };
         let user = dir.is_none().then(|| service_user::by_name(user)).flatten();
         let unit = user.as_ref().and_then(|_| Unit::find(unit, &config_file));
         let user = user.and_then(|user| Some((user.uid, *user.gids.first()?)));
@@ -190,6 +192,11 @@ impl Machine {
             !self.is_server && port.is_none() && old.is_some_and(|old| old.listen_rpc.ip() == ip)
         };
         let mut agent = old.map(AgentSettings::of).unwrap_or_default();
+        // Root may start the agent by hand. In a directory of its own, an agent needs no user of the package.
+        let has_user = self.dir.is_none() || (geteuid().is_root() && service_user::by_name(AGENT_USER).is_some());
+        if has_user && !self.is_edited {
+            agent.command_user = Some(AGENT_USER.to_owned());
+        }
         // A copy of a machine must not publish the address of its original.
         agent.address.take_if(|_| args.reset && old.is_some_and(|old| old.name != name));
         let plan = match (given.transpose()?.filter(|given| !is_unmoved(given)), old) {

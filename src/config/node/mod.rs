@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use self::consul::{ConsulFiles, Fate};
 use super::path_text;
 use crate::base::secret;
-use crate::base::service::{CheckDefinition, Definition, Trust};
+use crate::base::service::{CheckDefinition, CheckKind, Definition, Trust};
 
 /// The reason why a check with a command cannot run.
 const NO_COMMANDS: &str = "a command runs only with node.allow_commands = true";
@@ -40,6 +40,10 @@ pub(crate) struct NodeConfig {
     pub(crate) services_dir: Option<PathBuf>,
     /// `node.allow_commands`
     pub(crate) allows_commands: bool,
+    /// `node.command_user`
+    pub(crate) command_user: Option<String>,
+    /// The reason why no command may run, if every user can change the main configuration.
+    pub(crate) exposed_configuration: Option<String>,
     /// The definitions in Consul's files in `node.services_dir`.
     pub(crate) consul: ConsulFiles,
     /// The TOML files of that directory that describe a service.
@@ -82,10 +86,15 @@ impl NodeConfig {
         let mut services = [self.services.as_slice(), &self.consul.services].concat();
         let mut checks = [self.checks.as_slice(), &self.consul.checks].concat();
         let all = services.iter_mut().flat_map(|one| &mut one.checks).chain(&mut checks);
-        for check in all.filter(|check| !self.allows_commands && check.command().is_some()) {
-            *check = check.clone().unserved(NO_COMMANDS);
+        if let Some(why) = self.command_refusal() {
+            all.filter(|check| check.command().is_some()).for_each(|check| *check = check.clone().unserved(why));
         }
         (services, checks)
+    }
+
+    /// Returns the reason why no command runs, if there is one.
+    fn command_refusal(&self) -> Option<&str> {
+        if self.allows_commands { self.exposed_configuration.as_deref() } else { Some(NO_COMMANDS) }
     }
 
     /// Returns the command of each check that has one.
@@ -98,13 +107,18 @@ impl NodeConfig {
     pub(crate) fn faults(&self) -> Vec<String> {
         let of_files = self.consul.notes.iter().filter_map(|note| match &note.fate {
             Fate::Fault(why) => Some(note.message(why)),
-            Fate::Command if !self.allows_commands => Some(note.message(NO_COMMANDS)),
+            Fate::Command => self.command_refusal().map(|why| note.message(why)),
             _ => None,
         });
-        let refused = self.all_checks().filter(|(_, check)| !self.allows_commands && check.command().is_some());
-        let of_toml = refused.map(|(owner, check)| match owner {
-            Some(service) => format!("a check of the service {}: {NO_COMMANDS}", service.name),
-            None => format!("the node's check {}: {NO_COMMANDS}", check.name),
+        let of_toml = self.all_checks().filter_map(|(owner, check)| {
+            let why = match &check.kind {
+                CheckKind::Unserved(why) => why,
+                _ => check.command().and(self.command_refusal())?,
+            };
+            Some(match owner {
+                Some(service) => format!("a check of the service {}: {why}", service.name),
+                None => format!("the node's check {}: {why}", check.name),
+            })
         });
         of_files.chain(of_toml).collect()
     }
@@ -175,6 +189,7 @@ impl NodeConfig {
             "IntroTokenFile": path_text(&self.intro_token_file),
             "ServicesDir": path_text(&self.services_dir),
             "AllowCommands": self.allows_commands,
+            "CommandUser": self.command_user,
             "Services": self.services.iter().chain(&self.consul.services).map(|service| service.name.as_str()).collect::<Vec<_>>(),
         })
     }

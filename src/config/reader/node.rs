@@ -219,6 +219,8 @@ impl Values {
             },
             services_dir: self.path("node.services_dir"),
             allows_commands: self.flag("node.allow_commands"),
+            command_user: self.text("node.command_user"),
+            exposed_configuration: None,
             consul: ConsulFiles::default(),
             service_files: Vec::new(),
             unused_files: Vec::new(),

@@ -146,7 +146,8 @@ impl<M: Machine> EventLoop<M> {
         let tls = self.services.reloader.as_ref().and_then(Reloader::check_tls);
         let is_upgrading = self.is_being_replaced() || (!self.ready && super::upgrade::is_successor());
         let state_dir = self.services.reloader.as_ref().filter(|_| !is_upgrading).map(Reloader::state_dir);
-        let answer = self.node_workers.perform(output, tls, state_dir, &self.services.post);
+        let command_user = self.services.reloader.as_ref().and_then(Reloader::command_user);
+        let answer = self.node_workers.perform(output, (tls, command_user), state_dir, &self.services.post);
         self.follow_ups.extend(answer.map(Input::Node));
     }
 

@@ -13,10 +13,13 @@ use std::{env, fs, thread};
 
 use crossbeam_channel::{Receiver, Sender};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, geteuid, kill_process, kill_process_group};
 
+use super::secrets::{SEARCHED_BYTES_MAX, Secrets};
 use crate::base::service::{CONFIGURED_CHECKS_MAX, OUTPUT_BYTES_MAX, shown_program};
 use crate::base::time::format_duration;
+use crate::edge::sys::as_user::as_member;
+use crate::edge::sys::service_user::{self, ServiceUser};
 use crate::server::io::NodeInput;
 
 /// Maximum number of commands that run at once, and of those that wait.
@@ -42,6 +45,8 @@ const TOO_MANY: &str = "too many commands are running";
 struct Job {
     ticket: u64,
     command: Vec<String>,
+    /// `node.command_user`
+    user: Option<String>,
     timeout: Duration,
     deadline: Instant,
 }
@@ -80,6 +85,7 @@ impl Commands {
     pub(super) fn run(
         &mut self,
         (ticket, command, timeout): (u64, Vec<String>, Duration),
+        user: Option<&str>,
         reply: impl Fn(NodeInput) -> bool + Send + 'static,
     ) -> Result<(), String> {
         if self.threads < RUNNING_MAX && self.threads <= self.open.load(Ordering::SeqCst) {
@@ -101,7 +107,8 @@ impl Commands {
             self.threads += 1;
         }
         self.open.fetch_add(1, Ordering::SeqCst);
-        self.queue.0.try_send(Job { ticket, command, timeout, deadline: Instant::now() + timeout }).map_err(|_| {
+        let job = Job { ticket, command, user: user.map(str::to_owned), timeout, deadline: Instant::now() + timeout };
+        self.queue.0.try_send(job).map_err(|_| {
             self.open.fetch_sub(1, Ordering::SeqCst);
             TOO_MANY.to_owned()
         })
@@ -127,7 +134,11 @@ fn result_of(job: &Job, mark: &str) -> NodeInput {
     // A sandbox shows only as an ordinary error of the command, so every failure names it.
     let is_sandboxed = env::var_os("INVOCATION_ID").is_some() && rustix::thread::no_new_privs().unwrap_or(false);
     let text = String::from_utf8_lossy(&output).replace("\r\n", "\n");
-    let (place, text) = (if is_sandboxed { SANDBOX } else { "" }, text.trim());
+    let is_cut =
+        output.len() >= SEARCHED_BYTES_MAX || !ended.as_ref().is_ok_and(|it| it.is_some_and(|it| it.code().is_some()));
+    let text = Secrets::of_command(&job.command).hide(text.trim(), is_cut);
+    let (place, text) =
+        (if is_sandboxed { SANDBOX } else { "" }, text[..text.floor_char_boundary(OUTPUT_BYTES_MAX)].trim_end());
     let output = if text.is_empty() { format!("{cause}{place}") } else { format!("{cause}{place}: {text}") };
     match ended {
         Ok(Some(status)) if status.code() == Some(1) => NodeInput::Warned { ticket, output },
@@ -146,9 +157,20 @@ impl Drop for Guard {
     }
 }
 
+/// Returns the user of `node.command_user`, unless that is the agent's own.
+fn other_user(name: &str) -> Result<Option<ServiceUser>, String> {
+    let user = service_user::by_name(name).ok_or_else(|| format!("node.command_user: there is no user {name}"))?;
+    match geteuid() {
+        own if own.as_raw() == user.uid => Ok(None),
+        own if own.is_root() => Ok(Some(user)),
+        _ => Err(format!("node.command_user: only an agent that runs as root or as {name} can run commands as {name}")),
+    }
+}
+
 /// Returns the command's exit status, or `None` after its timeout, and collects the start of its output.
 fn supervise(job: &Job, mark: &str, output: &mut Vec<u8>) -> Result<Option<ExitStatus>, String> {
     let (program, arguments) = job.command.split_first().ok_or("the command is empty")?;
+    let user = job.user.as_deref().map(other_user).transpose()?.flatten();
     let mut guard = Command::new("/bin/sh");
     guard.args(["-c", GUARD]).env_clear().stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
     let guard = guard.process_group(0).spawn().map(Guard);
@@ -159,11 +181,19 @@ fn supervise(job: &Job, mark: &str, output: &mut Vec<u8>) -> Result<Option<ExitS
         let mut command = Command::new(program);
         command.args(arguments).current_dir("/").env_clear().env(MARK, mark);
         command.envs(INHERITED.into_iter().filter_map(|name| Some((name, env::var_os(name)?))));
+        if let Some(ServiceUser { name, .. }) = &user {
+            let home = service_user::home_of(name).unwrap_or_else(|| "/".to_owned());
+            command.envs([("HOME", &home), ("USER", name), ("LOGNAME", name)]);
+        }
         command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
         Ok((command.process_group(Pid::from_child(&guard.0).as_raw_pid()).spawn()?, reader))
     };
     let program = shown_program(&job.command);
-    let (mut child, mut reader) = start().map_err(|error| format!("cannot run {program}: {error}"))?;
+    // A process has the user and the groups of the thread that starts it.
+    let ids = user.as_ref().and_then(|user| Some((user.uid, *user.gids.first()?)));
+    let groups = user.as_ref().map_or(&[][..], |user| &user.gids);
+    let (mut child, mut reader) =
+        as_member(ids, groups, || start().map_err(|error| format!("cannot run {program}: {error}")))?;
     let ended = wait(&mut child, &mut reader, job.deadline, output);
     drop(guard);
     // The output has not ended if the command has left a process behind.
@@ -190,7 +220,7 @@ fn wait(
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => None,
             read => Some(read?),
         };
-        let room = OUTPUT_BYTES_MAX.saturating_sub(output.len());
+        let room = SEARCHED_BYTES_MAX.saturating_sub(output.len());
         output.extend(buffer.iter().take(count.unwrap_or(0).min(room)));
         let left = deadline.saturating_duration_since(Instant::now());
         match count {
@@ -232,9 +262,13 @@ mod tests {
     const LONG: Duration = Duration::from_secs(30);
 
     fn run(command: &[&str], timeout: Duration) -> String {
+        run_as(None, command, timeout)
+    }
+
+    fn run_as(user: Option<&str>, command: &[&str], timeout: Duration) -> String {
         let (sender, results) = crossbeam_channel::unbounded();
         let (mut commands, command) = (Commands::default(), command.iter().map(ToString::to_string).collect());
-        commands.run((7, command, timeout), move |input| sender.send(input).is_ok()).unwrap();
+        commands.run((7, command, timeout), user, move |input| sender.send(input).is_ok()).unwrap();
         match results.recv_timeout(2 * LONG).unwrap() {
             NodeInput::Probed { ticket: 7, result } => result.err().unwrap_or_else(|| "passes".to_owned()),
             NodeInput::Warned { ticket: 7, output } => format!("warning: {output}"),
@@ -270,6 +304,34 @@ mod tests {
     }
 
     #[test]
+    fn the_output_has_no_argument() {
+        let repeats = ["sh", "-c", "echo \"failed: $1\"; exit 2", "curl", "--password=hunter2"];
+        assert_eq!(run(&repeats, LONG), "exit status 2: failed: ***");
+        for line in ["PGPASSWORD=hunter2 psql", "PGPASSWORD='a hunter2' psql", "psql\thunter2", "https://u:hunter2@db"]
+        {
+            let output = run(&[line], LONG);
+            assert!(output.starts_with("cannot run ") && !output.contains("hunter2"), "{output}");
+        }
+    }
+
+    #[test]
+    fn a_command_does_not_run_without_its_user() {
+        assert_eq!(run_as(Some("no-such-user"), &["true"], LONG), "node.command_user: there is no user no-such-user");
+        let as_root = run_as(Some("root"), &["true"], LONG);
+        assert_eq!(as_root.contains("only an agent that runs as root"), !geteuid().is_root(), "{as_root}");
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn root_runs_a_command_as_the_configured_user() {
+        assert!(geteuid().is_root(), "SKIP: needs root");
+        let ServiceUser { uid, gids, .. } = service_user::by_name("nobody").unwrap();
+        let output = run_as(Some("nobody"), &["sh", "-c", "echo $USER $(id -u) $(id -ru) $(id -G); exit 2"], LONG);
+        assert_eq!(output, format!("exit status 2: nobody {uid} {uid} {}", gids[0]));
+        assert_eq!(run(&["sh", "-c", "id -u; exit 2"], LONG), "exit status 2: 0");
+    }
+
+    #[test]
     fn a_command_gets_only_the_harmless_variables() {
         let output = run(&["sh", "-c", "tr '\\0' '\\n' </proc/$$/environ | cut -d= -f1; exit 2"], LONG);
         let names: Vec<&str> = output.strip_prefix("exit status 2: ").unwrap().lines().collect();
@@ -296,7 +358,7 @@ mod tests {
         for ticket in 0..RUNNING_MAX as u64 + 5 {
             let sender = sender.clone();
             let job = (ticket, vec!["sleep".to_owned(), "1".to_owned()], LONG);
-            commands.run(job, move |input| sender.send(input).is_ok()).unwrap();
+            commands.run(job, None, move |input| sender.send(input).is_ok()).unwrap();
         }
         assert!(commands.threads <= RUNNING_MAX);
         for _ in 0..RUNNING_MAX + 5 {

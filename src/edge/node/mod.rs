@@ -5,6 +5,7 @@
 
 mod background_file;
 mod command;
+pub(crate) mod exposure;
 mod host_info;
 pub(crate) mod identity;
 mod maintenance;
@@ -12,6 +13,7 @@ mod own_rights;
 mod probe;
 pub(crate) mod registrations;
 mod renewals;
+mod secrets;
 pub(in crate::edge) mod servers_file;
 pub(crate) mod services_dir;
 pub(crate) mod state_dir;
@@ -21,6 +23,8 @@ use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use rustix::process::geteuid;
 
 use crate::base::service::Probe;
 use crate::config::Config;
@@ -89,6 +93,9 @@ impl NodeFiles {
     pub(in crate::edge) fn setup(&self, config: &Config, id: String, secret: Token, boot_id: String) -> Arc<NodeSetup> {
         let NodeFiles { host_info, service_token, intro_token, maintenance, .. } = self.clone();
         let (instances, checks) = config.node.to_run();
+        let mut all = instances.iter().flat_map(|one| &one.checks).chain(&checks);
+        let runs_commands_as_root =
+            config.node.command_user.is_none() && geteuid().is_root() && all.any(|check| check.command().is_some());
         Arc::new(NodeSetup {
             maintenance: maintenance.of(&id),
             id,
@@ -111,6 +118,7 @@ impl NodeFiles {
             unchecked: config.node.consul.unchecked.clone(),
             checked_by_file: config.node.consul.checked_by_file.clone(),
             faults: config.node.faults(),
+            runs_commands_as_root,
         })
     }
 }
@@ -143,7 +151,7 @@ impl NodeWorkers {
     pub(in crate::edge) fn perform(
         &mut self,
         output: NodeOutput,
-        tls: Option<&CheckTls>,
+        (tls, command_user): (Option<&CheckTls>, Option<&str>),
         state_dir: Option<&Path>,
         inbox: &InboxSender,
     ) -> Option<NodeInput> {
@@ -153,7 +161,7 @@ impl NodeWorkers {
         };
         match output {
             NodeOutput::Probe { ticket, probe: Probe::Command(command), timeout } => {
-                let queued = self.commands.run((ticket, command, timeout), reply());
+                let queued = self.commands.run((ticket, command, timeout), command_user, reply());
                 queued.err().map(|why| NodeInput::Probed { ticket, result: Err(why) })
             }
             NodeOutput::Probe { ticket, probe, timeout } => {

@@ -165,6 +165,19 @@ mod tests {
     }
 
     #[test]
+    fn checks_of_the_node_keep_their_registrants() {
+        let folder = tempfile::tempdir().unwrap();
+        let fixture = include_bytes!("../../../tests/released/node/registrations-2-registrants");
+        std::fs::write(folder.path().join(FILE), fixture).unwrap();
+        save(folder.path(), "n".to_owned(), load(folder.path(), "n", false).unwrap()).unwrap();
+        let node = &load(folder.path(), "n", false).unwrap().0.services[0];
+        assert_eq!(
+            [&node.checks[0].registrant, &node.checks[1].registrant, &node.maintenance_registrant],
+            ["", "a", "m"]
+        );
+    }
+
+    #[test]
     fn only_a_local_alias_without_a_caller_gets_a_token() {
         let folder = tempfile::tempdir().unwrap();
         for (fixture, expected) in [

@@ -1,12 +1,15 @@
 //! Reads the files of `node.services_dir`.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{fs, io};
 
+use super::exposure;
 use crate::agent::files;
+use crate::base::service::CheckDefinition;
 use crate::base::{encoding, secret};
 use crate::config::node::NodeConfig;
-use crate::config::node::consul::{Parts, Unusable};
+use crate::config::node::consul::{Part, Parts, Unusable};
 use crate::edge::storage::files::read_start;
 
 /// Maximum size of a service's file.
@@ -52,12 +55,15 @@ pub(crate) fn read_consul_text(path: &Path) -> Result<String, String> {
 }
 
 /// Gives an enabled node the services of the directory, in order of file name. One of Consul's files that cannot be
-/// read keeps the version that the node has.
+/// read keeps the version that the node has. A command that every user can change becomes a check that cannot run.
 ///
 /// # Errors
 /// Every problem in TOML, each with its file. A missing directory is one, because it would withdraw all its services.
 pub(crate) fn read(node: &mut NodeConfig, node_name: &str) -> Result<(), Vec<String>> {
-    let Some(folder) = node.services_dir.as_deref().filter(|_| node.enabled) else { return Ok(()) };
+    let runs_commands = node.enabled && node.allows_commands;
+    let of_services = node.services.iter_mut().flat_map(|service| &mut service.checks);
+    refuse_exposed(of_services.chain(&mut node.checks).filter(|_| runs_commands), &[]);
+    let Some(folder) = &node.services_dir.clone().filter(|_| node.enabled) else { return Ok(()) };
     let place = node.place_of("node.services_dir");
     let paths = list(folder).map_err(|error| vec![format!("{place} = {:?}: {error}", secret::path(folder))])?;
     node.forget_service_files();
@@ -65,16 +71,38 @@ pub(crate) fn read(node: &mut NodeConfig, node_name: &str) -> Result<(), Vec<Str
     for path in paths.iter().filter(|path| !is_consuls(path)) {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if name.ends_with(".toml") {
+            let count = node.services.len();
             match read_text(path).map(|text| node.add_service_file(path, &text)) {
                 Ok(added) => errors.extend(added.err().iter().flatten().map(ToString::to_string)),
                 Err(error) => errors.push(error),
             }
+            let added = node.services.iter_mut().skip(count).flat_map(|service| &mut service.checks);
+            refuse_exposed(added.filter(|_| runs_commands), &[folder, path]);
         } else if MISTAKEN_ENDINGS.iter().any(|ending| name.to_ascii_lowercase().ends_with(ending)) {
             node.unused_files.push(path.clone());
         }
     }
-    node.consul = node.consul.updated(read_consul_files(&paths, node_name), (&node.services, &node.checks));
+    let mut of_consul = read_consul_files(&paths, node_name);
+    for (path, parts) in of_consul.iter_mut().filter(|_| runs_commands) {
+        let parts = parts.iter_mut().flat_map(Arc::make_mut);
+        let checks =
+            parts.filter_map(|(_, part)| if let Part::Check(_, check) = part { Some(&mut **check) } else { None });
+        refuse_exposed(checks, &[folder, path]);
+    }
+    node.consul = node.consul.updated(of_consul, (&node.services, &node.checks));
     if errors.is_empty() { Ok(()) } else { Err(errors) }
+}
+
+/// Keeps the commands of these checks from running if every user can write their programs, or the `places` that define
+/// them.
+fn refuse_exposed<'a>(checks: impl Iterator<Item = &'a mut CheckDefinition>, places: &[&PathBuf]) {
+    for check in checks {
+        let Some(command) = check.command() else { continue };
+        let of_places = places.iter().find_map(|path| exposure::refusal(path));
+        if let Some(why) = of_places.or_else(|| exposure::refusal_of_command(command)) {
+            *check = check.clone().unserved(&why);
+        }
+    }
 }
 
 fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {

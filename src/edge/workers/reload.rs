@@ -112,6 +112,7 @@ impl ConfigSource {
         if config.node.enabled && config.node.services_dir.is_some() {
             config.node.consul.clone_from(before);
         }
+        config.node.exposed_configuration = self.file.as_deref().and_then(node::exposure::refusal);
         node::services_dir::read(&mut config.node, &config.name)?;
         Ok(config)
     }
@@ -329,6 +330,11 @@ impl Reloader {
     /// Returns the TLS files as they were read with that configuration.
     pub(in crate::edge) fn tls(&self) -> &TlsMaterial {
         &self.in_force.tls
+    }
+
+    /// Returns `node.command_user`.
+    pub(in crate::edge) fn command_user(&self) -> Option<&str> {
+        self.in_force.config.node.command_user.as_deref()
     }
 
     /// Returns `node.state_dir`.

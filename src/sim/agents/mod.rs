@@ -172,6 +172,7 @@ impl Machine {
             unchecked: BTreeMap::new(),
             checked_by_file: BTreeMap::new(),
             faults: Vec::new(),
+            runs_commands_as_root: false,
             checks: Vec::new(),
             services: self.now.programs.iter().filter(|program| program.is_configured).map(service).collect(),
         }

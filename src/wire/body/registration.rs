@@ -51,6 +51,9 @@ wire_structs! {
         checks: Vec<RegisteredCheck> = "Checks",
         /// The reason for a maintenance, while one lasts.
         maintenance: Option<String> = "Maintenance",
+        /// Like [`RegisteredCheck::registrant`], for the maintenance of the node.
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        maintenance_registrant: String = "MaintenanceRegistrant",
         /// The servers' `consul.namespace` when they last judged the token.
         namespace: String = "Namespace",
         /// The secret and the accessor of the token that registered the instance.
@@ -81,6 +84,9 @@ wire_structs! {
         /// The service on the same node that this token was last allowed to read; empty after a denial.
         #[serde(skip_serializing_if = "Option::is_none")]
         alias_readable: Option<String> = "AliasReadable",
+        /// The accessor of the token that has registered a check of the node; empty for the agent's own.
+        #[serde(skip_serializing_if = "String::is_empty")]
+        registrant: String = "Registrant",
         method: String = "Method",
         body: String = "Body",
         disables_redirects: bool = "DisableRedirects",
@@ -121,6 +127,8 @@ wire_structs! {
         names: Vec<String> = "Names",
         /// The ID of the agent's node.
         node_id: String = "NodeID",
+        /// Whether the caller has sent no token, so that the one in `query` is that of `consul.token_file`.
+        is_token_lent: bool = "Lent",
         ..query: QueryOptions,
     }
 

@@ -9,7 +9,7 @@ use crate::wire::body::query::QueryOptions;
 use crate::wire::body::registration::{AGENT_SERVICE, AgentServiceRequest, action};
 use crate::wire::http::HttpReply;
 
-use super::{ConsulRendering, ConsulRequest, check, registration};
+use super::{ConsulRendering, ConsulRequest, check, registration, token_in};
 
 /// Maximum length of a filter that the agent evaluates on its event loop.
 const AGENT_FILTER_BYTES_MAX: usize = 256;
@@ -120,8 +120,15 @@ impl ConsulRequest<'_> {
 
     fn agent_request(&self, action: &str, id: &str) -> AgentServiceRequest {
         let (region, auth_token) = (self.info.region.to_string(), self.token());
+        let is_token_lent = !auth_token.is_empty() && token_in(self.request, &self.query).is_empty();
         let query = QueryOptions { region, auth_token, allow_stale: true, ..QueryOptions::default() };
-        AgentServiceRequest { action: action.to_owned(), id: id.to_owned(), query, ..AgentServiceRequest::default() }
+        AgentServiceRequest {
+            action: action.to_owned(),
+            id: id.to_owned(),
+            query,
+            is_token_lent,
+            ..AgentServiceRequest::default()
+        }
     }
 }
 

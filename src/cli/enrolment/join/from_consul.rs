@@ -145,6 +145,7 @@ impl TakeOver {
             meta: consul.meta.clone(),
             services_dir: Some(self.dir.clone()),
             allows_commands: consul.allows_commands,
+            command_user: plan.agent.command_user.clone(),
             local_networks,
             consul: http,
             dns,

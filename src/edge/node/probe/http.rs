@@ -5,14 +5,12 @@
 use super::location::Location;
 use super::request::Request;
 use super::response::Head;
-use super::secrets::Secrets;
 use super::verdict::Verdict;
 use crate::base::service::OUTPUT_BYTES_MAX;
+use crate::edge::node::secrets::{SEARCHED_BYTES_MAX, Secrets};
 
 /// Number of the redirect that fails a probe, as in Go's HTTP client.
 const REDIRECTS_MAX: usize = 10;
-/// Maximum number of a body's bytes from which the output is made, which limits the search for secrets.
-const SEARCHED_BYTES_MAX: usize = 16 * OUTPUT_BYTES_MAX;
 /// Maximum length of a Location whose parts are searched for. A longer one is not followed, and no body is shown.
 const LOCATION_BYTES_MAX: usize = 2048;
 
@@ -43,7 +41,7 @@ impl HttpCall {
             self.head = Head::parse(&self.response)?.map(|head| if is_head { head.without_body() } else { head });
             let location = self.head.and_then(|head| head.location_in(&self.response));
             if let Some(location) = location.filter(|text| text.len() <= LOCATION_BYTES_MAX) {
-                self.secrets.add_location(&Location::new(location));
+                Location::new(location).add_to(&mut self.secrets);
             }
         }
         Ok(self.head.is_some_and(|head| head.has_body_in(&self.response)))
@@ -98,7 +96,7 @@ impl HttpCall {
         let is_cut = body.len() > SEARCHED_BYTES_MAX || !head.has_body_in(&self.response);
         let is_searched = head.location_in(&self.response).is_none_or(|text| text.len() <= LOCATION_BYTES_MAX);
         body.truncate(if is_searched { SEARCHED_BYTES_MAX } else { 0 });
-        let text = self.secrets.hide(String::from_utf8_lossy(&body).replace("\r\n", "\n"), is_cut);
+        let text = self.secrets.hide(&String::from_utf8_lossy(&body).replace("\r\n", "\n"), is_cut);
         let output = format!("status {}\n{}", head.status, text.trim_start());
         let output = output[..output.floor_char_boundary(OUTPUT_BYTES_MAX)].trim_end().to_owned();
         let is_warning = head.status == 429 && self.request.options.warns;

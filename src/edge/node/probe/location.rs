@@ -2,6 +2,7 @@
 
 use crate::base::ascii::percent_encoded;
 use crate::config::node::url::CheckUrl;
+use crate::edge::node::secrets::Secrets;
 
 /// The parts of a URI reference (section 4.1). It has no `Debug`, because they may be secret.
 pub(super) struct Location {
@@ -13,6 +14,15 @@ pub(super) struct Location {
 }
 
 impl Location {
+    /// Makes secrets of all but the scheme and the host. A server may put a session or a ticket even into the path.
+    pub(super) fn add_to(&self, secrets: &mut Secrets) {
+        if let Some((user, _)) = self.authority.as_ref().and_then(|authority| authority.rsplit_once('@')) {
+            user.split(':').for_each(|part| secrets.add_encoded(part));
+        }
+        secrets.add_encoded(self.path.trim_start_matches(['.', '/']));
+        secrets.add_values(self.rest.split(['?', '#', '&']));
+    }
+
     /// Splits the value of a Location field. Spaces and bytes beyond ASCII are percent-encoded.
     pub(super) fn new(value: &[u8]) -> Location {
         let text = percent_encoded(value);

@@ -8,7 +8,6 @@ mod http;
 mod location;
 mod request;
 mod response;
-mod secrets;
 #[cfg(test)]
 mod tests;
 mod tls;

@@ -4,12 +4,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::location::Location;
-use super::secrets::Secrets;
 use crate::api::http::PROBE_HEADER;
 use crate::base::host::Host;
 use crate::base::service::HttpOptions;
 use crate::config::check_headers;
 use crate::config::node::url::CheckUrl;
+use crate::edge::node::secrets::Secrets;
 
 /// A request. It has no `Debug`, because most of its parts may be secret.
 pub(super) struct Request {

@@ -295,6 +295,8 @@ impl Conn {
 
     /// Handles a TLS error. The alert from rustls is sent only to a peer that speaks TLS (R1.23).
     fn tls_failed(&mut self, now: Instant, error: &str) {
+        let revoked = rustls::Error::AlertReceived(rustls::AlertDescription::CertificateRevoked);
+        self.is_refused_as_revoked = error.contains(&revoked.to_string());
         if let Some(tls) = self.tls.as_mut().filter(|tls| tls.speaks_tls()) {
             tls.flush(self.outbox.tail());
         }

@@ -329,6 +329,8 @@ pub struct Conn {
     is_in_table: bool,
     /// Time at which bytes last arrived.
     pub(crate) received_at: Instant,
+    /// Whether the peer has ended TLS because this side's certificate is revoked.
+    pub(crate) is_refused_as_revoked: bool,
     /// Whether the PROXY header says that a relay has opened the connection for one of its nodes.
     pub(crate) is_from_relay: bool,
 }
@@ -373,6 +375,7 @@ impl Conn {
             answer_bytes_max: 0,
             is_in_table: false,
             received_at: Instant::ZERO,
+            is_refused_as_revoked: false,
             is_from_relay: false,
         }
     }

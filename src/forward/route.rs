@@ -101,9 +101,11 @@ pub(crate) fn needs_leader(access: Access, fields: &RouteFields) -> bool {
 
 /// Routes a request by its method's access class and its routing fields.
 pub fn route(access: Access, fields: &RouteFields, own_region: &str, known: RouteStatus) -> Decision {
+    // Only the leader can vouch that nothing has changed, so a query waits there.
+    let is_for_replica = fields.consistent && (fields.min_query_index == 0 || fields.allow_stale);
     if known.is_relay {
         // Spare the leader the requests that do not need it. The server that serves a request also validates it.
-        let is_of_leader = needs_leader(access, fields) && (access == Access::Write || !fields.consistent);
+        let is_of_leader = needs_leader(access, fields) && (access == Access::Write || !is_for_replica);
         let is_own = fields.region == own_region || fields.region.is_empty();
         return if known.elsewhere && is_own && is_of_leader { Decision::Leader } else { Decision::AnyServer };
     }
@@ -120,7 +122,7 @@ pub fn route(access: Access, fields: &RouteFields, own_region: &str, known: Rout
     let reads = matches!(access, Access::Read | Access::LocalRegion);
     // R2.30: a caller that has seen a later index than this server's is never shown older state.
     let is_behind = fields.allow_stale && fields.seen > known.applied;
-    if reads && (fields.consistent || is_behind) && !known.is_barred {
+    if reads && (is_for_replica || is_behind || (fields.consistent && known.here)) && !known.is_barred {
         return Decision::HereOnceCaughtUp;
     }
     if (!needs_leader(access, fields) && !known.is_barred) || known.here {
@@ -245,6 +247,20 @@ mod tests {
             assert_eq!(route(Access::Read, &request, "global", known), Decision::HereOnceCaughtUp);
             let write = RouteFields { consistent: true, ..fields("global", true) };
             assert_ne!(route(Access::Write, &write, "global", known), Decision::HereOnceCaughtUp);
+        }
+    }
+
+    #[test]
+    fn a_consistent_query_waits_at_the_leader() {
+        let request = RouteFields { consistent: true, min_query_index: 7, ..fields("global", false) };
+        for (here, elsewhere, is_relay, expected) in [
+            (true, false, false, Decision::HereOnceCaughtUp),
+            (false, true, false, Decision::Leader),
+            (false, true, true, Decision::Leader),
+            (false, false, false, Decision::Hold),
+        ] {
+            let known = RouteStatus { here, elsewhere, is_relay, ..RouteStatus::default() };
+            assert_eq!(route(Access::Read, &request, "global", known), expected, "{known:?}");
         }
     }
 

@@ -187,7 +187,7 @@ impl Request {
     pub fn writes(&self) -> bool {
         match self {
             Request::Var(request) => request.writes(),
-            Request::Kv(request) => !matches!(request, KvRequest::Read { .. }),
+            Request::Kv(request) => !matches!(request, KvRequest::Read { .. } | KvRequest::Guard { .. }),
             Request::Service(request) => !matches!(request, ServiceRequest::Read { .. }),
             Request::Ping | Request::Get { .. } | Request::List { .. } | Request::CallNode { .. } => false,
             // These requests change who is a member, and nothing that anybody reads.

@@ -237,7 +237,8 @@ impl Options {
             6 => Options::with_rotations(seed),
             _ => Options::cluster(seed).on_small_disks(),
         };
-        Options { consul_clients: 3, ..usual }
+        let has_outage = (1..=3).contains(&(seed % 16));
+        Options { consul_clients: 3, drill: has_outage.then_some(Scenario::Outage).or(usual.drill), ..usual }
     }
 
     /// Derives the options of a cluster whose clients connect through a relay.

@@ -2,13 +2,14 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::relay::relay_to;
-use crate::rig::cluster::{Cluster, Shape};
+use crate::relay::{relay_setup, relay_to};
+use crate::rig::cluster::{Cluster, Rule, Shape};
 use crate::rig::consul::{Consul, LISTEN, index_of};
-use crate::rig::{eventually, pause_briefly};
+use crate::rig::{eventually, pause_briefly, throughout};
 
 /// Sets a flag when it is dropped, so that a thread ends also if the test fails.
 struct Stop<'a>(&'a AtomicBool);
@@ -59,6 +60,69 @@ fn a_holder_behind_a_relay_sees_no_error_when_the_leader_dies_or_freezes() {
     let refused = consul.request("PUT", "kv/leader?acquire=gone", "");
     assert_eq!((refused.status, refused.text().as_str()), (500, "invalid session \"gone\""));
     assert_eq!(consul.renew("gone"), 404);
+}
+
+/// Returns a blocking query for `key` with these further parameters, which outlasts the test unless it ends.
+fn watch(consul: &Consul, key: &str, more: &str) -> impl FnOnce() -> u16 + use<> {
+    let path = format!("kv/{key}?index={}&wait=10m{more}", index_of(&consul.get(&format!("kv/{key}"))));
+    let consul = consul.clone();
+    move || consul.get(&path).status
+}
+
+#[test]
+fn a_holder_in_a_partition_learns_that_it_has_no_leader() {
+    const RELAY: usize = 9;
+    const HOLD: Duration = Duration::from_secs(2);
+    let tables = format!("{LISTEN}[rpc]\nhold_timeout = \"2s\"\n");
+    let cluster = Cluster::start(Shape::of(3).tables(&tables));
+    let leader = cluster.until_leader();
+    let follower = cluster.running_but(leader)[0];
+    let mut relay = relay_setup(&cluster, &tables).spawn();
+    cluster.net.runs(relay.child.id(), RELAY);
+    relay.take_ports();
+    let callers = [&relay, cluster.daemon(follower)].map(|daemon| Consul::of(daemon).ready());
+    assert!(callers[0].put("lock", "a"));
+    let watches = callers.iter().flat_map(|caller| ["", "&consistent"].map(|more| watch(caller, "lock", more)));
+    let watches: Vec<_> = watches.collect::<Vec<_>>().into_iter().map(thread::spawn).collect();
+    let waiting = || (0..3).map(|at| cluster.daemon(at).metric("holdfast.parked")).sum::<f64>();
+    eventually("the queries", || (waiting() >= 3.0).then_some(()));
+
+    for outside in cluster.running_but(follower) {
+        for (from, to) in [(RELAY, outside), (follower, outside), (outside, follower)] {
+            cluster.net.rule(from, to, Rule::Hold { there: true, back: true });
+        }
+    }
+    for watch in watches {
+        assert_eq!(watch.join().unwrap(), 500);
+    }
+    for caller in &callers {
+        let began = Instant::now();
+        assert_eq!([(); 5].map(|()| caller.get("kv/lock?consistent").status), [500; 5]);
+        assert!(began.elapsed() < 2 * HOLD, "five reads were held for {:?}", began.elapsed());
+    }
+    let began = Instant::now();
+    assert_eq!(callers[1].request("PUT", "kv/other", "").status, 500);
+    assert!(began.elapsed() > HOLD / 2, "a write is still held");
+
+    cluster.net.heal();
+    for caller in &callers {
+        eventually("a read", || (caller.get("kv/lock?consistent").status == 200).then_some(()));
+    }
+}
+
+#[test]
+fn an_election_ends_no_query() {
+    let mut cluster = Cluster::start(Shape::of(3).direct().tables(LISTEN));
+    let leader = cluster.until_leader();
+    let relay = relay_to(&cluster, LISTEN);
+    let callers = [&relay, cluster.daemon(cluster.running_but(leader)[0])].map(|daemon| Consul::of(daemon).ready());
+    assert!(callers[0].put("lock", "a"));
+    let watches = callers.each_ref().map(|caller| watch(caller, "lock", "&consistent")).map(thread::spawn);
+    eventually("the queries", || (cluster.daemon(leader).metric("holdfast.parked") >= 2.0).then_some(()));
+    cluster.kill(leader);
+    throughout(Duration::from_secs(6), || assert!(!watches.iter().any(thread::JoinHandle::is_finished)));
+    assert!(callers[0].put("lock", "b"));
+    assert_eq!(watches.map(|watch| watch.join().unwrap()), [200; 2]);
 }
 
 #[test]

@@ -108,6 +108,28 @@ fn a_deleted_token_gets_no_old_result_without_a_leader() {
 }
 
 #[test]
+fn a_token_that_is_refused_on_another_call_gets_no_old_result() {
+    let mut server = Daemon::start("acl.enabled = true");
+    let call = |to, token: &Value, method: &str, path: &str, body: &str| {
+        let header = format!("X-Nomad-Token: {}", token["SecretID"].as_str().unwrap_or_default());
+        HttpClient::dial(to).request(method, path, &[&header], body.as_bytes())
+    };
+    let bootstrap =
+        || Some(call(server.http, &Value::Null, "POST", "/v1/acl/bootstrap", "")).filter(|it| it.status == 200);
+    let root = eventually("the first token", bootstrap).json();
+    let token = call(server.http, &root, "POST", "/v1/acl/token", r#"{"Type": "management"}"#).json();
+    let relay = Setup::new(&format!("role = 'relay'\nrelay.servers = ['{}']", server.rpc)).start();
+    let get = |token: &Value, path: &str| call(relay.http, token, "GET", path, "").status;
+    assert_eq!([&token, &root, &token, &root].map(|token| get(token, "/v1/service/db")), [200; 4]);
+
+    let path = format!("/v1/acl/token/{}", token["AccessorID"].as_str().unwrap());
+    assert_eq!(call(server.http, &root, "DELETE", &path, "").status, 200);
+    assert_eq!([&token, &root].map(|token| get(token, "/v1/nodes")), [403, 200]);
+    server.kill();
+    assert_eq!([&root, &token].map(|token| get(token, "/v1/service/db")), [200, 500]);
+}
+
+#[test]
 fn an_agent_restarts_while_its_only_configured_server_is_frozen() {
     let mut cluster = Cluster::start(Shape::of(3).direct());
     let follower = cluster.running_but(cluster.until_leader())[0];

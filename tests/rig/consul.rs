@@ -24,6 +24,10 @@ impl Consul {
     pub fn of(daemon: &Daemon) -> Consul {
         let line = daemon.log.until(" consul=");
         let address = line.split(" consul=").nth(1).unwrap().split_whitespace().next().unwrap().parse().unwrap();
+        Consul::at(address)
+    }
+
+    pub fn at(address: SocketAddr) -> Consul {
         Consul { address, token: String::new() }
     }
 

@@ -39,6 +39,13 @@ fn each_checker_catches_its_mutant() {
     }
 }
 
+#[test]
+#[ignore = "needs an optimized build"]
+fn a_query_that_stays_silent_in_a_partition_is_caught() {
+    let with_mutant = |seed, mutant| Options { fault: Some(mutant), ..Options::with_consul(16 * seed + 1) };
+    Worlds { with_mutant, ..CONSUL }.catch_with(Mutant::KvSilentGuard, 100, &[&["left in silence"]]);
+}
+
 // A server with a full disk forwards stale reads to a leader that cannot commit, and so is not ready.
 #[test]
 #[ignore = "needs an optimized build"]

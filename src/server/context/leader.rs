@@ -15,6 +15,8 @@ pub(in crate::server) struct Leader {
     pub(in crate::server) since: Option<WallTime>,
     /// End of this server's lease, before which no other server can lead.
     pub(in crate::server) lease: Instant,
+    /// Whether the parked queries have been rerouted since the lease ended.
+    pub(in crate::server) has_lapsed: bool,
     /// Whether the encryption and signing keys for this leadership are loaded.
     has_keys: bool,
     /// Whether this server's state differs from that of the others, so that it no longer serves anything.
@@ -90,6 +92,7 @@ impl Leader {
     /// Sets the end of the lease. Returns whether that lets this server serve again after its lease had expired.
     pub(in crate::server) fn on_lease(&mut self, now: Instant, until: Instant) -> bool {
         let was_over = now >= std::mem::replace(&mut self.lease, until);
+        self.has_lapsed &= now >= until;
         was_over && now < until && self.known.is_self
     }
 

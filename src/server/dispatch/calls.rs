@@ -424,6 +424,12 @@ impl Server {
         code: ErrorCode,
     ) {
         self.forwarding.shared.leave(id);
+        if code.kind.rejects_token()
+            && let Some(active) = self.calls.active(id).filter(|active| active.answered_remotely)
+        {
+            let request = Arc::clone(&active.query.body);
+            self.on_token_refused(now, &request, code.kind);
+        }
         if self.relay.is_some() && self.intercept_relay_answer(now, id, (result, code.kind)) {
             return;
         }

@@ -246,6 +246,9 @@ impl Server {
             self.abandon_stream_use(now, id, stream, busy);
         }
         let pooled = if let ConnOrigin::Pool(address) = &info.via { Some(address) } else { None };
+        if pooled.is_some() && conn.is_refused_as_revoked {
+            self.on_relay_refused();
+        }
         self.with_outbound(now, |calls, _| calls.on_closed(now, id, pooled));
         match &info.via {
             ConnOrigin::Raft(address) => self.with_peers(now, |peers, cx| peers.on_raft_closed(cx, id, Some(address))),

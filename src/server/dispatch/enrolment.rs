@@ -18,7 +18,7 @@ use crate::server::context::context;
 use crate::server::context::leader::Standing;
 use crate::server::enrolment::is_revoked;
 use crate::server::enrolment::renewal::{ClusterView, Source};
-use crate::server::io::{Output, RenewalError, RenewalOrder, Renewed};
+use crate::server::io::{Output, RenewalError, RenewalErrorKind, RenewalOrder, Renewed};
 use crate::server::streams::ServedStreams;
 use crate::wire::certificate::server_hosts;
 use crate::wire::class::PERMISSION_DENIED;
@@ -151,6 +151,9 @@ impl Server {
             Ok(renewed) => renewed,
             Err(error) => {
                 let level = if renewer.on_failed(now, self.ctx.wall, &error) { Level::Warn } else { Level::Debug };
+                if error.kind == RenewalErrorKind::NotEnrolled {
+                    self.on_relay_refused();
+                }
                 let lacks_key = lacks_authority_key(&self.current_state.load(), &self.ctx) && self.ctx.sealer.is_some();
                 let remedy = lacks_key.then_some(RESTORE_CA_KEY).or(error.kind.remedy());
                 let remedy = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();

@@ -176,7 +176,7 @@ impl Server {
 
     /// Returns each state machine's deadline by name, which helps to find one that keeps asking for a timeout.
     pub(super) fn timers(&self) -> [(&'static str, Option<Instant>); 26] {
-        let goes_on = self.parking.has_work() || self.streams.has_pending_notifications();
+        let goes_on = self.streams.has_pending_notifications().then_some(Instant::ZERO);
         let [heartbeats, ends, sessions, reencryption, backups, purge] = self.tasks.deadlines();
         let [links, servers, members, other_keys, snapshots] = self.peers.deadlines();
         let renewal = self.enrolled.as_ref().and_then(|enrolled| enrolled.renewer.next());
@@ -185,7 +185,7 @@ impl Server {
             self.relay.as_ref().map_or([None; 4], |relay| relay.deadlines(&self.forwarding));
         [
             ("listening", self.stalls.next()),
-            ("wake-ups", goes_on.then_some(Instant::ZERO)),
+            ("wake-ups", goes_on.or_else(|| self.next_parked_step())),
             ("connections", self.conns.table.poll_timeout().into_iter().chain(self.budget.next()).min()),
             ("calls", self.calls.next().into_iter().chain(self.lookups.next()).chain(self.dns.next()).min()),
             ("sources", self.streams.next()),

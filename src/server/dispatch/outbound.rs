@@ -9,11 +9,13 @@ use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::conn::table::Table;
 use crate::forward::outbound::{self, Outbound, OutboundResult, Ticket};
+use crate::forward::route::after_hold;
 use crate::server::Server;
 use crate::server::conns::{ConnInfo, ConnOrigin};
 use crate::server::context::{Next, ServerContext, context};
 use crate::server::forwarding::{Forwarding, Purpose, SHARED_A_STEP, SearchOwner, SearchResult, SessionOpenResult};
 use crate::server::streams::MoveReason;
+use crate::wire::class::ErrorKind;
 
 impl Server {
     /// Runs `work` on the forwarding state machine, then carries out the step that it returns for the call.
@@ -34,6 +36,10 @@ impl Server {
             self.with_outbound(now, |calls, conns| calls.time_out(now, conns, ticket));
         }
         self.forwarding.ask_regions(context!(self, now));
+        for id in self.forwarding.unconfirmed_reads(context!(self, now)) {
+            self.forwarding.cancel_forward(context!(self, now), id);
+            self.answer_error(now, id, after_hold(self.leader.view()));
+        }
         self.process_outbound(now);
         while self.with_relay(now, |relay, cx, forwarding| relay.discovery.send_next(cx, forwarding)) == Some(true) {}
         for key in self.forwarding.due_streams(now) {
@@ -113,6 +119,11 @@ impl Server {
     /// Dispatches the result of an outbound call according to its purpose.
     fn on_outbound(&mut self, now: Instant, ticket: Ticket, purpose: Purpose, to: &Arc<str>, how: OutboundResult) {
         self.forwarding.note_result(context!(self, now), to, &how);
+        if purpose == Purpose::Agent
+            && matches!(&how, OutboundResult::Answered(Err(it)) if it.kind == ErrorKind::NotEnrolled)
+        {
+            self.on_relay_refused();
+        }
         match (purpose, how) {
             (Purpose::Call(id), how) => {
                 self.forward(now, id, |forwarding, cx| forwarding.on_forward_result(cx, id, ticket, how))
@@ -151,6 +162,7 @@ impl Server {
             (Purpose::Lookup, how) => {
                 self.lookups.on_result(context!(self, now), &mut self.forwarding, (ticket, to), how)
             }
+            (Purpose::Confirmation, how) => self.forwarding.on_leader_probed(now, to, how),
             (Purpose::Probe, how) => self.health.outages.on_probed(now, how.answer().is_ok()),
             (
                 purpose @ (Purpose::Table(_)

@@ -6,11 +6,13 @@ use crate::base::id::{CallId, Index};
 use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
+use crate::consensus::LEASE_FOR_EVER;
 use crate::server::Server;
 use crate::server::calls::handlers::{is_heavy, own_caller};
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::conns::rechecks;
 use crate::server::context::{ServerContext, context};
+use crate::server::forwarding::quiet_limit;
 use crate::server::tables::calls::{Call, Phase};
 use crate::server::waiting::lock_queue::LockQueue;
 use crate::server::waiting::parking::{self, Fanout};
@@ -29,8 +31,24 @@ impl Server {
         self.advance_call(now, id, next);
     }
 
+    /// Returns the time at which to call [`Server::step_parked`].
+    pub(super) fn next_parked_step(&self) -> Option<Instant> {
+        self.parking.has_work().then_some(Instant::ZERO).or_else(|| self.lapse_at())
+    }
+
+    /// Returns the time at which a leader without a lease stops keeping queries. If its consensus thread is stalled, it
+    /// never learns of its successor.
+    fn lapse_at(&self) -> Option<Instant> {
+        let keeps_queries = self.leader.known.is_self && !self.leader.has_lapsed && self.parking.parked.waiters() > 0;
+        keeps_queries.then(|| self.leader.lease + quiet_limit(&self.settings)).filter(|at| *at < LEASE_FOR_EVER)
+    }
+
     /// Does one bounded batch of work on the parked queries: reroutes some, runs woken groups and sends replies.
     pub(super) fn step_parked(&mut self, now: Instant) {
+        if self.lapse_at().is_some_and(|at| at <= now) {
+            self.leader.has_lapsed = true;
+            self.parking.reroute_to_leader();
+        }
         for id in self.parking.take_moving() {
             let next = self.parking.reroute(context!(self, now), id);
             self.advance_call(now, id, next);

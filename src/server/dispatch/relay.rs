@@ -44,6 +44,9 @@ impl Server {
                 }
                 RelayEvent::TableChecked => {}
                 RelayEvent::ClusterChanged => self.lookups.clear(),
+                RelayEvent::TokenRefused(token) => {
+                    self.lookups.on_refusal(context!(self, now), &mut self.forwarding, &token.0, false)
+                }
             }
             self.health.check_soon();
         }

@@ -14,6 +14,7 @@ use crate::server::forwarding::{Forwarding, StreamNext, caller_of_stream};
 use crate::server::io::Work;
 use crate::server::streams::context::StreamContext;
 use crate::server::streams::{ServedStreams, StreamAction};
+use crate::wire::class::ErrorKind;
 
 impl Server {
     /// Borrows the table of served streams together with the context that it works in.
@@ -55,6 +56,7 @@ impl Server {
                     self.run_own(Work::Compress(archive), JobPurpose::Download(key))
                 }
                 StreamAction::ServerFailed(address) => self.forwarding.servers.note_failure(now, &address),
+                StreamAction::EndedByServer(request) => self.on_token_refused(now, &request, ErrorKind::Denied),
                 StreamAction::NoNode(key, to_node) => self.forward_stream(now, key, |forwarding, cx, streams| {
                     forwarding.no_node_here(cx, streams, key, &to_node)
                 }),

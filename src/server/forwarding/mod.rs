@@ -5,6 +5,7 @@ mod batching;
 mod body;
 mod callers;
 mod calls;
+mod confirmation;
 mod errors;
 mod merged_writes;
 mod node_calls;
@@ -36,6 +37,7 @@ use crate::forward::patch::{Patch, patched};
 use crate::forward::servers::{Neighbour, Servers};
 use crate::wire::msgpack::Msg;
 
+use self::confirmation::Confirmation;
 use self::merged_writes::MergedWrites;
 use self::node_search::NodeSearches;
 use self::query_moves::QueryMoves;
@@ -48,6 +50,7 @@ use super::io::{Settings, Token};
 
 pub(super) use self::callers::with_shown_secret;
 pub(super) use self::calls::is_repeatable;
+pub(super) use self::confirmation::quiet_limit;
 pub(super) use self::node_search::{SearchOwner, SearchResult};
 pub use self::own_sessions::OWN_TTL;
 pub(super) use self::own_sessions::{OwnSessions, SequenceGrant, SessionOpenResult};
@@ -78,6 +81,7 @@ pub(super) struct Forwarding {
     refresh_at: Option<Instant>,
     /// Time since which this region is known to have no leader.
     pub(super) leaderless_since: Option<Instant>,
+    confirmation: Confirmation,
 }
 
 /// The purpose of an outbound call, which determines where its result goes.
@@ -115,6 +119,8 @@ pub(super) enum Purpose {
     LastClose,
     /// A call that finds out whether the leader serves the calls that are forwarded to it.
     Probe,
+    /// A call that finds out whether there is still a leader for the reads that wait.
+    Confirmation,
     /// A relay's call that finds out whether a server answers.
     Liveness,
     /// A call of this relay's node agent.
@@ -139,6 +145,7 @@ impl Forwarding {
             accepted_token: None,
             refresh_at,
             leaderless_since: None,
+            confirmation: Confirmation::default(),
         }
     }
 
@@ -146,7 +153,7 @@ impl Forwarding {
     pub(super) fn next(&self) -> Option<Instant> {
         let times = [self.outbound.poll_timeout(), self.refresh_at, self.streams.next(), self.stamps.next()];
         let waits = [self.queries.next(), self.shared.next(), self.batches.next(), self.write_batches.next()];
-        times.into_iter().chain(waits).flatten().min()
+        times.into_iter().chain(waits).chain([self.confirmation.next()]).flatten().min()
     }
 
     /// Whether this is a relay whose servers are Nomad's.
@@ -215,6 +222,9 @@ impl Forwarding {
 
     /// Records whether this region has a leader.
     pub(super) fn note_leader(&mut self, now: Instant, has_leader: bool) {
+        if has_leader && self.leaderless_since.is_some() {
+            self.confirmation.confirm(now);
+        }
         self.leaderless_since = if has_leader { None } else { self.leaderless_since.or(Some(now)) };
     }
 

@@ -144,6 +144,9 @@ impl Forwarding {
         if self.denies(cx, method, &caller, is_rpc) {
             return Next::fail(DENIED);
         }
+        if !self.watch_read(cx, id) {
+            return Next::fail(after_hold(cx.leader.view()));
+        }
         let known = self.known_leader(cx);
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
         let served = active.query.method.served(cx.settings.acl_enabled);

@@ -13,7 +13,7 @@ use crate::base::time::{Instant, WallTime};
 use crate::wire::body::catalog::Endpoints;
 
 use super::expiry::Expiry;
-use super::request::{Credentials, Key, Listing, Request};
+use super::request::{Credentials, Key, Listing, Request, hash};
 
 /// Time for which a result is used.
 const AGE_MAX: Duration = Duration::from_secs(3600);
@@ -37,13 +37,22 @@ impl Entry {
     }
 }
 
+/// What a server has said about a token.
+struct Validity {
+    expiry: Expiry,
+    /// An index at which the token existed.
+    index: u64,
+    /// A lookup with these credentials, by which the servers can be asked again.
+    request: Arc<Request>,
+}
+
 /// The results, of which the oldest make room for new ones.
 #[derive(Default)]
 pub(super) struct Cache {
     entries: BTreeMap<Key, Entry>,
     by_age: BTreeSet<(bool, Instant, Key)>,
-    /// The known expiries of credentials that have an entry, each with an index at which its token existed.
-    expiries: BTreeMap<Credentials, (Expiry, u64)>,
+    /// The known expiries of credentials that have an entry.
+    expiries: BTreeMap<Credentials, Validity>,
     bytes: usize,
 }
 
@@ -77,7 +86,7 @@ impl Cache {
 
     /// Returns the last result, marked with its age, if it may be shown and has at least the index `index_min`.
     pub(super) fn get(&self, now: Instant, wall: WallTime, key: &Key, index_min: u64) -> Option<Arc<[u8]>> {
-        self.expiries.get(&key.credentials).filter(|(expiry, _)| !expiry.has_passed(now, wall))?;
+        self.expiries.get(&key.credentials).filter(|known| !known.expiry.has_passed(now, wall))?;
         let entry = self.entries.get(key).filter(|entry| entry.index >= index_min)?;
         let age = now.since(entry.stored_at);
         entry.listing.as_ref().filter(|_| age < AGE_MAX)?.aged(age)
@@ -150,12 +159,18 @@ impl Cache {
 
     /// Returns an index at which the caller's token existed, if its results may be shown.
     pub(super) fn token_index(&self, credentials: Credentials) -> Option<u64> {
-        self.expiries.get(&credentials).map(|(_, index)| *index)
+        self.expiries.get(&credentials).map(|known| known.index)
     }
 
-    pub(super) fn set_expiry(&mut self, credentials: Credentials, expiry: Expiry, token_index: u64) {
-        if self.needs_expiry(credentials) {
-            self.expiries.insert(credentials, (expiry, token_index));
+    pub(super) fn set_expiry(&mut self, request: &Arc<Request>, expiry: Expiry, index: u64) {
+        if self.needs_expiry(request.key.credentials) {
+            self.expiries.insert(request.key.credentials, Validity { expiry, index, request: Arc::clone(request) });
         }
+    }
+
+    /// Returns a lookup for each of a token's credentials whose results may be shown.
+    pub(super) fn requests_with(&self, token: &str) -> Vec<Arc<Request>> {
+        let token = hash(token.as_bytes());
+        self.expiries.range((token, [0; 32])..=(token, [u8::MAX; 32])).map(|(_, it)| Arc::clone(&it.request)).collect()
     }
 }

@@ -130,6 +130,7 @@ impl Lookups {
             active.last_reply = self.reads.cache.body(&request.key);
         }
         let accepts_old = !active.fields.consistent && active.fields.seen == 0;
+        active.accepts_old_result = accepts_old;
         let check_at = accepts_old.then_some(if reach == Reach::Leader { now + limit / READ_FRACTION } else { now });
         self.timers.reschedule(None, check_at, id);
         self.by_key.entry(request.key).or_default().insert(id);
@@ -151,6 +152,18 @@ impl Lookups {
     pub(super) fn clear(&mut self) {
         self.reads = Reads::default();
         self.by_call.values_mut().for_each(|lookup| lookup.round = Round::new(lookup.limit));
+    }
+
+    /// Handles the refusal of a token on any call, or a sign of one. `has_ended` says that the token is no longer valid,
+    /// and has not just lacked a permission.
+    pub(super) fn on_refusal(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        forwarding: &mut Forwarding,
+        token: &str,
+        has_ended: bool,
+    ) {
+        self.reads.doubt(cx, forwarding, token, has_ended);
     }
 
     fn schedule(&mut self, id: CallId, at: Instant) {

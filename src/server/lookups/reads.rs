@@ -87,7 +87,7 @@ impl Reads {
         &mut self,
         cx: &mut ServerContext<'_>,
         forwarding: &Forwarding,
-        request: &Request,
+        request: &Arc<Request>,
     ) -> bool {
         let outcome = (cx.leader.standing == Standing::Member).then(|| handlers::run_light(cx, &request.stale, true));
         let Some(Outcome::Reply(Reply { result: ReplyResult::Body(body), .. })) = outcome else { return false };
@@ -95,19 +95,41 @@ impl Reads {
         if let Some(listing) = Listing::parse(body).filter(|listing| is_trusted && !listing.is_uninformed()) {
             self.cache.store(cx.now, request, &listing, None, cx.settings.memory_bytes);
         }
-        self.cache.set_expiry(request.key.credentials, Expiry::Never, cx.notified_api_index);
+        self.cache.set_expiry(request, Expiry::Never, cx.notified_api_index);
         true
     }
 
     /// Finds out when the request's token expires, if a relay's cache needs to know.
     pub(super) fn verify(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding, request: &Arc<Request>) {
+        if cx.settings.is_relay() && self.cache.needs_expiry(request.key.credentials) {
+            self.ask_about_token(cx, forwarding, request);
+        }
+    }
+
+    /// Ends the results of a token that `has_ended`. Otherwise asks whether it has, since a denial does not say.
+    pub(super) fn doubt(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        forwarding: &mut Forwarding,
+        token: &str,
+        has_ended: bool,
+    ) {
+        for request in self.cache.requests_with(token) {
+            if has_ended {
+                self.cache.refuse(request.key.credentials, "*");
+            } else {
+                self.ask_about_token(cx, forwarding, &request);
+            }
+        }
+    }
+
+    fn ask_about_token(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding, request: &Arc<Request>) {
         let credentials = request.key.credentials;
-        if !cx.settings.is_relay() || !self.cache.needs_expiry(credentials) || self.verifying.contains_key(&credentials)
-        {
+        if self.verifying.contains_key(&credentials) {
             return;
         }
         if request.options.auth_token.is_empty() && request.stale.caller.tls_names.is_none() {
-            return self.cache.set_expiry(credentials, Expiry::Never, 0);
+            return self.cache.set_expiry(request, Expiry::Never, 0);
         }
         let QueryOptions { region, auth_token, .. } = request.options.clone();
         let query = QueryOptions { region, auth_token, allow_stale: true, ..QueryOptions::default() };
@@ -182,7 +204,7 @@ impl Reads {
         Some((request.key, result))
     }
 
-    fn on_verified(&mut self, cx: &ServerContext<'_>, request: &Request, how: OutboundResult) {
+    fn on_verified(&mut self, cx: &ServerContext<'_>, request: &Arc<Request>, how: OutboundResult) {
         let credentials = request.key.credentials;
         self.verifying.remove(&credentials);
         let expiry = match how {
@@ -194,7 +216,7 @@ impl Reads {
             _ => return,
         };
         match expiry {
-            Some((expiry, index)) => self.cache.set_expiry(credentials, expiry, index),
+            Some((expiry, index)) => self.cache.set_expiry(request, expiry, index),
             None => self.cache.refuse(credentials, "*"),
         }
     }

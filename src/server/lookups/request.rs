@@ -23,8 +23,12 @@ const METHODS: [&str; 5] = [
 /// The fields of a request that affect only when and where it is answered. All others are part of its [`Key`].
 const TIMING_FIELDS: [&str; 5] = ["MinQueryIndex", "MaxQueryTime", "AllowStale", CONSISTENT, SEEN];
 
-/// The hash of a caller's token and certificates, and of the region that judges them.
-pub(super) type Credentials = [u8; 32];
+/// The hash of a caller's token, and that of its certificates and of the region that judges both.
+pub(super) type Credentials = ([u8; 32], [u8; 32]);
+
+pub(super) fn hash(bytes: &[u8]) -> [u8; 32] {
+    digest(&SHA256, bytes).as_ref().first_chunk().copied().unwrap_or_default()
+}
 
 /// Identifies the lookups that may share a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,12 +63,10 @@ impl Request {
         }
         let mut e = Encoder::new();
         e.str(&options.region);
-        e.str(&options.auth_token);
         query.caller.tls_names.as_deref().map(<[String]>::to_vec).encode(&mut e);
         e.raw(query.caller.provenance.certificates.as_deref().unwrap_or_default().as_flattened());
-        let hash = |bytes: &[u8]| digest(&SHA256, bytes).as_ref().first_chunk::<32>().copied();
-        let key =
-            Key { credentials: hash(&e.out)?, arguments: hash(&[&*body, query.method.name.as_bytes()].concat())? };
+        let credentials = (hash(options.auth_token.as_bytes()), hash(&e.out));
+        let key = Key { credentials, arguments: hash(&[&*body, query.method.name.as_bytes()].concat()) };
         Some(Request { key, stale: Query { body, ..query.clone() }, options })
     }
 }

@@ -39,10 +39,10 @@ fn results_need_a_known_token_and_end_by_size_and_age() {
     let meta = QueryMeta { index: 5, next_token: "x".repeat(1 << 20), ..QueryMeta::default() };
     let listing = Listing::parse(meta.to_shared()).unwrap();
     for nth in 0..20 {
-        let (request, now) = (request(nth, None), at(nth as u64));
+        let (request, now) = (Arc::new(request(nth, None)), at(nth as u64));
         assert!(cache.store(now, &request, &listing, None, usize::MAX) && cache.bytes() <= BYTES_MAX);
         assert!(cache.get(now, WALL, &request.key, 0).is_none());
-        cache.set_expiry(request.key.credentials, Expiry::Never, 1);
+        cache.set_expiry(&request, Expiry::Never, 1);
     }
     let has = |seconds, nth| cache.get(at(seconds), WALL, &request(nth, None).key, 0).is_some();
     assert_eq!([has(20, 4), has(20, 5), has(3618, 19), has(3619, 19)], [false, true, true, false]);

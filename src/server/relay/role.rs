@@ -8,7 +8,7 @@ use crate::base::time::{Instant, WallTime};
 use crate::forward::outbound::{OutboundResult, Ticket};
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
-use crate::server::io::Settings;
+use crate::server::io::{Settings, Token};
 use crate::server::lookups::Reach;
 
 use super::agent::{Links, NodeAgent};
@@ -18,7 +18,7 @@ use super::node_sessions::NodeSessions;
 use super::server_rules::ServerRules;
 
 /// A change in a relay's knowledge, to which the rest of the process must react.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::server) enum RelayEvent {
     /// The routing table has changed.
     ServersChanged,
@@ -28,6 +28,8 @@ pub(in crate::server) enum RelayEvent {
     TableChecked,
     /// The servers belong to another cluster than before.
     ClusterChanged,
+    /// A server has refused one of the relay's own calls with this token.
+    TokenRefused(Token),
 }
 
 /// The state that a relay has and a server lacks.
@@ -130,12 +132,18 @@ impl RelayRole {
                 self.events.extend(has_changed.then_some(RelayEvent::ServersChanged));
             }
             Purpose::Rules => {
-                self.server_rules.on_answer(cx, forwarding, how.answer());
+                let result = how.answer();
+                if result.as_ref().is_err_and(|refusal| refusal.kind.rejects_token()) {
+                    self.events.push_back(RelayEvent::TokenRefused(self.server_rules.token.clone()));
+                }
+                self.server_rules.on_answer(cx, forwarding, result);
                 self.events.push_back(RelayEvent::RulesChecked);
             }
             Purpose::NodeSession(node_id, conn) => self.node_sessions.on_introduced(cx, &node_id, conn, how),
             Purpose::Agent => {
-                self.agent.on_answer(cx, &mut Links { forwarding, sessions: &mut self.node_sessions }, ticket, how)
+                let links = &mut Links { forwarding, sessions: &mut self.node_sessions };
+                self.events
+                    .extend(self.agent.on_answer(cx, links, ticket, how).into_iter().map(RelayEvent::TokenRefused));
             }
             other => debug_assert!(false, "not a call of the relay: {other:?}"),
         }

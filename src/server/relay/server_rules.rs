@@ -76,7 +76,7 @@ pub(in crate::server) struct ServerRules {
     /// The call in flight, or else the next one.
     question: Question,
     /// The token of the last call.
-    token: Token,
+    pub(super) token: Token,
     /// Time of the next inquiry, and the earliest to which a change may advance it.
     due: Instant,
     not_before: Instant,

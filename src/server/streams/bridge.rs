@@ -272,7 +272,8 @@ impl ServedStreams {
                     }
                     let Some(served) = self.by_key.get_mut(key) else { return };
                     served.unsent.extend(error.map(|message| (message, 0)));
-                    if served.resumable.as_ref().is_some_and(|resumable| !resumable.can_move()) {
+                    if let Some(resumable) = served.resumable.as_ref().filter(|resumable| !resumable.can_move()) {
+                        self.actions.push_back(StreamAction::EndedByServer(resumable.request()));
                         served.take_move(cx);
                         self.set_due(key, None);
                     }

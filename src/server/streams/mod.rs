@@ -174,6 +174,8 @@ pub(super) enum StreamAction {
     CutOff(ConnId),
     /// Avoid the server at this address, which has closed a stream or stayed silent.
     ServerFailed(Arc<str>),
+    /// Check the token of this request, whose stream another server has ended with an error.
+    EndedByServer(Arc<[u8]>),
 }
 
 /// All streaming calls that are being served.

@@ -135,6 +135,8 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) reply_claim: Option<Claim>,
     /// The last reply to an equal lookup, which the leader may confirm instead of sending it again.
     pub(in crate::server) last_reply: Option<Arc<[u8]>>,
+    /// Whether this is a lookup of services that outlasts an outage, and then gets an old result.
+    pub(in crate::server) accepts_old_result: bool,
     /// Set once a call has had its one chance to be forwarded in a batch. The reference counts the call while it lasts.
     pub(in crate::server) batch_count: Option<Arc<()>>,
 }
@@ -220,6 +222,7 @@ impl ActiveCall {
             announcement: Announcement::NotMade,
             reply_claim: None,
             last_reply: None,
+            accepts_old_result: false,
             batch_count: None,
         }
     }

@@ -67,7 +67,7 @@ impl Fanout {
 /// Whether only the leader can answer a query.
 fn needs_leader(query: &Query) -> bool {
     let fields = route_fields(&query.body, query.base).unwrap_or_default();
-    matches!(query.method.access, Access::Read) && !fields.allow_stale && !fields.consistent
+    matches!(query.method.access, Access::Read) && !fields.allow_stale
 }
 
 /// Returns whether a local reply to the query is valid: no other server can be leader, or the query needs no leader.

@@ -1,11 +1,13 @@
 //! Clients of Consul's keys and sessions. A holder renews a session, takes turns at the lock keys and writes the data
-//! keys, and sometimes falls silent for longer than its session lasts. A watcher makes blocking queries.
+//! keys, and sometimes falls silent for longer than its session lasts. It may then watch its key, as Consul's client does.
+//! A watcher makes blocking queries.
 
 use std::time::Duration;
 
 use crate::base::time::Instant;
 use crate::sim::context::SimContext;
 use crate::sim::history::{Outcome, Reply, Request};
+use crate::sim::mutants::fault::Mutant;
 use crate::wire::body::kv::{
     KvEntry, KvListRequest, KvOperation, KvReadRequest, KvReadResponse, KvSessionCreateRequest,
     KvSessionCreateResponse, KvSessionRequest, KvWriteRequest, KvWriteResponse,
@@ -14,6 +16,7 @@ use crate::wire::body::query::{GenericResponse, QueryOptions};
 use crate::wire::class::without_prefixes;
 use crate::wire::entry::kv::KvVerb;
 use crate::wire::msgpack::{Bytes, Msg};
+use crate::wire::patch::{Patch, patched};
 
 use super::requests::{nanos, options, write_request};
 use super::workload::{LaneAction, pick};
@@ -24,6 +27,8 @@ const LOCK_KEYS: [&str; 2] = ["lock/a", "lock/b"];
 const DATA_KEYS: [&str; 3] = ["data/a", "data/b", "data/c"];
 /// The time for which a watcher's query blocks.
 const WATCH: Duration = Duration::from_secs(4);
+/// The same for a holder's query, which outlasts an outage.
+const GUARD: Duration = Duration::from_secs(20);
 /// The interval at which all writers send their next writes.
 const BURST_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -53,6 +58,8 @@ pub enum KvRequest {
     Write(Vec<KvWrite>),
     /// Holdfast.KVRead, or Holdfast.KVList if the key ends with a slash. Blocks if `min` is above 0.
     Read { key: &'static str, min: u64 },
+    /// A consistent Holdfast.KVRead that blocks. With `needs_no_leader`, which is a mutant, it is stale too.
+    Guard { key: &'static str, min: u64, needs_no_leader: bool },
 }
 
 /// A key as a reply or the model has it.
@@ -89,7 +96,11 @@ impl SeenKey {
 impl KvRequest {
     /// Returns the longest time that the request allows the server to block.
     pub(crate) fn wait(&self) -> Duration {
-        if matches!(self, KvRequest::Read { min: 1.., .. }) { WATCH / 16 * 17 } else { Duration::ZERO }
+        match self {
+            KvRequest::Read { min: 1.., .. } => WATCH / 16 * 17,
+            KvRequest::Guard { .. } => GUARD / 16 * 17,
+            _ => Duration::ZERO,
+        }
     }
 
     /// Returns the method and the encoded body.
@@ -124,6 +135,15 @@ impl KvRequest {
                 let method = if ops.len() == 1 { "Holdfast.KVApply" } else { "Holdfast.KVTxn" };
                 (method, KvWriteRequest { ops: ops.iter().map(operation).collect(), write }.to_bytes())
             }
+            KvRequest::Guard { key, min, needs_no_leader } => {
+                let query = QueryOptions {
+                    max_query_time: nanos(GUARD),
+                    allow_stale: *needs_no_leader,
+                    ..options(*min, 0, "")
+                };
+                let body = KvReadRequest { key: (*key).to_owned(), redirect: None, query }.to_bytes();
+                ("Holdfast.KVRead", patched(&body, &Patch { consistent: true, ..Patch::default() }).unwrap_or(body))
+            }
             KvRequest::Read { key, min } => {
                 let key = (*key).to_owned();
                 let query = QueryOptions { max_query_time: nanos(WATCH), ..options(*min, 0, "") };
@@ -153,7 +173,7 @@ impl KvRequest {
                 let reply = KvWriteResponse::from_bytes(body).map_err(undecodable)?;
                 KvReply::Written { index: reply.meta.index, applied: reply.applied }
             }
-            KvRequest::Read { .. } => {
+            KvRequest::Read { .. } | KvRequest::Guard { .. } => {
                 let reply = KvReadResponse::from_bytes(body).map_err(undecodable)?;
                 if let Some(entry) =
                     reply.entries.iter().find(|entry| entry.value.0 != entry.flags.to_string().as_bytes())
@@ -176,8 +196,9 @@ pub(crate) fn says_session_is_gone(text: &str) -> bool {
 #[non_exhaustive]
 #[allow(missing_docs)]
 pub enum KvRole {
-    /// Holds locks and writes. `seen` is the ModifyIndex of the key that it read last.
-    Holder { session: Option<String>, seen: u64 },
+    /// Holds locks and writes. `seen` is the ModifyIndex of the key that it read last, and `acquired` the key and
+    /// the index of an acquisition that was its last request.
+    Holder { session: Option<String>, seen: u64, acquired: Option<(&'static str, u64)> },
     /// Writes the data keys in bursts, together with other writers. `seen` is the index of its last write.
     Writer { seen: u64 },
     /// Follows a key or a prefix from the index `seen`.
@@ -188,7 +209,7 @@ impl KvRole {
     /// Returns the roles of one client's lanes.
     pub(crate) fn of_client(cx: &mut SimContext) -> [KvRole; 2] {
         let key = pick(cx, &["lock/a", "lock/", "data/a", "data/"]);
-        [KvRole::Holder { session: None, seen: 0 }, KvRole::Watcher { key, seen: 0 }]
+        [KvRole::Holder { session: None, seen: 0, acquired: None }, KvRole::Watcher { key, seen: 0 }]
     }
 
     /// Chooses the next action.
@@ -202,7 +223,13 @@ impl KvRole {
                 let write = KvWrite { verb, key, flags, index, session: String::new() };
                 return LaneAction::Ask(Request::Kv(KvRequest::Write(vec![write])));
             }
-            KvRole::Holder { session, seen } => (session, *seen),
+            KvRole::Holder { session, seen, acquired } => {
+                if let Some((key, min)) = acquired.take().filter(|_| cx.rng.chance(1, 2)) {
+                    let needs_no_leader = cx.fault(Mutant::KvSilentGuard, 100);
+                    return LaneAction::Ask(Request::Kv(KvRequest::Guard { key, min, needs_no_leader }));
+                }
+                (session, *seen)
+            }
         };
         let Some(id) = session.clone() else {
             let (ttl, delay) = (Duration::from_secs(2 + cx.rng.below(2)), Duration::from_secs(cx.rng.below(3)));
@@ -252,15 +279,21 @@ impl KvRole {
                 return BURST_INTERVAL - Duration::from_nanos(elapsed as u64);
             }
             (KvRole::Watcher { seen, .. }, _, Outcome::Done(Reply::Kv(KvReply::Keys { index, .. }))) => *seen = *index,
-            (KvRole::Holder { session, seen }, Request::Kv(request), Outcome::Done(Reply::Kv(reply))) => match reply {
-                KvReply::Created { id, .. } => *session = Some(id.clone()),
-                KvReply::Keys { keys, .. } => *seen = keys.first().map_or(0, |(_, key)| key.modify_index),
-                KvReply::Written { .. } => {
-                    if let Some((id, Some(_))) = request.gives_up() {
-                        *session = Some(id.to_owned());
+            (KvRole::Holder { session, seen, acquired }, Request::Kv(request), Outcome::Done(Reply::Kv(reply))) => {
+                match reply {
+                    KvReply::Created { id, .. } => *session = Some(id.clone()),
+                    KvReply::Keys { keys, .. } => *seen = keys.first().map_or(0, |(_, key)| key.modify_index),
+                    KvReply::Written { index, applied } => {
+                        if let KvRequest::Write(ops) = request {
+                            *acquired =
+                                ops.iter().find(|op| *applied && op.verb == KvVerb::Lock).map(|op| (op.key, *index));
+                        }
+                        if let Some((id, Some(_))) = request.gives_up() {
+                            *session = Some(id.to_owned());
+                        }
                     }
                 }
-            },
+            }
             (KvRole::Holder { session, .. }, _, Outcome::Refused(text)) if says_session_is_gone(text) => {
                 *session = None
             }

@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use tempfile::TempDir;
 
 use crate::rig::cli::{self, Follow, Ran};
+use crate::rig::consul::Consul;
 use crate::rig::daemon::{self, LISTENING, Log, SERVING};
-use crate::rig::{TIMEOUT, Value, http, json, own_address, require, until};
+use crate::rig::{TIMEOUT, Value, dns, http, json, own_address, require, until};
 
 /// A server or an agent, with a directory and a block of ports.
 pub struct Machine {
@@ -49,6 +50,14 @@ impl Machine {
         self.log().until(LISTENING);
     }
 
+    /// Kills the process, and starts it with these settings of the form `KEY=VALUE`.
+    pub fn restart_with(&mut self, settings: &[&str]) {
+        self.kill();
+        let options = settings.iter().flat_map(|setting| ["--set", setting]);
+        self.process = Some(Follow::start(daemon::program().arg("-c").arg(self.config()).args(options)));
+        self.log().until(LISTENING);
+    }
+
     pub fn kill(&mut self) {
         self.process = None;
     }
@@ -59,6 +68,11 @@ impl Machine {
 
     fn port(&self, above: u16) -> SocketAddr {
         SocketAddr::new(self.rpc.ip(), self.rpc.port() + above)
+    }
+
+    /// Returns a client of this agent's Consul port, without a token.
+    pub fn consul(&self) -> Consul {
+        Consul::at(self.port(3))
     }
 
     /// Registers a service at this agent, without a token, until the answer has this status.
@@ -73,18 +87,18 @@ impl Machine {
         });
     }
 
-    /// Waits until this agent's DNS port resolves `service`.
-    #[track_caller]
-    pub fn until_found(&self, service: &str) {
-        let labels = [service, "service", "consul", ""].map(|label| [&[label.len() as u8], label.as_bytes()].concat());
-        let question = [&[0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0][..], &labels.concat(), &[0, 1, 0, 1]].concat();
+    /// Whether this agent's DNS port resolves `service`.
+    pub fn finds(&self, service: &str) -> bool {
         let (socket, mut response) = (UdpSocket::bind("127.0.0.1:0").unwrap(), [0; 512]);
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-        until(service, || {
-            socket.send_to(&question, self.port(6)).unwrap();
-            let length = socket.recv(&mut response).unwrap();
-            require(response[..length].ends_with(&[192, 0, 2, 1]), self.log().lines())
-        });
+        socket.send_to(&dns::question(service), self.port(6)).unwrap();
+        let length = socket.recv(&mut response).unwrap();
+        response[..length].ends_with(&[192, 0, 2, 1])
+    }
+
+    #[track_caller]
+    pub fn until_found(&self, service: &str) {
+        until(service, || require(self.finds(service), self.log().lines()));
     }
 
     /// Returns the addresses of the servers that this agent has stored.

@@ -65,7 +65,7 @@ fn a_write_without_a_leader_is_refused_after_one_hold_timeout() {
 }
 
 #[test]
-fn a_blocking_query_fails_one_hold_timeout_after_the_leader_is_lost() {
+fn a_blocking_query_fails_one_hold_timeout_after_the_leaders_last_confirmation() {
     for via in ALL {
         let mut pair = Pair::new(via);
         let conn = pair.entry().dial(1);
@@ -73,7 +73,10 @@ fn a_blocking_query_fails_one_hold_timeout_after_the_leader_is_lost() {
         pair.send(conn, "Node.List", &GenericRequest { query });
         pair.wait(HOLD * 2);
         lose_leader(&mut pair, via);
-        assert_refused_after_the_hold_timeout(&mut pair, conn, &format!("{via:?}"));
+        // The time counts from the leader's last confirmation, which comes every fifth of it.
+        let (error, waited) = refusal(&mut pair, conn);
+        assert!(error.ends_with("No cluster leader"), "{via:?}: {error}");
+        assert!((HOLD * 4 / 5..=HOLD + STEP * 3).contains(&waited), "{via:?}: {waited:?}");
     }
 }
 

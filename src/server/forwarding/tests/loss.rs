@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{SECOND, THIRD, answer, connect, follow, follower, in_flight, lose, read};
+use super::{SECOND, THIRD, answer, connect, follow, follower, in_flight, lose, read, wait_with_leader};
 use crate::base::metric::Id;
 use crate::server::io::Input;
 use crate::server::tests::rig::{Rig, query_options, write};
@@ -55,7 +55,7 @@ fn blocking_query_survives_repeated_server_losses() {
                 }
                 rig.wait(Duration::from_millis(50));
             };
-            rig.wait(stay);
+            wait_with_leader(&mut rig, stay);
             rig.feed(Input::Failed { conn: there, error: "connection reset by peer".to_owned() });
         }
         assert!(!is_answered && rig.received(conn).is_empty());

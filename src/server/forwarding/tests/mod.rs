@@ -94,11 +94,27 @@ pub(super) fn connect(rig: &mut Rig, address: &str) -> ConnId {
 
 /// Returns the address, connection and stream of each call in flight, except for health probes.
 pub(super) fn in_flight(forwarding: &Forwarding) -> Vec<(String, ConnId, StreamId)> {
-    let calls = forwarding.outbound.under_way().filter(|(purpose, ..)| **purpose != Purpose::Probe);
+    let calls = forwarding
+        .outbound
+        .under_way()
+        .filter(|(purpose, ..)| !matches!(purpose, Purpose::Probe | Purpose::Confirmation));
     let sent = calls.filter_map(|(_, to, at)| at.map(|(conn, stream)| (conn, stream, to)));
     let mut sent: Vec<_> = sent.collect();
     sent.sort();
     sent.into_iter().map(|(conn, stream, to)| (to.to_string(), conn, stream)).collect()
+}
+
+/// Lets time pass, while the leader confirms that it leads whenever it is asked.
+pub(super) fn wait_with_leader(rig: &mut Rig, time: Duration) {
+    for _ in 0..5 {
+        rig.wait(time / 5);
+        let mut calls = rig.server.forwarding.outbound.under_way();
+        let probe = calls.find_map(|(purpose, _, at)| at.filter(|_| *purpose == Purpose::Confirmation));
+        drop(calls);
+        if let Some((conn, stream)) = probe {
+            answer_on(rig, conn, stream, Ok(SECOND.to_owned().to_bytes().into()));
+        }
+    }
 }
 
 /// Answers the only call under way.

@@ -29,12 +29,13 @@ use crate::forward::deadline::Deadline;
 use crate::forward::outbound::{OutboundRequest, OutboundResult, Ticket};
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
-use crate::server::io::{NodeInput, NodeOutput, Output, Settings};
+use crate::server::io::{NodeInput, NodeOutput, Output, Settings, Token};
 use crate::wire::body::health::HealthCondition;
 use crate::wire::body::node_agent::{MaintenanceRequest, NodeHolderRequest};
 use crate::wire::body::query::QueryMeta;
 use crate::wire::class::{Class, with_status};
 use crate::wire::msgpack::Msg;
+use crate::wire::patch::text_at;
 
 use self::pings::Pings;
 use self::served::{ReplyTo, STATS, StatsCalls};
@@ -69,6 +70,7 @@ pub(in crate::server) struct Links<'a> {
 struct InFlight {
     ticket: Ticket,
     to: Arc<str>,
+    token: Token,
 }
 
 /// The agent with its calls. Idle on a relay without a node.
@@ -191,9 +193,10 @@ impl NodeAgent {
         match action {
             Action::Call { channel, method, body, limit } => {
                 let Some(to) = self.pings.best_server(cx, links.forwarding) else { return };
+                let token = Token(text_at(&body, &["AuthToken"]).unwrap_or_default().to_owned());
                 let (request, deadline) = (OutboundRequest::call(method, body), Deadline::at(cx.now + limit));
                 let ticket = links.forwarding.call(cx, &to, Purpose::Agent, request, Some(deadline));
-                self.calls.insert(channel, InFlight { ticket, to });
+                self.calls.insert(channel, InFlight { ticket, to, token });
             }
             Action::FindAddress => match (given, server_address(cx, links.forwarding)) {
                 (Some(address), _) => {
@@ -256,18 +259,20 @@ impl NodeAgent {
         }
     }
 
-    /// Handles the result of one of the agent's calls.
+    /// Handles the result of one of the agent's calls. Returns the tokens that the server has refused.
     pub(in crate::server) fn on_answer(
         &mut self,
         cx: &mut ServerContext<'_>,
         links: &mut Links<'_>,
         ticket: Ticket,
         how: OutboundResult,
-    ) {
+    ) -> Vec<Token> {
         if self.pings.on_result(cx.now, ticket, &how) {
             self.step(cx, links, |agent, step| agent.hasten_heartbeat(step.now));
         }
-        let Some((channel, _)) = self.calls.extract_if(.., |_, call| call.ticket == ticket).next() else { return };
+        let Some((channel, call)) = self.calls.extract_if(.., |_, call| call.ticket == ticket).next() else {
+            return Vec::new();
+        };
         let result = match how {
             OutboundResult::Unsent { error, .. } => Err(Refusal::own(Class::NotSent, error)),
             how => how.answer(),
@@ -275,6 +280,11 @@ impl NodeAgent {
         self.step(cx, links, |agent, step| agent.on_answer(step, channel, result.as_deref()));
         if channel == Channel::Services && self.agent.as_ref().is_some_and(Agent::may_be_listed) {
             self.pings.on_published(cx.now);
+        }
+        match (result, &self.agent) {
+            (Err(refusal), _) if refusal.kind.rejects_token() => vec![call.token],
+            (Ok(_), Some(agent)) if channel == Channel::Services => agent.refused_tokens(),
+            _ => Vec::new(),
         }
     }
 

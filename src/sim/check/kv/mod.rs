@@ -1,8 +1,8 @@
 //! Checks Consul's keys and sessions: the calls are linearizable, a key has one holder at a time, and no session ends
-//! sooner than twice its TTL after its last renewal.
+//! sooner than twice its TTL after its last renewal. A holder that watches its key is never left unaware of its loss.
 //!
-//! The log gives the order of the writes, so linearizability needs no search. The other two checks use what a client
-//! can know: the times of its requests and replies, and the TTL that it asked for.
+//! The log gives the order of the writes, so linearizability needs no search. The checks of holders and sessions use what
+//! a client can know: the times of its requests and replies, and the TTL that it asked for.
 
 mod model;
 
@@ -12,13 +12,14 @@ use std::time::Duration;
 use crate::base::time::Instant;
 use crate::sim::clients::kv::{KvReply, KvRequest, KvWrite, says_session_is_gone};
 use crate::sim::history::{Operation, Outcome, Reply, Request};
+use crate::sim::options::HOLD_TIMEOUT;
 use crate::sim::oracle::Step;
 use crate::state::ApplyResult;
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::{KvOp, KvVerb};
 
 use self::model::Model;
-use super::{Case, is_unsure};
+use super::{Case, SLACK, is_unsure};
 
 /// The model from one entry on.
 struct Version {
@@ -54,6 +55,7 @@ pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
     let promised = promised_lives(case, &calls);
     check_holders(&calls, &promised, violations);
     check_lives(&calls, &promised, &versions, violations);
+    check_guards(case, &calls, &versions, violations);
 }
 
 /// Returns the single writes that a batch stands for, or any other step unchanged.
@@ -135,7 +137,7 @@ fn check_order(case: &Case<'_>, calls: &[Call<'_>], versions: &[Version], violat
         let mut possible = versions.iter().skip(first).take_while(|version| version.applied <= *returned);
         let mut read = |fits: &dyn Fn(&Model) -> bool| possible.find(|one| fits(&one.model)).map(|one| one.index);
         let placed = match (call.request, call.reply, outcome) {
-            (KvRequest::Read { key, .. }, Some(KvReply::Keys { index, keys }), _) => {
+            (KvRequest::Read { key, .. } | KvRequest::Guard { key, .. }, Some(KvReply::Keys { index, keys }), _) => {
                 let is_read = |name: &String| name == key || key.ends_with('/') && name.starts_with(key);
                 let has_index = keys
                     .iter()
@@ -255,6 +257,26 @@ fn check_lives(
             {
                 violations.push(format!("a session ended early: {id} at {}, before {until}", after.applied));
             }
+        }
+    }
+}
+
+/// Checks that a holder's query ends soon after its key has changed: with the change, or for lack of a leader.
+fn check_guards(case: &Case<'_>, calls: &[Call<'_>], versions: &[Version], violations: &mut Vec<String>) {
+    for Call { operation, request, .. } in calls {
+        // Any other outcome is that of the client's own connection.
+        let (KvRequest::Guard { key, min, .. }, Outcome::Done(_) | Outcome::Refused(_)) = (request, &operation.outcome)
+        else {
+            continue;
+        };
+        let has_changed =
+            |it: &&Version| it.index > *min && it.model.keys.get(*key).is_none_or(|row| row.modify_index > *min);
+        let Some(change) = versions.iter().find(has_changed) else { continue };
+        let (from, to) = (change.applied.max(operation.invoked), operation.returned);
+        let pauses =
+            case.history.pauses.iter().map(|(_, begin, end)| (*end).min(to).since((*begin).max(operation.invoked)));
+        if to > from + HOLD_TIMEOUT + SLACK + pauses.sum::<Duration>() {
+            violations.push(format!("a holder was left in silence: its key changed at {from}: {operation:?}"));
         }
     }
 }

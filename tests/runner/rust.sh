@@ -17,7 +17,7 @@ build() {
         [ "${PIPESTATUS[0]}" = 0 ] || fail 'the tests do not compile'
         rm "$logs/running/compiling"
         printf '%5d %5d %s\n' "$began" $((SECONDS - began)) compiling >>"$logs/parts"
-        for name; do [ -e "$logs/reached/$name" ] || reached "$name"; done
+        for name; do [ -e "$logs/reached/$name" ] || { fail "$name was not built"; reached "$name"; }; done
     } &
 }
 

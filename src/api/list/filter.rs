@@ -9,6 +9,7 @@ use regex::bytes::{Regex, RegexBuilder};
 
 use crate::wire::msgpack::{Decoder, Kind};
 
+use super::filter_consul::LACKING;
 use super::filter_parse::parse;
 
 /// Longer expressions are refused, bytes.
@@ -80,16 +81,21 @@ struct RowSchema {
     fields: &'static [&'static str],
     /// Fields that are maps in Go, where a key that is not there is no error.
     maps: &'static [&'static str],
+    /// Whether a selector goes through lists, and finds the fields of [`LACKING`].
+    is_consuls: bool,
 }
 
 /// Nodes.
-const NODE: RowSchema = RowSchema { fields: NODE_FIELDS, maps: MAPS };
+const NODE: RowSchema = RowSchema { fields: NODE_FIELDS, maps: MAPS, is_consuls: false };
 
 /// Rows that hold all of their fields.
-const WHOLE: RowSchema = RowSchema { fields: &[], maps: &[] };
+const WHOLE: RowSchema = RowSchema { fields: &[], maps: &[], is_consuls: false };
 /// The rows of Consul's API.
-const CONSUL: RowSchema =
-    RowSchema { fields: &[], maps: &["Meta", "NodeMeta", "ServiceMeta", "TaggedAddresses", "ServiceTaggedAddresses"] };
+const CONSUL: RowSchema = RowSchema {
+    fields: &[],
+    maps: &["Meta", "NodeMeta", "ServiceMeta", "TaggedAddresses", "ServiceTaggedAddresses"],
+    is_consuls: true,
+};
 
 /// An expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -206,14 +212,16 @@ fn evaluate(expr: &Expr, node: &[u8], shape: &RowSchema) -> Result<bool, String>
         }
         Expr::Not(part) => evaluate(part, node, shape).map(|is| !is),
         Expr::Match { selector, op, negated } => {
-            let found = find(selector, node, shape)?;
-            let is = match op {
-                Op::Equal(value) => equal(found, value),
-                Op::In(value) => holds(found, value),
-                Op::Empty => empty(found),
-                Op::Matches(pattern) => matched(found, pattern),
+            let compare = |found: Selected<'_>| {
+                let is = match op {
+                    Op::Equal(value) => equal(found, value),
+                    Op::In(value) => holds(found, value),
+                    Op::Empty => empty(found),
+                    Op::Matches(pattern) => matched(found, pattern),
+                };
+                is.map(|is| is != *negated)
             };
-            is.map(|is| is != *negated)
+            holds_for_any(selector, 0, node, shape, &compare)
         }
     }
 }
@@ -229,31 +237,55 @@ enum Selected<'a> {
     Absent,
 }
 
-fn find<'a>(selector: &[String], node: &'a [u8], shape: &RowSchema) -> Result<Selected<'a>, String> {
+/// Compares what a selector finds in `value`, to which its parts before `from` have led. It finds several values if it
+/// goes through a list. Recurses once for each such list of a row.
+fn holds_for_any(
+    selector: &[String],
+    from: usize,
+    mut value: &[u8],
+    shape: &RowSchema,
+    compare: &dyn Fn(Selected<'_>) -> Result<bool, String>,
+) -> Result<bool, String> {
     let wrong =
         |at: usize, what: String| format!("error finding value in datum: /{} at part {at}: {what}", selector.join("/"));
-    let mut value = node;
-    for (at, part) in selector.iter().enumerate() {
+    let text = |error: crate::wire::msgpack::DecodeError| error.to_string();
+    for (at, part) in selector.iter().enumerate().skip(from) {
         let mut d = Decoder::new(value);
-        let kind = d.kind().map_err(|error| error.to_string())?;
+        let kind = d.kind().map_err(text)?;
+        let parent = at.checked_sub(1).and_then(|before| selector.get(before));
+        let is_map = parent.is_some_and(|parent| shape.maps.contains(&parent.as_str()));
         let inner = match kind {
+            Kind::Map if shape.is_consuls && !is_map => key(&mut d, part).or_else(|| lacking(value, part)),
             Kind::Map => key(&mut d, part),
+            Kind::Array if shape.is_consuls && part.parse::<usize>().is_err() => {
+                for _ in 0..d.array().map_err(text)?.unwrap_or(0) {
+                    if holds_for_any(selector, at, d.raw().map_err(text)?, shape, compare)? {
+                        return Ok(true);
+                    }
+                }
+                return Ok(false);
+            }
             Kind::Array => element(&mut d, part),
-            Kind::Nil => return Ok(Selected::Absent),
+            Kind::Nil => return compare(Selected::Absent),
             _ => return Err(wrong(at, format!("couldn't find key: struct field with name {part:?}"))),
         };
-        let parent = at.checked_sub(1).and_then(|before| selector.get(before));
         match inner {
             Some(inner) => value = inner,
             None if at == 0 && shape.fields.contains(&part.as_str()) => {
-                return Ok(if selector.len() == 1 { Selected::Zero } else { Selected::Absent });
+                return compare(if selector.len() == 1 { Selected::Zero } else { Selected::Absent });
             }
-            None if parent.is_some_and(|parent| shape.maps.contains(&parent.as_str())) => return Ok(Selected::Absent),
+            None if is_map => return compare(Selected::Absent),
             None if kind == Kind::Array => return Err(wrong(at, format!("index {part} is out of range"))),
             None => return Err(wrong(at, format!("couldn't find key: struct field with name {part:?}"))),
         }
     }
-    Ok(Selected::Value(value))
+    compare(Selected::Value(value))
+}
+
+/// Returns the zero value of a field that Consul has in such an object.
+fn lacking(object: &[u8], name: &str) -> Option<&'static [u8]> {
+    let (_, fields) = LACKING.iter().find(|(marker, _)| key(&mut Decoder::new(object), marker).is_some())?;
+    key(&mut Decoder::new(fields), name)
 }
 
 fn key<'a>(d: &mut Decoder<'a>, wanted: &str) -> Option<&'a [u8]> {

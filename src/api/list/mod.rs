@@ -1,5 +1,6 @@
 //! Pagination and filter expressions, shared by the list handlers.
 
 pub(super) mod filter;
+mod filter_consul;
 mod filter_parse;
 pub(super) mod page;

@@ -67,7 +67,7 @@ pub(crate) fn filter_object(rows: impl Iterator<Item = (String, Value)>, filter:
 }
 
 /// Converts a row, whose numbers are unsigned, to msgpack.
-pub(super) fn pack(value: &Value, e: &mut Encoder) {
+pub(in crate::api) fn pack(value: &Value, e: &mut Encoder) {
     match value {
         Value::Null => e.nil(),
         Value::Bool(flag) => e.bool(*flag),

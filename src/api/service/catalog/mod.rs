@@ -32,6 +32,7 @@ use crate::wire::msgpack::{Encoder, Fields, shared};
 
 pub(crate) use self::instance::InstanceRow;
 pub(crate) use self::json::filter_object;
+pub(in crate::api) use self::json::pack;
 pub(super) use self::json::{push_joined, push_tags, to_value};
 use self::machines::{Machine, has_agent};
 use self::rows::{Provider, Row, Writer};
@@ -303,11 +304,13 @@ impl<'a> Catalog<'a> {
         };
         let server = machine.server.filter(|_| self.is_visible(self.namespace, SERVERS_SERVICE));
         let server = server.map(|_| Provider::Server(machine));
-        // An instance whose ID is `consul` takes the place of the server.
         let mut by_id = BTreeMap::new();
         for provider in server.into_iter().chain(self.instances_on(machine).map(Provider::Instance)) {
             if self.passes(Row::Bare(provider))? {
-                by_id.insert(provider.shown().id, provider);
+                let InstanceRow { id, port, .. } = provider.shown();
+                // An instance whose ID is `consul` stands beside the server.
+                let is_taken = server.is_some() && id == SERVERS_SERVICE && matches!(provider, Provider::Instance(_));
+                by_id.insert(if is_taken { Cow::from(format!("{id}:{port}")) } else { id.into() }, provider);
             }
         }
         self.json_reply(meta, ["{", "}"], [by_id], |by_id, out| {

@@ -1,6 +1,8 @@
 //! The instances of Consul's files: reads a file, and adds what only the running agent knows about them.
 
 #[cfg(test)]
+mod field_tests;
+#[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;

@@ -45,6 +45,7 @@ func compare(arguments []string) error {
 	only := flags.String("only", "", "count only the differences of routes that match, such as ^agent/ or ^dns")
 	patience := flags.Duration("patience", 3*time.Second, "how long reads may take to agree")
 	isTwin := flags.Bool("twin", false, "compare with a second Consul, which must show no difference")
+	hasFiles := flags.Bool("files", false, "compare files of definitions instead of sequences of calls")
 	_ = flags.Parse(arguments)
 	routes, err := regexp.Compile(*only)
 	if err != nil || flags.NArg() > 0 {
@@ -63,10 +64,13 @@ func compare(arguments []string) error {
 	if err != nil {
 		return err
 	}
-	go func() { _ = http.Serve(target, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})) }()
+	go func() { _ = http.Serve(target, http.HandlerFunc(answerProbe)) }()
 	p := pair{peer{isConsul: true, port: 7100}, peer{isConsul: *isTwin, port: 7200}, routes, *patience}
 	if err := errors.Join(p.want.start(), p.got.start()); err != nil {
 		return err
+	}
+	if *hasFiles {
+		return p.searchFiles(*first, *count, *lists)
 	}
 	return p.search(*first, *count, *lists)
 }

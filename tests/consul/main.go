@@ -13,7 +13,7 @@ import (
 )
 
 const usage = `usage: go run -C tests/consul . clients [-v] [-parallel N] [-allow N] FILE
-       go run -C tests/consul . compare [-n N] [-seed N] [-list] [-only REGEXP] [-patience TIME] [-twin]`
+       go run -C tests/consul . compare [-files] [-n N] [-seed N] [-list] [-only REGEXP] [-patience TIME] [-twin]`
 
 // isolatedVariable is set for the processes that are in the network namespace.
 const isolatedVariable = "HOLDFAST_ISOLATED"

@@ -42,10 +42,15 @@ func (p *peer) start() (err error) {
 	if p.folder, err = os.MkdirTemp("", "peer"); err != nil {
 		return err
 	}
+	files := filepath.Join(p.folder, "files")
+	if err := os.Mkdir(files, 0o700); err != nil {
+		return err
+	}
 	variable, arguments := "HOLDFASTD", holdfastArguments(agentNode, p.port, p.port+1, nil)
+	arguments = append(arguments, "--set", "node.services_dir="+files, "--set", "node.allow_commands=true")
 	if p.isConsul {
 		file := filepath.Join(p.folder, "consul.json")
-		variable, arguments = "CONSUL", []string{"agent", "-dev", "-config-file", file}
+		variable, arguments = "CONSUL", []string{"agent", "-dev", "-config-file", file, "-config-dir", files}
 		if err := os.WriteFile(file, []byte(toJSON(p.consulConfig())), 0o600); err != nil {
 			return err
 		}
@@ -77,7 +82,8 @@ func (p *peer) consulConfig() object {
 		"node_name": agentNode, "disable_update_check": true, "log_level": "err", "connect": object{"enabled": false},
 		"bind_addr": "127.0.0.1", "advertise_addr": "127.0.0.1", "client_addr": "127.0.0.1",
 		// By default, a new output reaches the catalog only after minutes.
-		"check_update_interval": "0s",
+		"check_update_interval":      "0s",
+		"enable_local_script_checks": true,
 		"ports": object{
 			"http": p.port, "dns": p.port + 1, "server": p.port + 2, "serf_lan": p.port + 3, "serf_wan": -1, "grpc": -1,
 		},

@@ -12,7 +12,7 @@ fn after(before: &ConsulFiles, files: &[(&str, &str)]) -> ConsulFiles {
     before.updated(read.collect(), (&[], &[]))
 }
 
-fn one(text: &str) -> ConsulFiles {
+pub(super) fn one(text: &str) -> ConsulFiles {
     after(&ConsulFiles::default(), &[("a", text)])
 }
 
@@ -21,7 +21,7 @@ fn ids(checks: &[CheckDefinition]) -> Vec<&str> {
 }
 
 /// Returns a line for each part that is lost or has a fault.
-fn problems(files: &ConsulFiles) -> String {
+pub(super) fn problems(files: &ConsulFiles) -> String {
     let lines = files.notes.iter().filter_map(|note| match &note.fate {
         Fate::Lost(why) | Fate::Fault(why) => Some(format!("{}: {why}\n", note.place())),
         _ => None,
@@ -50,7 +50,10 @@ fn all_spellings_give_the_same_service() {
          \"check\" = { service_id = \"x\", http = \"http://localhost:80/\", interval = \"5s\"\r\n\
          header { Port = [\"1\"] } }\r\n}\r\n",
     ] {
-        assert_eq!((one(text).services, problems(&one(text))), (expected.clone(), String::new()), "{text}");
+        assert_eq!(one(text).services, expected, "{text}");
+        assert!(
+            problems(&one(text)).lines().all(|it| it.contains(": enable_tag_override: ") || it.contains(": status: "))
+        );
     }
 }
 

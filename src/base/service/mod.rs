@@ -27,6 +27,8 @@ pub(crate) const OUTPUT_BYTES_MAX: usize = 512;
 /// Maximum number of checks of an instance or of the node itself, and of all checks in a node's configuration.
 pub(crate) const CHECKS_PER_OWNER_MAX: usize = 16;
 pub(crate) const CONFIGURED_CHECKS_MAX: usize = 3 * SERVICES_PER_NODE_MAX;
+/// Longest interval and longest timeout of a check: ten years.
+pub(crate) const CHECK_TIME_MAX: Duration = Duration::from_secs(3650 * 86_400);
 /// Maximum number of the checks that programs have registered at one agent.
 pub(crate) const REGISTERED_CHECKS_MAX: usize = 2 * SERVICES_PER_NODE_MAX;
 /// The ID of a node's maintenance as a check, and the prefix of that of an instance.

@@ -27,7 +27,10 @@ fn judge(note: &Note) -> (Verdict, &str) {
             (Verdict::Served, "needs node.allow_commands, which join takes from enable_local_script_checks")
         }
         Fate::Lost(why) | Fate::Fault(why) => (Verdict::Lost, why.as_str()),
-        Fate::Setting => settings::judge(&note.subject),
+        Fate::Setting { is_off } => match settings::judge(&note.subject) {
+            (Verdict::Lost, _) if *is_off => (Verdict::Unneeded, "the value turns nothing on"),
+            judged => judged,
+        },
     }
 }
 

@@ -18,8 +18,9 @@ pub(crate) enum Part {
     Check(String, Box<CheckDefinition>),
     /// The subject of something that is left out, and the reason.
     Lost(String, String),
-    /// The name of a setting of Consul's agent. Its value may be secret, and is not kept.
-    Setting(String),
+    /// The name of a setting of Consul's agent, and whether its value is empty or false. The value may be secret, and is
+    /// not kept.
+    Setting(String, bool),
 }
 
 /// The parts of a file, each after its line.
@@ -44,7 +45,9 @@ pub(crate) enum Fate {
     /// A file is skipped, or a check does not run, for this reason.
     Fault(String),
     /// The part is a setting, which the node agent ignores.
-    Setting,
+    Setting {
+        is_off: bool,
+    },
 }
 
 /// The fate of a part, with its place.
@@ -178,7 +181,7 @@ impl ConsulFiles {
             match part {
                 Part::Service(one) => _ = service_at.insert(one.registered_id().unwrap_or_default(), at),
                 Part::Check(owner, check) => _ = check_at.insert((owner.as_str(), check.id.as_str()), at),
-                Part::Lost(..) | Part::Setting(_) => {}
+                Part::Lost(..) | Part::Setting(..) => {}
             }
         }
         let is_last =
@@ -211,7 +214,7 @@ impl ConsulFiles {
                     (subject, self.add_check(owner, check))
                 }
                 Part::Lost(subject, why) => (subject.clone(), Fate::Lost(why.clone())),
-                Part::Setting(name) => (name.clone(), Fate::Setting),
+                Part::Setting(name, is_off) => (name.clone(), Fate::Setting { is_off: *is_off }),
             };
             self.notes.push(Note { file: file.clone(), line: Some(*line), subject, fate });
         }

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use crate::base::ascii::percent_encoded;
-use crate::base::service::{CheckStatus, ID_BYTES_MAX, OUTPUT_BYTES_MAX, check_id, in_field};
+use crate::base::service::{CHECK_TIME_MAX, CheckStatus, ID_BYTES_MAX, OUTPUT_BYTES_MAX, check_id, in_field};
 use crate::config::node::url::CheckUrl;
 use crate::config::{check_headers, check_tcp_target, tls_server_name};
 use crate::wire::body::registration::RegisteredCheck;
@@ -11,11 +11,12 @@ use crate::wire::body::registration::RegisteredCheck;
 use super::registration::{Object, Parsed};
 
 /// The bounds to which times are cut, in milliseconds.
-const INTERVAL: RangeInclusive<u64> = 100..=3_600_000;
-const TIMEOUT: RangeInclusive<u64> = 10..=60_000;
+const INTERVAL: RangeInclusive<u64> = 100..=CHECK_TIME_MAX.as_secs() * 1000;
+const TIMEOUT: RangeInclusive<u64> = 1..=CHECK_TIME_MAX.as_secs() * 1000;
 const TTL: RangeInclusive<u64> = 1..=u64::MAX;
 const REMOVE_AFTER: RangeInclusive<u64> = 60_000..=u64::MAX;
-const DEFAULT_TIMEOUT_MILLIS: u64 = 10_000;
+/// The timeout of a probe that has none.
+pub(super) const TIMEOUT_MILLIS: u64 = 10_000;
 const METHOD_BYTES_MAX: usize = 32;
 
 const NO_COMMANDS: &str = "commands are never accepted over HTTP";
@@ -81,12 +82,12 @@ pub(super) fn read(object: &mut Object<'_>) -> Parsed<RegisteredCheck> {
     if let Some((name, why)) = UNSERVED.into_iter().find(|(name, _)| object.take(name).is_some()) {
         return Err(format!("{name}: {why}"));
     }
-    let check = fields(object)?;
+    let check = fields(object, TIMEOUT_MILLIS)?;
     validate(&check).map(|()| check)
 }
 
 /// Reads the fields of a check, which [`validate`] has yet to accept.
-pub(super) fn fields(object: &mut Object<'_>) -> Parsed<RegisteredCheck> {
+pub(super) fn fields(object: &mut Object<'_>, default_timeout_millis: u64) -> Parsed<RegisteredCheck> {
     let id = [object.text("ID")?, object.text("CheckID")?].into_iter().find(|id| !id.is_empty());
     in_field("CheckID", id.as_deref().map_or(Ok(()), check_id))?;
     let timeout = Some(object.millis("Timeout", TIMEOUT)?).filter(|millis| *millis > 0);
@@ -102,7 +103,7 @@ pub(super) fn fields(object: &mut Object<'_>) -> Parsed<RegisteredCheck> {
         alias_service: object.text("AliasService")?,
         alias_node: object.text("AliasNode")?,
         interval_millis: object.millis("Interval", INTERVAL)?,
-        timeout_millis: timeout.unwrap_or(DEFAULT_TIMEOUT_MILLIS),
+        timeout_millis: timeout.unwrap_or(default_timeout_millis),
         failures: object.get::<u32>("FailuresBeforeCritical", "a whole number")?.max(1),
         failures_before_warning: object.get("FailuresBeforeWarning", "a whole number")?,
         successes: object.get::<u32>("SuccessBeforePassing", "a whole number")?.max(1),
@@ -122,6 +123,13 @@ pub(super) fn fields(object: &mut Object<'_>) -> Parsed<RegisteredCheck> {
     }
     // The probe writes these itself.
     check.headers.retain(|name, _| !["connection", "content-length"].iter().any(|own| name.eq_ignore_ascii_case(own)));
+    // Consul sends only the first.
+    check.headers.iter_mut().filter(|(name, _)| name.eq_ignore_ascii_case("host")).for_each(|(_, all)| all.truncate(1));
+    // Consul ignores these too: a check within a service belongs to it, and the others concern other kinds of checks.
+    for name in ["ServiceID", "Shell", "Token"] {
+        object.text(name)?;
+    }
+    object.take("H2PingUseTLS");
     object.take("OutputMaxSize");
     object.refuse_unless_default(&["Namespace", "Partition"])?;
     object.refuse_rest().map(|()| check)

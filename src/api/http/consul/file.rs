@@ -1,8 +1,6 @@
 //! Reads a file of Consul's configuration, in JSON or HCL. Each definition becomes the body that would register it, and
 //! is read as that. No error repeats a value that may be secret.
 
-use std::time::Duration;
-
 use serde_json::{Map, Value as Json};
 
 use crate::base::service::{
@@ -13,23 +11,26 @@ use crate::config::node::consul::{Part, Parts};
 use crate::wire::body::registration::{RegisteredCheck, Registration};
 use crate::wire::hcl::{self, Item, Value};
 
-use super::check;
 use super::registration::{self, Object, Parsed, normalized};
+use super::{check, losses};
 
 /// Maximum number of definitions and settings in one file. Finding the line of each takes a pass over the text.
 const PARTS_MAX: usize = 1024;
 /// The timeout of a command that has none, as in Consul 1.7.3.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+const COMMAND_MILLIS: u64 = 30_000;
 /// The fields that are numbers, and those whose keys the user chooses, by their normalized names.
-const NUMBERS: [&str; 6] =
-    ["port", "passing", "warning", "failuresbeforecritical", "failuresbeforewarning", "successbeforepassing"];
+const NUMBERS: [&str; 7] = [
+    "port",
+    "passing",
+    "warning",
+    "failuresbeforecritical",
+    "failuresbeforewarning",
+    "successbeforepassing",
+    "outputmaxsize",
+];
 const MAPS: [&str; 3] = ["meta", "header", "taggedaddresses"];
-/// The fields of a service that are left out, and those of a check that only files have and that keep it from running.
-const LOST: [(&str, &str); 2] =
-    [("socket_path", "a service has no Unix socket"), ("locality", "no lookup prefers near instances")];
+/// The fields of a check that only files have, and that keep it from running.
 const UNSERVED: [(&str, &str); 1] = [("script", "a command is a list in args")];
-const NOT_REMOVED: &str =
-    "deregister_critical_service_after: a critical service of a file stays registered, without traffic";
 
 /// The name of the node, and the agent's conversions of what a program has registered.
 #[derive(Clone, Copy)]
@@ -51,7 +52,10 @@ pub(crate) fn read_file(text: &str, context: FileContext<'_>) -> Result<Parts, S
         match &*name_of(item) {
             "service" | "services" => file.blocks(item)?.into_iter().try_for_each(|block| file.service(block))?,
             "check" | "checks" => file.blocks(item)?.into_iter().try_for_each(|block| file.check(block, None))?,
-            _ => file.push(item, Part::Setting(item.keys.first().cloned().unwrap_or_default()))?,
+            _ => {
+                let is_off = registration::is_absent(&json_of("setting", &item.value));
+                file.push(item, Part::Setting(item.keys.first().cloned().unwrap_or_default(), is_off))?
+            }
         }
     }
     Ok(file.parts.into())
@@ -97,7 +101,7 @@ struct File<'a> {
     text: &'a str,
     context: FileContext<'a>,
     parts: Vec<(usize, Part)>,
-    /// The number of parts that count towards [`PARTS_MAX`]. A remark about a check does not.
+    /// The number of parts that count towards [`PARTS_MAX`]. A remark about a definition does not.
     counted: usize,
 }
 
@@ -156,27 +160,24 @@ impl File<'_> {
         if let Json::Object(fields) = &mut fields {
             fields.retain(|name, value| normalized(name) != "address" || !is_wildcard(value));
         }
+        let default_port = self.default_port(block)?;
         let registration = Object::read(&fields, "a service", |object| {
-            object.text("Token")?;
             object.take("Kind");
             lost.extend(registration::refuse_mesh(object).err());
-            for name in ["Proxy", "Connect", "Check", "Checks"] {
+            for name in ["Proxy", "Connect", "Check", "Checks", "Ports", "SocketPath", "Locality"] {
                 object.take(name);
             }
-            let given = LOST.into_iter().filter(|(name, _)| object.take(name).is_some());
-            lost.extend(given.map(|(name, why)| format!("{name}: {why}")));
-            registration::service(object)
+            registration::service(object).map(|it| Registration { port: default_port.unwrap_or(it.port), ..it })
         });
         let registration = registration.map_err(|why| self.error_in(block, &why))?;
+        lost.extend(losses::of_service(&fields, &registration));
         let (mut service, id) = ((self.context.service)(&registration), registration.id);
         if let Source::Program(mut details) = std::mem::take(&mut service.source) {
             details.extras.is_unresolved = !details.extras.host.is_empty();
             service.source = Source::ConsulFile(details);
         }
         self.push(block.start, Part::Service(Box::new(service)))?;
-        for why in lost {
-            self.push(block.start, Part::Lost(format!("a part of service {id:?}"), why))?;
-        }
+        self.remark(block, &format!("a part of service {id:?}"), lost);
         let mut checks = Vec::new();
         // Consul 1.7.3 numbers the checks of a file in this order, unlike those of a request.
         for name in ["checks", "check"] {
@@ -191,9 +192,36 @@ impl File<'_> {
         Ok(())
     }
 
+    /// Returns the one of a service's `ports` that is marked as its default, if it has any.
+    fn default_port(&self, service: Block<'_>) -> Parsed<Option<u16>> {
+        let mut ports = Vec::new();
+        for item in service.items.iter().filter(|item| name_of(item) == "ports") {
+            for block in self.blocks(item)? {
+                let port = Object::read(&object_of("ports", block.items), "a port", |it| {
+                    it.text("Name")?;
+                    Ok((it.get::<bool>("Default", "true or false")?, it.get("Port", "a number from 0 to 65535")?))
+                });
+                ports.push(port.map_err(|why| self.error_in(block, &why))?);
+            }
+        }
+        let mut defaults = ports.iter().filter(|(is_default, _)| *is_default);
+        match (defaults.next(), defaults.next()) {
+            (Some((_, port)), None) => Ok(Some(*port)),
+            _ if ports.is_empty() => Ok(None),
+            _ => Err(self.error_in(service, "ports: exactly one must be the default")),
+        }
+    }
+
+    /// Adds what a definition loses.
+    fn remark(&mut self, block: Block<'_>, subject: &str, lost: Vec<String>) {
+        let line = if lost.is_empty() { 0 } else { hcl::line_of(self.text, block.start) };
+        self.parts.extend(lost.into_iter().map(|why| (line, Part::Lost(subject.to_owned(), why))));
+    }
+
     /// Reads a check. `within` has the ID of the service that contains it, if any, and the check's default ID there.
     fn check(&mut self, block: Block<'_>, within: Option<(&str, String)>) -> Parsed<()> {
-        let read = Object::read(&object_of("check", block.items), "a check", |object| {
+        let fields = object_of("check", block.items);
+        let read = Object::read(&fields, "a check", |object| {
             let (owner, mut given) = (object.text("ServiceID")?, GivenCheck::read(object)?);
             let owner = match within {
                 Some((owner, default_id)) => {
@@ -207,12 +235,14 @@ impl File<'_> {
             in_field("ID", check_unreserved(&given.fields.id))?;
             Ok((owner, given))
         });
-        let (owner, given) = read.map_err(|why| self.error_in(block, &why))?;
-        let (id, is_removed) = (&given.fields.id, given.fields.remove_after_millis > 0);
-        let lost = is_removed.then(|| Part::Lost(format!("a part of check {id:?}"), NOT_REMOVED.to_owned()));
-        let check = given.into_definition(self.context, block.field("timeout").is_some());
-        self.push(block.start, Part::Check(owner, Box::new(check)))?;
-        self.parts.extend(lost.map(|lost| (hcl::line_of(self.text, block.start), lost)));
+        let (owner, mut given) = read.map_err(|why| self.error_in(block, &why))?;
+        // In a file, 0 is not the default.
+        if block.field("failuresbeforewarning").is_some_and(|item| matches!(item.value, Value::Text(_))) {
+            given.fields.failures_before_warning = given.fields.failures_before_warning.max(1);
+        }
+        let subject = format!("a part of check {:?}", given.fields.id);
+        self.push(block.start, Part::Check(owner, Box::new(given.into_definition(self.context))))?;
+        self.remark(block, &subject, losses::of_check(&fields));
         Ok(())
     }
 }
@@ -227,16 +257,13 @@ struct GivenCheck {
 
 impl GivenCheck {
     fn read(object: &mut Object<'_>) -> Parsed<GivenCheck> {
-        object.text("Token")?;
-        object.take("Shell");
-        object.take("H2PingUseTLS");
         let status = CheckStatus::parse(&object.text("Status")?);
-        let commands: [Vec<String>; 2] =
-            [object.get("Args", "a list of strings")?, object.get("ScriptArgs", "a list of strings")?];
+        let commands = [object.texts("Args")?, object.texts("ScriptArgs")?];
         let command = commands.into_iter().find(|command| !command.is_empty()).unwrap_or_default();
         let kinds = UNSERVED.into_iter().chain(check::UNSERVED);
         let unserved: Vec<_> = kinds.filter(|(name, _)| object.take(name).is_some()).collect();
-        let mut fields = check::fields(object)?;
+        let mut fields =
+            check::fields(object, if command.is_empty() { check::TIMEOUT_MILLIS } else { COMMAND_MILLIS })?;
         // Consul 1.7.3 takes any word here.
         fields.set_status(status.unwrap_or(CheckStatus::Critical));
         Ok(GivenCheck { fields, command, unserved: unserved.first().map(|(name, why)| format!("{name}: {why}")) })
@@ -258,7 +285,7 @@ impl GivenCheck {
         }
     }
 
-    fn into_definition(self, context: FileContext<'_>, has_timeout: bool) -> CheckDefinition {
+    fn into_definition(self, context: FileContext<'_>) -> CheckDefinition {
         // No reload would bring back a removed instance whose file has not changed.
         let mut check = CheckDefinition { remove_after: None, ..(context.check)(&self.fields) };
         // A check without a result keeps its stored status, so a restart of the agent unlists no instance.
@@ -278,7 +305,6 @@ impl GivenCheck {
             && !self.command.is_empty()
         {
             probe.probe = Probe::Command(self.command);
-            probe.timeout = if has_timeout { probe.timeout } else { COMMAND_TIMEOUT };
         }
         check
     }

@@ -9,6 +9,7 @@ mod check;
 mod discovery;
 mod file;
 mod identity;
+mod losses;
 mod paths;
 mod registration;
 mod render;

@@ -72,6 +72,18 @@ impl<'a> Object<'a> {
         self.get(name, "a string")
     }
 
+    /// Returns a list of strings, in which null is an empty one, as in Go.
+    pub(super) fn texts(&mut self, name: &str) -> Parsed<Vec<String>> {
+        let items: Vec<Option<String>> = self.get(name, "a list of strings")?;
+        Ok(items.into_iter().map(Option::unwrap_or_default).collect())
+    }
+
+    /// Like [`Object::texts`], for an object.
+    fn text_pairs(&mut self, name: &str) -> Parsed<BTreeMap<String, String>> {
+        let pairs: BTreeMap<String, Option<String>> = self.get(name, "an object of strings")?;
+        Ok(pairs.into_iter().map(|(key, value)| (key, value.unwrap_or_default())).collect())
+    }
+
     /// Returns a duration in milliseconds within its bounds, or 0 if it is absent.
     pub(super) fn millis(&mut self, name: &str, bounds: RangeInclusive<u64>) -> Parsed<u64> {
         let nanos = |value: &Value| value.as_str().map_or_else(|| value.as_f64().map(|it| it as i64), go_duration);
@@ -109,13 +121,15 @@ pub(super) fn parse<T>(body: &[u8], read: fn(&mut Object<'_>) -> Parsed<T>) -> R
 /// Reads the body of `service/register`.
 pub(super) fn service(object: &mut Object<'_>) -> Parsed<Registration> {
     refuse_mesh(object)?;
+    // Consul takes the token of the request.
+    object.text("Token")?;
     object.refuse_unless_default(&["Namespace", "Partition"])?;
     let mut service = Registration {
         id: object.text("ID")?,
         name: object.text("Name")?,
         port: object.get("Port", "a number from 0 to 65535")?,
-        tags: object.get("Tags", "a list of strings")?,
-        meta: object.get("Meta", "an object of strings")?,
+        tags: object.texts("Tags")?,
+        meta: object.text_pairs("Meta")?,
         extras: extras(object)?,
         ..Registration::default()
     };

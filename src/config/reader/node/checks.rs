@@ -7,13 +7,13 @@ use toml::de::DeValue;
 use super::{
     CHECK_KEYS, LineOf, NODE_CHECK, Reader, Table, check_command, check_tcp_target, count, span, strings, text,
 };
-use crate::base::service::{CHECKS_PER_OWNER_MAX, Check, CheckDefinition, CheckKind, Probe};
+use crate::base::service::{CHECK_TIME_MAX, CHECKS_PER_OWNER_MAX, Check, CheckDefinition, CheckKind, Probe};
 use crate::base::time::format_duration;
 use crate::config::keys::Kind;
 use crate::config::node::url::CheckUrl;
 
-const INTERVAL: Kind = Kind::Span(Duration::from_millis(100), Duration::from_secs(3600));
-const TIMEOUT: Kind = Kind::Span(Duration::from_millis(10), Duration::from_secs(60));
+const INTERVAL: Kind = Kind::Span(Duration::from_millis(100), CHECK_TIME_MAX);
+const TIMEOUT: Kind = Kind::Span(Duration::from_millis(10), CHECK_TIME_MAX);
 const THRESHOLD: Kind = Kind::Count(1, 100);
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
 /// The default timeout, unless the interval is shorter.

@@ -1,8 +1,9 @@
 //! Decides which certificates the `https` probes accept.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{env, fs};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
@@ -25,6 +26,9 @@ const SYSTEM_BUNDLES: [&str; 4] = [
     "/etc/ssl/ca-bundle.pem",
     "/etc/ssl/cert.pem",
 ];
+
+/// Maximum number of files that are read from `SSL_CERT_DIR`.
+const CA_FILES_MAX: usize = 1024;
 
 /// The TLS configurations of a node's checks.
 #[derive(Debug)]
@@ -64,6 +68,17 @@ impl CheckTls {
     }
 }
 
+/// Returns the file in `SSL_CERT_FILE`, and those of the directories in `SSL_CERT_DIR`.
+fn named_by_environment() -> Vec<PathBuf> {
+    let file = env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty()).map(PathBuf::from);
+    if let Some(path) = file.as_deref().filter(|path| fs::File::open(path).is_err()) {
+        log::warn!("SSL_CERT_FILE cannot be read, so checks do not trust its CAs: path={}", secret::path(path));
+    }
+    let folders = env::var_os("SSL_CERT_DIR").unwrap_or_default();
+    let entries = env::split_paths(&folders).flat_map(fs::read_dir).flatten().flatten().take(CA_FILES_MAX);
+    file.into_iter().chain(entries.map(|entry| entry.path()).filter(|path| path.is_file())).collect()
+}
+
 fn config(trust: &Trust, ca_file: Option<&Path>) -> Result<ClientConfig, String> {
     let read = |path: &Path| {
         pem::certificates(&read_start(path, pem::FILE_BYTES_MAX).map_err(|error| pem::unread(path, &error))?)
@@ -71,7 +86,8 @@ fn config(trust: &Trust, ca_file: Option<&Path>) -> Result<ClientConfig, String>
     let verifier: Arc<dyn ServerCertVerifier> = match trust {
         Trust::System => {
             let system = SYSTEM_BUNDLES.iter().find_map(|path| read(Path::new(path)).ok());
-            let all = system.into_iter().chain(ca_file.and_then(|path| read(path).ok())).flatten().collect();
+            let further = named_by_environment().into_iter().chain(ca_file.map(Path::to_owned));
+            let all = system.into_iter().chain(further.filter_map(|path| read(&path).ok())).flatten().collect();
             Authorities::new(all).ok_or("https needs a CA: install the package ca-certificates, or set tls_ca_file")?
         }
         Trust::File(path) => {
@@ -179,6 +195,7 @@ impl ServerCertVerifier for Unverified {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        default_provider().signature_verification_algorithms.supported_schemes()
+        let verifiable = default_provider().signature_verification_algorithms.supported_schemes();
+        [verifiable, vec![SignatureScheme::ECDSA_NISTP521_SHA512, SignatureScheme::ED448]].concat()
     }
 }

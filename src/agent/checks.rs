@@ -24,7 +24,7 @@ use crate::wire::entry::check::{CheckList, CheckRecord, kind};
 use self::access::Verdict;
 use self::remote::Round;
 use self::state::CheckState;
-pub(super) use self::state::{NOT_PASSED, unix_millis};
+pub(super) use self::state::{NOT_PASSED, Shown, unix_millis};
 use super::formats::definition_of;
 use super::io::{FileMemory, NodeOutput, Registrations};
 use super::step::{Action, Step};
@@ -75,7 +75,7 @@ pub(super) fn describe(instance: &Definition) -> String {
 /// Logs the result of a check, which the next publication then has. `owner` is `None` for the node.
 fn report(step: &mut Step<'_>, owner: Option<&Definition>, check: &mut CheckState) {
     check.release_output();
-    let record = check.record(true);
+    let record = check.record(Shown::Published);
     let label = if record.name.is_empty() { record.target } else { record.name };
     let subject = match owner {
         None => format!("node_check={label:?}"),
@@ -160,9 +160,8 @@ impl Checks {
         of_instances.chain(of_node.map(|check| (None, check)))
     }
 
-    /// Returns the checks of an instance with their last outputs, or with those to publish. An operator's maintenance
-    /// takes the place of a program's.
-    pub(super) fn records(&self, instance: &Instance, is_published: bool) -> CheckList {
+    /// Returns the checks of an instance. An operator's maintenance takes the place of a program's.
+    pub(super) fn records(&self, instance: &Instance, shown: Shown) -> CheckList {
         let orders = self.orders.iter().filter(|order| order.covers(&instance.definition));
         let order = orders.min_by_key(|order| order.is_of_program).map(|order| CheckRecord {
             kind: kind::MAINTENANCE,
@@ -180,14 +179,14 @@ impl Checks {
                 Some(number) if number == 0 || id.len() > ID_BYTES_MAX => ("", number.into()),
                 _ => (id, if are_numbered { nth } else { 0 }),
             };
-            CheckRecord { id, number, ..check.record(is_published) }
+            CheckRecord { id, number, ..check.record(shown) }
         });
         CheckList::of(own.filter(|record| !record.is_maintenance() || order.is_none()).chain(order))
     }
 
     /// Like [`Checks::records`], for the node.
-    pub(super) fn node_records(&self, is_published: bool) -> CheckList {
-        CheckList::of(self.node_checks().map(|check| match check.record(is_published) {
+    pub(super) fn node_records(&self, shown: Shown) -> CheckList {
+        CheckList::of(self.node_checks().map(|check| match check.record(shown) {
             it if it.is_maintenance() => CheckRecord { id: NODE_MAINTENANCE, name: "Node Maintenance Mode", ..it },
             it => it,
         }))

@@ -60,6 +60,8 @@ pub struct NodeSetup {
     pub(crate) faults: Vec<String>,
     /// Whether a command runs as root only because `node.command_user` is not set.
     pub(crate) runs_commands_as_root: bool,
+    /// Whether commands are allowed, and would run in the whole sandbox of the agent's unit.
+    pub(crate) has_sandboxed_commands: bool,
     /// The stored orders of maintenance, with which an agent starts.
     pub(crate) maintenance: Vec<Maintenance>,
 }
@@ -160,7 +162,8 @@ impl std::fmt::Debug for Registrations {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NodeOutput {
-    /// Runs one probe. Answered with [`NodeInput::Probed`], at the latest soon after the timeout.
+    /// Runs one probe. Answered with [`NodeInput::Probed`], at the latest soon after the timeout. A command is
+    /// answered only once all its processes have ended.
     Probe {
         /// Identifies the probe in the answer.
         ticket: u64,
@@ -199,6 +202,13 @@ pub enum NodeInput {
         ticket: u64,
         /// The reason for a failure, without secrets. Its further lines are from the body of an HTTP response.
         result: Result<(), String>,
+    },
+    /// A command has passed.
+    Passed {
+        /// Ticket of the probe.
+        ticket: u64,
+        /// What the command has printed, without secrets.
+        output: String,
     },
     /// A probe has ended with a warning.
     Warned {

@@ -22,7 +22,7 @@ use crate::wire::class::{Class, ErrorKind};
 use crate::wire::entry::check::{CheckList, NodeReport};
 use crate::wire::msgpack::{Msg, Raw};
 
-use super::checks::{Checks, NOT_PASSED, describe};
+use super::checks::{Checks, NOT_PASSED, Shown, describe};
 use super::io::{NodeOutput, Permissions};
 use super::requests::{HostInfo, consul_id, decode};
 use super::step::{Action, Channel, REFUSED, Step, UNAVAILABLE, is_lasting, wording};
@@ -157,10 +157,10 @@ impl Publisher {
         }
         self.waits_until = None;
         let tokens = self.token.offer(info.setup.service_token.as_ref());
-        let node = NodeReport { checks: checks.node_records(true), conditions: self.conditions.clone() };
+        let node = NodeReport { checks: checks.node_records(Shown::Published), conditions: self.conditions.clone() };
         let (mut configured, mut registered, mut stale, mut lists) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for (position, instance) in (0..).zip(checks.instances()) {
-            let (definition, records) = (&*instance.definition, checks.records(instance, true));
+            let (definition, records) = (&*instance.definition, checks.records(instance, Shown::Published));
             let (mut passing, mut reason) = summary(&records, &node.checks);
             if passing.is_none() && self.is_health_stale {
                 stale.push(position);

@@ -70,6 +70,7 @@ pub(super) fn setup() -> NodeSetup {
         checked_by_file: BTreeMap::new(),
         faults: Vec::new(),
         runs_commands_as_root: false,
+        has_sandboxed_commands: false,
         services: vec![Service { namespace, name, address: None, port: 80, tags: Vec::new(), check: Some(check) }],
     }
 }

@@ -12,11 +12,11 @@ use crate::rig::dns::{dig, until_dig};
 use crate::rig::{Daemon, HttpClient, Value, eventually, json};
 
 /// Returns the service `name` at 192.0.2.`host` in HCL, with further fields.
-fn service(name: &str, host: u8, more: &str) -> String {
+pub fn service(name: &str, host: u8, more: &str) -> String {
     format!("service {{\n name = {name:?}\n address = \"192.0.2.{host}\"\n {more}\n}}\n")
 }
 
-fn start(server: &Daemon, folder: &Path, lines: &str) -> Daemon {
+pub fn start(server: &Daemon, folder: &Path, lines: &str) -> Daemon {
     start_agent(server, &format!("{PORTS}node.services_dir = {folder:?}\n{lines}"))
 }
 
@@ -30,7 +30,7 @@ fn until_health(agent: &Daemon, text: &str, is_there: bool) {
 }
 
 /// Waits until the servers show a check with this status, and returns its output.
-fn until_check(agent: &Daemon, id: &str, status: &str) -> String {
+pub fn until_check(agent: &Daemon, id: &str, status: &str) -> String {
     eventually(&format!("{id} is {status}"), || {
         let all = Consul::of(agent).get(&format!("health/state/{status}")).json_or_null();
         Some(all.as_array()?.iter().find(|check| check["CheckID"] == id)?["Output"].as_str()?.to_owned())
@@ -180,6 +180,10 @@ fn commands_run_only_if_allowed_and_end_with_the_agent() {
         assert!(doctor.out.contains(&format!("every user can write {}", file.display())), "{}", doctor.out);
     }
 
+    eventually("the refusal", || {
+        Consul::of(&agent).get("agent/checks").text().contains("every user can").then_some(())
+    });
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o644)).unwrap();
     write("check.sh", &format!("sleep 99 & echo $! >{pid_file:?}; wait"));
     let pid = eventually("the command", || fs::read_to_string(&pid_file).ok()?.trim().parse().ok());
     agent.kill();
@@ -194,15 +198,17 @@ fn consul_check_judges_each_definition_and_setting_without_a_cluster() {
         |more: &[&str]| Ran::of(program().args(["consul", "check"]).arg(folder.path()).args(more).output().unwrap());
     assert!(check(&[]).failed(2).contains("no .json or .hcl file"));
     write("agent.json", r#"{"node_name": "a", "encrypt": "hunter2", "connect": {"enabled": false}}"#);
-    write("web.hcl", &service("web", 1, "token = \"hunter2\" check { args = [\"x\", \"hunter2\"] interval = \"1s\" }"));
+    write("off.json", r#"{"recursors": [], "translate_wan_addrs": false, "watches": null, "peering": {}}"#);
+    write("web.hcl", &service("web", 1, "check { args = [\"x\", \"hunter2\"] interval = \"1s\" }"));
     let text = check(&[]).ok();
     assert!(
         text.ends_with("Nothing is lost.\n") && text.contains("allow_commands") && !text.contains("hunter2"),
         "{text}"
     );
 
+    fs::remove_file(folder.path().join("off.json")).unwrap();
     write("x.hcl", "watches = []\nservice {");
-    write("y.hcl", "\nwatches = []");
+    write("y.hcl", "\nwatches = [{ type = \"nodes\" }]");
     write("~z.hcl", "");
     let ran = check(&["--json"]);
     let report: Value = serde_json::from_str(&ran.out).unwrap();

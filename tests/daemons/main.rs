@@ -70,6 +70,7 @@ mod upstreams;
 mod vanished;
 mod variables;
 mod vectors;
+mod verdicts;
 mod watchers;
 mod wrapping_key;
 mod zone;

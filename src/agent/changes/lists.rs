@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::agent::checks::Instance;
+use crate::agent::checks::{Instance, Shown};
 use crate::agent::machine::Agent;
 use crate::api::service::catalog::{InstanceRow, filter_object};
 use crate::api::service::checks::{CheckRow, Owner};
@@ -20,7 +20,14 @@ pub(super) const REFUSED: &str = "the node agent has this instance, but the serv
     log says which";
 
 /// Answers a read with the instances and the checks that the caller may see.
-pub(super) fn render(agent: &Agent, request: &AgentServiceRequest, rights: &ServiceRights) -> Result<Vec<u8>, String> {
+pub(super) fn render(
+    agent: &Agent,
+    request: &AgentServiceRequest,
+    rights: &ServiceRights,
+    is_loopback: bool,
+) -> Result<Vec<u8>, String> {
+    let writes_node = rights.has_acls && rights.writes_node && !request.is_token_lent;
+    let shown = if is_loopback || writes_node { Shown::Private } else { Shown::Last };
     let is_visible = |one: &&Instance| {
         let one = &one.definition;
         (one.details().is_some() || one.namespace == rights.namespace) && rights.readable.contains(&one.name)
@@ -34,8 +41,8 @@ pub(super) fn render(agent: &Agent, request: &AgentServiceRequest, rights: &Serv
     let found = match &*request.action {
         action::LIST_SERVICES => filtered(visible.map(|one| service(agent, &one.definition)).collect())?,
         action::LIST_CHECKS => {
-            let of_node = node_checks(agent).into_iter().filter(|_| rights.reads_node);
-            filtered(of_node.chain(visible.flat_map(|one| checks(agent, one, refusal(agent, one)))).collect())?
+            let of_node = node_checks(agent, shown).into_iter().filter(|_| rights.reads_node);
+            filtered(of_node.chain(visible.flat_map(|one| checks(agent, one, refusal(agent, one), shown))).collect())?
         }
         action::READ_SERVICE => {
             let instance = with_id().ok_or_else(|| with_status(404, format_args!("unknown service: {wanted:?}")))?;
@@ -82,7 +89,7 @@ fn refusal(agent: &Agent, instance: &Instance) -> Option<&'static str> {
 /// Load balancers ask this, so a drain counts too. It is absent from `agent/checks`, by which Nomad restarts tasks.
 fn health(agent: &Agent, instance: &Instance, rights: &ServiceRights) -> Value {
     let obstacle = refusal(agent, instance).or(rights.is_drained.then_some(DRAINED));
-    let (own, of_node) = (checks(agent, instance, obstacle), node_checks(agent));
+    let (own, of_node) = (checks(agent, instance, obstacle, Shown::Last), node_checks(agent, Shown::Last));
     let has =
         |field, word: &str| own.iter().chain(&of_node).any(|(_, row)| row.get(field).is_some_and(|it| it == word));
     let status = match () {
@@ -96,12 +103,12 @@ fn health(agent: &Agent, instance: &Instance, rights: &ServiceRights) -> Value {
     json!({ "AggregatedStatus": status, "Service": service(agent, &instance.definition).1, "Checks": rows })
 }
 
-fn node_checks(agent: &Agent) -> Vec<(String, Value)> {
-    agent.checks().node_records(false).iter().map(|record| check(agent, None, record)).collect()
+fn node_checks(agent: &Agent, shown: Shown) -> Vec<(String, Value)> {
+    agent.checks().node_records(shown).iter().map(|record| check(agent, None, record)).collect()
 }
 
 /// Returns the checks of an instance, which are critical if there is an `obstacle` to its traffic.
-fn checks(agent: &Agent, instance: &Instance, obstacle: Option<&'static str>) -> Vec<(String, Value)> {
+fn checks(agent: &Agent, instance: &Instance, obstacle: Option<&'static str>, shown: Shown) -> Vec<(String, Value)> {
     let (definition, id) = (&instance.definition, agent.consul_id(&instance.definition));
     let owner = Owner { id: &id, service: &definition.name, tags: &tags_of(definition) };
     let row = |mut record: CheckRecord<'_>| {
@@ -110,7 +117,7 @@ fn checks(agent: &Agent, instance: &Instance, obstacle: Option<&'static str>) ->
         }
         check(agent, Some(owner), record)
     };
-    agent.checks().records(instance, false).iter().map(row).collect()
+    agent.checks().records(instance, shown).iter().map(row).collect()
 }
 
 fn check(agent: &Agent, owner: Option<Owner<'_>>, record: CheckRecord<'_>) -> (String, Value) {

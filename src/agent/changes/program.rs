@@ -108,7 +108,7 @@ impl ProgramCall {
             return Ok(Stage::Asking);
         };
         rights.reads_node |= is_agent;
-        self.json = lists::render(agent, &self.request, rights)?;
+        self.json = lists::render(agent, &self.request, rights, self.peer.is_loopback)?;
         Ok(Stage::Done)
     }
 

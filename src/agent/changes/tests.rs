@@ -5,7 +5,7 @@ mod lent_token;
 
 use super::caller::NOT_LOCAL;
 use super::*;
-use crate::agent::checks::Checks;
+use crate::agent::checks::{Checks, Shown};
 use crate::agent::io::{NodeSetup, Permissions};
 use crate::agent::step::Channel;
 use crate::agent::tests::setup;
@@ -243,7 +243,7 @@ fn a_warning_survives_a_restart_and_expires_like_a_pass() {
         rig.restart_after(1);
         rig.run(1);
         let check = &rig.agent.instances()[1].checks[0];
-        assert_eq!((check.status, check.record(true).output), (Some(status), output));
+        assert_eq!((check.status, check.record(Shown::Published).output), (Some(status), output));
         rig.run(10);
     }
 }

@@ -13,8 +13,21 @@ use super::schedule::Schedule;
 
 /// Time beyond its timeout after which a probe that the I/O layer has not answered counts as failed.
 const ANSWER_MARGIN: Duration = Duration::from_secs(10);
+/// The same for a command, which is answered only once its processes have ended.
+const KILL_MARGIN: Duration = Duration::from_secs(2);
 
+const NOT_KILLED: &str = "timed out, and cannot be killed; the command runs again once its last run has ended";
 pub(in crate::agent) const NOT_PASSED: &str = "the check has not passed yet";
+
+/// Selects the output of a check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::agent) enum Shown {
+    /// The one to publish.
+    Published,
+    Last,
+    /// Like `Last`, and also that of a passing command, which never leaves this machine by itself.
+    Private,
+}
 
 /// A check with its results so far.
 #[derive(Debug)]
@@ -28,6 +41,8 @@ pub(crate) struct CheckState {
     output: String,
     /// The output that is published, which may lag behind.
     reported: String,
+    /// The output of the last command that has passed.
+    private: String,
     /// Consecutive failed probes.
     failures: u32,
     /// Consecutive passed probes.
@@ -86,6 +101,7 @@ impl CheckState {
             status,
             reported: output.clone(),
             output,
+            private: String::new(),
             failures: 0,
             successes: 0,
             probing: None,
@@ -122,9 +138,13 @@ impl CheckState {
     /// Forgets the results of a probe or of an alias of another node, after a start or a pause.
     pub(super) fn recheck(&mut self, now: Instant) {
         if self.definition.probe().is_some() || self.definition.is_remote_alias() {
-            let fresh = CheckState::new(now, self.definition.clone());
-            *self = CheckState { status: None, output: String::new(), reported: String::new(), ..fresh };
+            let (fresh, probing) = (CheckState::new(now, self.definition.clone()), self.running_command());
+            *self = CheckState { status: None, output: String::new(), reported: String::new(), probing, ..fresh };
         }
+    }
+
+    fn running_command(&self) -> Option<(u64, Instant)> {
+        self.probing.filter(|_| self.definition.command().is_some())
     }
 
     /// Continues a TTL that an earlier process has saved. One that has run out ends at once. Any other starts anew,
@@ -186,6 +206,12 @@ impl CheckState {
     pub(super) fn on_due(&mut self, step: &mut Step<'_>, last_ticket: &mut u64) -> bool {
         match self.definition.probe() {
             None => self.set(step.now, Some(CheckStatus::Critical), "the TTL has expired"),
+            Some(&Check { interval, .. }) if self.running_command().is_some() => {
+                let goes_on = self.probing.map(|(ticket, _)| (ticket, step.now + interval));
+                let is_news = self.on_probed(step, (CheckStatus::Critical, NOT_KILLED));
+                self.probing = goes_on;
+                is_news
+            }
             Some(_) if self.probing.is_some() => {
                 self.on_probed(step, (CheckStatus::Critical, "the probe did not end in time"))
             }
@@ -196,7 +222,8 @@ impl CheckState {
                     probe: probe.clone(),
                     timeout,
                 }));
-                self.probing = Some((*last_ticket, step.now + timeout + ANSWER_MARGIN));
+                let margin = if matches!(probe, Probe::Command(_)) { KILL_MARGIN } else { ANSWER_MARGIN };
+                self.probing = Some((*last_ticket, step.now + timeout + margin));
                 self.schedule.on_started(step.now);
                 false
             }
@@ -208,6 +235,8 @@ impl CheckState {
     pub(super) fn on_probed(&mut self, step: &mut Step<'_>, (result, output): (CheckStatus, &str)) -> bool {
         self.probing = None;
         self.schedule.on_ended(step.now);
+        let (private, output) = if result == CheckStatus::Passing { (output, "") } else { ("", output) };
+        self.private = printable_output(private);
         let passed = result != CheckStatus::Critical;
         step.actions.push(Action::CountProbe { passed });
         self.failures = if passed { 0 } else { self.failures.saturating_add(1) };
@@ -252,9 +281,13 @@ impl CheckState {
         self.reported.clone_from(&self.output);
     }
 
-    /// Returns the check with its last output, or with the one to publish. It has the ID that it was given.
-    pub(in crate::agent) fn record(&self, is_published: bool) -> CheckRecord<'_> {
-        let output = if is_published && self.has_new_output() { &self.reported } else { &self.output };
+    /// Returns the check with the ID that it was given.
+    pub(in crate::agent) fn record(&self, shown: Shown) -> CheckRecord<'_> {
+        let output = match shown {
+            Shown::Published if self.has_new_output() => &self.reported,
+            Shown::Private if self.output.is_empty() => &self.private,
+            _ => &self.output,
+        };
         let (name, kind, target, status) = (&*self.definition.name, self.kind, &*self.target, self.status);
         let (id, notes) = (&*self.definition.id, &*self.definition.notes);
         CheckRecord { id, name, kind, target, status, output, notes, ..CheckRecord::default() }

@@ -98,6 +98,27 @@ fn first_results_do_not_wait_for_a_long_interval() {
 }
 
 #[test]
+fn a_command_that_does_not_end_is_critical_and_gets_no_second_run() {
+    let (interval, timeout) = (Duration::from_secs(1), Duration::from_secs(1));
+    let check = Check { probe: Probe::Command(vec!["stat".into()]), interval, timeout, failures: 3, successes: 1 };
+    let mut state = CheckState::new(Instant::ZERO, CheckDefinition::new(CheckKind::Probe(check)));
+    let (mut rng, mut last_ticket) = (Rng::from_seed(1), 0);
+    let mut step = Step { now: Instant::ZERO, wall: WallTime::default(), rng: &mut rng, actions: Vec::new() };
+    for turn in 0..20 {
+        step.now = state.due().unwrap();
+        state.on_due(&mut step, &mut last_ticket);
+        if turn == 10 {
+            state.recheck(step.now);
+        }
+    }
+    assert!(last_ticket == 1 && state.is_critical() && state.record(Shown::Last).output.contains("cannot be killed"));
+    assert!(state.awaits(1) && !state.on_probed(&mut step, (CheckStatus::Critical, "timed out")));
+    state.on_due(&mut step, &mut last_ticket);
+    assert!(state.on_probed(&mut step, (CheckStatus::Passing, "fine")) && last_ticket == 2);
+    assert_eq!([Shown::Published, Shown::Last, Shown::Private].map(|it| state.record(it).output), ["", "", "fine"]);
+}
+
+#[test]
 fn only_consecutive_successes_list() {
     let mut rig = Rig::new(&sites_with(1, 1, 3));
     for (result, probes, passing) in [("", 2, 0), ("refused", 1, 0), ("", 2, 0), ("", 1, 1)] {
@@ -120,7 +141,7 @@ fn a_changing_output_is_published_at_most_once_a_minute() {
         (rig.results, rig.changes) = (results, 0);
         rig.run(seconds);
         assert!(changes.contains(&rig.changes), "{:?}: {}", rig.results, rig.changes);
-        assert!(rig.results.contains(&rig.checks.instances()[0].checks[0].record(true).output));
+        assert!(rig.results.contains(&rig.checks.instances()[0].checks[0].record(Shown::Published).output));
     }
 }
 

@@ -5,6 +5,9 @@ pub(crate) const DNS_PORT: u16 = 53;
 
 /// The zone's name unless `dns.domain` gives another.
 pub(crate) const DEFAULT_DOMAIN: &str = "consul";
+/// The address of the network link that `packaging/resolver` adds, which RFC 7600 sets aside for such a use. It is never
+/// the machine's own address, and only this machine may call it.
+pub(crate) const LINK_ADDRESS: std::net::Ipv4Addr = std::net::Ipv4Addr::new(192, 0, 0, 8);
 /// Maximum length of a label in bytes (RFC 1035, section 2.3.4).
 const LABEL_BYTES_MAX: usize = 63;
 /// Maximum length of the zone's name in bytes, which leaves room for an IPv6 address and a datacenter before it.

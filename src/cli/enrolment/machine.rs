@@ -5,6 +5,7 @@
 
 mod consul_files;
 mod consul_ports;
+mod sandbox;
 mod set_aside;
 
 use std::fs;
@@ -193,7 +194,7 @@ impl Machine {
         };
         let mut agent = old.map(AgentSettings::of).unwrap_or_default();
         // Root may start the agent by hand. In a directory of its own, an agent needs no user of the package.
-        let has_user = self.dir.is_none() || (geteuid().is_root() && service_user::by_name(AGENT_USER).is_some());
+        let has_user = (self.dir.is_none() || geteuid().is_root()) && service_user::by_name(AGENT_USER).is_some();
         if has_user && !self.is_edited {
             agent.command_user = Some(AGENT_USER.to_owned());
         }

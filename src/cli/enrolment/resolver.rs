@@ -7,10 +7,11 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use crate::base::service::zone::LINK_ADDRESS;
 use crate::cli::args::JoinArgs;
 use crate::cli::{Failure, config_source, output};
 
-use super::machine::Machine;
+use super::machine::{Machine, Plan};
 use super::wait_within;
 
 const SCRIPT: &str = "/usr/share/holdfast/resolver";
@@ -40,6 +41,23 @@ pub(super) fn check_option(args: &JoinArgs, machine: &Machine) -> Result<(), Fai
     Ok(())
 }
 
+/// Whether the machine's resolver is systemd-resolved, which gets a network link for the zone.
+fn uses_link() -> bool {
+    Command::new(SCRIPT).arg("needs-link").stdin(Stdio::null()).output().is_ok_and(|ended| ended.status.success())
+}
+
+/// Whether a configuration that `join` writes is to have a listener on the link. Before version 252.3, systemd-resolved
+/// sends a link's queries out of that link, even those for 127.0.0.1.
+pub(super) fn needs_link_listener(args: &JoinArgs, machine: &Machine, plan: &Plan) -> bool {
+    let has_one = plan.agent.dns.iter().any(|address| address.ip() == LINK_ADDRESS);
+    !machine.is_edited() && (has_one || (args.resolver && uses_link()))
+}
+
+/// Adds that listener, with the port of the agent's own.
+pub(super) fn add_link_listener(plan: &mut Plan) {
+    plan.agent.dns.extend(plan.listen.get(3).map(|own| SocketAddr::new(LINK_ADDRESS.into(), own.port())));
+}
+
 /// Makes the names of a running agent work for every program. Returns whether anything has changed.
 pub(super) fn set_up(machine: &Machine) -> Result<bool, Failure> {
     let failed =
@@ -56,6 +74,9 @@ pub(super) fn set_up(machine: &Machine) -> Result<bool, Failure> {
         })
     });
     let Err(mut why) = added else { return Ok(true) };
+    if zone.server.ip() != LINK_ADDRESS && uses_link() {
+        why = format!("{why}; systemd before 252.3 needs \"{LINK_ADDRESS}:{}\" in listen.dns", zone.server.port());
+    }
     if !was_set && let Err(left) = zone.script("remove") {
         why = format!("{why}; {left}");
     }
@@ -85,7 +106,17 @@ impl Zone {
     fn of(machine: &Machine) -> Option<Zone> {
         let config = config_source(&machine.config_file, &[]).read().ok().filter(|_| !machine.is_server)?;
         let fixed = config.dns_addresses().into_iter().filter(|address| address.port() != 0);
-        let server = fixed.min_by_key(|address| !address.ip().is_loopback())?;
+        let server = fixed.min_by_key(|address| match address.ip() {
+            ip if ip == LINK_ADDRESS => {
+                if uses_link() {
+                    0
+                } else {
+                    3
+                }
+            }
+            ip if ip.is_loopback() => 1,
+            _ => 2,
+        })?;
         Some(Zone { server, first: config.listen_dns?, domain: config.zone.domain })
     }
 

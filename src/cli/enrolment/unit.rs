@@ -62,6 +62,11 @@ impl Unit {
         systemctl(&["stop", self.name]).map(drop)
     }
 
+    /// Has systemd read the unit's files again.
+    pub(super) fn read_again(self) -> Result<(), Failure> {
+        systemctl(&["daemon-reload"]).map(drop)
+    }
+
     /// Returns the file that has the time of the unit's last start while it is paused. A reboot removes it.
     fn pause_file(self) -> String {
         format!("/run/{}.paused", self.name)

@@ -118,7 +118,8 @@ fn run_with(source: &ConfigSource, serve: impl FnOnce(LoadedConfig, Logs) -> Res
     logs.install();
     // A panic is a line of the log like any other, and never waits for whoever reads standard error.
     panic::set_hook(Box::new(|panic| error!(target: LOG_TARGET, "panic: {}", panic.to_string().replace('\n', " "))));
-    let status = match serve(loaded, logs.clone()) {
+    let reaper = super::sys::processes::reap_orphans().map_err(|error| format!("cannot start a thread: {error}"));
+    let status = match reaper.and_then(|()| serve(loaded, logs.clone())) {
         Ok(status) => status,
         Err(why) => {
             error!(target: LOG_TARGET, "could not start: {}", scrubbed(&why));

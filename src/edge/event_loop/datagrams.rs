@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 
+use crate::edge::net::own_address::is_stranger_on_link;
 use crate::server::io::Input;
 use crate::server::machine::Machine;
 
@@ -21,6 +22,7 @@ impl<M: Machine> EventLoop<M> {
                 return;
             };
             match socket.recv_from(&mut buffer) {
+                Ok((_, peer)) if is_stranger_on_link(|| socket.local_addr(), peer) => {}
                 Ok((count, peer)) => self.feed(Input::Datagram { socket: number, peer, bytes: &buffer[..count] }),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(_) => {

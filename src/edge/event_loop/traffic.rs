@@ -8,6 +8,7 @@ use mio::net::TcpStream;
 
 use crate::base::id::ConnId;
 use crate::base::time::{Clock, Instant};
+use crate::edge::net::own_address::is_stranger_on_link;
 use crate::server::io::{Input, Listener};
 use crate::server::machine::Machine;
 
@@ -76,6 +77,9 @@ impl<M: Machine> EventLoop<M> {
     }
 
     fn admit(&mut self, number: usize, listener: Listener, stream: TcpStream, peer: SocketAddr) {
+        if listener == Listener::Dns && is_stranger_on_link(|| stream.local_addr(), peer) {
+            return;
+        }
         let owner = (listener == Listener::Local).then(|| owner_uid(&stream)).flatten();
         let conn = self.connections.insert(stream);
         if let Some(socket) = self.connections.get_mut(conn) {

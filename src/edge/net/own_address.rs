@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
+use crate::base::service::zone::LINK_ADDRESS;
 use crate::config::Config;
 
 /// Maximum number of bytes that are read of one of the kernel's tables.
@@ -80,6 +81,12 @@ pub(in crate::edge) fn route_source(far: IpAddr) -> io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
+/// Whether a peer has called the address of the resolver's link from elsewhere. The kernel accepts that from a neighbour,
+/// on any interface.
+pub(in crate::edge) fn is_stranger_on_link(own: impl FnOnce() -> io::Result<SocketAddr>, peer: SocketAddr) -> bool {
+    !peer.ip().is_loopback() && peer.ip() != LINK_ADDRESS && own().is_ok_and(|own| own.ip() == LINK_ADDRESS)
+}
+
 /// Returns this machine's addresses, sorted, without loopback and link-local ones.
 pub(crate) fn machine_addresses() -> Vec<IpAddr> {
     interface_addresses(&table("/proc/net/fib_trie"), &table("/proc/net/if_inet6"))
@@ -98,7 +105,8 @@ fn interface_addresses(fib_trie: &str, if_inet6: &str) -> Vec<IpAddr> {
     let (mut found, mut leaf) = (Vec::new(), None);
     for line in fib_trie.lines().map(str::trim) {
         if let Some(address) = line.strip_prefix("|-- ") {
-            leaf = address.parse::<Ipv4Addr>().ok().filter(|ip| !ip.is_loopback() && !ip.is_link_local());
+            let is_own = |ip: &Ipv4Addr| !ip.is_loopback() && !ip.is_link_local() && *ip != LINK_ADDRESS;
+            leaf = address.parse().ok().filter(is_own);
         } else if line == "/32 host LOCAL" {
             found.extend(leaf.map(IpAddr::V4));
         }

@@ -4,12 +4,19 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use rustix::process::geteuid;
+
+use super::shell;
 use crate::base::secret;
 
 const WRITABLE_BY_ALL: u32 = 0o002;
 const STICKY: u32 = 0o1000;
-/// The programs whose first argument that is no option is a script. A version may follow the name.
-const INTERPRETERS: [&str; 10] = ["bash", "dash", "ksh", "node", "perl", "php", "python", "ruby", "sh", "zsh"];
+const EXECUTABLE: u32 = 0o111;
+/// The programs beside the shells whose first argument that is no option is a script. A version may follow the name.
+const INTERPRETERS: [&str; 5] = ["node", "perl", "php", "python", "ruby"];
+/// The programs that run one of their arguments.
+const WRAPPERS: [&str; 11] =
+    ["command", "doas", "env", "stdbuf", "flock", "ionice", "nice", "nohup", "setsid", "sudo", "timeout"];
 
 /// Returns the reason why no command of a file or a directory may run: every user can write it, or can replace it.
 pub(crate) fn refusal(path: &Path) -> Option<String> {
@@ -20,14 +27,39 @@ pub(crate) fn refusal(path: &Path) -> Option<String> {
     ))
 }
 
-/// Like [`refusal`], for the program of a command and for the script that an interpreter is given.
+/// Like [`refusal`], for the files that a command runs, also through a shell or a program such as timeout(1).
 pub(super) fn refusal_of_command(command: &[String]) -> Option<String> {
-    let (program, arguments) = command.split_first()?;
-    let name = program.rsplit('/').next()?.trim_end_matches(|it: char| it.is_ascii_digit() || it == '.');
-    let script = arguments.iter().find(|word| !word.starts_with('-')).filter(|_| INTERPRETERS.contains(&name));
-    let script = script.map(|word| Path::new("/").join(word)).filter(|path| path.is_file());
-    // The message names only a directory or a file that exists, and so no secret that was meant for a shell.
-    Some(program_path(program)).filter(|path| path.is_file()).into_iter().chain(script).find_map(|path| refusal(&path))
+    let in_scripts = command.iter().enumerate().filter(|(at, _)| shell::is_script(command, *at));
+    let commands: Vec<Vec<String>> = in_scripts.flat_map(|(_, script)| shell::commands_of(script)).collect();
+    commands
+        .iter()
+        .map(|words| shell::split_at_program(words).1)
+        .chain([command])
+        .flat_map(files_of)
+        .find_map(|path| refusal(&path))
+}
+
+/// Returns the program of a simple command, the script of an interpreter, and the arguments that are programs.
+fn files_of(command: &[String]) -> impl Iterator<Item = PathBuf> {
+    let is_interpreter = |word: &String| {
+        let name =
+            word.rsplit('/').next().unwrap_or_default().trim_end_matches(|it: char| it.is_ascii_digit() || it == '.');
+        shell::is_shell(name) || INTERPRETERS.contains(&name)
+    };
+    let after_interpreter = command.iter().skip_while(move |word| !is_interpreter(word)).skip(1);
+    let script = after_interpreter.filter(|word| !word.starts_with('-')).take(1).map(|word| Path::new("/").join(word));
+    let is_program =
+        |path: &PathBuf| fs::metadata(path).is_ok_and(|meta| meta.is_file() && meta.mode() & EXECUTABLE != 0);
+    // Any other argument may be on the very mount that the check suspects of hanging.
+    let wraps = command.first().is_some_and(|word| WRAPPERS.contains(&word.rsplit('/').next().unwrap_or_default()));
+    let arguments =
+        command.iter().filter(move |word| wraps && word.starts_with('/')).map(PathBuf::from).filter(is_program);
+    command
+        .first()
+        .map(|program| program_path(program))
+        .into_iter()
+        .chain(script.filter(|path| path.is_file()))
+        .chain(arguments)
 }
 
 /// Returns the file that a command with this first word runs.
@@ -37,16 +69,19 @@ pub(crate) fn program_path(program: &str) -> PathBuf {
     found.filter(|_| !program.contains('/')).unwrap_or_else(|| Path::new("/").join(program))
 }
 
-/// Returns `path` or a directory above it, by either of its names if it is a link. In a sticky directory, nobody can
-/// replace another user's file.
+/// Returns `path` or a directory above it, by either of its names if it is a link. A sticky directory protects an entry
+/// that root or this process's user has made.
 fn writable_by_all(path: &Path) -> Option<PathBuf> {
-    let is_open = |path: &Path, mask: u32| fs::metadata(path).is_ok_and(|meta| meta.mode() & mask == WRITABLE_BY_ALL);
-    if is_open(path, WRITABLE_BY_ALL) {
+    let has = |path: &Path, bit: u32| fs::metadata(path).is_ok_and(|meta| meta.mode() & bit != 0);
+    if has(path, WRITABLE_BY_ALL) {
         return Some(path.to_owned());
     }
+    let is_ours =
+        |entry: &Path| fs::symlink_metadata(entry).is_ok_and(|it| [0, geteuid().as_raw()].contains(&it.uid()));
     let names = [std::path::absolute(path), fs::canonicalize(path)];
-    let mut above = names.iter().flatten().flat_map(|name| name.ancestors().skip(1));
-    above.find(|folder| is_open(folder, WRITABLE_BY_ALL | STICKY)).map(Path::to_owned)
+    let mut entries = names.iter().flatten().flat_map(|name| name.ancestors().zip(name.ancestors().skip(1)));
+    let open = entries.find(|(entry, folder)| has(folder, WRITABLE_BY_ALL) && !(has(folder, STICKY) && is_ours(entry)));
+    open.map(|(_, folder)| folder.to_owned())
 }
 
 #[cfg(test)]
@@ -74,5 +109,15 @@ mod tests {
             assert_eq!(refusal_of_command(&["cat".to_owned(), script[2].clone()]), None);
         }
         assert!(refusal(&folder).is_some(), "everybody can add a file to a sticky directory");
+        assert!(refusal_of_command(&[format!("{}/later", folder.display())]).is_some());
+
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o757)).unwrap();
+        let (file, line) = (script[2].as_str(), format!("true && A=b {} --port 80", script[2]));
+        for command in [&["timeout", "5", file][..], &["/bin/sh", "-ec", &line], &["sudo", "sh", file]] {
+            assert!(
+                refusal_of_command(&Vec::from_iter(command.iter().map(|it| it.to_string()))).is_some(),
+                "{command:?}"
+            );
+        }
     }
 }

@@ -16,6 +16,7 @@ mod renewals;
 mod secrets;
 pub(in crate::edge) mod servers_file;
 pub(crate) mod services_dir;
+mod shell;
 pub(crate) mod state_dir;
 mod stats;
 
@@ -119,6 +120,7 @@ impl NodeFiles {
             checked_by_file: config.node.consul.checked_by_file.clone(),
             faults: config.node.faults(),
             runs_commands_as_root,
+            has_sandboxed_commands: config.node.allows_commands && command::is_sandboxed(),
         })
     }
 }

@@ -61,8 +61,6 @@ pub(crate) fn read_consul_text(path: &Path) -> Result<String, String> {
 /// Every problem in TOML, each with its file. A missing directory is one, because it would withdraw all its services.
 pub(crate) fn read(node: &mut NodeConfig, node_name: &str) -> Result<(), Vec<String>> {
     let runs_commands = node.enabled && node.allows_commands;
-    let of_services = node.services.iter_mut().flat_map(|service| &mut service.checks);
-    refuse_exposed(of_services.chain(&mut node.checks).filter(|_| runs_commands), &[]);
     let Some(folder) = &node.services_dir.clone().filter(|_| node.enabled) else { return Ok(()) };
     let place = node.place_of("node.services_dir");
     let paths = list(folder).map_err(|error| vec![format!("{place} = {:?}: {error}", secret::path(folder))])?;
@@ -93,15 +91,10 @@ pub(crate) fn read(node: &mut NodeConfig, node_name: &str) -> Result<(), Vec<Str
     if errors.is_empty() { Ok(()) } else { Err(errors) }
 }
 
-/// Keeps the commands of these checks from running if every user can write their programs, or the `places` that define
-/// them.
+/// Keeps the commands of these checks from running if every user can write one of the `places` that define them.
 fn refuse_exposed<'a>(checks: impl Iterator<Item = &'a mut CheckDefinition>, places: &[&PathBuf]) {
-    for check in checks {
-        let Some(command) = check.command() else { continue };
-        let of_places = places.iter().find_map(|path| exposure::refusal(path));
-        if let Some(why) = of_places.or_else(|| exposure::refusal_of_command(command)) {
-            *check = check.clone().unserved(&why);
-        }
+    if let Some(why) = places.iter().find_map(|path| exposure::refusal(path)) {
+        checks.filter(|check| check.command().is_some()).for_each(|check| *check = check.clone().unserved(&why));
     }
 }
 

@@ -12,6 +12,7 @@ pub(crate) mod exit;
 pub(super) mod memory_limit;
 pub(crate) mod os;
 pub(super) mod panics;
+pub(super) mod processes;
 pub(super) mod procfs;
 pub(super) mod program_pages;
 pub(super) mod receive;

@@ -173,6 +173,7 @@ impl Machine {
             checked_by_file: BTreeMap::new(),
             faults: Vec::new(),
             runs_commands_as_root: false,
+            has_sandboxed_commands: false,
             checks: Vec::new(),
             services: self.now.programs.iter().filter(|program| program.is_configured).map(service).collect(),
         }

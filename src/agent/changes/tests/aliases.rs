@@ -24,7 +24,7 @@ fn an_alias_follows_its_instance_and_no_circle_is_accepted() {
         rig.call(request).unwrap();
         rig.run(2);
         assert_eq!(rig.health(), Some(status));
-        let output = rig.agent.instances()[1].checks[0].record(true).output;
+        let output = rig.agent.instances()[1].checks[0].record(Shown::Published).output;
         assert_eq!(output.starts_with("the alias follows"), status == critical, "{output}");
     }
     for request in [alias("v", "a"), alias("x", "x")] {

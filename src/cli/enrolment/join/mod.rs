@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use crate::base::secret::JOIN_TOKEN_PREFIX;
+use crate::base::service::zone::LINK_ADDRESS;
 use crate::base::suggest::shell_path;
 use crate::cli::args::JoinArgs;
 use crate::cli::{Context, Exit, Failure, output, read_input};
@@ -67,8 +68,13 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
     let region = kept.map(|kept| &kept.record.region).or(token.as_ref().map(|token| &token.region));
     let region = region.ok_or_else(needs_token)?;
     let mut plan = machine.plan(&args.machine, region)?;
+    let listens_on_link = resolver::needs_link_listener(args, &machine, &plan);
+    plan.agent.dns.retain(|address| address.ip() != LINK_ADDRESS || machine.is_edited());
     if let Some(take_over) = &take_over {
         take_over.apply(&machine, kept, region, &mut plan)?;
+    }
+    if listens_on_link {
+        resolver::add_link_listener(&mut plan);
     }
     if let Some(former) = stored.as_ref().filter(|_| is_server && is_anew) {
         quorum::check_left(&machine, former, &plan)?;
@@ -86,7 +92,7 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
     join.remove_pending()?;
     // The agent starts even if its machine gets no profile.
     let settled = if is_server { Ok(false) } else { join.settle_profile(&held, is_repair) };
-    let has_changed = has_changed || join.machine.needs_start();
+    let has_changed = join.machine.fit_sandbox(&join.plan)? || has_changed || join.machine.needs_start();
     let command = join.machine.start()?;
     let has_new_profile = settled?;
     if command.is_none() {
@@ -281,7 +287,8 @@ fn print(
     let of_consul = [("Consul", &plan.agent.consul), ("DNS", &plan.agent.dns)].into_iter().filter(|_| !is_server);
     for (name, further) in of_consul {
         if let Some((_, own)) = pairs.iter_mut().find(|pair| pair.0 == name) {
-            let further = further.iter().map(ToString::to_string).filter(|one| one != own);
+            let further = further.iter().filter(|one| one.ip() != LINK_ADDRESS);
+            let further = further.map(ToString::to_string).filter(|one| one != own);
             let all: Vec<String> = further.chain([own.clone()]).collect();
             // A field of JSON has one address.
             *own = if context.json { all[0].clone() } else { all.join(", ") };

@@ -1,24 +1,15 @@
 //! The secrets of a command, which are all its arguments.
 
 use super::Secrets;
-
-/// The shells that run the word after `-c` as a script.
-const SHELLS: [&str; 6] = ["ash", "bash", "dash", "ksh", "sh", "zsh"];
-/// The words of a script after which a command begins.
-const KEYWORDS: [&str; 9] = ["!", "do", "elif", "else", "exec", "if", "then", "until", "while"];
+use crate::edge::node::shell::{commands_of, is_script, split_at_program};
 
 impl Secrets {
     /// Returns the secrets of a program and its arguments.
     pub(in crate::edge::node) fn of_command(command: &[String]) -> Secrets {
         let mut secrets = Secrets::default();
         for (at, word) in command.iter().enumerate() {
-            let is_shell = |word: &String| SHELLS.contains(&word.rsplit('/').next().unwrap_or_default());
-            let is_script = at > 1
-                && command[at - 1].starts_with('-')
-                && command[at - 1].ends_with('c')
-                && command[..at].iter().any(is_shell);
             // The first word may be a whole line that was meant for a shell.
-            if at == 0 || is_script { secrets.add_script(word) } else { secrets.add_argument(word) }
+            if at == 0 || is_script(command, at) { secrets.add_script(word) } else { secrets.add_argument(word) }
         }
         secrets
     }
@@ -54,8 +45,7 @@ impl Secrets {
     /// ones that look like credentials count.
     fn add_script(&mut self, script: &str) {
         for words in commands_of(script) {
-            let start = words.iter().position(|word| !word.contains('=') && !KEYWORDS.contains(&word.as_str()));
-            let (before, rest) = words.split_at(start.unwrap_or(words.len()));
+            let (before, rest) = split_at_program(&words);
             before.iter().filter(|word| word.contains('=')).for_each(|word| self.add_argument(word));
             match rest.split_first() {
                 Some((program, message)) if program == "echo" || program == "printf" => {
@@ -68,28 +58,4 @@ impl Secrets {
             }
         }
     }
-}
-
-/// Splits a script into its commands, and those into words without their quotes.
-fn commands_of(script: &str) -> Vec<Vec<String>> {
-    let (mut commands, mut words, mut word) = (Vec::new(), Vec::new(), String::new());
-    let (mut characters, mut quote) = (script.chars().chain(['\n']), None);
-    while let Some(character) = characters.next() {
-        match (character, quote) {
-            ('\\', None | Some('"')) => word.extend(characters.next()),
-            ('\'' | '"', None) => quote = Some(character),
-            (_, Some(open)) if character == open => quote = None,
-            (_, None) if character.is_whitespace() || ";|&()`<>".contains(character) => {
-                words.extend(Some(std::mem::take(&mut word)).filter(|word| !word.is_empty()));
-                if "\n;|&()`".contains(character) {
-                    commands.push(std::mem::take(&mut words));
-                }
-            }
-            _ => word.push(character),
-        }
-    }
-    // A quote was not closed.
-    words.push(word);
-    commands.push(words);
-    commands
 }

@@ -1,0 +1,40 @@
+//! Opens the sandbox of the package's agent for the commands of checks, and closes it again.
+
+use std::fs;
+use std::os::unix::fs::{DirBuilderExt, symlink};
+use std::path::Path;
+
+use crate::cli::Failure;
+use crate::console::log_line;
+
+use super::{Machine, Plan};
+
+const DROP_IN: &str = "/usr/share/holdfast/commands.conf";
+/// An administrator's drop-ins come later, and so win.
+const LINK: &str = "/etc/systemd/system/holdfast-relay.service.d/10-commands.conf";
+
+impl Machine {
+    /// Links the drop-in if the plan allows commands, and else removes the link. Returns whether that has changed
+    /// anything, and then leaves the agent stopped. An administrator's file under the link's name stays.
+    pub(in crate::cli::enrolment) fn fit_sandbox(&self, plan: &Plan) -> Result<bool, Failure> {
+        let (link, is_wanted) = (Path::new(LINK), plan.agent.allows_commands);
+        let is_linked = fs::read_link(link).is_ok_and(|target| target == Path::new(DROP_IN));
+        let has_work = if is_wanted { link.symlink_metadata().is_err() } else { is_linked };
+        let Some(unit) = self.unit.filter(|_| has_work && !self.is_server) else { return Ok(false) };
+        unit.stop()?;
+        let changed = if is_wanted {
+            let folder = link.parent().unwrap_or(link);
+            fs::DirBuilder::new().recursive(true).mode(0o755).create(folder).and_then(|()| symlink(DROP_IN, link))
+        } else {
+            fs::remove_file(link)
+        };
+        changed.map_err(|error| Failure::in_file(link, error))?;
+        log_line(if is_wanted {
+            "commands are allowed, so most of the agent's sandbox is lifted; see holdfast-agent(7)"
+        } else {
+            "commands are not allowed, so the agent has its whole sandbox again"
+        });
+        // A socket unit may have started the agent again, in the old sandbox.
+        unit.read_again().and_then(|()| unit.stop()).map(|()| true)
+    }
+}

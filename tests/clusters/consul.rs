@@ -70,32 +70,46 @@ fn watch(consul: &Consul, key: &str, more: &str) -> impl FnOnce() -> u16 + use<>
 }
 
 #[test]
-fn a_holder_in_a_partition_learns_that_it_has_no_leader() {
+fn a_holder_that_is_cut_off_with_a_follower_learns_that_it_has_no_leader() {
+    cut_off_a_holder(false);
+}
+
+#[test]
+fn a_holder_that_is_cut_off_with_the_leader_learns_that_it_is_deposed() {
+    cut_off_a_holder(true);
+}
+
+fn cut_off_a_holder(is_with_leader: bool) {
     const RELAY: usize = 9;
     const HOLD: Duration = Duration::from_secs(2);
     let tables = format!("{LISTEN}[rpc]\nhold_timeout = \"2s\"\n");
     let cluster = Cluster::start(Shape::of(3).tables(&tables));
     let leader = cluster.until_leader();
-    let follower = cluster.running_but(leader)[0];
-    let mut relay = relay_setup(&cluster, &tables).spawn();
+    let inside = if is_with_leader { leader } else { cluster.running_but(leader)[0] };
+    let state = tempfile::tempdir().unwrap();
+    let node = format!("[node]\nenabled = true\nstate_dir = {:?}\n", state.path());
+    let mut relay = relay_setup(&cluster, &format!("{tables}{node}")).spawn();
     cluster.net.runs(relay.child.id(), RELAY);
     relay.take_ports();
-    let callers = [&relay, cluster.daemon(follower)].map(|daemon| Consul::of(daemon).ready());
+    let callers = [&relay, cluster.daemon(inside)].map(|daemon| Consul::of(daemon).ready());
     assert!(callers[0].put("lock", "a"));
     let watches = callers.iter().flat_map(|caller| ["", "&consistent"].map(|more| watch(caller, "lock", more)));
     let watches: Vec<_> = watches.collect::<Vec<_>>().into_iter().map(thread::spawn).collect();
     let waiting = || (0..3).map(|at| cluster.daemon(at).metric("holdfast.parked")).sum::<f64>();
     eventually("the queries", || (waiting() >= 3.0).then_some(()));
 
-    for outside in cluster.running_but(follower) {
-        for (from, to) in [(RELAY, outside), (follower, outside), (outside, follower)] {
+    for outside in cluster.running_but(inside) {
+        for (from, to) in [(RELAY, outside), (inside, outside), (outside, inside)] {
             cluster.net.rule(from, to, Rule::Hold { there: true, back: true });
         }
     }
+    let began = Instant::now();
     for watch in watches {
         assert_eq!(watch.join().unwrap(), 500);
     }
+    assert!(began.elapsed() < 4 * HOLD, "the queries went on for {:?}", began.elapsed());
     for caller in &callers {
+        assert_eq!(caller.get("kv/lock?consistent").status, 500);
         let began = Instant::now();
         assert_eq!([(); 5].map(|()| caller.get("kv/lock?consistent").status), [500; 5]);
         assert!(began.elapsed() < 2 * HOLD, "five reads were held for {:?}", began.elapsed());

@@ -2,7 +2,8 @@
 //! hold timeout.
 //!
 //! Such reads wait at the leader, which ends them when it loses its lease. Every process on their way only has to know
-//! that it still reaches the leader. Any byte from the leader shows that, and a probe asks for one when none comes.
+//! that it still reaches the leader. To a follower, any byte from the leader shows that. A relay does not learn that its
+//! leader is deposed, so it needs an answer that only a leader gives. A probe asks for one when no sign comes.
 //!
 //! **Invariant:** a process that has none of these reads, and has not lost its leader, sends no probe and has no timer.
 
@@ -24,13 +25,17 @@ use crate::wire::msgpack::Msg;
 
 use super::{Forwarding, Purpose};
 
-/// Shortest time without a sign of the leader after which it is asked for one.
-const QUIET_MIN: Duration = Duration::from_millis(100);
+/// Least time that a leader has to confirm itself, whatever the hold timeout.
+const LOSS_MIN: Duration = Duration::from_secs(1);
 
-/// Returns the time without a sign of the leader after which it is asked for one. The rest of the hold timeout is left
-/// for an election.
+/// Returns the time without a sign of the leader after which it is lost.
+fn loss_limit(settings: &Settings) -> Duration {
+    settings.hold_timeout.max(LOSS_MIN)
+}
+
+/// Returns the time without a sign of the leader after which it is asked for one. The rest is left for an election.
 pub(in crate::server) fn quiet_limit(settings: &Settings) -> Duration {
-    (settings.hold_timeout / 5).max(QUIET_MIN)
+    loss_limit(settings) / 4
 }
 
 /// A read that ends without a leader.
@@ -94,7 +99,7 @@ impl Forwarding {
         }
         if self.confirmation.check_at.is_none() {
             self.confirmation.confirm(self.leaderless_since.unwrap_or(cx.now));
-            self.confirmation.is_lost = cx.now.since(self.confirmation.confirmed_at) >= cx.settings.hold_timeout;
+            self.confirmation.is_lost = cx.now.since(self.confirmation.confirmed_at) >= loss_limit(cx.settings);
             self.confirmation.check_at = Some(cx.now + quiet_limit(cx.settings));
         }
         if watched == Some(Watched::Recheck) && self.confirmation.is_lost {
@@ -104,9 +109,15 @@ impl Forwarding {
         true
     }
 
+    /// Notes an answer that only a leader gives.
+    pub(in crate::server) fn confirm_leader(&mut self, now: Instant) {
+        self.confirmation.confirm(now);
+    }
+
     fn take_sign_of_leader(&mut self, cx: &ServerContext<'_>) {
         self.confirmation.confirm(match (self.leaderless_since, self.servers.leader()) {
             _ if cx.leader.leads_with_lease(cx.now) => cx.now,
+            _ if cx.settings.is_relay() => Instant::ZERO,
             // The log may reach a follower whose calls do not reach the leader, so it counts only once it has stopped.
             (None, Some(leader)) => cx.conns.received_at(leader),
             (None, None) => Instant::ZERO,
@@ -116,7 +127,7 @@ impl Forwarding {
 
     /// Checks the way to the leader if that is due. Returns the reads that have to fail.
     pub(in crate::server) fn unconfirmed_reads(&mut self, cx: &mut ServerContext<'_>) -> Vec<CallId> {
-        let (now, hold, quiet) = (cx.now, cx.settings.hold_timeout, quiet_limit(cx.settings));
+        let (now, hold, quiet) = (cx.now, loss_limit(cx.settings), quiet_limit(cx.settings));
         let Some(due) = self.confirmation.check_at.take_if(|at| *at <= now) else { return Vec::new() };
         // A process that was stalled has asked nobody meanwhile.
         if now.since(due) >= quiet && !self.confirmation.is_lost {
@@ -179,7 +190,7 @@ impl Forwarding {
         let Some(to) = next.cloned() else { return };
         let query = QueryOptions { region: cx.settings.region.clone(), ..QueryOptions::default() };
         let probe = OutboundRequest::call("Status.Leader", GenericRequest { query }.to_shared());
-        self.call(cx, &to, Purpose::Confirmation, probe, Some(Deadline::at(cx.now + cx.settings.hold_timeout)));
+        self.call(cx, &to, Purpose::Confirmation, probe, Some(Deadline::at(cx.now + loss_limit(cx.settings))));
         self.confirmation.probed.insert(to);
     }
 

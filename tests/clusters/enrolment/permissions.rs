@@ -34,7 +34,7 @@ fn an_agent_cannot_take_the_name_of_a_server_or_an_external_node() {
     let admin = admin_at(&fleet, &other);
     let rds = json!({"Node": "rds", "Address": "192.0.2.7", "Service": {"Service": "db"}});
     put(&admin, "catalog/register", &rds, 200);
-    for (name, holder) in [("rds", "a node without an agent"), ("HF1", "a server on another machine")] {
+    for (name, holder) in [("rds", "a node without an agent"), ("HF1", "a server that advertises another address")] {
         web.restart_with(&[&format!("name={name}"), "node.address=192.0.2.9"]);
         web.log().until(&format!("{holder} is called"));
     }

@@ -73,11 +73,22 @@ fn a_blocking_query_fails_one_hold_timeout_after_the_leaders_last_confirmation()
         pair.send(conn, "Node.List", &GenericRequest { query });
         pair.wait(HOLD * 2);
         lose_leader(&mut pair, via);
-        // The time counts from the leader's last confirmation, which comes every fifth of it.
+        // The time counts from the leader's last confirmation, which comes every quarter of it.
         let (error, waited) = refusal(&mut pair, conn);
         assert!(error.ends_with("No cluster leader"), "{via:?}: {error}");
-        assert!((HOLD * 4 / 5..=HOLD + STEP * 3).contains(&waited), "{via:?}: {waited:?}");
+        assert!((HOLD * 3 / 4..=HOLD + STEP * 3).contains(&waited), "{via:?}: {waited:?}");
     }
+}
+
+#[test]
+fn a_hold_timeout_of_zero_ends_no_query_that_has_a_leader() {
+    let mut rig = follower(2);
+    rig.server.settings.hold_timeout = Duration::ZERO;
+    let query = QueryOptions { min_query_index: 1_000, ..query_options() };
+    connect(&mut rig, SECOND);
+    let conn = rig.call("Node.List", &GenericRequest { query });
+    (0..10).for_each(|_| super::wait_with_leader(&mut rig, Duration::from_millis(500)));
+    assert!(rig.received(conn).is_empty());
 }
 
 #[test]

@@ -267,8 +267,12 @@ impl NodeAgent {
         ticket: Ticket,
         how: OutboundResult,
     ) -> Vec<Token> {
+        let accepted_at = self.pings.accepted_at;
         if self.pings.on_result(cx.now, ticket, &how) {
             self.step(cx, links, |agent, step| agent.hasten_heartbeat(step.now));
+        }
+        if self.pings.accepted_at != accepted_at {
+            links.forwarding.confirm_leader(cx.now);
         }
         let Some((channel, call)) = self.calls.extract_if(.., |_, call| call.ticket == ticket).next() else {
             return Vec::new();
@@ -298,6 +302,9 @@ impl NodeAgent {
                 let result =
                     result.as_ref().map_or_else(|why| (CheckStatus::Critical, &**why), |()| (CheckStatus::Passing, ""));
                 self.step(cx, links, |agent, step| agent.on_probed(step, ticket, result));
+            }
+            NodeInput::Passed { ticket, output } => {
+                self.step(cx, links, |agent, step| agent.on_probed(step, ticket, (CheckStatus::Passing, &output)));
             }
             NodeInput::Address(result) => {
                 self.step(cx, links, |agent, step| agent.on_address(step, result));

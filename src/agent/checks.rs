@@ -103,6 +103,9 @@ pub(crate) struct Checks {
     /// The instances that get a critical check in place of one that a file has for them, by ID, each with the reason.
     unchecked: BTreeMap<String, String>,
     last_ticket: u64,
+    /// The tickets of the probes in progress, and of those among them whose checks have been removed or changed.
+    probing: BTreeSet<u64>,
+    abandoned: Vec<u64>,
     /// The earliest time at which a check is due, which is asked for after every input of the relay.
     due: Option<Instant>,
     /// The earliest time at which new outputs are reported.
@@ -208,12 +211,17 @@ impl Checks {
 
     /// Returns the time at which to call [`Checks::on_due`].
     pub(crate) fn due(&self) -> Option<Instant> {
-        let others = [self.has_new_outputs.then_some(self.outputs_at), self.has_stale_alias.then_some(Instant::ZERO)];
+        let others = [
+            self.has_new_outputs.then_some(self.outputs_at),
+            (self.has_stale_alias || !self.abandoned.is_empty()).then_some(Instant::ZERO),
+        ];
         others.into_iter().flatten().chain(self.due).min()
     }
 
     fn update_due(&mut self) {
         self.due = self.all().filter_map(CheckState::due).min();
+        let awaited = self.all().filter_map(CheckState::ticket).collect();
+        self.abandoned.extend(std::mem::replace(&mut self.probing, awaited).difference(&self.probing));
         let outdated_at = |check: &CheckState| {
             let is_unsaved = check.unsaved().is_some() || self.with_unsaved_verdict(&check.definition).is_some();
             is_unsaved.then_some(Instant::ZERO).or_else(|| check.removal_at())
@@ -330,7 +338,8 @@ impl Checks {
 
     /// Removes all instances and checks. The tickets continue.
     pub(super) fn clear(&mut self) {
-        *self = Checks { last_ticket: self.last_ticket, ..Checks::default() };
+        let abandoned = self.abandoned.iter().chain(&self.probing).copied().collect();
+        *self = Checks { last_ticket: self.last_ticket, abandoned, ..Checks::default() };
     }
 
     /// Forgets the results of all probes, after a start or a pause.
@@ -349,6 +358,7 @@ impl Checks {
     /// Does the work that is due. Returns whether to publish.
     pub(super) fn on_due(&mut self, step: &mut Step<'_>) -> bool {
         let (now, mut last_ticket) = (step.now, self.last_ticket);
+        step.actions.extend(self.abandoned.drain(..).map(|ticket| Action::Io(NodeOutput::CancelProbe(ticket))));
         let reports_outputs = self.has_new_outputs && self.outputs_at <= now;
         if reports_outputs {
             self.outputs_at = now + OUTPUT_PAUSE;
@@ -391,7 +401,8 @@ impl Checks {
 
     /// Records the result of a probe, unless a reload has removed its check. Returns whether to publish.
     pub(super) fn on_probed(&mut self, step: &mut Step<'_>, ticket: u64, result: (CheckStatus, &str)) -> bool {
-        self.update(step, |check| check.awaits(ticket), |step, check| check.on_probed(step, result))
+        self.probing.remove(&ticket);
+        self.update(step, |check| check.ticket() == Some(ticket), |step, check| check.on_probed(step, result))
     }
 
     /// Renews the TTL check with this ID. Returns whether its status has changed.

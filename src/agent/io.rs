@@ -172,6 +172,8 @@ pub enum NodeOutput {
         /// Time after which the probe has failed.
         timeout: Duration,
     },
+    /// Ends the probe with this ticket, whose result is no longer awaited.
+    CancelProbe(u64),
     /// Asks for the machine's address towards a server. Answered with [`NodeInput::Address`].
     FindAddress {
         /// The IP address of a server to which the relay is connected.

@@ -18,7 +18,7 @@ const CONNS_TOO_FEW_MAX: i64 = 25;
 /// Beyond any number of sockets a process can hold.
 const CONNS_MAX: i64 = 1_000_000;
 /// Maximum number of addresses of one listener.
-const LISTENS_MAX: usize = 16;
+pub(crate) const LISTENS_MAX: usize = 16;
 /// Maximum number of networks. Every accepted connection is matched against all of them.
 const NETWORKS_MAX: usize = 256;
 /// Maximum number of origins. Every request from a web page is matched against all of them.

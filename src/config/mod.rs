@@ -39,6 +39,7 @@ use crate::base::host::TrustedOrigin;
 use crate::base::network::Network;
 use crate::base::service::zone::{ZoneOptions, parse_domain};
 pub use assignment::Assignment;
+pub(crate) use check::LISTENS_MAX;
 use node::NodeConfig;
 pub(crate) use reader::enrolment;
 pub(crate) use reader::node::http_options::{check_headers, tls_server_name};

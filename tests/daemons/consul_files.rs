@@ -198,7 +198,10 @@ fn consul_check_judges_each_definition_and_setting_without_a_cluster() {
         |more: &[&str]| Ran::of(program().args(["consul", "check"]).arg(folder.path()).args(more).output().unwrap());
     assert!(check(&[]).failed(2).contains("no .json or .hcl file"));
     write("agent.json", r#"{"node_name": "a", "encrypt": "hunter2", "connect": {"enabled": false}}"#);
-    write("off.json", r#"{"recursors": [], "translate_wan_addrs": false, "watches": null, "peering": {}}"#);
+    write(
+        "off.json",
+        r#"{"recursors": [], "translate_wan_addrs": false, "watches": null, "partition": "default", "peering": {}}"#,
+    );
     write("web.hcl", &service("web", 1, "check { args = [\"x\", \"hunter2\"] interval = \"1s\" }"));
     let text = check(&[]).ok();
     assert!(

@@ -190,8 +190,9 @@ impl CheckState {
         self.status == Some(CheckStatus::Critical)
     }
 
-    pub(super) fn awaits(&self, ticket: u64) -> bool {
-        self.probing.is_some_and(|(own, _)| own == ticket)
+    /// Returns the ticket of the probe in progress.
+    pub(super) fn ticket(&self) -> Option<u64> {
+        self.probing.map(|(ticket, _)| ticket)
     }
 
     /// Delays the probes by the length of a stall, and gives one in progress time to report.

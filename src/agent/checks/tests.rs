@@ -112,10 +112,23 @@ fn a_command_that_does_not_end_is_critical_and_gets_no_second_run() {
         }
     }
     assert!(last_ticket == 1 && state.is_critical() && state.record(Shown::Last).output.contains("cannot be killed"));
-    assert!(state.awaits(1) && !state.on_probed(&mut step, (CheckStatus::Critical, "timed out")));
+    assert!(state.ticket() == Some(1) && !state.on_probed(&mut step, (CheckStatus::Critical, "timed out")));
     state.on_due(&mut step, &mut last_ticket);
     assert!(state.on_probed(&mut step, (CheckStatus::Passing, "fine")) && last_ticket == 2);
     assert_eq!([Shown::Published, Shown::Last, Shown::Private].map(|it| state.record(it).output), ["", "", "fine"]);
+}
+
+#[test]
+fn the_probe_of_a_changed_check_is_cancelled() {
+    let (mut checks, mut rng) = (Rig::new(&sites(2, 10)).checks, Rng::from_seed(1));
+    let mut step = Step { now: Instant::ZERO, wall: WallTime::default(), rng: &mut rng, actions: Vec::new() };
+    checks.on_due(&mut step);
+    checks.on_probed(&mut step, 1, (CheckStatus::Passing, ""));
+    checks.configure(step.now, sites(2, 20), &[]);
+    checks.on_due(&mut step);
+    let cancelled =
+        |action: &Action| if let Action::Io(NodeOutput::CancelProbe(it)) = action { Some(*it) } else { None };
+    assert_eq!(Vec::from_iter(step.actions.iter().filter_map(cancelled)), [2]);
 }
 
 #[test]

@@ -47,7 +47,8 @@ const HTTP: &str = r#"http = "https://a" interval = "1s" failures_before_critica
 const INTERVAL: &str = r#"interval = "1s""#;
 
 /// Each field follows the others that it needs.
-const OF_CHECK: [(&str, &str, Fate); 38] = [
+const OF_CHECK: [(&str, &str, Fate); 39] = [
+    (HTTP, r#"interval = "10ms""#, Lost),
     (HTTP, r#"id = "c""#, Effect),
     (HTTP, r#"name = "c""#, Effect),
     (HTTP, r#"notes = "c""#, Effect),
@@ -123,7 +124,10 @@ fn long_times_and_the_default_port_are_kept() {
 #[test]
 fn null_among_tags_is_an_empty_tag() {
     assert_eq!(
-        one(r#"{"service": {"name": "a", "tags": ["x", null], "meta": {"a": null}}}"#).services[0].tags,
+        one(r#"{"service": {"name": "a", "tags": ["x", null], "meta": {"a": null},
+ "check": {"http": "http://a", "interval": "1s", "header": {"a": [null]}}}}"#)
+        .services[0]
+            .tags,
         ["x", ""]
     );
 }

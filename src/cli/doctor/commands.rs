@@ -24,10 +24,10 @@ pub(super) fn check(node: &NodeConfig, agent: u32) -> Vec<Finding> {
         node.services_dir.iter().flat_map(|it| services_dir::list(it).unwrap_or_default()).collect();
     files.retain(|path| services_dir::is_consuls(path) || path.extension().is_some_and(|ending| ending == "toml"));
     files.extend(node.services_dir.clone());
-    for (program, arguments) in node.commands().filter_map(<[String]>::split_first) {
-        files.push(exposure::program_path(program));
-        // An interpreter has its script among the arguments.
-        files.extend(arguments.iter().map(PathBuf::from).filter(|path| path.is_absolute() && path.is_file()));
+    for command in node.commands() {
+        files.extend(exposure::files_run_by(command));
+        // Any program may take its instructions from a file among the arguments.
+        files.extend(command.iter().map(PathBuf::from).filter(|path| path.is_absolute() && path.is_file()));
     }
     let targets: Vec<PathBuf> = files.iter().filter_map(|file| fs::canonicalize(file).ok()).collect();
     let above = targets.iter().chain(&files).flat_map(|file| file.ancestors().skip(1)).map(|path| (path, true));

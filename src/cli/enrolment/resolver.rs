@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::base::service::zone::LINK_ADDRESS;
 use crate::cli::args::JoinArgs;
 use crate::cli::{Failure, config_source, output};
+use crate::config::LISTENS_MAX;
 
 use super::machine::{Machine, Plan};
 use super::wait_within;
@@ -53,9 +54,10 @@ pub(super) fn needs_link_listener(args: &JoinArgs, machine: &Machine, plan: &Pla
     !machine.is_edited() && (has_one || (args.resolver && uses_link()))
 }
 
-/// Adds that listener, with the port of the agent's own.
+/// Adds that listener, with the port of the agent's own, unless `listen.dns` is full.
 pub(super) fn add_link_listener(plan: &mut Plan) {
-    plan.agent.dns.extend(plan.listen.get(3).map(|own| SocketAddr::new(LINK_ADDRESS.into(), own.port())));
+    let own = plan.listen.get(3).filter(|_| plan.agent.dns.len() + 1 < LISTENS_MAX);
+    plan.agent.dns.extend(own.map(|own| SocketAddr::new(LINK_ADDRESS.into(), own.port())));
 }
 
 /// Makes the names of a running agent work for every program. Returns whether anything has changed.

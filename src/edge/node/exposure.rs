@@ -11,7 +11,6 @@ use crate::base::secret;
 
 const WRITABLE_BY_ALL: u32 = 0o002;
 const STICKY: u32 = 0o1000;
-const EXECUTABLE: u32 = 0o111;
 /// The programs beside the shells whose first argument that is no option is a script. A version may follow the name.
 const INTERPRETERS: [&str; 5] = ["node", "perl", "php", "python", "ruby"];
 /// The programs that run one of their arguments.
@@ -20,50 +19,54 @@ const WRAPPERS: [&str; 11] =
 
 /// Returns the reason why no command of a file or a directory may run: every user can write it, or can replace it.
 pub(crate) fn refusal(path: &Path) -> Option<String> {
-    let open = writable_by_all(path)?;
-    Some(format!(
-        "a command does not run while every user can write {}; run chmod o-w on it, and reload",
-        secret::path(&open)
-    ))
+    Some(format!("{}, and reload", reason(&writable_by_all(path)?)))
 }
 
-/// Like [`refusal`], for the files that a command runs, also through a shell or a program such as timeout(1).
+/// Like [`refusal`], for the files that a command runs.
 pub(super) fn refusal_of_command(command: &[String]) -> Option<String> {
+    files_run_by(command).iter().find_map(|path| writable_by_all(path)).map(|open| reason(&open))
+}
+
+fn reason(open: &Path) -> String {
+    let is_shared = fs::metadata(open).is_ok_and(|meta| meta.mode() & STICKY != 0);
+    let remedy = if is_shared { "use another directory" } else { "run chmod o-w on it" };
+    format!("a command does not run while every user can write {}; {remedy}", secret::path(open))
+}
+
+/// Returns the programs and scripts that a command runs, also through a shell or a program such as timeout(1). It
+/// touches no other argument, which may be on the very mount that the check suspects of hanging.
+pub(crate) fn files_run_by(command: &[String]) -> Vec<PathBuf> {
     let in_scripts = command.iter().enumerate().filter(|(at, _)| shell::is_script(command, *at));
     let commands: Vec<Vec<String>> = in_scripts.flat_map(|(_, script)| shell::commands_of(script)).collect();
-    commands
-        .iter()
-        .map(|words| shell::split_at_program(words).1)
-        .chain([command])
-        .flat_map(files_of)
-        .find_map(|path| refusal(&path))
+    let all = commands.iter().map(|words| shell::split_at_program(words).1).chain([command]).flat_map(files_of);
+    all.filter(|path| path.is_file()).collect()
 }
 
-/// Returns the program of a simple command, the script of an interpreter, and the arguments that are programs.
-fn files_of(command: &[String]) -> impl Iterator<Item = PathBuf> {
-    let is_interpreter = |word: &String| {
-        let name =
-            word.rsplit('/').next().unwrap_or_default().trim_end_matches(|it: char| it.is_ascii_digit() || it == '.');
-        shell::is_shell(name) || INTERPRETERS.contains(&name)
-    };
-    let after_interpreter = command.iter().skip_while(move |word| !is_interpreter(word)).skip(1);
-    let script = after_interpreter.filter(|word| !word.starts_with('-')).take(1).map(|word| Path::new("/").join(word));
-    let is_program =
-        |path: &PathBuf| fs::metadata(path).is_ok_and(|meta| meta.is_file() && meta.mode() & EXECUTABLE != 0);
-    // Any other argument may be on the very mount that the check suspects of hanging.
-    let wraps = command.first().is_some_and(|word| WRAPPERS.contains(&word.rsplit('/').next().unwrap_or_default()));
-    let arguments =
-        command.iter().filter(move |word| wraps && word.starts_with('/')).map(PathBuf::from).filter(is_program);
-    command
-        .first()
-        .map(|program| program_path(program))
-        .into_iter()
-        .chain(script.filter(|path| path.is_file()))
-        .chain(arguments)
+/// Like [`files_run_by`], for a simple command. Not all of them exist.
+fn files_of(mut words: &[String]) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    while let [program, arguments @ ..] = words {
+        files.push(program_path(program));
+        let name = program.rsplit('/').next().unwrap_or_default();
+        let name = name.trim_end_matches(|it: char| it.is_ascii_digit() || it == '.');
+        let is_operand = |at: &usize| {
+            let is_value =
+                *at > 0 && ["-g", "-k", "-s", "-u"].contains(&&*arguments[at - 1]) && WRAPPERS.contains(&name);
+            let word = &arguments[*at];
+            !is_value && !word.contains('=') && !word.starts_with(|it: char| it == '-' || it.is_ascii_digit())
+        };
+        // The first operand of flock(1) is its lock.
+        let Some(at) = (0..arguments.len()).filter(is_operand).nth(usize::from(name == "flock")) else { break };
+        if shell::is_shell(name) || INTERPRETERS.contains(&name) {
+            files.push(Path::new("/").join(&arguments[at]));
+        }
+        words = if WRAPPERS.contains(&name) { &arguments[at..] } else { &[] };
+    }
+    files
 }
 
 /// Returns the file that a command with this first word runs.
-pub(crate) fn program_path(program: &str) -> PathBuf {
+fn program_path(program: &str) -> PathBuf {
     let search = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&search).map(|folder| folder.join(program)).find(|path| path.is_file());
     found.filter(|_| !program.contains('/')).unwrap_or_else(|| Path::new("/").join(program))
@@ -109,11 +112,13 @@ mod tests {
             assert_eq!(refusal_of_command(&["cat".to_owned(), script[2].clone()]), None);
         }
         assert!(refusal(&folder).is_some(), "everybody can add a file to a sticky directory");
-        assert!(refusal_of_command(&[format!("{}/later", folder.display())]).is_some());
 
         fs::set_permissions(&file, fs::Permissions::from_mode(0o757)).unwrap();
         let (file, line) = (script[2].as_str(), format!("true && A=b {} --port 80", script[2]));
-        for command in [&["timeout", "5", file][..], &["/bin/sh", "-ec", &line], &["sudo", "sh", file]] {
+        for harmless in ["true &>/dev/null", "df $(echo -P) /tmp", &format!("timeout 5 stat -f {file}")] {
+            assert_eq!(refusal_of_command(&["sh", "-c", harmless].map(str::to_owned)), None, "{harmless}");
+        }
+        for command in [&["timeout", "5", file][..], &["/bin/sh", "-ec", &line], &["sudo", "-u", "db", "sh", file]] {
             assert!(
                 refusal_of_command(&Vec::from_iter(command.iter().map(|it| it.to_string()))).is_some(),
                 "{command:?}"

@@ -172,6 +172,11 @@ impl NodeWorkers {
                 let queued = prober.and_then(|prober| prober.probe(ticket, probe, timeout, tls));
                 queued.err().map(|why| NodeInput::Probed { ticket, result: Err(why) })
             }
+            NodeOutput::CancelProbe(ticket) => {
+                self.commands.cancel(ticket);
+                self.prober.iter().for_each(|prober| prober.cancel(ticket));
+                None
+            }
             NodeOutput::SaveMaintenance(node_id, orders) => {
                 self.save(state_dir, inbox, NodeInput::MaintenanceSaved, |to| maintenance::save(to, node_id, orders))
             }

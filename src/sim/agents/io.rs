@@ -70,6 +70,7 @@ impl Process {
                 let (wait, result) = cx.probe(self.site, &probe, timeout);
                 (wait, NodeInput::Probed { ticket, result })
             }
+            NodeOutput::CancelProbe(_) => return,
             NodeOutput::SaveMaintenance(..) => {
                 (Duration::ZERO, NodeInput::MaintenanceSaved(Err("not simulated".to_owned())))
             }

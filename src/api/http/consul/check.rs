@@ -1,5 +1,6 @@
 //! Reads the JSON of a check that a program registers or updates. No error repeats a URL or a header's value.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use crate::base::ascii::percent_encoded;
@@ -108,7 +109,7 @@ pub(super) fn fields(object: &mut Object<'_>, default_timeout_millis: u64) -> Pa
         failures_before_warning: object.get("FailuresBeforeWarning", "a whole number")?,
         successes: object.get::<u32>("SuccessBeforePassing", "a whole number")?.max(1),
         method: object.text("Method")?,
-        headers: object.get("Header", "an object of lists of strings")?,
+        headers: headers(object)?,
         body: object.text("Body")?,
         disables_redirects: object.get("DisableRedirects", "true or false")?,
         grpc_uses_tls: object.get("GRPCUseTLS", "true or false")?,
@@ -133,6 +134,13 @@ pub(super) fn fields(object: &mut Object<'_>, default_timeout_millis: u64) -> Pa
     object.take("OutputMaxSize");
     object.refuse_unless_default(&["Namespace", "Partition"])?;
     object.refuse_rest().map(|()| check)
+}
+
+/// Reads `Header`, in which null is an empty list or text.
+fn headers(object: &mut Object<'_>) -> Parsed<BTreeMap<String, Vec<String>>> {
+    let given: BTreeMap<String, Option<Vec<Option<String>>>> = object.get("Header", "an object of lists of strings")?;
+    let texts = |all: Option<Vec<Option<String>>>| all.into_iter().flatten().map(Option::unwrap_or_default).collect();
+    Ok(given.into_iter().map(|(name, all)| (name, texts(all))).collect())
 }
 
 pub(super) fn validate(check: &RegisteredCheck) -> Parsed<()> {

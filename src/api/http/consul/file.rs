@@ -53,7 +53,9 @@ pub(crate) fn read_file(text: &str, context: FileContext<'_>) -> Result<Parts, S
             "service" | "services" => file.blocks(item)?.into_iter().try_for_each(|block| file.service(block))?,
             "check" | "checks" => file.blocks(item)?.into_iter().try_for_each(|block| file.check(block, None))?,
             _ => {
-                let is_off = registration::is_absent(&json_of("setting", &item.value));
+                let value = json_of("setting", &item.value);
+                let is_default = value == "default" && name_of(item) == "partition";
+                let is_off = registration::is_absent(&value) || ["0", "0s"].iter().any(|it| value == *it) || is_default;
                 file.push(item, Part::Setting(item.keys.first().cloned().unwrap_or_default(), is_off))?
             }
         }

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use crate::api::http::query::go_duration;
 use crate::base::service::{CheckStatus, ID_BYTES_MAX, OUTPUT_BYTES_MAX};
 use crate::wire::body::registration::Registration;
 
@@ -20,7 +21,12 @@ const OF_SERVICE: [Rule; 5] = [
     ("ports", |_| true, "only the default port is published, and no lookup finds a port by its name"),
 ];
 
-const OF_CHECK: [Rule; 6] = [
+const OF_CHECK: [Rule; 7] = [
+    (
+        "interval",
+        |value| value.as_str().and_then(go_duration).is_some_and(|nanos| (1..100_000_000).contains(&nanos)),
+        "it is raised to 100 ms",
+    ),
     ("token", |_| true, TOKEN),
     (
         "deregister_critical_service_after",

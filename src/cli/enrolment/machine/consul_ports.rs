@@ -9,8 +9,8 @@ use crate::edge::net::own_address::machine_addresses;
 
 use super::{Machine, Plan};
 
-/// Maximum number of addresses of a listener beside the agent's own.
-const FURTHER_MAX: usize = 15;
+/// Maximum number of addresses of a listener beside the agent's own and that of the resolver's link.
+const FURTHER_MAX: usize = 14;
 /// The lowest port that every user may open.
 const UNPRIVILEGED_PORT: u16 = 1024;
 

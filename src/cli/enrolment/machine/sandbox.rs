@@ -14,10 +14,12 @@ const DROP_IN: &str = "/usr/share/holdfast/commands.conf";
 const LINK: &str = "/etc/systemd/system/holdfast-relay.service.d/10-commands.conf";
 
 impl Machine {
-    /// Links the drop-in if the plan allows commands, and else removes the link. Returns whether that has changed
+    /// Links the drop-in if the configuration allows commands, and else removes the link. Returns whether that has changed
     /// anything, and then leaves the agent stopped. An administrator's file under the link's name stays.
     pub(in crate::cli::enrolment) fn fit_sandbox(&self, plan: &Plan) -> Result<bool, Failure> {
-        let (link, is_wanted) = (Path::new(LINK), plan.agent.allows_commands);
+        let edited = self.config.as_ref().filter(|_| self.is_edited);
+        let (link, is_wanted) =
+            (Path::new(LINK), edited.map_or(plan.agent.allows_commands, |it| it.node.allows_commands));
         let is_linked = fs::read_link(link).is_ok_and(|target| target == Path::new(DROP_IN));
         let has_work = if is_wanted { link.symlink_metadata().is_err() } else { is_linked };
         let Some(unit) = self.unit.filter(|_| has_work && !self.is_server) else { return Ok(false) };

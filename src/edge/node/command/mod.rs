@@ -10,11 +10,11 @@ mod leftovers;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, PipeReader, Read};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{env, thread};
@@ -64,13 +64,14 @@ struct Job {
     timeout: Duration,
     deadline: Instant,
     mark: String,
+    is_cancelled: Arc<AtomicBool>,
 }
 
 /// What the threads share.
 #[derive(Default)]
 struct Runs {
-    /// The marks of the runs that have not ended.
-    marks: BTreeSet<String>,
+    /// The marks of the runs that have not ended, each with the flag that cancels it.
+    marks: BTreeMap<String, Arc<AtomicBool>>,
     /// The time of the next sweep, once a command has run.
     sweep_at: Option<Instant>,
 }
@@ -115,18 +116,27 @@ impl Commands {
         }
         let sweeps = runs.sweep_at.take_if(|at| *at <= now).is_some();
         runs.sweep_at.get_or_insert(now + SWEEP_PAUSE);
-        let job = Job { ticket, command, user: user.map(str::to_owned), timeout, deadline: now + timeout, mark };
+        let (user, flag) = (user.map(str::to_owned), Arc::default());
+        let job =
+            Job { ticket, command, user, timeout, deadline: now + timeout, mark, is_cancelled: Arc::clone(&flag) };
         let (shared, prefix, mark) = (Arc::clone(&self.runs), self.prefix.clone(), job.mark.clone());
         let work = move || {
             let result = result_of(&job);
             lock(&shared).marks.remove(&job.mark);
             reply(result);
             if sweeps {
-                leftovers::sweep(|mark| mark.starts_with(&prefix) && !lock(&shared).marks.contains(mark));
+                leftovers::sweep(|mark| mark.starts_with(&prefix) && !lock(&shared).marks.contains_key(mark));
             }
         };
         let started = thread::Builder::new().name("command".to_owned()).stack_size(STACK_BYTES).spawn(work);
-        started.map(|_| _ = runs.marks.insert(mark)).map_err(|error| format!("cannot start a thread: {error}"))
+        started.map(|_| _ = runs.marks.insert(mark, flag)).map_err(|error| format!("cannot start a thread: {error}"))
+    }
+
+    /// Makes a run time out now.
+    pub(super) fn cancel(&self, ticket: u64) {
+        if let Some(flag) = lock(&self.runs).marks.get(&format!("{}{ticket}", self.prefix)) {
+            flag.store(true, Ordering::Relaxed);
+        }
     }
 }
 
@@ -211,7 +221,7 @@ fn supervise(job: &Job, output: &mut Vec<u8>) -> Result<Option<ExitStatus>, Stri
     let ids = user.as_ref().and_then(|user| Some((user.uid, *user.gids.first()?)));
     let groups = user.as_ref().map_or(&[][..], |user| &user.gids);
     let (mut child, mut reader) = as_member(ids, groups, || start().map_err(unstarted))?;
-    let ended = wait(&mut child, &mut reader, job.deadline, output);
+    let ended = wait(&mut child, &mut reader, job, output);
     drop(guard);
     // The output has not ended if the command has left a process behind.
     let is_gone = matches!(ended, Ok(Some(_))) && matches!(reader.read(&mut [0]), Ok(0));
@@ -229,12 +239,7 @@ fn supervise(job: &Job, output: &mut Vec<u8>) -> Result<Option<ExitStatus>, Stri
     ended.map_err(|error| format!("cannot wait for {shown}: {error}"))
 }
 
-fn wait(
-    child: &mut Child,
-    reader: &mut PipeReader,
-    deadline: Instant,
-    output: &mut Vec<u8>,
-) -> io::Result<Option<ExitStatus>> {
+fn wait(child: &mut Child, reader: &mut PipeReader, job: &Job, output: &mut Vec<u8>) -> io::Result<Option<ExitStatus>> {
     let (mut buffer, mut pause) = ([0; 16 * 1024], FIRST_PAUSE);
     loop {
         // The status is taken first, so that the read has all that the command wrote before its end.
@@ -245,9 +250,9 @@ fn wait(
         };
         let room = SEARCHED_BYTES_MAX.saturating_sub(output.len());
         output.extend(buffer.iter().take(count.unwrap_or(0).min(room)));
-        let left = deadline.saturating_duration_since(Instant::now());
+        let left = job.deadline.saturating_duration_since(Instant::now());
         match count {
-            _ if status.is_some() || left.is_zero() => return Ok(status),
+            _ if status.is_some() || left.is_zero() || job.is_cancelled.load(Ordering::Relaxed) => return Ok(status),
             Some(0) => {
                 thread::sleep(pause.min(left));
                 pause = LOOK_PAUSE.min(pause * 2);

@@ -106,6 +106,8 @@ fn a_command_waits_for_no_other() {
         commands.run(job, None, move |input| sender.send(input).is_ok()).unwrap();
     }
     assert_eq!(results.recv_timeout(LONG), Ok(NodeInput::Passed { ticket: 0, output: String::new() }));
+    commands.cancel(9);
+    assert!(matches!(results.recv_timeout(LONG), Ok(NodeInput::Probed { ticket: 9, .. })));
 }
 
 #[test]

@@ -49,6 +49,7 @@ type Reply = Box<dyn Fn(NodeInput) -> bool + Send>;
 pub(super) struct Prober {
     /// `None` only while this is dropped.
     requests: Option<Sender<Attempt>>,
+    cancels: Sender<u64>,
     waker: Arc<Waker>,
 }
 
@@ -69,10 +70,19 @@ impl Prober {
                 let _ = driver_waker.wake();
             }
         });
-        let driver =
-            Driver { poll, requests: receiver, reply, attempts: BTreeMap::new(), last_token: 0, resolver, resolved };
+        let (cancels, cancelled) = crossbeam_channel::bounded(PROBES_MAX);
+        let driver = Driver {
+            poll,
+            requests: receiver,
+            cancelled,
+            reply,
+            attempts: BTreeMap::new(),
+            last_token: 0,
+            resolver,
+            resolved,
+        };
         thread::Builder::new().name("checks".to_owned()).spawn(move || driver.run())?;
-        Ok(Prober { requests: Some(requests), waker })
+        Ok(Prober { requests: Some(requests), cancels, waker })
     }
 
     /// Queues a probe. Its timeout begins now.
@@ -92,6 +102,11 @@ impl Prober {
         let _ = self.waker.wake();
         Ok(())
     }
+
+    /// Ends a probe without a reply. One that misses this ends with its timeout.
+    pub(super) fn cancel(&self, ticket: u64) {
+        let _ = self.cancels.try_send(ticket).map(|()| self.waker.wake());
+    }
 }
 
 impl Drop for Prober {
@@ -105,6 +120,7 @@ impl Drop for Prober {
 struct Driver {
     poll: Poll,
     requests: Receiver<Attempt>,
+    cancelled: Receiver<u64>,
     reply: Reply,
     attempts: BTreeMap<Token, Attempt>,
     last_token: usize,
@@ -121,9 +137,12 @@ impl Driver {
                 thread::sleep(POLL_RETRY);
             }
             let mut due: BTreeSet<Token> = events.iter().map(|event| event.token()).collect();
+            // A probe is queued before it is cancelled.
+            let cancelled: BTreeSet<u64> = self.cancelled.try_iter().collect();
             if !self.take_requests(&mut due) {
                 return;
             }
+            self.attempts.retain(|_, attempt| !cancelled.contains(&attempt.ticket));
             self.take_lookups(&mut due);
             let now = Instant::now();
             due.extend(self.attempts.iter().filter(|(_, attempt)| attempt.wake_at() <= now).map(|(token, _)| *token));

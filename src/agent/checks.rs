@@ -63,7 +63,9 @@ fn carry_over(now: Instant, definitions: &[CheckDefinition], old: &mut Vec<Check
         Some(at) => old.remove(at).redefined(definition.clone()),
         None => CheckState::new(now, definition.clone()),
     };
-    definitions.iter().map(state_of).collect()
+    let mut states: Vec<CheckState> = definitions.iter().map(state_of).collect();
+    old.iter_mut().for_each(|old| states.iter_mut().for_each(|new| new.inherit_run(now, old)));
+    states
 }
 
 /// Returns the fields that name an instance in the log.
@@ -220,7 +222,7 @@ impl Checks {
 
     fn update_due(&mut self) {
         self.due = self.all().filter_map(CheckState::due).min();
-        let awaited = self.all().filter_map(CheckState::ticket).collect();
+        let awaited = self.all().filter_map(CheckState::awaited).collect();
         self.abandoned.extend(std::mem::replace(&mut self.probing, awaited).difference(&self.probing));
         let outdated_at = |check: &CheckState| {
             let is_unsaved = check.unsaved().is_some() || self.with_unsaved_verdict(&check.definition).is_some();
@@ -402,7 +404,7 @@ impl Checks {
     /// Records the result of a probe, unless a reload has removed its check. Returns whether to publish.
     pub(super) fn on_probed(&mut self, step: &mut Step<'_>, ticket: u64, result: (CheckStatus, &str)) -> bool {
         self.probing.remove(&ticket);
-        self.update(step, |check| check.ticket() == Some(ticket), |step, check| check.on_probed(step, result))
+        self.update(step, |check| check.ticket() == Some(ticket), |step, check| check.on_answered(step, result))
     }
 
     /// Renews the TTL check with this ID. Returns whether its status has changed.

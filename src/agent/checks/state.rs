@@ -49,6 +49,8 @@ pub(crate) struct CheckState {
     successes: u32,
     /// Ticket and deadline of the probe in progress.
     probing: Option<(u64, Instant)>,
+    /// Whether that probe is the command of an earlier definition, which only has to end.
+    is_inherited: bool,
     pub(super) schedule: Schedule,
     /// The end of a TTL.
     expires_at: Instant,
@@ -105,6 +107,7 @@ impl CheckState {
             failures: 0,
             successes: 0,
             probing: None,
+            is_inherited: false,
             schedule: Schedule::new(definition.probe().map_or(Duration::ZERO, |check| check.interval)),
             expires_at: now + definition.ttl().unwrap_or_default(),
             inherited_expiry: None,
@@ -138,8 +141,17 @@ impl CheckState {
     /// Forgets the results of a probe or of an alias of another node, after a start or a pause.
     pub(super) fn recheck(&mut self, now: Instant) {
         if self.definition.probe().is_some() || self.definition.is_remote_alias() {
-            let (fresh, probing) = (CheckState::new(now, self.definition.clone()), self.running_command());
-            *self = CheckState { status: None, output: String::new(), reported: String::new(), probing, ..fresh };
+            let (probing, is_inherited) = (self.running_command(), self.is_inherited);
+            let fresh = CheckState { probing, is_inherited, ..CheckState::new(now, self.definition.clone()) };
+            *self = CheckState { status: None, output: String::new(), reported: String::new(), ..fresh };
+        }
+    }
+
+    /// Lets this command wait for that of its earlier definition, if `old` is that and its command is still running.
+    pub(super) fn inherit_run(&mut self, now: Instant, old: &mut CheckState) {
+        let is_heir = self.definition.id == old.definition.id && self.definition.command().is_some();
+        if let Some((ticket, _)) = old.running_command().filter(|_| is_heir && self.probing.is_none()) {
+            (self.probing, self.is_inherited, old.probing) = (Some((ticket, now + KILL_MARGIN)), true, None);
         }
     }
 
@@ -188,6 +200,21 @@ impl CheckState {
 
     pub(in crate::agent) fn is_critical(&self) -> bool {
         self.status == Some(CheckStatus::Critical)
+    }
+
+    /// Returns the ticket of the probe whose result is awaited.
+    pub(super) fn awaited(&self) -> Option<u64> {
+        self.ticket().filter(|_| !self.is_inherited)
+    }
+
+    /// Like [`CheckState::on_probed`], for an answer of the I/O layer.
+    pub(super) fn on_answered(&mut self, step: &mut Step<'_>, result: (CheckStatus, &str)) -> bool {
+        if !std::mem::take(&mut self.is_inherited) {
+            return self.on_probed(step, result);
+        }
+        self.probing = None;
+        self.schedule.on_ended(step.now);
+        false
     }
 
     /// Returns the ticket of the probe in progress.

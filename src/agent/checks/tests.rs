@@ -132,6 +132,29 @@ fn the_probe_of_a_changed_check_is_cancelled() {
 }
 
 #[test]
+fn a_changed_command_waits_for_its_earlier_run() {
+    let with = |seconds| {
+        let (interval, timeout) = (Duration::from_secs(seconds), Duration::from_secs(1));
+        let check = Check { probe: Probe::Command(vec!["stat".into()]), interval, timeout, failures: 1, successes: 1 };
+        [CheckDefinition::new(CheckKind::Probe(check))]
+    };
+    let (mut checks, mut rng) = (Checks::default(), Rng::from_seed(1));
+    let mut step = Step { now: Instant::ZERO, wall: WallTime::default(), rng: &mut rng, actions: Vec::new() };
+    for seconds in 1..=3 {
+        checks.configure(step.now, Vec::new(), &with(seconds));
+        for _ in 0..5 {
+            step.now = step.now.max(checks.due().unwrap());
+            checks.on_due(&mut step);
+        }
+    }
+    assert!(checks.last_ticket == 1 && checks.of_node[0].is_critical());
+    assert!(step.actions.iter().any(|action| matches!(action, Action::Io(NodeOutput::CancelProbe(1)))));
+    assert!(!checks.on_probed(&mut step, 1, (CheckStatus::Passing, "")), "the result is not that of this definition");
+    checks.on_due(&mut step);
+    assert_eq!(checks.last_ticket, 2);
+}
+
+#[test]
 fn only_consecutive_successes_list() {
     let mut rig = Rig::new(&sites_with(1, 1, 3));
     for (result, probes, passing) in [("", 2, 0), ("refused", 1, 0), ("", 2, 0), ("", 1, 1)] {

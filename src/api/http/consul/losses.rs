@@ -30,7 +30,7 @@ const OF_CHECK: [Rule; 7] = [
     ("token", |_| true, TOKEN),
     (
         "deregister_critical_service_after",
-        |value| value != "0s",
+        |value| value.as_str().and_then(go_duration) != Some(0),
         "a critical service stays registered, without traffic",
     ),
     ("output_max_size", |value| value != OUTPUT_BYTES_MAX, "an output is always cut at 512 bytes"),

@@ -93,7 +93,9 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
     // The agent starts even if its machine gets no profile.
     let settled = if is_server { Ok(false) } else { join.settle_profile(&held, is_repair) };
     let has_changed = join.machine.fit_sandbox(&join.plan)? || has_changed || join.machine.needs_start();
-    let command = join.machine.start()?;
+    // Without a token, the command is about the server of a machine that has an agent too.
+    let has_refit = is_server && Machine::find(false, dir).ok().map_or(Ok(false), |agent| agent.refit_sandbox())?;
+    let (has_changed, command) = (has_changed || has_refit, join.machine.start()?);
     let has_new_profile = settled?;
     if command.is_none() {
         join.await_process(&held)?;

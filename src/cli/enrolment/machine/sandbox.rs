@@ -7,19 +7,29 @@ use std::path::Path;
 use crate::cli::Failure;
 use crate::console::log_line;
 
-use super::{Machine, Plan};
+use super::{Machine, Plan, Unit};
 
 const DROP_IN: &str = "/usr/share/holdfast/commands.conf";
 /// An administrator's drop-ins come later, and so win.
 const LINK: &str = "/etc/systemd/system/holdfast-relay.service.d/10-commands.conf";
 
 impl Machine {
+    /// Like [`Machine::fit_sandbox`], for an agent that `join` otherwise leaves alone. Restarts it if it was running.
+    pub(in crate::cli::enrolment) fn refit_sandbox(&self) -> Result<bool, Failure> {
+        let Some(config) = &self.config else { return Ok(false) };
+        let (was_running, has_changed) = (self.is_running(), self.link_drop_in(config.node.allows_commands)?);
+        self.unit.filter(|_| was_running && has_changed).map_or(Ok(()), Unit::resume).map(|()| has_changed)
+    }
+
     /// Links the drop-in if the configuration allows commands, and else removes the link. Returns whether that has changed
     /// anything, and then leaves the agent stopped. An administrator's file under the link's name stays.
     pub(in crate::cli::enrolment) fn fit_sandbox(&self, plan: &Plan) -> Result<bool, Failure> {
         let edited = self.config.as_ref().filter(|_| self.is_edited);
-        let (link, is_wanted) =
-            (Path::new(LINK), edited.map_or(plan.agent.allows_commands, |it| it.node.allows_commands));
+        self.link_drop_in(edited.map_or(plan.agent.allows_commands, |config| config.node.allows_commands))
+    }
+
+    fn link_drop_in(&self, is_wanted: bool) -> Result<bool, Failure> {
+        let link = Path::new(LINK);
         let is_linked = fs::read_link(link).is_ok_and(|target| target == Path::new(DROP_IN));
         let has_work = if is_wanted { link.symlink_metadata().is_err() } else { is_linked };
         let Some(unit) = self.unit.filter(|_| has_work && !self.is_server) else { return Ok(false) };

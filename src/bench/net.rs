@@ -69,11 +69,11 @@ impl Net {
     /// Fails if a name does not resolve, the descriptor limit is too low, or several sources are requested for a server
     /// that is not on loopback.
     pub(crate) fn new(settings: &Settings, plan: Plan, connections: usize) -> Result<Net, Failure> {
-        raise_file_limit(connections as u64 + OTHER_FILES)?;
         let targets = settings.addresses().into_iter().map(resolve).collect::<Result<Vec<_>, _>>()?;
         if plan.sources > 1 && !targets.iter().all(|target| target.ip().is_loopback()) {
             return Err(Failure::Usage("--sources needs a server on loopback".to_owned()));
         }
+        raise_file_limit(connections as u64 + OTHER_FILES)?;
         // The generator sends no pings of its own: nothing but the load, and the server's own pings, cost the server.
         let limits = Limits {
             keepalive_interval: Duration::ZERO,

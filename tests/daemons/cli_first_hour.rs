@@ -86,7 +86,12 @@ fn certificates_of_ours_secure_a_server_and_the_doctor_agrees() {
     assert!(found(&report, "ports", "ok")[0].contains("which answers"), "{report:#}");
     assert_eq!(found(&report, "certificates", "ok").len(), 4, "{report:#}");
     assert!(found(&report, "data", "fail").is_empty() && !found(&report, "data", "ok").is_empty(), "{report:#}");
-    assert!(found(&report, "limits", "ok").iter().any(|one| one.contains(" open")), "{report:#}");
+    let has_files =
+        rustix::process::getrlimit(rustix::process::Resource::Nofile).current.is_none_or(|most| most >= 4096);
+    assert!(
+        found(&report, "limits", if has_files { "ok" } else { "warn" }).iter().any(|one| one.contains(" open")),
+        "{report:#}"
+    );
     assert!(found(&report, "cluster", "ok").iter().any(|one| one.contains("all servers are healthy")), "{report:#}");
 
     // The certificate of the wrong region: nobody would take this server for one of its region.

@@ -45,9 +45,13 @@ show_progress() {
 
 finish() {
     wait
-    printf '\n== the start and the length of each part in seconds, and the longest tests\n'
+    printf '\n== the parts, including their waits for the compiler\nstart seconds\n'
     sort -n "$logs/parts"
+    printf '\n== the longest tests\n'
     sort -rn "$logs/times" | head -n 10
+    awk 'FILENAME == ARGV[1] { is_skipped[$2]; next }
+        $3 == "FAILED" && !($2 ":" in is_skipped) { print (n++ ? "" : "\n== failed tests in Rust\n") $1, $2 }' \
+        "$logs"/{skips,results}
     [ ! -s "$logs/skips" ] || { printf '\n== skipped\n'; sort "$logs/skips"; }
     awk -v s="$(wc -l <"$logs/skips")" '{ p += $1; f += $2 }
         END { printf "\n%d passed, %d failed, %d skipped\n", p, f, s; exit f > 0 }' "$logs/counts"

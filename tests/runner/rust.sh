@@ -1,8 +1,8 @@
 # Builds and runs the Rust tests. Sourced by tests/run.
 # shellcheck shell=bash disable=SC2034,SC2154
 
-# This test saturates the processor and must cause no election, so nothing else may take the processor from its servers.
-flood_test=overload::a_flood_of_writes_costs_neither_the_leader_nor_a_heartbeat
+# These tests saturate the processor and then time their servers, so nothing else may take the processor from them.
+flood_tests=(overload::{a_flood_of_writes_costs_neither_the_leader_nor_a_heartbeat,calls_over_the_handler_queue_limit_are_refused})
 wrapper=()
 
 # build NAME...: builds these programs of tests in the background, so that each can start as soon as it is ready.

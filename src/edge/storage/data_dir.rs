@@ -197,6 +197,7 @@ impl DataDirLock {
             .write(true)
             .create(true)
             .truncate(false)
+            .mode(0o644)
             .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
             .open(&path);
         let mut file = opened.map_err(failed)?;

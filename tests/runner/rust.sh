@@ -59,8 +59,8 @@ program() {
 as_newcomer() {
     local may_skip='' folder name wrapper=(unshare --map-user=1000 --map-group=1000)
     folder=$(mktemp -d -p "$logs")
-    for name in awk bash cat chmod cp cut date echo env false grep gzip head id install kill ldd ls mkdir mkfifo mv printenv \
-        printf rm sed seq sh sleep sort stat tail tar tee test timeout touch tr true wc yes; do
+    for name in awk bash cat chmod cmp cp cut date echo env false grep gzip head id install kill ldd ls mkdir mkfifo \
+        mktemp mv printenv printf rm sed seq sh sleep sort stat tail tar tee test timeout touch tr true wc yes; do
         ln -s "$(type -P "$name")" "$folder/"
     done
     [ "$(id -u)" = 0 ] && "${wrapper[@]}" true 2>/dev/null || wrapper=()

@@ -209,7 +209,7 @@ pub enum NodeInput {
     Passed {
         /// Ticket of the probe.
         ticket: u64,
-        /// What the command has printed, without secrets.
+        /// The command's output, without secrets.
         output: String,
     },
     /// A probe has ended with a warning.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::tests::{one, problems};
 
-/// What becomes of a field.
+/// The fate of a field.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Fate {
     /// The agent runs another definition. `tests/consul compare` holds the effect against Consul's.

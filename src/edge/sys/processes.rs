@@ -8,7 +8,7 @@ use rustix::process::{Pid, WaitOptions, getpid, waitpid};
 /// Time between two searches for orphans that have ended.
 const REAP_PAUSE: Duration = Duration::from_secs(2);
 
-/// What `/proc/PID/stat` says.
+/// A process as `/proc/PID/stat` describes it.
 pub(in crate::edge) struct Process {
     pub(in crate::edge) pid: Pid,
     pub(in crate::edge) group: Option<Pid>,

@@ -62,7 +62,7 @@ impl Watched {
     }
 }
 
-/// What this process knows of its way to the leader.
+/// The state of this process's way to the leader.
 #[derive(Debug, Default)]
 pub(super) struct Confirmation {
     /// Time of the last sign of a leader, or since which one is awaited.

@@ -37,7 +37,7 @@ impl Entry {
     }
 }
 
-/// What a server has said about a token.
+/// The validity of a token, as a server has reported it.
 struct Validity {
     expiry: Expiry,
     /// An index at which the token existed.

@@ -1,4 +1,4 @@
-//! What a caller without a token may change with the agent's.
+//! Tests of the changes that a caller without a token may make with the agent's.
 
 use super::*;
 

@@ -67,7 +67,7 @@ struct Job {
     is_cancelled: Arc<AtomicBool>,
 }
 
-/// What the threads share.
+/// The state that the threads of all runs share.
 #[derive(Default)]
 struct Runs {
     /// The marks of the runs that have not ended, each with the flag that cancels it.

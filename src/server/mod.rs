@@ -110,6 +110,7 @@ pub use self::compat::*;
 pub struct Server {
     settings: Settings,
     current_state: Arc<ArcSwap<State>>,
+    /// The part of the context that all handlers share. Each run gets a copy with its own values.
     ctx: Ctx,
     rng: Rng,
     outputs: Outputs,

@@ -86,12 +86,12 @@ pub(in crate::server) fn is_heavy(state: &ArcSwap<State>, query: &Query) -> bool
 }
 
 /// Runs a handler on the loop.
-pub(in crate::server) fn run_light(cx: &mut ServerContext<'_>, query: &Query, last_run: bool) -> Outcome {
+pub(in crate::server) fn run_light(cx: &mut ServerContext<'_>, ctx: &Ctx, query: &Query, last_run: bool) -> Outcome {
     let request =
         Request { method: query.method.name, body: &query.body, base: query.base, caller: &query.caller, last_run };
     let state = cx.current_state.load();
     // Everything is shared and immutable here, so that a panic leaves nothing half done.
-    let run = AssertUnwindSafe(|| (query.method.run)(&request, &state, cx.ctx));
+    let run = AssertUnwindSafe(|| (query.method.run)(&request, &state, ctx));
     catch_unwind(run).unwrap_or_else(|payload| {
         cx.outputs.metrics.count(Id::HandlerPanic);
         let text = panic_text(payload.as_ref());

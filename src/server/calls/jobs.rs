@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::api::{Caller, Ctx};
 use crate::base::id::CallId;
@@ -40,21 +39,21 @@ pub(in crate::server) enum JobPurpose {
 /// The jobs that are on the handler pool.
 #[derive(Default)]
 pub(in crate::server) struct Jobs {
-    wanted: BTreeMap<CallId, (JobPurpose, Duration)>,
+    wanted: BTreeMap<CallId, JobPurpose>,
     last: u64,
 }
 
 impl Jobs {
-    /// Registers a job and returns it, with a copy of `ctx` for its handler.
-    pub(in crate::server) fn begin(&mut self, work: Work, caller: Arc<Caller>, ctx: &Ctx, wanted: JobPurpose) -> Job {
+    /// Registers a job and returns it.
+    pub(in crate::server) fn begin(&mut self, work: Work, caller: Arc<Caller>, ctx: Ctx, wanted: JobPurpose) -> Job {
         self.last += 1;
         let id = CallId(self.last);
-        self.wanted.insert(id, (wanted, ctx.heartbeat_ttl));
-        Job { id, work, caller, ctx: Arc::new(ctx.clone()) }
+        self.wanted.insert(id, wanted);
+        Job { id, work, caller, ctx: Arc::new(ctx) }
     }
 
-    /// Removes a finished job and returns its purpose, and the heartbeat TTL that its handler was given.
-    pub(in crate::server) fn end(&mut self, job: CallId) -> Option<(JobPurpose, Duration)> {
+    /// Removes a finished job and returns its purpose.
+    pub(in crate::server) fn end(&mut self, job: CallId) -> Option<JobPurpose> {
         self.wanted.remove(&job)
     }
 }

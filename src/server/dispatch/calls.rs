@@ -7,6 +7,7 @@
 
 mod audit_gate;
 mod effects;
+mod handler_ctx;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -256,15 +257,13 @@ impl Server {
         if matches!(query.method.access, Access::Read | Access::AnyServer) && !last_run {
             self.outputs.metrics.count(Id::RpcQuery);
         }
-        self.ctx.stamp = self.calls.active(id).and_then(|active| active.stamp.clone());
+        let mut ctx = self.query_ctx(now, &query);
+        self.add_call(&mut ctx, id);
         if heavy {
-            self.run_heavy(now, query, last_run, JobPurpose::Call(id));
-            self.ctx.stamp = None;
-        } else {
-            let outcome = self.run_light(now, &query, last_run);
-            self.ctx.stamp = None;
-            self.on_outcome(now, id, outcome);
+            return self.run_heavy(query, ctx, last_run, JobPurpose::Call(id));
         }
+        let outcome = handlers::run_light(context!(self, now), &ctx, &query, last_run);
+        self.on_outcome(now, id, outcome);
     }
 
     /// Answers a write that has already been applied with its original result.
@@ -349,9 +348,7 @@ impl Server {
 
     /// Runs the second half of a handler.
     pub(super) fn finish(&mut self, now: Instant, id: CallId, finish: &Finish, resolved: &Resolved) {
-        let heartbeat = self.calls.active(id).is_some_and(|active| active.query.method.heartbeat);
-        self.refresh_ctx(heartbeat);
-        let outcome = api::finish(finish, resolved, &self.current_state.load(), &self.ctx);
+        let outcome = api::finish(finish, resolved, &self.current_state.load(), &self.reply_ctx(id));
         self.on_outcome(now, id, outcome);
     }
 

@@ -98,8 +98,7 @@ impl Server {
         self.outputs.metrics.clear_labelled(Id::MemberHealthy);
         // Only the leader knows how far each member's log reaches.
         if leads {
-            self.refresh_raft_status();
-            for (name, is_healthy) in autopilot::health_by_name(&state, &self.ctx) {
+            for (name, is_healthy) in autopilot::health_by_name(&state, &self.ctx_with_status()) {
                 self.outputs.metrics.set_labelled(Id::MemberHealthy, name, f64::from(is_healthy));
             }
         }

@@ -1,117 +1,36 @@
-//! Runs handlers: prepares their context, starts jobs on the handler pool, and dispatches the jobs' results.
+//! Starts jobs on the handler pool, and dispatches the jobs' results.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use log::Level;
 
+use crate::api::Caller;
+use crate::api::Ctx;
 use crate::api::http::reply::text_reply;
 use crate::api::outcome::{Finish, Outcome, Reply, StreamOutcome};
 use crate::api::var::write::queue_if_held;
-use crate::api::{Caller, RaftStatus};
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::calls::accounting;
 use crate::server::calls::audit::{self, gate::Waiter};
-use crate::server::calls::handlers::{self, own_caller};
+use crate::server::calls::handlers::own_caller;
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::calls::sessions;
 use crate::server::conns::http_cache::render_here;
 use crate::server::context::{Next, context};
 use crate::server::io::work::AppliedWrite;
 use crate::server::io::{JobOutcome, Output, Work};
-use crate::server::report::stats;
 use crate::server::tables::calls::Step;
 use crate::server::tables::parked::Query;
 use crate::server::tasks;
-use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::class::{ErrorKind, OUTCOME_UNKNOWN, with_status};
-use crate::wire::msgpack::Msg;
 
 impl Server {
-    /// Refreshes the handler context for the next request. With `heartbeat`, also draws a heartbeat TTL.
-    pub(super) fn refresh_ctx(&mut self, heartbeat: bool) {
-        self.ctx.seed = self.rng.next_u64();
-        if heartbeat {
-            self.ctx.heartbeat_ttl = self.tasks.heartbeat_expiry.heartbeats.draw_ttl(&mut self.rng);
-        }
-        if self.ctx.is_leader {
-            self.ctx.last_contact = Duration::ZERO;
-        }
-        if *self.ctx.cluster_id != *self.peers.machine.cluster_id() {
-            self.ctx.cluster_id = self.peers.machine.cluster_id().into();
-        }
-        self.refresh_raft_status();
-    }
-
-    /// Updates the status of the log and the members in the handler context.
-    pub(super) fn refresh_raft_status(&mut self) {
-        let term = self.leader.known.term.0;
-        let members = self.peers.members.as_ref();
-        self.ctx.raft = RaftStatus {
-            last_term: term,
-            last_index: self.notified_index,
-            stable_since: self.leader.since,
-            applied: self.notified_index,
-            voters: members.map_or(1, |members| members.voters.len().max(1)) as u64,
-            learners: members.map_or(0, |members| members.learners.len()) as u64,
-            shares_log: self.settings.shares_log,
-        };
-    }
-
-    /// Adds data that only the event loop has to the handler context, for the methods that need it.
-    fn add_loop_info(&mut self, now: Instant, query: &Query) {
-        self.ctx.node_conn_established = None;
-        self.ctx.node_heard = None;
-        self.ctx.connections = None;
-        self.ctx.stats_json = None;
-        self.ctx.waiters_by_lock = None;
-        self.ctx.instance_reserve = None;
-        match query.method.name {
-            "Status.HasNodeConn" => {
-                if let Ok(request) = NodeSpecificRequest::from_bytes(&query.body) {
-                    let newest = self.conns.nodes.of(&request.node_id).next();
-                    self.ctx.node_conn_established = newest.map(|(_, established)| established);
-                }
-            }
-            "Holdfast.NodeHeard" => {
-                if let Ok(request) = NodeSpecificRequest::from_bytes(&query.body) {
-                    let heard = self.tasks.heartbeat_expiry.heartbeats.heard(&request.node_id);
-                    let heard = heard.max(self.tasks.liveness.heard(&request.node_id));
-                    self.ctx.node_heard = heard.map(|heard| now.since(heard));
-                }
-            }
-            "Holdfast.ServicePublish" => self.add_growth_refusals(now, query.body.len()),
-            "Holdfast.LockList" => self.ctx.waiters_by_lock = Some(Arc::new(self.lock_queue.waiters_by_lock())),
-            "Holdfast.LockRead" => self.ctx.lock_waiters = self.lock_queue.waiters_of(&query.body),
-            "Holdfast.AgentSelf" => {
-                self.ctx.stats_json =
-                    Some(stats::stats_json(context!(self, now), &self.peers, &self.parking.parked, &self.streams))
-            }
-            "Holdfast.Connections" => self.ctx.connections = Some(Arc::new(self.conns.list_conns())),
-            "Holdfast.Health" | "Holdfast.ServerConditions" | "Operator.ServerHealth" => {
-                if self.relay.is_some() {
-                    self.health.outages.want_probe();
-                }
-                self.check_health(now);
-            }
-            _ => {}
-        }
-    }
-
-    pub(super) fn run_light(&mut self, now: Instant, query: &Query, last_run: bool) -> Outcome {
-        self.refresh_ctx(query.method.heartbeat);
-        self.add_loop_info(now, query);
-        handlers::run_light(context!(self, now), query, last_run)
-    }
-
-    pub(super) fn run_heavy(&mut self, now: Instant, query: Query, last_run: bool, wanted: JobPurpose) {
-        self.refresh_ctx(query.method.heartbeat);
-        self.add_loop_info(now, &query);
+    pub(super) fn run_heavy(&mut self, query: Query, ctx: Ctx, last_run: bool, wanted: JobPurpose) {
         let work = Work::Call { method: query.method, body: query.body, base: query.base, last_run };
-        self.submit_job(work, query.caller, wanted);
+        self.outputs.output(Output::Run(self.jobs.begin(work, query.caller, ctx, wanted)));
     }
 
     /// Builds the reply to a write that has been applied: now if that `is_small`, and otherwise on the pool.
@@ -119,28 +38,26 @@ impl Server {
         if is_small {
             return self.reply_to_write_here(now, id, &write);
         }
-        let Some(caller) = self.prepare_reply(id) else { return };
+        let Some(caller) = self.calls.active(id).map(|active| Arc::clone(&active.query.caller)) else { return };
         self.calls.enter(id, Step::Running { seen: 0 });
-        let write = Arc::new(write);
-        self.submit_job(Work::Finish(Arc::clone(&write)), caller, JobPurpose::Finish(id, write));
-        self.ctx.stamp = None;
+        let (write, ctx) = (Arc::new(write), self.reply_ctx(id));
+        let job = self.jobs.begin(Work::Finish(Arc::clone(&write)), caller, ctx, JobPurpose::Finish(id, write));
+        self.outputs.output(Output::Run(job));
     }
 
     fn reply_to_write_here(&mut self, now: Instant, id: CallId, write: &AppliedWrite) {
-        if self.prepare_reply(id).is_some() {
-            let outcome = write.reply(&self.current_state.load(), &self.ctx);
-            self.ctx.stamp = None;
+        if self.calls.active(id).is_some() {
+            let outcome = write.reply(&self.current_state.load(), &self.reply_ctx(id));
             self.on_outcome(now, id, outcome);
         }
     }
 
-    /// Sets the handler context for the reply to a call's write. Returns the caller, or `None` if the call is gone.
-    fn prepare_reply(&mut self, id: CallId) -> Option<Arc<Caller>> {
-        let active = self.calls.active(id)?;
-        let (heartbeat, caller) = (active.query.method.heartbeat, Arc::clone(&active.query.caller));
-        self.ctx.stamp = active.stamp.clone().filter(|_| active.is_replayed);
-        self.refresh_ctx(heartbeat);
-        Some(caller)
+    /// Returns the context for the reply to a call's write. Only a repeated reply depends on the stamp.
+    pub(super) fn reply_ctx(&mut self, id: CallId) -> Ctx {
+        let mut ctx = self.own_ctx();
+        self.add_call(&mut ctx, id);
+        ctx.stamp.take_if(|_| self.calls.active(id).is_none_or(|active| !active.is_replayed));
+        ctx
     }
 
     /// Acts on the outcome of a handler that ran on the pool, against a state that may have changed since.
@@ -160,21 +77,18 @@ impl Server {
 
     /// Submits the server's own work, which has no caller, to the handler pool.
     pub(super) fn run_own(&mut self, work: Work, wanted: JobPurpose) {
-        self.refresh_ctx(false);
         self.submit_job(work, own_caller(), wanted);
     }
 
-    /// Submits work to the handler pool with a copy of the handler context. Call [`Server::refresh_ctx`] first if the
-    /// work needs the per-request values.
+    /// Submits work to the handler pool that needs nothing from the table of calls.
     pub(super) fn submit_job(&mut self, work: Work, caller: Arc<Caller>, wanted: JobPurpose) {
-        self.outputs.output(Output::Run(self.jobs.begin(work, caller, &self.ctx, wanted)));
+        let ctx = self.own_ctx();
+        self.outputs.output(Output::Run(self.jobs.begin(work, caller, ctx, wanted)));
     }
 
     /// Dispatches the outcome of a finished job according to its purpose.
     pub(super) fn on_job_done(&mut self, now: Instant, job: CallId, outcome: JobOutcome) {
-        let Some((wanted, heartbeat_ttl)) = self.jobs.end(job) else { return };
-        // A node's timer must be set to the TTL that its reply names.
-        self.ctx.heartbeat_ttl = heartbeat_ttl;
+        let Some(wanted) = self.jobs.end(job) else { return };
         let outcome = match (&wanted, outcome) {
             (JobPurpose::Parse(_, Some(request)), JobOutcome::Overloaded) => request.parse(),
             (_, outcome) => outcome,

@@ -203,13 +203,9 @@ impl Server {
 
     /// Sends the leader the pending requests of this server's own sessions: open, keepalive and close.
     pub(super) fn drive_own_sessions(&mut self, now: Instant) {
-        if self.leader.leads_with_lease(now) && self.forwarding.stamps.next_action_opens() {
-            self.refresh_ctx(false);
-        }
-        // Not from the handler context, which is not filled in until a handler has run.
-        let cluster_id = self.peers.machine.cluster_id();
+        let ctx = self.own_ctx();
         let pass = self.leader.known.leader.map(|leader| self.peers.machine.own_pass(leader.0));
-        self.forwarding.send_session_action(context!(self, now), cluster_id, pass.unwrap_or_default());
+        self.forwarding.send_session_action(context!(self, now), &ctx, pass.unwrap_or_default());
         self.process_outbound(now);
     }
 

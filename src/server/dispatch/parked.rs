@@ -8,7 +8,7 @@ use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::consensus::LEASE_FOR_EVER;
 use crate::server::Server;
-use crate::server::calls::handlers::{is_heavy, own_caller};
+use crate::server::calls::handlers::{self, is_heavy, own_caller};
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::conns::rechecks;
 use crate::server::context::{ServerContext, context};
@@ -74,10 +74,11 @@ impl Server {
         let Some(query) = self.parking.start(group) else { return };
         self.outputs.metrics.count(Id::RpcQuery);
         let seen = self.notified_index;
+        let ctx = self.query_ctx(now, &query);
         if is_heavy(&self.current_state, &query) {
-            self.run_heavy(now, query, false, JobPurpose::Group(group, seen));
+            self.run_heavy(query, ctx, false, JobPurpose::Group(group, seen));
         } else {
-            let outcome = self.run_light(now, &query, false);
+            let outcome = handlers::run_light(context!(self, now), &ctx, &query, false);
             self.on_group_outcome(now, group, seen, outcome);
         }
     }
@@ -164,8 +165,8 @@ impl Server {
         if !self.settings.acl_enabled {
             return;
         }
-        self.refresh_ctx(false);
-        let (state, ctx, caller) = (self.current_state.load_full(), self.ctx.clone(), own_caller());
+
+        let (state, ctx, caller) = (self.current_state.load_full(), self.own_ctx(), own_caller());
         self.with_streams(now, |streams, cx| {
             streams.recheck_subscribers(cx, &state, &ctx);
             streams.recheck_streams(cx, &state, &ctx, &caller);

@@ -3,6 +3,7 @@
 
 use log::Level;
 
+use crate::api::Ctx;
 use crate::api::RefusalScope;
 use crate::api::outcome::Finish;
 use crate::api::reserve::Claim;
@@ -153,14 +154,14 @@ impl Server {
     }
 
     /// Tells the handler of a publication of `bytes` which instances to refuse.
-    pub(super) fn add_growth_refusals(&mut self, now: Instant, bytes: usize) {
+    pub(super) fn add_growth_refusals(&mut self, now: Instant, ctx: &mut Ctx, bytes: usize) {
         let state = self.current_state.load();
         self.budget.state.update(now, &state, &self.ctx, bytes, |call| self.writes.is_unresolved(call));
-        self.ctx.instance_reserve = self.budget.state.instance_reserve(&state);
+        ctx.instance_reserve = self.budget.state.instance_reserve(&state);
         let (scope, reason) = match self.space.refusal_from(Shortage::Critical) {
             Some(reason) => (RefusalScope::Changed, Some(reason)),
             None => (RefusalScope::New, self.space.refusal()),
         };
-        (self.ctx.refusal_scope, self.ctx.growth_refusal) = (scope, reason.map(Into::into));
+        (ctx.refusal_scope, ctx.growth_refusal) = (scope, reason.map(Into::into));
     }
 }

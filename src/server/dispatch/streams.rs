@@ -114,7 +114,7 @@ impl Server {
     fn run_streaming(&mut self, now: Instant, key: Key) {
         let Some((conn, _, method, body)) = self.streams.starting(key) else { return };
         let Some(caller) = caller_of_stream(context!(self, now), conn, &body) else { return };
-        self.refresh_ctx(false);
+
         let work = Work::Streaming { method, body, base: self.streams.base_of(key) };
         self.submit_job(work, caller, JobPurpose::Stream(key));
     }

@@ -1,6 +1,7 @@
 //! Drives the leader tasks and the key ring, and performs the actions that they request.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::api::auth::identity::Signer;
 use crate::api::operator::snapshot;
@@ -67,9 +68,8 @@ impl Server {
                     self.outputs.output(Output::Backup(BackupRequest::Look { keep }))
                 }
                 TaskAction::BackUp { keep, take: true } => {
-                    self.refresh_ctx(false);
                     let (state, at) = (Arc::clone(&state), self.ctx.wall);
-                    let meta = snapshot::meta(&state, &self.ctx);
+                    let meta = snapshot::meta(&state, &self.ctx_with_status());
                     self.outputs.output(Output::Backup(BackupRequest::Take { keep, state, meta, at }));
                 }
             }
@@ -99,11 +99,11 @@ impl Server {
     }
 
     /// Restarts a node's timer on the leader. For an agent that has instances but sends no pings, this is the sign of life.
-    pub(super) fn note_heartbeat(&mut self, now: Instant, node_id: &Arc<str>, passed_on: bool) {
+    pub(super) fn note_heartbeat(&mut self, now: Instant, node_id: &Arc<str>, ttl: Duration, passed_on: bool) {
         if !self.leader.view().is_self {
             return;
         }
-        let (state, ttl) = (self.current_state.load(), self.ctx.heartbeat_ttl);
+        let state = self.current_state.load();
         self.tasks.heartbeat_expiry.heartbeats.reset(now, node_id, ttl, passed_on);
         let needs_row = || {
             state.services_revision(node_id) > 0

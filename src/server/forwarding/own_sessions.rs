@@ -410,11 +410,6 @@ impl OwnSessions {
     pub(in crate::server) fn has_action(&self) -> bool {
         !self.actions.is_empty()
     }
-
-    /// Returns whether the next request opens a session, which needs fresh randomness for its key.
-    pub(in crate::server) fn next_action_opens(&self) -> bool {
-        matches!(self.actions.front(), Some(SessionAction::Open))
-    }
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::api::Caller;
 use crate::api::audit::{Extract, WrittenObjects};
@@ -100,6 +101,8 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) lock_wait: Option<Box<LockWait>>,
     /// Index of the state that the handler's last run saw.
     pub(in crate::server) decided_at: u64,
+    /// The TTL that the handler's last run was given for a node. The node's timer must match its reply.
+    pub(in crate::server) heartbeat_ttl: Duration,
     /// Outcome of the call's log entry, for the audit log.
     pub(in crate::server) written: Option<Written>,
     /// IDs of the objects that the entry concerns, for the audit log.
@@ -203,6 +206,7 @@ impl ActiveCall {
             step,
             lock_wait: None,
             decided_at: 0,
+            heartbeat_ttl: Duration::ZERO,
             written: None,
             written_ids: Box::default(),
             written_objects: None,
@@ -574,7 +578,6 @@ impl Calls {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
 
     use super::*;
     use crate::api::{self, Caller};

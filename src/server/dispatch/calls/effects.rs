@@ -1,5 +1,7 @@
 //! Carries out the effects that a handler's reply has on its connection and on this server.
 
+use std::time::Duration;
+
 use crate::api::outcome::Effect;
 use crate::base::id::{CallId, ConnId};
 use crate::base::time::Instant;
@@ -14,8 +16,10 @@ impl Server {
     pub(in crate::server::dispatch) fn effects_for(&mut self, now: Instant, id: CallId, effects: Vec<Effect>) {
         let Some(call) = self.calls.get(id).filter(|_| !effects.is_empty()) else { return };
         let Some(conn) = call.origin.conn() else { return };
-        let passed_on = matches!(&call.phase, Phase::Active(active) if active.fields.hop);
-        let registers = matches!(&call.phase, Phase::Active(active) if active.query.method.row().registers);
+        let (passed_on, registers, ttl) = match &call.phase {
+            Phase::Active(active) => (active.fields.hop, active.query.method.row().registers, active.heartbeat_ttl),
+            Phase::Parked { .. } => Default::default(),
+        };
         for effect in effects {
             let effect = match effect {
                 Effect::ProveNode(node) if node.lacks_secret() => {
@@ -26,11 +30,17 @@ impl Server {
                 }
                 effect => effect,
             };
-            self.on_effect(now, conn, (passed_on, registers), effect);
+            self.on_effect(now, conn, (passed_on, registers, ttl), effect);
         }
     }
 
-    fn on_effect(&mut self, now: Instant, conn: ConnId, (passed_on, registers): (bool, bool), effect: Effect) {
+    fn on_effect(
+        &mut self,
+        now: Instant,
+        conn: ConnId,
+        (passed_on, registers, ttl): (bool, bool, Duration),
+        effect: Effect,
+    ) {
         match effect {
             Effect::ProveNode(node) => {
                 // Replies to a node's calls reach a relay in any order, so it may know a better credential already.
@@ -47,7 +57,7 @@ impl Server {
                     None => count_node_session(context!(self, now), conn),
                 }
             }
-            Effect::ResetHeartbeat(node_id) => self.note_heartbeat(now, &node_id, passed_on),
+            Effect::ResetHeartbeat(node_id) => self.note_heartbeat(now, &node_id, ttl, passed_on),
             Effect::ClearHeartbeat(node_id) => self.tasks.heartbeat_expiry.heartbeats.clear(&node_id),
             Effect::ShortenHeartbeat(node_id) => {
                 self.tasks.heartbeat_expiry.heartbeats.shorten(now, &node_id);

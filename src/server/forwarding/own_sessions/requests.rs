@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::api;
+use crate::api::Ctx;
 use crate::forward::deadline::Deadline;
 use crate::forward::outbound::OutboundRequest;
 use crate::server::context::ServerContext;
@@ -25,19 +26,14 @@ impl Forwarding {
         self.outbound.under_way().any(|(purpose, ..)| *purpose == Purpose::LastClose)
     }
 
-    /// Sends the next session request to the leader, without waiting for the result. `cluster_id` and `pass` prove to
+    /// Sends the next session request to the leader, without waiting for the result. The cluster's ID and `pass` prove to
     /// the leader that the request comes from a server.
-    pub(in crate::server) fn send_session_action(
-        &mut self,
-        cx: &mut ServerContext<'_>,
-        cluster_id: &str,
-        pass: SessionKey,
-    ) {
+    pub(in crate::server) fn send_session_action(&mut self, cx: &mut ServerContext<'_>, ctx: &Ctx, pass: SessionKey) {
         let Some(action) = self.stamps.actions.pop_front() else { return };
         if self.known_leader(cx).here {
             let (command, internal) = match action {
                 SessionAction::Open => {
-                    let (key, settings) = (api::session_key(cx.ctx), cx.settings);
+                    let (key, settings) = (api::session_key(ctx), cx.settings);
                     let open = SessionOpen {
                         key: key.clone(),
                         ttl: go_duration(OWN_TTL),
@@ -67,7 +63,7 @@ impl Forwarding {
                     name: cx.settings.name.clone(),
                     // A relay is a client like others.
                     server_id: if relay.is_some() { String::new() } else { cx.settings.server_id.clone() },
-                    cluster_id: cluster_id.to_owned(),
+                    cluster_id: ctx.cluster_id.to_string(),
                     pass,
                     write,
                 };

@@ -18,7 +18,7 @@ use crate::wire::msgpack::{Bytes, Msg};
 
 impl Server {
     /// Passes a new call to the node agent, which its method names as the handler.
-    pub(super) fn call_agent(&mut self, now: Instant, id: CallId) {
+    pub(in crate::server::dispatch) fn call_agent(&mut self, now: Instant, id: CallId) {
         let conn = self.calls.get(id).and_then(|call| call.origin.conn());
         let is_in_local_network = conn.is_some_and(|conn| self.conns.is_in_local_network(conn));
         let Some((active, relay)) = self.calls.active(id).zip(self.relay.as_mut()) else { return };
@@ -39,7 +39,7 @@ impl Server {
 
     /// Handles the answer to the agent's question about the caller of `id`. An error goes to that caller, unless the
     /// agent can do without the servers.
-    pub(super) fn on_service_rights(
+    pub(in crate::server::dispatch) fn on_service_rights(
         &mut self,
         now: Instant,
         (id, question): (CallId, &Call),
@@ -61,7 +61,7 @@ impl Server {
     }
 
     /// Drops a call of the agent whose caller is gone, and audits it if it may still take effect.
-    pub(super) fn abandon_registration(&mut self, now: Instant, id: CallId) {
+    pub(in crate::server::dispatch) fn abandon_registration(&mut self, now: Instant, id: CallId) {
         let Some(agent) = self.relay.as_mut().map(|relay| &mut relay.agent) else { return };
         let (accessor, question) = (agent.changes.forget(id), agent.questions.remove(&id));
         if let Some(accessor) = accessor.filter(|_| self.settings.audit) {
@@ -73,7 +73,7 @@ impl Server {
     }
 
     /// Takes the steps that the agent has decided on.
-    pub(super) fn advance_registrations(&mut self, now: Instant) {
+    pub(in crate::server::dispatch) fn advance_registrations(&mut self, now: Instant) {
         while let Some(agent) = self.relay.as_mut().map(|relay| &mut relay.agent)
             && let Some((id, step)) = agent.changes.poll_step()
         {

@@ -1,5 +1,8 @@
 //! Dispatch for relays only: drives the [`RelayRole`], reacts to its events, and passes on calls to its nodes.
 
+mod commands;
+mod registrations;
+
 use std::sync::Arc;
 
 use crate::api::agent::monitor_of_node;

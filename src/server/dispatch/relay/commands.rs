@@ -19,7 +19,7 @@ use crate::wire::msgpack::Msg;
 
 impl Server {
     /// Takes over a call if it is about this relay. Returns `false` for a call that is to be forwarded.
-    pub(super) fn intercept_relay_call(&mut self, now: Instant, id: CallId) -> bool {
+    pub(in crate::server::dispatch) fn intercept_relay_call(&mut self, now: Instant, id: CallId) -> bool {
         let active = self.calls.active(id).filter(|active| active.command.is_none());
         let Some(request) = active.and_then(|active| RelayRequest::of(active.query.method.name)) else { return false };
         // These calls are decoded on the event loop. None needs a large body, but a ping may be padded to test a link.
@@ -33,7 +33,7 @@ impl Server {
     }
 
     /// Takes over an answer if it is the servers' word on a command's token. Returns `false` for any other answer.
-    pub(super) fn intercept_relay_answer(
+    pub(in crate::server::dispatch) fn intercept_relay_answer(
         &mut self,
         now: Instant,
         id: CallId,

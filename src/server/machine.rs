@@ -117,6 +117,7 @@ impl Machine for Server {
 
     fn leave_server(&mut self, now: Instant, address: &str) {
         self.leave(now, address);
+        self.settle(now);
     }
 
     fn accepted_ping(&self) -> Option<Instant> {

@@ -55,6 +55,7 @@ mod tests;
 mod usage;
 pub(crate) mod waiting;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -65,6 +66,7 @@ use crate::api::portions;
 use crate::base::id::CallId;
 use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
+use crate::consensus::Notice;
 use crate::state::State;
 
 use self::budget::Budget;
@@ -79,6 +81,7 @@ use self::context::leader::Leader;
 use self::context::shutdown::Shutdown;
 use self::context::space::SpaceMonitor;
 use self::context::stalls::StallDetector;
+use self::dispatch::settle::Stage;
 use self::dns::Dns;
 use self::enrolment::Enrolled;
 use self::forwarding::Forwarding;
@@ -114,6 +117,9 @@ pub struct Server {
     ctx: Ctx,
     rng: Rng,
     outputs: Outputs,
+    /// The rest of the present input: its notices, and its stages.
+    notices: VecDeque<Notice>,
+    stages: VecDeque<Stage>,
     conns: Connections,
     budget: Budget,
     // Calls.
@@ -202,6 +208,8 @@ impl Server {
             ctx: Ctx { skipped_indexes, ..calls::handlers::initial_ctx(&settings, wall) },
             rng: Rng::from_seed(settings.seed),
             outputs: Outputs::new(calls::http::metrics()),
+            notices: VecDeque::new(),
+            stages: VecDeque::new(),
             conns: Connections::new(&settings),
             budget: Budget::new(settings.memory_bytes),
             calls: Calls::default(),

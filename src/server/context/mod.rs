@@ -1,7 +1,7 @@
-//! The context that the server's state machines share, and the value by which they hand a call on.
+//! The context that the server's state machines share.
 //!
-//! A state machine never calls another one that may call it back. It returns a [`Next`], and `dispatch` takes that
-//! step.
+//! A state machine never calls another one that may call it back. It returns a [`Next`] for the call that it was given,
+//! or queues one with [`Calls::resume`], and `dispatch` takes that step.
 
 pub(super) mod consensus_queue;
 pub(super) mod leader;
@@ -32,6 +32,8 @@ use super::conns::{ConnOrigin, Connections};
 use super::io::Settings;
 use super::outputs::Outputs;
 use super::tables::calls::Calls;
+
+pub(super) use super::tables::next::Next;
 
 /// The parts of the server that a state machine may read, and the tables and queues it may write, during one input.
 ///
@@ -102,37 +104,5 @@ impl ServerContext<'_> {
         }
         self.with_conn(conn, |now, c| c.close(now));
         true
-    }
-}
-
-/// The next step for a call.
-#[derive(Debug)]
-#[must_use]
-pub(super) enum Next {
-    /// Do nothing: the call waits in a table, or its caller is gone.
-    Wait,
-    /// Decide again which server serves the call.
-    Route,
-    /// Apply these effects to the caller's connection, then route the call again.
-    RouteAfter(Vec<Effect>),
-    /// Run the call's handler on this server.
-    Run,
-    /// Hold the call until there is a leader.
-    Hold,
-    /// The call was forwarded. Apply these effects to the caller's connection without waiting for the reply.
-    Sent(Vec<Effect>),
-    /// Send this reply.
-    Answer(Reply),
-    /// Repeat the original reply to a write that has already been applied.
-    Repeat(Arc<StoredResult>),
-    /// Fail the call with an error of this server.
-    Fail(String),
-    /// Fail the call with another server's error and its code.
-    FailAs(String, ErrorCode),
-}
-
-impl Next {
-    pub(super) fn fail(text: impl Into<String>) -> Next {
-        Next::Fail(text.into())
     }
 }

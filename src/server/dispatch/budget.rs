@@ -20,6 +20,7 @@ use crate::server::budget::pool::{Claim, Waiter};
 use crate::server::budget::{Part, Paused};
 use crate::server::calls::accounting;
 use crate::server::conns::{ConnOrigin, StreamUse};
+use crate::server::context::Next;
 use crate::server::context::context;
 use crate::server::forwarding::caller_of_stream;
 use crate::server::io::Listener;
@@ -84,7 +85,6 @@ impl Server {
         self.outputs.metrics.count(Id::BudgetRefused);
         self.outputs.refuse_client(now, peer, Cause::OverBudget, "", format_args!(" error={text:?}"));
         self.conns.table.refuse(conn, None);
-        self.process_conn_events(now, conn);
     }
 
     /// Returns the status and text of a refusal for lack of memory. The answer of a
@@ -124,7 +124,7 @@ impl Server {
         };
         if claim.is_none() {
             let (status, text) = self.refuse_memory(Part::Calls, client, cost);
-            self.answer_error(now, id, &with_status(status, text));
+            self.calls.fail(id, with_status(status, text));
             return false;
         }
         self.calls.set_claim(id, claim);
@@ -243,12 +243,12 @@ impl Server {
                     active.restart_clock(now);
                     active.reply_claim = claim;
                 }
-                self.route_call(now, id);
+                self.calls.resume(id, Next::Route);
             }
             (work, None) => {
                 let (status, text) = self.refuse_memory(part, waiter.client, waiter.bytes);
                 match work {
-                    Paused::Read(id) => self.answer_error(now, id, &with_status(status, text)),
+                    Paused::Read(id) => self.calls.fail(id, with_status(status, text)),
                     Paused::Message(conn, demand) => self.deny_message(now, (conn, demand), status, &text),
                 }
             }
@@ -263,7 +263,7 @@ impl Server {
             }
             self.conns.with(now, conn, |now, c| c.deny(now, demand, &with_status(status, text)));
         } else if let Some(StreamUse::Call(id)) = self.conns.busy(conn, StreamId(0)) {
-            self.answer_error(now, id, &with_status(status, text));
+            self.calls.fail(id, with_status(status, text));
         } else {
             self.attribute_refusal(now, conn, text);
             let is_consul = self.conns.via(conn) == Some(ConnOrigin::Accepted(Listener::Consul));

@@ -2,8 +2,8 @@
 //!
 //! A call enters at `on_call` or `on_http`, and a large one is parsed first (`parsing.rs`). `route_call` decides which
 //! server serves it, `run_call` runs its handler, and `on_outcome` acts on the handler's result. A write continues in
-//! `on_resolved` once its entry is applied. `answer` sends the reply. Between these steps, the state machines return a
-//! [`Next`], which `advance_call` carries out.
+//! `on_resolved` once its entry is applied. `answer` sends the reply. Each step returns a [`Next`], and `advance_call`
+//! takes these steps until the call waits. The event that ends the wait queues the next step.
 
 mod audit_gate;
 mod effects;
@@ -20,6 +20,7 @@ use crate::base::time::Instant;
 use crate::conn::{Answer, RpcCall};
 use crate::consensus::Resolution;
 use crate::server::Server;
+use crate::server::budget::replies::SharedReply;
 use crate::server::calls::accounting;
 use crate::server::calls::audit::{self, gate::Waiter};
 use crate::server::calls::handlers::{self, is_heavy};
@@ -36,6 +37,7 @@ use crate::server::forwarding::{SessionOpenResult, is_on_loopback};
 use crate::server::io::work::AppliedWrite;
 use crate::server::lookups;
 use crate::server::report::top;
+use crate::server::tables::calls::Call;
 use crate::server::tables::calls::{ExpiredWait, Origin, Phase, Step, Written};
 use crate::server::tables::parked::Query;
 use crate::server::tasks;
@@ -116,9 +118,9 @@ impl Server {
         }
         if registers && let Some(why) = self.quotas.refuse_new_node(context!(self, now), id) {
             accounting::over_quota(context!(self, now), id, &why);
-            return self.answer_error(now, id, &why);
+            return self.calls.fail(id, why);
         }
-        self.route_call(now, id);
+        self.calls.resume(id, Next::Route);
     }
 
     /// Handles an HTTP request, which is answered at once or becomes a call or a stream.
@@ -160,92 +162,97 @@ impl Server {
                     return self.call_agent(now, id);
                 }
                 self.watch_lookup(now, id, lookups::END_AFTER);
-                self.route_call(now, id);
+                self.calls.resume(id, Next::Route);
             }
             Some(HttpWork::Stream(call)) => self.with_streams(now, |streams, cx| streams.begin_http(cx, conn, call)),
         }
     }
 
-    /// Carries out the next step that a state machine returned for a call.
-    pub(super) fn advance_call(&mut self, now: Instant, id: CallId, next: Next) {
-        match next {
-            Next::Wait => {}
-            Next::Route => self.route_call(now, id),
-            Next::RouteAfter(effects) => {
-                self.effects_for(now, id, effects);
-                self.route_call(now, id);
-            }
-            Next::Run => self.run_call(now, id),
-            Next::Hold => self.forward(now, id, |forwarding, cx| holding::hold(cx, id, forwarding.known_leader(cx))),
-            Next::Sent(effects) => {
-                self.effects_for(now, id, effects);
-                self.process_outbound(now);
-            }
-            Next::Answer(reply) if reply.effects.contains(&Effect::Reload) => self.await_reload(now, id, reply.effects),
-            Next::Answer(reply) if matches!(reply.effects[..], [Effect::ReportUsage]) => {
-                let next = self.top_calls.begin(context!(self, now), &mut self.forwarding, id);
-                self.advance_call(now, id, next);
-            }
-            Next::Answer(mut reply) => {
-                if self.relay.is_some() {
-                    top::add_relay_rows(context!(self, now), id, &mut reply);
+    /// Takes the steps of a call until it waits or has ended.
+    pub(super) fn advance_call(&mut self, now: Instant, id: CallId, mut next: Next) {
+        loop {
+            next = match next {
+                Next::Wait => return,
+                Next::Route => self.route_call(now, id),
+                Next::RouteAfter(effects) => {
+                    self.effects_for(now, id, effects);
+                    Next::Route
                 }
-                let code = reply.code();
-                self.effects_for(now, id, reply.effects);
-                self.answer(now, id, None, &reply.result, code);
-            }
-            Next::Repeat(answered) => self.answer_again(now, id, answered),
-            Next::Fail(text) => self.answer_error(now, id, &text),
-            Next::FailAs(text, code) => self.answer(now, id, None, &ReplyResult::Error(text), code),
+                Next::Run => self.run_call(now, id),
+                Next::Hold => {
+                    let known = self.forwarding.known_leader(context!(self, now));
+                    holding::hold(context!(self, now), id, known)
+                }
+                Next::Sent(effects) => {
+                    self.effects_for(now, id, effects);
+                    return self.process_outbound(now);
+                }
+                Next::Answer(reply) if reply.effects.contains(&Effect::Reload) => {
+                    return self.await_reload(now, id, reply.effects);
+                }
+                Next::Answer(reply) if matches!(reply.effects[..], [Effect::ReportUsage]) => {
+                    self.top_calls.begin(context!(self, now), &mut self.forwarding, id)
+                }
+                Next::Answer(mut reply) => {
+                    if self.relay.is_some() {
+                        top::add_relay_rows(context!(self, now), id, &mut reply);
+                    }
+                    let code = reply.code();
+                    self.effects_for(now, id, reply.effects);
+                    self.answer(now, id, None, &reply.result, code)
+                }
+                Next::Repeat(answered) => self.answer_again(now, id, answered),
+                Next::Fail(text) => {
+                    self.forwarding.on_query_failed(context!(self, now), id, &text);
+                    let text = reply::own_error(context!(self, now), id, &text);
+                    let code = ErrorCode::of_own(&text);
+                    Next::FailAs(text, code)
+                }
+                Next::FailAs(text, code) => self.answer(now, id, None, &ReplyResult::Error(text), code),
+            };
         }
     }
 
-    /// Decides which server serves a call, then runs, forwards, holds or refuses it.
-    pub(super) fn route_call(&mut self, now: Instant, id: CallId) {
-        if self.intercept_unparsed(now, id) {
-            return;
+    /// Decides which server serves a call, and forwards it if that is another.
+    fn route_call(&mut self, now: Instant, id: CallId) -> Next {
+        if let Some(next) = self.intercept_unparsed(now, id) {
+            return next;
         }
         if let Some(text) = self.forwarding.check_region(context!(self, now), id) {
-            return self.answer_error(now, id, &text);
+            return Next::Fail(text);
         }
-        if self.relay.is_some() && self.intercept_relay_call(now, id) {
-            return;
+        if self.relay.is_some()
+            && let Some(next) = self.intercept_relay_call(now, id)
+        {
+            return next;
         }
         if let Some(active) = self.calls.active(id) {
             self.health.outages.on_call(now, id, active, &self.settings.region);
         }
-        self.forward(now, id, |forwarding, cx| forwarding.route_call(cx, id));
-    }
-
-    /// Routes all held calls again, in arrival order, because some may compete with each other.
-    pub(super) fn retry_held(&mut self, now: Instant) {
-        for id in self.calls.all_held() {
-            if self.calls.active(id).is_some_and(|active| matches!(active.step(), Step::Held { .. })) {
-                self.route_call(now, id);
-            }
-        }
+        self.forwarding.route_call(context!(self, now), id)
     }
 
     /// Runs a call's handler: now if its work is small, and otherwise on the pool.
-    pub(super) fn run_call(&mut self, now: Instant, id: CallId) {
-        if self.intercept_unparsed(now, id) {
-            return;
+    fn run_call(&mut self, now: Instant, id: CallId) -> Next {
+        if let Some(next) = self.intercept_unparsed(now, id) {
+            return next;
         }
         let (seen, decided_at) = (self.notified_index, self.current_state.load().api_index().0);
         self.calls.enter(id, Step::Running { seen });
-        let Some(active) = self.calls.active(id) else { return };
+        let Some(active) = self.calls.active(id) else { return Next::Wait };
         active.decided_at = decided_at;
         let (query, last_run) = (active.query.clone(), active.last_run);
         let has_other_voters = self.peers.has_other_voters();
         if let Some(next) = sessions::before_run(context!(self, now), &mut self.forwarding.stamps, id, has_other_voters)
         {
-            return self.advance_call(now, id, next);
+            return next;
         }
         if query.method.name == KV_BATCH && self.calls.active(id).is_some_and(|batch| batch.is_resent()) {
             return self.on_outcome(now, id, Outcome::Reply(Reply::of(ReplyResult::Error(NOT_REPEATED.to_owned()))));
         }
         if self.settings.enforces_audit && audit::must_announce(context!(self, now), id) {
-            return self.await_audit(now, Waiter::Call(id));
+            self.await_audit(now, Waiter::Call(id));
+            return Next::Wait;
         }
         let heavy = is_heavy(&self.current_state, &query);
         if heavy
@@ -260,15 +267,16 @@ impl Server {
         let mut ctx = self.query_ctx(now, &query);
         self.add_call(&mut ctx, id);
         if heavy {
-            return self.run_heavy(query, ctx, last_run, JobPurpose::Call(id));
+            self.run_heavy(query, ctx, last_run, JobPurpose::Call(id));
+            return Next::Wait;
         }
         let outcome = handlers::run_light(context!(self, now), &ctx, &query, last_run);
-        self.on_outcome(now, id, outcome);
+        self.on_outcome(now, id, outcome)
     }
 
     /// Answers a write that has already been applied with its original result.
-    fn answer_again(&mut self, now: Instant, id: CallId, answered: Arc<StoredResult>) {
-        let Some(active) = self.calls.active(id) else { return };
+    fn answer_again(&mut self, now: Instant, id: CallId, answered: Arc<StoredResult>) -> Next {
+        let Some(active) = self.calls.active(id) else { return Next::Wait };
         active.is_replayed = true;
         // The leader that proposed the write may have died before it audited it.
         let (result, finish) = replay::result_and_finish(&answered);
@@ -278,11 +286,11 @@ impl Server {
         self.outputs.metrics.count(Id::SessionRepeats);
         // The body is hashed, and the handler may have to run again.
         let is_small = !is_heavy(&self.current_state, &query) && cost::is_small_result(&answered.result);
-        self.reply_to_write(now, id, AppliedWrite::repeated(query, answered), is_small);
+        self.reply_to_write(now, id, AppliedWrite::repeated(query, answered), is_small)
     }
 
-    /// Acts on a handler's outcome: replies, or starts the wait or write that the handler asked for.
-    pub(in crate::server) fn on_outcome(&mut self, now: Instant, id: CallId, outcome: Outcome) {
+    /// Acts on a handler's outcome: starts the wait or write that the handler asked for, or returns its reply.
+    pub(in crate::server) fn on_outcome(&mut self, now: Instant, id: CallId, outcome: Outcome) -> Next {
         match outcome {
             Outcome::Reply(reply)
                 if self.calls.active(id).is_some_and(|active| sessions::must_take_number(active, &reply)) =>
@@ -292,26 +300,29 @@ impl Server {
                 }
                 self.effects_for(now, id, reply.effects);
                 if let Some(text) = self.space.refusal_from(Shortage::Exhausted) {
-                    return self.answer_error(now, id, &text);
+                    return Next::Fail(text);
                 }
                 proposing::propose(context!(self, now), id, Command::Noop, Finish::Decided(reply.result));
+                Next::Wait
             }
-            Outcome::Reply(reply) => self.forward(now, id, |forwarding, cx| forwarding.on_reply(cx, id, reply)),
+            Outcome::Reply(reply) => self.forwarding.on_reply(context!(self, now), id, reply),
             Outcome::Park(park) => self.park(now, id, park),
             // The entry would follow the conversion in the log, and still have its secret.
             Outcome::Propose { command, .. } if self.tasks.conversion.is_in_flight && has_secret(&command) => {
-                self.advance_call(now, id, Next::Hold)
+                Next::Hold
             }
             Outcome::Propose { command, finish } => self.propose_write(now, id, command, finish, None),
             Outcome::ProposeFromReserve(write) => {
                 self.propose_write(now, id, write.command, write.finish, Some(&write.claims))
             }
-            Outcome::ToNode(to_node) => self.forward(now, id, |forwarding, cx| forwarding.call_node(cx, id, &to_node)),
-            Outcome::Queue(queue) => self.with_lock_queue(now, |locks, cx| locks.queue(cx, id, queue)),
+            Outcome::ToNode(to_node) => self.forwarding.call_node(context!(self, now), id, &to_node),
+            Outcome::Queue(queue) => {
+                self.with_lock_queue(now, |locks, cx| locks.queue(cx, id, queue));
+                Next::Wait
+            }
             Outcome::MakeKey { finish } => self.make_key(now, id, finish),
             Outcome::Cluster { change, reply } => {
-                let next = self.with_peers(now, |peers, cx| peers.change_cluster(cx, id, change, *reply));
-                self.advance_call(now, id, next);
+                self.with_peers(now, |peers, cx| peers.change_cluster(cx, id, change, *reply))
             }
         }
     }
@@ -330,9 +341,10 @@ impl Server {
             None => match proposing::settle(context!(self, now), &mut self.forwarding, id, resolution) {
                 ControlFlow::Continue((finish, resolved)) => {
                     let is_small = cost::is_small_finish(&finish, &resolved);
-                    self.reply_to_write(now, id, AppliedWrite::first(finish, resolved), is_small);
+                    let next = self.reply_to_write(now, id, AppliedWrite::first(finish, resolved), is_small);
+                    self.calls.resume(id, next);
                 }
-                ControlFlow::Break(next) => self.advance_call(now, id, next),
+                ControlFlow::Break(next) => self.calls.resume(id, next),
             },
             Some(OwnProposal::Task(purpose)) => self.drive_tasks(now, tasks::Input::Settled(purpose, &resolution)),
             Some(OwnProposal::NewKey) => self.with_keyring(now, |keys, _| keys.on_settled(resolution)),
@@ -349,7 +361,8 @@ impl Server {
     /// Runs the second half of a handler.
     pub(super) fn finish(&mut self, now: Instant, id: CallId, finish: &Finish, resolved: &Resolved) {
         let outcome = api::finish(finish, resolved, &self.current_state.load(), &self.reply_ctx(id));
-        self.on_outcome(now, id, outcome);
+        let next = self.on_outcome(now, id, outcome);
+        self.calls.resume(id, next);
     }
 
     /// Fails a proposal that the consensus thread did not accept in time (R1.81).
@@ -360,7 +373,7 @@ impl Server {
         } else {
             self.lock_queue.on_settled(id);
             self.writes.on_resolved(now, id, false);
-            self.answer_error(now, id, text);
+            self.calls.fail(id, text);
         }
     }
 
@@ -368,8 +381,10 @@ impl Server {
     pub(super) fn on_call_due(&mut self, now: Instant, id: CallId) {
         match self.calls.due(now, id) {
             // R1.89: a timeout is not an error. The query runs a last time, on the current leader.
-            Some(ExpiredWait::Parked) if self.parking.unpark(context!(self, now), id) => self.route_call(now, id),
-            Some(ExpiredWait::Held) => self.route_call(now, id),
+            Some(ExpiredWait::Parked) if self.parking.unpark(context!(self, now), id) => {
+                self.calls.resume(id, Next::Route)
+            }
+            Some(ExpiredWait::Held) => self.calls.resume(id, Next::Route),
             Some(ExpiredWait::Forwarded) => {
                 self.forward(now, id, |forwarding, cx| forwarding.on_forward_timeout(cx, id))
             }
@@ -403,14 +418,6 @@ impl Server {
         }
     }
 
-    /// Ends a call with an error of this server.
-    pub(super) fn answer_error(&mut self, now: Instant, id: CallId, text: &str) {
-        self.forwarding.on_query_failed(context!(self, now), id, text);
-        let text = reply::own_error(context!(self, now), id, text);
-        let code = ErrorCode::of_own(&text);
-        self.answer(now, id, None, &ReplyResult::Error(text), code);
-    }
-
     /// Ends a call and sends its reply. `parked` is the query of a parked call, which does not store its own.
     pub(super) fn answer(
         &mut self,
@@ -419,7 +426,7 @@ impl Server {
         parked: Option<&Query>,
         result: &ReplyResult,
         code: ErrorCode,
-    ) {
+    ) -> Next {
         self.forwarding.shared.leave(id);
         if code.kind.rejects_token()
             && let Some(active) = self.calls.active(id).filter(|active| active.answered_remotely)
@@ -427,33 +434,48 @@ impl Server {
             let request = Arc::clone(&active.query.body);
             self.on_token_refused(now, &request, code.kind);
         }
-        if self.relay.is_some() && self.intercept_relay_answer(now, id, (result, code.kind)) {
-            return;
+        if self.relay.is_some()
+            && let Some(next) = self.intercept_relay_answer(now, id, (result, code.kind))
+        {
+            return next;
         }
         if let Some(next) = self.lookups.on_answer(context!(self, now), &mut self.forwarding, id, (result, code)) {
-            return self.advance_call(now, id, next);
+            return next;
         }
         let shared = match result {
             ReplyResult::Body(body) if body.len() > TINY_BYTES => match self.claim_reply(now, id, parked, body) {
                 ControlFlow::Continue(shared) => shared,
-                ControlFlow::Break(()) => return,
+                ControlFlow::Break(next) => return next,
             },
             _ => None,
         };
         self.with_lock_queue(now, |locks, cx| locks.leave_queue(cx, id));
-        let Some(call) = self.calls.remove(id) else { return };
-        self.forwarding.stamps.call_is_over(&call);
+        if let Some(call) = self.calls.remove(id) {
+            self.deliver(now, (id, &call), parked, (result, code), shared);
+        }
+        Next::Wait
+    }
+
+    fn deliver(
+        &mut self,
+        now: Instant,
+        (id, call): (CallId, &Call),
+        parked: Option<&Query>,
+        (result, code): (&ReplyResult, ErrorCode),
+        shared: Option<Arc<SharedReply>>,
+    ) {
+        self.forwarding.stamps.call_is_over(call);
         if let Phase::Active(active) = &call.phase {
             if matches!(call.origin, Origin::Batch) {
                 let members = self.forwarding.merged.on_ended(context!(self, now), (id, active), (result, code));
-                return members.into_iter().for_each(|(member, next)| self.advance_call(now, member, next));
+                return members.into_iter().for_each(|(member, next)| self.calls.resume(member, next));
             }
             self.health.outages.on_answer(now, active, &self.settings.region, (result, code));
         }
         if let Origin::Agent(asker) = call.origin {
-            return self.on_service_rights(now, (asker, &call), (result, code));
+            return self.on_service_rights(now, (asker, call), (result, code));
         }
-        reply::deliver(context!(self, now), &call, parked, (result, code), shared.as_ref());
+        reply::deliver(context!(self, now), call, parked, (result, code), shared.as_ref());
         if matches!(call.origin, Origin::Dns) {
             return self.on_dns_read(now, id, result, code.kind);
         }

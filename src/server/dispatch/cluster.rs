@@ -50,7 +50,7 @@ impl Server {
                 self.begin_to_serve(now);
             }
             PeerEvent::KeyFiles(id, files) => self.with_restores(now, |restores| restores.on_key_files(id, &files)),
-            PeerEvent::Call(id, next) => self.advance_call(now, id, next),
+            PeerEvent::Call(id, next) => self.calls.resume(id, next),
             PeerEvent::SpaceTransferEnded => self.space.on_led_elsewhere(),
             PeerEvent::Diverged => {
                 self.leader.diverged = true;
@@ -117,7 +117,7 @@ impl Server {
             self.leader.is_barred = is_barred;
             self.ctx.is_leader = self.leader.serves();
             if !is_barred {
-                self.retry_held(now);
+                self.calls.retry_held();
             }
         }
     }
@@ -183,7 +183,7 @@ impl Server {
         self.begin_to_follow(now);
         self.health.check_soon();
         if view.ready || news.is_about_self {
-            self.retry_held(now);
+            self.calls.retry_held();
         }
     }
 
@@ -195,7 +195,7 @@ impl Server {
         }
         if self.leader.on_lease(now, until) {
             self.health.check_soon();
-            self.retry_held(now);
+            self.calls.retry_held();
         }
     }
 
@@ -207,7 +207,7 @@ impl Server {
             self.with_peers(now, Peers::broadcast_status);
         }
         if status.is_readable && !before.is_readable {
-            self.retry_held(now);
+            self.calls.retry_held();
         }
     }
 
@@ -239,7 +239,7 @@ impl Server {
         self.with_peers(now, Peers::look_at_secret);
         self.status.report_ready(context!(self, now), self.forwarding.servers.neighbours().len());
         self.health.check_soon();
-        self.retry_held(now);
+        self.calls.retry_held();
     }
 
     /// Reports readiness once another server leads and its address is known, so that calls can be forwarded.

@@ -1,6 +1,6 @@
 //! Feeds socket events to the connections, and dispatches the events that the connections produce.
 //!
-//! The request path starts here. `drive` passes received bytes to a connection, and `on_event` hands each complete
+//! The request path starts here. `on_received` passes received bytes to a connection, and `on_event` hands each complete
 //! request to `on_call` or `on_http` in `calls.rs`.
 
 use std::net::SocketAddr;
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use log::Level;
 
+use super::settle::Stage;
 use crate::api;
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::Id;
@@ -27,6 +28,14 @@ use crate::wire::first_byte::FirstByte;
 /// Time after its request within which a client that half-closes at once, as `nc -N` does, has done so.
 const HALF_CLOSE_DELAY: Duration = Duration::from_millis(100);
 
+pub(super) fn socket_output(output: table::Output) -> Output {
+    match output {
+        table::Output::Read { conn, on } => Output::Read { conn, on },
+        table::Output::Flush(conn) => Output::Flush(conn),
+        table::Output::Close { conn, linger } => Output::Close { conn, linger, abort: false },
+    }
+}
+
 impl Server {
     pub(super) fn on_dialled(&mut self, now: Instant, ticket: u64, id: ConnId, peer: SocketAddr) {
         let Some(via) = self.dials.end(&mut self.outputs, ticket, None) else {
@@ -42,7 +51,6 @@ impl Server {
         if let ConnOrigin::Node(node_id, to) = &via {
             self.with_node_sessions(now, |sessions, cx| sessions.on_dialled(cx, node_id, to, id));
         }
-        self.process_conn_events(now, id);
     }
 
     /// Links to every server behind a name, not only to the first that answers.
@@ -67,17 +75,10 @@ impl Server {
         }
     }
 
-    /// Runs `work` on a connection, then handles the events that it produced.
-    pub(super) fn drive(&mut self, now: Instant, id: ConnId, work: impl FnOnce(Instant, &mut Conn)) {
-        if self.conns.with(now, id, work).is_some() {
-            self.process_conn_events(now, id);
-        }
-    }
-
     /// Handles bytes from a connection.
     pub(super) fn on_received(&mut self, now: Instant, id: ConnId, bytes: &[u8]) {
         let mut is_within_frame = false;
-        self.drive(now, id, |now, c| {
+        self.conns.with(now, id, |now, c| {
             c.handle_bytes(now, bytes);
             is_within_frame = c.is_within_raft_frame();
         });
@@ -91,14 +92,18 @@ impl Server {
     /// A call in progress is still answered, since `nc -N` half-closes at once. A parked call or an endless reply would
     /// hold the connection for minutes, so in those cases the peer is assumed to be gone and the connection is closed.
     pub(super) fn on_eof(&mut self, now: Instant, id: ConnId) {
-        self.drive(now, id, |now, c| c.handle_eof(now));
+        self.conns.with(now, id, |now, c| c.handle_eof(now));
+        self.stages.push_back(Stage::HalfClosed(id));
+    }
+
+    pub(super) fn close_if_endless(&mut self, now: Instant, id: ConnId) {
         let endless = match self.conns.busy(id, StreamId(0)) {
             Some(StreamUse::Call(call)) => self.calls.is_parked(call) || self.waits_elsewhere(now, call),
             Some(StreamUse::Stream(key)) => self.streams.is_endless_reply(key),
             _ => false,
         };
         if endless {
-            self.drive(now, id, |now, c| c.close(now));
+            self.conns.with(now, id, |now, c| c.close(now));
         }
     }
 
@@ -113,38 +118,10 @@ impl Server {
 
     pub(super) fn on_failed(&mut self, now: Instant, conn: ConnId, error: &str) {
         self.conns.with(now, conn, |now, c| c.handle_failure(now, error));
-        self.process_all_conn_events(now);
-        self.on_closed(now, conn, false);
-        self.conns.table.forget(conn);
+        self.stages.push_back(Stage::Failed(conn));
     }
 
-    /// Handles the pending events of all connections, and queues their socket operations.
-    pub(super) fn process_all_conn_events(&mut self, now: Instant) {
-        while let Some((id, event)) = self.conns.table.poll_event() {
-            self.on_event(now, id, event);
-        }
-        self.queue_socket_outputs();
-    }
-
-    /// Handles the pending events of one connection, for callers that need them handled before they continue.
-    pub(super) fn process_conn_events(&mut self, now: Instant, id: ConnId) {
-        while let Some(event) = self.conns.table.poll_event_of(id) {
-            self.on_event(now, id, event);
-        }
-        self.queue_socket_outputs();
-    }
-
-    fn queue_socket_outputs(&mut self) {
-        while let Some(output) = self.conns.table.poll_output() {
-            self.outputs.output(match output {
-                table::Output::Read { conn, on } => Output::Read { conn, on },
-                table::Output::Flush(conn) => Output::Flush(conn),
-                table::Output::Close { conn, linger } => Output::Close { conn, linger, abort: false },
-            });
-        }
-    }
-
-    fn on_event(&mut self, now: Instant, id: ConnId, event: Event) {
+    pub(super) fn on_event(&mut self, now: Instant, id: ConnId, event: Event) {
         match event {
             Event::Protocol(Protocol::Rpc(FirstByte::Raft)) if self.relay.is_some() => {
                 let Some(peer) = self.conns.caller_of(id).map(|caller| caller.peer) else { return };
@@ -239,7 +216,7 @@ impl Server {
     }
 
     /// Cleans up after a connection has ended. `open` is true if its socket has yet to be closed.
-    fn on_closed(&mut self, now: Instant, id: ConnId, open: bool) {
+    pub(super) fn on_closed(&mut self, now: Instant, id: ConnId, open: bool) {
         let Some((conn, info)) = self.conns.remove(id) else { return };
         self.budget.forget_buffers(id);
         for (stream, busy) in info.busy.iter() {
@@ -286,7 +263,6 @@ impl Server {
             return self.dns.streams.sent(context!(self, now), id, bytes);
         }
         self.conns.table.sent(now, id, bytes);
-        self.process_all_conn_events(now);
-        self.exit_when_drained(now);
+        self.settle(now);
     }
 }

@@ -4,6 +4,7 @@ use crate::api::outcome::ReplyResult;
 use crate::base::id::{CallId, ConnId};
 use crate::base::time::Instant;
 use crate::server::Server;
+use crate::server::context::Next;
 use crate::server::context::context;
 use crate::server::dns::{Client, OLD_AFTER};
 use crate::server::io::Token;
@@ -24,7 +25,7 @@ impl Server {
 
     fn check_dns_token(&mut self, now: Instant) {
         if let Some(id) = self.dns.new_token.begin_check(context!(self, now), &self.dns.found) {
-            self.route_call(now, id);
+            self.calls.resume(id, Next::Route);
         }
     }
 
@@ -32,7 +33,7 @@ impl Server {
         self.check_dns_token(now);
         if let Some(id) = self.dns.on_message(context!(self, now), client, bytes) {
             self.watch_lookup(now, id, OLD_AFTER);
-            self.route_call(now, id);
+            self.calls.resume(id, Next::Route);
         }
     }
 

@@ -13,6 +13,7 @@ use crate::conn::report::Cause;
 use crate::conn::{Answer, Protocol, RpcCall};
 use crate::server::Server;
 use crate::server::conns::{ConnOrigin, StreamUse};
+use crate::server::context::Next;
 use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::context;
 use crate::server::context::leader::Standing;
@@ -138,10 +139,10 @@ impl Server {
         }
         for id in self.calls.ids() {
             if self.parking.unpark(context!(self, now), id) {
-                self.route_call(now, id);
+                self.calls.resume(id, Next::Route);
             }
         }
-        self.retry_held(now);
+        self.calls.retry_held();
     }
 
     /// Puts a new certificate to use. Open connections stay, unless the CA has changed.

@@ -11,7 +11,7 @@ use crate::server::streams::ServedStreams;
 
 /// The effect of an input on the checks of health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum HealthEffect {
+pub(in crate::server) enum HealthEffect {
     /// The input changes nothing.
     None,
     /// The input is a timeout, which must not cause another.

@@ -34,22 +34,26 @@ impl Server {
     }
 
     /// Builds the reply to a write that has been applied: now if that `is_small`, and otherwise on the pool.
-    pub(super) fn reply_to_write(&mut self, now: Instant, id: CallId, write: AppliedWrite, is_small: bool) {
+    pub(super) fn reply_to_write(&mut self, now: Instant, id: CallId, write: AppliedWrite, is_small: bool) -> Next {
         if is_small {
             return self.reply_to_write_here(now, id, &write);
         }
-        let Some(caller) = self.calls.active(id).map(|active| Arc::clone(&active.query.caller)) else { return };
+        let Some(caller) = self.calls.active(id).map(|active| Arc::clone(&active.query.caller)) else {
+            return Next::Wait;
+        };
         self.calls.enter(id, Step::Running { seen: 0 });
         let (write, ctx) = (Arc::new(write), self.reply_ctx(id));
         let job = self.jobs.begin(Work::Finish(Arc::clone(&write)), caller, ctx, JobPurpose::Finish(id, write));
         self.outputs.output(Output::Run(job));
+        Next::Wait
     }
 
-    fn reply_to_write_here(&mut self, now: Instant, id: CallId, write: &AppliedWrite) {
-        if self.calls.active(id).is_some() {
-            let outcome = write.reply(&self.current_state.load(), &self.reply_ctx(id));
-            self.on_outcome(now, id, outcome);
+    fn reply_to_write_here(&mut self, now: Instant, id: CallId, write: &AppliedWrite) -> Next {
+        if self.calls.active(id).is_none() {
+            return Next::Wait;
         }
+        let outcome = write.reply(&self.current_state.load(), &self.reply_ctx(id));
+        self.on_outcome(now, id, outcome)
     }
 
     /// Returns the context for the reply to a call's write. Only a repeated reply depends on the stamp.
@@ -61,18 +65,18 @@ impl Server {
     }
 
     /// Acts on the outcome of a handler that ran on the pool, against a state that may have changed since.
-    fn on_late_outcome(&mut self, now: Instant, id: CallId, outcome: Outcome) {
-        let Some(active) = self.calls.active(id) else { return };
+    fn on_late_outcome(&mut self, now: Instant, id: CallId, outcome: Outcome) -> Next {
+        let Some(active) = self.calls.active(id) else { return Next::Wait };
         let state = self.current_state.load_full();
         if let Some(answered) = sessions::applied_meanwhile(active, &state) {
-            return self.advance_call(now, id, Next::Repeat(answered));
+            return Next::Repeat(answered);
         }
         // A caller whose lock was taken meanwhile must queue, or it could overtake those that wait.
         let queue = match &outcome {
             Outcome::Propose { finish: Finish::VarApply(write), .. } => queue_if_held(write, &state),
             _ => None,
         };
-        self.on_outcome(now, id, queue.map_or(outcome, Outcome::Queue));
+        self.on_outcome(now, id, queue.map_or(outcome, Outcome::Queue))
     }
 
     /// Submits the server's own work, which has no caller, to the handler pool.
@@ -97,12 +101,21 @@ impl Server {
             self.streams.on_list_crowded_out(now);
         }
         match (wanted, outcome) {
-            (JobPurpose::Call(id), JobOutcome::Call(outcome)) => self.on_late_outcome(now, id, outcome),
+            (JobPurpose::Call(id), JobOutcome::Call(outcome)) => {
+                let next = self.on_late_outcome(now, id, outcome);
+                self.calls.resume(id, next)
+            }
             (JobPurpose::Parse(id, _), JobOutcome::Parsed(parsed)) => self.on_parsed(now, id, *parsed),
             (JobPurpose::Parse(id, _), JobOutcome::Shown(reply)) => self.on_malformed(now, id, &reply),
-            (JobPurpose::Finish(id, _), JobOutcome::Call(outcome)) => self.on_outcome(now, id, outcome),
+            (JobPurpose::Finish(id, _), JobOutcome::Call(outcome)) => {
+                let next = self.on_outcome(now, id, outcome);
+                self.calls.resume(id, next)
+            }
             // The write has taken effect, so it must not fail as overloaded.
-            (JobPurpose::Finish(id, write), JobOutcome::Overloaded) => self.reply_to_write_here(now, id, &write),
+            (JobPurpose::Finish(id, write), JobOutcome::Overloaded) => {
+                let next = self.reply_to_write_here(now, id, &write);
+                self.calls.resume(id, next)
+            }
             (JobPurpose::Group(group, seen), JobOutcome::Call(outcome)) => {
                 self.on_group_outcome(now, group, seen, outcome)
             }
@@ -155,8 +168,8 @@ impl Server {
 
     fn fail_job(&mut self, now: Instant, wanted: JobPurpose, text: &str) {
         match wanted {
-            JobPurpose::Call(id) | JobPurpose::Parse(id, _) => self.answer_error(now, id, text),
-            JobPurpose::Finish(id, _) => self.answer_error(now, id, &format!("{OUTCOME_UNKNOWN}: {text}")),
+            JobPurpose::Call(id) | JobPurpose::Parse(id, _) => self.calls.fail(id, text),
+            JobPurpose::Finish(id, _) => self.calls.fail(id, format!("{OUTCOME_UNKNOWN}: {text}")),
             JobPurpose::Group(group, _) => {
                 self.parking.resolve(&mut self.outputs, group, Reply::error(ErrorKind::of_own(text), text))
             }

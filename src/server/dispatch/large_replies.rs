@@ -16,6 +16,7 @@ use crate::server::budget::pool::Waiter;
 use crate::server::budget::replies::SharedReply;
 use crate::server::budget::{Part, Paused};
 use crate::server::calls::jobs::JobPurpose;
+use crate::server::context::Next;
 use crate::server::io::Work;
 use crate::server::tables::calls::{Origin, Phase};
 use crate::server::tables::parked::Query;
@@ -31,14 +32,14 @@ const SMALL_BYTES: usize = 64 * 1024;
 const BACKLOG_BYTES: usize = 1024 * 1024;
 
 impl Server {
-    /// Returns the shared form of a reply, or `None` if it needs none. Breaks if the call waits or has been refused.
+    /// Returns the shared form of a reply, or `None` if it needs none. Breaks if the call must wait or is refused.
     pub(super) fn claim_reply(
         &mut self,
         now: Instant,
         id: CallId,
         parked: Option<&Query>,
         body: &Arc<[u8]>,
-    ) -> ControlFlow<(), Option<Arc<SharedReply>>> {
+    ) -> ControlFlow<Next, Option<Arc<SharedReply>>> {
         let Some(call) = self.calls.get(id) else { return ControlFlow::Continue(None) };
         let query = if let Phase::Active(active) = &call.phase { Some(&active.query) } else { parked };
         let Some(query) = query else { return ControlFlow::Continue(None) };
@@ -75,6 +76,7 @@ impl Server {
             // The query has finished blocking, so its next run must not wait.
             self.calls.reactivate(id, now, query, self.notified_index, now);
             self.await_memory(now, Part::Replies, Waiter { client, bytes, since: now, work: Paused::Read(id) });
+            ControlFlow::Break(Next::Wait)
         } else {
             let (status, text) = self.refuse_memory(Part::Replies, client, bytes);
             if !is_local {
@@ -88,9 +90,8 @@ impl Server {
                 );
             }
             let text = if is_local { with_status(status, text) } else { format!("{OUTCOME_UNKNOWN}: {text}") };
-            self.answer_error(now, id, &text);
+            ControlFlow::Break(Next::Fail(text))
         }
-        ControlFlow::Break(())
     }
 
     fn watch_reply(&mut self, now: Instant, at: (ConnId, StreamId), reply: &SharedReply) {

@@ -47,12 +47,13 @@ impl Server {
         }
     }
 
-    pub(super) fn on_lookups_due(&mut self, now: Instant, read_until: Instant) {
+    pub(super) fn on_lookups_due(&mut self, now: Instant) {
+        let read_until = self.stalls.read_until(now);
         loop {
             let reach = reach(self.relay.as_ref(), &self.forwarding);
             match self.lookups.pop_due(context!(self, now), &mut self.forwarding, read_until, reach) {
                 None => return,
-                Some((id, Due::Step(next))) => self.advance_call(now, id, next),
+                Some((id, Due::Step(next))) => self.calls.resume(id, next),
                 Some((id, Due::OldResult(body))) => self.dns.on_old_result(context!(self, now), id, body),
             }
             self.process_outbound(now);

@@ -1,7 +1,7 @@
 //! The methods of [`Server`], which pass each input to the state machine that it concerns, and that machine's results
 //! on to the next. No other module depends on `Server`.
 //!
-//! To follow a request, start at [`Server::handle_input`], then read `conns.rs` and `calls.rs`.
+//! To follow a request, start at [`Server::handle_input`], then read `settle.rs`, `conns.rs` and `calls.rs`.
 
 // `context!` always yields a mutable borrow, even for a function that only reads.
 #![allow(clippy::unnecessary_mut_passed)]
@@ -18,12 +18,14 @@ mod health;
 mod jobs;
 mod large_replies;
 mod lookups;
+mod notices;
 mod outbound;
 mod parked;
 mod parsing;
 mod relay;
 mod reload;
 mod restore;
+pub(super) mod settle;
 mod shutdown;
 mod space;
 mod streams;
@@ -34,6 +36,7 @@ use std::time::Duration;
 
 use log::Level;
 
+use super::forwarding::SHARED_A_STEP;
 use crate::api::ServerInfo;
 use crate::base::id::Index;
 use crate::base::metric::Id;
@@ -42,6 +45,7 @@ use crate::consensus::{Notice, raft};
 use crate::state::watch::Touched;
 
 use self::health::HealthEffect;
+use self::settle::Stage;
 use super::Server;
 use super::calls::jobs::JobPurpose;
 use super::conns::rechecks;
@@ -60,12 +64,21 @@ use super::waiting::holding;
 impl Server {
     /// Handles one input. Afterwards, call [`Server::poll_output`] until it returns `None`.
     pub fn handle_input(&mut self, now: Instant, wall: WallTime, input: Input<'_>) {
+        let effect = HealthEffect::of(&input);
+        self.accept(now, wall, input);
+        if effect != HealthEffect::None || self.shutdown.is_draining() {
+            self.stages.push_back(Stage::End(effect));
+        }
+        self.settle(now);
+    }
+
+    /// Passes an input to the part that it concerns.
+    fn accept(&mut self, now: Instant, wall: WallTime, input: Input<'_>) {
         self.ctx.wall = wall;
         self.ctx.last_contact = self.leader.heard.map_or(Duration::MAX, |heard| now.since(heard));
         self.ctx.behind_for = self.health.observations.lag.behind_since.map(|since| now.since(since));
         self.ctx.health_unrecorded_for = self.space.unrecorded_for(now);
         self.detect_stall(now);
-        let effect = HealthEffect::of(&input);
         match input {
             Input::Datagram { socket, peer, bytes } => self.on_dns_message(now, Client::Udp(socket, peer), bytes),
             Input::Accepted { conn, listener, peer } if !self.has_room_for_conn(listener, peer) => {
@@ -80,8 +93,7 @@ impl Server {
                 self.dns.streams.close(context!(self, now), conn)
             }
             Input::Accepted { conn, listener, peer } => {
-                self.conns.accept(now, &self.settings, &mut self.outputs, (conn, listener, peer));
-                self.process_conn_events(now, conn);
+                self.conns.accept(now, &self.settings, &mut self.outputs, (conn, listener, peer))
             }
             Input::OwnerConnected { conn, uid } => self.conns.set_owner_uid(conn, uid),
             Input::Received { conn, bytes } => self.on_received(now, conn, bytes),
@@ -128,25 +140,15 @@ impl Server {
             Input::DiskSpace { free_bytes, surplus_bytes } => self.note_space(now, free_bytes, surplus_bytes),
             Input::Process(stats) => self.on_process(now, &stats),
         }
+    }
+
+    fn on_input_end(&mut self, now: Instant, effect: HealthEffect) {
         self.watch_health(now, effect);
-        self.process_all_conn_events(now);
         // Unlike a server's sessions, those of a relay count towards the limits of clients until they expire.
         if self.relay.is_some() && self.shutdown.is_draining() {
             self.stop_agent_if_deserted(now);
             self.forwarding.stamps.close_idle();
         }
-        // The key of a session that is opened now would follow the conversion of secrets in the log.
-        while self.forwarding.stamps.has_action() && !self.tasks.conversion.is_in_flight {
-            self.drive_own_sessions(now);
-            self.process_all_conn_events(now);
-        }
-        if let Some(inputs) = self.writes.take_inputs() {
-            self.outputs.output(ClusterOutput::Consensus(inputs));
-        }
-        if let Some(proposals) = self.writes.take(now) {
-            self.outputs.output(Output::Propose(proposals));
-        }
-        self.exit_when_drained(now);
     }
 
     /// Returns the next output for the event loop to perform.
@@ -211,107 +213,22 @@ impl Server {
         ]
     }
 
-    /// Handles notices from the consensus thread. A writer is answered before the queries that its write wakes.
-    fn on_notices(&mut self, now: Instant, notices: Vec<Notice>) {
-        if self.current_state.load().restore_under_way().is_some() {
-            self.with_streams(now, |streams, cx| streams.abort_large_downloads(cx));
-        }
-        for notice in notices {
-            match notice {
-                Notice::Applied { index, touched, events } => {
-                    self.on_touched(now, index, &touched);
-                    if !events.is_empty() && index.0 > self.start_index {
-                        let api_index = Index(index.0 + self.index_offset);
-                        for id in rechecks::replaced_nodes(&self.current_state, api_index, &events) {
-                            self.recheck_node(now, index, id);
-                        }
-                        self.follow_up_nodes(now, api_index, &events);
-                        self.streams.notify_subscribers();
-                        let dropped = self.streams.events.push(api_index.0, events);
-                        self.outputs.metrics.add(Id::EventsDropped, dropped as u64);
-                    }
-                }
-                // A starting process is notified again of entries that it has already applied.
-                Notice::IndexOffset(offset) => self.index_offset = self.index_offset.max(offset),
-                Notice::SkippedIndexes(skipped) => self.on_skipped_indexes(skipped),
-                Notice::Marked { index, state } => {
-                    if self.peers.on_marked(index) {
-                        self.run_own(Work::Digest { index: index.0, state }, JobPurpose::Digest);
-                    }
-                }
-                Notice::Resolved { id, resolution } => self.on_resolved(now, id, resolution),
-                Notice::Leadership(leadership) => {
-                    self.on_leadership(now, leadership);
-                    self.reroute_after_leader_change(now);
-                }
-                Notice::Raft(raft::Notice::Send(message)) => {
-                    self.with_peers(now, |peers, cx| peers.on_raft_send(cx, *message))
-                }
-                Notice::Raft(raft::Notice::SendSnapshot { message, state }) => {
-                    self.with_peers(now, |peers, cx| {
-                        peers.transfers(cx, |sent, links| sent.send(now, links, *message, state))
-                    });
-                }
-                Notice::Members(members) => self.with_peers(now, |peers, cx| peers.on_members(cx, members)),
-                Notice::Raft(raft::Notice::Progress(progress)) => {
-                    self.with_peers(now, |peers, cx| peers.on_progress(cx, progress))
-                }
-                Notice::Raft(raft::Notice::LostEntries(through)) => {
-                    self.with_peers(now, |peers, cx| peers.on_lost_entries(cx, through))
-                }
-                Notice::Lease(until) => self.on_lease(now, until),
-                Notice::ReadReady { id, ok } if self.writes.is_own(id) => self.on_stream_read_ready(now, id, ok),
-                Notice::ReadReady { id, ok } => {
-                    let next = holding::on_read_ready(context!(self, now), id, ok);
-                    self.advance_call(now, id, next);
-                }
-                Notice::Installed { index } => {
-                    self.on_touched(now, index, &Touched { everything: true, ..Touched::default() });
-                }
-                Notice::Raft(raft::Notice::DiskStalled { took }) => {
-                    self.outputs.log(Level::Error, format!("the log's disk stalled: took={took:?}"));
-                    self.health.observations.disk_stalled_at = Some(self.notified_index);
-                }
-                Notice::Raft(raft::Notice::SnapshotPostponed(waits)) => self.on_snapshot_postponed(now, waits),
-                Notice::LargeEntry { kind, bytes } => {
-                    let text = format!("attempting to apply large raft entry: raft_type={kind} bytes={bytes}");
-                    // Any client can cause this at will, and `operator top` names it.
-                    self.outputs.log(Level::Debug, text);
-                }
-                Notice::Heard(at) => self.leader.heard = self.leader.heard.max(Some(at)),
-                Notice::Database { answers } => self.health.observations.lacks_database = !answers,
-                Notice::DatabaseStatus(status) => self.on_database_status(now, status),
-                Notice::Warning(text) => self.outputs.log(Level::Warn, text),
-                Notice::Overtaken => {
-                    let text = "Another node has taken the lease, exiting immediately";
-                    self.outputs.log(Level::Error, text.to_owned());
-                    self.outputs.output(Output::Status("another server has taken the lease".to_owned()));
-                    let exit = self.shutdown.exit(3);
-                    self.apply_shutdown_action(now, exit);
-                }
-                Notice::Fatal(text) => {
-                    self.outputs.log(Level::Error, format!("the log cannot be used any more: {text}"));
-                    self.outputs.output(Output::Status(format!("the log cannot be used any more: {text}")));
-                    let exit = self.shutdown.exit(3);
-                    self.apply_shutdown_action(now, exit);
-                }
-            }
-        }
-        self.check_key_files(now);
-        self.drive_tasks(now, TaskInput::Applied);
-        self.old_policies.check(&self.current_state.load(), &mut self.outputs);
-    }
-
     fn on_timeout(&mut self, now: Instant) {
         self.shutdown.on_due();
         // Expire deadlines only up to the time by which all input has been read: a reply may be waiting in a socket.
         let read_until = self.stalls.read_until(now);
         while let Some(id) = self.conns.table.pop_due(read_until) {
-            self.drive(now, id, |now, c| c.handle_timeout(now));
+            self.conns.with(now, id, |now, c| c.handle_timeout(now));
         }
         while let Some(id) = self.calls.pop_due(read_until) {
             self.on_call_due(now, id);
         }
+        let shared = Stage::SharedDue(SHARED_A_STEP);
+        self.stages.extend([Stage::ClusterDue, Stage::ForwardingDue, shared, Stage::LookupsDue, Stage::OthersDue]);
+    }
+
+    fn on_cluster_due(&mut self, now: Instant) {
+        let read_until = self.stalls.read_until(now);
         while self.with_streams(now, ServedStreams::pop_due) {}
         self.drive_tasks(now, TaskInput::Due { silent_server: self.peers.silent_server(read_until) });
         self.with_keyring(now, |keys, _| keys.on_due(now));
@@ -319,9 +236,11 @@ impl Server {
         self.with_peers(now, |peers, cx| peers.on_due(cx, read_until));
         self.drain_after_handover(now);
         self.on_audit_due(now, read_until);
-        self.on_forwarding_due(now);
-        self.on_lookups_due(now, read_until);
-        self.on_dns_due(now, read_until);
+        self.on_outbound_due(now);
+    }
+
+    fn on_others_due(&mut self, now: Instant) {
+        self.on_dns_due(now, self.stalls.read_until(now));
         self.with_relay(now, RelayRole::on_due);
         self.on_budget_due(now);
         if self.enrolled.as_ref().and_then(|enrolled| enrolled.renewer.next()).is_some_and(|at| at <= now) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use log::Level;
 
+use super::settle::Stage;
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
@@ -18,7 +19,7 @@ use crate::server::streams::MoveReason;
 use crate::wire::class::ErrorKind;
 
 impl Server {
-    /// Runs `work` on the forwarding state machine, then carries out the step that it returns for the call.
+    /// Runs `work` on the forwarding state machine, and queues the step that it returns for the call.
     pub(super) fn forward(
         &mut self,
         now: Instant,
@@ -26,50 +27,59 @@ impl Server {
         work: impl FnOnce(&mut Forwarding, &mut ServerContext<'_>) -> Next,
     ) {
         let next = work(&mut self.forwarding, context!(self, now));
-        self.advance_call(now, id, next);
+        self.calls.resume(id, next);
     }
 
-    pub(super) fn on_forwarding_due(&mut self, now: Instant) {
+    pub(super) fn on_outbound_due(&mut self, now: Instant) {
         self.forwarding.servers.reachability.forget_failures(now);
         self.with_outbound(now, |calls, conns| calls.on_due(now, conns, ConnInfo::is_busy));
         while let Some(ticket) = self.forwarding.outbound.pop_overdue(now, |to| self.conns.received_at(to)) {
             self.with_outbound(now, |calls, conns| calls.time_out(now, conns, ticket));
         }
         self.forwarding.ask_regions(context!(self, now));
+    }
+
+    pub(super) fn on_forwarding_due(&mut self, now: Instant) {
+        while let Some((id, next)) = self.forwarding.pop_due_query(context!(self, now)) {
+            self.calls.resume(id, next);
+        }
         for id in self.forwarding.unconfirmed_reads(context!(self, now)) {
             self.forwarding.cancel_forward(context!(self, now), id);
-            self.answer_error(now, id, after_hold(self.leader.view()));
+            self.calls.fail(id, after_hold(self.leader.view()));
         }
         self.process_outbound(now);
         while self.with_relay(now, |relay, cx, forwarding| relay.discovery.send_next(cx, forwarding)) == Some(true) {}
         for key in self.forwarding.due_streams(now) {
             self.forward_stream(now, key, |forwarding, cx, streams| forwarding.on_stream_due(cx, streams, key));
         }
-        while let Some((id, next)) = self.forwarding.pop_due_query(context!(self, now)) {
-            self.advance_call(now, id, next);
-        }
-        for _ in 0..SHARED_A_STEP {
-            let Some((id, next)) = self.forwarding.shared.pop_due(context!(self, now)) else { break };
-            self.advance_call(now, id, next);
-        }
         self.forward_due_batches(now);
         self.forwarding.stamps.on_due(now);
+    }
+
+    /// Continues one query that has waited for an equal one. Its step decides whether the next must be forwarded.
+    pub(super) fn on_shared_due(&mut self, now: Instant, left: usize) {
+        if left > 0
+            && let Some((id, next)) = self.forwarding.shared.pop_due(context!(self, now))
+        {
+            self.calls.resume(id, next);
+            self.stages.push_front(Stage::SharedDue(left - 1));
+        }
     }
 
     /// Forwards the reads and writes that have waited long enough for each other. During the drain, that is all of them.
     pub(super) fn forward_due_batches(&mut self, now: Instant) {
         while let Some((id, next)) = self.forwarding.pop_due_read(context!(self, now)) {
-            self.advance_call(now, id, next);
+            self.calls.resume(id, next);
         }
         let mut groups = Vec::new();
         while let Some(id) = self.forwarding.write_batches.pop_due(context!(self, now)) {
             if !self.forwarding.group_write(context!(self, now), id, &mut groups) {
-                self.route_call(now, id);
+                self.calls.resume(id, Next::Route);
             }
         }
         for group in groups {
             for (id, next) in self.forwarding.send_group(context!(self, now), group) {
-                self.advance_call(now, id, next);
+                self.calls.resume(id, next);
             }
         }
     }
@@ -157,7 +167,7 @@ impl Server {
             }
             (Purpose::Top(id), how) => {
                 let next = self.top_calls.on_answer(context!(self, now), id, to, how);
-                self.advance_call(now, id, next);
+                self.calls.resume(id, next);
             }
             (Purpose::Lookup, how) => {
                 self.lookups.on_result(context!(self, now), &mut self.forwarding, (ticket, to), how)
@@ -224,7 +234,7 @@ impl Server {
             self.outputs.log(level, format!("no session for forwarded writes: error={:?}", refusal.text));
         }
         if self.forwarding.stamps.on_open_result(now, opening) {
-            self.retry_held(now);
+            self.calls.retry_held();
         }
     }
 
@@ -254,6 +264,6 @@ impl Server {
         for conn in self.conns.pooled(|address| !servers.is_alive(address)) {
             self.with_streams(now, |streams, cx| streams.move_off(cx, conn, MoveReason::Forced));
         }
-        self.retry_held(now);
+        self.calls.retry_held();
     }
 }

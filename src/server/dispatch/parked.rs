@@ -11,6 +11,7 @@ use crate::server::Server;
 use crate::server::calls::handlers::{self, is_heavy, own_caller};
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::conns::rechecks;
+use crate::server::context::Next;
 use crate::server::context::{ServerContext, context};
 use crate::server::forwarding::quiet_limit;
 use crate::server::tables::calls::{Call, Phase};
@@ -20,15 +21,14 @@ use crate::state::offsets::SKIPS_KEPT;
 use crate::state::watch::{Touched, WatchKey};
 
 impl Server {
-    pub(super) fn park(&mut self, now: Instant, id: CallId, park: Park) {
-        let next = match parking::deadline(context!(self, now), id, park.max_query_time) {
+    pub(super) fn park(&mut self, now: Instant, id: CallId, park: Park) -> Next {
+        match parking::deadline(context!(self, now), id, park.max_query_time) {
             Ok(deadline) => {
                 self.effects_for(now, id, park.effects);
                 self.parking.park(&mut self.calls, id, &park.keys, deadline)
             }
             Err(next) => next,
-        };
-        self.advance_call(now, id, next);
+        }
     }
 
     /// Returns the time at which to call [`Server::step_parked`].
@@ -51,7 +51,7 @@ impl Server {
         }
         for id in self.parking.take_moving() {
             let next = self.parking.reroute(context!(self, now), id);
-            self.advance_call(now, id, next);
+            self.calls.resume(id, next);
         }
         for _ in 0..parking::RUNS_A_STEP {
             let Some(group) = self.parking.pop_woken() else { break };
@@ -62,9 +62,10 @@ impl Server {
             for id in waiters {
                 if !is_true_now {
                     let next = parking::reroute_stale(context!(self, now), id, &query);
-                    self.advance_call(now, id, next);
+                    self.calls.resume(id, next);
                 } else if let Some(Call { phase: Phase::Parked { .. }, .. }) = self.calls.get(id) {
-                    self.answer(now, id, Some(&query), &reply.result, code);
+                    let next = self.answer(now, id, Some(&query), &reply.result, code);
+                    self.calls.resume(id, next);
                 }
             }
         }
@@ -97,7 +98,7 @@ impl Server {
     ) -> R {
         let result = work(&mut self.lock_queue, context!(self, now));
         while let Some((id, next)) = self.lock_queue.poll_next() {
-            self.advance_call(now, id, next);
+            self.calls.resume(id, next);
         }
         result
     }

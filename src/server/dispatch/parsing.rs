@@ -5,6 +5,7 @@ use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::calls::parsing;
+use crate::server::context::Next;
 use crate::server::context::context;
 use crate::server::io::Work;
 use crate::server::io::work::{LargeRequest, ParsedRequest};
@@ -19,20 +20,18 @@ impl Server {
         self.submit_job(Work::Parse(request.clone()), query.caller, JobPurpose::Parse(id, Some(request)));
     }
 
-    /// Takes over a call whose HTTP body has not been parsed. Returns `false` for any other call.
-    pub(super) fn intercept_unparsed(&mut self, now: Instant, id: CallId) -> bool {
-        if self.calls.active(id).is_none_or(|active| active.unparsed.is_none()) {
-            return false;
-        }
+    /// Takes over a call whose HTTP body has not been parsed. Returns `None` for any other call.
+    pub(super) fn intercept_unparsed(&mut self, now: Instant, id: CallId) -> Option<Next> {
+        self.calls.active(id)?.unparsed.as_ref()?;
         let known = self.forwarding.known_leader(context!(self, now));
         // A follower that lags cannot catch up in time, so it leaves the token to the leader, as a relay does.
         let leader_index = self.peers.leader_beat(context!(self, now)).map_or(0, |beat| beat.applied);
         let lags = leader_index > self.notified_index;
-        match (!lags).then(|| parsing::check_token(context!(self, now), id, known)).flatten() {
-            Some(next) => self.advance_call(now, id, next),
-            None => self.parse_http(now, id),
+        if !lags && let Some(next) = parsing::check_token(context!(self, now), id, known) {
+            return Some(next);
         }
-        true
+        self.parse_http(now, id);
+        Some(Next::Wait)
     }
 
     /// Continues a call that began at the head of its request, now that the body has arrived.
@@ -68,7 +67,7 @@ impl Server {
         }
         match parsing::adopt(context!(self, now), id, parsed) {
             Ok(()) => self.admit_call(now, id),
-            Err(text) => self.answer_error(now, id, &text),
+            Err(text) => self.calls.fail(id, text),
         }
     }
 

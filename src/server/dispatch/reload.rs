@@ -48,7 +48,7 @@ impl Server {
         };
         for id in std::mem::take(&mut self.reload_calls) {
             if is_waiting(&mut self.calls, id) {
-                self.advance_call(now, id, Next::Answer(Reply::of(result.clone())));
+                self.calls.resume(id, Next::Answer(Reply::of(result.clone())));
             }
         }
     }
@@ -58,7 +58,7 @@ impl Server {
     pub(super) fn reload_services(&mut self, now: Instant, id: CallId, is_from_here: bool) {
         if !is_from_here {
             let text = with_status(403, "Permission denied: the files of services are reloaded only over loopback");
-            return self.answer_error(now, id, &text);
+            return self.calls.fail(id, text);
         }
         self.service_reload_calls.1.retain(|other| is_waiting(&mut self.calls, *other));
         self.calls.enter(id, Step::Reloading { deadline: now + RELOAD_WAIT });
@@ -89,11 +89,7 @@ impl Server {
             if is_waiting(&mut self.calls, id) {
                 audit::relay_command(context!(self, now), id, String::new(), error.as_deref().unwrap_or_default());
                 let done = || ReplyResult::Body(CatalogResponse::default().to_shared());
-                self.advance_call(
-                    now,
-                    id,
-                    Next::Answer(Reply::of(error.clone().map_or_else(done, ReplyResult::Error))),
-                );
+                self.calls.resume(id, Next::Answer(Reply::of(error.clone().map_or_else(done, ReplyResult::Error))));
             }
         }
     }
@@ -101,6 +97,6 @@ impl Server {
     pub(super) fn on_reload_overdue(&mut self, now: Instant, id: CallId) {
         let text =
             format!("the files were not read within {RELOAD_WAIT:?}: check their disk, and the log for the result");
-        self.answer_error(now, id, &text);
+        self.calls.fail(id, text);
     }
 }

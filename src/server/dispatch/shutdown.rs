@@ -2,6 +2,7 @@
 
 use log::Level;
 
+use super::settle::Stage;
 use crate::base::time::Instant;
 use crate::forward::route::after_hold;
 use crate::server::Server;
@@ -26,7 +27,6 @@ impl Server {
     pub(super) fn stop_agent_if_deserted(&mut self, now: Instant) {
         if self.relay.as_ref().is_some_and(|relay| relay.agent.is_active()) && self.conns.accepted() == 0 {
             self.with_agent(now, |agent, cx, links| agent.stop(cx, links, true));
-            self.process_all_conn_events(now);
         }
     }
 
@@ -78,6 +78,10 @@ impl Server {
         self.conns.drain_http(now);
         self.forward_due_batches(now);
         self.answer_all_parked(now);
+        self.stages.push_back(Stage::Drained);
+    }
+
+    pub(super) fn end_streams_and_conns(&mut self, now: Instant) {
         self.with_streams(now, ServedStreams::end_all);
         self.with_peers(now, Peers::broadcast_status);
         self.conns.drain(now);
@@ -92,11 +96,11 @@ impl Server {
         self.run_lock_waiters(now, true);
         // After a successful handover, the held calls go to the new leader.
         if self.forwarding.known_leader(context!(self, now)).elsewhere {
-            return self.retry_held(now);
+            return self.calls.retry_held();
         }
         for id in self.calls.all_held() {
             let leader = self.leader.view();
-            self.answer_error(now, id, after_hold(leader));
+            self.calls.fail(id, after_hold(leader));
         }
     }
 }

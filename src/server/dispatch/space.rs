@@ -95,20 +95,20 @@ impl Server {
         command: Command,
         finish: Finish,
         claims: Option<&[Claim]>,
-    ) {
+    ) -> Next {
         if let Some(next) = sessions::refuse_secret(context!(self, now), &mut self.forwarding.stamps, id, &finish) {
-            return self.advance_call(now, id, next);
+            return next;
         }
         let may_free = self.tasks.expiry.ends_locks();
         if self.with_lock_queue(now, |locks, cx| locks.must_wait(cx, id, &finish, may_free)) {
-            return;
+            return Next::Wait;
         }
         let state = self.current_state.load();
         if let Some(next) = self.refuse_write(now, id, (&command, &finish), claims, &state) {
-            return self.advance_call(now, id, next);
+            return next;
         }
         if !self.claim_kv_reads(now, id, &state, &command) {
-            return;
+            return Next::Wait;
         }
         if let Command::RootKeyDelete { key_id } = &command {
             self.retire_key(&state, key_id);
@@ -118,6 +118,7 @@ impl Server {
         let command = self.peers.newest_form(&state, command);
         self.lock_queue.note_write(id, &command);
         proposing::propose(context!(self, now), id, command, finish);
+        Next::Wait
     }
 
     /// Returns the next step of a call whose write may not be proposed. `claims` are those of a publication whose handler

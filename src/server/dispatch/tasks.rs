@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::settle::Stage;
 use crate::api::auth::identity::Signer;
 use crate::api::operator::snapshot;
 use crate::api::outcome::Finish;
@@ -13,6 +14,7 @@ use crate::consensus::{self, Resolution, lease};
 use crate::server::Server;
 use crate::server::calls::handlers::use_keys;
 use crate::server::calls::jobs::JobPurpose;
+use crate::server::context::Next;
 use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::space;
 use crate::server::io::{ClusterOutput, Output, Work};
@@ -124,15 +126,16 @@ impl Server {
     }
 
     /// Starts generating the key that a call asked for, unless another is being generated.
-    pub(super) fn make_key(&mut self, now: Instant, id: CallId, finish: Finish) {
+    pub(super) fn make_key(&mut self, now: Instant, id: CallId, finish: Finish) -> Next {
         if let Some(text) = self.space.refusal() {
-            return self.answer_error(now, id, &text);
+            return Next::Fail(text);
         }
         if !self.keys.make(now, id, finish) {
-            return self.answer_error(now, id, &with_status(429, "a new key is being made already"));
+            return Next::Fail(with_status(429, "a new key is being made already"));
         }
         self.calls.enter(id, Step::MakingKey);
         self.with_keyring(now, |_, _| ());
+        Next::Wait
     }
 
     /// Records the removal of a key ahead of the entry that removes it, so that no crash can come between the removal
@@ -159,6 +162,10 @@ impl Server {
             self.writes.send_input(consensus::Input::Lease(lease::io::Input::KeysLoaded(key_ids)));
         }
         self.with_keyring(now, |keys, cx| keys.on_keys(cx, signer, cipher));
+        self.stages.push_back(Stage::KeysLoaded);
+    }
+
+    pub(super) fn on_keys_loaded(&mut self, now: Instant) {
         self.check_key_files(now);
         self.update_expiry_waiver();
         self.drive_tasks(now, tasks::Input::KeysLoaded);
@@ -250,7 +257,7 @@ impl Server {
                 KeyringAction::Serve => self.begin_to_serve(now),
                 KeyringAction::Refuse(call, text) => {
                     if self.waits_for_key(call) {
-                        self.answer_error(now, call, &text);
+                        self.calls.fail(call, text);
                     }
                 }
                 KeyringAction::Finish(call, finish, resolved) => {

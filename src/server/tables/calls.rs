@@ -3,9 +3,12 @@
 //! **Invariant:** a call has a timer exactly while its step has a pending deadline, and is in the held set exactly
 //! while it waits for a leader. The table maintains both whenever a call changes its step.
 //!
-//! The call and its table share this long file because that invariant spans both.
+//! **Invariant:** a call has at most one next step. [`Calls::resume`] ends the call's wait, so that whatever it waited for
+//! no longer finds it, and a later change of its step replaces the queued one.
+//!
+//! The call and its table share this long file because these invariants span both.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +30,7 @@ use crate::wire::body::query::{RouteFields, route_fields};
 use crate::wire::body::session::WriteStamp;
 use crate::wire::http::HttpRequest;
 
+use super::next::Next;
 use super::parked::{GroupPosition, Query};
 
 /// The connection that a call arrived on, with the details needed to reply.
@@ -109,6 +113,8 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) written_ids: Box<[String]>,
     /// The objects of the command that the call has proposed, for the audit log.
     pub(in crate::server) written_objects: Option<Box<WrittenObjects>>,
+    /// Whether the call was held when it was last resumed, and has entered no other step since.
+    pub(in crate::server) was_held: bool,
     /// Budget that limits how long the call is held and retried.
     pub(in crate::server) retries: RetryBudget,
     /// Deadline of a blocking query, once it has been fixed.
@@ -211,6 +217,7 @@ impl ActiveCall {
             written_ids: Box::default(),
             written_objects: None,
             content_hash: None,
+            was_held: false,
             retries: RetryBudget::new(since),
             until: None,
             answered_remotely: false,
@@ -236,6 +243,8 @@ impl ActiveCall {
 pub(in crate::server) enum Step {
     /// Running in a handler, which sees every change up to index `seen`, or waiting for the audit log before that.
     Running { seen: u64 },
+    /// Waiting in the run queue to take this step.
+    Ready(Next),
     /// Waiting for a leader.
     Held { next: Instant },
     /// Waiting for this replica to catch up with the leader.
@@ -352,6 +361,7 @@ impl Call {
                 }
                 Step::Forwarded(elsewhere) => Some(elsewhere.deadline),
                 Step::Running { .. }
+                | Step::Ready(_)
                 | Step::LocatingNode { .. }
                 | Step::Proposing(_)
                 | Step::MakingKey
@@ -388,6 +398,8 @@ pub(in crate::server) struct Calls {
     table: Slab<Call>,
     timers: Timers<CallId>,
     held: BTreeSet<CallId>,
+    /// The run queue.
+    ready: VecDeque<CallId>,
 }
 
 impl Calls {
@@ -458,9 +470,42 @@ impl Calls {
     /// Moves an active call to `step` and returns its previous step.
     pub(in crate::server) fn enter(&mut self, id: CallId, step: Step) -> Option<Step> {
         self.change(id, |call| match &mut call.phase {
-            Phase::Active(active) => Some(std::mem::replace(&mut active.step, step)),
+            Phase::Active(active) => {
+                active.was_held = matches!((&active.step, &step), (Step::Held { .. }, Step::Ready(_)));
+                Some(std::mem::replace(&mut active.step, step))
+            }
             Phase::Parked { .. } => None,
         })?
+    }
+
+    /// Ends the wait of an active call, and queues its next step.
+    pub(in crate::server) fn resume(&mut self, id: CallId, next: Next) {
+        if !matches!(next, Next::Wait) && self.enter(id, Step::Ready(next)).is_some() {
+            self.ready.push_back(id);
+        }
+    }
+
+    /// Queues the end of an active call with an error of this server.
+    pub(in crate::server) fn fail(&mut self, id: CallId, text: impl Into<String>) {
+        self.resume(id, Next::fail(text));
+    }
+
+    /// Takes the first step of the run queue.
+    #[inline]
+    pub(in crate::server) fn poll_step(&mut self) -> Option<(CallId, Next)> {
+        loop {
+            let id = self.ready.pop_front()?;
+            if let Some(active) = self.active(id).filter(|active| matches!(active.step, Step::Ready(_)))
+                && let Step::Ready(next) = std::mem::replace(&mut active.step, Step::Running { seen: 0 })
+            {
+                return Some((id, next));
+            }
+        }
+    }
+
+    /// Routes all held calls again, in arrival order, because some may compete with each other.
+    pub(in crate::server) fn retry_held(&mut self) {
+        self.all_held().into_iter().for_each(|id| self.resume(id, Next::Route));
     }
 
     /// Sets a new deadline for a forwarded call.
@@ -559,6 +604,7 @@ impl Calls {
             Step::Reloading { .. } => Some(ExpiredWait::Reloading),
             Step::AtNode { .. } => Some(ExpiredWait::AtNode),
             Step::Running { .. }
+            | Step::Ready(_)
             | Step::LocatingNode { .. }
             | Step::Proposing(_)
             | Step::MakingKey
@@ -623,6 +669,21 @@ mod tests {
         calls.enter(id, Step::Held { next: at(30) });
         assert!(calls.remove(id).is_some() && calls.remove(id).is_none());
         assert_eq!((calls.next(), calls.held(), calls.len()), (None, 0, 0));
+    }
+
+    #[test]
+    fn a_resumed_call_leaves_its_wait_and_takes_one_step() {
+        let mut calls = Calls::default();
+        let [twice, overtaken, gone] = [1, 2, 3].map(|seconds| begin(&mut calls, seconds));
+        calls.enter(twice, Step::Held { next: at(9) });
+        calls.retry_held();
+        assert_eq!((calls.next(), calls.held()), (None, 0));
+        [twice, overtaken, gone].into_iter().for_each(|id| calls.resume(id, Next::Run));
+        calls.enter(overtaken, Step::MakingKey);
+        calls.remove(gone);
+        begin(&mut calls, 4);
+        assert!(matches!(calls.poll_step(), Some((id, Next::Run)) if id == twice));
+        assert!(calls.poll_step().is_none());
     }
 
     #[test]

@@ -391,7 +391,7 @@ fn unread_stream_data_costs_the_largest_stream() {
         rig.say(conn, &StreamingHeader { method: "Event.Stream".to_owned() }.to_bytes());
         rig.deaf = Some(conn);
         let Some(StreamUse::Stream(key)) = rig.server.conns.busy(conn, StreamId(0)) else { panic!("no stream") };
-        rig.server.with_streams(rig.now, |streams, cx| streams.send_last(cx, key, vec![0_u8; bytes].into()));
+        rig.server.at_streams(rig.now, |streams, cx| streams.send_last(cx, key, vec![0_u8; bytes].into()));
         // Any input makes the server settle its connections.
         rig.dial(1);
         conn

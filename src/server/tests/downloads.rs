@@ -23,7 +23,7 @@ fn download(rig: &mut Rig) -> ConnId {
     rig.deaf = Some(conn);
     let Some(StreamUse::Stream(key)) = rig.server.conns.busy(conn, StreamId(0)) else { panic!("no stream") };
     let archive = StreamOutcome::Send(vec![Arc::from(vec![0; 1 << 20]); 64]);
-    rig.server.with_streams(rig.now, |streams, cx| streams.on_outcome(cx, key, archive, 0));
+    rig.server.at_streams(rig.now, |streams, cx| streams.on_outcome(cx, key, archive, 0));
     conn
 }
 
@@ -98,6 +98,6 @@ fn saves_pause_for_the_lists_that_they_have_crowded_out() {
     assert_eq!(save_after(&mut rig, 21), 0, "no list has been refused");
     rig.server.streams.on_list_crowded_out(rig.now);
     assert_eq!([19, 2].map(|seconds| save_after(&mut rig, seconds)), [0, 429]);
-    rig.server.with_streams(rig.now, |streams, cx| streams.abort_large_downloads(cx));
+    rig.server.at_streams(rig.now, |streams, cx| streams.abort_large_downloads(cx));
     assert_eq!([1, 10, 0].map(|seconds| save_after(&mut rig, seconds)), [429, 0, 0]);
 }

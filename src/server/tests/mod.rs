@@ -16,6 +16,7 @@ mod locks;
 mod machines;
 mod moves;
 mod operators;
+mod parts;
 mod rechecks;
 mod relay;
 mod relay_commands;

@@ -25,7 +25,7 @@ fn relay() -> (Rig, ConnId) {
     rig.server.forwarding.servers.set_neighbours(vec![server]);
     rig.server.forwarding.servers.are_nomad = true;
     let (upstream, now) = (rig.dial(6), rig.now);
-    rig.server.with_outbound(now, |calls, conns| calls.on_ready(now, conns, upstream, &Arc::from("a:1")));
+    rig.server.at_outbound(now, |calls, conns| calls.on_ready(now, conns, upstream, &Arc::from("a:1")));
     (rig, upstream)
 }
 
@@ -45,7 +45,7 @@ fn reply(rig: &mut Rig, upstream: ConnId, method: &str, result: Result<Vec<u8>, 
     let request = rig.server.forwarding.outbound.under_way().find(|(purpose, ..)| matches!(purpose, Purpose::Call(_)));
     let ((conn, stream), now) = (request.and_then(|(.., at)| at).unwrap(), rig.now);
     let result = result.map(Vec::into_boxed_slice).map_err(Refusal::from);
-    rig.server.with_outbound(now, |calls, _| calls.on_answer(now, conn, stream, result));
+    rig.server.at_outbound(now, |calls, _| calls.on_answer(now, conn, stream, result));
     rig.feed(Input::Timeout);
 }
 

@@ -73,7 +73,7 @@ fn a_forced_restore_warns_and_a_reload_loads_keys_that_were_copied_in() {
     assert!(rig.lines.iter().any(|line| line.contains("cannot be read until") && line.contains(FOREIGN_KEY)));
     rig.keys.insert(FOREIGN_KEY.to_owned(), [9; 32]);
     let before = Arc::clone(rig.server.ctx.sealer.as_ref().unwrap());
-    rig.server.with_peers(rig.now, |peers, cx| peers.exchange(cx, |keys, ring, _| keys.reload(ring)));
+    rig.server.at_peers(rig.now, |peers, cx| peers.exchange(cx, |keys, ring, _| keys.reload(ring)));
     rig.feed(Input::Timeout);
     assert!(!before.has(FOREIGN_KEY) && rig.server.ctx.sealer.as_ref().unwrap().has(FOREIGN_KEY));
 }

@@ -46,10 +46,10 @@ pub(in crate::server) fn hold(cx: &mut ServerContext<'_>, id: CallId, known: Rou
     if now >= deadline || given_up || is_misdirected {
         return Next::fail(after_hold(leader));
     }
-    let before = cx.calls.enter(id, Step::Held { next: deadline.min(now + jitter) });
-    if !matches!(before, Some(Step::Held { .. })) {
+    if !active.was_held {
         cx.outputs.metrics.count(Id::Holds);
     }
+    cx.calls.enter(id, Step::Held { next: deadline.min(now + jitter) });
     Next::Wait
 }
 

@@ -6,6 +6,7 @@ use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::calls::audit;
 use crate::server::calls::audit::gate::Waiter;
+use crate::server::context::Next;
 use crate::server::context::context;
 use crate::server::io::Output;
 use crate::wire::class::with_status;
@@ -56,7 +57,7 @@ impl Server {
             Waiter::Stream(key, ..) if self.streams.starting(key).is_none() => {}
             _ if !is_durable => self.refuse_unrecorded(now, waiter),
             // The leader may have changed meanwhile.
-            Waiter::Call(id) => self.route_call(now, id),
+            Waiter::Call(id) => self.calls.resume(id, Next::Route),
             Waiter::Stream(key, outcome, since) => {
                 self.with_streams(now, |streams, cx| streams.on_outcome(cx, key, *outcome, since))
             }
@@ -74,7 +75,7 @@ impl Server {
                 if let Some(active) = self.calls.active(id) {
                     active.is_audited = !is_reported;
                 }
-                self.answer_error(now, id, &text);
+                self.calls.fail(id, text);
             }
             Waiter::Stream(key, ..) => {
                 if is_reported {

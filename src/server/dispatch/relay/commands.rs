@@ -18,36 +18,34 @@ use crate::wire::class::{ErrorKind, with_status};
 use crate::wire::msgpack::Msg;
 
 impl Server {
-    /// Takes over a call if it is about this relay. Returns `false` for a call that is to be forwarded.
-    pub(in crate::server::dispatch) fn intercept_relay_call(&mut self, now: Instant, id: CallId) -> bool {
-        let active = self.calls.active(id).filter(|active| active.command.is_none());
-        let Some(request) = active.and_then(|active| RelayRequest::of(active.query.method.name)) else { return false };
+    /// Takes over a call if it is about this relay. Returns `None` for a call that is to be forwarded.
+    pub(in crate::server::dispatch) fn intercept_relay_call(&mut self, now: Instant, id: CallId) -> Option<Next> {
+        let active = self.calls.active(id).filter(|active| active.command.is_none())?;
+        let request = RelayRequest::of(active.query.method.name)?;
         // These calls are decoded on the event loop. None needs a large body, but a ping may be padded to test a link.
-        if self.calls.active(id).is_some_and(|active| active.query.body.len() > SCANNED_BYTES_MAX) {
+        if active.query.body.len() > SCANNED_BYTES_MAX {
             let text = with_status(400, format_args!("a command to a relay is limited to {SCANNED_BYTES_MAX} bytes"));
-            self.advance_call(now, id, if request == RelayRequest::Ping { Next::Run } else { Next::Fail(text) });
-        } else if let Some(verdict) = authorization::begin(context!(self, now), id, request) {
-            self.on_verdict(now, id, verdict);
+            return Some(if request == RelayRequest::Ping { Next::Run } else { Next::Fail(text) });
         }
-        true
+        let verdict = authorization::begin(context!(self, now), id, request);
+        Some(verdict.map_or(Next::Wait, |verdict| self.on_verdict(now, id, verdict)))
     }
 
-    /// Takes over an answer if it is the servers' word on a command's token. Returns `false` for any other answer.
+    /// Takes over an answer if it is the servers' word on a command's token. Returns `None` for any other answer.
     pub(in crate::server::dispatch) fn intercept_relay_answer(
         &mut self,
         now: Instant,
         id: CallId,
         answer: (&ReplyResult, ErrorKind),
-    ) -> bool {
+    ) -> Option<Next> {
         let at_nomad = self.forwarding.fronts_nomad();
-        let Some(verdict) = authorization::on_answer(context!(self, now), id, answer, at_nomad) else { return false };
-        self.on_verdict(now, id, verdict);
-        true
+        let verdict = authorization::on_answer(context!(self, now), id, answer, at_nomad)?;
+        Some(self.on_verdict(now, id, verdict))
     }
 
-    fn on_verdict(&mut self, now: Instant, id: CallId, verdict: Verdict) {
-        let Verdict::Decided { request, accessor, result } = verdict else { return self.route_call(now, id) };
-        let Some(query) = self.calls.active(id).map(|active| active.query.clone()) else { return };
+    fn on_verdict(&mut self, now: Instant, id: CallId, verdict: Verdict) -> Next {
+        let Verdict::Decided { request, accessor, result } = verdict else { return Next::Route };
+        let Some(query) = self.calls.active(id).map(|active| active.query.clone()) else { return Next::Wait };
         let result = result.and_then(|()| self.serve_relay_request(now, request, &query));
         let error = result.as_ref().err().map_or("", String::as_str);
         // The web UI and the `nomad` CLI read the configuration routinely, so that is audited only if it is refused.
@@ -55,7 +53,7 @@ impl Server {
         if !is_routine && !matches!(request, RelayRequest::Ping | RelayRequest::Health) {
             audit::relay_command(context!(self, now), id, accessor, error);
         }
-        self.advance_call(now, id, result.map_or_else(Next::fail, Next::Answer));
+        result.map_or_else(Next::fail, Next::Answer)
     }
 
     /// Carries out a request that has been allowed.

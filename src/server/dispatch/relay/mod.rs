@@ -146,6 +146,6 @@ impl Server {
         let id = handlers::begin(context!(self, now), origin, method, Arc::clone(&body), call.base, caller);
         self.conns.set_busy(conn, call.stream, Some(StreamUse::Call(id)));
         let to_node = ToNode { node_id, method: call.method, body, no_path: NO_PATH.into() };
-        self.on_outcome(now, id, Outcome::ToNode(to_node));
+        self.forward(now, id, |forwarding, cx| forwarding.call_node(cx, id, &to_node));
     }
 }

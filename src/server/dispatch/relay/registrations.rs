@@ -32,7 +32,7 @@ impl Server {
                 return self.reload_services(now, id, is_loopback || is_own);
             }
             Ok(request) => relay.agent.changes.on_call(now, id, request, peer),
-            Err(error) => self.answer_error(now, id, &error.to_string()),
+            Err(error) => self.calls.fail(id, error.to_string()),
         }
         self.with_agent(now, |agent, cx, links| agent.advance_changes(cx, links));
     }
@@ -49,12 +49,15 @@ impl Server {
         relay.agent.questions.remove(&id);
         // The server that has answered has counted the call.
         active.answered_remotely = matches!(&question.phase, Phase::Active(asked) if asked.answered_remotely);
-        let ReplyResult::Body(body) = result else {
-            if !relay.agent.changes.needs_rights(now, id, code.class == Class::Refused && code.kind.is_denial()) {
-                return self.with_agent(now, |agent, cx, links| agent.advance_changes(cx, links));
+        let body = match result {
+            ReplyResult::Body(body) => body,
+            ReplyResult::Error(text) | ReplyResult::BadArguments(text) => {
+                if !relay.agent.changes.needs_rights(now, id, code.class == Class::Refused && code.kind.is_denial()) {
+                    return self.with_agent(now, |agent, cx, links| agent.advance_changes(cx, links));
+                }
+                relay.agent.changes.forget(id);
+                return self.calls.resume(id, Next::FailAs(text.clone(), code));
             }
-            relay.agent.changes.forget(id);
-            return self.answer(now, id, None, result, code);
         };
         relay.agent.changes.on_rights(id, ServiceRights::from_bytes(body).unwrap_or_default());
         self.with_agent(now, |agent, cx, links| agent.advance_changes(cx, links));
@@ -84,7 +87,7 @@ impl Server {
                     let fields = active.fields.clone();
                     let question = self.calls.begin(now, Origin::Agent(id), query, fields, None);
                     agent.questions.insert(id, question);
-                    self.route_call(now, question);
+                    self.calls.resume(question, Next::Route);
                 }
                 CallStep::Answer(result, accessor) => {
                     // A server has at most reported the permissions, so a refusal is counted and logged here.
@@ -99,7 +102,7 @@ impl Server {
                     let body =
                         result.map(|json| CatalogResponse { json: Bytes(json), ..Default::default() }.to_shared());
                     let reply = Reply::of(body.map_or_else(ReplyResult::Error, ReplyResult::Body));
-                    self.advance_call(now, id, Next::Answer(reply));
+                    self.calls.resume(id, Next::Answer(reply));
                 }
             }
         }

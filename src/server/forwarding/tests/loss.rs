@@ -79,7 +79,7 @@ fn calls_that_were_lost_twice_share_the_connection_that_was_made_for_one() {
     for _ in 0..2 {
         for (_, conn, stream) in in_flight(&rig.server.forwarding) {
             let now = rig.now;
-            rig.server.with_outbound(now, |calls, _| calls.on_lost(now, conn, stream, true));
+            rig.server.at_outbound(now, |calls, _| calls.on_lost(now, conn, stream, true));
         }
         look(&mut rig);
     }

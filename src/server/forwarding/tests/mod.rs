@@ -87,7 +87,7 @@ pub(super) fn connect(rig: &mut Rig, address: &str) -> ConnId {
     let conn = rig.dial(6);
     let address: Arc<str> = address.into();
     let now = rig.now;
-    rig.server.with_outbound(now, |calls, conns| calls.on_ready(now, conns, conn, &address));
+    rig.server.at_outbound(now, |calls, conns| calls.on_ready(now, conns, conn, &address));
     rig.feed(Input::Timeout);
     conn
 }
@@ -127,7 +127,7 @@ pub(super) fn answer(rig: &mut Rig, result: Result<Vec<u8>, &str>) {
 
 /// Answers the call on a stream.
 fn answer_on(rig: &mut Rig, conn: ConnId, stream: StreamId, result: Result<Box<[u8]>, Refusal>) {
-    rig.server.with_outbound(rig.now, |calls, _| calls.on_answer(rig.now, conn, stream, result));
+    rig.server.at_outbound(rig.now, |calls, _| calls.on_answer(rig.now, conn, stream, result));
     rig.feed(Input::Timeout);
 }
 
@@ -135,7 +135,7 @@ pub(super) fn lose(rig: &mut Rig, written: bool) {
     let flights = in_flight(&rig.server.forwarding);
     let [(_, conn, stream)] = flights.as_slice() else { panic!("one call under way: {flights:?}") };
     let now = rig.now;
-    rig.server.with_outbound(now, |calls, _| calls.on_lost(now, *conn, *stream, written));
+    rig.server.at_outbound(now, |calls, _| calls.on_lost(now, *conn, *stream, written));
     rig.feed(Input::Timeout);
 }
 
@@ -245,7 +245,7 @@ fn call_is_held_and_then_fails_if_the_leader_is_unreachable() {
         for _ in 0..60 {
             if rig.server.forwarding.outbound.waiting() > 0 {
                 let now = rig.now;
-                rig.server.with_outbound(now, |calls, _| calls.on_dial_failed(now, SECOND, "connection refused"));
+                rig.server.at_outbound(now, |calls, _| calls.on_dial_failed(now, SECOND, "connection refused"));
             }
             rig.wait(Duration::from_millis(80));
         }
@@ -337,7 +337,7 @@ fn another_region_is_reached_by_any_of_its_servers() {
         tried += 1;
         let now = rig.now;
         for address in ["w1:1", "w2:1"] {
-            rig.server.with_outbound(now, |calls, _| calls.on_dial_failed(now, address, "connection refused"));
+            rig.server.at_outbound(now, |calls, _| calls.on_dial_failed(now, address, "connection refused"));
         }
         rig.feed(Input::Timeout);
     }
@@ -369,7 +369,7 @@ fn a_node_is_looked_for_at_all_other_servers() {
         let method = crate::api::method("ClientStats.Stats").unwrap();
         let now = rig.now;
         let id = handlers::begin(context!(rig.server, now), origin, method, to_node.body.clone(), 0, caller);
-        rig.server.on_outcome(now, id, Outcome::ToNode(to_node));
+        rig.server.end_handler(now, id, Outcome::ToNode(to_node));
         rig.feed(Input::Timeout);
         id
     };
@@ -381,7 +381,7 @@ fn a_node_is_looked_for_at_all_other_servers() {
         let established = go_time(if address == THIRD { 2_000_000_000 } else { 1_000_000_000 });
         let reply = NodeConnQueryResponse { connected: true, established, ..NodeConnQueryResponse::default() };
         let now = rig.now;
-        rig.server.with_outbound(now, |calls, _| calls.on_answer(now, conn, stream, Ok(reply.to_bytes().into())));
+        rig.server.at_outbound(now, |calls, _| calls.on_answer(now, conn, stream, Ok(reply.to_bytes().into())));
     }
     let flights = in_flight(&rig.server.forwarding);
     assert_eq!((flights.len(), flights[0].0.as_str()), (1, THIRD), "the newest connection is used");
@@ -395,7 +395,7 @@ fn a_node_is_looked_for_at_all_other_servers() {
     let first = in_flight(&rig.server.forwarding)[0].clone();
     let now = rig.now;
     let none = NodeConnQueryResponse::default().to_bytes();
-    rig.server.with_outbound(now, |calls, _| calls.on_answer(now, first.1, first.2, Ok(none.into())));
+    rig.server.at_outbound(now, |calls, _| calls.on_answer(now, first.1, first.2, Ok(none.into())));
     assert_eq!(rig.server.calls.len(), 1);
     rig.wait(Duration::from_secs(6));
     assert_eq!(rig.server.calls.len(), 0, "answered without it");
@@ -431,7 +431,7 @@ fn read_with_a_missing_key_is_forwarded_to_the_leader() {
         let id = handlers::begin(context!(rig.server, now), origin, method, body, 0, caller);
         let kind = if is_forwarded { ErrorKind::MissingKey } else { ErrorKind::Other };
         let reply = crate::api::outcome::Reply::error(kind, text);
-        rig.server.on_outcome(now, id, Outcome::Reply(reply));
+        rig.server.end_handler(now, id, Outcome::Reply(reply));
         assert_eq!(in_flight(&rig.server.forwarding).len(), usize::from(is_forwarded), "{text}");
         if is_forwarded {
             answer(&mut rig, Ok(b"\x80".to_vec()));
@@ -460,14 +460,14 @@ fn snapshot_request_is_forwarded_to_the_leader() {
     let far = connect(&mut rig, SECOND);
     let (now, stream) = (rig.now, StreamId(2));
     assert!(matches!(rig.server.conns.busy(far, stream), Some(crate::server::conns::StreamUse::Stream(_))));
-    rig.server.with_streams(now, |streams, h| streams.on_acked(h, far, stream, ""));
-    rig.server.with_streams(now, |streams, h| streams.on_bytes(h, far, stream, b"archive".to_vec()));
-    rig.server.with_streams(now, |streams, h| streams.on_finished(h, far, stream));
+    rig.server.at_streams(now, |streams, h| streams.on_acked(h, far, stream, ""));
+    rig.server.at_streams(now, |streams, h| streams.on_bytes(h, far, stream, b"archive".to_vec()));
+    rig.server.at_streams(now, |streams, h| streams.on_finished(h, far, stream));
     rig.feed(Input::Timeout);
     assert_eq!(rig.received(conn), b"archive");
     // The leader is lost before it said anything.
     let conn = rig.stream("Operator.SnapshotSave", &options);
-    rig.server.with_streams(now, |streams, h| streams.on_acked(h, far, StreamId(4), ""));
+    rig.server.at_streams(now, |streams, h| streams.on_acked(h, far, StreamId(4), ""));
     rig.feed(Input::Failed { conn: far, error: "reset".to_owned() });
     let reply = SnapshotSaveResponse::from_bytes(&rig.received(conn)).unwrap();
     assert_eq!((reply.error_code, reply.error_msg.as_str()), (500, "rpc error: stream closed"));

@@ -75,7 +75,7 @@ impl Cluster {
                 let passed_to = *self.seen.entry((conn, stream)).or_insert(self.leader);
                 if let Some(result) = self.answer(&purpose, &to, passed_to) {
                     let (now, result) = (self.rig.now, result.map(Vec::into_boxed_slice).map_err(Refusal::from));
-                    self.rig.server.with_outbound(now, |calls, _| calls.on_answer(now, conn, stream, result));
+                    self.rig.server.at_outbound(now, |calls, _| calls.on_answer(now, conn, stream, result));
                 }
             }
             self.rig.wait(STEP);

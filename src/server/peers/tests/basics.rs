@@ -85,7 +85,7 @@ fn replicas_compare_themselves_and_one_that_differs_stops_serving() {
     digest[3] ^= 1;
     let now = world.now;
     let server = world.hosts[wrong].server.as_mut().unwrap();
-    server.with_peers(now, |peers, cx| peers.on_digested(cx, mark, digest));
+    server.at_peers(now, |peers, cx| peers.on_digested(cx, mark, digest));
     world.drain(wrong);
     world.run(Duration::from_secs(1));
     assert!(world.server(wrong).leader.diverged);

@@ -255,7 +255,7 @@ fn a_server_that_is_wiped_again_as_a_learner_leaves_no_member_behind() {
 fn a_leader_that_resumes_from_a_pause_takes_no_member_for_its_own_replacement() {
     let (mut world, [leader, ..]) = started(3);
     let now = world.now;
-    world.hosts[leader].server.as_mut().unwrap().with_peers(now, |peers, cx| {
+    world.hosts[leader].server.as_mut().unwrap().at_peers(now, |peers, cx| {
         // The links are up, and nothing has been read from them for a while.
         peers.machine.peer_table.each(|peer| peer.heard = None);
         peers.changes.look_at = Some(now);

@@ -9,6 +9,7 @@ use std::time::Duration;
 use self::fakes::{Fakes, SERVERS, Script, TRANSFER_TIMEOUT};
 use crate::base::id::ConnId;
 use crate::server::io::Input;
+use crate::server::machine::Machine;
 use crate::server::tests::rig::query_options;
 use crate::wire::body::event::EventStreamRequest;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
@@ -61,7 +62,7 @@ impl Fakes {
     }
 
     fn leave(&mut self, server: usize) {
-        self.relay.leave(self.now, SERVERS[server]);
+        self.relay.leave_server(self.now, SERVERS[server]);
     }
 
     /// Asserts that a subscriber has every entry once and in order, and no error.

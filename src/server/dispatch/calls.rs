@@ -317,7 +317,7 @@ impl Server {
             }
             Outcome::ToNode(to_node) => self.forwarding.call_node(context!(self, now), id, &to_node),
             Outcome::Queue(queue) => {
-                self.with_lock_queue(now, |locks, cx| locks.queue(cx, id, queue));
+                self.lock_queue.queue(context!(self, now), id, queue);
                 Next::Wait
             }
             Outcome::MakeKey { finish } => self.make_key(now, id, finish),
@@ -388,7 +388,7 @@ impl Server {
             Some(ExpiredWait::Forwarded) => {
                 self.forward(now, id, |forwarding, cx| forwarding.on_forward_timeout(cx, id))
             }
-            Some(ExpiredWait::Queued) => self.with_lock_queue(now, |locks, cx| locks.run_turn(cx, id, true)),
+            Some(ExpiredWait::Queued) => self.lock_queue.run_turn(context!(self, now), id, true),
             Some(ExpiredWait::AtNode) => self.forward(now, id, |forwarding, cx| forwarding.on_node_due(cx, id)),
             Some(ExpiredWait::Reloading) => self.on_reload_overdue(now, id),
             Some(ExpiredWait::Parked) | None => {}
@@ -405,7 +405,7 @@ impl Server {
         self.abandon_registration(now, id);
         self.parking.unpark(context!(self, now), id);
         accounting::abandoned(context!(self, now), id);
-        self.with_lock_queue(now, |locks, cx| locks.leave_queue(cx, id));
+        self.lock_queue.leave_queue(context!(self, now), id);
         self.forwarding.cancel_node_call(context!(self, now), id);
         self.forwarding.cancel_forward(context!(self, now), id);
         if let Some(call) = self.calls.remove(id) {
@@ -449,7 +449,7 @@ impl Server {
             },
             _ => None,
         };
-        self.with_lock_queue(now, |locks, cx| locks.leave_queue(cx, id));
+        self.lock_queue.leave_queue(context!(self, now), id);
         if let Some(call) = self.calls.remove(id) {
             self.deliver(now, (id, &call), parked, (result, code), shared);
         }

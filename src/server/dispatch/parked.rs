@@ -90,24 +90,11 @@ impl Server {
         }
     }
 
-    /// Runs `work` on the lock queues, then continues the calls whose turn has come.
-    pub(super) fn with_lock_queue<R>(
-        &mut self,
-        now: Instant,
-        work: impl FnOnce(&mut LockQueue, &mut ServerContext<'_>) -> R,
-    ) -> R {
-        let result = work(&mut self.lock_queue, context!(self, now));
-        while let Some((id, next)) = self.lock_queue.poll_next() {
-            self.calls.resume(id, next);
-        }
-        result
-    }
-
     /// Runs every call that is queued at a lock. The calls keep their positions and are held until there is a leader,
     /// or, with `last`, are answered with the lock's current state.
     pub(super) fn run_lock_waiters(&mut self, now: Instant, last: bool) {
         for id in self.lock_queue.all() {
-            self.with_lock_queue(now, |locks, cx| locks.run_turn(cx, id, last));
+            self.lock_queue.run_turn(context!(self, now), id, last);
         }
     }
 
@@ -142,7 +129,7 @@ impl Server {
         if self.enrolled.is_some() && (touched.everything || touched.keys.contains(&WatchKey::revocations())) {
             self.close_revoked(now, &self.conns.conn_ids());
         }
-        self.with_lock_queue(now, |locks, cx| locks.advance_queues(cx, &touched.vars, touched.everything));
+        self.lock_queue.advance_queues(context!(self, now), &touched.vars, touched.everything);
         if touched.everything {
             if index.0 > self.start_index {
                 let api_index = index.0 + self.index_offset;

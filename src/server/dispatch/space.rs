@@ -100,7 +100,7 @@ impl Server {
             return next;
         }
         let may_free = self.tasks.expiry.ends_locks();
-        if self.with_lock_queue(now, |locks, cx| locks.must_wait(cx, id, &finish, may_free)) {
+        if self.lock_queue.must_wait(context!(self, now), id, &finish, may_free) {
             return Next::Wait;
         }
         let state = self.current_state.load();

@@ -143,8 +143,8 @@ fn only_the_first_lock_waiter_is_routed() {
         locks.queue(context!(t, NOW), id, Queue { namespace: "default".into(), path: "a".into(), wait: MINUTE });
     }
     for id in ids {
-        assert!(matches!(locks.poll_next(), Some((first, Next::Route)) if first == id));
-        assert!(locks.poll_next().is_none());
+        assert!(matches!(t.calls.poll_step(), Some((first, Next::Route)) if first == id));
+        assert!(t.calls.poll_step().is_none());
         locks.leave_queue(context!(t, NOW), id);
     }
     assert_eq!(locks.len(), 0);

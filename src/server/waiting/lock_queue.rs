@@ -51,7 +51,6 @@ pub(in crate::server) struct LockQueue {
     asking: BTreeSet<CallId>,
     /// Writes in flight that may release a lock, by the ID of their call, which may be gone.
     freeing: BTreeMap<CallId, LockKey>,
-    next: VecDeque<(CallId, Next)>,
 }
 
 /// A call that is about to propose acquiring a lock.
@@ -247,11 +246,6 @@ fn is_free(state: &State, place: &LockKey) -> bool {
 
 // Driving the queued calls.
 impl LockQueue {
-    /// Returns a call that has stopped waiting, with its next step.
-    pub(in crate::server) fn poll_next(&mut self) -> Option<(CallId, Next)> {
-        self.next.pop_front()
-    }
-
     /// Makes a call wait for its turn. A call that is already in the queue keeps its position.
     pub(in crate::server) fn queue(&mut self, cx: &mut ServerContext<'_>, id: CallId, queue: Queue) {
         let most = cx.settings.max_query_time;
@@ -259,7 +253,7 @@ impl LockQueue {
         let Some(active) = cx.calls.active(id) else { return };
         if active.last_run {
             // The handler was told not to wait.
-            return self.next.push_back((id, Next::fail("internal error")));
+            return cx.calls.resume(id, Next::fail("internal error"));
         }
         let (decided_at, since) = (active.decided_at, active.since);
         if cx.caller_has_gone(id) {
@@ -273,7 +267,7 @@ impl LockQueue {
                 let turn = LockWait { lock: place.clone(), deadline: wait_deadline(since, queue.wait, most) };
                 self.leave_queue(cx, id);
                 if let Err(text) = self.enter(&place, since, id) {
-                    return self.next.push_back((id, Next::Fail(text)));
+                    return cx.calls.resume(id, Next::Fail(text));
                 }
                 turn
             }
@@ -360,7 +354,7 @@ impl LockQueue {
         }
         active.last_run = last;
         self.set_idle(id, false);
-        self.next.push_back((id, Next::Route));
+        cx.calls.resume(id, Next::Route);
     }
 
     /// Removes a call that is answered or gone from its queue, and advances that queue.

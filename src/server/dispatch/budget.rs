@@ -283,7 +283,7 @@ impl Server {
                 self.note_cut_off(now, conn, part);
                 self.conns.with(now, conn, |now, c| c.reset(now, stream));
                 // The message may have been a node's answer.
-                self.with_outbound(now, |calls, _| calls.on_lost(now, conn, stream, true));
+                self.forwarding.outbound.on_lost(now, conn, stream, true);
             }
         }
         for part in Part::ALL {

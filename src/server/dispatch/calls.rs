@@ -185,7 +185,7 @@ impl Server {
                 }
                 Next::Sent(effects) => {
                     self.effects_for(now, id, effects);
-                    return self.process_outbound(now);
+                    return;
                 }
                 Next::Answer(reply) if reply.effects.contains(&Effect::Reload) => {
                     return self.await_reload(now, id, reply.effects);

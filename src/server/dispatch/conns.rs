@@ -65,9 +65,7 @@ impl Server {
             Some(ConnOrigin::Raft(address)) => {
                 self.with_peers(now, |peers, cx| peers.on_raft_dial_failed(cx, &address, error))
             }
-            Some(ConnOrigin::Pool(address)) => {
-                self.with_outbound(now, |calls, _| calls.on_dial_failed(now, &address, error))
-            }
+            Some(ConnOrigin::Pool(address)) => self.forwarding.outbound.on_dial_failed(now, &address, error),
             Some(ConnOrigin::Node(node_id, to)) => {
                 self.with_node_sessions(now, |sessions, cx| sessions.on_dial_failed(cx, &node_id, &to, error))
             }
@@ -167,7 +165,7 @@ impl Server {
             }
             Event::Writable(stream) => self.with_streams(now, |streams, cx| streams.on_writable(cx, id, stream)),
             Event::Answer { stream, result } => {
-                self.with_outbound(now, |calls, _| calls.on_answer(now, id, stream, result));
+                self.forwarding.outbound.on_answer(now, id, stream, result);
             }
             Event::Acked { stream, error } => {
                 self.with_streams(now, |streams, cx| streams.on_acked(cx, id, stream, &error))
@@ -185,19 +183,17 @@ impl Server {
                     if let Some(relay) = &mut self.relay {
                         relay.agent.on_connected(now, &address);
                     }
-                    self.with_outbound(now, |calls, conns| calls.on_ready(now, conns, id, &address))
+                    self.forwarding.outbound.on_ready(now, &mut self.conns.table, id, &address)
                 }
                 Some(ConnOrigin::Node(node_id, _)) => {
                     self.with_node_sessions(now, |sessions, cx| sessions.on_ready(cx, &node_id, id))
                 }
                 Some(ConnOrigin::Accepted(_)) | None => {}
             },
-            Event::Lost { stream, written } => {
-                self.with_outbound(now, |calls, _| calls.on_lost(now, id, stream, written))
-            }
+            Event::Lost { stream, written } => self.forwarding.outbound.on_lost(now, id, stream, written),
             Event::GoesAway => match self.conns.via(id) {
                 Some(ConnOrigin::Pool(address)) => {
-                    self.with_outbound(now, |calls, _| calls.on_going_away(now, id, &address));
+                    self.forwarding.outbound.on_going_away(now, id, &address);
                     self.with_streams(now, |streams, cx| streams.move_off(cx, id, MoveReason::Voluntary));
                 }
                 // Calls in flight to the node finish on this connection; later ones take another route.
@@ -226,7 +222,7 @@ impl Server {
         if pooled.is_some() && conn.is_refused_as_revoked {
             self.on_relay_refused();
         }
-        self.with_outbound(now, |calls, _| calls.on_closed(now, id, pooled));
+        self.forwarding.outbound.on_closed(now, id, pooled);
         match &info.via {
             ConnOrigin::Raft(address) => self.with_peers(now, |peers, cx| peers.on_raft_closed(cx, id, Some(address))),
             ConnOrigin::Accepted(Listener::Rpc) if conn.protocol() == Protocol::Rpc(FirstByte::Raft) => {

@@ -43,7 +43,6 @@ impl Server {
         if is_due {
             self.resize_budget();
             self.health.outages.probe(context!(self, now), &mut self.forwarding);
-            self.process_outbound(now);
         }
         if self.health.take_urgency() || is_due || effect == HealthEffect::AtOnce {
             self.check_health(now);

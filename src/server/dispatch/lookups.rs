@@ -36,7 +36,6 @@ impl Server {
     pub(super) fn on_token_refused(&mut self, now: Instant, request: &[u8], kind: ErrorKind) {
         if let Some(token) = text_at(request, &["AuthToken"]).filter(|_| self.relay.is_some()) {
             self.lookups.on_refusal(context!(self, now), &mut self.forwarding, token, kind != ErrorKind::Denied);
-            self.process_outbound(now);
         }
     }
 
@@ -56,7 +55,6 @@ impl Server {
                 Some((id, Due::Step(next))) => self.calls.resume(id, next),
                 Some((id, Due::OldResult(body))) => self.dns.on_old_result(context!(self, now), id, body),
             }
-            self.process_outbound(now);
             self.health.arm();
         }
     }

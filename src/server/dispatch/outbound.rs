@@ -32,9 +32,9 @@ impl Server {
 
     pub(super) fn on_outbound_due(&mut self, now: Instant) {
         self.forwarding.servers.reachability.forget_failures(now);
-        self.with_outbound(now, |calls, conns| calls.on_due(now, conns, ConnInfo::is_busy));
+        self.forwarding.outbound.on_due(now, &mut self.conns.table, ConnInfo::is_busy);
         while let Some(ticket) = self.forwarding.outbound.pop_overdue(now, |to| self.conns.received_at(to)) {
-            self.with_outbound(now, |calls, conns| calls.time_out(now, conns, ticket));
+            self.forwarding.outbound.time_out(now, &mut self.conns.table, ticket);
         }
         self.forwarding.ask_regions(context!(self, now));
     }
@@ -47,7 +47,6 @@ impl Server {
             self.forwarding.cancel_forward(context!(self, now), id);
             self.calls.fail(id, after_hold(self.leader.view()));
         }
-        self.process_outbound(now);
         while self.with_relay(now, |relay, cx, forwarding| relay.discovery.send_next(cx, forwarding)) == Some(true) {}
         for key in self.forwarding.due_streams(now) {
             self.forward_stream(now, key, |forwarding, cx, streams| forwarding.on_stream_due(cx, streams, key));
@@ -84,44 +83,33 @@ impl Server {
         }
     }
 
-    /// Runs `work` on the outbound calls, then handles their outputs.
-    pub(in crate::server) fn with_outbound<R>(
-        &mut self,
-        now: Instant,
-        work: impl FnOnce(&mut Outbound<Purpose>, &mut Table<ConnInfo>) -> R,
-    ) -> R {
-        let result = work(&mut self.forwarding.outbound, &mut self.conns.table);
-        self.process_outbound(now);
-        result
-    }
-
-    /// Handles the outputs of the outbound calls: dials, metrics, and the results of finished calls.
-    pub(super) fn process_outbound(&mut self, now: Instant) {
+    /// Has a relay check its servers soon if calls wait for a connection.
+    pub(super) fn watch_dials(&mut self, now: Instant) {
         if let Some(relay) = &mut self.relay
             && self.forwarding.outbound.waiting() > 0
         {
             relay.discovery.expect_answer(now);
         }
-        while let Some(output) = self.forwarding.outbound.poll_output() {
-            match output {
-                outbound::Output::Dial(address) => self.dials.dial(&mut self.outputs, ConnOrigin::Pool(address)),
-                outbound::Output::Sent(ticket, Purpose::Call(id)) => {
-                    if let Some(relay) = &mut self.relay {
-                        relay.discovery.expect_answer(now);
-                    }
-                    self.forwarding.on_forward_sent(context!(self, now), id, ticket)
+    }
+
+    /// Handles an output of the outbound calls: a dial, a metric, or the result of a call.
+    pub(super) fn on_outbound_output(&mut self, now: Instant, output: outbound::Output<Purpose>) {
+        match output {
+            outbound::Output::Dial(address) => self.dials.dial(&mut self.outputs, ConnOrigin::Pool(address)),
+            outbound::Output::Sent(ticket, Purpose::Call(id)) => {
+                if let Some(relay) = &mut self.relay {
+                    relay.discovery.expect_answer(now);
                 }
-                outbound::Output::Sent(..) => {}
-                outbound::Output::Ended { ticket, purpose, to, how } => {
-                    self.on_outbound(now, ticket, purpose, &to, how)
-                }
-                outbound::Output::Count(id) => self.outputs.metrics.count(id),
-                outbound::Output::Discarded { to, idle, reason } => {
-                    self.outputs.metrics.count_labelled(Id::PoolDiscard, reason);
-                    let millis = idle.as_millis();
-                    let text = format!("closing bad idle connection: server={to} idle_ms={millis} error={reason:?}");
-                    self.outputs.log(Level::Debug, text);
-                }
+                self.forwarding.on_forward_sent(context!(self, now), id, ticket)
+            }
+            outbound::Output::Sent(..) => {}
+            outbound::Output::Ended { ticket, purpose, to, how } => self.on_outbound(now, ticket, purpose, &to, how),
+            outbound::Output::Count(id) => self.outputs.metrics.count(id),
+            outbound::Output::Discarded { to, idle, reason } => {
+                self.outputs.metrics.count_labelled(Id::PoolDiscard, reason);
+                let millis = idle.as_millis();
+                let text = format!("closing bad idle connection: server={to} idle_ms={millis} error={reason:?}");
+                self.outputs.log(Level::Debug, text);
             }
         }
     }
@@ -216,7 +204,6 @@ impl Server {
         let ctx = self.own_ctx();
         let pass = self.leader.known.leader.map(|leader| self.peers.machine.own_pass(leader.0));
         self.forwarding.send_session_action(context!(self, now), &ctx, pass.unwrap_or_default());
-        self.process_outbound(now);
     }
 
     /// Handles the result of opening one of this server's own sessions.

@@ -50,7 +50,9 @@ impl Server {
     /// The loop ends, because whatever is tried again waits for a timer or for another input.
     pub(in crate::server) fn settle(&mut self, now: Instant) {
         loop {
-            if let Some((id, next)) = self.calls.poll_step() {
+            if let Some(output) = self.forwarding.outbound.poll_output() {
+                self.on_outbound_output(now, output);
+            } else if let Some((id, next)) = self.calls.poll_step() {
                 self.advance_call(now, id, next);
             } else if let Some(notice) = self.notices.pop_front() {
                 self.on_notice(now, notice);
@@ -65,6 +67,7 @@ impl Server {
                 break;
             }
         }
+        self.watch_dials(now);
         // Bytes leave last, so that the audit line of a call precedes its reply.
         while let Some(output) = self.conns.table.poll_output() {
             self.outputs.output(super::conns::socket_output(output));

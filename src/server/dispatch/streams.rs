@@ -82,7 +82,7 @@ impl Server {
     ) {
         match work(&mut self.forwarding, context!(self, now), &self.streams) {
             StreamNext::Wait => {}
-            StreamNext::Sent => self.process_outbound(now),
+
             // This server cannot continue a stream that another region has served.
             StreamNext::Run if self.streams.is_moving(key) => {
                 self.with_streams(now, |streams, cx| streams.refuse(cx, key, "No path to region"))

@@ -34,7 +34,7 @@ impl Forwarding {
         // None here: another server may have one (R1.61).
         let hop = cx.calls.active(id).is_none_or(|active| active.fields.hop);
         let verdict = self.locate_node(cx, SearchOwner::Call(id), to_node, hop);
-        verdict.map_or(Next::Sent(Vec::new()), |verdict| self.on_found_for_call(cx, id, verdict))
+        verdict.map_or(Next::Wait, |verdict| self.on_found_for_call(cx, id, verdict))
     }
 
     /// Answers a call with the node's reply, or with an error if the stream was lost.

@@ -95,10 +95,9 @@ fn is_far_ahead(body: &[u8], applied: u64) -> bool {
 /// The next step for a streaming call.
 #[must_use]
 pub(in crate::server) enum StreamNext {
-    /// Do nothing: the call is held, or its caller is gone.
+    /// Do nothing: the call is held or waits for another server, or its caller is gone.
     Wait,
-    /// Outbound calls were made for it, whose outputs must be handled.
-    Sent,
+
     /// Run the call's handler on this server.
     Run,
     /// Bridge the call to a node behind this relay.
@@ -302,7 +301,7 @@ impl Forwarding {
         let outgoing = OutboundRequest { is_stream: true, ..OutboundRequest::call(method.name, argument.into()) };
         let ticket = Some(self.call(cx, &to, Purpose::Stream(key), outgoing, None));
         self.streams.waiting.insert(key, PendingStream { ticket, to, toward, since, next });
-        StreamNext::Sent
+        StreamNext::Wait
     }
 
     /// Handles a failure to open the upstream stream: tries the next candidate server, holds the call or refuses it.
@@ -382,7 +381,12 @@ impl Forwarding {
     /// Returns the streaming calls that must be routed again when the leader changes.
     pub(in crate::server) fn streams_for_leader(&self) -> Vec<Key> {
         self.streams.keys(|waiting| {
-            matches!(waiting.toward, StreamDestination::Leader | StreamDestination::Nobody | StreamDestination::Any(_))
+            // The result of an attempt that has ended is still queued, and may be an open stream.
+            waiting.ticket.is_none_or(|ticket| self.outbound.stage(ticket).is_some())
+                && matches!(
+                    waiting.toward,
+                    StreamDestination::Leader | StreamDestination::Nobody | StreamDestination::Any(_)
+                )
         })
     }
 
@@ -397,7 +401,7 @@ impl Forwarding {
     ) -> StreamNext {
         let hop = route_fields(&to_node.body, 0).is_ok_and(|fields| fields.hop);
         let verdict = self.locate_node(cx, SearchOwner::Stream(key), to_node, hop);
-        verdict.map_or(StreamNext::Sent, |verdict| self.on_found_for_stream(cx, streams, key, verdict))
+        verdict.map_or(StreamNext::Wait, |verdict| self.on_found_for_stream(cx, streams, key, verdict))
     }
 
     /// Forwards a stream to the server that the search found, or refuses it if there is none.

@@ -63,7 +63,7 @@ impl TopCalls {
             return Next::Answer(with_own_rows(cx, gathered));
         }
         self.0.insert(id, (asked, gathered));
-        Next::Sent(Vec::new())
+        Next::Wait
     }
 
     /// Records a server's reply or failure, and answers the call after the last one.

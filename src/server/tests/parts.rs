@@ -19,7 +19,7 @@ impl Server {
         now: Instant,
         work: impl FnOnce(&mut Outbound<Purpose>, &mut Table<ConnInfo>),
     ) {
-        self.with_outbound(now, work);
+        work(&mut self.forwarding.outbound, &mut self.conns.table);
         self.settle(now);
     }
 

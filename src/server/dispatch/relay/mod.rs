@@ -54,7 +54,6 @@ impl Server {
             self.health.check_soon();
         }
         self.advance_registrations(now);
-        self.process_outbound(now);
         Some(result)
     }
 
@@ -96,7 +95,6 @@ impl Server {
     fn on_servers_changed(&mut self, now: Instant, leader: Arc<str>) {
         let is_new_leader = self.ctx.leader_rpc_addr != leader;
         (self.ctx.known_leader, self.ctx.leader_rpc_addr) = (!leader.is_empty(), leader);
-        self.process_outbound(now);
         if let Some(relay) = &mut self.relay {
             relay.node_sessions.leave_servers(context!(self, now), |to| !self.forwarding.servers.is_alive(to));
             if is_new_leader && self.ctx.known_leader {

@@ -6,6 +6,7 @@ use crate::base::id::ConnId;
 use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::io::{ClusterOutput, Output};
+use crate::server::relay::role::RelayRole;
 
 use super::health::HealthEffect;
 
@@ -52,6 +53,10 @@ impl Server {
         loop {
             if let Some(output) = self.forwarding.outbound.poll_output() {
                 self.on_outbound_output(now, output);
+            } else if let Some(event) = self.relay.as_mut().and_then(RelayRole::poll_event) {
+                self.on_relay_event(now, event);
+            } else if let Some((id, step)) = self.relay.as_mut().and_then(|relay| relay.agent.changes.poll_step()) {
+                self.on_agent_step(now, id, step);
             } else if let Some((id, next)) = self.calls.poll_step() {
                 self.advance_call(now, id, next);
             } else if let Some(notice) = self.notices.pop_front() {

@@ -56,7 +56,7 @@ impl RelayRole {
         })
     }
 
-    /// Returns the next event. Drain the events after calling any other method.
+    /// Returns the next event.
     pub(in crate::server) fn poll_event(&mut self) -> Option<RelayEvent> {
         self.events.pop_front()
     }

@@ -23,41 +23,39 @@ use crate::server::streams::MoveReason;
 use crate::server::tables::calls::Origin;
 
 impl Server {
-    /// Runs `work` on a relay, then handles its events and the outputs of its calls. Returns `None` on a server.
+    /// Runs `work` on a relay. Returns `None` on a server.
     pub(super) fn with_relay<R>(
         &mut self,
         now: Instant,
         work: impl FnOnce(&mut RelayRole, &mut ServerContext<'_>, &mut Forwarding) -> R,
     ) -> Option<R> {
-        let result = work(self.relay.as_mut()?, context!(self, now), &mut self.forwarding);
-        while let Some(relay) = &mut self.relay
-            && let Some(event) = relay.poll_event()
-        {
-            match event {
-                RelayEvent::ServersChanged => {
-                    let leader = Arc::clone(&relay.discovery.leader);
-                    self.on_servers_changed(now, leader);
-                }
-                RelayEvent::RulesChecked => {
-                    self.http.info.visitors = relay.server_rules.origin_policy(&self.settings);
-                    // The relay is ready only now, so that it treats its first HTTP request like every later one.
-                    if relay.server_rules.allows_serving() {
-                        self.status.report_ready(context!(self, now), self.forwarding.servers.neighbours().len());
-                    }
-                }
-                RelayEvent::TableChecked => {}
-                RelayEvent::ClusterChanged => self.lookups.clear(),
-                RelayEvent::TokenRefused(token) => {
-                    self.lookups.on_refusal(context!(self, now), &mut self.forwarding, &token.0, false)
-                }
-            }
-            self.health.check_soon();
-        }
-        self.advance_registrations(now);
-        Some(result)
+        Some(work(self.relay.as_mut()?, context!(self, now), &mut self.forwarding))
     }
 
-    /// Runs `work` on a relay's agent, then handles the outputs of the calls that it has made.
+    pub(super) fn on_relay_event(&mut self, now: Instant, event: RelayEvent) {
+        let Some(relay) = &mut self.relay else { return };
+        match event {
+            RelayEvent::ServersChanged => {
+                let leader = Arc::clone(&relay.discovery.leader);
+                self.on_servers_changed(now, leader);
+            }
+            RelayEvent::RulesChecked => {
+                self.http.info.visitors = relay.server_rules.origin_policy(&self.settings);
+                // The relay is ready only now, so that it treats its first HTTP request like every later one.
+                if relay.server_rules.allows_serving() {
+                    self.status.report_ready(context!(self, now), self.forwarding.servers.neighbours().len());
+                }
+            }
+            RelayEvent::TableChecked => {}
+            RelayEvent::ClusterChanged => self.lookups.clear(),
+            RelayEvent::TokenRefused(token) => {
+                self.lookups.on_refusal(context!(self, now), &mut self.forwarding, &token.0, false)
+            }
+        }
+        self.health.check_soon();
+    }
+
+    /// Runs `work` on a relay's agent.
     pub(super) fn with_agent(
         &mut self,
         now: Instant,

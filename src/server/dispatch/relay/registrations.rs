@@ -9,6 +9,7 @@ use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::calls::audit;
 use crate::server::context::{Next, context};
+use crate::server::relay::role::RelayRole;
 use crate::server::tables::calls::{Call, Origin, Phase};
 use crate::server::tables::parked::Query;
 use crate::wire::body::catalog::CatalogResponse;
@@ -75,35 +76,30 @@ impl Server {
         }
     }
 
-    /// Takes the steps that the agent has decided on.
-    pub(in crate::server::dispatch) fn advance_registrations(&mut self, now: Instant) {
-        while let Some(agent) = self.relay.as_mut().map(|relay| &mut relay.agent)
-            && let Some((id, step)) = agent.changes.poll_step()
-        {
-            let Some(active) = self.calls.active(id) else { continue };
-            match step {
-                CallStep::Ask(question) => {
-                    let query = Query { body: question.to_shared(), ..active.query.clone() };
-                    let fields = active.fields.clone();
-                    let question = self.calls.begin(now, Origin::Agent(id), query, fields, None);
-                    agent.questions.insert(id, question);
-                    self.calls.resume(question, Next::Route);
+    /// Takes a step that the agent has decided on.
+    pub(in crate::server::dispatch) fn on_agent_step(&mut self, now: Instant, id: CallId, step: CallStep) {
+        let Some((active, RelayRole { agent, .. })) = self.calls.active(id).zip(self.relay.as_mut()) else { return };
+        match step {
+            CallStep::Ask(question) => {
+                let query = Query { body: question.to_shared(), ..active.query.clone() };
+                let fields = active.fields.clone();
+                let question = self.calls.begin(now, Origin::Agent(id), query, fields, None);
+                agent.questions.insert(id, question);
+                self.calls.resume(question, Next::Route);
+            }
+            CallStep::Answer(result, accessor) => {
+                // A server has at most reported the permissions, so a refusal is counted and logged here.
+                active.answered_remotely &= result.is_ok();
+                if let Some(question) = agent.questions.remove(&id) {
+                    self.abandon(now, question);
                 }
-                CallStep::Answer(result, accessor) => {
-                    // A server has at most reported the permissions, so a refusal is counted and logged here.
-                    active.answered_remotely &= result.is_ok();
-                    if let Some(question) = agent.questions.remove(&id) {
-                        self.abandon(now, question);
-                    }
-                    if let Some(accessor) = accessor.filter(|_| self.settings.audit) {
-                        let error = result.as_ref().err().map_or("", String::as_str);
-                        audit::relay_command(context!(self, now), id, accessor, error);
-                    }
-                    let body =
-                        result.map(|json| CatalogResponse { json: Bytes(json), ..Default::default() }.to_shared());
-                    let reply = Reply::of(body.map_or_else(ReplyResult::Error, ReplyResult::Body));
-                    self.calls.resume(id, Next::Answer(reply));
+                if let Some(accessor) = accessor.filter(|_| self.settings.audit) {
+                    let error = result.as_ref().err().map_or("", String::as_str);
+                    audit::relay_command(context!(self, now), id, accessor, error);
                 }
+                let body = result.map(|json| CatalogResponse { json: Bytes(json), ..Default::default() }.to_shared());
+                let reply = Reply::of(body.map_or_else(ReplyResult::Error, ReplyResult::Body));
+                self.calls.resume(id, Next::Answer(reply));
             }
         }
     }

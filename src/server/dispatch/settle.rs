@@ -57,6 +57,8 @@ impl Server {
                 self.on_relay_event(now, event);
             } else if let Some((id, step)) = self.relay.as_mut().and_then(|relay| relay.agent.changes.poll_step()) {
                 self.on_agent_step(now, id, step);
+            } else if let Some(action) = self.streams.poll_action() {
+                self.on_stream_action(now, action);
             } else if let Some((id, next)) = self.calls.poll_step() {
                 self.advance_call(now, id, next);
             } else if let Some(notice) = self.notices.pop_front() {

@@ -35,7 +35,7 @@ impl Server {
         (&mut self.streams, stream_cx)
     }
 
-    /// Runs `work` on the served streams, then performs their actions.
+    /// Runs `work` on the served streams.
     pub(in crate::server) fn with_streams<R>(
         &mut self,
         now: Instant,
@@ -43,26 +43,21 @@ impl Server {
     ) -> R {
         let (streams, mut stream_cx) = self.stream_context(now);
         let result = work(streams, &mut stream_cx);
-        self.apply_stream_actions(now);
+        self.with_restores(now, |_| ());
         result
     }
 
-    fn apply_stream_actions(&mut self, now: Instant) {
-        while let Some(action) = self.streams.poll_action() {
-            match action {
-                StreamAction::Route(key) => self.route_stream(now, key),
-                StreamAction::CutOff(conn) => self.note_cut_off(now, conn, Part::Streams),
-                StreamAction::Compress(key, archive) => {
-                    self.run_own(Work::Compress(archive), JobPurpose::Download(key))
-                }
-                StreamAction::ServerFailed(address) => self.forwarding.servers.note_failure(now, &address),
-                StreamAction::EndedByServer(request) => self.on_token_refused(now, &request, ErrorKind::Denied),
-                StreamAction::NoNode(key, to_node) => self.forward_stream(now, key, |forwarding, cx, streams| {
-                    forwarding.no_node_here(cx, streams, key, &to_node)
-                }),
-            }
+    pub(super) fn on_stream_action(&mut self, now: Instant, action: StreamAction) {
+        match action {
+            StreamAction::Route(key) => self.route_stream(now, key),
+            StreamAction::CutOff(conn) => self.note_cut_off(now, conn, Part::Streams),
+            StreamAction::Compress(key, archive) => self.run_own(Work::Compress(archive), JobPurpose::Download(key)),
+            StreamAction::ServerFailed(address) => self.forwarding.servers.note_failure(now, &address),
+            StreamAction::EndedByServer(request) => self.on_token_refused(now, &request, ErrorKind::Denied),
+            StreamAction::NoNode(key, to_node) => self.forward_stream(now, key, |forwarding, cx, streams| {
+                forwarding.no_node_here(cx, streams, key, &to_node)
+            }),
         }
-        self.with_restores(now, |_| ());
     }
 
     /// Decides which server serves a streaming call, then runs, forwards, holds or refuses it.

@@ -49,7 +49,7 @@ impl Server {
                 use_keys(&mut self.ctx, &self.current_state.load(), signer, cipher);
                 self.begin_to_serve(now);
             }
-            PeerEvent::KeyFiles(id, files) => self.with_restores(now, |restores| restores.on_key_files(id, &files)),
+            PeerEvent::KeyFiles(id, files) => self.restores.on_key_files(id, &files),
             PeerEvent::Call(id, next) => self.calls.resume(id, next),
             PeerEvent::SpaceTransferEnded => self.space.on_led_elsewhere(),
             PeerEvent::Diverged => {

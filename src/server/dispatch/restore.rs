@@ -39,7 +39,7 @@ impl Server {
             cipher: cipher.as_deref(),
             leader: &name,
         };
-        self.with_restores(now, |restores| restores.on_unpacked(id, run, result, &target));
+        self.restores.on_unpacked(id, run, result, &target);
     }
 
     /// Drops the chunks that a failed restore has left in the state, where they would fill every snapshot and backup.
@@ -49,30 +49,24 @@ impl Server {
         }
     }
 
-    /// Runs `work` on the restore state machine, then performs its actions.
-    pub(super) fn with_restores(&mut self, now: Instant, work: impl FnOnce(&mut Restores)) {
-        work(&mut self.restores);
-        while let Some(action) = self.restores.poll_action() {
-            if let RestoreAction::Ended(_, result) | RestoreAction::Tell(_, result) = &action {
-                let index = result.as_ref().map(|restored| restored.index.0).map_err(|(_, text)| text.as_str());
-                audit::without_caller(context!(self, now), "Operator.SnapshotRestore", "", index);
+    pub(super) fn on_restore_action(&mut self, now: Instant, action: RestoreAction) {
+        if let RestoreAction::Ended(_, result) | RestoreAction::Tell(_, result) = &action {
+            let index = result.as_ref().map(|restored| restored.index.0).map_err(|(_, text)| text.as_str());
+            audit::without_caller(context!(self, now), "Operator.SnapshotRestore", "", index);
+        }
+        match action {
+            RestoreAction::Unpack { run, archive } => self.run_own(Work::Restore { archive }, JobPurpose::Restore(run)),
+            RestoreAction::ReadKeys(id, key_ids) => {
+                self.with_peers(now, |peers, cx| peers.exchange(cx, |keys, _, _| keys.find(id, key_ids)))
             }
-            match action {
-                RestoreAction::Unpack { run, archive } => {
-                    self.run_own(Work::Restore { archive }, JobPurpose::Restore(run))
+            RestoreAction::Propose(command, id) => self.writes.propose_own(command, OwnProposal::Restore(id)),
+            RestoreAction::Ended(caller, result) => {
+                self.on_restored(now, &result);
+                if let Some(caller) = caller {
+                    self.send_restore_result(now, caller, result);
                 }
-                RestoreAction::ReadKeys(id, key_ids) => {
-                    self.with_peers(now, |peers, cx| peers.exchange(cx, |keys, _, _| keys.find(id, key_ids)))
-                }
-                RestoreAction::Propose(command, id) => self.writes.propose_own(command, OwnProposal::Restore(id)),
-                RestoreAction::Ended(caller, result) => {
-                    self.on_restored(now, &result);
-                    if let Some(caller) = caller {
-                        self.send_restore_result(now, caller, result);
-                    }
-                }
-                RestoreAction::Tell(caller, result) => self.send_restore_result(now, caller, result),
             }
+            RestoreAction::Tell(caller, result) => self.send_restore_result(now, caller, result),
         }
     }
 

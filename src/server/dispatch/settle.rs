@@ -51,7 +51,9 @@ impl Server {
     /// The loop ends, because whatever is tried again waits for a timer or for another input.
     pub(in crate::server) fn settle(&mut self, now: Instant) {
         loop {
-            if let Some(output) = self.forwarding.outbound.poll_output() {
+            if let Some(action) = self.restores.poll_action() {
+                self.on_restore_action(now, action);
+            } else if let Some(output) = self.forwarding.outbound.poll_output() {
                 self.on_outbound_output(now, output);
             } else if let Some(event) = self.relay.as_mut().and_then(RelayRole::poll_event) {
                 self.on_relay_event(now, event);

@@ -42,9 +42,7 @@ impl Server {
         work: impl FnOnce(&mut ServedStreams, &mut StreamContext<'_>) -> R,
     ) -> R {
         let (streams, mut stream_cx) = self.stream_context(now);
-        let result = work(streams, &mut stream_cx);
-        self.with_restores(now, |_| ());
-        result
+        work(streams, &mut stream_cx)
     }
 
     pub(super) fn on_stream_action(&mut self, now: Instant, action: StreamAction) {

@@ -51,7 +51,9 @@ impl Server {
     /// The loop ends, because whatever is tried again waits for a timer or for another input.
     pub(in crate::server) fn settle(&mut self, now: Instant) {
         loop {
-            if let Some(action) = self.restores.poll_action() {
+            if let Some(action) = self.tasks.poll_action() {
+                self.on_task_action(now, action);
+            } else if let Some(action) = self.restores.poll_action() {
                 self.on_restore_action(now, action);
             } else if let Some(output) = self.forwarding.outbound.poll_output() {
                 self.on_outbound_output(now, output);

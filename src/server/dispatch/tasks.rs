@@ -29,7 +29,7 @@ use crate::wire::class::with_status;
 use crate::wire::entry::{Command, CommandTag};
 
 impl Server {
-    /// Passes an input to the leader tasks and performs their actions.
+    /// Passes an input to the leader tasks.
     pub(super) fn drive_tasks(&mut self, now: Instant, input: tasks::Input<'_>) {
         let state = self.current_state.load_full();
         let newest_key = state.signing_keys().last().map(|key| key.key_id.as_str());
@@ -58,26 +58,27 @@ impl Server {
                 .then(|| self.peers.check_all_support(&state, CommandTag::WithSecrets as u64)),
         };
         self.tasks.handle_input(&moment, input);
-        let mut refused = Vec::new();
-        while let Some(action) = self.tasks.poll_action() {
-            match action {
-                TaskAction::Propose(command, purpose) => refused.extend(self.propose_for_task(command, purpose)),
-                TaskAction::Log(level, text) => self.outputs.log(level, text),
-                TaskAction::Count(id, more) => self.outputs.metrics.add(id, more),
-                TaskAction::RecheckPermissions => self.recheck_permissions(now),
-                TaskAction::Reencrypt { run, most } => self.run_own(Work::Reseal { most }, JobPurpose::Reencrypt(run)),
-                TaskAction::BackUp { keep, take: false } => {
-                    self.outputs.output(Output::Backup(BackupRequest::Look { keep }))
-                }
-                TaskAction::BackUp { keep, take: true } => {
-                    let (state, at) = (Arc::clone(&state), self.ctx.wall);
-                    let meta = snapshot::meta(&state, &self.ctx_with_status());
-                    self.outputs.output(Output::Backup(BackupRequest::Take { keep, state, meta, at }));
+    }
+
+    pub(super) fn on_task_action(&mut self, now: Instant, action: TaskAction) {
+        match action {
+            TaskAction::Propose(command, purpose) => {
+                if let Some((purpose, text)) = self.propose_for_task(command, purpose) {
+                    self.drive_tasks(now, tasks::Input::Settled(purpose, &Resolution::Rejected(text)));
                 }
             }
-        }
-        for (purpose, text) in refused {
-            self.drive_tasks(now, tasks::Input::Settled(purpose, &Resolution::Rejected(text)));
+            TaskAction::Log(level, text) => self.outputs.log(level, text),
+            TaskAction::Count(id, more) => self.outputs.metrics.add(id, more),
+            TaskAction::RecheckPermissions => self.recheck_permissions(now),
+            TaskAction::Reencrypt { run, most } => self.run_own(Work::Reseal { most }, JobPurpose::Reencrypt(run)),
+            TaskAction::BackUp { keep, take: false } => {
+                self.outputs.output(Output::Backup(BackupRequest::Look { keep }))
+            }
+            TaskAction::BackUp { keep, take: true } => {
+                let (state, at) = (self.current_state.load_full(), self.ctx.wall);
+                let meta = snapshot::meta(&state, &self.ctx_with_status());
+                self.outputs.output(Output::Backup(BackupRequest::Take { keep, state, meta, at }));
+            }
         }
     }
 

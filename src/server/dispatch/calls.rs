@@ -347,7 +347,7 @@ impl Server {
                 ControlFlow::Break(next) => self.calls.resume(id, next),
             },
             Some(OwnProposal::Task(purpose)) => self.drive_tasks(now, tasks::Input::Settled(purpose, &resolution)),
-            Some(OwnProposal::NewKey) => self.with_keyring(now, |keys, _| keys.on_settled(resolution)),
+            Some(OwnProposal::NewKey) => self.keys.on_settled(resolution),
             Some(OwnProposal::Restore(id)) => self.restores.on_settled(id, resolution),
             Some(OwnProposal::ServerWritten) => self.with_peers(now, |peers, _| peers.on_server_written()),
             Some(OwnProposal::Member) => self.with_peers(now, |peers, cx| peers.on_change_resolved(cx, id, resolution)),

@@ -223,7 +223,7 @@ impl Server {
         }
         self.drop_abandoned_restore();
         if self.peers.shares_keys() {
-            return self.with_keyring(now, KeyManager::use_shared);
+            return self.with_keyring(KeyManager::use_shared);
         }
         let key_id = state.signing_keys().last().map(|key| key.key_id.clone());
         self.outputs.output(Output::MakeSigningKey { key_id, fresh: false });

@@ -123,7 +123,7 @@ impl Server {
             Input::AuditSynced { ticket, is_durable } => self.on_audit_synced(now, ticket, is_durable),
             Input::NotEnqueued { id } => self.on_not_enqueued(now, id),
             Input::Keys { signer, sealer } => self.on_keys(now, signer, sealer),
-            Input::NoKey { error } => self.with_keyring(now, |keys, _| keys.on_no_key(&error)),
+            Input::NoKey { error } => self.keys.on_no_key(&error),
             Input::LogLine(line) => self.with_streams(now, |streams, cx| streams.on_log_line(cx, &line)),
             Input::Reload(reload) => self.on_reload(now, *reload),
             Input::ReloadEnded(result) => self.on_reload_ended(now, result),
@@ -231,7 +231,7 @@ impl Server {
         let read_until = self.stalls.read_until(now);
         while self.with_streams(now, ServedStreams::pop_due) {}
         self.drive_tasks(now, TaskInput::Due { silent_server: self.peers.silent_server(read_until) });
-        self.with_keyring(now, |keys, _| keys.on_due(now));
+        self.keys.on_due(now);
         self.check_key_files(now);
         self.with_peers(now, |peers, cx| peers.on_due(cx, read_until));
         self.drain_after_handover(now);

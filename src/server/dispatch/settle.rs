@@ -53,6 +53,8 @@ impl Server {
         loop {
             if let Some(action) = self.tasks.poll_action() {
                 self.on_task_action(now, action);
+            } else if let Some(action) = self.keys.poll_action() {
+                self.on_keyring_action(now, action);
             } else if let Some(action) = self.restores.poll_action() {
                 self.on_restore_action(now, action);
             } else if let Some(output) = self.forwarding.outbound.poll_output() {

@@ -135,7 +135,7 @@ impl Server {
             return Next::Fail(with_status(429, "a new key is being made already"));
         }
         self.calls.enter(id, Step::MakingKey);
-        self.with_keyring(now, |_, _| ());
+
         Next::Wait
     }
 
@@ -162,7 +162,7 @@ impl Server {
             let key_ids = cipher.ids().map(str::to_owned).collect();
             self.writes.send_input(consensus::Input::Lease(lease::io::Input::KeysLoaded(key_ids)));
         }
-        self.with_keyring(now, |keys, cx| keys.on_keys(cx, signer, cipher));
+        self.with_keyring(|keys, cx| keys.on_keys(cx, signer, cipher));
         self.stages.push_back(Stage::KeysLoaded);
     }
 
@@ -233,8 +233,8 @@ impl Server {
         }
     }
 
-    /// Runs `work` on the key ring, then performs its actions.
-    pub(super) fn with_keyring(&mut self, now: Instant, work: impl FnOnce(&mut KeyManager, &KeyringContext<'_>)) {
+    /// Runs `work` on the key ring.
+    pub(super) fn with_keyring(&mut self, work: impl FnOnce(&mut KeyManager, &KeyringContext<'_>)) {
         let state = self.current_state.load_full();
         let cx = KeyringContext {
             wall: self.ctx.wall,
@@ -244,31 +244,31 @@ impl Server {
             signer: self.ctx.signer.as_deref(),
         };
         work(&mut self.keys, &cx);
-        while let Some(action) = self.keys.poll_action() {
-            match action {
-                KeyringAction::Load { key_id, fresh } => self.outputs.output(Output::MakeSigningKey { key_id, fresh }),
-                KeyringAction::Spread(fresh) => self
-                    .with_peers(now, |peers, cx| peers.exchange(cx, |exchange, ring, _| exchange.spread(ring, fresh))),
-                KeyringAction::FetchMissing => {
-                    self.with_peers(now, |peers, cx| peers.exchange(cx, |exchange, ring, _| exchange.look_anew(ring)))
-                }
-                KeyringAction::Use(signer, cipher) => {
-                    use_keys(&mut self.ctx, &self.current_state.load(), signer, cipher)
-                }
-                KeyringAction::Serve => self.begin_to_serve(now),
-                KeyringAction::Refuse(call, text) => {
-                    if self.waits_for_key(call) {
-                        self.calls.fail(call, text);
-                    }
-                }
-                KeyringAction::Finish(call, finish, resolved) => {
-                    if self.waits_for_key(call) {
-                        self.note_new_key(call, resolved.index);
-                        self.finish(now, call, &finish, &resolved);
-                    }
-                }
-                KeyringAction::Log(level, text) => self.outputs.log(level, text),
+    }
+
+    pub(super) fn on_keyring_action(&mut self, now: Instant, action: KeyringAction) {
+        match action {
+            KeyringAction::Load { key_id, fresh } => self.outputs.output(Output::MakeSigningKey { key_id, fresh }),
+            KeyringAction::Spread(fresh) => {
+                self.with_peers(now, |peers, cx| peers.exchange(cx, |exchange, ring, _| exchange.spread(ring, fresh)))
             }
+            KeyringAction::FetchMissing => {
+                self.with_peers(now, |peers, cx| peers.exchange(cx, |exchange, ring, _| exchange.look_anew(ring)))
+            }
+            KeyringAction::Use(signer, cipher) => use_keys(&mut self.ctx, &self.current_state.load(), signer, cipher),
+            KeyringAction::Serve => self.begin_to_serve(now),
+            KeyringAction::Refuse(call, text) => {
+                if self.waits_for_key(call) {
+                    self.calls.fail(call, text);
+                }
+            }
+            KeyringAction::Finish(call, finish, resolved) => {
+                if self.waits_for_key(call) {
+                    self.note_new_key(call, resolved.index);
+                    self.finish(now, call, &finish, &resolved);
+                }
+            }
+            KeyringAction::Log(level, text) => self.outputs.log(level, text),
         }
     }
 

@@ -51,7 +51,9 @@ impl Server {
     /// The loop ends, because whatever is tried again waits for a timer or for another input.
     pub(in crate::server) fn settle(&mut self, now: Instant) {
         loop {
-            if let Some(action) = self.tasks.poll_action() {
+            if let Some(action) = self.space.poll_action() {
+                self.on_space_action(now, action);
+            } else if let Some(action) = self.tasks.poll_action() {
                 self.on_task_action(now, action);
             } else if let Some(action) = self.keys.poll_action() {
                 self.on_keyring_action(now, action);

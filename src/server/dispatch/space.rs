@@ -67,22 +67,23 @@ impl Server {
             is_lax: self.leader.lax.is_some(),
         };
         self.space.evaluate(now, &servers);
-        while let Some(action) = self.space.poll_action() {
-            match action {
-                space::SpaceAction::Refuses(refuses, text) => {
-                    self.outputs.metrics.set(Id::WritesRefused, f64::from(u8::from(refuses)));
-                    self.outputs.log(if refuses { Level::Error } else { Level::Info }, text);
-                    self.health.check_soon();
-                }
-                space::SpaceAction::ResumeExpiry => {
-                    self.tasks.heartbeat_expiry.heartbeats.on_shortage_ended(now);
-                    self.drive_tasks(now, tasks::Input::Applied);
-                }
-                space::SpaceAction::Tell(disks) => self.writes.send_input(raft::Input::Disks(disks).into()),
-                space::SpaceAction::LeadElsewhere(to, what) => {
-                    self.outputs.log(Level::Warn, what.clone());
-                    self.peers.transfer_for_space(&mut self.writes, to, what);
-                }
+    }
+
+    pub(super) fn on_space_action(&mut self, now: Instant, action: space::SpaceAction) {
+        match action {
+            space::SpaceAction::Refuses(refuses, text) => {
+                self.outputs.metrics.set(Id::WritesRefused, f64::from(u8::from(refuses)));
+                self.outputs.log(if refuses { Level::Error } else { Level::Info }, text);
+                self.health.check_soon();
+            }
+            space::SpaceAction::ResumeExpiry => {
+                self.tasks.heartbeat_expiry.heartbeats.on_shortage_ended(now);
+                self.drive_tasks(now, tasks::Input::Applied);
+            }
+            space::SpaceAction::Tell(disks) => self.writes.send_input(raft::Input::Disks(disks).into()),
+            space::SpaceAction::LeadElsewhere(to, what) => {
+                self.outputs.log(Level::Warn, what.clone());
+                self.peers.transfer_for_space(&mut self.writes, to, what);
             }
         }
     }

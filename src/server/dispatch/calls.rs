@@ -321,9 +321,7 @@ impl Server {
                 Next::Wait
             }
             Outcome::MakeKey { finish } => self.make_key(now, id, finish),
-            Outcome::Cluster { change, reply } => {
-                self.with_peers(now, |peers, cx| peers.change_cluster(cx, id, change, *reply))
-            }
+            Outcome::Cluster { change, reply } => self.peers.change_cluster(context!(self, now), id, change, *reply),
         }
     }
 
@@ -349,8 +347,8 @@ impl Server {
             Some(OwnProposal::Task(purpose)) => self.drive_tasks(now, tasks::Input::Settled(purpose, &resolution)),
             Some(OwnProposal::NewKey) => self.keys.on_settled(resolution),
             Some(OwnProposal::Restore(id)) => self.restores.on_settled(id, resolution),
-            Some(OwnProposal::ServerWritten) => self.with_peers(now, |peers, _| peers.on_server_written()),
-            Some(OwnProposal::Member) => self.with_peers(now, |peers, cx| peers.on_change_resolved(cx, id, resolution)),
+            Some(OwnProposal::ServerWritten) => self.peers.on_server_written(),
+            Some(OwnProposal::Member) => self.peers.on_change_resolved(context!(self, now), id, resolution),
             Some(OwnProposal::OwnSession(key)) => {
                 self.on_session_open_result(now, SessionOpenResult::settled(key, resolution))
             }

@@ -20,20 +20,7 @@ use crate::state::node::NodeStatus;
 use crate::wire::entry::{Command, CommandTag};
 
 impl Server {
-    /// Runs `work` on the peers state machine, then handles its events.
-    pub(in crate::server) fn with_peers<R>(
-        &mut self,
-        now: Instant,
-        work: impl FnOnce(&mut Peers, &mut ServerContext<'_>) -> R,
-    ) -> R {
-        let result = work(&mut self.peers, context!(self, now));
-        while let Some(news) = self.peers.poll_event() {
-            self.on_peer_event(now, news);
-        }
-        result
-    }
-
-    fn on_peer_event(&mut self, now: Instant, news: PeerEvent) {
+    pub(super) fn on_peer_event(&mut self, now: Instant, news: PeerEvent) {
         match news {
             PeerEvent::Servers => self.refresh_servers(now),
             // A search for a node asks each server once, and would miss one that has just restarted.
@@ -160,7 +147,7 @@ impl Server {
         self.ctx.is_leader = self.leader.serves();
         self.ctx.known_leader = self.leader.known.leader.is_some();
         if news.is_about_self {
-            self.with_peers(now, Peers::on_leading);
+            self.peers.on_leading(context!(self, now));
             self.parking.wake_relays();
         }
         if news.begins {
@@ -173,7 +160,7 @@ impl Server {
             self.run_lock_waiters(now, false);
             self.tasks.reencryption.stop();
             self.peers.keys.stop_spreading();
-            self.with_peers(now, |peers, cx| peers.transfers(cx, |sent, _| sent.end_all()));
+            self.peers.transfers(context!(self, now), |sent, _| sent.end_all());
         }
         self.drain_after_handover(now);
         self.update_backup_role(now);
@@ -204,7 +191,7 @@ impl Server {
         let before = std::mem::replace(&mut self.leader.database, status);
         self.health.check_soon();
         if status.timeline != before.timeline {
-            self.with_peers(now, Peers::broadcast_status);
+            self.peers.broadcast_status(context!(self, now));
         }
         if status.is_readable && !before.is_readable {
             self.calls.retry_held();
@@ -236,7 +223,7 @@ impl Server {
         }
         self.ctx.is_leader = self.leader.serves();
         self.update_backup_role(now);
-        self.with_peers(now, Peers::look_at_secret);
+        self.peers.look_at_secret(context!(self, now));
         self.status.report_ready(context!(self, now), self.forwarding.servers.neighbours().len());
         self.health.check_soon();
         self.calls.retry_held();

@@ -62,9 +62,7 @@ impl Server {
 
     pub(super) fn on_dial_failed(&mut self, now: Instant, ticket: u64, error: &str) {
         match self.dials.end(&mut self.outputs, ticket, Some(error)) {
-            Some(ConnOrigin::Raft(address)) => {
-                self.with_peers(now, |peers, cx| peers.on_raft_dial_failed(cx, &address, error))
-            }
+            Some(ConnOrigin::Raft(address)) => self.peers.on_raft_dial_failed(context!(self, now), &address, error),
             Some(ConnOrigin::Pool(address)) => self.forwarding.outbound.on_dial_failed(now, &address, error),
             Some(ConnOrigin::Node(node_id, to)) => {
                 self.with_node_sessions(now, |sessions, cx| sessions.on_dial_failed(cx, &node_id, &to, error))
@@ -81,7 +79,7 @@ impl Server {
             is_within_frame = c.is_within_raft_frame();
         });
         if is_within_frame {
-            self.with_peers(now, |peers, cx| peers.on_raft_bytes(cx, id));
+            self.peers.on_raft_bytes(context!(self, now), id);
         }
     }
 
@@ -129,7 +127,7 @@ impl Server {
             }
             Event::Protocol(Protocol::Rpc(FirstByte::Raft)) => {
                 self.outputs.metrics.count(Id::RpcRaftHandoff);
-                self.with_peers(now, |peers, cx| peers.on_raft_accepted(cx, id));
+                self.peers.on_raft_accepted(context!(self, now), id);
             }
             Event::Protocol(Protocol::Rpc(FirstByte::Streaming)) => {
                 self.conns.admit_streaming(now, &mut self.outputs, id);
@@ -174,11 +172,9 @@ impl Server {
             Event::HttpHead(head) => self.on_http(now, id, head, true),
             Event::Demand(demand) => self.on_demand(now, id, demand),
             Event::Report(report) => self.conns.report(now, &mut self.outputs, id, &report),
-            Event::Raft(frame) => self.with_peers(now, |peers, cx| peers.on_raft_frame(cx, id, *frame)),
+            Event::Raft(frame) => self.peers.on_raft_frame(context!(self, now), id, *frame),
             Event::Ready => match self.conns.via(id) {
-                Some(ConnOrigin::Raft(address)) => {
-                    self.with_peers(now, |peers, cx| peers.on_raft_ready(cx, id, &address))
-                }
+                Some(ConnOrigin::Raft(address)) => self.peers.on_raft_ready(context!(self, now), id, &address),
                 Some(ConnOrigin::Pool(address)) => {
                     if let Some(relay) = &mut self.relay {
                         relay.agent.on_connected(now, &address);
@@ -224,9 +220,9 @@ impl Server {
         }
         self.forwarding.outbound.on_closed(now, id, pooled);
         match &info.via {
-            ConnOrigin::Raft(address) => self.with_peers(now, |peers, cx| peers.on_raft_closed(cx, id, Some(address))),
+            ConnOrigin::Raft(address) => self.peers.on_raft_closed(context!(self, now), id, Some(address)),
             ConnOrigin::Accepted(Listener::Rpc) if conn.protocol() == Protocol::Rpc(FirstByte::Raft) => {
-                self.with_peers(now, |peers, cx| peers.on_raft_closed(cx, id, None));
+                self.peers.on_raft_closed(context!(self, now), id, None);
             }
             ConnOrigin::Node(node_id, _) => {
                 self.with_node_sessions(now, |sessions, cx| sessions.on_ended(cx, node_id, id))

@@ -144,7 +144,7 @@ impl Server {
             (JobPurpose::Download(key), JobOutcome::Overloaded) => self.streams.retry_piece(now, key),
             (JobPurpose::Restore(run), JobOutcome::Unpacked(result)) => self.on_unpacked(now, run, result),
             (JobPurpose::Digest, JobOutcome::Digested { index, digest }) => {
-                self.with_peers(now, |peers, cx| peers.on_digested(cx, index, digest))
+                self.peers.on_digested(context!(self, now), index, digest)
             }
             // The call has taken effect, so it must not fail as overloaded.
             (JobPurpose::Show(reply), JobOutcome::Overloaded) => {

@@ -102,20 +102,20 @@ impl Server {
             Input::Dialled { ticket, conn, peer } => self.on_dialled(now, ticket, conn, peer),
             Input::Resolved { ticket, addresses } => self.on_name_resolved(now, ticket, &addresses),
             Input::DialFailed { ticket, error } => self.on_dial_failed(now, ticket, &error),
-            Input::ClusterKept => self.with_peers(now, Peers::on_cluster_kept),
-            Input::SecretKept => self.with_peers(now, Peers::on_secret_kept),
+            Input::ClusterKept => self.peers.on_cluster_kept(context!(self, now)),
+            Input::SecretKept => self.peers.on_secret_kept(context!(self, now)),
             Input::SnapshotChunk { ticket, number, bytes, last } => {
-                self.with_peers(now, |peers, cx| {
-                    peers.transfers(cx, |sent, links| sent.on_chunk(now, links, ticket, (number, bytes, last)))
+                self.peers.transfers(context!(self, now), |sent, links| {
+                    sent.on_chunk(now, links, ticket, (number, bytes, last))
                 });
             }
             Input::SnapshotWhole { ticket, result } => {
-                self.with_peers(now, |peers, cx| {
-                    peers.transfers(cx, |received, links| received.on_received(links, ticket, result))
-                });
+                self.peers
+                    .transfers(context!(self, now), |received, links| received.on_received(links, ticket, result));
             }
-            Input::KeyFiles(files) => self
-                .with_peers(now, |peers, cx| peers.exchange(cx, |keys, ring, links| keys.on_files(ring, links, files))),
+            Input::KeyFiles(files) => {
+                self.peers.exchange(context!(self, now), |keys, ring, links| keys.on_files(ring, links, files))
+            }
             Input::KeyKept { key_id, error } => self.on_key_kept(now, &key_id, error),
             Input::BackedUp(report) => self.drive_tasks(now, TaskInput::BackedUp(&report)),
             Input::Ran { job, outcome } => self.on_job_done(now, job, outcome),
@@ -233,7 +233,7 @@ impl Server {
         self.drive_tasks(now, TaskInput::Due { silent_server: self.peers.silent_server(read_until) });
         self.keys.on_due(now);
         self.check_key_files(now);
-        self.with_peers(now, |peers, cx| peers.on_due(cx, read_until));
+        self.peers.on_due(context!(self, now), read_until);
         self.drain_after_handover(now);
         self.on_audit_due(now, read_until);
         self.on_outbound_due(now);

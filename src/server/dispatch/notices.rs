@@ -63,20 +63,14 @@ impl Server {
                 self.on_leadership(now, leadership);
                 self.reroute_after_leader_change(now);
             }
-            Notice::Raft(raft::Notice::Send(message)) => {
-                self.with_peers(now, |peers, cx| peers.on_raft_send(cx, *message))
-            }
+            Notice::Raft(raft::Notice::Send(message)) => self.peers.on_raft_send(context!(self, now), *message),
             Notice::Raft(raft::Notice::SendSnapshot { message, state }) => {
-                self.with_peers(now, |peers, cx| {
-                    peers.transfers(cx, |sent, links| sent.send(now, links, *message, state))
-                });
+                self.peers.transfers(context!(self, now), |sent, links| sent.send(now, links, *message, state));
             }
-            Notice::Members(members) => self.with_peers(now, |peers, cx| peers.on_members(cx, members)),
-            Notice::Raft(raft::Notice::Progress(progress)) => {
-                self.with_peers(now, |peers, cx| peers.on_progress(cx, progress))
-            }
+            Notice::Members(members) => self.peers.on_members(context!(self, now), members),
+            Notice::Raft(raft::Notice::Progress(progress)) => self.peers.on_progress(context!(self, now), progress),
             Notice::Raft(raft::Notice::LostEntries(through)) => {
-                self.with_peers(now, |peers, cx| peers.on_lost_entries(cx, through))
+                self.peers.on_lost_entries(context!(self, now), through)
             }
             Notice::Lease(until) => self.on_lease(now, until),
             Notice::ReadReady { id, ok } if self.writes.is_own(id) => self.on_stream_read_ready(now, id, ok),

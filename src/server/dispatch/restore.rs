@@ -57,7 +57,7 @@ impl Server {
         match action {
             RestoreAction::Unpack { run, archive } => self.run_own(Work::Restore { archive }, JobPurpose::Restore(run)),
             RestoreAction::ReadKeys(id, key_ids) => {
-                self.with_peers(now, |peers, cx| peers.exchange(cx, |keys, _, _| keys.find(id, key_ids)))
+                self.peers.exchange(context!(self, now), |keys, _, _| keys.find(id, key_ids))
             }
             RestoreAction::Propose(command, id) => self.writes.propose_own(command, OwnProposal::Restore(id)),
             RestoreAction::Ended(caller, result) => {

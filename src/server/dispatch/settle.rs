@@ -40,18 +40,24 @@ pub(in crate::server) enum Stage {
 impl Server {
     /// Drains all queues, always the first of these that is not empty:
     ///
-    /// 1. The steps of calls.
-    /// 2. The notices of the consensus thread. A writer is answered before the queries that its write wakes, because
+    /// 1. The changes of the server itself: the events of other servers, then the actions of the space monitor, the
+    ///    leader's tasks, the key ring and restores. A call therefore sees the newest members and keys, and locks get
+    ///    their grace before the renewals that waited for a leader.
+    /// 2. The outputs of outbound calls, then a relay's events, its agent's steps and the actions of streams.
+    /// 3. The steps of calls.
+    /// 4. The notices of the consensus thread. A writer is answered before the queries that its write wakes, because
     ///    those run in a later input.
-    /// 3. The events of connections, one connection after another. They follow the notices, so that the replies to one
+    /// 5. The events of connections, one connection after another. They follow the notices, so that the replies to one
     ///    batch of entries are sent together.
-    /// 4. The input's stages.
-    /// 5. The requests of this server's own sessions.
+    /// 6. The input's stages.
+    /// 7. The requests of this server's own sessions.
     ///
     /// The loop ends, because whatever is tried again waits for a timer or for another input.
     pub(in crate::server) fn settle(&mut self, now: Instant) {
         loop {
-            if let Some(action) = self.space.poll_action() {
+            if let Some(event) = self.peers.poll_event() {
+                self.on_peer_event(now, event);
+            } else if let Some(action) = self.space.poll_action() {
                 self.on_space_action(now, action);
             } else if let Some(action) = self.tasks.poll_action() {
                 self.on_task_action(now, action);

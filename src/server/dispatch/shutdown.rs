@@ -54,7 +54,7 @@ impl Server {
         match action {
             None => {}
             Some(shutdown::ShutdownAction::HandOver) => {
-                self.with_peers(now, Peers::broadcast_status);
+                self.peers.broadcast_status(context!(self, now));
                 self.update_backup_role(now);
             }
             Some(shutdown::ShutdownAction::Drain) => self.drain(now),
@@ -83,7 +83,7 @@ impl Server {
 
     pub(super) fn end_streams_and_conns(&mut self, now: Instant) {
         self.with_streams(now, ServedStreams::end_all);
-        self.with_peers(now, Peers::broadcast_status);
+        self.peers.broadcast_status(context!(self, now));
         self.conns.drain(now);
     }
 

@@ -42,7 +42,7 @@ impl Server {
         self.check_space(now);
         if is_news && !self.peers.is_alone() {
             // Tell the other servers at once, so that they know before any election.
-            self.with_peers(now, Peers::broadcast_status);
+            self.peers.broadcast_status(context!(self, now));
         }
     }
 

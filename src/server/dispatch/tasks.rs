@@ -16,6 +16,7 @@ use crate::server::calls::handlers::use_keys;
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::context::Next;
 use crate::server::context::consensus_queue::OwnProposal;
+use crate::server::context::context;
 use crate::server::context::space;
 use crate::server::io::{ClusterOutput, Output, Work};
 use crate::server::peers::keyring::{KeyManager, KeyringAction, KeyringContext};
@@ -174,9 +175,7 @@ impl Server {
 
     /// Handles the result of storing a key from another server.
     pub(super) fn on_key_kept(&mut self, now: Instant, key_id: &str, error: Option<String>) {
-        self.with_peers(now, |peers, cx| {
-            peers.exchange(cx, |keys, ring, links| keys.on_kept(ring, links, key_id, error))
-        });
+        self.peers.exchange(context!(self, now), |keys, ring, links| keys.on_kept(ring, links, key_id, error));
         if self.keys.files.is_removed(&self.current_state.load(), key_id) {
             self.reload_keys(now);
         }
@@ -184,7 +183,7 @@ impl Server {
 
     /// Loads the keys on disk again, and asks the other servers for those that are missing.
     pub(super) fn reload_keys(&mut self, now: Instant) {
-        self.with_peers(now, |peers, cx| peers.exchange(cx, |keys, ring, _| keys.reload(ring)));
+        self.peers.exchange(context!(self, now), |keys, ring, _| keys.reload(ring));
     }
 
     /// Sets aside the keys that were removed, and loads those that the state needs.
@@ -250,10 +249,10 @@ impl Server {
         match action {
             KeyringAction::Load { key_id, fresh } => self.outputs.output(Output::MakeSigningKey { key_id, fresh }),
             KeyringAction::Spread(fresh) => {
-                self.with_peers(now, |peers, cx| peers.exchange(cx, |exchange, ring, _| exchange.spread(ring, fresh)))
+                self.peers.exchange(context!(self, now), |exchange, ring, _| exchange.spread(ring, fresh))
             }
             KeyringAction::FetchMissing => {
-                self.with_peers(now, |peers, cx| peers.exchange(cx, |exchange, ring, _| exchange.look_anew(ring)))
+                self.peers.exchange(context!(self, now), |exchange, ring, _| exchange.look_anew(ring))
             }
             KeyringAction::Use(signer, cipher) => use_keys(&mut self.ctx, &self.current_state.load(), signer, cipher),
             KeyringAction::Serve => self.begin_to_serve(now),

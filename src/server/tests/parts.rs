@@ -24,7 +24,7 @@ impl Server {
     }
 
     pub(in crate::server) fn at_peers(&mut self, now: Instant, work: impl FnOnce(&mut Peers, &mut ServerContext<'_>)) {
-        self.with_peers(now, work);
+        work(&mut self.peers, context!(self, now));
         self.settle(now);
     }
 

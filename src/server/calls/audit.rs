@@ -95,7 +95,7 @@ impl<'a> AuditRecord<'a> {
             Origin::Rpc { .. } => "rpc",
             Origin::Http { .. } => "http",
             Origin::Dns => "dns",
-            Origin::Agent(_) | Origin::Batch => return None,
+            Origin::Agent(_) | Origin::Command(_) | Origin::Batch => return None,
         };
         let active = match &call.phase {
             // A stored result may be that of another write with the same number, unless the call has succeeded.

@@ -89,7 +89,7 @@ pub(in crate::server) fn deliver(
             });
         }
         Origin::Http { conn, .. } => cx.conns.set_busy(conn, StreamId(0), None),
-        Origin::Dns | Origin::Agent(_) | Origin::Batch => {}
+        Origin::Dns | Origin::Agent(_) | Origin::Command(_) | Origin::Batch => {}
     }
 }
 

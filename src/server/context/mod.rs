@@ -9,19 +9,14 @@ pub(super) mod shutdown;
 pub(crate) mod space;
 pub(super) mod stalls;
 
-use std::sync::Arc;
-
 use arc_swap::ArcSwap;
 
 use crate::api::Ctx;
-use crate::api::outcome::{Effect, Reply};
 use crate::base::id::{CallId, ConnId};
 use crate::base::rng::Rng;
 use crate::base::time::Instant;
 use crate::conn::Conn;
 use crate::state::State;
-use crate::state::session::results::StoredResult;
-use crate::wire::class::ErrorCode;
 
 use self::consensus_queue::ConsensusQueue;
 use self::leader::Leader;

@@ -2,11 +2,12 @@
 //!
 //! A call enters at `on_call` or `on_http`, and a large one is parsed first (`parsing.rs`). `route_call` decides which
 //! server serves it, `run_call` runs its handler, and `on_outcome` acts on the handler's result. A write continues in
-//! `on_resolved` once its entry is applied. `answer` sends the reply. Each step returns a [`Next`], and `advance_call`
+//! `on_resolved` once its entry is applied. `answer` (`calls/ending.rs`) sends the reply. Each step returns a [`Next`], and `advance_call`
 //! takes these steps until the call waits. The event that ends the wait queues the next step.
 
 mod audit_gate;
 mod effects;
+mod ending;
 mod handler_ctx;
 
 use std::ops::ControlFlow;
@@ -20,7 +21,6 @@ use crate::base::time::Instant;
 use crate::conn::{Answer, RpcCall};
 use crate::consensus::Resolution;
 use crate::server::Server;
-use crate::server::budget::replies::SharedReply;
 use crate::server::calls::accounting;
 use crate::server::calls::audit::{self, gate::Waiter};
 use crate::server::calls::handlers::{self, is_heavy};
@@ -37,8 +37,7 @@ use crate::server::forwarding::{SessionOpenResult, is_on_loopback};
 use crate::server::io::work::AppliedWrite;
 use crate::server::lookups;
 use crate::server::report::top;
-use crate::server::tables::calls::Call;
-use crate::server::tables::calls::{ExpiredWait, Origin, Phase, Step, Written};
+use crate::server::tables::calls::{ExpiredWait, Origin, Step, Written};
 use crate::server::tables::parked::Query;
 use crate::server::tasks;
 use crate::server::usage::Usage;
@@ -51,8 +50,6 @@ use crate::wire::class::{ErrorCode, ErrorKind};
 use crate::wire::entry::Command;
 use crate::wire::http::HttpRequest;
 use crate::wire::raft::disk::Shortage;
-
-use super::large_replies::TINY_BYTES;
 
 impl Server {
     /// Adds an incoming RPC to the table of calls and routes it.
@@ -199,7 +196,7 @@ impl Server {
                     }
                     let code = reply.code();
                     self.effects_for(now, id, reply.effects);
-                    self.answer(now, id, None, &reply.result, code)
+                    self.answer(now, id, None, (&reply.result, code))
                 }
                 Next::Repeat(answered) => self.answer_again(now, id, answered),
                 Next::Fail(text) => {
@@ -208,7 +205,7 @@ impl Server {
                     let code = ErrorCode::of_own(&text);
                     Next::FailAs(text, code)
                 }
-                Next::FailAs(text, code) => self.answer(now, id, None, &ReplyResult::Error(text), code),
+                Next::FailAs(text, code) => self.answer(now, id, None, (&ReplyResult::Error(text), code)),
             };
         }
     }
@@ -391,98 +388,5 @@ impl Server {
             Some(ExpiredWait::Reloading) => self.on_reload_overdue(now, id),
             Some(ExpiredWait::Parked) | None => {}
         }
-    }
-
-    /// Drops a call whose caller is gone (R1.97).
-    pub(super) fn abandon(&mut self, now: Instant, id: CallId) {
-        if let Some(active) = self.calls.active(id) {
-            self.health.outages.on_abandoned(now, active, &self.settings.region);
-        }
-        audit::abandoned(context!(self, now), id);
-        self.lookups.forget(id);
-        self.abandon_registration(now, id);
-        self.parking.unpark(context!(self, now), id);
-        accounting::abandoned(context!(self, now), id);
-        self.lock_queue.leave_queue(context!(self, now), id);
-        self.forwarding.cancel_node_call(context!(self, now), id);
-        self.forwarding.cancel_forward(context!(self, now), id);
-        if let Some(call) = self.calls.remove(id) {
-            self.forwarding.stamps.call_is_over(&call);
-            if let Phase::Active(active) = &call.phase
-                && let Step::Merged { batch } = *active.step()
-            {
-                self.forward(now, batch, |forwarding, cx| forwarding.on_member_gone(cx, batch));
-            }
-        }
-    }
-
-    /// Ends a call and sends its reply. `parked` is the query of a parked call, which does not store its own.
-    pub(super) fn answer(
-        &mut self,
-        now: Instant,
-        id: CallId,
-        parked: Option<&Query>,
-        result: &ReplyResult,
-        code: ErrorCode,
-    ) -> Next {
-        self.forwarding.shared.leave(id);
-        if code.kind.rejects_token()
-            && let Some(active) = self.calls.active(id).filter(|active| active.answered_remotely)
-        {
-            let request = Arc::clone(&active.query.body);
-            self.on_token_refused(now, &request, code.kind);
-        }
-        if self.relay.is_some()
-            && let Some(next) = self.intercept_relay_answer(now, id, (result, code.kind))
-        {
-            return next;
-        }
-        if let Some(next) = self.lookups.on_answer(context!(self, now), &mut self.forwarding, id, (result, code)) {
-            return next;
-        }
-        let shared = match result {
-            ReplyResult::Body(body) if body.len() > TINY_BYTES => match self.claim_reply(now, id, parked, body) {
-                ControlFlow::Continue(shared) => shared,
-                ControlFlow::Break(next) => return next,
-            },
-            _ => None,
-        };
-        self.lock_queue.leave_queue(context!(self, now), id);
-        if let Some(call) = self.calls.remove(id) {
-            self.deliver(now, (id, &call), parked, (result, code), shared);
-        }
-        Next::Wait
-    }
-
-    fn deliver(
-        &mut self,
-        now: Instant,
-        (id, call): (CallId, &Call),
-        parked: Option<&Query>,
-        (result, code): (&ReplyResult, ErrorCode),
-        shared: Option<Arc<SharedReply>>,
-    ) {
-        self.forwarding.stamps.call_is_over(call);
-        if let Phase::Active(active) = &call.phase {
-            if matches!(call.origin, Origin::Batch) {
-                let members = self.forwarding.merged.on_ended(context!(self, now), (id, active), (result, code));
-                return members.into_iter().for_each(|(member, next)| self.calls.resume(member, next));
-            }
-            self.health.outages.on_answer(now, active, &self.settings.region, (result, code));
-        }
-        if let Origin::Agent(asker) = call.origin {
-            return self.on_service_rights(now, (asker, call), (result, code));
-        }
-        reply::deliver(context!(self, now), call, parked, (result, code), shared.as_ref());
-        if matches!(call.origin, Origin::Dns) {
-            return self.on_dns_read(now, id, result, code.kind);
-        }
-        let Origin::Http { conn, view } = call.origin else { return };
-        if let Some(shared) = shared {
-            return self.respond_shared(now, conn, shared);
-        }
-        let is_watched = !matches!(&call.phase, Phase::Active(active) if active.fields.min_query_index == 0);
-        let warning = self.space.warning();
-        self.stream_context(now).1.http_answer(conn, view, (result, code), is_watched, &warning);
     }
 }

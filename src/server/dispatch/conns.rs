@@ -14,7 +14,7 @@ use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::conn::report::Cause;
-use crate::conn::{Conn, Event, Protocol, table};
+use crate::conn::{Event, Protocol, table};
 use crate::server::Server;
 use crate::server::conns::dials;
 use crate::server::conns::{ConnOrigin, StreamUse};

@@ -117,7 +117,9 @@ impl Server {
                 self.calls.resume(id, next)
             }
             (JobPurpose::Group(group, seen), JobOutcome::Call(outcome)) => {
-                self.on_group_outcome(now, group, seen, outcome)
+                if self.parking.on_outcome(context!(self, now), group, seen, outcome) {
+                    self.run_group(now, group);
+                }
             }
             (JobPurpose::Stream(key), JobOutcome::Streaming(outcome)) => {
                 accounting::stream_began(context!(self, now), &mut self.streams, key, &outcome);

@@ -24,7 +24,7 @@ use crate::wire::class::{OUTCOME_UNKNOWN, with_status};
 use crate::wire::http::HttpReply;
 
 /// Largest reply that is always copied to its connection, in bytes.
-pub(super) const TINY_BYTES: usize = 2 * 1024;
+const TINY_BYTES: usize = 2 * 1024;
 /// Largest reply that is rendered on the event loop, and copied to a connection that keeps up, in bytes. Rendering and
 /// compressing run at about 100 MB/s.
 const SMALL_BYTES: usize = 64 * 1024;
@@ -33,7 +33,21 @@ const BACKLOG_BYTES: usize = 1024 * 1024;
 
 impl Server {
     /// Returns the shared form of a reply, or `None` if it needs none. Breaks if the call must wait or is refused.
+    #[inline]
     pub(super) fn claim_reply(
+        &mut self,
+        now: Instant,
+        id: CallId,
+        parked: Option<&Query>,
+        result: &ReplyResult,
+    ) -> ControlFlow<Next, Option<Arc<SharedReply>>> {
+        match result {
+            ReplyResult::Body(body) if body.len() > TINY_BYTES => self.claim_body(now, id, parked, body),
+            _ => ControlFlow::Continue(None),
+        }
+    }
+
+    fn claim_body(
         &mut self,
         now: Instant,
         id: CallId,
@@ -49,7 +63,7 @@ impl Server {
         let (view, lags) = match call.origin {
             Origin::Http { view, .. } => (Some(view), false),
             // The reply is decoded at once.
-            Origin::Dns | Origin::Agent(_) | Origin::Batch => return ControlFlow::Continue(None),
+            Origin::Dns | Origin::Agent(_) | Origin::Command(_) | Origin::Batch => return ControlFlow::Continue(None),
             Origin::Rpc { conn, .. } => {
                 (None, self.conns.table.conn(conn).is_some_and(|c| c.unread().0 > BACKLOG_BYTES))
             }

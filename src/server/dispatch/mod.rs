@@ -38,28 +38,20 @@ use log::Level;
 
 use super::forwarding::SHARED_A_STEP;
 use crate::api::ServerInfo;
-use crate::base::id::Index;
-use crate::base::metric::Id;
 use crate::base::time::{Instant, WallTime};
-use crate::consensus::{Notice, raft};
-use crate::state::watch::Touched;
 
 use self::health::HealthEffect;
 use self::settle::Stage;
 use super::Server;
-use super::calls::jobs::JobPurpose;
-use super::conns::rechecks;
 use super::context::context;
 use super::dns::Client;
-use super::io::{ClusterOutput, Input, Listener, Output, Reload, Work};
+use super::io::{Input, Listener, Output, Reload};
 use super::lookups::Lookups;
-use super::peers::Peers;
 use super::relay::role::RelayRole;
 use super::report::stats;
 use super::streams::ServedStreams;
 use super::tasks::Input as TaskInput;
 use super::tasks::liveness::LONG_OUTAGE;
-use super::waiting::holding;
 
 impl Server {
     /// Handles one input. Afterwards, call [`Server::poll_output`] until it returns `None`.

@@ -1,30 +1,19 @@
 //! Passes the notices of the consensus thread to the parts that they concern.
 
-use crate::api::ServerInfo;
 use crate::base::id::Index;
 use crate::base::metric::Id;
-use crate::base::time::{Instant, WallTime};
+use crate::base::time::Instant;
 use crate::consensus::{Notice, raft};
 use crate::server::Server;
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::conns::rechecks;
 use crate::server::context::context;
-use crate::server::dispatch::health::HealthEffect;
 use crate::server::dispatch::settle::Stage;
-use crate::server::dns::Client;
-use crate::server::io::{ClusterOutput, Input, Listener, Output, Reload, Work};
-use crate::server::lookups::Lookups;
-use crate::server::peers::Peers;
-use crate::server::relay::role::RelayRole;
-use crate::server::report::stats;
-use crate::server::streams::ServedStreams;
+use crate::server::io::{Output, Work};
 use crate::server::tasks::Input as TaskInput;
-use crate::server::tasks::liveness::LONG_OUTAGE;
 use crate::server::waiting::holding;
 use crate::state::watch::Touched;
 use log::Level;
-use std::sync::Arc;
-use std::time::Duration;
 
 impl Server {
     pub(super) fn on_notices(&mut self, now: Instant, notices: Vec<Notice>) {

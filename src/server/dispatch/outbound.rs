@@ -8,13 +8,12 @@ use super::settle::Stage;
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
-use crate::conn::table::Table;
-use crate::forward::outbound::{self, Outbound, OutboundResult, Ticket};
+use crate::forward::outbound::{self, OutboundResult, Ticket};
 use crate::forward::route::after_hold;
 use crate::server::Server;
 use crate::server::conns::{ConnInfo, ConnOrigin};
 use crate::server::context::{Next, ServerContext, context};
-use crate::server::forwarding::{Forwarding, Purpose, SHARED_A_STEP, SearchOwner, SearchResult, SessionOpenResult};
+use crate::server::forwarding::{Forwarding, Purpose, SearchOwner, SearchResult, SessionOpenResult};
 use crate::server::streams::MoveReason;
 use crate::wire::class::ErrorKind;
 
@@ -124,6 +123,13 @@ impl Server {
         }
         match (purpose, how) {
             (Purpose::Call(id), how) => {
+                if let OutboundResult::Answered(Err(refusal)) = &how
+                    && refusal.kind.rejects_token()
+                    && let Some(request) = self.calls.active(id).map(|active| Arc::clone(&active.query.body))
+                {
+                    self.on_token_refused(now, &request, refusal.kind);
+                }
+
                 self.forward(now, id, |forwarding, cx| forwarding.on_forward_result(cx, id, ticket, how))
             }
             (Purpose::NodeCall(id), how) => {

@@ -1,7 +1,7 @@
 //! Drives the calls that wait for a change or for a lock, and wakes them when entries are applied.
 
 use crate::api::auth::node::is_of_nodes;
-use crate::api::outcome::{Outcome, Park};
+use crate::api::outcome::Park;
 use crate::base::id::{CallId, Index};
 use crate::base::metric::Id;
 use crate::base::slab::Key;
@@ -12,10 +12,9 @@ use crate::server::calls::handlers::{self, is_heavy, own_caller};
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::conns::rechecks;
 use crate::server::context::Next;
-use crate::server::context::{ServerContext, context};
+use crate::server::context::context;
 use crate::server::forwarding::quiet_limit;
 use crate::server::tables::calls::{Call, Phase};
-use crate::server::waiting::lock_queue::LockQueue;
 use crate::server::waiting::parking::{self, Fanout};
 use crate::state::offsets::SKIPS_KEPT;
 use crate::state::watch::{Touched, WatchKey};
@@ -64,29 +63,25 @@ impl Server {
                     let next = parking::reroute_stale(context!(self, now), id, &query);
                     self.calls.resume(id, next);
                 } else if let Some(Call { phase: Phase::Parked { .. }, .. }) = self.calls.get(id) {
-                    let next = self.answer(now, id, Some(&query), &reply.result, code);
+                    let next = self.answer(now, id, Some(&query), (&reply.result, code));
                     self.calls.resume(id, next);
                 }
             }
         }
     }
 
-    fn run_group(&mut self, now: Instant, group: Key) {
-        let Some(query) = self.parking.start(group) else { return };
-        self.outputs.metrics.count(Id::RpcQuery);
-        let seen = self.notified_index;
-        let ctx = self.query_ctx(now, &query);
-        if is_heavy(&self.current_state, &query) {
-            self.run_heavy(query, ctx, false, JobPurpose::Group(group, seen));
-        } else {
+    /// Runs a group's query, until its outcome is based on every change that the group has been told of.
+    pub(super) fn run_group(&mut self, now: Instant, group: Key) {
+        while let Some(query) = self.parking.start(group) {
+            self.outputs.metrics.count(Id::RpcQuery);
+            let (seen, ctx) = (self.notified_index, self.query_ctx(now, &query));
+            if is_heavy(&self.current_state, &query) {
+                return self.run_heavy(query, ctx, false, JobPurpose::Group(group, seen));
+            }
             let outcome = handlers::run_light(context!(self, now), &ctx, &query, false);
-            self.on_group_outcome(now, group, seen, outcome);
-        }
-    }
-
-    pub(super) fn on_group_outcome(&mut self, now: Instant, group: Key, seen: u64, outcome: Outcome) {
-        if self.parking.on_outcome(context!(self, now), group, seen, outcome) {
-            self.run_group(now, group);
+            if !self.parking.on_outcome(context!(self, now), group, seen, outcome) {
+                return;
+            }
         }
     }
 

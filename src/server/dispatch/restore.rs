@@ -16,7 +16,7 @@ use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::context;
 use crate::server::io::Work;
 use crate::server::tasks::restore::plan::Target;
-use crate::server::tasks::restore::{RestoreAction, RestoreResult, Restored, Restores, Unpacked};
+use crate::server::tasks::restore::{RestoreAction, RestoreResult, Restored, Unpacked};
 use crate::wire::entry::CommandTag;
 
 impl Server {

@@ -9,7 +9,6 @@ use crate::server::Server;
 use crate::server::context::context;
 use crate::server::context::shutdown;
 use crate::server::io::Output;
-use crate::server::peers::Peers;
 use crate::server::streams::ServedStreams;
 
 impl Server {

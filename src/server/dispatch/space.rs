@@ -15,7 +15,6 @@ use crate::server::Server;
 use crate::server::budget::growth::Write;
 use crate::server::calls::{proposing, sessions};
 use crate::server::context::{Next, context, space};
-use crate::server::peers::Peers;
 use crate::server::tasks;
 use crate::state::State;
 use crate::wire::entry::Command;

@@ -15,7 +15,7 @@ use crate::forward::route::needs_leader;
 use crate::forward::servers::Servers;
 use crate::server::context::{Next, ServerContext};
 use crate::server::io::Settings;
-use crate::server::tables::calls::{ActiveCall, Destination, Forwarded, Step};
+use crate::server::tables::calls::{ActiveCall, Call, Destination, Forwarded, Phase, Step};
 use crate::server::waiting::holding::{JITTER_FRACTION, timeout_of};
 use crate::server::waiting::lock_queue::wait_deadline;
 use crate::wire::body::catalog::UNCHANGED;
@@ -157,6 +157,25 @@ impl Forwarding {
         self.outbound.give_up(cx.now, &mut cx.conns.table, elsewhere.ticket);
         self.batches.release(&elsewhere.batched);
         Some(*elsewhere)
+    }
+
+    /// Gives up whatever was forwarded for a call that has left the table of calls.
+    pub(in crate::server) fn on_call_ended(&mut self, cx: &mut ServerContext<'_>, id: CallId, call: &Call) {
+        self.shared.leave(id);
+        self.stamps.call_is_over(call);
+        let Phase::Active(active) = &call.phase else { return };
+        match active.step() {
+            Step::Forwarded(elsewhere) => {
+                self.outbound.give_up(cx.now, &mut cx.conns.table, elsewhere.ticket);
+                self.batches.release(&elsewhere.batched);
+            }
+            Step::AtNode { ticket, .. } => self.outbound.give_up(cx.now, &mut cx.conns.table, *ticket),
+            Step::Merged { batch } => {
+                let next = self.on_member_gone(cx, *batch);
+                cx.calls.resume(*batch, next);
+            }
+            _ => {}
+        }
     }
 
     /// Handles the reply to a forwarded call, or its failure. Ignores the result of a superseded attempt.

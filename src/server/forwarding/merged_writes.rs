@@ -17,7 +17,7 @@ use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::forward::outbound::Stage;
 use crate::server::context::{Next, ServerContext};
-use crate::server::tables::calls::{ActiveCall, Destination, Origin, Step, Written};
+use crate::server::tables::calls::{ActiveCall, Call, Destination, Origin, Phase, Step, Written};
 use crate::server::tables::parked::Query;
 use crate::wire::body::kv::merged::{KV_APPLY, KV_BATCH, Mergeable, MergedResponse, offers_batches, single_reply};
 use crate::wire::class::server::says_batch_is_void;
@@ -73,14 +73,14 @@ impl MergedWrites {
         }
     }
 
-    /// Handles the end of a batch. Returns the next steps of the members that still wait.
+    /// Handles the end of a batch. Resumes the members that still wait.
     pub(in crate::server) fn on_ended(
         &mut self,
         cx: &mut ServerContext<'_>,
-        (id, batch): (CallId, &ActiveCall),
+        (id, batch): (CallId, &Call),
         (result, code): (&ReplyResult, ErrorCode),
-    ) -> Vec<(CallId, Next)> {
-        let members = self.members.remove(&id).unwrap_or_default();
+    ) {
+        let (Some(members), Phase::Active(batch)) = (self.members.remove(&id), &batch.phase) else { return };
         let unknown = |cause: String| (format!("{OUTCOME_UNKNOWN}: {cause}"), ErrorCode::of_own(OUTCOME_UNKNOWN));
         // `None` says that the batch was not applied and never will be.
         let outcome = match result {
@@ -97,11 +97,12 @@ impl MergedWrites {
         if outcome.is_none() && batch.answered_remotely {
             (self.is_offered, self.paused_until) = (false, cx.now + PAUSE);
         }
-        let next_of = |(nth, member): (u8, &CallId)| {
-            let active = cx.calls.active(*member)?;
+        for (nth, member) in (0..).zip(&members) {
+            let Some(active) = cx.calls.active(*member) else { continue };
             let Some(outcome) = &outcome else {
                 active.retries = batch.retries;
-                return Some((*member, Next::Route));
+                cx.calls.resume(*member, Next::Route);
+                continue;
             };
             // This server audits the members if it has become the leader and found the result itself.
             (active.answered_remotely, active.is_replayed) = (batch.answered_remotely, batch.is_replayed);
@@ -114,9 +115,8 @@ impl MergedWrites {
                 }
                 Err((text, code)) => Next::FailAs(text.clone(), *code),
             };
-            Some((*member, next))
-        };
-        (0..).zip(&members).filter_map(next_of).collect()
+            cx.calls.resume(*member, next);
+        }
     }
 }
 
@@ -149,7 +149,7 @@ impl Forwarding {
 
     /// Returns the next step of a batch after the caller of a member has gone. The batch is withdrawn if it has not been
     /// sent yet, or if nobody waits for it.
-    pub(in crate::server) fn on_member_gone(&mut self, cx: &mut ServerContext<'_>, batch: CallId) -> Next {
+    pub(super) fn on_member_gone(&mut self, cx: &mut ServerContext<'_>, batch: CallId) -> Next {
         let is_awaited = self.merged.members.get(&batch).into_iter().flatten().any(|id| cx.calls.get(*id).is_some());
         let attempt = cx.calls.active(batch).and_then(ActiveCall::forwarded_mut);
         if is_awaited && !matches!(attempt.and_then(|it| self.outbound.stage(it.ticket)), Some(Stage::Waiting(_))) {

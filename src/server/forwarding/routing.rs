@@ -134,8 +134,7 @@ impl Forwarding {
         if cx.leader.standing == Standing::Revoked && method != "Holdfast.Health" {
             return Next::fail(SERVER_REVOKED);
         }
-        // A query about a command's token is the relay's own RPC, and its answer never reaches the caller.
-        let is_rpc = is_rpc && active.command.is_none();
+
         if !cx.settings.is_relay() && borrows_node_certificate(&cx.ctx.server, method, &active.query.body) {
             log_refusal(cx, method, &caller, "the caller behind the relay has no certificate of a node");
             return Next::fail(DENIED);

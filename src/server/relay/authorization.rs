@@ -1,7 +1,7 @@
 //! Decides who may give a relay a command.
 //!
-//! A relay has no tokens or policies, so the servers decide. While they do, the command's entry in the table of calls
-//! holds a query to them instead of the command, and is forwarded, held and retried like any read. The first
+//! A relay has no tokens or policies, so the servers decide. The command waits while the relay asks them with a call of
+//! its own, which is forwarded, held and retried like any read. The first
 //! query identifies the token. Unless that settles the matter, the second is a call that needs the same permission
 //! as the command and changes nothing. Both are answered without a leader.
 //!
@@ -14,7 +14,7 @@ use crate::api::outcome::ReplyResult;
 use crate::base::id::CallId;
 use crate::forward::patch::text_at;
 use crate::server::context::ServerContext;
-use crate::server::tables::calls::{ActiveCall, PendingCommand};
+use crate::server::tables::calls::Origin;
 use crate::server::tables::parked::Query;
 use crate::wire::body::acl::{AclToken, WhoAmIResponse};
 use crate::wire::body::query::{QueryOptions, route_fields};
@@ -57,20 +57,20 @@ impl Permission {
     }
 }
 
-/// The state of a command's authorization.
+/// The decision on a command, which is allowed or fails with an error.
 #[derive(Debug)]
-pub(in crate::server) enum Verdict {
-    /// The call holds a query to the servers, and must be routed.
-    Pending,
-    /// The call holds the command, which is allowed or fails with an error. `accessor` names the caller for the audit.
-    Decided { request: RelayRequest, accessor: String, result: Result<(), String> },
+pub(in crate::server) struct Verdict {
+    pub(in crate::server) request: RelayRequest,
+    /// The caller's name for the audit log.
+    pub(in crate::server) accessor: String,
+    pub(in crate::server) result: Result<(), String>,
 }
 
-/// Begins to authorize a call that asks the relay for `request`.
+/// Begins to authorize a call that asks the relay for `request`. Returns `None` if the servers are asked.
 pub(in crate::server) fn begin(cx: &mut ServerContext<'_>, id: CallId, request: RelayRequest) -> Option<Verdict> {
     let conn = cx.calls.get(id)?.origin.conn()?;
     let active = cx.calls.active(id)?;
-    let decided = |accessor: &str, result| Some(Verdict::Decided { request, accessor: accessor.to_owned(), result });
+    let decided = |accessor: &str, result| Some(Verdict { request, accessor: accessor.to_owned(), result });
     if request.permission().is_none() {
         return decided("", Ok(()));
     }
@@ -81,26 +81,25 @@ pub(in crate::server) fn begin(cx: &mut ServerContext<'_>, id: CallId, request: 
     if request.is_local_only() && !active.query.caller.peer.ip().to_canonical().is_loopback() {
         return decided(accessor, Err(with_status(403, NOT_LOCAL)));
     }
-    let command = PendingCommand { query: active.query.clone(), accessor: accessor.to_owned() };
-    ask(active, command, WHO_AM_I, &cx.settings.region)
+    accessor.clone_into(&mut active.accessor);
+    ask(cx, id, WHO_AM_I)
 }
 
-/// Handles the answer to the query that a call holds. Returns `None` if it holds none.
+/// Handles the answer to a command's question, whose method was `asked`. Returns `None` if the servers are asked again.
 pub(in crate::server) fn on_answer(
     cx: &mut ServerContext<'_>,
-    id: CallId,
+    (id, asked): (CallId, &str),
     (answer, kind): (&ReplyResult, ErrorKind),
     at_nomad: bool,
 ) -> Option<Verdict> {
     let active = cx.calls.active(id)?;
-    let mut command = *active.command.take()?;
-    let request = RelayRequest::of(command.query.method.name)?;
+    let request = RelayRequest::of(active.query.method.name)?;
     let result = match answer {
-        ReplyResult::Body(body) if active.query.method.name == WHO_AM_I => match token_in(body) {
+        ReplyResult::Body(body) if asked == WHO_AM_I => match token_in(body) {
             Some(token) => {
-                command.accessor = token.accessor_id;
-                if token.kind != "management" && command.accessor != ACLS_DISABLED {
-                    return ask(active, command, request.permission()?.test_method(at_nomad), &cx.settings.region);
+                active.accessor = token.accessor_id;
+                if token.kind != "management" && active.accessor != ACLS_DISABLED {
+                    return ask(cx, id, request.permission()?.test_method(at_nomad));
                 }
                 Ok(())
             }
@@ -118,21 +117,26 @@ pub(in crate::server) fn on_answer(
             ),
         )),
     };
-    active.query = command.query;
-    Some(Verdict::Decided { request, accessor: command.accessor, result })
+
+    Some(Verdict { request, accessor: std::mem::take(&mut active.accessor), result })
 }
 
-/// Sets the command aside, and makes the call a query with the caller's token.
-fn ask(active: &mut ActiveCall, command: PendingCommand, method: &str, region: &str) -> Option<Verdict> {
-    let auth_token = token_of(&command.query).to_owned();
+/// Calls `method` at the servers with the token of a command. The verdict must wait for the answer.
+fn ask(cx: &mut ServerContext<'_>, id: CallId, method: &str) -> Option<Verdict> {
+    let command = &cx.calls.active(id)?.query;
+    let (auth_token, caller) = (token_of(command).to_owned(), Arc::clone(&command.caller));
     // A caller must not be able to choose a region whose servers are more generous.
-    let query = QueryOptions { region: region.to_owned(), allow_stale: true, auth_token, ..QueryOptions::default() };
+    let query =
+        QueryOptions { region: cx.settings.region.clone(), allow_stale: true, auth_token, ..QueryOptions::default() };
     let body = TokenQuery { profile: "cmdline".to_owned(), query }.to_shared();
-    active.fields = route_fields(&body, 0).ok()?;
-    active.query =
-        Query { method: api::method(method).ok()?, body, base: 0, caller: Arc::clone(&command.query.caller) };
-    active.command = Some(Box::new(command));
-    Some(Verdict::Pending)
+    let fields = route_fields(&body, 0).ok()?;
+    cx.calls.ask(
+        cx.now,
+        Origin::Command(id),
+        Query { method: api::method(method).ok()?, body, base: 0, caller },
+        fields,
+    );
+    None
 }
 
 fn token_of(query: &Query) -> &str {

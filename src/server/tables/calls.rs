@@ -33,7 +33,7 @@ use crate::wire::http::HttpRequest;
 use super::next::Next;
 use super::parked::{GroupPosition, Query};
 
-/// The connection that a call arrived on, with the details needed to reply.
+/// The party that has made a call and gets its answer, with the details needed to reply.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::server) enum Origin {
     Rpc { conn: ConnId, stream: StreamId, seq: u64 },
@@ -42,6 +42,8 @@ pub(in crate::server) enum Origin {
     Dns,
     // The node agent's question about the permissions of this call's caller.
     Agent(CallId),
+    // A relay's question about the token of this command.
+    Command(CallId),
     // A batch that carries the writes of other calls to the leader.
     Batch,
 }
@@ -50,7 +52,7 @@ impl Origin {
     pub(in crate::server) fn conn(self) -> Option<ConnId> {
         match self {
             Origin::Rpc { conn, .. } | Origin::Http { conn, .. } => Some(conn),
-            Origin::Dns | Origin::Agent(_) | Origin::Batch => None,
+            Origin::Dns | Origin::Agent(_) | Origin::Command(_) | Origin::Batch => None,
         }
     }
 }
@@ -133,8 +135,10 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) renumberings: u8,
     /// Whether the call is answered from the result that its session has stored.
     pub(in crate::server) is_replayed: bool,
-    /// The command to a relay that waits while `query` asks the servers about its token.
-    pub(in crate::server) command: Option<Box<PendingCommand>>,
+    /// The last call that this process has made to the servers on behalf of this one. It ends with this call.
+    question: Option<CallId>,
+    /// The name of a command's caller for the audit log, as far as the servers have told it.
+    pub(in crate::server) accessor: String,
     /// Whether this is a batch whose forwarder is believed about its callers.
     pub(in crate::server) has_trusted_ports: bool,
     /// Whether the call's audit line has been written.
@@ -148,13 +152,6 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) accepts_old_result: bool,
     /// Set once a call has had its one chance to be forwarded in a batch. The reference counts the call while it lasts.
     pub(in crate::server) batch_count: Option<Arc<()>>,
-}
-
-/// A command to a relay whose token the servers are checking.
-pub(in crate::server) struct PendingCommand {
-    pub(in crate::server) query: Query,
-    /// The caller's name for the audit log, as far as it is known.
-    pub(in crate::server) accessor: String,
 }
 
 impl ActiveCall {
@@ -227,7 +224,8 @@ impl ActiveCall {
             maybe_applied: false,
             renumberings: 0,
             is_replayed: false,
-            command: None,
+            question: None,
+            accessor: String::new(),
             has_trusted_ports: false,
             is_audited: false,
             announcement: Announcement::NotMade,
@@ -350,6 +348,11 @@ impl Call {
         }
     }
 
+    /// Returns the last question that was asked on behalf of the call.
+    pub(in crate::server) fn question(&self) -> Option<CallId> {
+        if let Phase::Active(active) = &self.phase { active.question } else { None }
+    }
+
     fn deadline(&self) -> Option<Instant> {
         match &self.phase {
             Phase::Parked { deadline, .. } => Some(*deadline),
@@ -414,6 +417,16 @@ impl Calls {
     ) -> CallId {
         let active = ActiveCall::new(now, query, fields);
         CallId(self.table.insert(Call { origin, phase: Phase::Active(Box::new(active)), account, claim: None }))
+    }
+
+    /// Adds a question to the servers on behalf of the call that `origin` names, and routes it.
+    pub(in crate::server) fn ask(&mut self, now: Instant, origin: Origin, query: Query, fields: RouteFields) {
+        let (Origin::Agent(asker) | Origin::Command(asker)) = origin else { return };
+        let question = self.begin(now, origin, query, fields, None);
+        if let Some(active) = self.active(asker) {
+            active.question = Some(question);
+        }
+        self.resume(question, Next::Route);
     }
 
     pub(in crate::server) fn get(&self, id: CallId) -> Option<&Call> {

@@ -10,6 +10,7 @@ use crate::server::calls::parsing::SCANNED_BYTES_MAX;
 use crate::server::context::{Next, context};
 use crate::server::relay::authorization::{self, Verdict};
 use crate::server::relay::calls::{self, RelayRequest};
+use crate::server::tables::calls::{Call, Origin, Phase};
 use crate::server::tables::parked::Query;
 use crate::wire::body::health::HealthResponse;
 use crate::wire::body::query::GenericResponse;
@@ -20,7 +21,7 @@ use crate::wire::msgpack::Msg;
 impl Server {
     /// Takes over a call if it is about this relay. Returns `None` for a call that is to be forwarded.
     pub(in crate::server::dispatch) fn intercept_relay_call(&mut self, now: Instant, id: CallId) -> Option<Next> {
-        let active = self.calls.active(id).filter(|active| active.command.is_none())?;
+        let active = self.calls.origin_and_active(id).filter(|(origin, _)| !matches!(origin, Origin::Command(_)))?.1;
         let request = RelayRequest::of(active.query.method.name)?;
         // These calls are decoded on the event loop. None needs a large body, but a ping may be padded to test a link.
         if active.query.body.len() > SCANNED_BYTES_MAX {
@@ -31,20 +32,22 @@ impl Server {
         Some(verdict.map_or(Next::Wait, |verdict| self.on_verdict(now, id, verdict)))
     }
 
-    /// Takes over an answer if it is the servers' word on a command's token. Returns `None` for any other answer.
-    pub(in crate::server::dispatch) fn intercept_relay_answer(
+    /// Handles the servers' answer to a question about the token of the command `id`.
+    pub(in crate::server::dispatch) fn on_command_checked(
         &mut self,
         now: Instant,
-        id: CallId,
+        (id, question): (CallId, &Call),
         answer: (&ReplyResult, ErrorKind),
-    ) -> Option<Next> {
-        let at_nomad = self.forwarding.fronts_nomad();
-        let verdict = authorization::on_answer(context!(self, now), id, answer, at_nomad)?;
-        Some(self.on_verdict(now, id, verdict))
+    ) {
+        let Phase::Active(question) = &question.phase else { return };
+        let (asked, at_nomad) = (question.query.method.name, self.forwarding.fronts_nomad());
+        if let Some(verdict) = authorization::on_answer(context!(self, now), (id, asked), answer, at_nomad) {
+            let next = self.on_verdict(now, id, verdict);
+            self.calls.resume(id, next);
+        }
     }
 
-    fn on_verdict(&mut self, now: Instant, id: CallId, verdict: Verdict) -> Next {
-        let Verdict::Decided { request, accessor, result } = verdict else { return Next::Route };
+    fn on_verdict(&mut self, now: Instant, id: CallId, Verdict { request, accessor, result }: Verdict) -> Next {
         let Some(query) = self.calls.active(id).map(|active| active.query.clone()) else { return Next::Wait };
         let result = result.and_then(|()| self.serve_relay_request(now, request, &query));
         let error = result.as_ref().err().map_or("", String::as_str);

@@ -6,7 +6,7 @@ mod registrations;
 use std::sync::Arc;
 
 use crate::api::agent::monitor_of_node;
-use crate::api::outcome::{Outcome, ToNode};
+use crate::api::outcome::ToNode;
 use crate::base::id::ConnId;
 use crate::base::slab::Key;
 use crate::base::time::Instant;

@@ -9,7 +9,6 @@ use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::calls::audit;
 use crate::server::context::{Next, context};
-use crate::server::relay::role::RelayRole;
 use crate::server::tables::calls::{Call, Origin, Phase};
 use crate::server::tables::parked::Query;
 use crate::wire::body::catalog::CatalogResponse;
@@ -47,7 +46,7 @@ impl Server {
         (result, code): (&ReplyResult, ErrorCode),
     ) {
         let Some((active, relay)) = self.calls.active(id).zip(self.relay.as_mut()) else { return };
-        relay.agent.questions.remove(&id);
+
         // The server that has answered has counted the call.
         active.answered_remotely = matches!(&question.phase, Phase::Active(asked) if asked.answered_remotely);
         let body = match result {
@@ -66,33 +65,25 @@ impl Server {
 
     /// Drops a call of the agent whose caller is gone, and audits it if it may still take effect.
     pub(in crate::server::dispatch) fn abandon_registration(&mut self, now: Instant, id: CallId) {
-        let Some(agent) = self.relay.as_mut().map(|relay| &mut relay.agent) else { return };
-        let (accessor, question) = (agent.changes.forget(id), agent.questions.remove(&id));
+        let accessor = self.relay.as_mut().and_then(|relay| relay.agent.changes.forget(id));
         if let Some(accessor) = accessor.filter(|_| self.settings.audit) {
             audit::relay_command(context!(self, now), id, accessor, OUTCOME_UNKNOWN);
-        }
-        if let Some(question) = question {
-            self.abandon(now, question);
         }
     }
 
     /// Takes a step that the agent has decided on.
     pub(in crate::server::dispatch) fn on_agent_step(&mut self, now: Instant, id: CallId, step: CallStep) {
-        let Some((active, RelayRole { agent, .. })) = self.calls.active(id).zip(self.relay.as_mut()) else { return };
+        let Some(active) = self.calls.active(id) else { return };
         match step {
             CallStep::Ask(question) => {
                 let query = Query { body: question.to_shared(), ..active.query.clone() };
                 let fields = active.fields.clone();
-                let question = self.calls.begin(now, Origin::Agent(id), query, fields, None);
-                agent.questions.insert(id, question);
-                self.calls.resume(question, Next::Route);
+                self.calls.ask(now, Origin::Agent(id), query, fields);
             }
             CallStep::Answer(result, accessor) => {
                 // A server has at most reported the permissions, so a refusal is counted and logged here.
                 active.answered_remotely &= result.is_ok();
-                if let Some(question) = agent.questions.remove(&id) {
-                    self.abandon(now, question);
-                }
+
                 if let Some(accessor) = accessor.filter(|_| self.settings.audit) {
                     let error = result.as_ref().err().map_or("", String::as_str);
                     audit::relay_command(context!(self, now), id, accessor, error);

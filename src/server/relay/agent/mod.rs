@@ -19,7 +19,7 @@ use crate::agent::requests::HostSettings;
 use crate::agent::step::{Action, Channel, Step};
 use crate::api::ProvenNode;
 use crate::base::health::Condition;
-use crate::base::id::{CallId, ConnId};
+use crate::base::id::ConnId;
 use crate::base::metric::{Id, Metrics};
 use crate::base::rng::Rng;
 use crate::base::service::CheckStatus;
@@ -87,8 +87,6 @@ pub(in crate::server) struct NodeAgent {
     orders: BTreeMap<u64, ReplyTo>,
     last_order: u64,
     pub(in crate::server) changes: Changes,
-    /// For a program's call, the call that asks a server about its permissions.
-    pub(in crate::server) questions: BTreeMap<CallId, CallId>,
 }
 
 /// Returns whether there is a leader to call, if only through another server. Nomad's servers name none.

@@ -33,7 +33,7 @@ use crate::server::calls::sessions;
 use crate::server::conns::StreamUse;
 use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::{Next, context};
-use crate::server::forwarding::{SessionOpenResult, is_on_loopback};
+use crate::server::forwarding::{SessionOpenResult, early_effects, is_on_loopback};
 use crate::server::io::work::AppliedWrite;
 use crate::server::lookups;
 use crate::server::report::top;
@@ -180,10 +180,7 @@ impl Server {
                     let known = self.forwarding.known_leader(context!(self, now));
                     holding::hold(context!(self, now), id, known)
                 }
-                Next::Sent(effects) => {
-                    self.effects_for(now, id, effects);
-                    return;
-                }
+
                 Next::Answer(reply) if reply.effects.contains(&Effect::Reload) => {
                     return self.await_reload(now, id, reply.effects);
                 }
@@ -226,7 +223,10 @@ impl Server {
         if let Some(active) = self.calls.active(id) {
             self.health.outages.on_call(now, id, active, &self.settings.region);
         }
-        self.forwarding.route_call(context!(self, now), id)
+        let next = self.forwarding.route_call(context!(self, now), id);
+        let effects = early_effects(context!(self, now), id);
+        self.effects_for(now, id, effects);
+        next
     }
 
     /// Runs a call's handler: now if its work is small, and otherwise on the pool.

@@ -9,11 +9,13 @@ use std::sync::Arc;
 use crate::api::auth::node::{is_of_nodes, same_secret};
 use crate::api::outcome::Effect;
 use crate::api::{Caller, Method, ProvenNode};
+use crate::base::id::CallId;
 use crate::base::uuid::is_uuid;
 use crate::forward::patch::{Patch, patched, text_at};
 use crate::server::address_text::push_ipv4_address;
+use crate::server::context::ServerContext;
 use crate::server::io::Settings;
-use crate::server::tables::calls::ActiveCall;
+use crate::server::tables::calls::{ActiveCall, Step};
 use crate::server::tables::parked::Query;
 use crate::state::State;
 use crate::state::secret::is_digest;
@@ -123,12 +125,14 @@ pub(in crate::server) fn with_shown_secret(
     }
 }
 
-/// Returns the effects that can be applied to a call's connection before the reply arrives.
+/// Returns the effects that can be applied to a forwarded call's connection before the reply arrives.
 ///
 /// A node's blocking query waits long at the leader, but its secret shows at once whose connection it is.
-pub(super) fn early_effects(active: &ActiveCall, own_region: &str, state: &State) -> Vec<Effect> {
-    let (query, fields) = (&active.query, &active.fields);
-    if query.method.name != "Node.GetClientAllocs" || fields.region != own_region || fields.forwarded {
+pub(in crate::server) fn early_effects(cx: &mut ServerContext<'_>, id: CallId) -> Vec<Effect> {
+    let active = cx.calls.active(id).filter(|active| active.query.method.name == "Node.GetClientAllocs");
+    let Some(active) = active.filter(|active| matches!(active.step(), Step::Forwarded(_))) else { return Vec::new() };
+    let (query, fields, state) = (&active.query, &active.fields, cx.current_state.load());
+    if fields.region != cx.settings.region || fields.forwarded {
         return Vec::new();
     }
     let Some(node) = text_at(&query.body, &["NodeID"]).and_then(|id| state.node(id)) else { return Vec::new() };

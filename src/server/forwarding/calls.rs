@@ -28,7 +28,7 @@ use super::Forwarding;
 use super::Purpose;
 use super::batching::is_lookup;
 use super::body::body_for;
-use super::callers::{early_effects, effects_of, for_client};
+use super::callers::{effects_of, for_client};
 use super::errors::{no_path_to_region, region_unreachable, reply_too_large, request_too_large};
 use super::node_proof;
 use super::own_sessions::SequenceGrant;
@@ -88,7 +88,6 @@ impl Forwarding {
         toward: Destination,
     ) -> Next {
         let now = cx.now;
-        let own_region = &*cx.settings.region;
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
         let is_own = active.is_for_own_region(cx.settings);
         let is_of_us = matches!(toward, Destination::Leader) || (is_own && matches!(toward, Destination::Any { .. }));
@@ -98,7 +97,6 @@ impl Forwarding {
         }
         let state = cx.current_state.load();
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
-        let effects = early_effects(active, own_region, &state);
 
         if cx.shutdown.is_draining() && active.fields.min_query_index > 0 {
             // This server is draining, so the query must not block: ask for the current state.
@@ -126,7 +124,7 @@ impl Forwarding {
         let ticket = self.outbound.call(now, &mut cx.conns.table, &to, Purpose::Call(id), outgoing);
         let forwarded = Forwarded { ticket, since: now, to, destination: toward, deadline, batched };
         cx.calls.enter(id, Step::Forwarded(Box::new(forwarded)));
-        Next::Sent(effects)
+        Next::Wait
     }
 
     // Outcomes of a forwarded call.

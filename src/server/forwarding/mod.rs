@@ -48,7 +48,7 @@ use self::write_batches::WriteBatches;
 use super::context::ServerContext;
 use super::io::{Settings, Token};
 
-pub(super) use self::callers::with_shown_secret;
+pub(super) use self::callers::{early_effects, with_shown_secret};
 pub(super) use self::calls::is_repeatable;
 pub(super) use self::confirmation::quiet_limit;
 pub(super) use self::node_search::{SearchOwner, SearchResult};

@@ -20,8 +20,7 @@ pub(in crate::server) enum Next {
     Run,
     /// Hold the call until there is a leader.
     Hold,
-    /// The call was forwarded. Apply these effects to the caller's connection without waiting for the reply.
-    Sent(Vec<Effect>),
+
     /// Send this reply.
     Answer(Reply),
     /// Repeat the original reply to a write that has already been applied.

@@ -109,7 +109,7 @@ fn a_call_follows_the_leader() {
         |at: &str| vec![Neighbour { address: at.into(), id: at.into(), name: at.into(), leads: true, is_alive: true }];
     assert!(matches!(forwarding.route_call(context!(t, NOW), id), Next::Hold));
     forwarding.servers.set_neighbours(leader("a"));
-    assert!(matches!(forwarding.route_call(context!(t, NOW), id), Next::Sent(_)));
+    assert!(matches!(forwarding.route_call(context!(t, NOW), id), Next::Wait));
     assert!(matches!(forwarding.reroute_forward(context!(t, NOW), id), Next::Wait));
     assert_eq!(forwarding.forwarded_to(|to| to == "a"), [id]);
     forwarding.servers.set_neighbours(leader("b"));

@@ -13,8 +13,15 @@ use crate::server::io::Output;
 use crate::server::tables::calls::Phase;
 
 impl Server {
+    #[inline]
     pub(in crate::server::dispatch) fn effects_for(&mut self, now: Instant, id: CallId, effects: Vec<Effect>) {
-        let Some(call) = self.calls.get(id).filter(|_| !effects.is_empty()) else { return };
+        if !effects.is_empty() {
+            self.apply_effects(now, id, effects);
+        }
+    }
+
+    fn apply_effects(&mut self, now: Instant, id: CallId, effects: Vec<Effect>) {
+        let Some(call) = self.calls.get(id) else { return };
         let Some(conn) = call.origin.conn() else { return };
         let (passed_on, registers, ttl) = match &call.phase {
             Phase::Active(active) => (active.fields.hop, active.query.method.row().registers, active.heartbeat_ttl),

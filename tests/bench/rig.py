@@ -326,6 +326,14 @@ class Process:
     def resident_bytes(self) -> int:
         return int(Path(f"/proc/{self.child.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
+    def status_bytes(self, name: str) -> int:
+        """Returns one of the sizes in /proc/PID/status."""
+        return int(Path(f"/proc/{self.child.pid}/status").read_text().partition(f"\n{name}:")[2].split()[0]) * 1024
+
+    def private_bytes(self) -> int:
+        """Returns the resident memory without the pages of files, such as the program, which the kernel can reclaim."""
+        return self.status_bytes("RssAnon")
+
     def settle(self, *others: "Process") -> None:
         """Waits up to 20 s until this process and `others` end the work of earlier calls, such as a snapshot."""
         busy = [self, *others]

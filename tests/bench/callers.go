@@ -1,10 +1,10 @@
-// Callers is the load generator of tests/bench/enrolled. It prints the number of answered calls, and fails at the first
-// unexpected answer. Its requests are those of Consul's and etcd's Go clients.
+// Callers is the load generator of tests/bench/enrolled. Its requests are those of Consul's Go client. It prints the
+// number of answered calls, their rate and the 99th percentile of their latency, and fails at the first wrong answer.
 package main
 
 import (
 	"bytes"
-	"crypto/tls"
+	"context"
 	"encoding/binary"
 	"encoding/json"
 	"flag"
@@ -15,26 +15,30 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"slices"
+	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 )
 
-const timeout = 30 * time.Second
+const (
+	timeout = 30 * time.Second
+	// The most addresses that Consul puts into a DNS answer without EDNS.
+	addressesMin = 3
+)
 
 var (
-	kind     = flag.String("kind", "read", "read, health, dns, write, lock or etcd-write")
-	address  = flag.String("address", "", "HOST:PORT of the agent, or of etcd")
-	callers  = flag.Int("callers", 1, "number of calls at a time")
-	names    = flag.Int("names", 1, "number of keys or services")
-	duration = flag.Duration("duration", time.Second, "length of the load")
-	token    = os.Getenv("CONSUL_HTTP_TOKEN")
-	client   = http.Client{Timeout: timeout, Transport: &http.Transport{
+	kind      = flag.String("kind", "read", "read, write, health, cached, dns, lock or watch")
+	address   = flag.String("address", "", "HOST:PORT of the agent")
+	callers   = flag.Int("callers", 1, "number of calls at a time")
+	names     = flag.Int("names", 1, "number of keys or services")
+	instances = flag.Int("instances", 1, "number of instances of a service")
+	duration  = flag.Duration("duration", time.Second, "length of the load")
+	sweep     = flag.Bool("sweep", false, "call each name once with each token, whatever the duration")
+	tokens    = strings.Fields(os.Getenv("TOKENS"))
+	client    = http.Client{Timeout: timeout, Transport: &http.Transport{
 		MaxIdleConnsPerHost: 1024,
-		ForceAttemptHTTP2:   true,
 		DisableCompression:  os.Getenv("NO_GZIP") != "",
-		// The script has started etcd on loopback, with a self-signed certificate.
-		TLSClientConfig: &tls.Config{InsecureSkipVerify: true},
 	}}
 )
 
@@ -45,69 +49,94 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-func send(request *http.Request) (*http.Response, []byte) {
-	response := must(client.Do(request))
-	defer response.Body.Close()
-	return response, must(io.ReadAll(response.Body))
+// request is a call of Consul's API. Its answer must contain `part` from `least` to `most` times.
+type request struct {
+	method, path string
+	body         []byte
+	part         string
+	least, most  int
 }
 
-// consul calls Consul's API, and returns the answer, which must contain `part` so many times.
-func consul(method, path string, body []byte, part string, times int) []byte {
-	request := must(http.NewRequest(method, "http://"+*address+"/v1/"+path, bytes.NewReader(body)))
-	if token != "" {
-		request.Header.Set("X-Consul-Token", token)
+// send returns the answer and its index. The answer is nil if `ctx` ends first.
+func (r request) send(ctx context.Context, token string) (answer []byte, index string) {
+	message := must(http.NewRequestWithContext(ctx, r.method, "http://"+*address+"/v1/"+r.path, bytes.NewReader(r.body)))
+	message.Header.Set("X-Consul-Token", token)
+	response, err := client.Do(message)
+	if err == nil {
+		defer response.Body.Close()
+		answer, err = io.ReadAll(response.Body)
 	}
-	response, answer := send(request)
-	if response.StatusCode != http.StatusOK || bytes.Count(answer, []byte(part)) != times {
-		log.Fatalf("%s %s: %s %.200s", method, path, response.Status, answer)
+	if ctx.Err() != nil {
+		return nil, ""
 	}
+	must(0, err)
+	if count := bytes.Count(answer, []byte(r.part)); response.StatusCode != http.StatusOK || count < r.least || count > r.most {
+		log.Fatalf("%s %s: %s with %d times %s: %.200s", r.method, r.path, response.Status, count, r.part, answer)
+	}
+	return answer, response.Header.Get("X-Consul-Index")
+}
+
+func put(token, path string, body []byte, part string) []byte {
+	answer, _ := request{"PUT", path, body, part, 1, 1}.send(context.Background(), token)
 	return answer
 }
 
-// etcdPut makes the gRPC call KV.Put. The key and the value must be shorter than 128 bytes.
-func etcdPut(key string, value []byte) {
-	message := fmt.Appendf(nil, "\x0a%c%s\x12%c%s", len(key), key, len(value), value)
-	frame := append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message))), message...)
-	request := must(http.NewRequest("POST", "https://"+*address+"/etcdserverpb.KV/Put", bytes.NewReader(frame)))
-	request.Header = http.Header{"Content-Type": {"application/grpc"}, "Te": {"trailers"}}
-	if response, _ := send(request); response.Trailer.Get("Grpc-Status") != "0" {
-		log.Fatalf("KV.Put: %s %v %v", response.Status, response.Header, response.Trailer)
-	}
+func get(token, path, part string, least, most int) {
+	request{"GET", path, nil, part, least, most}.send(context.Background(), token)
 }
 
-func resolve(conn net.Conn, service string) {
-	const header = "\x00\x01\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00"
+// resolve asks for the A records of a service. The addresses of service N are in 127.1.N.0/24.
+func resolve(conn net.Conn, service int) {
+	name, id := fmt.Sprint("s", service), uint16(rand.Uint32())
+	question := append(binary.BigEndian.AppendUint16(nil, id), "\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00"...)
 	must(0, conn.SetDeadline(time.Now().Add(timeout)))
-	must(fmt.Fprintf(conn, "%s%c%s\x07service\x06consul\x00\x00\x01\x00\x01", header, len(service), service))
-	var answer [512]byte
-	if must(conn.Read(answer[:])); binary.BigEndian.Uint16(answer[6:]) == 0 {
-		log.Fatalf("DNS has no address for %s", service)
+	must(conn.Write(fmt.Appendf(question, "%c%s\x07service\x06consul\x00\x00\x01\x00\x01", len(name), name)))
+	var buffer [512]byte
+	answer := buffer[:must(conn.Read(buffer[:]))]
+	records, own := int(binary.BigEndian.Uint16(buffer[6:])), bytes.Count(answer, []byte{0, 4, 127, 1, byte(service)})
+	if binary.BigEndian.Uint16(buffer[:]) != id || records < addressesMin || own != records {
+		log.Fatalf("wrong DNS answer for %s: %x", name, answer)
 	}
 }
 
-// newCall returns the function that one caller repeats.
-func newCall(caller int) func() {
-	key := func() string { return fmt.Sprint("bench/", rand.Intn(*names)) }
-	service := func() string { return fmt.Sprint("s", rand.Intn(*names)) }
-	value := func() []byte { return fmt.Appendf(nil, "%0100d", rand.Int63()) }
+// newCall returns the function that one caller repeats. Only a watcher's call is cut short by the end of `load`.
+func newCall(load context.Context, caller int) func(token string, name int) {
 	switch *kind {
 	case "read":
-		return func() { consul("GET", "kv/"+key(), nil, `"Value"`, 1) }
-	case "health":
-		return func() { consul("GET", "health/service/"+service()+"?passing", nil, `"Checks"`, 10) }
+		return func(token string, key int) {
+			get(token, fmt.Sprint("kv/bench/", key), fmt.Sprintf(`"Key":"bench/%d"`, key), 1, 1)
+		}
+	case "write":
+		return func(token string, key int) {
+			put(token, fmt.Sprint("kv/bench/", key), fmt.Appendf(nil, "%0100d", rand.Int63()), "true")
+		}
+	case "health", "cached":
+		query := map[string]string{"health": "passing", "cached": "passing&cached"}[*kind]
+		return func(token string, service int) {
+			path, part := fmt.Sprintf("health/service/s%d?%s", service, query), fmt.Sprintf(`"Service":"s%d"`, service)
+			// The churn fails at most one instance of a service.
+			get(token, path, part, *instances-1, *instances)
+		}
 	case "dns":
 		conn := must(net.Dial("udp", *address))
-		return func() { resolve(conn, service()) }
-	case "write":
-		return func() { consul("PUT", "kv/"+key(), value(), "true", 1) }
-	case "etcd-write":
-		return func() { etcdPut(key(), value()) }
+		return func(_ string, service int) { resolve(conn, service) }
 	case "lock":
+		// A session belongs to the token that has created it.
+		token := tokens[caller%len(tokens)]
 		var session struct{ ID string }
-		must(0, json.Unmarshal(consul("PUT", "session/create", []byte(`{"TTL": "1h"}`), `"ID"`, 1), &session))
-		return func() {
+		must(0, json.Unmarshal(put(token, "session/create", []byte(`{"TTL": "1h"}`), `"ID"`), &session))
+		return func(string, int) {
 			for _, verb := range []string{"acquire", "release"} {
-				consul("PUT", fmt.Sprintf("kv/bench/lock%d?%s=%s", caller, verb, session.ID), nil, "true", 1)
+				put(token, fmt.Sprintf("kv/bench/lock%d?%s=%s", caller, verb, session.ID), nil, "true")
+			}
+		}
+	case "watch":
+		index := "0"
+		return func(token string, _ int) {
+			path, previous := "health/service/large?index="+index, index
+			_, index = request{"GET", path, nil, `"Service":"large"`, *instances, *instances}.send(load, token)
+			if index == previous {
+				log.Fatalf("%s was answered without a change", path)
 			}
 		}
 	}
@@ -115,22 +144,50 @@ func newCall(caller int) func() {
 	return nil
 }
 
+// run makes the calls of one caller, and returns their latencies. With fewer callers than tokens, each uses several.
+func run(load context.Context, caller int) (latencies []time.Duration) {
+	call := newCall(load, caller)
+	if *sweep {
+		for pair := caller; pair < len(tokens)**names; pair += *callers {
+			call(tokens[pair%len(tokens)], pair/len(tokens))
+		}
+		return nil
+	}
+	for nth := caller; ; nth += *callers {
+		began := time.Now()
+		call(tokens[nth%len(tokens)], rand.Intn(*names))
+		isLast := load.Err() != nil
+		if !isLast || *kind != "watch" {
+			latencies = append(latencies, time.Since(began))
+		}
+		if isLast {
+			return latencies
+		}
+	}
+}
+
 func main() {
 	flag.Parse()
-	// The first call opens the one connection that gRPC's callers share.
-	newCall(0)()
-	var answered atomic.Int64
+	load, cancel := context.WithTimeout(context.Background(), *duration)
+	defer cancel()
+	began, ofCallers := time.Now(), make([][]time.Duration, *callers)
 	var group sync.WaitGroup
-	end := time.Now().Add(*duration)
 	for caller := range *callers {
 		group.Add(1)
 		go func() {
 			defer group.Done()
-			for call := newCall(caller); time.Now().Before(end); answered.Add(1) {
-				call()
-			}
+			ofCallers[caller] = run(load, caller)
 		}()
 	}
 	group.Wait()
-	fmt.Println(1 + answered.Load())
+	if *sweep {
+		return
+	}
+	seconds, latencies := time.Since(began).Seconds(), slices.Concat(ofCallers...)
+	calls := len(latencies)
+	if calls == 0 {
+		log.Fatal("no call was answered")
+	}
+	slices.Sort(latencies)
+	fmt.Println(calls, float64(calls)/seconds, latencies[calls*99/100].Seconds())
 }

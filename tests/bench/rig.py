@@ -170,8 +170,7 @@ def run(*command: object, **options: Any) -> str:
 
 
 def version(peer: str) -> str:
-    option = "--version" if Path(peer).name == "etcd" else "-v"
-    ended = subprocess.run([peer, option], check=True, capture_output=True, text=True)
+    ended = subprocess.run([peer, "-v"], check=True, capture_output=True, text=True)
     return (ended.stdout + ended.stderr).splitlines()[0]
 
 

@@ -1,6 +1,5 @@
-"""Builds the benchmarks' Go programs, and starts the processes of floor.go."""
+"""Builds the benchmarks' Go programs, and starts floor.go."""
 
-from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
 
@@ -13,19 +12,20 @@ def build(stack: ExitStack, name: str) -> Path:
     return program
 
 
-def response_of(model: rig.Process, method: str, path: str, headers: dict[str, str]) -> bytes:
-    """Returns a response with its head, for the floor to repeat."""
+def response_of(model: rig.Process, path: str) -> bytes:
+    """Returns the response to a GET with its head."""
     with closing(model.connect()) as conn:
-        conn.request(method, path, None, headers)
+        conn.request("GET", path)
         response = conn.getresponse()
         head = "".join(f"{name}: {value}\r\n" for name, value in response.getheaders())
         return f"HTTP/1.1 200 OK\r\n{head}\r\n".encode() + response.read()
 
 
-def start_floor(stack: ExitStack, program: Path, role: str, peers: Sequence[rig.Process] = ()) -> rig.Process:
-    process = rig.Process(stack, role)
-    ports = [str(peer.port) for peer in peers]
+def start_floor(stack: ExitStack, model: rig.Process, path: str) -> rig.Process:
+    """Starts a process that repeats the response of `model` for `path`."""
+    process = rig.Process(stack, "floor")
+    response = process.folder / "response"
+    response.write_bytes(response_of(model, path))
     environment = {"GODEBUG": "asyncpreemptoff=1", "GOGC": "off"}
-    process.start([program, role, str(process.port), program.parent, *ports], env=environment)
-    process.await_log("listening")
-    return process
+    process.start([build(stack, "floor"), str(process.port), response], env=environment)
+    return process.await_log("listening")

@@ -372,12 +372,8 @@ fn source_has_no_futures_keywords_or_unlisted_unsafe_code() {
     let (mut files, words) = (Vec::new(), [["as", "ync"].concat(), [".aw", "ait"].concat()]);
     sources(&root().join("src"), &mut files);
     sources(&root().join("tests"), &mut files);
-    let allowed_unsafe = [
-        "src/edge/sys/program_pages.rs",
-        "src/edge/database/postgres/libpq.rs",
-        "src/edge/database/postgres/libpq/functions.rs",
-        "src/edge/sys/os.rs",
-    ];
+    let allowed_unsafe =
+        ["src/edge/database/postgres/libpq.rs", "src/edge/database/postgres/libpq/functions.rs", "src/edge/sys/os.rs"];
     for file in files {
         let text = fs::read_to_string(&file).expect("a source file");
         for word in &words {

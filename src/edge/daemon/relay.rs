@@ -25,7 +25,6 @@ use crate::edge::node::state_dir::StateDir;
 use crate::edge::node::{registrations, servers_file};
 use crate::edge::sys::clock::SystemClock;
 use crate::edge::sys::entropy;
-use crate::edge::sys::program_pages;
 use crate::edge::sys::signals::Signals;
 use crate::edge::sys::systemd::Notifier;
 use crate::edge::tls::expiry;
@@ -50,7 +49,6 @@ fn set_up_node(loaded: &mut LoadedConfig) -> Result<Option<StateDir>, String> {
     let boot_id = files.boot_id(&node.state_dir).map_err(|error| wrong(error.to_string()))?;
     relay.node = Some(files.setup(&loaded.config, identity.id, identity.secret, boot_id));
     relay.known_servers = Some(servers_file::load(&node.state_dir));
-    program_pages::release_periodically();
     Ok(Some(state_dir))
 }
 

@@ -14,7 +14,6 @@ pub(crate) mod os;
 pub(super) mod panics;
 pub(super) mod processes;
 pub(super) mod procfs;
-pub(super) mod program_pages;
 pub(super) mod receive;
 pub(crate) mod service_file;
 pub(crate) mod service_user;

@@ -38,8 +38,8 @@
 //! 4  conn  consensus  api
 //! 5  forward  agent
 //! 6  server
-//! 7  edge  sim  client
-//! 8  console
+//! 7  sim  client
+//! 8  edge  console
 //! 9  bench
 //! 10 cli
 //! 11 bin

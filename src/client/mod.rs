@@ -77,7 +77,7 @@ use crate::wire::msgpack::Msg;
 #[cfg(feature = "server")]
 pub(crate) use crate::client::clock::boot_now;
 #[cfg(feature = "server")]
-pub(crate) use crate::client::transport::pool::connect;
+pub(crate) use crate::client::transport::pool::{connect, connect_to_first};
 
 use crate::client::counters::LiveCounters;
 use crate::client::keepalive::KeepAliveThread;

@@ -3,7 +3,7 @@
 //! A connection serves one call at a time. Rules: R2.35, R2.36, R3.1 to R3.14.
 
 use std::io;
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -328,10 +328,19 @@ pub(crate) fn connect(name: &str, deadline: Instant) -> io::Result<TimedSocket> 
     if let Some(path) = socket_path(name) {
         return TimedSocket::unix(path, deadline);
     }
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidInput, not_an_address(name, &why));
     split_address(name).map_err(invalid)?;
-    for address in name.to_socket_addrs()? {
+    connect_to_first(name.to_socket_addrs()?, || deadline)
+}
+
+/// Connects to the first of a name's addresses that accepts the connection. `deadline` is called before each attempt.
+pub(crate) fn connect_to_first(
+    addresses: impl Iterator<Item = SocketAddr>,
+    deadline: impl Fn() -> Instant,
+) -> io::Result<TimedSocket> {
+    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    for address in addresses {
+        let deadline = deadline();
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
             return Err(io::ErrorKind::TimedOut.into());

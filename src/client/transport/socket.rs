@@ -87,6 +87,12 @@ impl TimedSocket {
         Ok(socket)
     }
 
+    /// Sets a deadline that no transfer postpones, however large it is.
+    #[cfg(feature = "server")]
+    pub(crate) fn set_fixed_deadline(&mut self, deadline: Instant) {
+        self.deadline = Deadline::new(deadline, deadline);
+    }
+
     /// Checks the result of the first read, and turns an immediate close or a foreign protocol into a helpful error.
     fn check_first_read(&mut self, read: io::Result<usize>, into: &[u8]) -> io::Result<usize> {
         let Some(no_word) = self.early_close_text else { return read };

@@ -4,7 +4,7 @@
 //! under the trusted CA, or else that it has the key of the server on this machine.
 
 use std::io::{self, ErrorKind as IoKind, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::ToSocketAddrs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,7 @@ use rustls::{CertificateError, ClientConfig, ClientConnection, DigitallySignedSt
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::base::time::format_rfc3339;
+use crate::client::connect_to_first;
 use crate::conn::tls::ExpiryWaiver;
 use crate::edge::tls::members::MembersOnly;
 use crate::edge::tls::trust::provider;
@@ -281,13 +282,15 @@ impl EnrolmentClient {
 
     /// Sends a message over a new connection, and returns the two values of the reply.
     fn exchange(&self, address: &str, message: &[u8]) -> io::Result<Vec<u8>> {
-        let mut socket = TimedSocket { socket: connect(address)?, deadline: Instant::now() + HANDSHAKE_WAIT };
+        let addresses = address.to_socket_addrs()?.take(ADDRESSES_MAX);
+        let mut socket = connect_to_first(addresses, || Instant::now() + CONNECT_WAIT)?;
+        socket.set_fixed_deadline(Instant::now() + HANDSHAKE_WAIT);
         socket.write_all(&[ENROLMENT])?;
         let mut tls = ClientConnection::new(Arc::clone(&self.config), self.name.clone()).map_err(io::Error::other)?;
         while tls.is_handshaking() {
             tls.complete_io(&mut socket)?;
         }
-        socket.deadline = Instant::now() + REPLY_WAIT;
+        socket.set_fixed_deadline(Instant::now() + REPLY_WAIT);
         let mut stream = rustls::Stream::new(&mut tls, &mut socket);
         stream.write_all(message).and_then(|()| stream.flush())?;
         let (mut reply, mut piece) = (Vec::new(), [0; 16 * 1024]);
@@ -302,45 +305,6 @@ impl EnrolmentClient {
             }
         }
         Ok(reply)
-    }
-}
-
-fn connect(address: &str) -> io::Result<TcpStream> {
-    let mut result = Err(io::Error::other("the name has no address"));
-    for one in address.to_socket_addrs()?.take(ADDRESSES_MAX) {
-        result = result.or_else(|_| TcpStream::connect_timeout(&one, CONNECT_WAIT));
-    }
-    result.and_then(|socket| socket.set_nodelay(true).map(|()| socket))
-}
-
-/// A socket whose reads and writes fail after a deadline, however slowly the peer sends.
-struct TimedSocket {
-    socket: TcpStream,
-    deadline: Instant,
-}
-
-impl TimedSocket {
-    fn within<T>(&mut self, act: impl FnOnce(&mut TcpStream) -> io::Result<T>) -> io::Result<T> {
-        let left = Some(self.deadline.saturating_duration_since(Instant::now())).filter(|left| !left.is_zero());
-        self.socket.set_read_timeout(Some(left.ok_or(IoKind::TimedOut)?)).and(self.socket.set_write_timeout(left))?;
-        act(&mut self.socket)
-            .map_err(|error| if error.kind() == IoKind::WouldBlock { IoKind::TimedOut.into() } else { error })
-    }
-}
-
-impl Read for TimedSocket {
-    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.within(|socket| socket.read(bytes))
-    }
-}
-
-impl Write for TimedSocket {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.within(|socket| socket.write(bytes))
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }
 
@@ -362,6 +326,7 @@ fn transport_error(error: &io::Error) -> RenewalError {
         _ if matches!(error.kind(), IoKind::UnexpectedEof | IoKind::ConnectionReset | IoKind::InvalidData) => {
             (Kind::Unreachable, "the peer has closed the connection, or does not offer enrolment".to_owned())
         }
+        _ if error.kind() == IoKind::WouldBlock => (Kind::Unreachable, IoKind::TimedOut.to_string()),
         _ => (Kind::Unreachable, error.to_string()),
     };
     RenewalError { kind, text }

@@ -8,17 +8,22 @@ use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::{CertificateError, Error};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-/// Implements the methods of a certificate verifier that concern handshake signatures, by calling the verifier in the
-/// field `$inner`.
-macro_rules! delegate_signatures {
-    ($inner:tt) => {
+/// Implements the methods of a certificate verifier that concern handshake signatures.
+///
+/// Without arguments, they verify signatures with the algorithms of `ring`, as rustls's own verifiers do. The arguments
+/// are other functions for TLS 1.2 and TLS 1.3, and the schemes that these accept besides.
+macro_rules! signature_methods {
+    () => {
+        signature_methods!(rustls::crypto::verify_tls12_signature, rustls::crypto::verify_tls13_signature, []);
+    };
+    ($tls12:path, $tls13:path, $further_schemes:expr) => {
         fn verify_tls12_signature(
             &self,
             message: &[u8],
             certificate: &rustls_pki_types::CertificateDer<'_>,
             signed: &rustls::DigitallySignedStruct,
         ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
-            self.$inner.verify_tls12_signature(message, certificate, signed)
+            $tls12(message, certificate, signed, &$crate::wire::chain_only::algorithms())
         }
 
         fn verify_tls13_signature(
@@ -27,16 +32,21 @@ macro_rules! delegate_signatures {
             certificate: &rustls_pki_types::CertificateDer<'_>,
             signed: &rustls::DigitallySignedStruct,
         ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
-            self.$inner.verify_tls13_signature(message, certificate, signed)
+            $tls13(message, certificate, signed, &$crate::wire::chain_only::algorithms())
         }
 
         fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {
-            self.$inner.supported_verify_schemes()
+            [$crate::wire::chain_only::algorithms().supported_schemes(), $further_schemes.into()].concat()
         }
     };
 }
 #[cfg(feature = "core")]
-pub(crate) use delegate_signatures;
+pub(crate) use signature_methods;
+
+/// Returns the signature algorithms that `ring` can verify.
+pub(crate) fn algorithms() -> rustls::crypto::WebPkiSupportedAlgorithms {
+    rustls::crypto::ring::default_provider().signature_verification_algorithms
+}
 
 /// A server certificate verifier that checks everything except the name.
 #[derive(Debug)]
@@ -62,5 +72,5 @@ impl ServerCertVerifier for ChainOnly {
         }
     }
 
-    delegate_signatures!(chain);
+    signature_methods!();
 }

@@ -10,9 +10,8 @@ use std::time::{Duration, Instant};
 
 use rcgen::PublicKeyData;
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::{CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, Error, RootCertStore};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
+use rustls::{CertificateError, ClientConfig, ClientConnection, Error, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::base::time::format_rfc3339;
@@ -22,6 +21,7 @@ use crate::edge::tls::members::MembersOnly;
 use crate::edge::tls::trust::provider;
 use crate::server::io::{RenewalError, RenewalErrorKind as Kind};
 use crate::wire::certificate::{Fingerprint, fingerprint, inspect, key_pair, signing_request};
+use crate::wire::chain_only::signature_methods;
 use crate::wire::class::{ErrorKind, split_status, without_hops};
 use crate::wire::enrolment::{ENROL, EnrolRequest, EnrolResponse, IssuedCertificate, RENEW, RenewRequest, TOO_EARLY};
 use crate::wire::first_byte::{ENROLMENT, FirstByte};
@@ -64,7 +64,7 @@ impl Anchor {
             ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&rustls::version::TLS13]);
         let builder = builder.map_err(|error| error.to_string())?.dangerous();
         let name = ServerName::try_from(format!("server.{region}.nomad")).map_err(|_| "the region is malformed")?;
-        Ok((builder.with_custom_certificate_verifier(Arc::new(UnderAnchor(self, provider(), waiver))), name))
+        Ok((builder.with_custom_certificate_verifier(Arc::new(UnderAnchor(self, waiver))), name))
     }
 }
 
@@ -82,7 +82,7 @@ pub(crate) fn as_own_server(server: &Credentials) -> Result<(ClientConfig, Serve
 }
 
 #[derive(Debug)]
-struct UnderAnchor(Anchor, Arc<CryptoProvider>, ExpiryWaiver);
+struct UnderAnchor(Anchor, ExpiryWaiver);
 
 impl ServerCertVerifier for UnderAnchor {
     fn verify_server_cert(
@@ -105,33 +105,13 @@ impl ServerCertVerifier for UnderAnchor {
                 chain.iter().filter(|one| inspect(one).is_some_and(|(key, _)| key == *pin)).cloned(),
             ),
         };
-        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&self.1)).build();
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
         let verifier = verifier.map_err(|_| Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
         let verifier = MembersOnly(verifier);
-        self.2.verify(own, now, |at| verifier.verify_server_cert(own, chain, name, ocsp, at))
+        self.1.verify(own, now, |at| verifier.verify_server_cert(own, chain, name, ocsp, at))
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signed, &self.1.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed, &self.1.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {
-        self.1.signature_verification_algorithms.supported_schemes()
-    }
+    signature_methods!();
 }
 
 /// A caller of the servers of one cluster.

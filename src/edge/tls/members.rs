@@ -12,7 +12,7 @@ use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::wire::chain_only::delegate_signatures;
+use crate::wire::chain_only::signature_methods;
 
 /// Returns whether a certificate is valid for client authentication: it lists that use, or restricts none.
 pub(super) fn may_dial(certificate: &CertificateDer<'_>) -> bool {
@@ -40,5 +40,5 @@ impl ServerCertVerifier for MembersOnly {
         Err(Error::General("the peer's certificate is a relay's, not a server's: it lacks the use clientAuth".into()))
     }
 
-    delegate_signatures!(0);
+    signature_methods!();
 }

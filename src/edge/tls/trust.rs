@@ -11,7 +11,7 @@ use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{CertificateError, DistinguishedName, Error, RootCertStore};
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 
-use crate::wire::chain_only::{ChainOnly, delegate_signatures};
+use crate::wire::chain_only::{ChainOnly, signature_methods};
 
 use super::lists;
 use super::members::MembersOnly;
@@ -157,7 +157,7 @@ impl ClientCertVerifier for EveryList<Arc<dyn ClientCertVerifier>> {
         self.verdict(|verifier| verifier.verify_client_cert(certificate, intermediates, now))
     }
 
-    delegate_signatures!(first);
+    signature_methods!();
 }
 
 impl ServerCertVerifier for EveryList<Arc<dyn ServerCertVerifier>> {
@@ -172,5 +172,5 @@ impl ServerCertVerifier for EveryList<Arc<dyn ServerCertVerifier>> {
         self.verdict(|verifier| verifier.verify_server_cert(certificate, intermediates, name, ocsp, now))
     }
 
-    delegate_signatures!(first);
+    signature_methods!();
 }

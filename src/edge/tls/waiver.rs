@@ -12,7 +12,7 @@ use rustls::{DistinguishedName, Error};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::conn::tls::ExpiryWaiver;
-use crate::wire::chain_only::delegate_signatures;
+use crate::wire::chain_only::signature_methods;
 
 /// A verifier that overlooks the expiry of a server's certificate while the waiver is granted.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ impl ClientCertVerifier for WithWaiver<dyn ClientCertVerifier> {
         self.waiver.verify(certificate, now, |at| self.verifier.verify_client_cert(certificate, intermediates, at))
     }
 
-    delegate_signatures!(verifier);
+    signature_methods!();
 }
 
 impl ServerCertVerifier for WithWaiver<dyn ServerCertVerifier> {
@@ -55,5 +55,5 @@ impl ServerCertVerifier for WithWaiver<dyn ServerCertVerifier> {
             .verify(certificate, now, |at| self.verifier.verify_server_cert(certificate, intermediates, name, ocsp, at))
     }
 
-    delegate_signatures!(verifier);
+    signature_methods!();
 }

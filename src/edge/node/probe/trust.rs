@@ -7,6 +7,7 @@ use std::{env, fs};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::crypto::ring::default_provider;
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
@@ -16,7 +17,7 @@ use crate::base::secret;
 use crate::base::service::{Probe, Trust};
 use crate::config::node::NodeConfig;
 use crate::edge::storage::files::read_start;
-use crate::wire::chain_only::delegate_signatures;
+use crate::wire::chain_only::signature_methods;
 use crate::wire::pem;
 
 const LOG_TARGET: &str = "holdfast::edge::node";
@@ -158,7 +159,7 @@ impl ServerCertVerifier for Authorities {
         Ok(ServerCertVerified::assertion())
     }
 
-    delegate_signatures!(chain);
+    signature_methods!();
 }
 
 /// Implements `tls_skip_verify`. A signature by an unknown key proves nothing, and verifying it would refuse
@@ -178,26 +179,15 @@ impl ServerCertVerifier for Unverified {
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
+    signature_methods!(accept, accept, [SignatureScheme::ECDSA_NISTP521_SHA512, SignatureScheme::ED448]);
+}
 
-    fn verify_tls13_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        let verifiable = default_provider().signature_verification_algorithms.supported_schemes();
-        [verifiable, vec![SignatureScheme::ECDSA_NISTP521_SHA512, SignatureScheme::ED448]].concat()
-    }
+/// Accepts any handshake signature.
+fn accept(
+    _: &[u8],
+    _: &CertificateDer<'_>,
+    _: &DigitallySignedStruct,
+    _: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    Ok(HandshakeSignatureValid::assertion())
 }

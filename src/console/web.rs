@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 
 use crate::client;
 use crate::client::TlsSettings;
+use crate::wire::http::response::Head;
 
-/// Maximum number of headers in a response.
-const HEADERS_MAX: usize = 64;
 /// Maximum size of a response's head.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 
@@ -81,28 +80,19 @@ fn exchange<S: Read + Write>(stream: &mut S, request: &[u8], bytes_max: usize) -
 }
 
 fn parse(bytes: &[u8], bytes_max: usize) -> Result<HttpResponse, String> {
-    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-    let mut head = httparse::Response::new(&mut headers);
-    let len = match head.parse(bytes) {
-        Ok(httparse::Status::Complete(len)) => len,
-        Ok(httparse::Status::Partial) => return Err("the answer ended within its headers".to_owned()),
-        Err(error) => return Err(format!("the program at that port does not speak HTTP: {error}")),
-    };
-    let value = |name: &str| {
-        let header = head.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
-        header.and_then(|header| std::str::from_utf8(header.value).ok()).unwrap_or_default()
-    };
-    if !value("Transfer-Encoding").is_empty() {
+    let head = Head::parse(bytes).map_err(|_| "the program at that port does not speak HTTP")?;
+    let head = head.ok_or("the answer ended within its headers")?;
+    if head.field_in(bytes, "transfer-encoding").is_some() {
         return Err("the answer is chunked, which was not requested".to_owned());
     }
-    let rest = bytes.get(len..).unwrap_or_default();
-    let whole = value("Content-Length").parse::<usize>().unwrap_or(rest.len());
-    let body = rest.get(..whole.min(bytes_max).min(rest.len())).unwrap_or_default().to_vec();
+    let mut body = head.body_in(bytes);
+    let whole = head.body_bytes().map_or(body.len(), |length| usize::try_from(length).unwrap_or(usize::MAX));
+    body.truncate(bytes_max);
     if whole <= bytes_max && body.len() < whole {
         return Err(format!("the answer ended after {} of {whole} bytes", body.len()));
     }
-    let (status, date) = (head.code.unwrap_or(0), value("Date").to_owned());
-    Ok(HttpResponse { status, date, is_cut: body.len() < whole, body })
+    let date = head.field_in(bytes, "date").and_then(|value| str::from_utf8(value).ok()).unwrap_or_default();
+    Ok(HttpResponse { status: head.status, date: date.to_owned(), is_cut: body.len() < whole, body })
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! smuggling (section 11.2 of RFC 9112).
 
 mod grammar;
+pub(crate) mod response;
 
 use std::fmt;
 use std::mem::MaybeUninit;

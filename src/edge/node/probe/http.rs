@@ -4,10 +4,10 @@
 
 use super::location::Location;
 use super::request::Request;
-use super::response::Head;
 use super::verdict::Verdict;
 use crate::base::service::OUTPUT_BYTES_MAX;
 use crate::edge::node::secrets::{SEARCHED_BYTES_MAX, Secrets};
+use crate::wire::http::response::Head;
 
 /// Number of the redirect that fails a probe, as in Go's HTTP client.
 const REDIRECTS_MAX: usize = 10;

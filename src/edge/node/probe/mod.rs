@@ -7,7 +7,6 @@ mod grpc;
 mod http;
 mod location;
 mod request;
-mod response;
 #[cfg(test)]
 mod tests;
 mod tls;

@@ -1,4 +1,4 @@
-//! Reads the status of a response, and finds the response's end. Section numbers are those of RFC 9112.
+//! Reads a response leniently, because checks must understand any program. Section numbers are those of RFC 9112.
 
 const NOT_HTTP: &str = "the answer is not HTTP";
 const BAD_LENGTH: &str = "the answer has an invalid Content-Length";
@@ -13,8 +13,8 @@ enum Framing {
 
 /// The head of the final response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Head {
-    pub(super) status: u16,
+pub(crate) struct Head {
+    pub(crate) status: u16,
     framing: Framing,
     /// Offsets of the header fields and of the body in the received bytes.
     fields_at: usize,
@@ -23,7 +23,7 @@ pub(super) struct Head {
 
 impl Head {
     /// Parses the head that follows any interim responses. Returns `None` while it is incomplete (section 8).
-    pub(super) fn parse(received: &[u8]) -> Result<Option<Head>, &'static str> {
+    pub(crate) fn parse(received: &[u8]) -> Result<Option<Head>, &'static str> {
         const START: &[u8] = b"HTTP/1.";
         let mut rest = received;
         loop {
@@ -45,21 +45,30 @@ impl Head {
     }
 
     /// Returns the head of a response to HEAD, which has no body whatever its fields say (section 6.3).
-    pub(super) fn without_body(self) -> Head {
+    pub(crate) fn without_body(self) -> Head {
         Head { framing: Framing::Bytes(0), ..self }
     }
 
-    /// Returns the value of the first Location field, unless it is empty.
-    pub(super) fn location_in(self, received: &[u8]) -> Option<&[u8]> {
-        const NAME: &[u8] = b"location:";
+    /// Returns the value of the first field with this name, unless it is empty.
+    pub(crate) fn field_in<'a>(self, received: &'a [u8], name: &str) -> Option<&'a [u8]> {
         let lines = received.get(self.fields_at..self.body_at)?.split(|byte| *byte == b'\n');
-        let mut fields = lines.filter_map(|line| line.split_at_checked(NAME.len()));
-        let (_, value) = fields.find(|(name, _)| name.eq_ignore_ascii_case(NAME))?;
-        Some(value.trim_ascii()).filter(|value| !value.is_empty())
+        let fields = lines.filter_map(|line| line.split_at_checked(name.len()));
+        let mut named = fields.filter(|(start, _)| start.eq_ignore_ascii_case(name.as_bytes()));
+        Some(named.find_map(|(_, rest)| rest.strip_prefix(b":"))?.trim_ascii()).filter(|value| !value.is_empty())
+    }
+
+    /// Returns the value of the first Location field, unless it is empty.
+    pub(crate) fn location_in(self, received: &[u8]) -> Option<&[u8]> {
+        self.field_in(received, "location")
+    }
+
+    /// Returns the length of the body, if the head tells it.
+    pub(crate) fn body_bytes(self) -> Option<u64> {
+        if let Framing::Bytes(length) = self.framing { Some(length) } else { None }
     }
 
     /// Returns as much of the body as has been received.
-    pub(super) fn body_in(self, received: &[u8]) -> Vec<u8> {
+    pub(crate) fn body_in(self, received: &[u8]) -> Vec<u8> {
         let (mut rest, mut body) = (received.get(self.body_at..).unwrap_or_default(), Vec::new());
         let start = |bytes: &[u8], length: usize| bytes[..length.min(bytes.len())].to_vec();
         match self.framing {
@@ -77,7 +86,7 @@ impl Head {
     }
 
     /// Whether the received bytes contain the whole body.
-    pub(super) fn has_body_in(self, received: &[u8]) -> bool {
+    pub(crate) fn has_body_in(self, received: &[u8]) -> bool {
         let body = received.get(self.body_at..).unwrap_or_default();
         match self.framing {
             Framing::Bytes(length) => body.len() as u64 >= length,

@@ -219,6 +219,8 @@ pub struct ChunkedBody {
     overhead_bytes: usize,
     /// The extensions of the current chunk or the current trailer field, which are validated at the end of the line.
     line: Vec<u8>,
+    /// Whether the body is that of a response, which cannot smuggle a request.
+    is_lenient: bool,
 }
 
 impl ChunkedBody {
@@ -243,7 +245,8 @@ impl ChunkedBody {
                     rest = after;
                 }
                 _ => {
-                    self.step(byte, body.len(), max_bytes)?;
+                    let step = if self.is_lenient { Self::step_leniently } else { Self::step };
+                    step(self, byte, body.len(), max_bytes)?;
                     rest = after;
                 }
             }
@@ -254,6 +257,16 @@ impl ChunkedBody {
     /// Whether the last chunk and its trailer are past.
     pub fn is_done(&self) -> bool {
         self.state == ChunkState::Done
+    }
+
+    /// Like [`ChunkedBody::step`], but a bare LF ends a line, and only the sizes are validated.
+    fn step_leniently(&mut self, byte: u8, held: usize, max_bytes: usize) -> Result<(), ChunkError> {
+        match (self.state, byte) {
+            (_, b'\n') => b"\r\n".iter().try_for_each(|byte| self.step(*byte, held, max_bytes)),
+            (_, b'\r') | (ChunkState::FirstDigit, b' ' | b'\t' | b'+') => Ok(()),
+            (ChunkState::Extension | ChunkState::DataCr | ChunkState::Trailer, _) => Ok(()),
+            _ => self.step(byte, held, max_bytes),
+        }
     }
 
     fn step(&mut self, byte: u8, held: usize, max_bytes: usize) -> Result<(), ChunkError> {
@@ -297,7 +310,7 @@ impl ChunkedBody {
     }
 
     fn end_line(&mut self, is_valid: fn(&[u8]) -> bool, next: ChunkState) -> Result<ChunkState, ChunkError> {
-        if is_valid(&std::mem::take(&mut self.line)) { Ok(next) } else { Err(ChunkError::Syntax) }
+        if is_valid(&std::mem::take(&mut self.line)) || self.is_lenient { Ok(next) } else { Err(ChunkError::Syntax) }
     }
 }
 

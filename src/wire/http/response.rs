@@ -1,5 +1,7 @@
 //! Reads a response leniently, because checks must understand any program. Section numbers are those of RFC 9112.
 
+use super::ChunkedBody;
+
 const NOT_HTTP: &str = "the answer is not HTTP";
 const BAD_LENGTH: &str = "the answer has an invalid Content-Length";
 
@@ -69,20 +71,12 @@ impl Head {
 
     /// Returns as much of the body as has been received.
     pub(crate) fn body_in(self, received: &[u8]) -> Vec<u8> {
-        let (mut rest, mut body) = (received.get(self.body_at..).unwrap_or_default(), Vec::new());
-        let start = |bytes: &[u8], length: usize| bytes[..length.min(bytes.len())].to_vec();
+        let body = received.get(self.body_at..).unwrap_or_default();
         match self.framing {
-            Framing::Bytes(length) => body = start(rest, usize::try_from(length).unwrap_or(usize::MAX)),
-            Framing::UntilClosed => body = rest.to_vec(),
-            Framing::Chunked => {
-                while let Some(size @ 1..) = take_chunk_size(&mut rest) {
-                    body.extend(start(rest, size));
-                    rest = rest.get(size..).unwrap_or_default();
-                    take_line(&mut rest);
-                }
-            }
+            Framing::Bytes(length) => body[..length.min(body.len() as u64) as usize].to_vec(),
+            Framing::Chunked => join_chunks(body).0,
+            Framing::UntilClosed => body.to_vec(),
         }
-        body
     }
 
     /// Whether the received bytes contain the whole body.
@@ -90,7 +84,7 @@ impl Head {
         let body = received.get(self.body_at..).unwrap_or_default();
         match self.framing {
             Framing::Bytes(length) => body.len() as u64 >= length,
-            Framing::Chunked => trailers(body).is_some(),
+            Framing::Chunked => join_chunks(body).1,
             Framing::UntilClosed => false,
         }
     }
@@ -140,20 +134,11 @@ fn framing_of(fields: &[u8]) -> Result<Framing, &'static str> {
     }
 }
 
-fn take_chunk_size(rest: &mut &[u8]) -> Option<usize> {
-    let size = take_line(rest)?.split(|byte| *byte == b';').next()?.trim_ascii();
-    usize::from_str_radix(std::str::from_utf8(size).ok()?, 16).ok()
-}
-
-/// Returns the trailer section of a chunked body, if the body is complete (section 7.1).
-fn trailers(mut body: &[u8]) -> Option<&[u8]> {
-    loop {
-        match take_chunk_size(&mut body)? {
-            0 => return take_fields(&mut body),
-            size => body = body.get(size..)?,
-        }
-        take_line(&mut body)?;
-    }
+/// Returns the data of a chunked body up to its first fault, and whether the body is complete (section 7.1).
+fn join_chunks(bytes: &[u8]) -> (Vec<u8>, bool) {
+    let (mut chunks, mut body) = (ChunkedBody { is_lenient: true, ..ChunkedBody::default() }, Vec::new());
+    let is_complete = chunks.take(bytes, &mut body, usize::MAX).is_ok() && chunks.is_done();
+    (body, is_complete)
 }
 
 #[cfg(test)]
@@ -179,6 +164,15 @@ mod tests {
                 assert_eq!(has_ended, length == response.len(), "{response:?} {length}");
             }
         }
+    }
+
+    #[test]
+    fn chunks_of_a_response_may_break_the_grammar_of_a_request() {
+        for text in ["2\nab\n0\n\n", " +2 \r\nab?\r\n0\r\n\r\n", "2;\"\r\nab\r\n0\r\n no field\r\n\r\n"] {
+            assert_eq!(join_chunks(text.as_bytes()), (b"ab".to_vec(), true), "{text:?}");
+            assert!(ChunkedBody::default().take(text.as_bytes(), &mut Vec::new(), 9).is_err(), "{text:?}");
+        }
+        assert_eq!(join_chunks(b"2\r\nab\r\nx\r\n0\r\n\r\n"), (b"ab".to_vec(), false));
     }
 
     proptest! {

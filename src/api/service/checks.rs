@@ -13,10 +13,9 @@ use crate::state::service::{Instance, Status};
 use crate::wire::body::node_agent::{CheckedInstance, ShownCheck, ShownHealth};
 use crate::wire::class::server::says_instance_is_refused;
 use crate::wire::entry::check::{CheckList, CheckRecord};
-use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::msgpack::{Encoder, Fields};
 
-use super::catalog::{push_tags, to_value};
+use super::catalog::{RowOutput, push_tags, to_value};
 
 /// The notes that Consul gives the maintenance of a node, and that of an instance, if it has no reason.
 const NO_REASON: [&str; 2] = [
@@ -70,8 +69,8 @@ impl<'a> CheckRow<'a> {
         self.record.status.unwrap_or(CheckStatus::Critical).as_str()
     }
 
-    /// Writes the check in the JSON of Consul 1.7.3. `has_secrets` is whether its definition is written whole.
-    pub(super) fn push(&self, has_secrets: bool, out: &mut JsonBuffer) {
+    /// Writes the check with the fields of Consul 1.7.3. `has_secrets` is whether its definition is written whole.
+    pub(super) fn push(&self, has_secrets: bool, out: &mut impl RowOutput) {
         let Owner { id, service, tags } = self.owner.unwrap_or(Owner { id: "", service: "", tags: &[] });
         let CheckRecord { notes, output, definition, .. } = self.record;
         let (notes, output) = match (self.record.is_maintenance() && notes.is_empty(), output) {
@@ -79,20 +78,22 @@ impl<'a> CheckRow<'a> {
             (true, "") => (NO_REASON[usize::from(self.owner.is_some())], ""),
             (true, reason) => (reason, ""),
         };
-        out.raw("{\"Node\":").text(self.node.as_bytes()).raw(",\"CheckID\":").text(self.id().as_bytes());
-        out.raw(",\"Name\":").text(self.name().as_bytes()).raw(",\"Status\":").text(self.status().as_bytes());
-        out.raw(",\"Notes\":").text(notes.as_bytes()).raw(",\"Output\":").text(output.as_bytes());
-        out.raw(",\"ServiceID\":").text(id.as_bytes()).raw(",\"ServiceName\":").text(service.as_bytes());
-        push_tags(out.raw(",\"ServiceTags\":"), tags);
-        out.raw(",\"Type\":").text(self.record.kind.as_bytes());
-        if !definition.is_empty() {
-            let shown: Cow<'_, str> = if has_secrets { definition.into() } else { without_secrets(definition).into() };
-            out.raw(",\"Definition\":").raw(&shown);
-        }
-        if let Some(index) = self.index {
-            out.raw(",\"ModifyIndex\":").unsigned(index);
-        }
-        out.raw("}");
+        out.object(|out| {
+            out.field("Node").string(self.node).field("CheckID").string(&self.id());
+            out.field("Name").string(&self.name()).field("Status").string(self.status());
+            out.field("Notes").string(notes).field("Output").string(output);
+            out.field("ServiceID").string(id).field("ServiceName").string(service);
+            push_tags(out.field("ServiceTags"), tags);
+            out.field("Type").string(self.record.kind);
+            if !definition.is_empty() {
+                let shown: Cow<'_, str> =
+                    if has_secrets { definition.into() } else { without_secrets(definition).into() };
+                out.field("Definition").json(&shown);
+            }
+            if let Some(index) = self.index {
+                out.field("ModifyIndex").number(index);
+            }
+        });
     }
 
     pub(crate) fn to_json(self) -> Value {

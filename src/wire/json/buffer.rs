@@ -94,6 +94,18 @@ impl JsonBuffer {
         self.raw("\"")
     }
 
+    /// Appends an object. `write` appends its fields, each with a comma before it.
+    #[inline]
+    pub(crate) fn braced(&mut self, write: impl FnOnce(&mut JsonBuffer)) {
+        let start = self.0.len();
+        write(self);
+        match self.0.get_mut(start) {
+            Some(comma) => *comma = b'{',
+            None => self.0.push(b'{'),
+        }
+        self.0.push(b'}');
+    }
+
     /// Appends bytes as a string in base64.
     pub(crate) fn base64(&mut self, bytes: &[u8]) -> &mut JsonBuffer {
         let start = self.raw("\"").0.len();

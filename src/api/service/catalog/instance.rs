@@ -6,9 +6,8 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use crate::wire::entry::service::InstanceDetails;
-use crate::wire::json::buffer::JsonBuffer;
 
-use super::json::{derived_tags, push_indexes, push_joined, push_pairs, push_tags, to_value};
+use super::json::{RowOutput, derived_tags, push_indexes, push_tags, to_value};
 
 /// The fields of an instance.
 #[derive(Default)]
@@ -28,41 +27,41 @@ pub(crate) struct InstanceRow<'a> {
 }
 
 impl InstanceRow<'_> {
-    pub(super) fn push(&self, out: &mut JsonBuffer) {
-        out.raw("{\"ID\":").text(self.id.as_bytes()).raw(",\"Service\":").text(self.name.as_bytes());
-        self.push_rest(",\"", out);
+    pub(super) fn push(&self, out: &mut impl RowOutput) {
+        out.object(|out| self.push_rest(false, out.field("ID").string(self.id).field("Service").string(self.name)));
     }
 
     pub(crate) fn to_json(&self) -> Value {
         to_value(|out| self.push(out))
     }
 
-    /// Writes the fields after the name, and the closing brace. `start` precedes the name of each field.
+    /// Writes the fields after the name. `is_flat` is whether they share an object with the fields of the node.
     #[inline]
-    pub(super) fn push_rest(&self, start: &str, out: &mut JsonBuffer) {
+    pub(super) fn push_rest(&self, is_flat: bool, out: &mut impl RowOutput) {
+        let name = |flat: &'static str| if is_flat { flat } else { &flat["Service".len()..] };
         let extras = self.details.and_then(|details| details.extras.as_deref());
-        push_tags(out.raw(start).raw("Tags\":"), self.tags);
-        out.raw(start).raw("Address\":").text(self.address.as_bytes());
-        out.raw(start).raw("Port\":").unsigned(self.port.into());
+        push_tags(out.field(name("ServiceTags")), self.tags);
+        out.field(name("ServiceAddress")).string(self.address).field(name("ServicePort")).number(self.port.into());
         let meta = self.details.into_iter().flat_map(|details| &details.meta);
-        push_pairs(out.raw(start).raw("Meta\":"), meta.map(|(key, value)| (&**key, &**value)));
+        out.field(name("ServiceMeta")).pairs(meta.map(|(key, value)| (&**key, &**value)));
         let given = extras.map(|extras| &extras.tagged_addresses).filter(|given| !given.is_empty());
         if self.is_full || given.is_some() {
             let is_free = |tag: &&str| given.is_none_or(|given| !given.contains_key(*tag));
             let derived = self.own_address.into_iter().flat_map(derived_tags).filter(is_free);
             let given = given.into_iter().flatten().map(|(tag, (address, port))| (&**tag, &**address, *port));
             let all = given.chain(derived.map(|tag| (tag, self.address, self.port)));
-            push_joined(out.raw(start).raw("TaggedAddresses\":"), ["{", "}"], all, |(tag, address, port), out| {
-                out.text(tag.as_bytes()).raw(":{\"Address\":").text(address.as_bytes());
-                out.raw(",\"Port\":").unsigned(port.into()).raw("}");
+            out.field(name("ServiceTaggedAddresses")).object(|out| {
+                for (tag, address, port) in all {
+                    out.key(tag)
+                        .object(|out| _ = out.field("Address").string(address).field("Port").number(port.into()));
+                }
             });
         }
         let [passing, warning] = extras.and_then(|extras| extras.weights).unwrap_or([1; 2]);
-        out.raw(start).raw("Weights\":{\"Passing\":");
-        out.numbers(|out| out.unsigned(passing.into()).raw(",\"Warning\":").unsigned(warning.into()).raw("}"));
+        out.field(name("ServiceWeights"))
+            .object(|out| _ = out.field("Passing").number(passing.into()).field("Warning").number(warning.into()));
         let overrides = extras.is_some_and(|extras| extras.enables_tag_override);
-        out.raw(start).raw("EnableTagOverride\":").raw(if overrides { "true" } else { "false" });
+        out.field(name("ServiceEnableTagOverride")).json(if overrides { "true" } else { "false" });
         push_indexes(self.indexes, out);
-        out.raw("}");
     }
 }

@@ -1,13 +1,110 @@
 //! Writes the parts that Consul's rows have in common, and filters rows.
 
+use std::iter;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use rmp::Marker;
 use serde_json::{Map, Value};
 
 use crate::api::list::filter::Filter;
 use crate::wire::json::buffer::JsonBuffer;
-use crate::wire::msgpack::{Encoder, owned};
+use crate::wire::msgpack::{Decoder, Encoder, owned};
+
+/// The output to which a row is written: JSON for a reply, or msgpack for a filter.
+pub(in crate::api::service) trait RowOutput: Sized {
+    fn object(&mut self, write_fields: impl FnOnce(&mut Self));
+    fn list<T>(&mut self, items: impl IntoIterator<Item = T>, write: impl FnMut(T, &mut Self));
+    /// Begins a field of an object.
+    fn key(&mut self, name: &str) -> &mut Self;
+    /// Like [`RowOutput::key`], for a name that needs no escaping.
+    fn field(&mut self, name: &'static str) -> &mut Self;
+    fn string(&mut self, text: &str) -> &mut Self;
+    fn number(&mut self, number: u64) -> &mut Self;
+    /// Writes a value that is given as JSON.
+    fn json(&mut self, json: &str);
+
+    /// Writes an object of texts.
+    fn pairs<'a>(&mut self, pairs: impl Iterator<Item = (&'a str, &'a str)>) {
+        self.object(|out| pairs.for_each(|(key, value)| _ = out.key(key).string(value)));
+    }
+}
+
+impl RowOutput for JsonBuffer {
+    fn object(&mut self, write_fields: impl FnOnce(&mut Self)) {
+        self.braced(write_fields);
+    }
+
+    fn list<T>(&mut self, items: impl IntoIterator<Item = T>, write: impl FnMut(T, &mut Self)) {
+        push_joined(self, ["[", "]"], items, write);
+    }
+
+    #[inline(always)]
+    fn field(&mut self, name: &'static str) -> &mut Self {
+        self.raw(",\"").raw(name).raw("\":")
+    }
+
+    fn key(&mut self, name: &str) -> &mut Self {
+        self.raw(",").string(name).raw(":")
+    }
+
+    #[inline(always)]
+    fn string(&mut self, text: &str) -> &mut Self {
+        self.text(text.as_bytes())
+    }
+
+    fn number(&mut self, number: u64) -> &mut Self {
+        self.unsigned(number)
+    }
+
+    fn json(&mut self, json: &str) {
+        self.raw(json);
+    }
+}
+
+impl RowOutput for Encoder {
+    fn object(&mut self, write_fields: impl FnOnce(&mut Self)) {
+        self.raw(&[Marker::Map32.to_u8(), 0, 0, 0, 0]);
+        let start = self.out.len();
+        write_fields(self);
+        let mut written = Decoder::new(&self.out[start..]);
+        let fields = iter::from_fn(|| written.skip().ok()).count() as u32 / 2;
+        self.out[start - 4..start].copy_from_slice(&fields.to_be_bytes());
+    }
+
+    fn list<T>(&mut self, items: impl IntoIterator<Item = T>, mut write: impl FnMut(T, &mut Self)) {
+        let items = Vec::from_iter(items);
+        self.array(items.len());
+        items.into_iter().for_each(|item| write(item, self));
+    }
+
+    fn key(&mut self, name: &str) -> &mut Self {
+        self.string(name)
+    }
+
+    fn field(&mut self, name: &'static str) -> &mut Self {
+        self.string(name)
+    }
+
+    fn string(&mut self, text: &str) -> &mut Self {
+        self.str(text);
+        self
+    }
+
+    fn number(&mut self, number: u64) -> &mut Self {
+        self.u64(number);
+        self
+    }
+
+    fn json(&mut self, json: &str) {
+        pack(&serde_json::from_str(json).unwrap_or_default(), self);
+    }
+
+    /// Of several pairs with one key, the last counts, as it does for a reader of the JSON.
+    fn pairs<'a>(&mut self, pairs: impl Iterator<Item = (&'a str, &'a str)>) {
+        pack(&pairs.collect(), self);
+    }
+}
 
 /// Returns the tags under which Consul repeats an address among the tagged ones.
 pub(super) fn derived_tags(address: IpAddr) -> [&'static str; 2] {
@@ -21,9 +118,9 @@ pub(in crate::api::service) fn to_value(push: impl FnOnce(&mut JsonBuffer)) -> V
     serde_json::from_slice(&out.into_bytes()).unwrap_or_default()
 }
 
-pub(super) fn push_indexes(indexes: Option<[u64; 2]>, out: &mut JsonBuffer) {
+pub(super) fn push_indexes(indexes: Option<[u64; 2]>, out: &mut impl RowOutput) {
     if let Some([create, modify]) = indexes {
-        out.raw(",\"CreateIndex\":").unsigned(create).raw(",\"ModifyIndex\":").unsigned(modify);
+        out.field("CreateIndex").number(create).field("ModifyIndex").number(modify);
     }
 }
 
@@ -41,14 +138,8 @@ pub(in crate::api::service) fn push_joined<T>(
     out.raw(close);
 }
 
-pub(in crate::api::service) fn push_tags<'a>(out: &mut JsonBuffer, tags: impl IntoIterator<Item = &'a Arc<str>>) {
-    push_joined(out, ["[", "]"], tags, |tag, out| _ = out.text(tag.as_bytes()));
-}
-
-pub(super) fn push_pairs<'a>(out: &mut JsonBuffer, pairs: impl Iterator<Item = (&'a str, &'a str)>) {
-    push_joined(out, ["{", "}"], pairs, |(key, value), out| {
-        _ = out.text(key.as_bytes()).raw(":").text(value.as_bytes())
-    });
+pub(in crate::api::service) fn push_tags<'a>(out: &mut impl RowOutput, tags: impl IntoIterator<Item = &'a Arc<str>>) {
+    out.list(tags, |tag, out| _ = out.string(tag));
 }
 
 /// Returns an object of the rows that pass a filter, which may be empty.

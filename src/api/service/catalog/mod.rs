@@ -33,7 +33,7 @@ use crate::wire::msgpack::{Encoder, Fields, shared};
 pub(crate) use self::instance::InstanceRow;
 pub(crate) use self::json::filter_object;
 pub(in crate::api) use self::json::pack;
-pub(super) use self::json::{push_joined, push_tags, to_value};
+pub(super) use self::json::{RowOutput, push_joined, push_tags, to_value};
 use self::machines::{Machine, has_agent};
 use self::rows::{Provider, Row, Writer};
 use super::checks::consul_rows;

@@ -8,11 +8,10 @@ use crate::state::service::{Instance, Status};
 use crate::wire::body::catalog::SERVERS_SERVICE;
 use crate::wire::body::node_agent::SUMMARIZED;
 use crate::wire::entry::kv::SERF_HEALTH;
-use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::msgpack::owned;
 
 use super::instance::InstanceRow;
-use super::json::{derived_tags, pack, push_indexes, push_joined, push_pairs, to_value};
+use super::json::{RowOutput, derived_tags, pack, push_indexes};
 use super::machines::{Machine, has_agent};
 use super::member::Member;
 
@@ -98,30 +97,26 @@ impl<'a> Writer<'a> {
             && machine().node.is_some_and(|it| (!self.stores_checks && has_agent(it)) || says_so(&it.version))
     }
 
-    pub(super) fn push(self, row: Row<'a>, out: &mut JsonBuffer) {
+    pub(super) fn push(self, row: Row<'a>, out: &mut impl RowOutput) {
         match row {
-            Row::Service(provider) => {
-                self.open_node(provider.machine(self.state), ",\"NodeMeta\":", out);
+            Row::Service(provider) => out.object(|out| {
+                self.push_node_fields(provider.machine(self.state), "NodeMeta", out);
                 let shown = self.instance(provider);
-                out.raw(",\"ServiceID\":").text(shown.id.as_bytes());
-                out.raw(",\"ServiceName\":").text(shown.name.as_bytes());
-                shown.push_rest(",\"Service", out);
-            }
-            Row::Health(provider, stands_in) => {
+                shown.push_rest(true, out.field("ServiceID").string(shown.id).field("ServiceName").string(shown.name));
+            }),
+            Row::Health(provider, stands_in) => out.object(|out| {
                 let machine = provider.machine(self.state);
-                self.push(Row::Node(machine), out.raw("{\"Node\":"));
-                self.instance(provider).push(out.raw(",\"Service\":"));
-                self.push_checks((provider, machine), stands_in, out.raw(",\"Checks\":"));
-                out.raw("}");
-            }
+                self.push(Row::Node(machine), out.field("Node"));
+                self.instance(provider).push(out.field("Service"));
+                self.push_checks((provider, machine), stands_in, out.field("Checks"));
+            }),
             Row::Bare(provider) => self.instance(provider).push(out),
             Row::Check(check) => check.push(self.writes_nodes, out),
-            Row::Node(machine) => {
-                self.open_node(machine, ",\"Meta\":", out);
+            Row::Node(machine) => out.object(|out| {
+                self.push_node_fields(machine, "Meta", out);
                 push_indexes(self.is_full.then(|| machine.indexes(self.state)), out);
-                out.raw("}");
-            }
-            Row::Member(machine, is_wan) => _ = out.raw(&self.member(machine, is_wan).to_string()),
+            }),
+            Row::Member(machine, is_wan) => out.json(&self.member(machine, is_wan).to_string()),
         }
     }
 
@@ -144,30 +139,32 @@ impl<'a> Writer<'a> {
 
     /// Returns a row in the form that a filter reads.
     pub(super) fn to_msgpack(self, row: Row<'a>) -> Vec<u8> {
-        owned(|e| pack(&to_value(|out| Writer { is_full: true, ..self }.push(row, out)), e))
+        owned(|e| match row {
+            Row::Member(machine, is_wan) => pack(&self.member(machine, is_wan), e),
+            _ => Writer { is_full: true, ..self }.push(row, e),
+        })
     }
 
-    /// Writes a node without its indexes and its closing brace.
-    fn open_node(self, machine: Machine<'_>, meta_field: &str, out: &mut JsonBuffer) {
+    /// Writes the fields of a node, apart from its indexes.
+    fn push_node_fields(self, machine: Machine<'_>, meta_field: &'static str, out: &mut impl RowOutput) {
         let (address, _) = machine.address();
-        out.raw("{\"ID\":").text(machine.id().as_bytes()).raw(",\"Node\":").text(machine.name().as_bytes());
-        out.raw(",\"Address\":").text(address.as_bytes()).raw(",\"Datacenter\":").text(self.datacenter.as_bytes());
-        out.raw(",\"TaggedAddresses\":");
-        if let Some(given) = machine.given_addresses() {
-            push_pairs(out, given);
-        } else {
-            out.raw("{\"lan\":").text(address.as_bytes()).raw(",\"wan\":").text(address.as_bytes());
-            for tag in self.is_full.then(|| address.parse().ok()).flatten().into_iter().flat_map(derived_tags) {
-                out.raw(",").text(tag.as_bytes()).raw(":").text(address.as_bytes());
-            }
-            out.raw("}");
+        out.field("ID").string(machine.id()).field("Node").string(machine.name());
+        out.field("Address").string(address).field("Datacenter").string(self.datacenter);
+        match machine.given_addresses() {
+            Some(given) => out.field("TaggedAddresses").pairs(given),
+            None => out.field("TaggedAddresses").object(|out| {
+                out.field("lan").string(address).field("wan").string(address);
+                for tag in self.is_full.then(|| address.parse().ok()).flatten().into_iter().flat_map(derived_tags) {
+                    out.field(tag).string(address);
+                }
+            }),
         }
-        push_pairs(out.raw(meta_field), machine.meta().take_while(|_| self.reads_nodes));
+        out.field(meta_field).pairs(machine.meta().take_while(|_| self.reads_nodes));
     }
 
     /// Writes the checks of the node, and then those of the instance.
-    fn push_checks(self, (provider, machine): (Provider<'a>, Machine<'a>), stands_in: bool, out: &mut JsonBuffer) {
-        let push = |mut check: CheckRow<'_>, out: &mut JsonBuffer| {
+    fn push_checks<O: RowOutput>(self, (provider, machine): (Provider<'a>, Machine<'a>), stands_in: bool, out: &mut O) {
+        let push = |mut check: CheckRow<'_>, out: &mut O| {
             // Every reader of the service needs the status of the node's checks, but not their texts.
             if !self.reads_nodes && check.owner.is_none() && check.record.id != SERF_HEALTH {
                 let notes =
@@ -177,7 +174,7 @@ impl<'a> Writer<'a> {
             check.push(self.writes_nodes, out);
         };
         let Provider::Instance(instance @ Instance { node, .. }) = provider else {
-            return push_joined(out, ["[", "]"], [machine.server_check()], push);
+            return out.list([machine.server_check()], push);
         };
         let serf = machine.node.is_some_and(has_agent).then(|| match instance.health(stands_in) {
             (Status::Passing, reason) => serf_row(&node.name, true, reason),
@@ -185,7 +182,7 @@ impl<'a> Writer<'a> {
         });
         let of_node = serf.into_iter().chain(node_rows(&node.name, &node.checks, instance.modify_index));
         let own = consul_rows(instance, self.has_only_summary(instance, || machine), stands_in, true);
-        push_joined(out, ["[", "]"], of_node.chain(own), push);
+        out.list(of_node.chain(own), push);
     }
 
     fn member(self, machine: Machine<'_>, is_wan: bool) -> Value {

@@ -63,7 +63,6 @@ use arc_swap::ArcSwap;
 use crate::api::Ctx;
 use crate::api::http::{ConsulAgent, OriginPolicy};
 use crate::api::portions;
-use crate::base::id::CallId;
 use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::Notice;
@@ -73,6 +72,7 @@ use self::budget::Budget;
 use self::calls::audit::gate::AuditGate;
 use self::calls::jobs::Jobs;
 use self::calls::quotas::QuotaMonitor;
+use self::calls::reloads::Reloads;
 use self::conns::Connections;
 use self::conns::dials::Dials;
 use self::conns::http_cache::HttpState;
@@ -111,6 +111,7 @@ pub use self::compat::*;
 
 /// The server state machine, which owns all of the event loop's protocol state.
 pub struct Server {
+    // The data that all parts share.
     settings: Settings,
     current_state: Arc<ArcSwap<State>>,
     /// The part of the context that all handlers share. Each run gets a copy with its own values.
@@ -120,53 +121,52 @@ pub struct Server {
     /// The rest of the present input: its notices, and its stages.
     notices: VecDeque<Notice>,
     stages: VecDeque<Stage>,
-    conns: Connections,
-    budget: Budget,
-    // Calls.
-    calls: Calls,
-    parking: Parking,
-    jobs: Jobs,
-    audit_gate: AuditGate,
-    lock_queue: LockQueue,
+
+    // The cluster.
+    leader: Leader,
+    peers: Peers,
     writes: ConsensusQueue,
-    http: HttpState,
     /// Log index of the last entry whose changes the parked queries have been notified of.
     notified_index: u64,
     /// API index minus log index at that entry.
     index_offset: u64,
     /// Log index of the state at the start. The offsets of the entries up to it are unknown.
     start_index: u64,
-    // Streams.
-    streams: ServedStreams,
-    stalls: StallDetector,
-    // Services.
-    dns: Dns,
-    lookups: Lookups,
-    // The fleet.
-    leader: Leader,
     tasks: LeaderTasks,
-    quotas: QuotaMonitor,
-    // Operator requests.
     keys: KeyManager,
     restores: Restores,
-    /// The calls that wait for the result of a reload.
-    reload_calls: Vec<CallId>,
-    /// Those that wait for the reload of only the services' files that is in progress, if any, and for the next one.
-    service_reload_calls: (Option<Vec<CallId>>, Vec<CallId>),
-    top_calls: TopCalls,
-    // Other servers.
-    dials: Dials,
-    peers: Peers,
-    forwarding: Forwarding,
-    /// `None` on a server.
-    relay: Option<RelayRole>,
+    space: SpaceMonitor,
     /// `None` unless the certificate is from the cluster's own CA.
     enrolled: Option<Enrolled>,
+
+    // The path of a call.
+    dials: Dials,
+    conns: Connections,
+    http: HttpState,
+    dns: Dns,
+    budget: Budget,
+    quotas: QuotaMonitor,
+    calls: Calls,
+    forwarding: Forwarding,
+    lookups: Lookups,
+    audit_gate: AuditGate,
+    jobs: Jobs,
+    parking: Parking,
+    lock_queue: LockQueue,
+    reloads: Reloads,
+    top_calls: TopCalls,
+
+    // Streams.
+    streams: ServedStreams,
+
+    // The relay, which is `None` on a server.
+    relay: Option<RelayRole>,
+
     // The process itself.
+    stalls: StallDetector,
     shutdown: Shutdown,
     health: HealthMonitor,
     status: UnitStatus,
-    space: SpaceMonitor,
     old_policies: OldPolicies,
 }
 
@@ -217,8 +217,7 @@ impl Server {
             jobs: Jobs::default(),
             audit_gate: AuditGate::default(),
             lock_queue: LockQueue::default(),
-            reload_calls: Vec::new(),
-            service_reload_calls: (None, Vec::new()),
+            reloads: Reloads::default(),
             top_calls: TopCalls::default(),
             writes: ConsensusQueue::default(),
             http,

@@ -1,38 +1,29 @@
-//! Claims the memory of requests from the budget, resumes the work that waits for it, and refuses the rest.
+//! Grants memory to connections, streams and paused messages, and refuses those for which there is none.
 
 use std::net::{IpAddr, SocketAddr};
 
-use crate::api::cost::SMALL_BODY_BYTES;
 use crate::api::http::reply::text_reply;
 use crate::api::memory::{answer_bytes_max, state_bytes};
 use crate::api::portions;
-use crate::base::id::{CallId, ConnId, StreamId};
+use crate::base::id::{ConnId, StreamId};
 use crate::base::metric::Id;
 use crate::base::network::is_localhost;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
-use crate::conn::large::UNASKED_BYTES;
 use crate::conn::report::Cause;
-use crate::conn::{Answer, Demand, Protocol, RpcCall};
+use crate::conn::{Demand, Protocol};
 use crate::server::Server;
 use crate::server::budget::grant::MessageGrant;
 use crate::server::budget::pool::{Claim, Waiter};
 use crate::server::budget::{Part, Paused};
 use crate::server::calls::accounting;
+use crate::server::calls::request_memory::{CALL_BYTES, COPIES};
 use crate::server::conns::{ConnOrigin, StreamUse};
-use crate::server::context::Next;
 use crate::server::context::context;
 use crate::server::forwarding::caller_of_stream;
 use crate::server::io::Listener;
-use crate::wire::class::{Class, ErrorKind, with_status};
+use crate::wire::class::with_status;
 
-/// Copies of a message that exist at once: as it arrived, decoded or patched, and in a log entry or on its way.
-const COPIES: usize = 3;
-/// Estimated memory of a call without its request, in bytes.
-const CALL_BYTES: usize = 512;
-/// Number of calls, and size of each in bytes, up to which calls claim nothing.
-const FREE_CALLS: usize = 1024;
-const FREE_BYTES: usize = 2048;
 /// Size of a request that is received however short memory is, in bytes.
 const REQUEST_BYTES_MIN: usize = 4 * 1024 * 1024;
 /// The least limit of connections, and the divisor that gives the part of it for servers and operators.
@@ -87,50 +78,6 @@ impl Server {
         self.conns.table.refuse(conn, None);
     }
 
-    /// Returns the status and text of a refusal for lack of memory. The answer of a
-    /// call or stream attributes it to its client; any other needs [`Server::attribute_refusal`].
-    pub(super) fn refuse_memory(&mut self, part: Part, client: IpAddr, bytes: usize) -> (u16, String) {
-        self.outputs.metrics.count(Id::BudgetRefused);
-        self.budget.refusal(part, client, bytes)
-    }
-
-    /// Counts a refusal outside a call against the peer of a connection, and logs the first.
-    fn attribute_refusal(&mut self, now: Instant, conn: ConnId, text: &str) {
-        if let Some(caller) = self.conns.caller_of(conn) {
-            self.outputs.refuse_client(now, caller.peer, Cause::OverBudget, "", format_args!(" error={text:?}"));
-        }
-    }
-
-    /// Claims the memory of a routable call with a request of `bytes`. Returns `false` if the call has been refused.
-    #[inline]
-    pub(super) fn charge_call(&mut self, now: Instant, id: CallId, bytes: usize) -> bool {
-        (bytes <= FREE_BYTES && self.calls.len() <= FREE_CALLS) || self.claim_for_call(now, id, bytes)
-    }
-
-    fn claim_for_call(&mut self, now: Instant, id: CallId, bytes: usize) -> bool {
-        let Some(active) = self.calls.active(id) else { return false };
-        let (client, waits) = (active.query.caller.peer.ip(), active.may_wait());
-        let is_vital = bytes <= UNASKED_BYTES && active.query.method.row().is_vital();
-        let cost = CALL_BYTES + COPIES * bytes;
-        // A call that may wait for minutes must not keep others from being received.
-        let claim = match self.calls.set_claim(id, None) {
-            _ if waits => self.budget.pool(Part::Calls).take(client, cost),
-            None if is_vital => {
-                let reserved = self.budget.pool(Part::Vital).take_sparingly(client, cost);
-                reserved.or_else(|| self.claim_received(client, bytes))
-            }
-            None => self.claim_received(client, bytes),
-            held => held,
-        };
-        if claim.is_none() {
-            let (status, text) = self.refuse_memory(Part::Calls, client, cost);
-            self.calls.fail(id, with_status(status, text));
-            return false;
-        }
-        self.calls.set_claim(id, claim);
-        true
-    }
-
     /// Claims the memory of a streaming call, unless it has. Returns `false` if the call has been refused.
     pub(super) fn charge_stream(&mut self, now: Instant, key: Key) -> bool {
         let Some((conn, _, _, body)) = self.streams.starting(key) else { return true };
@@ -141,39 +88,11 @@ impl Server {
         if claim.is_some() {
             return true;
         }
-        let (status, text) = self.refuse_memory(Part::Calls, client, cost);
+        let (status, text) = self.budget.refuse_memory(context!(self, now), Part::Calls, client, cost);
         let text = with_status(status, text);
         accounting::count_stream(context!(self, now), &mut self.streams, key, Some(&text));
         self.with_streams(now, |streams, cx| streams.refuse(cx, key, &text));
         false
-    }
-
-    /// Claims the memory of a request that has arrived. A large one takes the place of the grants that it has returned.
-    fn claim_received(&mut self, client: IpAddr, bytes: usize) -> Option<Claim> {
-        let (cost, requests) = (CALL_BYTES + COPIES * bytes, self.budget.pool(Part::Requests));
-        let claim =
-            if bytes > SMALL_BODY_BYTES { requests.take_any(client, cost, true) } else { requests.take(client, cost) };
-        claim.or_else(|| self.budget.pool(Part::Calls).take(client, cost))
-    }
-
-    /// Claims the memory of an RPC that has yet to be parsed, or refuses it.
-    pub(super) fn claim_unparsed(
-        &mut self,
-        now: Instant,
-        conn: ConnId,
-        client: IpAddr,
-        call: &RpcCall,
-    ) -> Option<Claim> {
-        let claim = self.claim_received(client, call.body.len());
-        if claim.is_none() {
-            let (status, text) = self.refuse_memory(Part::Requests, client, COPIES * call.body.len());
-            self.attribute_refusal(now, conn, &text);
-            let text = with_status(status, text);
-            // Only the body tells whether an earlier attempt may have been applied, so the class leaves that open.
-            let answer = Answer::Coded(&text, Class::NotSent, ErrorKind::OverBudget);
-            self.conns.with(now, conn, |now, c| c.reply(now, call.stream, call.seq, &call.method, answer));
-        }
-        claim
     }
 
     /// Asks for the memory of an HTTP body that has not been read.
@@ -209,25 +128,21 @@ impl Server {
         // Paused requests must leave room in their session for a renewal that arrives in two pieces.
         let is_crowded = part == Part::Requests && self.conns.table.conn(conn).is_some_and(|c| c.is_crowded());
         match self.budget.pool(part).take_any(client, bytes, false) {
-            None if !is_crowded => self.await_memory(now, part, waiter),
+            None if !is_crowded => {
+                if let Err(waiter) = self.budget.wait(part, waiter) {
+                    self.end_wait(now, part, &waiter, None);
+                }
+            }
             claim => self.end_wait(now, part, &waiter, claim),
-        }
-    }
-
-    pub(super) fn await_memory(&mut self, now: Instant, part: Part, waiter: Waiter<Paused>) {
-        if let Err(waiter) = self.budget.wait(part, waiter) {
-            self.end_wait(now, part, &waiter, None);
         }
     }
 
     /// Resumes work with its claim, or refuses it if it has none.
     fn end_wait(&mut self, now: Instant, part: Part, waiter: &Waiter<Paused>, claim: Option<Claim>) {
-        let is_there = match waiter.work {
-            Paused::Message(conn, demand) => self.conns.table.conn(conn).is_some_and(|c| c.still_demands(demand)),
-            Paused::Read(id) => self.calls.active(id).is_some(),
-        };
         match (waiter.work, claim) {
-            _ if !is_there => {}
+            (Paused::Read(id), claim) => self.budget.end_read_wait(context!(self, now), id, waiter, claim),
+            (Paused::Message(conn, demand), _)
+                if !self.conns.table.conn(conn).is_some_and(|c| c.still_demands(demand)) => {}
             (Paused::Message(conn, demand), Some(claim)) => {
                 // The deadline of its call limits the time that another server's answer takes.
                 if part != Part::Answers {
@@ -238,19 +153,9 @@ impl Server {
                 let grant = MessageGrant::new(now, claim, client, &mut self.outputs.usage);
                 self.conns.with(now, conn, |now, c| c.grant(now, demand, bytes, Box::new(grant)));
             }
-            (Paused::Read(id), claim @ Some(_)) => {
-                if let Some(active) = self.calls.active(id) {
-                    active.restart_clock(now);
-                    active.reply_claim = claim;
-                }
-                self.calls.resume(id, Next::Route);
-            }
-            (work, None) => {
-                let (status, text) = self.refuse_memory(part, waiter.client, waiter.bytes);
-                match work {
-                    Paused::Read(id) => self.calls.fail(id, with_status(status, text)),
-                    Paused::Message(conn, demand) => self.deny_message(now, (conn, demand), status, &text),
-                }
+            (Paused::Message(conn, demand), None) => {
+                let (status, text) = self.budget.refuse_memory(context!(self, now), part, waiter.client, waiter.bytes);
+                self.deny_message(now, (conn, demand), status, &text)
             }
         }
     }
@@ -259,13 +164,13 @@ impl Server {
         if self.conns.table.conn(conn).is_some_and(|c| c.protocol() != Protocol::Http) {
             // The refusal of a server's answer counts against the client whose call fails.
             if matches!(self.conns.via(conn), Some(ConnOrigin::Accepted(_))) {
-                self.attribute_refusal(now, conn, text);
+                self.budget.attribute_refusal(context!(self, now), conn, text);
             }
             self.conns.with(now, conn, |now, c| c.deny(now, demand, &with_status(status, text)));
         } else if let Some(StreamUse::Call(id)) = self.conns.busy(conn, StreamId(0)) {
             self.calls.fail(id, with_status(status, text));
         } else {
-            self.attribute_refusal(now, conn, text);
+            self.budget.attribute_refusal(context!(self, now), conn, text);
             let is_consul = self.conns.via(conn) == Some(ConnOrigin::Accepted(Listener::Consul));
             self.stream_context(now).1.send_dated(conn, &text_reply(if is_consul { 500 } else { status }, text));
         }
@@ -280,7 +185,7 @@ impl Server {
             for (conn, stream, part) in
                 self.budget.take_slow(|conn, stream| self.conns.table.conn(conn)?.transferred(stream))
             {
-                self.note_cut_off(now, conn, part);
+                self.budget.note_cut_off(context!(self, now), conn, part);
                 self.conns.with(now, conn, |now, c| c.reset(now, stream));
                 // The message may have been a node's answer.
                 self.forwarding.outbound.on_lost(now, conn, stream, true);
@@ -306,20 +211,13 @@ impl Server {
             let Some(client) = self.conns.caller_of(largest).map(|caller| caller.peer.ip()) else { continue };
             let paused = self.conns.table.conn(largest).map(|c| c.paused_requests()).unwrap_or_default();
             if paused.is_empty() {
-                self.note_cut_off(now, largest, Part::Buffers);
+                self.budget.note_cut_off(context!(self, now), largest, Part::Buffers);
                 self.conns.with(now, largest, |now, c| c.close(now));
             }
             for demand in paused {
-                let (status, text) = self.refuse_memory(Part::Buffers, client, 0);
+                let (status, text) = self.budget.refuse_memory(context!(self, now), Part::Buffers, client, 0);
                 self.deny_message(now, (largest, demand), status, &text);
             }
-        }
-    }
-
-    pub(super) fn note_cut_off(&mut self, now: Instant, conn: ConnId, part: Part) {
-        if let Some(caller) = self.conns.caller_of(conn) {
-            let (_, text) = self.refuse_memory(part, caller.peer.ip(), 0);
-            self.attribute_refusal(now, conn, &text);
         }
     }
 }

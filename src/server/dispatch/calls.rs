@@ -28,6 +28,7 @@ use crate::server::calls::http::HttpWork;
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::calls::parsing::SCANNED_BYTES_MAX;
 use crate::server::calls::proposing;
+use crate::server::calls::reloads;
 use crate::server::calls::reply;
 use crate::server::calls::sessions;
 use crate::server::conns::StreamUse;
@@ -54,7 +55,9 @@ use crate::wire::raft::disk::Shortage;
 impl Server {
     /// Adds an incoming RPC to the table of calls and routes it.
     pub(super) fn on_call(&mut self, now: Instant, conn: ConnId, call: RpcCall) {
-        if self.enrolled.is_some() && !self.guard_enrolment(now, conn, &call) {
+        if let Some(enrolled) = &mut self.enrolled
+            && !enrolled.guard_enrolment(context!(self, now), conn, &call)
+        {
             return;
         }
         let mut foreign = || self.relay.as_mut()?.discovery.foreign_method(&call.method, &call.body);
@@ -85,7 +88,9 @@ impl Server {
         let (body, large) = match call.body.len() {
             ..=SCANNED_BYTES_MAX => (call.body.into(), None),
             _ => {
-                let Some(claim) = self.claim_unparsed(now, conn, caller.peer.ip(), &call) else { return };
+                let Some(claim) = self.budget.claim_unparsed(context!(self, now), conn, caller.peer.ip(), &call) else {
+                    return;
+                };
                 (Arc::default(), Some((call.body, claim)))
             }
         };
@@ -110,7 +115,7 @@ impl Server {
     pub(super) fn admit_call(&mut self, now: Instant, id: CallId) {
         let Some(Query { method, body, .. }) = self.calls.active(id).map(|active| &active.query) else { return };
         let (registers, bytes) = (method.heartbeat && method.row().registers, body.len());
-        if !self.charge_call(now, id, bytes) {
+        if !self.budget.charge_call(context!(self, now), id, bytes) {
             return;
         }
         if registers && let Some(why) = self.quotas.refuse_new_node(context!(self, now), id) {
@@ -152,7 +157,7 @@ impl Server {
                 if let Some(active) = self.calls.active(id) {
                     (active.unparsed, active.lacks_body) = (unparsed, lacks_body);
                 }
-                if !self.charge_call(now, id, bytes) {
+                if !self.budget.charge_call(context!(self, now), id, bytes) {
                     return;
                 }
                 if method.row().at_agent && self.relay.is_some() {
@@ -182,7 +187,8 @@ impl Server {
                 }
 
                 Next::Answer(reply) if reply.effects.contains(&Effect::Reload) => {
-                    return self.await_reload(now, id, reply.effects);
+                    self.effects_for(now, id, reply.effects);
+                    return self.reloads.await_reload(context!(self, now), id);
                 }
                 Next::Answer(reply) if matches!(reply.effects[..], [Effect::ReportUsage]) => {
                     self.top_calls.begin(context!(self, now), &mut self.forwarding, id)
@@ -385,7 +391,7 @@ impl Server {
             }
             Some(ExpiredWait::Queued) => self.lock_queue.run_turn(context!(self, now), id, true),
             Some(ExpiredWait::AtNode) => self.forward(now, id, |forwarding, cx| forwarding.on_node_due(cx, id)),
-            Some(ExpiredWait::Reloading) => self.on_reload_overdue(now, id),
+            Some(ExpiredWait::Reloading) => self.calls.fail(id, reloads::overdue()),
             Some(ExpiredWait::Parked) | None => {}
         }
     }

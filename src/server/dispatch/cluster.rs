@@ -53,7 +53,7 @@ impl Server {
         }
         let mut entries = self.peers.entries(context!(self, now));
         let (lax, is_barred) = self.peers.compare_rules(context!(self, now), &mut entries);
-        self.note_own_rules(now, lax, is_barred);
+        self.note_own_rules(lax, is_barred);
         // The table that relays watch also depends on these fields, which the routes do not.
         let shown = |one: &ServerEntry| (one.lacks_database(), one.is_member || one.voter, one.may_be_foreign);
         if !entries.iter().map(shown).eq(self.ctx.servers.iter().map(shown)) {
@@ -89,7 +89,7 @@ impl Server {
         }
     }
 
-    fn note_own_rules(&mut self, now: Instant, lax: Option<String>, is_barred: bool) {
+    fn note_own_rules(&mut self, lax: Option<String>, is_barred: bool) {
         if lax != self.leader.lax {
             match &lax {
                 Some(text) => self.outputs.log(Level::Error, text.clone()),

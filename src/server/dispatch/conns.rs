@@ -19,6 +19,7 @@ use crate::server::Server;
 use crate::server::conns::dials;
 use crate::server::conns::{ConnOrigin, StreamUse};
 use crate::server::context::context;
+use crate::server::enrolment::guard::close_revoked;
 use crate::server::io::{Listener, Output};
 use crate::server::streams::MoveReason;
 use crate::server::tables::calls::Step;
@@ -136,7 +137,7 @@ impl Server {
             Event::Proxied(client) => self.conns.on_proxied(now, &mut self.outputs, id, client),
             Event::Secured(certificate) => {
                 self.conns.on_secured(now, &mut self.outputs, id, certificate.as_deref());
-                self.close_revoked(now, &[id]);
+                close_revoked(context!(self, now), self.enrolled.as_mut(), &[id]);
             }
             Event::Call(call) => match self.conns.represented_node(id) {
                 None => self.on_call(now, id, call),

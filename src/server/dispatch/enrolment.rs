@@ -1,33 +1,25 @@
-//! Drives the renewal of this process's certificate, and guards a server against callers that enrol or were revoked.
+//! Drives the renewal of this process's certificate, and follows a server's standing in its cluster.
 
 use std::collections::BTreeSet;
 
 use log::Level;
 
-use crate::api::auth::certificates::Role;
 use crate::api::enrolment::lacks_authority_key;
 use crate::base::health::Condition;
-use crate::base::id::{ConnId, StreamId};
 use crate::base::time::{Instant, format_rfc3339};
-use crate::conn::report::Cause;
-use crate::conn::{Answer, Protocol, RpcCall};
+use crate::conn::Protocol;
 use crate::server::Server;
-use crate::server::conns::{ConnOrigin, StreamUse};
+use crate::server::conns::ConnOrigin;
 use crate::server::context::Next;
-use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::context;
 use crate::server::context::leader::Standing;
-use crate::server::enrolment::is_revoked;
 use crate::server::enrolment::renewal::{ClusterView, Source};
 use crate::server::io::{Output, RenewalError, RenewalErrorKind, RenewalOrder, Renewed};
 use crate::server::streams::ServedStreams;
 use crate::wire::certificate::server_hosts;
-use crate::wire::class::PERMISSION_DENIED;
-use crate::wire::enrolment::{ENROL, RENEW, RESTORE_CA_KEY};
-use crate::wire::entry::Command;
+use crate::wire::enrolment::RESTORE_CA_KEY;
 use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::first_byte::FirstByte;
-use crate::wire::patch::text_at;
 
 impl Server {
     /// Starts a renewal if there is a reason for one.
@@ -180,67 +172,6 @@ impl Server {
                 self.conns.table.get(id).is_some_and(|(conn, _)| conn.protocol() == Protocol::Rpc(FirstByte::Raft));
             if is_link || !matches!(self.conns.via(id), Some(ConnOrigin::Accepted(_))) {
                 self.conns.with(now, id, |now, conn| conn.drain(now));
-            }
-        }
-    }
-
-    /// Takes a step of the scan of enrolments, if this server leads.
-    pub(super) fn scan_enrolments(&mut self) {
-        let Some(enrolled) = &mut self.enrolled else { return };
-        if !self.leader.serves() {
-            return enrolled.scan = Default::default();
-        }
-        let node_ids = enrolled.scan.step(&self.current_state.load(), self.ctx.wall);
-        if !node_ids.is_empty() {
-            self.writes.propose_own(Command::NodeDeregister { node_ids }, OwnProposal::Other);
-        }
-    }
-
-    /// Returns whether a call to an enrolled server may go on. If not, the call is answered.
-    pub(super) fn guard_enrolment(&mut self, now: Instant, id: ConnId, call: &RpcCall) -> bool {
-        let Some(enrolled) = &mut self.enrolled else { return true };
-        let is_enrolling = self.conns.table.get(id).is_some_and(|(conn, _)| conn.is_enrolling());
-        let Some(caller) = self.conns.caller_of(id) else { return false };
-        let refusal = if enrolled.last_calls.contains(&id) {
-            PERMISSION_DENIED
-        } else if call.method == ENROL || call.method == RENEW {
-            // A server has counted the calls that it forwards.
-            let is_server = Role::of(&caller, &self.settings.region) == Role::Server;
-            let is_known = |id: &&str| call.method == RENEW && self.current_state.load().enrolment_in_force(id).is_ok();
-            if is_server || enrolled.admit(now, caller.peer.ip(), text_at(&call.body, &["ID"]).filter(is_known)) {
-                return true;
-            }
-            let fields = format_args!(" error=\"too many calls to enrol or renew\"");
-            self.outputs.refuse_client(now, caller.peer, Cause::OverLimit, ENROL, fields);
-            "server is overloaded: this address enrols or renews too often; try again shortly"
-        } else if is_enrolling {
-            let fields = format_args!(" error=\"a connection without a certificate is only for enrolment\"");
-            self.outputs.refuse_client(now, caller.peer, Cause::Certificate, ENROL, fields);
-            PERMISSION_DENIED
-        } else {
-            return true;
-        };
-        self.conns
-            .with(now, id, |now, c| c.reply(now, call.stream, call.seq, &call.method, Answer::LastError(refusal)));
-        false
-    }
-
-    /// Closes those of these connections whose peer's enrolment is revoked.
-    pub(super) fn close_revoked(&mut self, now: Instant, ids: &[ConnId]) {
-        let state = self.current_state.load();
-        for id in ids {
-            let Some(caller) = self.conns.caller_of(*id) else { continue };
-            if is_revoked(&state, caller.tls_names.as_deref().unwrap_or_default()) {
-                let fields = format_args!(" error=\"its enrolment is revoked\"");
-                self.outputs.refuse_client(now, caller.peer, Cause::Certificate, "revoked", fields);
-                // A caller that has revoked its own profile still gets the answer.
-                let is_revoking = matches!(self.conns.busy(*id, StreamId(0)), Some(StreamUse::Call(call))
-                    if self.calls.active(call).is_some_and(|it| it.query.method.name == "Holdfast.EnrolmentRevoke"));
-                if let Some(enrolled) = self.enrolled.as_mut().filter(|_| is_revoking) {
-                    enrolled.last_calls.retain(|other| self.conns.table.get(*other).is_some());
-                    enrolled.last_calls.push(*id);
-                }
-                self.conns.with(now, *id, |now, conn| if is_revoking { conn.drain(now) } else { conn.close(now) });
             }
         }
     }

@@ -41,7 +41,9 @@ impl Server {
         self.quotas.check_namespaces(context!(self, now));
         self.status.note_certificates(&stats.certificates);
         self.health.observations.on_process(now, stats);
-        self.scan_enrolments();
+        if let Some(enrolled) = &mut self.enrolled {
+            enrolled.scan_enrolments(context!(self, now));
+        }
     }
 
     /// Updates all gauges to their current values.

@@ -144,7 +144,7 @@ impl Server {
                 self.with_streams(now, |streams, cx| streams.on_piece(cx, key, piece))
             }
             (JobPurpose::Download(key), JobOutcome::Overloaded) => self.streams.retry_piece(now, key),
-            (JobPurpose::Restore(run), JobOutcome::Unpacked(result)) => self.on_unpacked(now, run, result),
+            (JobPurpose::Restore(run), JobOutcome::Unpacked(result)) => self.on_unpacked(run, result),
             (JobPurpose::Digest, JobOutcome::Digested { index, digest }) => {
                 self.peers.on_digested(context!(self, now), index, digest)
             }
@@ -182,7 +182,7 @@ impl Server {
             }
             JobPurpose::Show(reply) => self.on_rendered(now, &reply, text_reply(500, text)),
             JobPurpose::Reencrypt(run) => self.drive_tasks(now, tasks::Input::ReencryptionFailed { run }),
-            JobPurpose::Restore(run) => self.on_unpacked(now, run, Err(text.to_owned())),
+            JobPurpose::Restore(run) => self.on_unpacked(run, Err(text.to_owned())),
             JobPurpose::Download(key) => self.with_streams(now, |streams, cx| streams.abort_download(cx, key)),
             JobPurpose::Digest => self.peers.on_digest_failed(),
         }

@@ -10,7 +10,7 @@ mod budget;
 mod calls;
 mod cluster;
 mod conns;
-mod consul_keys;
+
 mod dns;
 mod enrolment;
 mod gauges;
@@ -23,7 +23,7 @@ mod outbound;
 mod parked;
 mod parsing;
 mod relay;
-mod reload;
+
 mod restore;
 pub(super) mod settle;
 mod shutdown;
@@ -114,12 +114,16 @@ impl Server {
             Input::Notices(notices) => self.on_notices(now, notices),
             Input::AuditSynced { ticket, is_durable } => self.on_audit_synced(now, ticket, is_durable),
             Input::NotEnqueued { id } => self.on_not_enqueued(now, id),
-            Input::Keys { signer, sealer } => self.on_keys(now, signer, sealer),
+            Input::Keys { signer, sealer } => self.on_keys(signer, sealer),
             Input::NoKey { error } => self.keys.on_no_key(&error),
             Input::LogLine(line) => self.with_streams(now, |streams, cx| streams.on_log_line(cx, &line)),
             Input::Reload(reload) => self.on_reload(now, *reload),
-            Input::ReloadEnded(result) => self.on_reload_ended(now, result),
-            Input::ServicesReloaded(result) => self.on_services_reloaded(now, result),
+            Input::ReloadEnded(result) => {
+                self.health.observations.has_refused_reload = result.is_err();
+                self.health.check_soon();
+                self.reloads.on_reload_ended(context!(self, now), result)
+            }
+            Input::ServicesReloaded(result) => self.on_node_setup(now, result),
             Input::Renewed(result) => self.on_renewed(now, *result),
             Input::Stop => self.on_stop(now),
             Input::Node(input) => self.with_agent(now, |agent, cx, links| agent.on_input(cx, links, input)),
@@ -228,7 +232,7 @@ impl Server {
         self.peers.on_due(context!(self, now), read_until);
         self.drain_after_handover(now);
         self.on_audit_due(now, read_until);
-        self.on_outbound_due(now);
+        self.forwarding.on_outbound_due(context!(self, now));
     }
 
     fn on_others_due(&mut self, now: Instant) {

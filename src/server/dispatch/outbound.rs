@@ -11,7 +11,7 @@ use crate::base::time::Instant;
 use crate::forward::outbound::{self, OutboundResult, Ticket};
 use crate::forward::route::after_hold;
 use crate::server::Server;
-use crate::server::conns::{ConnInfo, ConnOrigin};
+use crate::server::conns::ConnOrigin;
 use crate::server::context::{Next, ServerContext, context};
 use crate::server::forwarding::{Forwarding, Purpose, SearchOwner, SearchResult, SessionOpenResult};
 use crate::server::streams::MoveReason;
@@ -29,15 +29,6 @@ impl Server {
         self.calls.resume(id, next);
     }
 
-    pub(super) fn on_outbound_due(&mut self, now: Instant) {
-        self.forwarding.servers.reachability.forget_failures(now);
-        self.forwarding.outbound.on_due(now, &mut self.conns.table, ConnInfo::is_busy);
-        while let Some(ticket) = self.forwarding.outbound.pop_overdue(now, |to| self.conns.received_at(to)) {
-            self.forwarding.outbound.time_out(now, &mut self.conns.table, ticket);
-        }
-        self.forwarding.ask_regions(context!(self, now));
-    }
-
     pub(super) fn on_forwarding_due(&mut self, now: Instant) {
         while let Some((id, next)) = self.forwarding.pop_due_query(context!(self, now)) {
             self.calls.resume(id, next);
@@ -50,7 +41,7 @@ impl Server {
         for key in self.forwarding.due_streams(now) {
             self.forward_stream(now, key, |forwarding, cx, streams| forwarding.on_stream_due(cx, streams, key));
         }
-        self.forward_due_batches(now);
+        self.forwarding.forward_due_batches(context!(self, now));
         self.forwarding.stamps.on_due(now);
     }
 
@@ -61,24 +52,6 @@ impl Server {
         {
             self.calls.resume(id, next);
             self.stages.push_front(Stage::SharedDue(left - 1));
-        }
-    }
-
-    /// Forwards the reads and writes that have waited long enough for each other. During the drain, that is all of them.
-    pub(super) fn forward_due_batches(&mut self, now: Instant) {
-        while let Some((id, next)) = self.forwarding.pop_due_read(context!(self, now)) {
-            self.calls.resume(id, next);
-        }
-        let mut groups = Vec::new();
-        while let Some(id) = self.forwarding.write_batches.pop_due(context!(self, now)) {
-            if !self.forwarding.group_write(context!(self, now), id, &mut groups) {
-                self.calls.resume(id, Next::Route);
-            }
-        }
-        for group in groups {
-            for (id, next) in self.forwarding.send_group(context!(self, now), group) {
-                self.calls.resume(id, next);
-            }
         }
     }
 

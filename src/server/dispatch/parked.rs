@@ -13,6 +13,7 @@ use crate::server::calls::jobs::JobPurpose;
 use crate::server::conns::rechecks;
 use crate::server::context::Next;
 use crate::server::context::context;
+use crate::server::enrolment::guard::close_revoked;
 use crate::server::forwarding::quiet_limit;
 use crate::server::tables::calls::{Call, Phase};
 use crate::server::waiting::parking::{self, Fanout};
@@ -122,7 +123,8 @@ impl Server {
             self.parking.touch(&Touched::from([WatchKey::agents()]), index);
         }
         if self.enrolled.is_some() && (touched.everything || touched.keys.contains(&WatchKey::revocations())) {
-            self.close_revoked(now, &self.conns.conn_ids());
+            let all = self.conns.conn_ids();
+            close_revoked(context!(self, now), self.enrolled.as_mut(), &all);
         }
         self.lock_queue.advance_queues(context!(self, now), &touched.vars, touched.everything);
         if touched.everything {

@@ -41,7 +41,7 @@ impl Server {
         active.lacks_body = false;
         let bytes = active.unparsed.insert(Box::new(request)).body.len();
         self.calls.set_claim(id, None);
-        if self.charge_call(now, id, bytes) {
+        if self.budget.charge_call(context!(self, now), id, bytes) {
             self.parse_http(now, id);
         }
     }

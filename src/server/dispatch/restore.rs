@@ -21,7 +21,7 @@ use crate::wire::entry::CommandTag;
 
 impl Server {
     /// Continues a restore whose archive has been validated, if the cluster can take it.
-    pub(super) fn on_unpacked(&mut self, now: Instant, run: u64, result: Result<Arc<Unpacked>, String>) {
+    pub(super) fn on_unpacked(&mut self, run: u64, result: Result<Arc<Unpacked>, String>) {
         let (id, state) = (self.rng.next_u64(), self.current_state.load_full());
         let result = result.and_then(|unpacked| {
             self.peers.check_all_support(&state, unpacked.newest_command)?;

@@ -75,7 +75,7 @@ impl Server {
         self.outputs.output(Output::StopAccepting);
         // HTTP responses from here on announce that their connection closes.
         self.conns.drain_http(now);
-        self.forward_due_batches(now);
+        self.forwarding.forward_due_batches(context!(self, now));
         self.answer_all_parked(now);
         self.stages.push_back(Stage::Drained);
     }

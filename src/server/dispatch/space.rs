@@ -107,14 +107,10 @@ impl Server {
         if let Some(next) = self.refuse_write(now, id, (&command, &finish), claims, &state) {
             return next;
         }
-        if !self.claim_kv_reads(now, id, &state, &command) {
+        if !self.budget.claim_kv_reads(context!(self, now), id, &state, &command) {
             return Next::Wait;
         }
-        if let Command::RootKeyDelete { key_id } = &command {
-            self.retire_key(&state, key_id);
-        }
-        self.exempt_held_fences(&state, &command);
-        self.start_tombstones(&state, &finish);
+        self.peers.propose_prerequisites(&mut self.writes, &state, &command, &finish);
         let command = self.peers.newest_form(&state, command);
         self.lock_queue.note_write(id, &command);
         proposing::propose(context!(self, now), id, command, finish);

@@ -23,7 +23,6 @@ use crate::server::peers::keyring::{KeyManager, KeyringAction, KeyringContext};
 use crate::server::tables::calls::{Step, Written};
 use crate::server::tasks::backups::BackupRequest;
 use crate::server::tasks::{self, TaskAction, TaskContext, WritePurpose};
-use crate::state::State;
 use crate::state::events::{Event, NODE_DRAIN, NODE_ELIGIBILITY, Payload, TOPIC_NODE};
 use crate::state::node::NodeStatus;
 use crate::wire::class::with_status;
@@ -140,25 +139,8 @@ impl Server {
         Next::Wait
     }
 
-    /// Records the removal of a key ahead of the entry that removes it, so that no crash can come between the removal
-    /// and its record. With an older member there is no record until that member has been upgraded.
-    pub(super) fn retire_key(&mut self, state: &State, key_id: &str) {
-        if self.peers.check_all_support(state, CommandTag::KeysRetire as u64).is_ok() {
-            self.writes.propose_own(Command::KeysRetire { key_ids: vec![key_id.to_owned()] }, OwnProposal::Other);
-        }
-    }
-
-    /// Exempts held locks from the floor of fences ahead of a write that may meet one, once every member supports that.
-    pub(super) fn exempt_held_fences(&mut self, state: &State, write: &Command) {
-        if state.needs_fence_exemption(write)
-            && self.peers.check_all_support(state, CommandTag::FencesExemptHeld as u64).is_ok()
-        {
-            self.writes.propose_own(Command::FencesExemptHeld, OwnProposal::Other);
-        }
-    }
-
     /// Puts loaded or generated keys to use.
-    pub(super) fn on_keys(&mut self, now: Instant, signer: Arc<Signer>, cipher: Arc<VariableCipher>) {
+    pub(super) fn on_keys(&mut self, signer: Arc<Signer>, cipher: Arc<VariableCipher>) {
         if self.settings.shares_log {
             let key_ids = cipher.ids().map(str::to_owned).collect();
             self.writes.send_input(consensus::Input::Lease(lease::io::Input::KeysLoaded(key_ids)));

@@ -1,5 +1,6 @@
 //! The parts that only a process uses whose certificate is from the cluster's own CA.
 
+pub(in crate::server) mod guard;
 mod rate_limit;
 pub(in crate::server) mod renewal;
 mod scan;
@@ -21,7 +22,7 @@ pub(in crate::server) struct Enrolled {
     pub(in crate::server) renewer: Renewer,
     pub(in crate::server) scan: Scan,
     /// The connections of revoked holders that stay open for one answer, and take no further call.
-    pub(in crate::server) last_calls: Vec<ConnId>,
+    last_calls: Vec<ConnId>,
     by_address: RateLimit<IpAddr>,
     by_enrolment: RateLimit<String>,
 }
@@ -43,7 +44,7 @@ impl Enrolled {
     ///
     /// A caller that knows the ID of an enrolment in force has a limit of its own, so that no stranger at its address
     /// can keep it from renewing. All others are counted by address, or by their /64 network.
-    pub(in crate::server) fn admit(&mut self, now: Instant, address: IpAddr, known_id: Option<&str>) -> bool {
+    fn admit(&mut self, now: Instant, address: IpAddr, known_id: Option<&str>) -> bool {
         match (known_id, address.to_canonical()) {
             (Some(id), _) => self.by_enrolment.admit(now, id.to_owned()),
             (None, IpAddr::V6(address)) => {

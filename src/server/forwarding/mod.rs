@@ -26,6 +26,8 @@ mod write_batches;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::conns::ConnInfo;
+use super::context::Next;
 use crate::api::ServerStatus;
 use crate::base::id::{CallId, ConnId};
 use crate::base::metric::{Id, Metrics};
@@ -73,7 +75,7 @@ pub(super) struct Forwarding {
     queries: QueryMoves,
     pub(super) shared: SharedQueries,
     batches: ReadBatches,
-    pub(in crate::server) write_batches: WriteBatches,
+    write_batches: WriteBatches,
     pub(super) merged: MergedWrites,
     pub(super) stamps: OwnSessions,
     /// The last token of this relay that the servers have accepted. Sessions use it until they accept a reloaded one.
@@ -180,6 +182,35 @@ impl Forwarding {
         ticket
     }
 
+    /// Ends the outbound calls and connections whose time is up, and asks other regions for their servers.
+    pub(super) fn on_outbound_due(&mut self, cx: &mut ServerContext<'_>) {
+        let now = cx.now;
+        self.servers.reachability.forget_failures(now);
+        self.outbound.on_due(now, &mut cx.conns.table, ConnInfo::is_busy);
+        while let Some(ticket) = self.outbound.pop_overdue(now, |to| cx.conns.received_at(to)) {
+            self.outbound.time_out(now, &mut cx.conns.table, ticket);
+        }
+        self.ask_regions(cx);
+    }
+
+    /// Forwards the reads and writes that have waited long enough for each other. During the drain, that is all of them.
+    pub(super) fn forward_due_batches(&mut self, cx: &mut ServerContext<'_>) {
+        while let Some((id, next)) = self.pop_due_read(cx) {
+            cx.calls.resume(id, next);
+        }
+        let mut groups = Vec::new();
+        while let Some(id) = self.write_batches.pop_due(cx) {
+            if !self.group_write(cx, id, &mut groups) {
+                cx.calls.resume(id, Next::Route);
+            }
+        }
+        for group in groups {
+            for (id, next) in self.send_group(cx, group) {
+                cx.calls.resume(id, next);
+            }
+        }
+    }
+
     /// Notes what the result of an outbound call shows about its server, for the choice of servers and for moves.
     pub(super) fn note_result(&mut self, cx: &mut ServerContext<'_>, to: &str, how: &OutboundResult) {
         match how {
@@ -240,7 +271,7 @@ impl Forwarding {
     }
 
     /// Asks a server of each other region for its peers, when that is due.
-    pub(super) fn ask_regions(&mut self, cx: &mut ServerContext<'_>) {
+    fn ask_regions(&mut self, cx: &mut ServerContext<'_>) {
         if self.refresh_at.is_none_or(|at| at > cx.now) {
             return;
         }

@@ -4,6 +4,8 @@
 //! metadata after the version, so that it is known also while the server is down. An earlier leader removes it again,
 //! which errs on the safe side.
 
+use crate::api::outcome::Finish;
+use crate::server::context::consensus_queue::{ConsensusQueue, OwnProposal};
 use crate::state::State;
 use crate::wire::entry::server::{ASSUMED, split_build};
 use crate::wire::entry::{Command, CommandTag, is_known_to};
@@ -55,5 +57,31 @@ impl Peers {
             }
         }
         Ok(())
+    }
+
+    /// Proposes the entries that must precede a write in the log, as far as every member supports them.
+    pub(in crate::server) fn propose_prerequisites(
+        &self,
+        writes: &mut ConsensusQueue,
+        state: &State,
+        write: &Command,
+        finish: &Finish,
+    ) {
+        let mut propose = |command, needed: CommandTag| {
+            if self.check_all_support(state, needed as u64).is_ok() {
+                writes.propose_own(command, OwnProposal::Other);
+            }
+        };
+        // No crash may come between the removal of a key and its record. With an older member there is no record until
+        // that member has been upgraded.
+        if let Command::RootKeyDelete { key_id } = write {
+            propose(Command::KeysRetire { key_ids: vec![key_id.clone()] }, CommandTag::KeysRetire);
+        }
+        if state.needs_fence_exemption(write) {
+            propose(Command::FencesExemptHeld, CommandTag::FencesExemptHeld);
+        }
+        if matches!(finish, Finish::KvWrite) && !state.keeps_kv_tombstones() {
+            propose(Command::KvTombstonesStart, CommandTag::KvDeleteTree);
+        }
     }
 }

@@ -30,7 +30,7 @@ impl Server {
         if let Some(next) = self.ask_origin(now, id, answer) {
             return next;
         }
-        let shared = match self.claim_reply(now, id, parked, answer.0) {
+        let shared = match self.budget.claim_reply(context!(self, now), id, parked, answer.0) {
             ControlFlow::Continue(shared) => shared,
             ControlFlow::Break(next) => return next,
         };

@@ -6,6 +6,8 @@ mod registrations;
 use std::sync::Arc;
 
 use crate::api::agent::monitor_of_node;
+use crate::api::http::ConsulNode;
+use crate::api::outcome::Redacted;
 use crate::api::outcome::ToNode;
 use crate::base::id::ConnId;
 use crate::base::slab::Key;
@@ -16,11 +18,13 @@ use crate::server::calls::handlers;
 use crate::server::conns::StreamUse;
 use crate::server::context::{ServerContext, context};
 use crate::server::forwarding::Forwarding;
+use crate::server::io::NodeSetup;
 use crate::server::relay::agent::{Links, NodeAgent, unsupported};
 use crate::server::relay::node_sessions::{NO_PATH, NodeSessions};
 use crate::server::relay::role::{RelayEvent, RelayRole};
 use crate::server::streams::MoveReason;
 use crate::server::tables::calls::Origin;
+use crate::wire::http::HttpRequest;
 
 impl Server {
     /// Runs `work` on a relay. Returns `None` on a server.
@@ -64,6 +68,31 @@ impl Server {
         self.with_relay(now, |relay, cx, forwarding| {
             work(&mut relay.agent, cx, &mut Links { forwarding, sessions: &mut relay.node_sessions })
         });
+    }
+
+    /// Gives the agent the services of its reloaded files, and answers the calls that have waited for them.
+    pub(super) fn on_node_setup(&mut self, now: Instant, result: Result<Arc<NodeSetup>, String>) {
+        if let Some((relay, setup)) = self.settings.relay.as_mut().zip(result.as_ref().ok()) {
+            relay.node = Some(Arc::clone(setup));
+            self.with_agent(now, |agent, cx, links| agent.reload(cx, links));
+            self.health.check_soon();
+        }
+        self.reloads.on_services_reloaded(context!(self, now), result.err());
+    }
+
+    /// Updates the Consul listener's record of the relay's node, if the request may need it.
+    pub(super) fn refresh_consul_node(&mut self, request: &HttpRequest) {
+        let (Some(relay), Some(settings)) = (&self.relay, &self.settings.relay) else { return };
+        if ["/v1/session/", "/v1/agent/"].iter().any(|start| request.path.starts_with(start)) {
+            // The settings have the node even while the agent is stopping, when a session must still be tied.
+            Arc::make_mut(&mut self.http.info.agent).node = settings.node.as_ref().map(|setup| ConsulNode {
+                id: setup.id.clone(),
+                name: setup.name.clone(),
+                secret: Redacted(setup.secret.0.clone()),
+                boot_id: setup.boot_id.clone(),
+                address: relay.agent.node_address(),
+            });
+        }
     }
 
     /// Runs `work` on the sessions of a relay's nodes.

@@ -29,7 +29,7 @@ impl Server {
             Peer { is_local: is_loopback || is_in_local_network, is_loopback, has_acls: relay.server_rules.has_acls() };
         match AgentServiceRequest::from_bytes(&active.query.body) {
             Ok(request) if request.action == action::RELOAD => {
-                return self.reload_services(now, id, is_loopback || is_own);
+                return self.reloads.reload_services(context!(self, now), id, is_loopback || is_own);
             }
             Ok(request) => relay.agent.changes.on_call(now, id, request, peer),
             Err(error) => self.calls.fail(id, error.to_string()),

@@ -7,6 +7,7 @@ use crate::api::Caller;
 use crate::base::id::CallId;
 use crate::server::context::ServerContext;
 use crate::server::tables::calls::{ActiveCall, Calls, Step};
+use crate::server::tables::identity::Identity;
 use crate::server::tables::parked::Query;
 use crate::wire::body::catalog::CATALOG;
 
@@ -36,10 +37,10 @@ pub(super) fn fits(active: &ActiveCall) -> bool {
     active.query.body.len() <= BYTES_MAX && !active.may_wait()
 }
 
-/// Whether the leader would judge and count the calls of two callers alike, given equal tokens.
-pub(super) fn are_judged_alike(one: &Caller, other: &Caller) -> bool {
-    let Caller { peer, tls_names, proven_node: _, provenance } = one;
-    (peer.ip(), tls_names, provenance) == (other.peer.ip(), &other.tls_names, &other.provenance)
+/// Whether the leader would judge the callers of two requests alike, and count them as one client.
+pub(super) fn are_judged_alike(one: &Query, other: &Query) -> bool {
+    let (a, b) = (&one.caller, &other.caller);
+    a.peer.ip() == b.peer.ip() && a.provenance.relay == b.provenance.relay && Identity::of(one) == Identity::of(other)
 }
 
 /// Whether a call reads Consul's catalog.

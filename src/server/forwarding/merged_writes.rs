@@ -53,7 +53,7 @@ impl Group {
             && bytes <= BYTES_MAX
             && cx.settings.sends_again(bytes)
             && write.envelope() == self.first.envelope()
-            && are_judged_alike(&query.caller, &self.query.caller)
+            && are_judged_alike(query, &self.query)
     }
 }
 

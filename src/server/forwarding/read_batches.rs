@@ -40,12 +40,11 @@ struct Batch {
 impl Batch {
     /// Whether the batch has room for a read, and the leader would judge and count that read like the first.
     fn takes(&self, other: &Query, common: &[u8]) -> bool {
-        let Query { method, caller, .. } = &self.query;
         self.others.len() + 1 < BATCH_KEYS_MAX
             && self.keys.out.len() < BYTES_MAX
             && split(&self.query).is_some_and(|(_, own)| own == common)
-            && method.name == other.method.name
-            && are_judged_alike(caller, &other.caller)
+            && self.query.method.name == other.method.name
+            && are_judged_alike(&self.query, other)
     }
 }
 

@@ -20,6 +20,7 @@ use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::Step;
+use crate::server::tables::identity::Identity;
 use crate::server::tables::parked::Query;
 use crate::server::usage::Usage;
 use crate::server::waiting::holding::JITTER_FRACTION;
@@ -73,16 +74,14 @@ pub(in crate::server) struct SharedQueries {
 }
 
 /// Returns `None` for a call that the other server must see itself, because it audits the call or binds a node by it.
-fn read_id(Query { method, body, caller, .. }: &Query) -> Option<ReadId> {
+fn read_id(query @ Query { method, body, .. }: &Query) -> Option<ReadId> {
     if method.access != Access::Read || is_of_nodes(method.name) || Recorded::of(method.name) != Recorded::NoOthers {
         return None;
     }
     let mut e = Encoder::new();
     e.str(method.name);
     e.raw(&replace_fields(body, &[CALLER, HOLD_LEFT, SEEN, "MaxQueryTime", "MinQueryIndex"], &[])?);
-    caller.tls_names.as_deref().map(<[String]>::to_vec).encode(&mut e);
-    caller.provenance.relay.is_some().encode(&mut e);
-    e.raw(caller.provenance.certificates.as_deref().unwrap_or_default().as_flattened());
+    Identity::of(query).encode(&mut e);
     digest(&SHA256, &e.out).as_ref().first_chunk().copied()
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ring::digest::{SHA256, digest};
 
+use crate::server::tables::identity::Identity;
 use crate::server::tables::parked::Query;
 use crate::wire::body::catalog::{CATALOG, view};
 use crate::wire::body::query::{CONSISTENT, QueryMeta, QueryOptions};
@@ -23,7 +24,7 @@ const METHODS: [&str; 5] = [
 /// The fields of a request that affect only when and where it is answered. All others are part of its [`Key`].
 const TIMING_FIELDS: [&str; 5] = ["MinQueryIndex", "MaxQueryTime", "AllowStale", CONSISTENT, SEEN];
 
-/// The hash of a caller's token, and that of its certificates and of the region that judges both.
+/// The hash of a caller's token, and that of its identity and of the region that judges it.
 pub(super) type Credentials = ([u8; 32], [u8; 32]);
 
 pub(super) fn hash(bytes: &[u8]) -> [u8; 32] {
@@ -61,11 +62,10 @@ impl Request {
         } else if options.namespace.is_empty() {
             options.namespace = "default".to_owned();
         }
-        let mut e = Encoder::new();
+        let (identity, mut e) = (Identity::with_token(&options.auth_token, &query.caller), Encoder::new());
         e.str(&options.region);
-        query.caller.tls_names.as_deref().map(<[String]>::to_vec).encode(&mut e);
-        e.raw(query.caller.provenance.certificates.as_deref().unwrap_or_default().as_flattened());
-        let credentials = (hash(options.auth_token.as_bytes()), hash(&e.out));
+        identity.encode(&mut e);
+        let credentials = (hash(identity.token.as_bytes()), hash(&e.out));
         let key = Key { credentials, arguments: hash(&[&*body, query.method.name.as_bytes()].concat()) };
         Some(Request { key, stale: Query { body, ..query.clone() }, options })
     }

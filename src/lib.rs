@@ -51,18 +51,22 @@
 //! reads the bytes in `src/edge/event_loop/traffic.rs` and passes them to the [`Server`](server::Server) state machine
 //! as `Input::Received` (`src/server/io/mod.rs`).
 //!
+//! The server handles one step at a time. An input goes to one part, and a part never calls another that may call it
+//! back: it queues an event, or the next step of a call. One loop, `settle` in `src/server/dispatch/settle.rs`, then
+//! drains all queues in a documented order. `tests/library/run_queue.rs` checks both rules.
+//!
 //! `src/server/dispatch/conns.rs` passes the bytes to the connection table ([`conn::table`]), which has one state
 //! machine per connection, [`conn::Conn`]. There the bytes go up through the protocol layers (`src/conn/layers.rs`):
 //! the PROXY header of a load balancer, TLS ([`conn::tls`]), the first byte, which selects the protocol
 //! ([`conn::sniff`]), and yamux (`src/conn/streams.rs`, on top of [`mux`]). [`conn::rpc_server`] finds the end of the
-//! request and reports the call to the server.
+//! request and queues an event for it.
 //!
-//! `src/server/dispatch/calls.rs` adds the call to the table of calls (`src/server/tables/calls.rs`) and takes it from
-//! one state machine to the next. First [`forward::route`] says who must answer it: this server, the leader, a server
-//! in another region, or nobody yet.
+//! `src/server/dispatch/calls.rs` adds the call to the table of calls (`src/server/tables/calls.rs`), whose run queue
+//! gets its first step. Each step returns the next (`src/server/tables/next.rs`), until the call waits or has ended.
+//! First [`forward::route`] says who must answer it: this server, the leader, a server in another region, or nobody yet.
 //!
 //! If this server must answer, it runs the method's handler. Handlers are in [`api`]. They are plain functions of the
-//! request and of the [`state`] at the time they start. Small work runs on the event loop, all other work on the
+//! request, of the [`state`] at the time they start, and of a context that is built for each run. Small work runs on the event loop, all other work on the
 //! threads of `src/edge/workers/handler_pool.rs`; `src/api/cost.rs` decides. A handler returns an
 //! [`Outcome`](api::outcome::Outcome): either the answer, or what it needs before it can answer.
 //!
@@ -73,13 +77,14 @@
 //! (`src/consensus/applier.rs`). The consensus thread publishes the new state and notifies the event loop through
 //! `src/edge/workers/inbox.rs`. The second half of the handler, [`api::finish`], builds the answer from the result.
 //!
-//! `src/server/calls/reply.rs` passes the answer to the connection. The answer goes down through the same layers into
-//! [`conn::outbox`], and `src/edge/event_loop/traffic.rs` writes it to the socket.
+//! `src/server/dispatch/calls/ending.rs` takes the call out of the tables, and gives the answer to the call's origin: a
+//! connection, the DNS port, or the calls on whose behalf it was made. On a connection, the answer goes down through the
+//! same layers into [`conn::outbox`], and `src/edge/event_loop/traffic.rs` writes it to the socket.
 //!
 //! A call may have to wait: for a leader, a change to the data it reads, or its turn at a lock (`src/server/waiting`),
 //! for another server (`src/server/forwarding`, on top of [`forward::outbound`]), or for a node
 //! (`src/server/forwarding/node_calls.rs`). A waiting call is a table entry with a deadline, never a blocked thread.
-//! The event that ends the wait arrives as another input, and the call continues from there.
+//! The event that ends the wait arrives as another input, and puts the call's next step into the run queue.
 //!
 //! A relay is the same state machine without a replicated state (`src/edge/daemon/relay.rs`): [`forward::route`] sends
 //! every call to another server. `src/server/relay/discovery.rs` keeps track of the servers,

@@ -9,12 +9,12 @@
 //! | Folder or file | Contents |
 //! |---|---|
 //! | `io`, [`machine`] | inputs, outputs and settings; the trait by which the server is driven |
-//! | `dispatch` | the methods of [`Server`], which pass each input on |
+//! | `dispatch` | the methods of [`Server`], which pass each input on and drain the parts' queues |
 //! | `context`, `outputs` | the data and queues that all parts share |
 //! | `conns` | connections, their limits, and the nodes behind them |
 //! | `budget` | the memory for requests and replies in flight |
-//! | `tables` | calls in progress and parked queries |
-//! | `calls` | running a handler, proposing its write, replying, auditing |
+//! | `tables` | calls in progress with their run queue, and parked queries |
+//! | `calls` | claiming memory, running a handler, proposing its write, replying, auditing |
 //! | `waiting` | calls that wait for a leader, a change or a lock |
 //! | `streams` | event streams, log monitors, uploads and bridges |
 //! | `dns` | the questions and connections of the DNS port |

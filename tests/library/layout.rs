@@ -43,11 +43,11 @@ fn rows() -> BTreeMap<String, usize> {
     rows
 }
 
-fn root() -> PathBuf {
+pub fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
 
-fn sources(folder: &Path, into: &mut Vec<PathBuf>) {
+pub fn sources(folder: &Path, into: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(folder).expect("a folder of the source") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
@@ -59,7 +59,7 @@ fn sources(folder: &Path, into: &mut Vec<PathBuf>) {
 }
 
 /// The code of a file: without comments, and without what is only there for tests, wherever it stands.
-fn code(text: &str) -> String {
+pub fn code(text: &str) -> String {
     let (mut kept, mut lines) = (Vec::new(), text.lines());
     while let Some(line) = lines.next() {
         if line.trim_start() == "#[cfg(test)]" {

@@ -16,4 +16,5 @@ mod layout;
 mod released_log;
 mod released_paths;
 mod rules;
+mod run_queue;
 mod vectors;

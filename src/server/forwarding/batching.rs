@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api::Caller;
 use crate::base::id::CallId;
 use crate::server::context::ServerContext;
 use crate::server::tables::calls::{ActiveCall, Calls, Step};

@@ -26,7 +26,7 @@ use crate::server::usage::Usage;
 use crate::server::waiting::holding::JITTER_FRACTION;
 use crate::wire::body::query::{CALLER, HOLD_LEFT};
 use crate::wire::body::session::SEEN;
-use crate::wire::msgpack::{Encoder, Msg};
+use crate::wire::msgpack::Encoder;
 use crate::wire::patch::replace_fields;
 
 /// Size from which a reply is worth sharing, in bytes.

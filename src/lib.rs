@@ -66,9 +66,9 @@
 //! First [`forward::route`] says who must answer it: this server, the leader, a server in another region, or nobody yet.
 //!
 //! If this server must answer, it runs the method's handler. Handlers are in [`api`]. They are plain functions of the
-//! request, of the [`state`] at the time they start, and of a context that is built for each run. Small work runs on the event loop, all other work on the
-//! threads of `src/edge/workers/handler_pool.rs`; `src/api/cost.rs` decides. A handler returns an
-//! [`Outcome`](api::outcome::Outcome): either the answer, or what it needs before it can answer.
+//! request, of the [`state`] at the time they start, and of a context that is built for each run. Small work runs on the
+//! event loop, all other work on the threads of `src/edge/workers/handler_pool.rs`; `src/api/cost.rs` decides. A handler
+//! returns an [`Outcome`](api::outcome::Outcome): either the answer, or what it needs before it can answer.
 //!
 //! A write needs a log entry. `src/server/calls/proposing.rs` proposes the entry, and
 //! `src/edge/consensus/proposals.rs` passes it to the consensus thread (`src/edge/consensus/mod.rs`). The replica on

@@ -20,13 +20,6 @@ use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::conn::report::Cause;
-use crate::state::State;
-use crate::wire::class::server::says_write_may_apply;
-use crate::wire::class::{ErrorCode, ErrorKind, OUTCOME_UNKNOWN};
-use crate::wire::json::push_json_string;
-use crate::wire::patch::text_at;
-
-use self::gate::Waiter;
 use crate::server::address_text::address_text;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::caller_of_stream;
@@ -35,6 +28,13 @@ use crate::server::streams::ServedStreams;
 use crate::server::tables::calls::{Announcement, Call, Origin, Phase, Step, Written};
 use crate::server::tables::parked::Query;
 use crate::server::usage::logged::RefusalKey;
+use crate::state::State;
+use crate::wire::class::server::says_write_may_apply;
+use crate::wire::class::{ErrorCode, ErrorKind, OUTCOME_UNKNOWN};
+use crate::wire::json::push_json_string;
+use crate::wire::patch::text_at;
+
+use self::gate::Waiter;
 
 /// The result in the line that announces a call. Its token has not been checked yet.
 const RECEIVED: &str = "received";

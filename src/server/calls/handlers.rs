@@ -17,16 +17,16 @@ use crate::base::panics::panic_text;
 use crate::base::time::WallTime;
 use crate::forward::route::OtherRegion;
 use crate::forward::servers::Servers;
-use crate::state::State;
-use crate::wire::body::query::{RouteFields, route_fields_and_token};
-
-use super::accounting::account_of;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::effective_caller;
 use crate::server::io::Settings;
 use crate::server::io::work::ReadFields;
 use crate::server::tables::calls::Origin;
 use crate::server::tables::parked::Query;
+use crate::state::State;
+use crate::wire::body::query::{RouteFields, route_fields_and_token};
+
+use super::accounting::account_of;
 
 /// Returns the handler context of a server that has just started.
 pub(in crate::server) fn initial_ctx(settings: &Settings, wall: WallTime) -> Ctx {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use crate::api::{Caller, Ctx};
 use crate::base::id::CallId;
 use crate::base::slab::Key;
-
 use crate::server::budget::replies::SharedReply;
 use crate::server::io::work::{AppliedWrite, LargeRequest};
 use crate::server::io::{Job, Work};

@@ -1,18 +1,18 @@
 //! Holds the calls that ask for a reload until its result is known.
 
+use std::time::Duration;
+
 use crate::api::outcome::{Reply, ReplyResult};
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::server::calls::audit;
-use crate::server::context::Next;
-use crate::server::context::ServerContext;
+use crate::server::context::{Next, ServerContext};
 use crate::server::io::Output;
 use crate::server::tables::calls::{Calls, Step};
 use crate::wire::body::agent::ReloadResponse;
 use crate::wire::body::catalog::CatalogResponse;
 use crate::wire::class::with_status;
 use crate::wire::msgpack::Msg;
-use std::time::Duration;
 
 /// Longest wait for the files to be read, which may be on a disk that hangs.
 const RELOAD_WAIT: Duration = Duration::from_secs(30);
@@ -39,7 +39,6 @@ impl Reloads {
     /// Leaves a call waiting whose effect has started a reload.
     pub(in crate::server) fn await_reload(&mut self, cx: &mut ServerContext<'_>, id: CallId) {
         let now = cx.now;
-
         self.waiting.retain(|other| is_waiting(cx.calls, *other));
         cx.calls.enter(id, Step::Reloading { deadline: now + RELOAD_WAIT });
         self.waiting.push(id);
@@ -52,7 +51,6 @@ impl Reloads {
         result: Result<Vec<String>, String>,
     ) {
         cx.outputs.metrics.set(Id::ReloadFailed, f64::from(result.is_err()));
-
         if self.waiting.is_empty() {
             let result = result.as_ref().map(|_| 0).map_err(String::as_str);
             audit::without_caller(cx, "Holdfast.Reload", "signal", result);

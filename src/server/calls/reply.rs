@@ -9,13 +9,13 @@ use crate::api::outcome::ReplyResult;
 use crate::base::id::{CallId, StreamId};
 use crate::base::metric::Id;
 use crate::conn::Answer;
-use crate::wire::class::{Class, ErrorCode, OUTCOME_UNKNOWN};
-
-use super::{accounting, audit};
 use crate::server::budget::replies::SharedReply;
 use crate::server::context::ServerContext;
 use crate::server::tables::calls::{Call, Origin, Phase};
 use crate::server::tables::parked::Query;
+use crate::wire::class::{Class, ErrorCode, OUTCOME_UNKNOWN};
+
+use super::{accounting, audit};
 
 /// Returns the text for an error of this server; the text determines the error's class.
 ///

@@ -3,24 +3,23 @@
 //! The size of a reply is known only once it is built. If there is no room to keep it, it is dropped, and its read runs
 //! again when there is. A small reply therefore never waits for a large one.
 
+use std::net::IpAddr;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
 use crate::api::Access;
 use crate::api::outcome::ReplyResult;
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::conn::report::Cause;
-use crate::server::budget::Budget;
 use crate::server::budget::pool::{Claim, Waiter};
 use crate::server::budget::replies::SharedReply;
-use crate::server::budget::{Part, Paused};
-use crate::server::context::Next;
-use crate::server::context::ServerContext;
+use crate::server::budget::{Budget, Part, Paused};
+use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{Origin, Phase};
 use crate::server::tables::parked::Query;
 use crate::state::State;
 use crate::wire::class::{OUTCOME_UNKNOWN, with_status};
 use crate::wire::entry::Command;
-use std::net::IpAddr;
-use std::ops::ControlFlow;
-use std::sync::Arc;
 
 /// Largest reply that is always copied to its connection, in bytes.
 const TINY_BYTES: usize = 2 * 1024;

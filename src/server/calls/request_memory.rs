@@ -1,17 +1,17 @@
 //! Claims the memory of a call's request from the budget, and words the refusals.
 
+use std::net::IpAddr;
+
 use crate::api::cost::SMALL_BODY_BYTES;
 use crate::base::id::{CallId, ConnId};
 use crate::base::metric::Id;
 use crate::conn::large::UNASKED_BYTES;
 use crate::conn::report::Cause;
 use crate::conn::{Answer, RpcCall};
-use crate::server::budget::Budget;
-use crate::server::budget::Part;
 use crate::server::budget::pool::Claim;
+use crate::server::budget::{Budget, Part};
 use crate::server::context::ServerContext;
 use crate::wire::class::{Class, ErrorKind, with_status};
-use std::net::IpAddr;
 
 /// Copies of a message that exist at once: as it arrived, decoded or patched, and in a log entry or on its way.
 pub(in crate::server) const COPIES: usize = 3;

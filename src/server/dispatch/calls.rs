@@ -185,7 +185,6 @@ impl Server {
                     let known = self.forwarding.known_leader(context!(self, now));
                     holding::hold(context!(self, now), id, known)
                 }
-
                 Next::Answer(reply) if reply.effects.contains(&Effect::Reload) => {
                     self.effects_for(now, id, reply.effects);
                     return self.reloads.await_reload(context!(self, now), id);

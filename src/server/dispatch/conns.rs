@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use log::Level;
 
-use super::settle::Stage;
 use crate::api;
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::Id;
@@ -16,8 +15,7 @@ use crate::base::time::Instant;
 use crate::conn::report::Cause;
 use crate::conn::{Event, Protocol, table};
 use crate::server::Server;
-use crate::server::conns::dials;
-use crate::server::conns::{ConnOrigin, StreamUse};
+use crate::server::conns::{ConnOrigin, StreamUse, dials};
 use crate::server::context::context;
 use crate::server::enrolment::guard::close_revoked;
 use crate::server::io::{Listener, Output};
@@ -25,6 +23,8 @@ use crate::server::streams::MoveReason;
 use crate::server::tables::calls::Step;
 use crate::server::usage::logged::RefusalKey;
 use crate::wire::first_byte::FirstByte;
+
+use super::settle::Stage;
 
 /// Time after its request within which a client that half-closes at once, as `nc -N` does, has done so.
 const HALF_CLOSE_DELAY: Duration = Duration::from_millis(100);

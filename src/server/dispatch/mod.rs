@@ -36,7 +36,6 @@ use std::time::Duration;
 
 use log::Level;
 
-use super::forwarding::SHARED_A_STEP;
 use crate::api::ServerInfo;
 use crate::base::time::{Instant, WallTime};
 
@@ -45,6 +44,7 @@ use self::settle::Stage;
 use super::Server;
 use super::context::context;
 use super::dns::Client;
+use super::forwarding::SHARED_A_STEP;
 use super::io::{Input, Listener, Output, Reload};
 use super::lookups::Lookups;
 use super::relay::role::RelayRole;

@@ -1,5 +1,7 @@
 //! Passes the notices of the consensus thread to the parts that they concern.
 
+use log::Level;
+
 use crate::base::id::Index;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
@@ -13,7 +15,6 @@ use crate::server::io::{Output, Work};
 use crate::server::tasks::Input as TaskInput;
 use crate::server::waiting::holding;
 use crate::state::watch::Touched;
-use log::Level;
 
 impl Server {
     pub(super) fn on_notices(&mut self, now: Instant, notices: Vec<Notice>) {

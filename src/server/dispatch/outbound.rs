@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use log::Level;
 
-use super::settle::Stage;
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
@@ -16,6 +15,8 @@ use crate::server::context::{Next, ServerContext, context};
 use crate::server::forwarding::{Forwarding, Purpose, SearchOwner, SearchResult, SessionOpenResult};
 use crate::server::streams::MoveReason;
 use crate::wire::class::ErrorKind;
+
+use super::settle::Stage;
 
 impl Server {
     /// Runs `work` on the forwarding state machine, and queues the step that it returns for the call.
@@ -102,7 +103,6 @@ impl Server {
                 {
                     self.on_token_refused(now, &request, refusal.kind);
                 }
-
                 self.forward(now, id, |forwarding, cx| forwarding.on_forward_result(cx, id, ticket, how))
             }
             (Purpose::NodeCall(id), how) => {

@@ -11,8 +11,7 @@ use crate::server::Server;
 use crate::server::calls::handlers::{self, is_heavy, own_caller};
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::conns::rechecks;
-use crate::server::context::Next;
-use crate::server::context::context;
+use crate::server::context::{Next, context};
 use crate::server::enrolment::guard::close_revoked;
 use crate::server::forwarding::quiet_limit;
 use crate::server::tables::calls::{Call, Phase};
@@ -150,7 +149,6 @@ impl Server {
         if !self.settings.acl_enabled {
             return;
         }
-
         let (state, ctx, caller) = (self.current_state.load_full(), self.own_ctx(), own_caller());
         self.with_streams(now, |streams, cx| {
             streams.recheck_subscribers(cx, &state, &ctx);

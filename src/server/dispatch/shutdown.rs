@@ -2,14 +2,14 @@
 
 use log::Level;
 
-use super::settle::Stage;
 use crate::base::time::Instant;
 use crate::forward::route::after_hold;
 use crate::server::Server;
-use crate::server::context::context;
-use crate::server::context::shutdown;
+use crate::server::context::{context, shutdown};
 use crate::server::io::Output;
 use crate::server::streams::ServedStreams;
+
+use super::settle::Stage;
 
 impl Server {
     /// Begins a graceful shutdown: stops accepting, answers waiting calls and exits. A second request exits at once.

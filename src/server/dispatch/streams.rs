@@ -75,7 +75,6 @@ impl Server {
     ) {
         match work(&mut self.forwarding, context!(self, now), &self.streams) {
             StreamNext::Wait => {}
-
             // This server cannot continue a stream that another region has served.
             StreamNext::Run if self.streams.is_moving(key) => {
                 self.with_streams(now, |streams, cx| streams.refuse(cx, key, "No path to region"))
@@ -107,7 +106,6 @@ impl Server {
     fn run_streaming(&mut self, now: Instant, key: Key) {
         let Some((conn, _, method, body)) = self.streams.starting(key) else { return };
         let Some(caller) = caller_of_stream(context!(self, now), conn, &body) else { return };
-
         let work = Work::Streaming { method, body, base: self.streams.base_of(key) };
         self.submit_job(work, caller, JobPurpose::Stream(key));
     }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::settle::Stage;
 use crate::api::auth::identity::Signer;
 use crate::api::operator::snapshot;
 use crate::api::outcome::Finish;
@@ -14,10 +13,8 @@ use crate::consensus::{self, Resolution, lease};
 use crate::server::Server;
 use crate::server::calls::handlers::use_keys;
 use crate::server::calls::jobs::JobPurpose;
-use crate::server::context::Next;
 use crate::server::context::consensus_queue::OwnProposal;
-use crate::server::context::context;
-use crate::server::context::space;
+use crate::server::context::{Next, context, space};
 use crate::server::io::{ClusterOutput, Output, Work};
 use crate::server::peers::keyring::{KeyManager, KeyringAction, KeyringContext};
 use crate::server::tables::calls::{Step, Written};
@@ -27,6 +24,8 @@ use crate::state::events::{Event, NODE_DRAIN, NODE_ELIGIBILITY, Payload, TOPIC_N
 use crate::state::node::NodeStatus;
 use crate::wire::class::with_status;
 use crate::wire::entry::{Command, CommandTag};
+
+use super::settle::Stage;
 
 impl Server {
     /// Passes an input to the leader tasks.
@@ -135,7 +134,6 @@ impl Server {
             return Next::Fail(with_status(429, "a new key is being made already"));
         }
         self.calls.enter(id, Step::MakingKey);
-
         Next::Wait
     }
 

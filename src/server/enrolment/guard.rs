@@ -7,8 +7,7 @@ use crate::conn::{Answer, RpcCall};
 use crate::server::conns::StreamUse;
 use crate::server::context::ServerContext;
 use crate::server::context::consensus_queue::OwnProposal;
-use crate::server::enrolment::Enrolled;
-use crate::server::enrolment::is_revoked;
+use crate::server::enrolment::{Enrolled, is_revoked};
 use crate::wire::class::PERMISSION_DENIED;
 use crate::wire::enrolment::{ENROL, RENEW};
 use crate::wire::entry::Command;
@@ -23,7 +22,6 @@ impl Enrolled {
         call: &RpcCall,
     ) -> bool {
         let now = cx.now;
-
         let is_enrolling = cx.conns.table.get(id).is_some_and(|(conn, _)| conn.is_enrolling());
         let Some(caller) = cx.conns.caller_of(id) else { return false };
         let refusal = if self.last_calls.contains(&id) {

@@ -97,7 +97,6 @@ impl Forwarding {
         }
         let state = cx.current_state.load();
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
-
         if cx.shutdown.is_draining() && active.fields.min_query_index > 0 {
             // This server is draining, so the query must not block: ask for the current state.
             active.until = Some(now);

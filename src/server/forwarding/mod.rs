@@ -26,8 +26,6 @@ mod write_batches;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::conns::ConnInfo;
-use super::context::Next;
 use crate::api::ServerStatus;
 use crate::base::id::{CallId, ConnId};
 use crate::base::metric::{Id, Metrics};
@@ -47,7 +45,8 @@ use self::read_batches::ReadBatches;
 use self::shared_queries::SharedQueries;
 use self::streams::PendingStreams;
 use self::write_batches::WriteBatches;
-use super::context::ServerContext;
+use super::conns::ConnInfo;
+use super::context::{Next, ServerContext};
 use super::io::{Settings, Token};
 
 pub(super) use self::callers::{early_effects, with_shown_secret};

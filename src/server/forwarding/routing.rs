@@ -134,7 +134,6 @@ impl Forwarding {
         if cx.leader.standing == Standing::Revoked && method != "Holdfast.Health" {
             return Next::fail(SERVER_REVOKED);
         }
-
         if !cx.settings.is_relay() && borrows_node_certificate(&cx.ctx.server, method, &active.query.body) {
             log_refusal(cx, method, &caller, "the caller behind the relay has no certificate of a node");
             return Next::fail(DENIED);

@@ -9,7 +9,6 @@
 
 use std::sync::Arc;
 
-use crate::api;
 use crate::api::outcome::ReplyResult;
 use crate::base::id::CallId;
 use crate::forward::patch::text_at;
@@ -20,7 +19,7 @@ use crate::wire::body::acl::{AclToken, WhoAmIResponse};
 use crate::wire::body::query::{QueryOptions, route_fields};
 use crate::wire::class::{ErrorKind, PERMISSION_DENIED, with_status, without_prefixes};
 use crate::wire::msgpack::Msg;
-use crate::wire_structs;
+use crate::{api, wire_structs};
 
 use super::calls::{Permission, RelayRequest};
 

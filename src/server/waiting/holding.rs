@@ -7,12 +7,11 @@ use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::consensus;
 use crate::forward::route::{RouteStatus, after_hold};
-use crate::wire::body::query::HOLD_LEFT;
-use crate::wire::patch::number_at;
-
 use crate::server::context::{Next, ServerContext};
 use crate::server::io::Settings;
 use crate::server::tables::calls::{ActiveCall, Step};
+use crate::wire::body::query::HOLD_LEFT;
+use crate::wire::patch::number_at;
 
 /// A held call is retried after a random delay below the hold timeout divided by this (Nomad's JitterFraction).
 pub(in crate::server) const JITTER_FRACTION: u32 = 16;

@@ -19,15 +19,14 @@ use crate::api::WaitersByLock;
 use crate::api::outcome::{Finish, Queue, VarFinish};
 use crate::base::id::CallId;
 use crate::base::time::Instant;
+use crate::server::context::{Next, ServerContext};
+use crate::server::tables::calls::{LockKey, LockWait, Step};
 use crate::state::State;
 use crate::wire::body::var::LockReadRequest;
 use crate::wire::class::with_status;
 use crate::wire::entry::Command;
 use crate::wire::entry::var::VarOpKind;
 use crate::wire::msgpack::Msg;
-
-use crate::server::context::{Next, ServerContext};
-use crate::server::tables::calls::{LockKey, LockWait, Step};
 
 /// Maximum number of callers that wait for locks, in total.
 pub const MAX_LOCK_WAITERS: usize = 10_000;

@@ -6,8 +6,7 @@ use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::calls::audit;
 use crate::server::calls::audit::gate::Waiter;
-use crate::server::context::Next;
-use crate::server::context::context;
+use crate::server::context::{Next, context};
 use crate::server::io::Output;
 use crate::wire::class::with_status;
 

@@ -7,8 +7,7 @@ use std::sync::Arc;
 
 use crate::api::agent::monitor_of_node;
 use crate::api::http::ConsulNode;
-use crate::api::outcome::Redacted;
-use crate::api::outcome::ToNode;
+use crate::api::outcome::{Redacted, ToNode};
 use crate::base::id::ConnId;
 use crate::base::slab::Key;
 use crate::base::time::Instant;

@@ -46,7 +46,6 @@ impl Server {
         (result, code): (&ReplyResult, ErrorCode),
     ) {
         let Some((active, relay)) = self.calls.active(id).zip(self.relay.as_mut()) else { return };
-
         // The server that has answered has counted the call.
         active.answered_remotely = matches!(&question.phase, Phase::Active(asked) if asked.answered_remotely);
         let body = match result {
@@ -83,7 +82,6 @@ impl Server {
             CallStep::Answer(result, accessor) => {
                 // A server has at most reported the permissions, so a refusal is counted and logged here.
                 active.answered_remotely &= result.is_ok();
-
                 if let Some(accessor) = accessor.filter(|_| self.settings.audit) {
                     let error = result.as_ref().err().map_or("", String::as_str);
                     audit::relay_command(context!(self, now), id, accessor, error);

@@ -8,11 +8,11 @@ use super::catalog::{push_joined, push_tags};
 /// Writes a `ServiceRegistration`.
 pub(super) fn push_registration(instance @ Instance { spec, node, .. }: &Instance, out: &mut JsonBuffer) {
     out.raw("{\"Address\":").text(instance.unresolved_host().unwrap_or(&spec.address).as_bytes());
-    out.raw(",\"AllocID\":\"\",\"CreateIndex\":").unsigned(instance.create_index);
+    out.raw(",\"AllocID\":\"\",\"CreateIndex\":").integer(instance.create_index);
     out.raw(",\"Datacenter\":").text(node.datacenter.as_bytes()).raw(",\"ID\":").text(spec.name.id.as_bytes());
-    out.raw(",\"JobID\":\"\",\"ModifyIndex\":").unsigned(instance.modify_index);
+    out.raw(",\"JobID\":\"\",\"ModifyIndex\":").integer(instance.modify_index);
     out.raw(",\"Namespace\":").text(spec.name.namespace.as_bytes()).raw(",\"NodeID\":").text(node.id.as_bytes());
-    out.raw(",\"Port\":").unsigned(spec.port.into()).raw(",\"ServiceName\":").text(spec.name.service.as_bytes());
+    out.raw(",\"Port\":").integer(spec.port).raw(",\"ServiceName\":").text(spec.name.service.as_bytes());
     push_tags(out.raw(",\"Tags\":"), &spec.tags);
     out.raw("}");
 }

@@ -1,5 +1,5 @@
 //! An output buffer for the JSON of the most frequent replies. It holds bytes, because appending to a `String` would
-//! validate each number and each name as UTF-8, and it formats numbers itself, because a list has four in each row.
+//! validate each number and each name as UTF-8.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -7,24 +7,6 @@ use rmp::Marker;
 
 use super::push_json_string;
 use crate::wire::msgpack::Encoder;
-
-const THOUSAND: u64 = 1_000;
-const MILLION: u64 = 1_000_000;
-const BILLION: u64 = 1_000_000_000;
-
-/// For each number below 1,000: its three digits, and the number of leading zeros that can be left out.
-static GROUPS: [[u8; 4]; THOUSAND as usize] = {
-    let (mut groups, mut n) = ([[0; 4]; THOUSAND as usize], 0);
-    while n < groups.len() {
-        let zeros = (n < 100) as u8 + (n < 10) as u8;
-        groups[n] = [b'0' + (n / 100) as u8, b'0' + (n / 10 % 10) as u8, b'0' + (n % 10) as u8, zeros];
-        n += 1;
-    }
-    groups
-};
-
-/// Size of a [`ReservedSpace`]: two numbers of 20 characters, three field names, and one word that is written past the end.
-const RESERVED_BYTES: usize = 96;
 
 /// JSON that is being written. Its methods append only valid UTF-8.
 pub(crate) struct JsonBuffer(Vec<u8>);
@@ -64,23 +46,8 @@ impl JsonBuffer {
     }
 
     /// Appends a number.
-    #[inline(never)]
-    pub(crate) fn unsigned(&mut self, value: u64) -> &mut JsonBuffer {
-        self.numbers(|out| out.unsigned(value))
-    }
-
-    /// Appends up to two numbers and three field names, which is faster than appending each by itself.
-    #[inline]
-    pub(crate) fn numbers(
-        &mut self,
-        write: impl for<'a, 'b> FnOnce(&'a mut ReservedSpace<'b>) -> &'a mut ReservedSpace<'b>,
-    ) -> &mut JsonBuffer {
-        let start = self.0.len();
-        self.0.extend_from_slice(&[0; RESERVED_BYTES]);
-        let space = self.0.last_chunk_mut().expect("the space was just appended");
-        let len = write(&mut ReservedSpace { space, len: 0 }).len;
-        self.0.truncate(start + len);
-        self
+    pub(crate) fn integer(&mut self, value: impl itoa::Integer) -> &mut JsonBuffer {
+        self.raw(itoa::Buffer::new().format(value))
     }
 
     /// Appends a string. Go's strings need not be UTF-8, so invalid bytes are replaced, as Go's encoder does.
@@ -125,78 +92,6 @@ impl JsonBuffer {
     }
 }
 
-/// The space that [`JsonBuffer::numbers`] has reserved. The methods are always inlined, so that the length stays in a
-/// register.
-pub(crate) struct ReservedSpace<'a> {
-    space: &'a mut [u8; RESERVED_BYTES],
-    len: usize,
-}
-
-impl ReservedSpace<'_> {
-    /// Appends JSON as it is.
-    #[inline(always)]
-    pub(crate) fn raw(&mut self, json: &str) -> &mut Self {
-        self.put(json.as_bytes(), json.len())
-    }
-
-    /// Appends a number.
-    #[inline(always)]
-    pub(crate) fn unsigned(&mut self, value: u64) -> &mut Self {
-        if value < BILLION {
-            return self.leading(value);
-        }
-        let upper = value / BILLION;
-        if upper < BILLION {
-            self.leading(upper);
-        } else {
-            self.leading_group(upper / BILLION).padded(upper % BILLION);
-        }
-        self.padded(value % BILLION)
-    }
-
-    /// Appends a number that may be negative.
-    #[inline(always)]
-    pub(crate) fn signed(&mut self, value: i64) -> &mut Self {
-        self.put(b"-", usize::from(value < 0)).unsigned(value.unsigned_abs())
-    }
-
-    /// Appends a number below a billion with leading zeros.
-    #[inline(always)]
-    fn padded(&mut self, value: u64) -> &mut Self {
-        self.group(value / MILLION).group(value / THOUSAND % THOUSAND).group(value % THOUSAND)
-    }
-
-    /// Appends a number below a billion without leading zeros.
-    #[inline(always)]
-    fn leading(&mut self, value: u64) -> &mut Self {
-        match value {
-            ..THOUSAND => self.leading_group(value),
-            THOUSAND..MILLION => self.leading_group(value / THOUSAND).group(value % THOUSAND),
-            _ => self.leading_group(value / MILLION).group(value / THOUSAND % THOUSAND).group(value % THOUSAND),
-        }
-    }
-
-    #[inline(always)]
-    fn group(&mut self, value: u64) -> &mut Self {
-        self.put(&GROUPS[value as usize], 3)
-    }
-
-    #[inline(always)]
-    fn leading_group(&mut self, value: u64) -> &mut Self {
-        let group = GROUPS[value as usize];
-        let zeros = group[3] & 3;
-        self.put(&(u32::from_le_bytes(group) >> (8 * zeros)).to_le_bytes(), usize::from(3 - zeros))
-    }
-
-    /// Appends the first `kept` of `bytes`. Copying a fixed length is faster than copying the exact one.
-    #[inline(always)]
-    fn put(&mut self, bytes: &[u8], kept: usize) -> &mut Self {
-        self.space[self.len..self.len + bytes.len()].copy_from_slice(bytes);
-        self.len += kept;
-        self
-    }
-}
-
 /// Returns whether all bytes are ASCII that needs no escaping. Tests eight at a time, the last eight overlapping.
 #[inline]
 fn is_plain(bytes: &[u8]) -> bool {
@@ -222,17 +117,6 @@ mod tests {
 
     fn written(write: impl FnOnce(&mut JsonBuffer) -> &mut JsonBuffer) -> String {
         String::from_utf8(write(&mut JsonBuffer::for_value(&[])).0.clone()).unwrap()
-    }
-
-    #[test]
-    fn numbers_of_every_length_and_every_group_of_digits_are_exact() {
-        let powers = (0..20).map(|exponent| 10u64.pow(exponent)).flat_map(|power| [power - 1, power, power + 1]);
-        let groups = (0..10_000).flat_map(|group| [group, group * 10_000 + 9_999, group * 1_000_100_010_001]);
-        for value in powers.chain(groups).chain([u64::MAX, 1 << 63]) {
-            assert_eq!(written(|out| out.unsigned(value)), value.to_string());
-            let signed = value.cast_signed();
-            assert_eq!(written(|out| out.numbers(|out| out.signed(signed))), signed.to_string());
-        }
     }
 
     #[test]

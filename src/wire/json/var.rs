@@ -86,11 +86,9 @@ impl<'a> VarJson<'a> {
     /// The items are not a map of strings.
     #[inline]
     pub(crate) fn push(&self, out: &mut JsonBuffer) -> Result<()> {
-        out.numbers(|out| {
-            out.raw("{\"CreateIndex\":").unsigned(self.create_index).raw(",\"CreateTime\":").signed(self.create_time)
-        });
+        out.raw("{\"CreateIndex\":").integer(self.create_index).raw(",\"CreateTime\":").integer(self.create_time);
         if self.fence > 0 {
-            out.raw(",\"Fence\":").unsigned(self.fence);
+            out.raw(",\"Fence\":").integer(self.fence);
         }
         if let Some(items) = self.items {
             push_items(items, out)?;
@@ -98,10 +96,8 @@ impl<'a> VarJson<'a> {
         if let Some(lock) = &self.lock {
             lock.push(out);
         }
-        out.numbers(|out| {
-            out.raw(",\"ModifyIndex\":").unsigned(self.modify_index);
-            out.raw(",\"ModifyTime\":").signed(self.modify_time).raw(",\"Namespace\":")
-        });
+        out.raw(",\"ModifyIndex\":").integer(self.modify_index);
+        out.raw(",\"ModifyTime\":").integer(self.modify_time).raw(",\"Namespace\":");
         out.text(self.namespace).raw(",\"Path\":").text(self.path).raw("}");
         Ok(())
     }

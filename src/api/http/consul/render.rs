@@ -227,15 +227,15 @@ fn push_outcome(results: &[KvEntry], errors: &[KvTxnError], out: &mut JsonBuffer
         out.raw(",\"Errors\":null}");
     } else {
         push_list(errors, out.raw("{\"Results\":null,\"Errors\":"), |error, out| {
-            out.raw("{\"OpIndex\":").unsigned(error.op_index).raw(",\"What\":").text(error.what.as_bytes()).raw("}");
+            out.raw("{\"OpIndex\":").integer(error.op_index).raw(",\"What\":").text(error.what.as_bytes()).raw("}");
         });
         out.raw("}");
     }
 }
 
 fn push_entry(entry: &KvEntry, out: &mut JsonBuffer) {
-    out.raw("{\"LockIndex\":").unsigned(entry.lock_index).raw(",\"Key\":").text(entry.key.as_bytes());
-    out.raw(",\"Flags\":").unsigned(entry.flags).raw(",\"Value\":");
+    out.raw("{\"LockIndex\":").integer(entry.lock_index).raw(",\"Key\":").text(entry.key.as_bytes());
+    out.raw(",\"Flags\":").integer(entry.flags).raw(",\"Value\":");
     if entry.value.0.is_empty() {
         out.raw("null");
     } else {
@@ -249,7 +249,7 @@ fn push_entry(entry: &KvEntry, out: &mut JsonBuffer) {
 
 /// Appends the last two fields of an object, and closes it.
 fn push_indexes(create: u64, modify: u64, out: &mut JsonBuffer) {
-    out.raw(",\"CreateIndex\":").unsigned(create).raw(",\"ModifyIndex\":").unsigned(modify).raw("}");
+    out.raw(",\"CreateIndex\":").integer(create).raw(",\"ModifyIndex\":").integer(modify).raw("}");
 }
 
 fn push_session(session: &KvSessionStub, out: &mut JsonBuffer) {
@@ -264,7 +264,7 @@ fn push_session(session: &KvSessionStub, out: &mut JsonBuffer) {
     for (name, value) in texts {
         out.raw("\"").raw(name).raw("\":").text(value.as_bytes()).raw(",");
     }
-    out.numbers(|out| out.raw("\"LockDelay\":").signed(session.lock_delay));
+    out.raw("\"LockDelay\":").integer(session.lock_delay);
     if let Some(checks) = &session.checks {
         push_checks(checks, out);
     } else {

@@ -107,7 +107,7 @@ pub(in crate::api::http) fn txn(body: &[u8], pretty: bool) -> Result<HttpReply> 
     let ([result, results], meta) = split(body, ["Result", "Results"])?;
     let result = Decoder::new(result.unwrap_or(NIL)).str()?;
     let mut out = JsonBuffer::for_value(body);
-    out.raw("{\"Index\":").unsigned(meta.index).raw(",\"Result\":").text(result.as_bytes()).raw(",\"Results\":[");
+    out.raw("{\"Index\":").integer(meta.index).raw(",\"Result\":").text(result.as_bytes()).raw(",\"Results\":[");
     let mut d = Decoder::new(results.unwrap_or(NIL));
     for nth in 0..d.array()?.unwrap_or(0) {
         let ([conflict, output, result], _) = split(d.raw()?, ["Conflict", "Output", "Result"])?;

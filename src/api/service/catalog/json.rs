@@ -54,7 +54,7 @@ impl RowOutput for JsonBuffer {
     }
 
     fn number(&mut self, number: u64) -> &mut Self {
-        self.unsigned(number)
+        self.integer(number)
     }
 
     fn json(&mut self, json: &str) {

@@ -41,9 +41,6 @@ pub(crate) struct LockJson<'a> {
 impl<'a> VarJson<'a> {
     /// Reads a variable of a reply.
     pub(crate) fn decode(d: &mut Decoder<'a>) -> Result<VarJson<'a>> {
-        if let Some(var) = VarJson::decode_usual_start(d) {
-            return Ok(VarJson { items: Some(d.raw()?), ..var });
-        }
         let mut var = VarJson::default();
         for _ in 0..d.map()?.unwrap_or(0) {
             match d.bytes()? {
@@ -60,23 +57,6 @@ impl<'a> VarJson<'a> {
             }
         }
         Ok(var)
-    }
-
-    /// Reads a variable without a lock up to its items, in exactly the form in which servers write it. That is several
-    /// times faster than looking up the names of its fields. Reads nothing if the input has any other form.
-    fn decode_usual_start(d: &mut Decoder<'a>) -> Option<VarJson<'a>> {
-        d.fast(|row| {
-            let var = VarJson {
-                namespace: row.after(b"\x88\xa9Namespace")?.bytes()?,
-                path: row.after(b"\xa4Path")?.bytes()?,
-                create_index: row.after(b"\xa4Lock\xc0\xabCreateIndex")?.u64()?,
-                create_time: row.after(b"\xaaCreateTime")?.i64()?,
-                modify_index: row.after(b"\xabModifyIndex")?.u64()?,
-                modify_time: row.after(b"\xaaModifyTime")?.i64()?,
-                ..VarJson::default()
-            };
-            row.after(b"\xa5Items").map(|_| var)
-        })
     }
 
     /// Appends the variable, with fields sorted by name. Items and Lock are omitted if absent, and the fence (an

@@ -38,7 +38,7 @@ use crate::server::forwarding::{SessionOpenResult, early_effects, is_on_loopback
 use crate::server::io::work::AppliedWrite;
 use crate::server::lookups;
 use crate::server::report::top;
-use crate::server::tables::calls::{ExpiredWait, Origin, Step, Written};
+use crate::server::tables::calls::{Origin, Step, Written};
 use crate::server::tables::parked::Query;
 use crate::server::tasks;
 use crate::server::usage::Usage;
@@ -377,21 +377,24 @@ impl Server {
         }
     }
 
-    /// Handles the expiry of a call's deadline.
-    pub(super) fn on_call_due(&mut self, now: Instant, id: CallId) {
-        match self.calls.due(now, id) {
+    /// Ends the waits of the calls whose deadlines have passed.
+    pub(super) fn on_calls_due(&mut self, now: Instant) {
+        let (read_until, cx) = (self.stalls.read_until(now), context!(self, now));
+        while let Some(id) = cx.calls.pop_due(read_until) {
             // R1.89: a timeout is not an error. The query runs a last time, on the current leader.
-            Some(ExpiredWait::Parked) if self.parking.unpark(context!(self, now), id) => {
-                self.calls.resume(id, Next::Route)
-            }
-            Some(ExpiredWait::Held) => self.calls.resume(id, Next::Route),
-            Some(ExpiredWait::Forwarded) => {
-                self.forward(now, id, |forwarding, cx| forwarding.on_forward_timeout(cx, id))
-            }
-            Some(ExpiredWait::Queued) => self.lock_queue.run_turn(context!(self, now), id, true),
-            Some(ExpiredWait::AtNode) => self.forward(now, id, |forwarding, cx| forwarding.on_node_due(cx, id)),
-            Some(ExpiredWait::Reloading) => self.calls.fail(id, reloads::overdue()),
-            Some(ExpiredWait::Parked) | None => {}
+            self.parking.unpark(cx, id);
+            let next = match cx.calls.active(id).map(|active| active.step()) {
+                Some(Step::Forwarded(_)) => self.forwarding.on_forward_timeout(cx, id),
+                Some(Step::AtNode { .. }) => self.forwarding.on_node_due(cx, id),
+                Some(Step::Reloading { .. }) => Next::Fail(reloads::overdue()),
+                Some(Step::Queued { .. }) => {
+                    self.lock_queue.run_turn(cx, id, true);
+                    Next::Wait
+                }
+                Some(_) => Next::Route,
+                None => Next::Wait,
+            };
+            cx.calls.resume(id, next);
         }
     }
 }

@@ -5,6 +5,7 @@ use crate::base::id::{CallId, ConnId};
 use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::context::{Next, context};
+use crate::server::dispatch::settle::Stage;
 use crate::server::dns::{Client, OLD_AFTER};
 use crate::server::io::Token;
 use crate::wire::class::ErrorKind;
@@ -37,9 +38,8 @@ impl Server {
     }
 
     pub(super) fn on_dns_bytes(&mut self, now: Instant, conn: ConnId, bytes: &[u8]) {
-        for message in self.dns.streams.receive(context!(self, now), conn, bytes) {
-            self.on_dns_message(now, Client::Tcp(conn), &message);
-        }
+        let messages = self.dns.streams.receive(context!(self, now), conn, bytes);
+        self.stages.extend(messages.into_iter().map(|message| Stage::DnsMessage(conn, message)));
         if self.shutdown.is_draining() {
             self.dns.streams.end(context!(self, now), conn);
         }

@@ -216,11 +216,8 @@ impl Server {
         while let Some(id) = self.conns.table.pop_due(read_until) {
             self.conns.with(now, id, |now, c| c.handle_timeout(now));
         }
-        while let Some(id) = self.calls.pop_due(read_until) {
-            self.on_call_due(now, id);
-        }
-        let shared = Stage::SharedDue(SHARED_A_STEP);
-        self.stages.extend([Stage::ClusterDue, Stage::ForwardingDue, shared, Stage::LookupsDue, Stage::OthersDue]);
+        self.stages.extend([Stage::CallsDue, Stage::ClusterDue, Stage::ForwardingDue]);
+        self.stages.extend([Stage::QueriesDue(SHARED_A_STEP), Stage::LookupsDue, Stage::OthersDue]);
     }
 
     fn on_cluster_due(&mut self, now: Instant) {

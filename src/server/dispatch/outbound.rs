@@ -31,9 +31,6 @@ impl Server {
     }
 
     pub(super) fn on_forwarding_due(&mut self, now: Instant) {
-        while let Some((id, next)) = self.forwarding.pop_due_query(context!(self, now)) {
-            self.calls.resume(id, next);
-        }
         for id in self.forwarding.unconfirmed_reads(context!(self, now)) {
             self.forwarding.cancel_forward(context!(self, now), id);
             self.calls.fail(id, after_hold(self.leader.view()));
@@ -46,13 +43,15 @@ impl Server {
         self.forwarding.stamps.on_due(now);
     }
 
-    /// Continues one query that has waited for an equal one. Its step decides whether the next must be forwarded.
-    pub(super) fn on_shared_due(&mut self, now: Instant, left: usize) {
-        if left > 0
-            && let Some((id, next)) = self.forwarding.shared.pop_due(context!(self, now))
-        {
+    /// Continues one query that moves or has waited for an equal one. The next query of a group is forwarded only if this
+    /// one is not.
+    pub(super) fn on_queries_due(&mut self, now: Instant, left: usize) {
+        let cx = context!(self, now);
+        if let Some((id, next)) = self.forwarding.pop_due_query(cx).or_else(|| self.forwarding.shared.pop_due(cx)) {
             self.calls.resume(id, next);
-            self.stages.push_front(Stage::SharedDue(left - 1));
+            if left > 1 {
+                self.stages.push_front(Stage::QueriesDue(left - 1));
+            }
         }
     }
 

@@ -1,39 +1,45 @@
 //! The one loop that drains the queues of the server's parts.
 //!
-//! No other method drains a queue or takes a call's next step, so a method that runs is never entered again.
+//! No other method drains a queue, so a method that runs is never entered again.
 
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
 use crate::server::Server;
+use crate::server::dns::Client;
 use crate::server::io::{ClusterOutput, Output};
 use crate::server::relay::role::RelayRole;
 
 use super::health::HealthEffect;
 
 /// A part of an input's work that must wait until everything before it has had its effects.
-#[derive(Clone, Copy, Debug)]
 pub(in crate::server) enum Stage {
-    /// The notices of the consensus thread have been handled.
+    /// Tell the leader's tasks and the key files of the entries that have been applied.
     Noticed,
-    /// The keys of an input are in use.
+    /// Continue the work that needs the keys that have been loaded.
     KeysLoaded,
-    /// The events of a connection whose peer has closed its sending half have been handled.
+    /// Close a half-closed connection if it waits for a long reply.
     HalfClosed(ConnId),
-    /// The events of a connection whose socket has failed have been handled.
+    /// Remove a connection whose socket has failed.
     Failed(ConnId),
+    /// Handle one of the DNS messages that have arrived together on a connection.
+    DnsMessage(ConnId, Vec<u8>),
+    /// Move a relay's reads to Nomad's new leader.
+    NomadLeader,
+    /// Handle the deadlines of calls.
+    CallsDue,
     /// Handle the deadlines of streams, the leader's tasks, keys, other servers and outbound calls.
     ClusterDue,
     /// Handle the deadlines of forwarded calls, and send the batches.
     ForwardingDue,
-    /// Continue at most this number of the queries that wait for an equal one.
-    SharedDue(usize),
+    /// Continue at most this number of the queries that move or wait for an equal one.
+    QueriesDue(usize),
     /// Give old results to the lookups that are late.
     LookupsDue,
     /// Handle the remaining deadlines, and take a step of the parked queries and the subscribers.
     OthersDue,
-    /// The calls that waited when the drain began have been answered.
+    /// End the streams and connections of a server that drains.
     Drained,
-    /// The input has been handled.
+    /// Check health, and stop the agent of a relay that has drained.
     End(HealthEffect),
 }
 
@@ -111,9 +117,16 @@ impl Server {
                 self.on_closed(now, conn, false);
                 self.conns.table.forget(conn);
             }
+            Stage::DnsMessage(conn, message) => self.on_dns_message(now, Client::Tcp(conn), &message),
+            Stage::NomadLeader => {
+                for id in self.forwarding.forwarded_to(|_| true) {
+                    self.forward(now, id, |forwarding, cx| forwarding.repeat_at_leader(cx, id));
+                }
+            }
+            Stage::CallsDue => self.on_calls_due(now),
             Stage::ClusterDue => self.on_cluster_due(now),
             Stage::ForwardingDue => self.on_forwarding_due(now),
-            Stage::SharedDue(left) => self.on_shared_due(now, left),
+            Stage::QueriesDue(left) => self.on_queries_due(now, left),
             Stage::LookupsDue => self.on_lookups_due(now),
             Stage::OthersDue => self.on_others_due(now),
             Stage::Drained => self.end_streams_and_conns(now),

@@ -378,23 +378,6 @@ impl Call {
     }
 }
 
-/// The kind of wait whose deadline has passed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::server) enum ExpiredWait {
-    /// A blocking query's wait for a change.
-    Parked,
-    /// A wait for a leader, for this replica to catch up, or for an equal query.
-    Held,
-    /// A wait in the queue of a lock.
-    Queued,
-    /// A wait for the result of a reload.
-    Reloading,
-    /// A wait for a node's reply.
-    AtNode,
-    /// A wait for another server's reply.
-    Forwarded,
-}
-
 /// The table of calls in progress.
 #[derive(Default)]
 pub(in crate::server) struct Calls {
@@ -603,26 +586,6 @@ impl Calls {
     /// Pops a call whose deadline has passed.
     pub(in crate::server) fn pop_due(&mut self, now: Instant) -> Option<CallId> {
         self.timers.pop_due(now).map(|(_, id)| id)
-    }
-
-    /// Returns the kind of wait that a call is in, if its deadline has passed.
-    pub(in crate::server) fn due(&self, now: Instant, id: CallId) -> Option<ExpiredWait> {
-        let call = self.get(id)?;
-        call.deadline().filter(|deadline| *deadline <= now)?;
-        let Phase::Active(active) = &call.phase else { return Some(ExpiredWait::Parked) };
-        match active.step {
-            Step::Held { .. } | Step::CatchingUp { .. } | Step::Sharing { .. } => Some(ExpiredWait::Held),
-            Step::Forwarded(_) => Some(ExpiredWait::Forwarded),
-            Step::Queued { .. } => Some(ExpiredWait::Queued),
-            Step::Reloading { .. } => Some(ExpiredWait::Reloading),
-            Step::AtNode { .. } => Some(ExpiredWait::AtNode),
-            Step::Running { .. }
-            | Step::Ready(_)
-            | Step::LocatingNode { .. }
-            | Step::Proposing(_)
-            | Step::MakingKey
-            | Step::Merged { .. } => None,
-        }
     }
 
     /// Returns whether a call is parked or queued at a lock.

@@ -3,6 +3,7 @@
 mod audit;
 mod budget;
 mod departed_writers;
+mod dns;
 mod downloads;
 mod events;
 mod fences;

@@ -40,6 +40,10 @@ impl Server {
         answer: (&ReplyResult, ErrorKind),
     ) {
         let Phase::Active(question) = &question.phase else { return };
+        if let Some(active) = self.calls.active(id) {
+            // The server that has answered has counted the call.
+            active.answered_remotely = question.answered_remotely;
+        }
         let (asked, at_nomad) = (question.query.method.name, self.forwarding.fronts_nomad());
         if let Some(verdict) = authorization::on_answer(context!(self, now), (id, asked), answer, at_nomad) {
             let next = self.on_verdict(now, id, verdict);

@@ -16,6 +16,7 @@ use crate::server::Server;
 use crate::server::calls::handlers;
 use crate::server::conns::StreamUse;
 use crate::server::context::{ServerContext, context};
+use crate::server::dispatch::settle::Stage;
 use crate::server::forwarding::Forwarding;
 use crate::server::io::NodeSetup;
 use crate::server::relay::agent::{Links, NodeAgent, unsupported};
@@ -129,9 +130,7 @@ impl Server {
         }
         self.reroute_after_leader_change(now);
         if self.forwarding.fronts_nomad() && is_new_leader {
-            for id in self.forwarding.forwarded_to(|_| true) {
-                self.forward(now, id, |forwarding, cx| forwarding.repeat_at_leader(cx, id));
-            }
+            self.stages.push_back(Stage::NomadLeader);
         }
     }
 

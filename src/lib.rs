@@ -63,12 +63,13 @@
 //!
 //! `src/server/dispatch/calls.rs` adds the call to the table of calls (`src/server/tables/calls.rs`), whose run queue
 //! gets its first step. Each step returns the next (`src/server/tables/next.rs`), until the call waits or has ended.
-//! First [`forward::route`] says who must answer it: this server, the leader, a server in another region, or nobody yet.
+//! First [`forward::route`] says who must answer it: this server, the leader, a server in another region, or nobody
+//! yet.
 //!
 //! If this server must answer, it runs the method's handler. Handlers are in [`api`]. They are plain functions of the
-//! request, of the [`state`] at the time they start, and of a context that is built for each run. Small work runs on the
-//! event loop, all other work on the threads of `src/edge/workers/handler_pool.rs`; `src/api/cost.rs` decides. A handler
-//! returns an [`Outcome`](api::outcome::Outcome): either the answer, or what it needs before it can answer.
+//! request, of the [`state`] at the time they start, and of a context that is built for each run. Small work runs on
+//! the event loop, all other work on the threads of `src/edge/workers/handler_pool.rs`; `src/api/cost.rs` decides. A
+//! handler returns an [`Outcome`](api::outcome::Outcome): either the answer, or what it needs before it can answer.
 //!
 //! A write needs a log entry. `src/server/calls/proposing.rs` proposes the entry, and
 //! `src/edge/consensus/proposals.rs` passes it to the consensus thread (`src/edge/consensus/mod.rs`). The replica on
@@ -78,8 +79,8 @@
 //! `src/edge/workers/inbox.rs`. The second half of the handler, [`api::finish`], builds the answer from the result.
 //!
 //! `src/server/dispatch/calls/ending.rs` takes the call out of the tables, and gives the answer to the call's origin: a
-//! connection, the DNS port, or the calls on whose behalf it was made. On a connection, the answer goes down through the
-//! same layers into [`conn::outbox`], and `src/edge/event_loop/traffic.rs` writes it to the socket.
+//! connection, the DNS port, or the calls on whose behalf it was made. On a connection, the answer goes down through
+//! the same layers into [`conn::outbox`], and `src/edge/event_loop/traffic.rs` writes it to the socket.
 //!
 //! A call may have to wait: for a leader, a change to the data it reads, or its turn at a lock (`src/server/waiting`),
 //! for another server (`src/server/forwarding`, on top of [`forward::outbound`]), or for a node

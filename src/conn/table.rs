@@ -226,8 +226,7 @@ impl<T> Table<T> {
         }
     }
 
-    /// Returns the next event of one connection, for a caller that must settle it before continuing. The last event is
-    /// [`Event::Settled`].
+    /// Returns the next event of one connection. The last event is [`Event::Settled`].
     pub fn poll_event_of(&mut self, id: ConnId) -> Option<Event> {
         let entry = self.entry_mut(id)?;
         if let Some(event) = entry.conn.poll_event() {

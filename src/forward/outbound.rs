@@ -164,7 +164,7 @@ impl<P: Clone> Outbound<P> {
         }
     }
 
-    /// Returns the next output. Drain the outputs after calling any other method.
+    /// Returns the next output.
     pub fn poll_output(&mut self) -> Option<Output<P>> {
         self.outputs.pop_front()
     }
@@ -282,7 +282,7 @@ impl<P: Clone> Outbound<P> {
         self.outputs.push_back(Output::Ended { ticket, purpose, to, how: OutboundResult::TimedOut });
     }
 
-    /// Cancels a call and resets its stream, if open. The call produces no further output.
+    /// Cancels a call and resets its stream, if open. Only its outputs that are queued still arrive.
     pub fn give_up<T>(&mut self, now: Instant, conns: &mut Table<T>, ticket: Ticket) {
         if let Some(Stage::Sent((conn, stream))) = self.take(now, ticket).map(|call| call.stage) {
             conns.work(conn, |c| c.reset(now, stream));

@@ -2,8 +2,8 @@
 //!
 //! A call enters at `on_call` or `on_http`, and a large one is parsed first (`parsing.rs`). `route_call` decides which
 //! server serves it, `run_call` runs its handler, and `on_outcome` acts on the handler's result. A write continues in
-//! `on_resolved` once its entry is applied. `answer` (`calls/ending.rs`) sends the reply. Each step returns a [`Next`], and `advance_call`
-//! takes these steps until the call waits. The event that ends the wait queues the next step.
+//! `on_resolved` once its entry is applied, and `calls/ending.rs` sends the reply. Each step returns a [`Next`], and
+//! `advance_call` takes these steps until the call waits. The event that ends the wait queues the next step.
 
 mod audit_gate;
 mod effects;
@@ -200,7 +200,7 @@ impl Server {
                     self.effects_for(now, id, reply.effects);
                     self.answer(now, id, None, (&reply.result, code))
                 }
-                Next::Repeat(answered) => self.answer_again(now, id, answered),
+                Next::Repeat(answered) => return self.answer_again(now, id, answered),
                 Next::Fail(text) => {
                     self.forwarding.on_query_failed(context!(self, now), id, &text);
                     let text = reply::own_error(context!(self, now), id, &text);
@@ -277,8 +277,8 @@ impl Server {
     }
 
     /// Answers a write that has already been applied with its original result.
-    fn answer_again(&mut self, now: Instant, id: CallId, answered: Arc<StoredResult>) -> Next {
-        let Some(active) = self.calls.active(id) else { return Next::Wait };
+    fn answer_again(&mut self, now: Instant, id: CallId, answered: Arc<StoredResult>) {
+        let Some(active) = self.calls.active(id) else { return };
         active.is_replayed = true;
         // The leader that proposed the write may have died before it audited it.
         let (result, finish) = replay::result_and_finish(&answered);
@@ -292,7 +292,7 @@ impl Server {
     }
 
     /// Acts on a handler's outcome: starts the wait or write that the handler asked for, or returns its reply.
-    pub(in crate::server) fn on_outcome(&mut self, now: Instant, id: CallId, outcome: Outcome) -> Next {
+    pub(super) fn on_outcome(&mut self, now: Instant, id: CallId, outcome: Outcome) -> Next {
         match outcome {
             Outcome::Reply(reply)
                 if self.calls.active(id).is_some_and(|active| sessions::must_take_number(active, &reply)) =>
@@ -341,8 +341,7 @@ impl Server {
             None => match proposing::settle(context!(self, now), &mut self.forwarding, id, resolution) {
                 ControlFlow::Continue((finish, resolved)) => {
                     let is_small = cost::is_small_finish(&finish, &resolved);
-                    let next = self.reply_to_write(now, id, AppliedWrite::first(finish, resolved), is_small);
-                    self.calls.resume(id, next);
+                    self.reply_to_write(now, id, AppliedWrite::first(finish, resolved), is_small);
                 }
                 ControlFlow::Break(next) => self.calls.resume(id, next),
             },
@@ -356,13 +355,6 @@ impl Server {
             }
             Some(OwnProposal::StreamRead(_) | OwnProposal::Other) => {}
         }
-    }
-
-    /// Runs the second half of a handler.
-    pub(super) fn finish(&mut self, now: Instant, id: CallId, finish: &Finish, resolved: &Resolved) {
-        let outcome = api::finish(finish, resolved, &self.current_state.load(), &self.reply_ctx(id));
-        let next = self.on_outcome(now, id, outcome);
-        self.calls.resume(id, next);
     }
 
     /// Fails a proposal that the consensus thread did not accept in time (R1.81).

@@ -37,7 +37,7 @@ impl Server {
                 self.begin_to_serve(now);
             }
             PeerEvent::KeyFiles(id, files) => self.restores.on_key_files(id, &files),
-            PeerEvent::Call(id, next) => self.calls.resume(id, next),
+
             PeerEvent::SpaceTransferEnded => self.space.on_led_elsewhere(),
             PeerEvent::Diverged => {
                 self.leader.diverged = true;

@@ -1,7 +1,7 @@
 //! Feeds socket events to the connections, and dispatches the events that the connections produce.
 //!
-//! The request path starts here. `on_received` passes received bytes to a connection, and `on_event` hands each complete
-//! request to `on_call` or `on_http` in `calls.rs`.
+//! The request path starts here. `on_received` passes bytes to a connection, and `on_event` hands each complete request
+//! to `on_call` or `on_http` in `calls.rs`.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,5 +1,6 @@
 //! Starts jobs on the handler pool, and dispatches the jobs' results.
 
+use std::borrow::Borrow;
 use std::sync::Arc;
 
 use log::Level;
@@ -34,49 +35,46 @@ impl Server {
     }
 
     /// Builds the reply to a write that has been applied: now if that `is_small`, and otherwise on the pool.
-    pub(super) fn reply_to_write(&mut self, now: Instant, id: CallId, write: AppliedWrite, is_small: bool) -> Next {
-        if is_small {
-            return self.reply_to_write_here(now, id, &write);
-        }
-        let Some(caller) = self.calls.active(id).map(|active| Arc::clone(&active.query.caller)) else {
-            return Next::Wait;
-        };
-        self.calls.enter(id, Step::Running { seen: 0 });
-        let (write, ctx) = (Arc::new(write), self.reply_ctx(id));
-        let job = self.jobs.begin(Work::Finish(Arc::clone(&write)), caller, ctx, JobPurpose::Finish(id, write));
-        self.outputs.output(Output::Run(job));
-        Next::Wait
-    }
-
-    fn reply_to_write_here(&mut self, now: Instant, id: CallId, write: &AppliedWrite) -> Next {
-        if self.calls.active(id).is_none() {
-            return Next::Wait;
-        }
-        let outcome = write.reply(&self.current_state.load(), &self.reply_ctx(id));
-        self.on_outcome(now, id, outcome)
-    }
-
-    /// Returns the context for the reply to a call's write. Only a repeated reply depends on the stamp.
-    pub(super) fn reply_ctx(&mut self, id: CallId) -> Ctx {
+    pub(super) fn reply_to_write(
+        &mut self,
+        now: Instant,
+        id: CallId,
+        write: impl Borrow<AppliedWrite> + Into<Arc<AppliedWrite>>,
+        is_small: bool,
+    ) {
         let mut ctx = self.own_ctx();
         self.add_call(&mut ctx, id);
-        ctx.stamp.take_if(|_| self.calls.active(id).is_none_or(|active| !active.is_replayed));
-        ctx
+        let Some(active) = self.calls.active(id) else { return };
+        // Only a repeated reply depends on the stamp.
+        ctx.stamp.take_if(|_| !active.is_replayed);
+        if is_small {
+            return self.resume_with(now, id, write.borrow().reply(&self.current_state.load(), &ctx));
+        }
+        let (write, caller) = (write.into(), Arc::clone(&active.query.caller));
+        self.calls.enter(id, Step::Running { seen: 0 });
+        let job = self.jobs.begin(Work::Finish(Arc::clone(&write)), caller, ctx, JobPurpose::Finish(id, write));
+        self.outputs.output(Output::Run(job));
+    }
+
+    /// Acts on the outcome of a handler that has not run as a step of its call.
+    pub(in crate::server) fn resume_with(&mut self, now: Instant, id: CallId, outcome: Outcome) {
+        let next = self.on_outcome(now, id, outcome);
+        self.calls.resume(id, next);
     }
 
     /// Acts on the outcome of a handler that ran on the pool, against a state that may have changed since.
-    fn on_late_outcome(&mut self, now: Instant, id: CallId, outcome: Outcome) -> Next {
-        let Some(active) = self.calls.active(id) else { return Next::Wait };
+    fn on_late_outcome(&mut self, now: Instant, id: CallId, outcome: Outcome) {
+        let Some(active) = self.calls.active(id) else { return };
         let state = self.current_state.load_full();
         if let Some(answered) = sessions::applied_meanwhile(active, &state) {
-            return Next::Repeat(answered);
+            return self.calls.resume(id, Next::Repeat(answered));
         }
         // A caller whose lock was taken meanwhile must queue, or it could overtake those that wait.
         let queue = match &outcome {
             Outcome::Propose { finish: Finish::VarApply(write), .. } => queue_if_held(write, &state),
             _ => None,
         };
-        self.on_outcome(now, id, queue.map_or(outcome, Outcome::Queue))
+        self.resume_with(now, id, queue.map_or(outcome, Outcome::Queue));
     }
 
     /// Submits the server's own work, which has no caller, to the handler pool.
@@ -101,21 +99,12 @@ impl Server {
             self.streams.on_list_crowded_out(now);
         }
         match (wanted, outcome) {
-            (JobPurpose::Call(id), JobOutcome::Call(outcome)) => {
-                let next = self.on_late_outcome(now, id, outcome);
-                self.calls.resume(id, next)
-            }
+            (JobPurpose::Call(id), JobOutcome::Call(outcome)) => self.on_late_outcome(now, id, outcome),
             (JobPurpose::Parse(id, _), JobOutcome::Parsed(parsed)) => self.on_parsed(now, id, *parsed),
             (JobPurpose::Parse(id, _), JobOutcome::Shown(reply)) => self.on_malformed(now, id, &reply),
-            (JobPurpose::Finish(id, _), JobOutcome::Call(outcome)) => {
-                let next = self.on_outcome(now, id, outcome);
-                self.calls.resume(id, next)
-            }
+            (JobPurpose::Finish(id, _), JobOutcome::Call(outcome)) => self.resume_with(now, id, outcome),
             // The write has taken effect, so it must not fail as overloaded.
-            (JobPurpose::Finish(id, write), JobOutcome::Overloaded) => {
-                let next = self.reply_to_write_here(now, id, &write);
-                self.calls.resume(id, next)
-            }
+            (JobPurpose::Finish(id, write), JobOutcome::Overloaded) => self.reply_to_write(now, id, write, true),
             (JobPurpose::Group(group, seen), JobOutcome::Call(outcome)) => {
                 if self.parking.on_outcome(context!(self, now), group, seen, outcome) {
                     self.run_group(now, group);

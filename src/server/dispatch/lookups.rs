@@ -7,7 +7,7 @@ use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::context::context;
 use crate::server::forwarding::Forwarding;
-use crate::server::lookups::{Due, Reach};
+use crate::server::lookups::Reach;
 use crate::server::relay::role::RelayRole;
 use crate::wire::class::ErrorKind;
 use crate::wire::patch::text_at;
@@ -47,14 +47,9 @@ impl Server {
     }
 
     pub(super) fn on_lookups_due(&mut self, now: Instant) {
-        let read_until = self.stalls.read_until(now);
-        loop {
-            let reach = reach(self.relay.as_ref(), &self.forwarding);
-            match self.lookups.pop_due(context!(self, now), &mut self.forwarding, read_until, reach) {
-                None => return,
-                Some((id, Due::Step(next))) => self.calls.resume(id, next),
-                Some((id, Due::OldResult(body))) => self.dns.on_old_result(context!(self, now), id, body),
-            }
+        let (read_until, reach) = (self.stalls.read_until(now), reach(self.relay.as_ref(), &self.forwarding));
+        while let Some((id, old)) = self.lookups.pop_due(context!(self, now), &mut self.forwarding, read_until, reach) {
+            old.into_iter().for_each(|body| self.dns.on_old_result(context!(self, now), id, body));
             self.health.arm();
         }
     }

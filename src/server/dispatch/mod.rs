@@ -10,7 +10,6 @@ mod budget;
 mod calls;
 mod cluster;
 mod conns;
-
 mod dns;
 mod enrolment;
 mod gauges;
@@ -23,7 +22,6 @@ mod outbound;
 mod parked;
 mod parsing;
 mod relay;
-
 mod restore;
 pub(super) mod settle;
 mod shutdown;

@@ -15,6 +15,7 @@ use crate::server::calls::handlers::use_keys;
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::{Next, context, space};
+use crate::server::io::work::AppliedWrite;
 use crate::server::io::{ClusterOutput, Output, Work};
 use crate::server::peers::keyring::{KeyManager, KeyringAction, KeyringContext};
 use crate::server::tables::calls::{Step, Written};
@@ -244,7 +245,7 @@ impl Server {
             KeyringAction::Finish(call, finish, resolved) => {
                 if self.waits_for_key(call) {
                     self.note_new_key(call, resolved.index);
-                    self.finish(now, call, &finish, &resolved);
+                    self.reply_to_write(now, call, AppliedWrite::first(finish, resolved), true);
                 }
             }
             KeyringAction::Log(level, text) => self.outputs.log(level, text),

@@ -159,14 +159,14 @@ impl Forwarding {
         if is_awaited { Next::Route } else { Next::fail(OUTCOME_UNKNOWN) }
     }
 
-    /// Sends a group to the leader as a batch, if possible. Returns the next steps of the batch or of its writes.
-    pub(in crate::server) fn send_group(&mut self, cx: &mut ServerContext<'_>, group: Group) -> Vec<(CallId, Next)> {
+    /// Sends a group to the leader as a batch, if possible, and otherwise routes its writes.
+    pub(in crate::server) fn send_group(&mut self, cx: &mut ServerContext<'_>, group: Group) {
         let Group { first, query, members, ports, operations } = group;
         let may_send = members.len() > 1 && self.known_leader(cx).elsewhere && !self.servers.leader_has_failed();
         let leader = self.servers.leader().filter(|_| may_send).cloned();
         let oldest = waiting(cx.calls, members[0]).map(|active| (active.fields.clone(), active.retries));
         let (Some(leader), Some((fields, retries)), Ok(method)) = (leader, oldest, api::method(KV_BATCH)) else {
-            return members.into_iter().map(|id| (id, Next::Route)).collect();
+            return members.into_iter().for_each(|id| cx.calls.resume(id, Next::Route));
         };
         let query =
             Query { method, body: first.merged(&operations, &ports), base: 0, caller: Arc::clone(&query.caller) };
@@ -176,6 +176,7 @@ impl Forwarding {
         }
         members.iter().for_each(|member| _ = cx.calls.enter(*member, Step::Merged { batch: id }));
         self.merged.members.insert(id, members);
-        vec![(id, self.forward_to(cx, id, leader, Destination::Leader))]
+        let next = self.forward_to(cx, id, leader, Destination::Leader);
+        cx.calls.resume(id, next);
     }
 }

@@ -192,7 +192,7 @@ impl Forwarding {
         self.ask_regions(cx);
     }
 
-    /// Forwards the reads and writes that have waited long enough for each other. During the drain, that is all of them.
+    /// Forwards the reads and writes that have waited long enough for each other, or all during the drain.
     pub(super) fn forward_due_batches(&mut self, cx: &mut ServerContext<'_>) {
         while let Some((id, next)) = self.pop_due_read(cx) {
             cx.calls.resume(id, next);
@@ -203,11 +203,7 @@ impl Forwarding {
                 cx.calls.resume(id, Next::Route);
             }
         }
-        for group in groups {
-            for (id, next) in self.send_group(cx, group) {
-                cx.calls.resume(id, next);
-            }
-        }
+        groups.into_iter().for_each(|group| self.send_group(cx, group));
     }
 
     /// Notes what the result of an outbound call shows about its server, for the choice of servers and for moves.

@@ -62,9 +62,7 @@ impl Forwarding {
     /// Cancels a call to a node. Returns `false` if the call was not waiting for one.
     fn cancel_node_call(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> bool {
         let Some(Step::AtNode { ticket, .. }) = cx.calls.active(id).map(|active| active.step()) else { return false };
-        let ticket = *ticket;
-        cx.calls.enter(id, Step::Running { seen: 0 });
-        self.outbound.give_up(cx.now, &mut cx.conns.table, ticket);
+        self.outbound.give_up(cx.now, &mut cx.conns.table, *ticket);
         true
     }
 }

@@ -188,7 +188,7 @@ fn answer(cx: &mut ServerContext<'_>, id: CallId, body: Arc<[u8]>) -> Option<Nex
     let active = super::batching::waiting(cx.calls, id)?;
     active.answered_remotely = true;
     let usage = Usage::call(active.query.body.len(), body.len());
-    cx.calls.enter(id, Step::Running { seen: 0 });
+
     cx.outputs.metrics.count(Id::RpcQueryShared);
     // No other server has counted the call.
     if let Some(account) = &cx.calls.get(id)?.account {

@@ -97,7 +97,6 @@ fn is_far_ahead(body: &[u8], applied: u64) -> bool {
 pub(in crate::server) enum StreamNext {
     /// Do nothing: the call is held or waits for another server, or its caller is gone.
     Wait,
-
     /// Run the call's handler on this server.
     Run,
     /// Bridge the call to a node behind this relay.

@@ -58,14 +58,6 @@ pub(super) enum Reach {
     Nobody,
 }
 
-/// The result of checking a lookup.
-pub(super) enum Due {
-    Step(Next),
-    /// The newest result of a lookup whose time limit is before [`END_AFTER`]. Its call goes on, because the caller may
-    /// have questions that only the leader can answer.
-    OldResult(Arc<[u8]>),
-}
-
 /// A lookup that has not been answered.
 struct Lookup {
     request: Arc<Request>,
@@ -274,15 +266,18 @@ impl Lookups {
     }
 
     /// Checks a lookup that is due by `read_until`, up to which all replies have been read.
+    ///
+    /// Returns its newest result if its time limit is before [`END_AFTER`] and has passed. Its call goes on, because the
+    /// caller may have questions that only the leader can answer.
     pub(super) fn pop_due(
         &mut self,
         cx: &mut ServerContext<'_>,
         forwarding: &mut Forwarding,
         read_until: Instant,
         reach: Reach,
-    ) -> Option<(CallId, Due)> {
+    ) -> Option<(CallId, Option<Arc<[u8]>>)> {
         let (_, id) = self.timers.pop_due(read_until)?;
-        Some((id, self.check(cx, forwarding, id, reach).unwrap_or(Due::Step(Next::Wait))))
+        Some((id, self.check(cx, forwarding, id, reach)))
     }
 
     fn check(
@@ -291,7 +286,7 @@ impl Lookups {
         forwarding: &mut Forwarding,
         id: CallId,
         reach: Reach,
-    ) -> Option<Due> {
+    ) -> Option<Arc<[u8]>> {
         let (now, has_replaced) = (cx.now, self.has_replaced(cx.now));
         let (active, lookup) = (cx.calls.active(id)?, self.by_call.get_mut(&id)?);
         let is_hopeless = reach == Reach::Nobody || (reach == Reach::Followers && active.needs_own_leader(cx.settings));
@@ -324,15 +319,16 @@ impl Lookups {
         self.schedule(id, times.filter(|at| *at > now).fold(now + CHECK_EVERY, Instant::min));
         if !is_over {
             let newest = (now >= old_from).then(|| self.newest(cx, forwarding, id, index_min)).flatten();
-            return newest.map(|(body, _)| Due::OldResult(body));
+            return newest.map(|(body, _)| body);
         }
-        let next = self.replace(cx, forwarding, id, index_min);
-        // A server that is only slow keeps its time to answer.
-        if next.is_none() && now >= due + END_AFTER && reach == Reach::Nobody {
+        if let Some(next) = self.replace(cx, forwarding, id, index_min) {
+            cx.calls.resume(id, next);
+        } else if now >= due + END_AFTER && reach == Reach::Nobody {
+            // A server that is only slow keeps its time to answer.
             self.end(cx, forwarding, id, "failed");
-            return Some(Due::Step(Next::fail(NO_LEADER)));
+            cx.calls.fail(id, NO_LEADER);
         }
-        next.map(Due::Step)
+        None
     }
 
     /// Returns the newest of a lookup's stale reads and its last result, if that has at least the index `index_min`,

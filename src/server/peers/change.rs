@@ -84,7 +84,7 @@ impl Peers {
             Resolution::Rejected(why) => Next::Fail(why),
             Resolution::Unknown => Next::fail(LEADERSHIP_LOST),
         };
-        self.news.push_back(PeerEvent::Call(call, next));
+        cx.calls.resume(call, next);
     }
 
     /// Starts a change that an operator requested. Holds the call if this server is not the leader.

@@ -82,8 +82,7 @@ pub(super) enum PeerEvent {
     Keys(Arc<Signer>, Arc<VariableCipher>),
     /// The key files that were found for the restore with this ID.
     KeyFiles(u64, Vec<(String, KeyFile)>),
-    /// An operator's call has finished waiting and continues with this step.
-    Call(CallId, Next),
+
     /// A leadership transfer to a server with free disk space has ended, successfully or not.
     SpaceTransferEnded,
     /// This server's state differs from the others'.

@@ -168,14 +168,13 @@ impl Peers {
     pub(in crate::server) fn look_at_secret(&mut self, cx: &mut ServerContext<'_>) {
         if !cx.leader.serves() {
             // The calls are retried at the next leader.
-            self.news.extend(self.rotations.drain(..).map(|rotation| PeerEvent::Call(rotation.call, Next::Hold)));
-            return;
+            return self.rotations.drain(..).for_each(|rotation| cx.calls.resume(rotation.call, Next::Hold));
         }
         self.machine.look_at_secret(cx.leader.known.term.0);
         self.perform(cx);
         let machine = &self.machine;
         let done = self.rotations.extract_if(.., |rotation| machine.most_have_secret(rotation.number));
-        self.news.extend(done.map(|rotation| PeerEvent::Call(rotation.call, Next::Answer(*rotation.reply))));
+        done.for_each(|rotation| cx.calls.resume(rotation.call, Next::Answer(*rotation.reply)));
     }
 
     pub(in crate::server) fn on_secret_kept(&mut self, cx: &mut ServerContext<'_>) {

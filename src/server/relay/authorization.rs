@@ -1,9 +1,9 @@
 //! Decides who may give a relay a command.
 //!
 //! A relay has no tokens or policies, so the servers decide. The command waits while the relay asks them with a call of
-//! its own, which is forwarded, held and retried like any read. The first
-//! query identifies the token. Unless that settles the matter, the second is a call that needs the same permission
-//! as the command and changes nothing. Both are answered without a leader.
+//! its own, which is forwarded, held and retried like any read. The first question identifies the token. Unless that
+//! settles the matter, the second is a call that needs the same permission as the command and changes nothing. Both are
+//! answered without a leader.
 //!
 //! Root and the relay's own user need no token on the Unix socket, since they could send the process a signal anyway.
 

@@ -3,8 +3,8 @@
 //! **Invariant:** a call has a timer exactly while its step has a pending deadline, and is in the held set exactly
 //! while it waits for a leader. The table maintains both whenever a call changes its step.
 //!
-//! **Invariant:** a call has at most one next step. [`Calls::resume`] ends the call's wait, so that whatever it waited for
-//! no longer finds it, and a later change of its step replaces the queued one.
+//! **Invariant:** a call has at most one next step. [`Calls::resume`] ends its wait, so that whatever it waited for no
+//! longer finds it, and a later change of its step replaces the queued one.
 //!
 //! The call and its table share this long file because these invariants span both.
 

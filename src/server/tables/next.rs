@@ -20,7 +20,6 @@ pub(in crate::server) enum Next {
     Run,
     /// Hold the call until there is a leader.
     Hold,
-
     /// Send this reply.
     Answer(Reply),
     /// Repeat the original reply to a write that has already been applied.

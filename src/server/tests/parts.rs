@@ -39,8 +39,7 @@ impl Server {
 
     /// Continues a call as if its handler had returned `outcome`.
     pub(in crate::server) fn end_handler(&mut self, now: Instant, id: CallId, outcome: Outcome) {
-        let next = self.on_outcome(now, id, outcome);
-        self.calls.resume(id, next);
+        self.resume_with(now, id, outcome);
         self.settle(now);
     }
 }

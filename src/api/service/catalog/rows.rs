@@ -139,10 +139,7 @@ impl<'a> Writer<'a> {
 
     /// Returns a row in the form that a filter reads.
     pub(super) fn to_msgpack(self, row: Row<'a>) -> Vec<u8> {
-        owned(|e| match row {
-            Row::Member(machine, is_wan) => pack(&self.member(machine, is_wan), e),
-            _ => Writer { is_full: true, ..self }.push(row, e),
-        })
+        owned(|e| Writer { is_full: true, ..self }.push(row, e))
     }
 
     /// Writes the fields of a node, apart from its indexes.

@@ -26,8 +26,8 @@ impl Forwarding {
         self.outbound.under_way().any(|(purpose, ..)| *purpose == Purpose::LastClose)
     }
 
-    /// Sends the next session request to the leader, without waiting for the result. The cluster's ID and `pass` prove to
-    /// the leader that the request comes from a server.
+    /// Sends the next session request to the leader, without waiting for the result. The cluster's ID and `pass` prove
+    /// to the leader that the request comes from a server.
     pub(in crate::server) fn send_session_action(&mut self, cx: &mut ServerContext<'_>, ctx: &Ctx, pass: SessionKey) {
         let Some(action) = self.stamps.actions.pop_front() else { return };
         if self.known_leader(cx).here {

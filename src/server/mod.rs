@@ -114,7 +114,7 @@ pub struct Server {
     // The data that all parts share.
     settings: Settings,
     current_state: Arc<ArcSwap<State>>,
-    /// The part of the context that all handlers share. Each run gets a copy with its own values.
+    /// The part of the context that all handlers share. Each run adds its own values.
     ctx: Ctx,
     rng: Rng,
     outputs: Outputs,

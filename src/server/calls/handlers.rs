@@ -21,6 +21,7 @@ use crate::server::context::ServerContext;
 use crate::server::forwarding::effective_caller;
 use crate::server::io::Settings;
 use crate::server::io::work::ReadFields;
+use crate::server::outputs::Outputs;
 use crate::server::tables::calls::Origin;
 use crate::server::tables::parked::Query;
 use crate::state::State;
@@ -86,16 +87,21 @@ pub(in crate::server) fn is_heavy(state: &ArcSwap<State>, query: &Query) -> bool
 }
 
 /// Runs a handler on the loop.
-pub(in crate::server) fn run_light(cx: &mut ServerContext<'_>, ctx: &Ctx, query: &Query, last_run: bool) -> Outcome {
+pub(in crate::server) fn run_light(
+    (state, ctx): (&ArcSwap<State>, &Ctx),
+    outputs: &mut Outputs,
+    query: &Query,
+    last_run: bool,
+) -> Outcome {
     let request =
         Request { method: query.method.name, body: &query.body, base: query.base, caller: &query.caller, last_run };
-    let state = cx.current_state.load();
+    let state = state.load();
     // Everything is shared and immutable here, so that a panic leaves nothing half done.
     let run = AssertUnwindSafe(|| (query.method.run)(&request, &state, ctx));
     catch_unwind(run).unwrap_or_else(|payload| {
-        cx.outputs.metrics.count(Id::HandlerPanic);
+        outputs.metrics.count(Id::HandlerPanic);
         let text = panic_text(payload.as_ref());
-        cx.outputs.log(Level::Error, format!("a handler failed, please report this: {}: {text}", query.method.name));
+        outputs.log(Level::Error, format!("a handler failed, please report this: {}: {text}", query.method.name));
         Outcome::Reply(Reply::of(ReplyResult::Error("internal error".to_owned())))
     })
 }

@@ -13,7 +13,7 @@ mod handler_ctx;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use crate::api::outcome::{Effect, Finish, Outcome, Reply, ReplyResult, Resolved};
+use crate::api::outcome::{Effect, Finish, Outcome, Reply, ReplyResult};
 use crate::api::{self, Access, cost, replay};
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::Id;
@@ -229,8 +229,10 @@ impl Server {
             self.health.outages.on_call(now, id, active, &self.settings.region);
         }
         let next = self.forwarding.route_call(context!(self, now), id);
-        let effects = early_effects(context!(self, now), id);
-        self.effects_for(now, id, effects);
+        if matches!(next, Next::Wait) {
+            let effects = early_effects(context!(self, now), id);
+            self.effects_for(now, id, effects);
+        }
         next
     }
 
@@ -266,13 +268,12 @@ impl Server {
         if matches!(query.method.access, Access::Read | Access::AnyServer) && !last_run {
             self.outputs.metrics.count(Id::RpcQuery);
         }
-        let mut ctx = self.query_ctx(now, &query);
-        self.add_call(&mut ctx, id);
+
         if heavy {
-            self.run_heavy(query, ctx, last_run, JobPurpose::Call(id));
+            self.run_heavy(now, query, last_run, JobPurpose::Call(id));
             return Next::Wait;
         }
-        let outcome = handlers::run_light(context!(self, now), &ctx, &query, last_run);
+        let outcome = self.run_light(now, Some(id), &query, last_run);
         self.on_outcome(now, id, outcome)
     }
 

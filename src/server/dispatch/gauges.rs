@@ -1,5 +1,8 @@
 //! Passes process statistics to the state machines, and collects the state machines' gauges into the metrics.
 
+use std::time::Duration;
+
+use crate::api::Ctx;
 use crate::api::operator::autopilot;
 use crate::api::operator::status::data_fill;
 use crate::base::metric::{Id, Metrics};
@@ -100,7 +103,8 @@ impl Server {
         self.outputs.metrics.clear_labelled(Id::MemberHealthy);
         // Only the leader knows how far each member's log reaches.
         if leads {
-            for (name, is_healthy) in autopilot::health_by_name(&state, &self.ctx_with_status()) {
+            let ctx = Ctx { raft: self.raft_status(), last_contact: Duration::ZERO, ..self.ctx.clone() };
+            for (name, is_healthy) in autopilot::health_by_name(&state, &ctx) {
                 self.outputs.metrics.set_labelled(Id::MemberHealthy, name, f64::from(is_healthy));
             }
         }

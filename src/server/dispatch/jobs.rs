@@ -6,7 +6,6 @@ use std::sync::Arc;
 use log::Level;
 
 use crate::api::Caller;
-use crate::api::Ctx;
 use crate::api::http::reply::text_reply;
 use crate::api::outcome::{Finish, Outcome, Reply, StreamOutcome};
 use crate::api::var::write::queue_if_held;
@@ -24,16 +23,10 @@ use crate::server::context::{Next, context};
 use crate::server::io::work::AppliedWrite;
 use crate::server::io::{JobOutcome, Output, Work};
 use crate::server::tables::calls::Step;
-use crate::server::tables::parked::Query;
 use crate::server::tasks;
 use crate::wire::class::{ErrorKind, OUTCOME_UNKNOWN, with_status};
 
 impl Server {
-    pub(super) fn run_heavy(&mut self, query: Query, ctx: Ctx, last_run: bool, wanted: JobPurpose) {
-        let work = Work::Call { method: query.method, body: query.body, base: query.base, last_run };
-        self.outputs.output(Output::Run(self.jobs.begin(work, query.caller, ctx, wanted)));
-    }
-
     /// Builds the reply to a write that has been applied: now if that `is_small`, and otherwise on the pool.
     pub(super) fn reply_to_write(
         &mut self,
@@ -42,15 +35,15 @@ impl Server {
         write: impl Borrow<AppliedWrite> + Into<Arc<AppliedWrite>>,
         is_small: bool,
     ) {
-        let mut ctx = self.own_ctx();
-        self.add_call(&mut ctx, id);
+        let mut values = self.run_values(Some(id));
         let Some(active) = self.calls.active(id) else { return };
         // Only a repeated reply depends on the stamp.
-        ctx.stamp.take_if(|_| !active.is_replayed);
+        values.stamp.take_if(|_| !active.is_replayed);
         if is_small {
-            return self.resume_with(now, id, write.borrow().reply(&self.current_state.load(), &ctx));
+            let outcome = values.lend(&mut self.ctx, |ctx| write.borrow().reply(&self.current_state.load(), ctx));
+            return self.resume_with(now, id, outcome);
         }
-        let (write, caller) = (write.into(), Arc::clone(&active.query.caller));
+        let (write, caller, ctx) = (write.into(), Arc::clone(&active.query.caller), values.with(self.ctx.clone()));
         self.calls.enter(id, Step::Running { seen: 0 });
         let job = self.jobs.begin(Work::Finish(Arc::clone(&write)), caller, ctx, JobPurpose::Finish(id, write));
         self.outputs.output(Output::Run(job));

@@ -8,7 +8,7 @@ use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::consensus::LEASE_FOR_EVER;
 use crate::server::Server;
-use crate::server::calls::handlers::{self, is_heavy, own_caller};
+use crate::server::calls::handlers::{is_heavy, own_caller};
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::conns::rechecks;
 use crate::server::context::{Next, context};
@@ -74,11 +74,11 @@ impl Server {
     pub(super) fn run_group(&mut self, now: Instant, group: Key) {
         while let Some(query) = self.parking.start(group) {
             self.outputs.metrics.count(Id::RpcQuery);
-            let (seen, ctx) = (self.notified_index, self.query_ctx(now, &query));
+            let seen = self.notified_index;
             if is_heavy(&self.current_state, &query) {
-                return self.run_heavy(query, ctx, false, JobPurpose::Group(group, seen));
+                return self.run_heavy(now, query, false, JobPurpose::Group(group, seen));
             }
-            let outcome = handlers::run_light(context!(self, now), &ctx, &query, false);
+            let outcome = self.run_light(now, None, &query, false);
             if !self.parking.on_outcome(context!(self, now), group, seen, outcome) {
                 return;
             }

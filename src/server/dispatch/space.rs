@@ -150,15 +150,15 @@ impl Server {
         memory.admit(id, write, state, &self.ctx).err().map(Next::fail)
     }
 
-    /// Tells the handler of a publication of `bytes` which instances to refuse.
-    pub(super) fn add_growth_refusals(&mut self, now: Instant, ctx: &mut Ctx, bytes: usize) {
+    /// Returns the context that tells the handler of a publication of `bytes` which instances to refuse.
+    pub(super) fn ctx_with_growth_refusals(&mut self, now: Instant, bytes: usize) -> Ctx {
         let state = self.current_state.load();
         self.budget.state.update(now, &state, &self.ctx, bytes, |call| self.writes.is_unresolved(call));
-        ctx.instance_reserve = self.budget.state.instance_reserve(&state);
-        let (scope, reason) = match self.space.refusal_from(Shortage::Critical) {
+        let instance_reserve = self.budget.state.instance_reserve(&state);
+        let (refusal_scope, reason) = match self.space.refusal_from(Shortage::Critical) {
             Some(reason) => (RefusalScope::Changed, Some(reason)),
             None => (RefusalScope::New, self.space.refusal()),
         };
-        (ctx.refusal_scope, ctx.growth_refusal) = (scope, reason.map(Into::into));
+        Ctx { instance_reserve, refusal_scope, growth_refusal: reason.map(Into::into), ..self.ctx.clone() }
     }
 }

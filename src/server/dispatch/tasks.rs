@@ -76,7 +76,7 @@ impl Server {
             }
             TaskAction::BackUp { keep, take: true } => {
                 let (state, at) = (self.current_state.load_full(), self.ctx.wall);
-                let meta = snapshot::meta(&state, &self.ctx_with_status());
+                let meta = snapshot::meta(&state, &self.own_ctx());
                 self.outputs.output(Output::Backup(BackupRequest::Take { keep, state, meta, at }));
             }
         }

@@ -89,8 +89,8 @@ impl Reads {
         forwarding: &Forwarding,
         request: &Arc<Request>,
     ) -> bool {
-        let outcome =
-            (cx.leader.standing == Standing::Member).then(|| handlers::run_light(cx, cx.ctx, &request.stale, true));
+        let outcome = (cx.leader.standing == Standing::Member)
+            .then(|| handlers::run_light((cx.current_state, cx.ctx), cx.outputs, &request.stale, true));
         let Some(Outcome::Reply(Reply { result: ReplyResult::Body(body), .. })) = outcome else { return false };
         let is_trusted = !cx.leader.diverged && !forwarding.known_leader(cx).is_barred;
         if let Some(listing) = Listing::parse(body).filter(|listing| is_trusted && !listing.is_uninformed()) {

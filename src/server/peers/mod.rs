@@ -55,7 +55,7 @@ use self::members::Changes;
 use self::secret::Rotation;
 use self::snapshots::Transfers;
 use super::conns::ConnOrigin;
-use super::context::{Next, ServerContext};
+use super::context::ServerContext;
 use super::io::{ClusterOutput, Output, Settings};
 
 pub(super) use self::keys::FreshKey;
@@ -214,7 +214,6 @@ impl Peers {
     /// Handles due deadlines. Link timeouts are measured against `read_until`, up to which all input is read.
     pub(super) fn on_due(&mut self, cx: &mut ServerContext<'_>, read_until: Instant) {
         let now = cx.now;
-
         if self.next().is_none_or(|due| read_until < due) {
             return;
         }

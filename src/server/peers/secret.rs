@@ -15,7 +15,6 @@ use crate::base::time::Instant;
 use crate::server::context::{Next, ServerContext};
 use crate::wire::raft::{KeyFile, RaftFrame, SecretFile};
 
-use super::PeerEvent;
 use super::Peers;
 use super::machine::{PeerAction, PeerMachine};
 

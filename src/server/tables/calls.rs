@@ -444,7 +444,7 @@ impl Calls {
     /// Applies `change` to a call, then updates its timer and its membership of the held set.
     fn change<T>(&mut self, id: CallId, change: impl FnOnce(&mut Call) -> T) -> Option<T> {
         let call = self.table.get_mut(id.0)?;
-        let before = call.deadline();
+        let (before, was_held) = (call.deadline(), call.is_held());
         let done = change(call);
         let (after, is_held) = (call.deadline(), call.is_held());
         if before != after
@@ -457,7 +457,7 @@ impl Calls {
         }
         if is_held {
             self.held.insert(id);
-        } else {
+        } else if was_held {
             self.held.remove(&id);
         }
         Some(done)
@@ -566,8 +566,8 @@ impl Calls {
         let call = self.table.remove(id.0)?;
         if let Some(at) = call.deadline() {
             self.timers.cancel(at, id);
+            self.held.remove(&id);
         }
-        self.held.remove(&id);
         Some(call)
     }
 

@@ -11,7 +11,7 @@ use crate::wire::entry::kv::SERF_HEALTH;
 use crate::wire::msgpack::owned;
 
 use super::instance::InstanceRow;
-use super::json::{RowOutput, derived_tags, pack, push_indexes};
+use super::json::{RowOutput, derived_tags, push_indexes};
 use super::machines::{Machine, has_agent};
 use super::member::Member;
 

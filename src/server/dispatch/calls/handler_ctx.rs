@@ -1,34 +1,82 @@
-//! Builds the context of one run of a handler, from that which all runs share.
+//! Builds the context of one run of a handler: the part that all runs share, and the values of that run.
 
+use std::mem::swap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::api::outcome::Outcome;
 use crate::api::{Ctx, RaftStatus};
 use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::server::Server;
+use crate::server::calls::handlers;
+use crate::server::calls::jobs::JobPurpose;
 use crate::server::context::context;
+use crate::server::io::{Output, Work};
 use crate::server::report::stats;
 use crate::server::tables::parked::Query;
 use crate::wire::body::node_call::NodeSpecificRequest;
+use crate::wire::body::session::WriteStamp;
 use crate::wire::msgpack::Msg;
 
+/// The fields of a [`Ctx`] that belong to one run of a handler.
+pub(in crate::server::dispatch) struct RunValues {
+    seed: u64,
+    raft: RaftStatus,
+    heartbeat_ttl: Duration,
+    pub(in crate::server::dispatch) stamp: Option<Arc<WriteStamp>>,
+}
+
+impl RunValues {
+    fn swap(&mut self, ctx: &mut Ctx) {
+        swap(&mut self.seed, &mut ctx.seed);
+        swap(&mut self.raft, &mut ctx.raft);
+        swap(&mut self.heartbeat_ttl, &mut ctx.heartbeat_ttl);
+        swap(&mut self.stamp, &mut ctx.stamp);
+    }
+
+    /// Returns a context of its own for the run.
+    pub(in crate::server::dispatch) fn with(mut self, mut shared: Ctx) -> Ctx {
+        self.swap(&mut shared);
+        shared
+    }
+
+    /// Lends `work` the context of the run, and leaves `shared` as it was. A copy would cost a small call 4 % more.
+    pub(in crate::server::dispatch) fn lend<R>(mut self, shared: &mut Ctx, work: impl FnOnce(&Ctx) -> R) -> R {
+        self.swap(shared);
+        let result = work(shared);
+        self.swap(shared);
+        result
+    }
+}
+
 impl Server {
-    /// Returns the context for work that belongs to no call, with a seed of its own.
-    pub(in crate::server::dispatch) fn own_ctx(&mut self) -> Ctx {
+    /// Returns the values for a run: a new seed and, for a call, its stamp and a new TTL if it is a heartbeat.
+    pub(in crate::server::dispatch) fn run_values(&mut self, call: Option<CallId>) -> RunValues {
         if *self.ctx.cluster_id != *self.peers.machine.cluster_id() {
             self.ctx.cluster_id = self.peers.machine.cluster_id().into();
         }
-        let mut ctx = self.ctx_with_status();
-        ctx.seed = self.rng.next_u64();
-        ctx
+        if self.ctx.is_leader {
+            self.ctx.last_contact = Duration::ZERO;
+        }
+        let (seed, raft) = (self.rng.next_u64(), self.raft_status());
+        let Some(active) = call.and_then(|id| self.calls.active(id)) else {
+            return RunValues { seed, raft, heartbeat_ttl: Duration::ZERO, stamp: None };
+        };
+        if active.query.method.heartbeat {
+            active.heartbeat_ttl = self.tasks.heartbeat_expiry.heartbeats.draw_ttl(&mut self.rng);
+        }
+        RunValues { seed, raft, heartbeat_ttl: active.heartbeat_ttl, stamp: active.stamp.clone() }
     }
 
-    /// Returns the shared context with the present status of the log and the members.
-    pub(in crate::server::dispatch) fn ctx_with_status(&self) -> Ctx {
+    /// Returns the context for work that belongs to no call.
+    pub(in crate::server::dispatch) fn own_ctx(&mut self) -> Ctx {
+        self.run_values(None).with(self.ctx.clone())
+    }
+
+    pub(in crate::server::dispatch) fn raft_status(&self) -> RaftStatus {
         let members = self.peers.members.as_ref();
-        let mut ctx = self.ctx.clone();
-        ctx.raft = RaftStatus {
+        RaftStatus {
             last_term: self.leader.known.term.0,
             last_index: self.notified_index,
             stable_since: self.leader.since,
@@ -36,56 +84,69 @@ impl Server {
             voters: members.map_or(1, |members| members.voters.len().max(1)) as u64,
             learners: members.map_or(0, |members| members.learners.len()) as u64,
             shares_log: self.settings.shares_log,
-        };
-        if ctx.is_leader {
-            ctx.last_contact = Duration::ZERO;
-        }
-        ctx
-    }
-
-    /// Adds a call's stamp to a context, and a new TTL if the call is a heartbeat.
-    pub(in crate::server::dispatch) fn add_call(&mut self, ctx: &mut Ctx, id: CallId) {
-        let Some(active) = self.calls.active(id) else { return };
-        ctx.stamp.clone_from(&active.stamp);
-        if active.query.method.heartbeat {
-            active.heartbeat_ttl = self.tasks.heartbeat_expiry.heartbeats.draw_ttl(&mut self.rng);
-            ctx.heartbeat_ttl = active.heartbeat_ttl;
         }
     }
 
-    /// Returns the context for a query's handler, with the data that its method needs and only the event loop has.
-    pub(in crate::server::dispatch) fn query_ctx(&mut self, now: Instant, query: &Query) -> Ctx {
-        if matches!(query.method.name, "Holdfast.Health" | "Holdfast.ServerConditions" | "Operator.ServerHealth") {
-            if self.relay.is_some() {
-                self.health.outages.want_probe();
-            }
-            self.check_health(now);
-        }
-        let mut ctx = self.own_ctx();
-        match query.method.name {
+    /// Runs a query's handler on the event loop.
+    pub(in crate::server::dispatch) fn run_light(
+        &mut self,
+        now: Instant,
+        call: Option<CallId>,
+        query: &Query,
+        last_run: bool,
+    ) -> Outcome {
+        let (values, mut own) = (self.run_values(call), self.ctx_with_loop_info(now, query));
+        values.lend(own.as_deref_mut().unwrap_or(&mut self.ctx), |ctx| {
+            handlers::run_light((&self.current_state, ctx), &mut self.outputs, query, last_run)
+        })
+    }
+
+    /// Submits a query's handler to the pool.
+    pub(in crate::server::dispatch) fn run_heavy(
+        &mut self,
+        now: Instant,
+        query: Query,
+        last_run: bool,
+        wanted: JobPurpose,
+    ) {
+        let call = if let JobPurpose::Call(id) = wanted { Some(id) } else { None };
+        let (values, own) = (self.run_values(call), self.ctx_with_loop_info(now, &query));
+        let ctx = values.with(own.map_or_else(|| self.ctx.clone(), |own| *own));
+        let work = Work::Call { method: query.method, body: query.body, base: query.base, last_run };
+        self.outputs.output(Output::Run(self.jobs.begin(work, query.caller, ctx, wanted)));
+    }
+
+    /// Returns a copy of the shared context with data that only the event loop has, if the query's method needs any.
+    fn ctx_with_loop_info(&mut self, now: Instant, query: &Query) -> Option<Box<Ctx>> {
+        let node_id = || NodeSpecificRequest::from_bytes(&query.body).ok().map(|request| request.node_id);
+        Some(Box::new(match query.method.name {
             "Status.HasNodeConn" => {
-                if let Ok(request) = NodeSpecificRequest::from_bytes(&query.body) {
-                    let newest = self.conns.nodes.of(&request.node_id).next();
-                    ctx.node_conn_established = newest.map(|(_, established)| established);
-                }
+                let (_, established) = self.conns.nodes.of(&node_id()?).next()?;
+                Ctx { node_conn_established: Some(established), ..self.ctx.clone() }
             }
             "Holdfast.NodeHeard" => {
-                if let Ok(request) = NodeSpecificRequest::from_bytes(&query.body) {
-                    let heard = self.tasks.heartbeat_expiry.heartbeats.heard(&request.node_id);
-                    let heard = heard.max(self.tasks.liveness.heard(&request.node_id));
-                    ctx.node_heard = heard.map(|heard| now.since(heard));
-                }
+                let id = node_id()?;
+                let heard = self.tasks.heartbeat_expiry.heartbeats.heard(&id).max(self.tasks.liveness.heard(&id))?;
+                Ctx { node_heard: Some(now.since(heard)), ..self.ctx.clone() }
             }
-            "Holdfast.ServicePublish" => self.add_growth_refusals(now, &mut ctx, query.body.len()),
-            "Holdfast.LockList" => ctx.waiters_by_lock = Some(Arc::new(self.lock_queue.waiters_by_lock())),
-            "Holdfast.LockRead" => ctx.lock_waiters = self.lock_queue.waiters_of(&query.body),
+            "Holdfast.ServicePublish" => self.ctx_with_growth_refusals(now, query.body.len()),
+            "Holdfast.LockList" => {
+                Ctx { waiters_by_lock: Some(Arc::new(self.lock_queue.waiters_by_lock())), ..self.ctx.clone() }
+            }
+            "Holdfast.LockRead" => Ctx { lock_waiters: self.lock_queue.waiters_of(&query.body), ..self.ctx.clone() },
             "Holdfast.AgentSelf" => {
-                let (peers, parked) = (&self.peers, &self.parking.parked);
-                ctx.stats_json = Some(stats::stats_json(context!(self, now), peers, parked, &self.streams));
+                let json = stats::stats_json(context!(self, now), &self.peers, &self.parking.parked, &self.streams);
+                Ctx { stats_json: Some(json), ..self.ctx.clone() }
             }
-            "Holdfast.Connections" => ctx.connections = Some(Arc::new(self.conns.list_conns())),
-            _ => {}
-        }
-        ctx
+            "Holdfast.Connections" => Ctx { connections: Some(Arc::new(self.conns.list_conns())), ..self.ctx.clone() },
+            "Holdfast.Health" | "Holdfast.ServerConditions" | "Operator.ServerHealth" => {
+                if self.relay.is_some() {
+                    self.health.outages.want_probe();
+                }
+                self.check_health(now);
+                return None;
+            }
+            _ => return None,
+        }))
     }
 }

@@ -5,7 +5,6 @@ use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::calls::audit;
-use crate::server::calls::handlers;
 use crate::server::calls::parsing::SCANNED_BYTES_MAX;
 use crate::server::context::{Next, context};
 use crate::server::relay::authorization::{self, Verdict};
@@ -96,8 +95,7 @@ impl Server {
 
     /// Runs the ordinary handler of a method that reports on this process and needs no token.
     fn run_own_handler(&mut self, now: Instant, query: &Query) -> Result<Reply, String> {
-        let ctx = self.query_ctx(now, query);
-        match handlers::run_light(context!(self, now), &ctx, query, true) {
+        match self.run_light(now, None, query, true) {
             Outcome::Reply(reply) => Ok(reply),
             _ => Err("internal error".to_owned()),
         }

@@ -6,6 +6,8 @@
 //! instances, and the others end in SERVFAIL.
 
 mod streams;
+#[cfg(test)]
+mod tests;
 mod token;
 
 use std::collections::BTreeMap;
@@ -301,18 +303,5 @@ impl Dns {
             Condition::degraded("dns_denied", "DNS may not read a service or node that it was asked for", remedy)
         });
         stale.into_iter().chain(denied).chain(self.new_token.fault())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_burst_for_a_large_service_is_cut_and_spares_small_ones() {
-        let (mut dns, now) = (Dns::default(), Instant::ZERO);
-        assert_eq!((0..WAITING_MAX).filter(|_| dns.has_time_for(now, 1 << 20)).count(), 8);
-        assert!(dns.has_time_for(now, SMALL_RESULT_BYTES));
-        assert!(dns.has_time_for(now + PERIOD, 2 * PERIOD_BYTES_MAX));
     }
 }

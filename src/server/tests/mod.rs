@@ -3,7 +3,6 @@
 mod audit;
 mod budget;
 mod departed_writers;
-mod dns;
 mod downloads;
 mod events;
 mod fences;
@@ -17,7 +16,6 @@ mod locks;
 mod machines;
 mod moves;
 mod operators;
-mod parts;
 mod rechecks;
 mod relay;
 mod relay_commands;

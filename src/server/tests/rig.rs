@@ -1,6 +1,8 @@
 //! A test harness that runs a whole server with in-memory I/O: calls go in, entries are applied at once, and replies
 //! come out.
 
+mod parts;
+
 use crate::api::auth::identity::Signer;
 use crate::api::var::encryption::{EncryptionKey, VariableCipher};
 use crate::base::id::{ConnId, Index, ReplicaId, Term};

@@ -1,7 +1,8 @@
-//! Tests of the DNS port of a whole server.
+//! Tests of the DNS port.
 
-use super::rig::Rig;
+use super::*;
 use crate::server::io::Listener;
+use crate::server::tests::rig::Rig;
 
 #[test]
 fn a_leader_answers_more_pipelined_questions_than_may_wait() {
@@ -13,4 +14,12 @@ fn a_leader_answers_more_pipelined_questions_than_may_wait() {
     let responses = rig.received(conn);
     let length = 2 + usize::from(responses[1]);
     assert_eq!(responses.chunks(length).filter(|response| response[5] & 15 == NAME_ERROR).count(), 1100);
+}
+
+#[test]
+fn a_burst_for_a_large_service_is_cut_and_spares_small_ones() {
+    let (mut dns, now) = (Dns::default(), Instant::ZERO);
+    assert_eq!((0..WAITING_MAX).filter(|_| dns.has_time_for(now, 1 << 20)).count(), 8);
+    assert!(dns.has_time_for(now, SMALL_RESULT_BYTES));
+    assert!(dns.has_time_for(now + PERIOD, 2 * PERIOD_BYTES_MAX));
 }

@@ -275,10 +275,6 @@ impl Reader {
                 taken.push((key, address));
             }
         }
-        if self.values.listens("listen.dns").iter().any(|dns| dns.ip().to_canonical().is_unspecified()) {
-            let what = "must not be a wildcard, because a reply must come from the address that was asked";
-            self.error(self.values.last_line(&["listen.dns"]), "listen.dns", what);
-        }
         if let Some(Err(what)) = self.values.text("dns.domain").as_deref().map(crate::base::service::zone::parse_domain)
         {
             self.error(self.values.last_line(&["dns.domain"]), "dns.domain", what);

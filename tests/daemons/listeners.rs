@@ -1,11 +1,11 @@
 //! The Consul port and DNS at several addresses. `tests/package/resolver` has the callers from another network.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 
 use crate::discovery::register;
 use crate::node_agent::start_agent;
 use crate::rig::consul::Consul;
-use crate::rig::dns::{question, until_dig};
+use crate::rig::dns::{dns_of, question, until_dig};
 use crate::rig::{Daemon, HttpClient, TIMEOUT, json};
 
 #[test]
@@ -35,4 +35,29 @@ fn every_address_answers_for_itself_and_an_absent_one_is_reported() {
         let (length, from) = socket.recv_from(&mut response).unwrap();
         assert_eq!((from, &response[length - 4..length]), (address, &[192, 0, 2, 1][..]));
     }
+}
+
+/// Asks a server that listens on a wildcard at several addresses, each time from the first one of its family.
+fn assert_answers_from_each(wildcard: &str, addresses: &[&str]) {
+    let server = Daemon::start(&format!("listen.dns = '{wildcard}:0'"));
+    for ip in addresses.iter().map(|ip| ip.parse::<IpAddr>().unwrap()) {
+        let address = SocketAddr::new(ip, dns_of(&server).port());
+        let socket = UdpSocket::bind(if ip.is_ipv4() { "127.0.0.1:0" } else { "[::1]:0" }).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+        // The response to this question waits for a read of the catalog.
+        socket.send_to(&question("web"), address).unwrap();
+        assert_eq!(socket.recv_from(&mut [0; 512]).unwrap().1, address);
+    }
+}
+
+#[test]
+fn dns_at_a_wildcard_answers_from_the_address_that_was_asked() {
+    assert_answers_from_each("0.0.0.0", &["127.0.0.1", "127.0.0.2", "127.9.8.7"]);
+}
+
+#[test]
+#[ignore = "needs IPv6"]
+fn dns_at_the_ipv6_wildcard_answers_both_families_from_the_address_that_was_asked() {
+    UdpSocket::bind("[::1]:0").expect("SKIP: this host has no IPv6");
+    assert_answers_from_each("[::]", &["::1", "127.0.0.1", "127.0.0.2"]);
 }

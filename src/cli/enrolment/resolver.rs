@@ -3,7 +3,7 @@
 //! The package's script `packaging/resolver` makes the change, because the package's removal must undo it.
 
 use std::io::Write;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ struct Zone {
     domain: String,
     /// The address to which the resolver forwards.
     server: SocketAddr,
-    /// The first address of `listen.dns`, which the zone gives for its name server.
+    /// The first address of `listen.dns`, which the zone gives for its name server unless it is a wildcard.
     first: SocketAddr,
 }
 
@@ -108,6 +108,8 @@ impl Zone {
     fn of(machine: &Machine) -> Option<Zone> {
         let config = config_source(&machine.config_file, &[]).read().ok().filter(|_| !machine.is_server)?;
         let fixed = config.dns_addresses().into_iter().filter(|address| address.port() != 0);
+        // Both wildcards receive IPv4.
+        let fixed = fixed.map(|it| if it.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, it.port()).into() } else { it });
         let server = fixed.min_by_key(|address| match address.ip() {
             ip if ip == LINK_ADDRESS => {
                 if uses_link() {
@@ -130,7 +132,8 @@ impl Zone {
     /// Whether the C library gets a name that the agent answers without a token or a server.
     fn resolves(&self) -> bool {
         let found = (format!("ns.{}.", self.domain), 0).to_socket_addrs();
-        found.is_ok_and(|mut found| found.any(|address| address.ip().to_canonical() == self.first.ip().to_canonical()))
+        let first = self.first.ip().to_canonical();
+        found.is_ok_and(|mut found| found.any(|address| first.is_unspecified() || address.ip().to_canonical() == first))
     }
 
     /// Runs the script, whose jobs have the time limits of their units. Fails with its message.

@@ -31,7 +31,7 @@ fn a_later_option_replaces_the_addresses() {
 fn every_address_of_a_list_is_checked() {
     let many: Vec<String> = (1..=17).map(|port| format!("127.0.0.1:{port}")).collect();
     for (list, error) in [
-        ("['127.0.0.1:53', '0.0.0.0:54']", "must not be a wildcard"),
+        ("['127.0.0.1:53', '0.0.0.0:53']", "has a wildcard beside"),
         ("['127.0.0.1:53', '127.0.0.1:53']", "has an address twice, 127.0.0.1:53"),
         ("['127.0.0.1:53', '127.0.0.1:4647']", "is the same as listen.rpc"),
         ("['127.0.0.1:53', 'docker0:53']", "is not an address to listen on"),

@@ -47,9 +47,6 @@ pub(super) fn open_listeners(config: &Config) -> Result<Vec<(Listener, ListenSoc
         listeners.push((Listener::Local, ListenSocket::Unix(socket)));
     }
     let inherited = addresses_of(&listeners, Listener::Dns);
-    if let Some(wildcard) = inherited.iter().find(|address| address.ip().is_unspecified()) {
-        return Err(format!("the socket named dns must have one address, not {wildcard}"));
-    }
     for address in to_open("listen.dns", config.dns_addresses(), &inherited, is_handed_over) {
         let opened = (1..DNS_PORT_TRIES).fold(open_dns(address), |last, _| last.or_else(|_| open_dns(address)));
         let sockets = opened.map_err(|error| format!("listen.dns = \"{address}\": {error}"))?;

@@ -58,6 +58,10 @@ pub(in crate::edge) fn settings(
         http_names: own_names(config, [&rpc, &http]),
         config_json: config_json(config, &rpc, &http, config.acl_enabled).into(),
         consul_host: address_of(listeners, Listener::Consul).map(|_| reachable_host(config, &rpc)).unwrap_or_default(),
+        dns_address: config.listen_dns.and_then(|first| match first.ip() {
+            ip if ip.is_unspecified() => reachable_host(config, &rpc).parse().ok(),
+            ip => Some(ip),
+        }),
         advertise_rpc: rpc,
         advertise_http: http,
         ..Settings::from_config(config, seed, Entropy(entropy::bytes()?))

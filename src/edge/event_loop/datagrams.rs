@@ -1,7 +1,7 @@
 //! UDP I/O of the DNS port. Its sockets are among the listeners, so they are paused, handed over and closed with them.
 
 use std::io::ErrorKind;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use crate::edge::net::own_address::is_stranger_on_link;
 use crate::server::io::Input;
@@ -21,9 +21,12 @@ impl<M: Machine> EventLoop<M> {
             let Some((acceptor, socket)) = self.acceptors.get_mut(number).zip(self.dns_sockets.get(&number)) else {
                 return;
             };
-            match socket.recv_from(&mut buffer) {
-                Ok((_, peer)) if is_stranger_on_link(|| socket.local_addr(), peer) => {}
-                Ok((count, peer)) => self.feed(Input::Datagram { socket: number, peer, bytes: &buffer[..count] }),
+            let own = |asked: Option<IpAddr>| Ok(asked.map_or(socket.bound, |ip| (ip, socket.bound.port()).into()));
+            match socket.receive(&mut buffer) {
+                Ok((_, peer, asked)) if is_stranger_on_link(|| own(asked), peer) => {}
+                Ok((count, peer, asked)) => {
+                    self.feed(Input::Datagram { socket: number, peer, asked, bytes: &buffer[..count] });
+                }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(_) => {
                     acceptor.ready = false;
@@ -34,25 +37,25 @@ impl<M: Machine> EventLoop<M> {
     }
 
     /// Sends a datagram from the listener with this number, once the queued audit lines are written.
-    pub(super) fn send_datagram(&mut self, number: usize, to: SocketAddr, bytes: Vec<u8>) {
+    pub(super) fn send_datagram(&mut self, number: usize, from: Option<IpAddr>, to: SocketAddr, bytes: Vec<u8>) {
         if !self.has_audit_lines() {
-            return self.send_at_once(number, to, &bytes);
+            return self.send_at_once(number, from, to, &bytes);
         }
-        self.held_datagrams.push((number, to, bytes));
+        self.held_datagrams.push((number, from, to, bytes));
         if self.held_datagrams.len() == DATAGRAMS_PER_TURN {
             self.flush_audit();
         }
     }
 
     pub(super) fn send_held_datagrams(&mut self) {
-        self.held_datagrams.iter().for_each(|(number, to, bytes)| self.send_at_once(*number, *to, bytes));
+        self.held_datagrams.iter().for_each(|(number, from, to, bytes)| self.send_at_once(*number, *from, *to, bytes));
         self.held_datagrams.clear();
     }
 
     /// A datagram that cannot be sent counts as lost, and the caller asks again.
-    fn send_at_once(&self, number: usize, to: SocketAddr, bytes: &[u8]) {
+    fn send_at_once(&self, number: usize, from: Option<IpAddr>, to: SocketAddr, bytes: &[u8]) {
         if let Some(socket) = self.dns_sockets.get(&number) {
-            let _ = socket.send_to(bytes, to);
+            let _ = socket.send(bytes, from, to);
         }
     }
 }

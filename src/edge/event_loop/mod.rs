@@ -45,6 +45,7 @@ use self::upgrade::Succession;
 use super::consensus::channel::ConsensusChannel;
 use super::consensus::proposals::Proposals;
 use super::net::connections::{Connections, FIRST_TOKEN};
+use super::net::dns_socket::DnsSocket;
 use super::net::listener::{Acceptor, ListenSocket};
 use super::net::read_batch::ReadBatch;
 use super::node::NodeWorkers;
@@ -192,9 +193,9 @@ pub struct EventLoop<M> {
     pub(super) clock: SystemClock,
     pub(super) acceptors: Vec<Acceptor>,
     /// The UDP sockets of the DNS port by the numbers of their listeners, which they outlast for the last responses.
-    dns_sockets: std::collections::BTreeMap<usize, std::net::UdpSocket>,
-    /// DNS responses that wait for audit lines: the listener's number, the address and the bytes.
-    held_datagrams: Vec<(usize, std::net::SocketAddr, Vec<u8>)>,
+    dns_sockets: std::collections::BTreeMap<usize, DnsSocket>,
+    /// DNS responses that wait for audit lines: the listener's number, the source, the receiver and the bytes.
+    held_datagrams: Vec<(usize, Option<std::net::IpAddr>, std::net::SocketAddr, Vec<u8>)>,
     signals: Option<Signals>,
     channels: Channels,
     pub(super) services: Services,
@@ -257,7 +258,7 @@ impl<M: Machine> EventLoop<M> {
             let token = Token(FIRST_LISTENER_TOKEN + number);
             acceptor.register(parts.poll.registry(), token)?;
             if let Some(socket) = acceptor.udp() {
-                dns_sockets.insert(number, socket.try_clone()?);
+                dns_sockets.insert(number, DnsSocket::new(socket.try_clone()?)?);
             }
             acceptors.push(acceptor);
         }

@@ -39,7 +39,7 @@ impl<M: Machine> EventLoop<M> {
         match output {
             Output::Flush(conn) => self.connections.queue_write(conn),
             Output::Close { conn, linger, abort } => self.close(conn, linger, abort),
-            Output::Datagram { socket, to, bytes } => self.send_datagram(socket, to, bytes),
+            Output::Datagram { socket, from, to, bytes } => self.send_datagram(socket, from, to, bytes),
             Output::Read { conn, on } => self.set_reading(conn, on),
             Output::Cluster(output) => self.perform_for_cluster(output),
             Output::Run(mut job) => {

@@ -49,9 +49,12 @@ pub(in crate::edge) fn listen_early(address: SocketAddr) -> io::Result<std::net:
     listen_on(early_socket(address, Type::STREAM)?, address)
 }
 
-/// Opens a UDP socket, also at an address that this machine gets only later.
+/// Opens a UDP socket, also at an address that this machine gets only later. `[::]` receives IPv4 too.
 pub(in crate::edge) fn bind_udp_early(address: SocketAddr) -> io::Result<UdpSocket> {
     let socket = early_socket(address, Type::DGRAM)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(!address.ip().is_unspecified())?;
+    }
     socket.bind(&address.into())?;
     Ok(socket.into())
 }

@@ -1,6 +1,7 @@
 //! Listening and connected sockets.
 
 pub(super) mod connections;
+pub(super) mod dns_socket;
 mod handshakes;
 pub(crate) mod listener;
 pub(crate) mod own_address;

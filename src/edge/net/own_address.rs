@@ -84,7 +84,8 @@ pub(in crate::edge) fn route_source(far: IpAddr) -> io::Result<IpAddr> {
 /// Whether a peer has called the address of the resolver's link from elsewhere. The kernel accepts that from a neighbour,
 /// on any interface.
 pub(in crate::edge) fn is_stranger_on_link(own: impl FnOnce() -> io::Result<SocketAddr>, peer: SocketAddr) -> bool {
-    !peer.ip().is_loopback() && peer.ip() != LINK_ADDRESS && own().is_ok_and(|own| own.ip() == LINK_ADDRESS)
+    let peer = peer.ip().to_canonical();
+    !peer.is_loopback() && peer != LINK_ADDRESS && own().is_ok_and(|own| own.ip().to_canonical() == LINK_ADDRESS)
 }
 
 /// Returns this machine's addresses, sorted, without loopback and link-local ones.
@@ -140,6 +141,14 @@ mod tests {
             let chosen = Advertised::instead_of(all.parse().unwrap()).unwrap().address;
             assert!(!chosen.ip().is_unspecified() && chosen.port() == 4647, "{chosen}");
         }
+    }
+
+    #[test]
+    fn a_stranger_on_the_link_is_recognized_at_a_socket_for_both_families() {
+        let is_stranger =
+            |peer: &str| is_stranger_on_link(|| Ok("[::ffff:192.0.0.8]:53".parse().unwrap()), peer.parse().unwrap());
+        assert!(is_stranger("[::ffff:10.0.0.2]:9"));
+        assert!(!is_stranger("[::ffff:127.0.0.1]:9") && !is_stranger("[::ffff:192.0.0.8]:9"));
     }
 
     #[test]

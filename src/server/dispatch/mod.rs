@@ -70,7 +70,9 @@ impl Server {
         self.ctx.health_unrecorded_for = self.space.unrecorded_for(now);
         self.detect_stall(now);
         match input {
-            Input::Datagram { socket, peer, bytes } => self.on_dns_message(now, Client::Udp(socket, peer), bytes),
+            Input::Datagram { socket, peer, asked, bytes } => {
+                self.on_dns_message(now, Client::Udp { socket, peer, asked }, bytes)
+            }
             Input::Accepted { conn, listener, peer } if !self.has_room_for_conn(listener, peer) => {
                 self.refuse_conn(now, conn, peer)
             }

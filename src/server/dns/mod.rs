@@ -11,7 +11,7 @@ mod tests;
 mod token;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,8 +53,8 @@ const PERIOD: Duration = Duration::from_millis(100);
 /// The destination of a response.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Client {
-    /// The number of the socket that was asked, and the sender.
-    Udp(usize, SocketAddr),
+    /// The fields of [`Input::Datagram`](super::io::Input::Datagram).
+    Udp { socket: usize, peer: SocketAddr, asked: Option<IpAddr> },
     Tcp(ConnId),
 }
 
@@ -135,7 +135,7 @@ impl Dns {
     /// Handles a message. Returns a new call, which must be routed.
     pub(super) fn on_message(&mut self, cx: &mut ServerContext<'_>, client: Client, bytes: &[u8]) -> Option<CallId> {
         let transport = match client {
-            Client::Udp(_, peer) => Transport::Udp { is_loopback: peer.ip().to_canonical().is_loopback() },
+            Client::Udp { peer, .. } => Transport::Udp { is_loopback: peer.ip().to_canonical().is_loopback() },
             Client::Tcp(conn) => self.streams.has(conn).then_some(Transport::Tcp)?,
         };
         self.charge(cx, client, Usage::call(bytes.len(), 0));
@@ -143,7 +143,7 @@ impl Dns {
             (Plan::Lookup(lookup, question), _) => return self.look_up(cx, lookup, (client, question)),
             (Plan::Reply(response), _) => self.send(cx, client, response, "other"),
             (Plan::Ignore, Client::Tcp(conn)) => self.streams.reject(cx, conn),
-            (Plan::Ignore, Client::Udp(..)) => {}
+            (Plan::Ignore, Client::Udp { .. }) => {}
         }
         None
     }
@@ -275,7 +275,9 @@ impl Dns {
         cx.outputs.metrics.count_labelled(Id::DnsAnswers, outcome);
         self.charge(cx, client, Usage { bytes_out: bytes.len(), ..Usage::default() });
         match client {
-            Client::Udp(socket, to) => cx.outputs.output(Output::Datagram { socket, to, bytes }),
+            Client::Udp { socket, peer, asked } => {
+                cx.outputs.output(Output::Datagram { socket, from: asked, to: peer, bytes });
+            }
             Client::Tcp(conn) => self.streams.send(cx, conn, &bytes),
         }
     }
@@ -283,11 +285,11 @@ impl Dns {
     /// Attributes usage to the sender of a question. The shared read belongs to no client.
     fn charge(&self, cx: &mut ServerContext<'_>, client: Client, usage: Usage) {
         let peer = match client {
-            Client::Udp(_, peer) => Some(peer),
+            Client::Udp { peer, .. } => Some(peer),
             Client::Tcp(conn) => self.streams.peer_of(conn),
         };
         if let Some(peer) = peer {
-            cx.outputs.usage.add_by_address(cx.now, peer.ip(), "(dns)", usage);
+            cx.outputs.usage.add_by_address(cx.now, peer.ip().to_canonical(), "(dns)", usage);
         }
     }
 

@@ -9,7 +9,7 @@ mod public_certificate;
 mod settings;
 pub(super) mod work;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -92,6 +92,8 @@ pub enum Input<'a> {
         socket: usize,
         /// Address of the sender.
         peer: SocketAddr,
+        /// The address to which the datagram was sent, if the socket is bound to a wildcard.
+        asked: Option<IpAddr>,
         /// The datagram.
         bytes: &'a [u8],
     },
@@ -447,6 +449,8 @@ pub enum Output {
     Datagram {
         /// Number of the socket at which the question arrived.
         socket: usize,
+        /// The address that was asked, if the socket is bound to a wildcard.
+        from: Option<IpAddr>,
         /// Address of the receiver.
         to: SocketAddr,
         /// The datagram.

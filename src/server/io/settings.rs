@@ -88,7 +88,7 @@ pub struct Settings {
     pub zone: ZoneOptions,
     /// `consul.local_networks`
     pub local_networks: Vec<Network>,
-    /// The first address of `listen.dns`.
+    /// The first address of `listen.dns`, or the machine's address in place of a wildcard.
     pub dns_address: Option<std::net::IpAddr>,
     /// The token of `dns.token_file`; empty for none.
     pub dns_token: Token,

@@ -91,7 +91,10 @@ impl Process {
         let lookup = Lookup { host, life, service, tag, asked_at: cx.now, newest_index, answer: None };
         let message = [&id.to_be_bytes()[..], &[0, 0, 0, 1, 0, 0, 0, 0, 0, 0], &lookup.question()].concat();
         lookups.push(lookup);
-        self.feed(cx, Input::Datagram { socket: 0, peer: ([127, 0, 0, 1], 50_000).into(), bytes: &message });
+        self.feed(
+            cx,
+            Input::Datagram { socket: 0, peer: ([127, 0, 0, 1], 50_000).into(), asked: None, bytes: &message },
+        );
     }
 
     /// Records a response of this agent's DNS port.

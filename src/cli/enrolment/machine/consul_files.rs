@@ -119,7 +119,7 @@ impl Machine {
         }
         let lists = [("consul", &wanted.consul, old.consul_addresses()), ("dns", &wanted.dns, old.dns_addresses())];
         for (key, wanted, present) in lists {
-            // The editor chooses the addresses, since a wildcard's change with the machine's.
+            // The editor chooses the addresses, and may have listed some in place of a wildcard.
             let absent = wanted.iter().filter(|address| present.iter().all(|it| it.port() != address.port()));
             missing.extend(absent.map(|address| format!("\"{address}\" in listen.{key}")));
         }

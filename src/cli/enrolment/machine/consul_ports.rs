@@ -1,16 +1,13 @@
 //! Chooses the addresses that this machine's agent takes over from Consul's, and checks that it can listen there.
 
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 
 use crate::base::service::zone::DNS_PORT;
 use crate::cli::Failure;
-use crate::edge::net::own_address::machine_addresses;
 
 use super::{Machine, Plan};
 
-/// Maximum number of addresses of a listener beside the agent's own and that of the resolver's link.
-const FURTHER_MAX: usize = 14;
 /// The lowest port that every user may open.
 const UNPRIVILEGED_PORT: u16 = 1024;
 
@@ -32,20 +29,6 @@ impl ConsulPort {
     }
 }
 
-/// Returns the addresses that stand for a wildcard in `listen.dns`. Those of `present` stay, since a bridge may be down
-/// for now. IPv6 addresses are left out, since many are temporary.
-fn in_place_of(wildcard: SocketAddr, present: &[SocketAddr], of_machine: Vec<IpAddr>) -> Vec<SocketAddr> {
-    let present = present.iter().filter(|address| address.port() == wildcard.port()).map(SocketAddr::ip);
-    let all = [Ipv4Addr::LOCALHOST.into()].into_iter().chain(present).chain(of_machine);
-    let mut addresses = Vec::new();
-    for address in all.filter(IpAddr::is_ipv4).map(|ip| SocketAddr::new(ip, wildcard.port())) {
-        if addresses.len() < FURTHER_MAX && !addresses.contains(&address) {
-            addresses.push(address);
-        }
-    }
-    addresses
-}
-
 impl Machine {
     /// Returns the addresses that a listener is to have beside the agent's own, given those of Consul.
     ///
@@ -63,15 +46,7 @@ impl Machine {
             ConsulPort::Http => (plan.listen.get(2), &plan.agent.consul),
             ConsulPort::Dns => (plan.listen.get(3), &plan.agent.dns),
         };
-        let mut wanted = of_consul.to_vec();
-        if port == ConsulPort::Dns
-            && let Some(wildcard) = of_consul.iter().find(|address| address.ip().is_unspecified())
-        {
-            wanted = in_place_of(*wildcard, present, machine_addresses());
-            warnings
-                .push(format!("DNS takes no wildcard, so {wildcard} stands for the machine's present IPv4 addresses"));
-        }
-        wanted.retain(|address| Some(address) != own);
+        let wanted = of_consul.iter().copied().filter(|address| Some(address) != own).collect();
         match self.check_addresses(port, wanted, is_side_by_side, warnings)? {
             Ok(further) if !is_side_by_side => return Ok(further),
             Err(why) if !is_side_by_side => return Err(Failure::Other(why)),
@@ -95,7 +70,8 @@ impl Machine {
             running.map(|config| [config.consul_addresses(), config.dns_addresses()].concat()).unwrap_or_default();
         let mut further = Vec::new();
         for address in wanted.into_iter().filter(|address| !of_unit.contains(address)) {
-            let lacking = format!("{socket_unit} lacks {address}; add it with \"systemctl edit {socket_unit}\"");
+            let remedy = if address.ip().is_unspecified() { "replace the unit's addresses" } else { "add it" };
+            let lacking = format!("{socket_unit} lacks {address}; {remedy} with \"systemctl edit {socket_unit}\"");
             if of_unit.iter().any(|other| other.port() == address.port()) {
                 warnings.push(lacking);
                 continue;
@@ -131,22 +107,5 @@ fn refusal(port: ConsulPort, address: SocketAddr, error: &io::Error) -> String {
              holdfast-relay && systemctl enable --now holdfast-relay-dns.socket\", and join again"
         ),
         _ => format!("the agent cannot listen at {address}: {error}; choose another port or address in Consul's files"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_wildcard_becomes_loopback_the_listed_addresses_and_the_machines() {
-        let at = |text: &str| text.parse::<SocketAddr>().unwrap();
-        let present = [at("172.17.0.1:8600"), at("127.0.0.1:8600"), at("10.9.9.9:8601")];
-        let of_machine = [at("10.0.0.2:0").ip(), at("[fd00::2]:0").ip()];
-        let chosen = in_place_of(at("0.0.0.0:8600"), &present, of_machine.to_vec());
-        assert_eq!(format!("{chosen:?}"), "[127.0.0.1:8600, 172.17.0.1:8600, 10.0.0.2:8600]");
-        assert_eq!(in_place_of(at("[::]:8600"), &chosen, of_machine.to_vec()), chosen);
-        let many = (1..99).map(|last| [10, 0, 0, last].into()).collect();
-        assert_eq!(in_place_of(at("0.0.0.0:8600"), &[], many).len(), FURTHER_MAX);
     }
 }

@@ -53,7 +53,7 @@ fn a_line_is_in_the_file_before_its_datagram_leaves() {
         client.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         rig.parts.hands.audit = Some(Audit::start(file.path()).unwrap());
         rig.parts.listeners.push((Listener::Dns, ListenSocket::Udp(server)));
-        let reply = Output::Datagram { socket: 1, to: client.local_addr().unwrap(), bytes: vec![0] };
+        let reply = Output::Datagram { socket: 1, from: None, to: client.local_addr().unwrap(), bytes: vec![0] };
         let (rig, line, began) = (rig.start(), Output::Audit("x".repeat(LONG_BYTES - 1)), Instant::now());
         rig.perform_together([line, reply].into_iter().chain(closes.then_some(Output::CloseDns)));
         client.recv(&mut [0]).unwrap();

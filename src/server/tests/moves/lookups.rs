@@ -128,7 +128,7 @@ impl Fakes {
             bytes.extend(label.bytes());
         }
         bytes.extend([0, 1, 0, 1]);
-        self.feed(Input::Datagram { socket: 0, peer: "127.0.0.1:4000".parse().unwrap(), bytes: &bytes });
+        self.feed(Input::Datagram { socket: 0, peer: "127.0.0.1:4000".parse().unwrap(), asked: None, bytes: &bytes });
     }
 
     /// Returns the last byte of the address in the DNS response that arrives within this time, or its response code.

@@ -93,7 +93,10 @@ metrics! {
     RelayStaleLookups: Counter "holdfast.relay.stale_lookups" "holdfast_relay_stale_lookups_total" Some("outcome"),
         "Lookups of services that the servers did not answer in time, by what they got: stale, cached, failed.";
     DnsAnswers: Counter "holdfast.dns.answers" "holdfast_dns_answers_total" Some("outcome"),
-        "DNS responses: current, old, failed or denied for a service, and other for any other question.";
+        "DNS responses: current, old, failed or denied for a service, forwarded or forward_failed outside the zone, \
+         and other for any other question.";
+    DnsRecursorQueries: Counter "holdfast.dns.recursor_queries" "holdfast_dns_recursor_queries_total" Some("outcome"),
+        "Queries for recursors: answered, servfail, timeout or error, and over_limit or paused if they were not sent.";
     RelayLookupCacheBytes: Gauge "holdfast.relay.lookup_cache_bytes" "holdfast_relay_lookup_cache_bytes" None,
         "Size of the results of lookups that this relay keeps. Bytes.";
     RelayNodes: Gauge "holdfast.relay.nodes" "holdfast_relay_nodes" None,

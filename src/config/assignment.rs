@@ -40,7 +40,7 @@ pub(super) fn value<'a>(kind: Kind, texts: &[&'a str]) -> DeValue<'a> {
     let last = texts.last().copied().unwrap_or_default();
     let is_number = last.bytes().all(|byte| byte.is_ascii_digit());
     match kind {
-        Kind::Addresses | Kind::Networks | Kind::Origins | Kind::Names => {
+        Kind::Addresses | Kind::Networks | Kind::Origins | Kind::Names | Kind::NameServers => {
             DeValue::Array(texts.iter().copied().flat_map(items).collect())
         }
         // A later address replaces an earlier one, as for the other listeners.

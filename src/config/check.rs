@@ -10,6 +10,7 @@ use super::keys::{Key, Kind, Unsupported};
 use crate::base::host::{TrustedOrigin, not_an_address, split_address};
 use crate::base::network::{Network, ParseNetworkError};
 use crate::base::secret::quoted;
+use crate::base::service::recursion::{RECURSORS_MAX, parse_recursor};
 use crate::base::service::{CheckDefinition, Definition};
 use crate::base::time::parse_duration;
 
@@ -67,6 +68,7 @@ pub(super) fn check(key: &Key, value: &DeValue<'_>) -> Result<Checked, String> {
         (Kind::Flag, DeValue::Boolean(flag)) => Ok(Checked::Flag(*flag)),
         (Kind::Addresses, DeValue::Array(list)) => addresses(list),
         (Kind::Listens, DeValue::Array(list)) => listens(list),
+        (Kind::NameServers, DeValue::Array(list)) => name_servers(list),
         (Kind::Networks, DeValue::Array(list)) => networks(list),
         (Kind::Origins, DeValue::Array(list)) => origins(list),
         (Kind::Names, DeValue::Array(list)) => names(list),
@@ -114,6 +116,7 @@ pub(super) fn check_text(kind: Kind, text: &str) -> Result<Checked, String> {
         | Kind::Networks
         | Kind::Origins
         | Kind::Names
+        | Kind::NameServers
         | Kind::Flag
         | Kind::Count(..)
         | Kind::Conns
@@ -143,6 +146,7 @@ pub(super) fn wrong_type(kind: Kind, found: &str) -> String {
         Kind::Origins => "a list of origins such as [\"https://tools.example.org\"]",
         Kind::Names => "a list of names such as [\"relay.global.nomad\"]",
         Kind::Addresses => "a list of addresses such as [\"10.0.0.2:4647\"]",
+        Kind::NameServers => "a list of IP addresses such as [\"10.0.0.2\", \"10.0.0.3:5353\"]",
         Kind::Flag => "true or false",
         Kind::Count(..) | Kind::Conns => "a whole number",
         Kind::Size(..) => "a size such as \"64KiB\" or \"1MiB\", or a number of bytes",
@@ -260,6 +264,15 @@ fn listens(list: &DeArray<'_>) -> Result<Checked, String> {
         return Err(format!("must not name more than {LISTENS_MAX} addresses; found: {}", list.len()));
     }
     strings(list, "an address", listen).map(Checked::Listens)
+}
+
+fn name_servers(list: &DeArray<'_>) -> Result<Checked, String> {
+    if list.len() > RECURSORS_MAX {
+        return Err(format!("must not name more than {RECURSORS_MAX} addresses; found: {}", list.len()));
+    }
+    let wrong = "is not the address of a name server: write IP or IP:PORT, for example \"10.0.0.2\"";
+    let parse = |text: &str| parse_recursor(text).ok_or_else(|| format!("{} {wrong}", quoted(text)));
+    strings(list, "an address", parse).map(Checked::Listens)
 }
 
 fn networks(list: &DeArray<'_>) -> Result<Checked, String> {

@@ -60,6 +60,9 @@ impl Config {
         json["ConsulLocalNetworks"] = self.local_networks.iter().map(ToString::to_string).collect();
         json["DNSAddresses"] = self.dns_addresses().iter().map(ToString::to_string).collect();
         json["DNSDomain"] = self.zone.domain.as_str().into();
+        let networks = self.recursion.forward_for.as_ref();
+        json["DNSForwardFor"] = networks.map(|all| all.iter().map(ToString::to_string).collect::<Value>()).into();
+        json["DNSRecursors"] = self.recursion.recursors.iter().map(ToString::to_string).collect();
         json["DNSTTL"] = format_duration(Duration::from_secs(self.zone.ttl_seconds.into())).into();
         json["DNSTruncate"] = self.zone.truncates.into();
         json["ConsulTokenFile"] = json!(path_text(&self.consul_token_file));

@@ -207,6 +207,13 @@ pub const KEYS: &[Key] = &[
     key("dns.domain", Kind::Text, "\"consul\"", "The zone that DNS serves"),
     key("dns.ttl", Kind::Span(secs(0), DAY), "\"0s\"", "How long resolvers may keep the records of DNS"),
     key("dns.truncate", Kind::Flag, "false", "Whether a partial DNS answer over UDP has the truncation flag"),
+    key("dns.recursors", Kind::NameServers, "[]", "The name servers that DNS asks for names outside its zone"),
+    unset(
+        "dns.forward_for",
+        Kind::Networks,
+        "loopback and private networks, without the gateways",
+        "The networks whose questions outside the zone are forwarded",
+    ),
     unset("dns.token_file", Kind::Path, "none", "The file with the token with which DNS reads services"),
     unset("consul.token_file", Kind::Path, "none", "The file with the token of local Consul clients that send none"),
     key(

@@ -37,6 +37,7 @@ pub(crate) mod tests;
 
 use crate::base::host::TrustedOrigin;
 use crate::base::network::Network;
+use crate::base::service::recursion::RecursionOptions;
 use crate::base::service::zone::{ZoneOptions, parse_domain};
 pub use assignment::Assignment;
 pub(crate) use check::LISTENS_MAX;
@@ -82,6 +83,8 @@ pub struct Config {
     pub(crate) local_networks: Vec<Network>,
     /// `dns.domain`, `dns.ttl` and `dns.truncate`
     pub(crate) zone: ZoneOptions,
+    /// `dns.recursors` and `dns.forward_for`
+    pub recursion: RecursionOptions,
     /// `dns.token_file`
     pub dns_token_file: Option<PathBuf>,
     /// `consul.token_file`
@@ -416,6 +419,10 @@ fn assemble(file: &str, values: &Values, overrides: &Overrides, host_name: &str)
             domain: parse_domain(&values.text("dns.domain").unwrap_or_default()).unwrap_or_default(),
             ttl_seconds: u32::try_from(values.span("dns.ttl").as_secs()).unwrap_or(0),
             truncates: values.flag("dns.truncate"),
+        },
+        recursion: RecursionOptions {
+            recursors: values.listens("dns.recursors"),
+            forward_for: values.set_networks("dns.forward_for"),
         },
         dns_token_file: values.path("dns.token_file"),
         consul_token_file: values.path("consul.token_file"),

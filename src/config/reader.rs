@@ -205,6 +205,7 @@ impl Reader {
         self.check_needed(dev, host_name);
         self.avoid_ports_of_local_server();
         self.check_listen();
+        self.check_recursors();
         self.check_value_size();
         self.check_relay_servers();
         self.check_bootstrap_majority();
@@ -278,6 +279,14 @@ impl Reader {
         if let Some(Err(what)) = self.values.text("dns.domain").as_deref().map(crate::base::service::zone::parse_domain)
         {
             self.error(self.values.last_line(&["dns.domain"]), "dns.domain", what);
+        }
+    }
+
+    fn check_recursors(&mut self) {
+        let own = self.values.listens("listen.dns");
+        if let Some(address) = self.values.listens("dns.recursors").into_iter().find(|address| own.contains(address)) {
+            let what = format!("{address} is in listen.dns, so DNS would ask itself: name another server");
+            self.error(self.values.last_line(&["dns.recursors"]), "dns.recursors", what);
         }
     }
 
@@ -476,11 +485,15 @@ impl Values {
         }
     }
 
-    pub(super) fn networks(&self, name: &str) -> Vec<Network> {
+    pub(super) fn set_networks(&self, name: &str) -> Option<Vec<Network>> {
         match self.value(name) {
-            Some(Checked::Networks(networks)) => networks,
-            _ => Vec::new(),
+            Some(Checked::Networks(networks)) => Some(networks),
+            _ => None,
         }
+    }
+
+    pub(super) fn networks(&self, name: &str) -> Vec<Network> {
+        self.set_networks(name).unwrap_or_default()
     }
 
     pub(super) fn origins(&self, name: &str) -> Vec<TrustedOrigin> {

@@ -14,7 +14,7 @@ impl Config {
             "listen.rpc" listen_rpc, "listen.http" listen_http, "listen.unix" listen_unix,
             "listen.consul" listen_consul more_consul, "consul.namespace" consul_namespace,
             "consul.max_value_size" consul_max_value_bytes, "consul.local_networks" local_networks,
-            "listen.http_origins" http_origins, "listen.ui" ui, "listen.dns" listen_dns more_dns, "dns." zone,
+            "listen.http_origins" http_origins, "listen.ui" ui, "listen.dns" listen_dns more_dns,
             "advertise.rpc" advertise_rpc, "advertise.http" advertise_http,
             "cluster." postgres bootstrap_expect join secret_file election_timeout dead_server_after stalled_sync
                 min_free_bytes digest_entries,
@@ -37,12 +37,15 @@ impl Config {
             "audit.enforce" enforces_audit,
         };
         let role = ("role", self.relay.is_some() != other.relay.is_some());
-        let node = [
+        let nested = [
+            ("dns.domain", self.zone.domain != other.zone.domain),
+            ("dns.ttl", self.zone.ttl_seconds != other.zone.ttl_seconds),
+            ("dns.truncate", self.zone.truncates != other.zone.truncates),
             ("node.enabled", self.node.enabled != other.node.enabled),
             ("node.state_dir", self.node.state_dir != other.node.state_dir),
             ("node.address", self.node.address != other.node.address),
             ("node.pool", self.node.pool != other.node.pool),
         ];
-        keys.into_iter().chain([role]).chain(node).filter(|(_, differs)| *differs).map(|(key, _)| key).collect()
+        keys.into_iter().chain([role]).chain(nested).filter(|(_, differs)| *differs).map(|(key, _)| key).collect()
     }
 }

@@ -17,7 +17,7 @@
 //! | `calls` | claiming memory, running a handler, proposing its write, replying, auditing |
 //! | `waiting` | calls that wait for a leader, a change or a lock |
 //! | `streams` | event streams, log monitors, uploads and bridges |
-//! | `dns` | the questions and connections of the DNS port |
+//! | `dns` | the questions and connections of the DNS port, and its queries to recursors |
 //! | `lookups` | the results that lookups of services get while the leader does not answer |
 //! | `forwarding` | calls that another server or a node must answer |
 //! | `moves` | counting and logging the moves of streams, queries and node sessions between servers |

@@ -59,6 +59,7 @@ mod postgres_connections;
 mod postgres_history;
 mod probes;
 mod proxy;
+mod recursors;
 mod regions;
 mod relay_operators;
 mod services;

@@ -176,6 +176,7 @@ fn the_sample_file_is_accepted_as_it_is_and_with_all_its_lines() {
     assert!(whole.secret_file.take().is_some() && whole.wrapping_key_file.take().is_some());
     assert!(whole.listen_consul.take().is_some() && whole.consul_token_file.take().is_some());
     assert!(whole.listen_dns.take().is_some() && whole.dns_token_file.take().is_some());
+    assert!(whole.recursion.forward_for.take().is_some());
     whole.tls = as_it_is.tls.clone();
     (whole.advertise_rpc, whole.advertise_http) = (None, None);
     assert!(whole.acl_enabled && whole.audit_file.is_some() && whole.backup_dir.is_some());

@@ -256,6 +256,8 @@ const MAY_COMPARE_PHRASES: &[(&str, &str)] = &[
     ("edge/net/own_address.rs", "host LOCAL"),
     ("", "event.message"),
     ("cli/doctor/host.rs", "Max open files"),
+    // This response code of DNS is a number, and only has the name of a phrase.
+    ("api/dns/recursion.rs", "Rcode::REFUSED"),
 ];
 
 /// Returns whether source code begins with a string literal of several words.

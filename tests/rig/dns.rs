@@ -8,8 +8,14 @@ pub fn dns_of(daemon: &Daemon) -> SocketAddr {
     daemon.log.until(" dns=").rsplit('=').next().unwrap().trim().parse().unwrap()
 }
 
+/// Returns the question for the A records of `NAME.service.consul`.
 pub fn question(name: &str) -> Vec<u8> {
-    let labels = name.split('.').chain(["service", "consul", ""]);
+    question_for(&format!("{name}.service.consul"))
+}
+
+/// Returns the question for the A records of any name.
+pub fn question_for(name: &str) -> Vec<u8> {
+    let labels = name.split('.').chain([""]);
     let labels = labels.flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
     [0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0].into_iter().chain(labels).chain([0, 1, 0, 1]).collect()
 }

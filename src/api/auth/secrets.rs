@@ -1,4 +1,4 @@
-//! Generates secrets for callers: token secrets and lock IDs.
+//! Generates secrets: those of tokens, the IDs of locks, and the IDs of DNS queries.
 //!
 //! The secrets are MACs under a key from the system's random source, because the generator for ordinary IDs can be
 //! predicted from a few of its outputs.
@@ -12,6 +12,13 @@ use crate::api::Ctx;
 /// Random key material that a server draws at startup; never printed.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Entropy(pub [u8; 32]);
+
+impl Entropy {
+    /// Returns the unguessable ID of the `nth` query that DNS sends to a recursor.
+    pub(crate) fn query_id(&self, nth: u64) -> u16 {
+        mac(&self.0, u64::from_be_bytes(*b"recursor"), nth) as u16
+    }
+}
 
 impl fmt::Debug for Entropy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

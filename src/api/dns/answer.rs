@@ -17,11 +17,11 @@ use crate::base::rng::Rng;
 use crate::base::service::zone::is_label;
 use crate::wire::body::catalog::{Endpoint, FollowedHost, Target};
 
-use super::{Question, UDP_BYTES_MAX, UDP_BYTES_MIN, Zone};
+use super::{Addresses, Question, UDP_BYTES_MAX, UDP_BYTES_MIN, Zone};
 
 /// Sizes of the header, and of the fixed fields of a question, a record, SRV data and an OPT record.
-const HEADER_BYTES: usize = 12;
-const QUESTION_BYTES: usize = 4;
+pub(super) const HEADER_BYTES: usize = 12;
+pub(super) const QUESTION_BYTES: usize = 4;
 const RECORD_BYTES: usize = 10;
 const SRV_BYTES: usize = 6;
 const OPT_BYTES: usize = 11;
@@ -36,6 +36,23 @@ const GLUE_MAX: usize = 4;
 
 const fn pointer(offset: usize) -> [u8; 2] {
     (0xc000 | offset as u16).to_be_bytes()
+}
+
+/// The zone's answer to a question about a service or a node.
+pub(crate) enum Answer {
+    Response(Vec<u8>),
+    /// The question is for addresses, and the aliases lead out of the zone. It needs [`Question::with_target`].
+    Outside(Aliases),
+}
+
+/// The encoded targets of a chain of CNAME records, which has at least one.
+pub(crate) struct Aliases(Vec<Vec<u8>>);
+
+impl Aliases {
+    /// Returns the name at the end of the chain.
+    pub(super) fn target(&self) -> &Name<[u8]> {
+        name(self.0.last().expect("a chain has a record"))
+    }
 }
 
 /// A record with its TTL. Its owner is already encoded, which saves the search for a name to point to.
@@ -175,7 +192,7 @@ impl Zone<'_> {
 }
 
 impl Question {
-    /// Returns the response for these instances, which are sorted. `followed` explains their host names.
+    /// Returns the answer for these instances, which are sorted. `followed` explains their host names.
     ///
     /// A CNAME cannot stand beside other records, so as in Consul 1.7.3 it is the answer only if no instance has an
     /// address.
@@ -185,10 +202,10 @@ impl Question {
         mut instances: Vec<Endpoint<'e>>,
         followed: &[FollowedHost],
         rng: &mut Rng,
-    ) -> Vec<u8> {
+    ) -> Answer {
         instances.dedup();
         instances.retain(|it| !matches!(it.target, Target::Host(host) if !is_host(host)));
-        match instances.first().map(|it| it.target) {
+        Answer::Response(match instances.first().map(|it| it.target) {
             None => self.negative(zone, OptRcode::NXDOMAIN),
             Some(_) if self.kind == Rtype::SRV && !self.is_of_node => self.services(zone, instances, followed, rng),
             Some(Target::Address(_)) => {
@@ -202,13 +219,13 @@ impl Question {
                     |host: &&str| zone.subject_of_host(host).is_none() || followed.iter().any(|it| it.host == *host);
                 let hosts: Vec<&str> = instances.iter().filter_map(host).filter(is_useful).collect();
                 let drawn = hosts.get(rng.below(hosts.len().max(1) as u64) as usize);
-                self.aliases(zone, drawn.unwrap_or(&first), followed, rng)
+                return self.aliases(zone, drawn.unwrap_or(&first), followed, rng);
             }
-        }
+        })
     }
 
     /// Returns a chain of CNAME records that begins with `host`, and the addresses at its end if that is in the zone.
-    fn aliases(&self, zone: Zone<'_>, host: &str, followed: &[FollowedHost], rng: &mut Rng) -> Vec<u8> {
+    fn aliases(&self, zone: Zone<'_>, host: &str, followed: &[FollowedHost], rng: &mut Rng) -> Answer {
         let (mut chain, mut last) = (vec![encode_host(host)], host);
         while self.kind != Rtype::CNAME
             && chain.len() < ALIASES_MAX
@@ -218,19 +235,29 @@ impl Question {
             last = &next.alias;
             chain.push(encode_host(last));
         }
-        let mut addresses: Vec<_> = addresses_of(last, followed).filter(|it| self.asks_for(*it)).collect();
-        shuffle(&mut addresses, rng);
+        if !zone.contains(last) && [Rtype::A, Rtype::AAAA, Rtype::ANY].contains(&self.kind) {
+            return Answer::Outside(Aliases(chain));
+        }
+        let mut all: Vec<_> = addresses_of(last, followed).filter(|it| self.asks_for(*it)).collect();
+        shuffle(&mut all, rng);
+        Answer::Response(self.with_target(zone, &Aliases(chain), &Addresses { all, ttl_seconds: zone.ttl_seconds }))
+    }
+
+    /// Returns the response with a chain of CNAME records and the addresses of its target, if it has any.
+    pub(crate) fn with_target(&self, zone: Zone<'_>, aliases: &Aliases, found: &Addresses) -> Vec<u8> {
+        let (chain, end, ttl_seconds) =
+            (&aliases.0, aliases.target().as_slice(), found.ttl_seconds.min(zone.ttl_seconds));
+        let addresses: Vec<_> = found.all.iter().copied().filter(|it| self.asks_for(*it)).collect();
         let owners = || [ASKED].into_iter().chain(chain.iter().map(Vec::as_slice));
-        let end = encode_host(last);
-        let of_aliases = owners().zip(&chain).map(|(owner, alias)| owner.len() + RECORD_BYTES + alias.len());
+        let of_aliases = owners().zip(chain).map(|(owner, alias)| owner.len() + RECORD_BYTES + alias.len());
         let count =
             self.fitting(of_aliases.chain(addresses.iter().map(|it| end.len() + RECORD_BYTES + address_bytes(*it))));
         self.records(zone, count < chain.len() + addresses.len(), |mut answers| {
-            for (owner, alias) in owners().zip(&chain).take(count) {
+            for (owner, alias) in owners().zip(chain).take(count) {
                 answers.push(Record(owner, Cname::new(name(alias)), zone.ttl_seconds))?;
             }
             for address in addresses.iter().take(count.saturating_sub(chain.len())) {
-                answers.push(AddressRecord(&end, *address, zone.ttl_seconds))?;
+                answers.push(AddressRecord(end, *address, ttl_seconds))?;
             }
             Ok(answers.additional())
         })
@@ -243,6 +270,11 @@ impl Question {
     /// Returns SERVFAIL.
     pub(crate) fn failure(&self) -> Vec<u8> {
         self.error(OptRcode::SERVFAIL)
+    }
+
+    /// Returns REFUSED.
+    pub(crate) fn refusal(&self) -> Vec<u8> {
+        self.error(OptRcode::REFUSED)
     }
 
     pub(super) fn error(&self, code: OptRcode) -> Vec<u8> {

@@ -1,6 +1,8 @@
-//! The zone of services and nodes: decides what a DNS message asks for. `answer` builds the responses.
+//! The zone of services and nodes: decides what a DNS message asks for. `answer` builds the responses, and
+//! `recursion` the messages for names outside the zone.
 
 mod answer;
+mod recursion;
 
 use std::net::IpAddr;
 
@@ -9,6 +11,9 @@ use domain::base::{Header, Message, Name, ToName};
 use smallvec::SmallVec;
 
 use crate::base::service::zone::is_label;
+
+pub(crate) use self::answer::{Aliases, Answer};
+pub(crate) use self::recursion::{Addresses, Query, Reply, offer_recursion};
 
 /// Bounds of the size of a response over UDP: for any caller, for one beyond loopback, and for one on loopback.
 const UDP_BYTES_MIN: u16 = 512;
@@ -39,6 +44,7 @@ pub(crate) struct Zone<'a> {
 }
 
 /// A well-formed question.
+#[derive(Clone)]
 pub(crate) struct Question {
     header: Header,
     name: Name<Vec<u8>>,
@@ -59,6 +65,8 @@ pub(crate) enum Plan {
     Ignore,
     Reply(Vec<u8>),
     Lookup(Lookup, Question),
+    /// The name is outside the zone, so the question is to be forwarded or refused.
+    Outside(Question),
 }
 
 /// The data that a question needs, by its name in lower case.
@@ -111,7 +119,8 @@ impl Zone<'_> {
                 Some(Subject::Branch) => question.no_data(self),
                 None => question.negative(self, OptRcode::NXDOMAIN),
             },
-            None => question.error(OptRcode::REFUSED),
+            None if is_served => return Plan::Outside(question),
+            None => question.refusal(),
         })
     }
 
@@ -121,6 +130,11 @@ impl Zone<'_> {
             [rest @ .., last] if *last == own.as_bytes() => Some(rest),
             _ => None,
         })
+    }
+
+    /// Returns whether a host name in lower case without a final dot is the zone's name or below it.
+    fn contains(self, host: &str) -> bool {
+        host == self.domain || is_below(host.as_bytes(), self.domain.as_bytes())
     }
 
     /// Interprets a host name in lower case without a final dot. Returns `None` if it cannot exist in the zone.

@@ -34,6 +34,20 @@ fn question(name: &str, kind: Rtype, size: Option<u16>) -> Vec<u8> {
     additional.finish()
 }
 
+/// Returns the response of a process without recursors.
+fn bare_answer(
+    zone: Zone<'_>,
+    asked: &Question,
+    all: Vec<Endpoint<'_>>,
+    followed: &[FollowedHost],
+    seed: u64,
+) -> Vec<u8> {
+    match asked.answer(zone, all, followed, &mut Rng::from_seed(seed)) {
+        Answer::Response(response) => response,
+        Answer::Outside(aliases) => asked.with_target(zone, &aliases, &Addresses::default()),
+    }
+}
+
 /// Returns the response if every service has `count` instances, two on each address.
 fn respond(bytes: &[u8], transport: Transport, count: u16, seed: u64) -> Option<Message<Vec<u8>>> {
     respond_in(ZONE, bytes, transport, count, seed)
@@ -45,7 +59,8 @@ fn respond_in(zone: Zone<'_>, bytes: &[u8], transport: Transport, count: u16, se
     let response = match zone.plan(bytes, transport) {
         Plan::Ignore => return None,
         Plan::Reply(response) => response,
-        Plan::Lookup(_, question) => question.answer(zone, instances.collect(), &[], &mut Rng::from_seed(seed)),
+        Plan::Lookup(_, question) => bare_answer(zone, &question, instances.collect(), &[], seed),
+        Plan::Outside(question) => question.refusal(),
     };
     let message = Message::from_octets(response).unwrap();
     assert!(message.iter().all(|record| record.is_ok()) && message.header().qr() && !message.header().ra());
@@ -142,7 +157,7 @@ fn records(kind: Rtype, targets: &[Target<'_>]) -> Vec<String> {
     ];
     let Plan::Lookup(_, asked) = ZONE.plan(&question("db.service.consul", kind, None), LOCAL) else { panic!() };
     let instances = targets.iter().map(|&target| Endpoint { target, port: 0, weight: 7 }).collect();
-    let got = Message::from_octets(asked.answer(ZONE, instances, &followed, &mut Rng::from_seed(1))).unwrap();
+    let got = Message::from_octets(bare_answer(ZONE, &asked, instances, &followed, 1)).unwrap();
     let all = got.answer().unwrap().chain(got.additional().unwrap());
     let parsed = all.map(|it| it.unwrap().into_any_record::<AllRecordData<_, ParsedName<_>>>().unwrap());
     let shown = parsed.map(|it| format!("{} {}", it.owner(), it.data().to_string().trim_end_matches('.')));

@@ -2,6 +2,7 @@
 
 mod definition;
 mod extras;
+pub mod recursion;
 mod usage;
 pub mod zone;
 

@@ -1,6 +1,6 @@
 //! The settings of the DNS zone, and the rules for its names.
 
-/// The port of `holdfast-relay-dns.socket`.
+/// The usual port of DNS, which `holdfast-relay-dns.socket` opens.
 pub(crate) const DNS_PORT: u16 = 53;
 
 /// The zone's name unless `dns.domain` gives another.

@@ -61,6 +61,8 @@ pub enum Kind {
     Services,
     /// One `IP:PORT` or a list of them.
     Listens,
+    /// A list of `IP` or `IP:PORT` of name servers.
+    NameServers,
 }
 
 impl Key {
@@ -82,7 +84,7 @@ impl Kind {
             Kind::Name | Kind::Choice(_) | Kind::Url | Kind::Text => "string",
             Kind::Path => "path",
             Kind::Listen | Kind::Address => "address",
-            Kind::Addresses | Kind::Listens => "addresses",
+            Kind::Addresses | Kind::Listens | Kind::NameServers => "addresses",
             Kind::Networks => "networks",
             Kind::Origins => "origins",
             Kind::Names => "names",

@@ -49,7 +49,7 @@ fn samples(kind: Kind) -> Vec<String> {
         Kind::Choice(words) => words.iter().map(|word| format!("'{word}'")).collect(),
         Kind::Listen | Kind::Address => one("'10.0.0.9:1'"),
         Kind::Listens => ["'10.0.0.9:1'", "['10.0.0.9:1', '10.0.0.8:1']"].map(str::to_owned).into(),
-        Kind::Addresses => one("['10.0.0.9:1']"),
+        Kind::Addresses | Kind::NameServers => one("['10.0.0.9:1']"),
         Kind::Networks => one("['10.0.0.0/8']"),
         Kind::Origins => one("['https://example.org']"),
         Kind::Names => one("['other']"),

@@ -45,3 +45,16 @@ fn every_address_of_a_list_is_checked() {
         assert!(parse(&format!("listen.consul = {list}"), &[]).unwrap_err().contains("has a wildcard beside"));
     }
 }
+
+#[test]
+fn recursors_are_a_few_ip_addresses_of_other_servers() {
+    for (list, error) in [
+        ("['ns.example.org']", "\"ns.example.org\" is not the address of a name server"),
+        ("'10.0.0.2'", "must be a list of IP addresses"),
+        ("['10.0.0.2', '127.0.0.1']", "127.0.0.1:53 is in listen.dns"),
+        (&format!("{:?}", ["10.0.0.2"; 9]), "must not name more than 8"),
+    ] {
+        let found = parse(&format!("listen.dns = '127.0.0.1:53'\ndns.recursors = {list}"), &[]).unwrap_err();
+        assert!(found.starts_with(&format!("h.toml:2: dns.recursors: {error}")), "{found}");
+    }
+}

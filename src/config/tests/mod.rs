@@ -113,6 +113,7 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         more_dns: Vec::new(),
         local_networks: Vec::new(),
         zone: ZoneOptions::default(),
+        recursion: RecursionOptions::default(),
         dns_token_file: None,
         consul_token_file: None,
         variables_per_namespace: 1_000_000,
@@ -202,6 +203,8 @@ fn every_key_of_this_build_reaches_its_setting() {
         domain = "Shop.Internal."
         ttl = "5s"
         truncate = true
+        recursors = ["10.0.0.2", "[fd00::2]:5353"]
+        forward_for = []
         token_file = "/etc/dns.token"
         [consul]
         max_value_size = "513KiB"
@@ -299,6 +302,10 @@ fn every_key_of_this_build_reaches_its_setting() {
         more_dns: vec!["[::1]:53".parse().unwrap()],
         local_networks: Vec::new(),
         zone: ZoneOptions { domain: "shop.internal".into(), ttl_seconds: 5, truncates: true },
+        recursion: RecursionOptions {
+            recursors: vec!["10.0.0.2:53".parse().unwrap(), "[fd00::2]:5353".parse().unwrap()],
+            forward_for: Some(Vec::new()),
+        },
         dns_token_file: Some("/etc/dns.token".into()),
         consul_token_file: None,
         listen_consul: Some("127.0.0.1:4650".parse().unwrap()),

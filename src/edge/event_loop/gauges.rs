@@ -24,6 +24,7 @@ use crate::wire::raft::DiskStatus;
 
 use super::{EventLoop, Services, Timer};
 use crate::edge::database::DATABASE;
+use crate::edge::net::gateways::default_gateways;
 use crate::edge::sys::procfs;
 use crate::edge::workers::logging::Logs;
 
@@ -179,6 +180,7 @@ impl<M: Machine> EventLoop<M> {
         let resident_bytes = procfs::resident_bytes();
         #[cfg(target_env = "gnu")]
         crate::edge::sys::allocator::trim_soon(resident_bytes);
+        let needs_gateways = self.services.reloader.as_ref().is_some_and(|it| it.config().recursion.needs_gateways());
         let stats = ProcessStats {
             resident_bytes,
             descriptors: procfs::descriptors(),
@@ -193,6 +195,7 @@ impl<M: Machine> EventLoop<M> {
             disk_surplus_bytes: disk.map_or(0, |disk| disk.surplus_bytes),
             database: DATABASE.read(now),
             acl_bootstrap_reset: None,
+            gateways: needs_gateways.then(default_gateways).flatten(),
         };
         self.feed(Input::Process(stats));
     }

@@ -16,6 +16,7 @@ pub(crate) mod gauges;
 mod perform;
 mod public_certificate;
 mod read_progress;
+mod recursors;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -41,6 +42,7 @@ use self::dialer::Dials;
 use self::gauges::{DiskSpace, TurnTimer};
 use self::public_certificate::PublicWatch;
 use self::read_progress::ReadProgress;
+use self::recursors::RecursorSockets;
 use self::upgrade::Succession;
 use super::consensus::channel::ConsensusChannel;
 use super::consensus::proposals::Proposals;
@@ -196,6 +198,7 @@ pub struct EventLoop<M> {
     dns_sockets: std::collections::BTreeMap<usize, DnsSocket>,
     /// DNS responses that wait for audit lines: the listener's number, the source, the receiver and the bytes.
     held_datagrams: Vec<(usize, Option<std::net::IpAddr>, std::net::SocketAddr, Vec<u8>)>,
+    recursors: RecursorSockets,
     signals: Option<Signals>,
     channels: Channels,
     pub(super) services: Services,
@@ -278,6 +281,7 @@ impl<M: Machine> EventLoop<M> {
             clock: parts.clock,
             dns_sockets,
             held_datagrams: Vec::new(),
+            recursors: RecursorSockets::default(),
             acceptors,
             signals: parts.signals,
             channels: parts.channels,
@@ -363,11 +367,12 @@ impl<M: Machine> EventLoop<M> {
 
     fn turn(&mut self, events: &Events) {
         let mut signals = false;
-        let mut broken = Vec::new();
+        let (mut broken, mut of_recursors) = (Vec::new(), Vec::new());
         for event in events {
             match event.token() {
                 BELL_TOKEN => {}
                 SIGNALS_TOKEN => signals = true,
+                Token(number) if number & recursors::TOKEN_BIT != 0 => of_recursors.push(event.token()),
                 Token(number) => {
                     match number.checked_sub(FIRST_LISTENER_TOKEN).and_then(|at| self.acceptors.get_mut(at)) {
                         Some(acceptor) => acceptor.ready = true,
@@ -385,6 +390,7 @@ impl<M: Machine> EventLoop<M> {
         }
         self.drain_channels();
         self.poll_dials();
+        of_recursors.into_iter().for_each(|token| self.serve_recursor(token));
         // A connection accepted in this turn may already have sent data, which the next poll reports.
         let accepts_pending = self.has_pending_accepts();
         self.accept();

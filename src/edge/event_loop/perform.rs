@@ -40,6 +40,12 @@ impl<M: Machine> EventLoop<M> {
             Output::Flush(conn) => self.connections.queue_write(conn),
             Output::Close { conn, linger, abort } => self.close(conn, linger, abort),
             Output::Datagram { socket, from, to, bytes } => self.send_datagram(socket, from, to, bytes),
+            Output::AskRecursor { ticket, to, is_tcp, bytes } => {
+                if let Err(error) = self.recursors.open(self.poll.registry(), ticket, to, is_tcp, bytes) {
+                    self.follow_ups.push_back(Input::FromRecursor { ticket, result: Err(error.to_string()) });
+                }
+            }
+            Output::CloseRecursor { ticket } => self.recursors.close(ticket),
             Output::Read { conn, on } => self.set_reading(conn, on),
             Output::Cluster(output) => self.perform_for_cluster(output),
             Output::Run(mut job) => {

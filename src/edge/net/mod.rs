@@ -2,6 +2,7 @@
 
 pub(super) mod connections;
 pub(super) mod dns_socket;
+pub(super) mod gateways;
 mod handshakes;
 pub(crate) mod listener;
 pub(crate) mod own_address;

@@ -381,6 +381,7 @@ impl Reloader {
             dial_tls: new.tls.dial.clone(),
             backup_every: new.config.backup_every,
             backup_keep: new.config.backup_keep,
+            recursion: new.config.recursion.clone(),
             dns_token: new.dns_token,
             consul_token: new.consul_token,
             enrolment: new.enrolment,
@@ -396,6 +397,7 @@ impl Reloader {
         rest.http_max_conns_per_client = new.config.http_max_conns_per_client;
         rest.consul_max_conns_per_client = new.config.consul_max_conns_per_client;
         rest.proxy_protocol_from.clone_from(&new.config.proxy_protocol_from);
+        rest.recursion.clone_from(&new.config.recursion);
         rest.dns_token_file.clone_from(&new.config.dns_token_file);
         rest.consul_token_file.clone_from(&new.config.consul_token_file);
         rest.backup_every = new.config.backup_every;

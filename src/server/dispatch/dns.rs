@@ -64,6 +64,7 @@ impl Server {
     pub(super) fn on_dns_due(&mut self, now: Instant, read_until: Instant) {
         self.check_dns_token(now);
         self.dns.streams.close_idle(context!(self, now));
+        self.dns.on_recursors_due(context!(self, now), read_until);
         while let Some(id) = self.dns.pop_due(read_until) {
             self.abandon(now, id);
             self.dns.finish(context!(self, now), id, None, false);

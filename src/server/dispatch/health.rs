@@ -80,7 +80,7 @@ impl Server {
         let mut symptoms = self.health.observations.gather(context!(self, now), &subjects);
         symptoms.extend(self.budget.state.check(&self.current_state.load(), &self.ctx).map(Symptom::Certain));
         symptoms.extend(self.budget.fill.check(&self.current_state.load(), &self.ctx).map(Symptom::Certain));
-        symptoms.extend(self.dns.conditions(now).map(Symptom::Certain));
+        symptoms.extend(self.dns.conditions(now, &self.settings).map(Symptom::Certain));
         symptoms.extend(self.http.registrations.condition(now).map(Symptom::Certain));
         if let Some(enrolled) = &self.enrolled {
             let mut own = enrolled.renewer.condition();

@@ -73,6 +73,7 @@ impl Server {
             Input::Datagram { socket, peer, asked, bytes } => {
                 self.on_dns_message(now, Client::Udp { socket, peer, asked }, bytes)
             }
+            Input::FromRecursor { ticket, result } => self.dns.on_recursor(context!(self, now), ticket, result),
             Input::Accepted { conn, listener, peer } if !self.has_room_for_conn(listener, peer) => {
                 self.refuse_conn(now, conn, peer)
             }
@@ -269,6 +270,8 @@ impl Server {
         self.conns.recheck(now, self.ctx.wall, &self.settings, &mut self.outputs, reload.tls_changed);
         self.peers.machine.on_security(now, &self.settings.rpc_security);
         self.reload_keys(now);
+        self.settings.recursion = reload.recursion;
+        self.dns.recursors.on_reload();
         self.reload_dns_token(now, reload.dns_token);
         self.http.info.consul_token.0 = reload.consul_token.0;
         if let Some((enrolled, held)) = self.enrolled.as_mut().zip(reload.enrolment) {

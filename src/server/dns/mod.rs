@@ -1,21 +1,24 @@
 //! The DNS questions that wait for a read of their service. [`crate::api::dns`] has the zone and the wire format.
 //!
 //! Concurrent questions share one read, which is a lookup like any other. [`super::lookups`] finds its old results.
+//! `recursors` has the questions that wait for another name server.
 //!
 //! **Invariant:** only the leader's reply causes NXDOMAIN. An old result answers the questions for which it has
 //! instances, and the others end in SERVFAIL.
 
+mod recursors;
 mod streams;
 #[cfg(test)]
 mod tests;
 mod token;
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api::dns::{Lookup, Plan, Question, Transport, Zone, is_below};
+use crate::api::dns::{Answer, Lookup, Plan, Question, Reply, Transport, Zone, is_below, offer_recursion};
 use crate::api::{self, Caller};
 use crate::base::health::Condition;
 use crate::base::id::{CallId, ConnId};
@@ -26,6 +29,7 @@ use crate::base::timers::Timers;
 use crate::wire::body::catalog::{CATALOG, CatalogRequest, Endpoints, view};
 use crate::wire::body::query::{QueryOptions, RouteFields};
 
+use self::recursors::{Recursors, Waiter};
 use self::streams::Streams;
 use self::token::FoundServices;
 use self::token::NewToken;
@@ -54,7 +58,11 @@ const PERIOD: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Client {
     /// The fields of [`Input::Datagram`](super::io::Input::Datagram).
-    Udp { socket: usize, peer: SocketAddr, asked: Option<IpAddr> },
+    Udp {
+        socket: usize,
+        peer: SocketAddr,
+        asked: Option<IpAddr>,
+    },
     Tcp(ConnId),
 }
 
@@ -70,6 +78,7 @@ struct Read {
 #[derive(Default)]
 pub(super) struct Dns {
     pub(super) streams: Streams,
+    pub(super) recursors: Recursors,
     pub(super) new_token: NewToken,
     pub(super) found: FoundServices,
     reads: BTreeMap<CallId, Read>,
@@ -117,14 +126,15 @@ fn own_call(settings: &Settings, method: &str, body: Arc<[u8]>) -> Query {
 }
 
 impl Dns {
-    /// Returns the time at which to call [`Dns::pop_due`], to close idle connections and to check a new token.
+    /// Returns the time at which to call [`Dns::pop_due`], to close idle connections, to check a new token and to give
+    /// up on a recursor.
     pub(super) fn next(&self) -> Option<Instant> {
         let check = self.new_token.next();
-        self.timers.next().into_iter().chain(self.streams.next()).chain(check).min()
+        self.timers.next().into_iter().chain(self.streams.next()).chain(check).chain(self.recursors.next()).min()
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.waiting == 0
+        self.waiting == 0 && self.recursors.is_idle()
     }
 
     /// Returns `true` once, when a port that takes no more questions has answered the last one.
@@ -142,10 +152,74 @@ impl Dns {
         match (zone(cx.settings).plan(bytes, transport), client) {
             (Plan::Lookup(lookup, question), _) => return self.look_up(cx, lookup, (client, question)),
             (Plan::Reply(response), _) => self.send(cx, client, response, "other"),
+            (Plan::Outside(question), _) => self.forward(cx, client, question),
             (Plan::Ignore, Client::Tcp(conn)) => self.streams.reject(cx, conn),
             (Plan::Ignore, Client::Udp { .. }) => {}
         }
         None
+    }
+
+    /// Forwards a question outside the zone, or refuses it.
+    fn forward(&mut self, cx: &mut ServerContext<'_>, client: Client, question: Question) {
+        let Some(peer) = self.peer_of(client) else { return };
+        if !self.recursors.forwards_for(&cx.settings.recursion, peer) {
+            self.recursors.note_refusal(cx, peer);
+            return self.send(cx, client, question.refusal(), "other");
+        }
+        let unserved = self.recursors.ask(cx, Waiter { client, question, aliases: None });
+        self.answer_waiters(cx, unserved, None);
+    }
+
+    /// Sends the zone's answer, after asking the recursors for the addresses of an alias that leaves the zone.
+    fn complete(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        client: Client,
+        question: &Question,
+        answer: Answer,
+        outcome: &'static str,
+    ) {
+        match answer {
+            Answer::Response(response) => self.send(cx, client, response, outcome),
+            Answer::Outside(aliases) => {
+                let waiter = Waiter { client, question: question.clone(), aliases: Some((aliases, outcome)) };
+                let unserved = self.recursors.ask(cx, waiter);
+                self.answer_waiters(cx, unserved, None);
+            }
+        }
+    }
+
+    /// Handles what the socket of a query to a recursor has received, or its error.
+    pub(super) fn on_recursor(&mut self, cx: &mut ServerContext<'_>, ticket: u64, result: Result<&[u8], String>) {
+        let mut buffer = Vec::new();
+        let (waiters, reply) = match result {
+            Ok(bytes) => self.recursors.on_bytes(cx, ticket, bytes, &mut buffer),
+            Err(error) => (self.recursors.on_error(cx, ticket, &error), None),
+        };
+        self.answer_waiters(cx, waiters, reply);
+    }
+
+    /// Ends the queries to recursors whose time was up at `read_until`.
+    pub(super) fn on_recursors_due(&mut self, cx: &mut ServerContext<'_>, read_until: Instant) {
+        while let Some(waiters) = self.recursors.pop_due(cx, read_until) {
+            self.answer_waiters(cx, waiters, None);
+        }
+    }
+
+    /// Answers the questions of one query. Without a reply an alias stays bare, because its client may be able to
+    /// follow it.
+    fn answer_waiters(&mut self, cx: &mut ServerContext<'_>, waiters: Vec<Waiter>, reply: Option<Reply<'_>>) {
+        let addresses = LazyCell::new(|| reply.as_ref().map(Reply::addresses).unwrap_or_default());
+        for Waiter { client, question, aliases } in waiters {
+            let (response, outcome) = match (aliases, &reply) {
+                (Some((aliases, outcome)), _) => {
+                    (question.with_target(zone(cx.settings), &aliases, &addresses), outcome)
+                }
+                (None, Some(reply)) => (question.relay(reply), "forwarded"),
+                (None, None) => (question.failure(), "forward_failed"),
+            };
+            self.send(cx, client, response, outcome);
+        }
     }
 
     fn look_up(&mut self, cx: &mut ServerContext<'_>, lookup: Lookup, asked: (Client, Question)) -> Option<CallId> {
@@ -262,16 +336,19 @@ impl Dns {
         }
         // A resolver that gets NXDOMAIN for a name asks for none below it (RFC 8020).
         let has_child = |tag: &[u8]| from.has_tag(|other| is_below(other, tag));
-        let response = if instances.is_empty() && (from.is_parent || question.tag.as_deref().is_some_and(has_child)) {
-            question.no_data(zone(cx.settings))
+        let answer = if instances.is_empty() && (from.is_parent || question.tag.as_deref().is_some_and(has_child)) {
+            Answer::Response(question.no_data(zone(cx.settings)))
         } else {
             question.answer(zone(cx.settings), instances, &from.hosts.followed, cx.rng)
         };
-        self.send(cx, *client, response, if from.known_leader { "current" } else { "old" });
+        self.complete(cx, *client, question, answer, if from.known_leader { "current" } else { "old" });
         true
     }
 
-    fn send(&mut self, cx: &mut ServerContext<'_>, client: Client, bytes: Vec<u8>, outcome: &'static str) {
+    fn send(&mut self, cx: &mut ServerContext<'_>, client: Client, mut bytes: Vec<u8>, outcome: &'static str) {
+        if self.peer_of(client).is_some_and(|peer| self.recursors.forwards_for(&cx.settings.recursion, peer)) {
+            offer_recursion(&mut bytes);
+        }
         cx.outputs.metrics.count_labelled(Id::DnsAnswers, outcome);
         self.charge(cx, client, Usage { bytes_out: bytes.len(), ..Usage::default() });
         match client {
@@ -282,19 +359,24 @@ impl Dns {
         }
     }
 
+    /// Returns the address of a client, unless its connection has been closed.
+    fn peer_of(&self, client: Client) -> Option<IpAddr> {
+        let peer = match client {
+            Client::Udp { peer, .. } => peer,
+            Client::Tcp(conn) => self.streams.peer_of(conn)?,
+        };
+        Some(peer.ip().to_canonical())
+    }
+
     /// Attributes usage to the sender of a question. The shared read belongs to no client.
     fn charge(&self, cx: &mut ServerContext<'_>, client: Client, usage: Usage) {
-        let peer = match client {
-            Client::Udp { peer, .. } => Some(peer),
-            Client::Tcp(conn) => self.streams.peer_of(conn),
-        };
-        if let Some(peer) = peer {
-            cx.outputs.usage.add_by_address(cx.now, peer.ip().to_canonical(), "(dns)", usage);
+        if let Some(peer) = self.peer_of(client) {
+            cx.outputs.usage.add_by_address(cx.now, peer, "(dns)", usage);
         }
     }
 
     /// Returns the conditions that recent questions have shown.
-    pub(super) fn conditions(&self, now: Instant) -> impl Iterator<Item = Condition> {
+    pub(super) fn conditions(&self, now: Instant, settings: &Settings) -> impl Iterator<Item = Condition> {
         let recent = |at: Option<Instant>| at.filter(|at| now.since(*at) < REPORT_FOR);
         let stale = recent(self.unconfirmed_at).map(|_| {
             let remedy = "check the servers' health and version, the network, and the rate of questions";
@@ -304,6 +386,10 @@ impl Dns {
             let remedy = "put a token with read-job in consul.namespace, and node:read for nodes, into dns.token_file, and reload";
             Condition::degraded("dns_denied", "DNS may not read a service or node that it was asked for", remedy)
         });
-        stale.into_iter().chain(denied).chain(self.new_token.fault())
+        stale
+            .into_iter()
+            .chain(denied)
+            .chain(self.new_token.fault())
+            .chain(self.recursors.condition(now, &settings.recursion))
     }
 }

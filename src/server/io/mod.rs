@@ -23,6 +23,7 @@ use crate::api::var::encryption::VariableCipher;
 use crate::api::{Caller, Ctx, Method, StreamingMethod};
 use crate::base::id::{CallId, ConnId};
 use crate::base::network::Network;
+use crate::base::service::recursion::RecursionOptions;
 use crate::base::time::Instant;
 use crate::conn::Security;
 use crate::conn::tls::TlsClient;
@@ -96,6 +97,13 @@ pub enum Input<'a> {
         asked: Option<IpAddr>,
         /// The datagram.
         bytes: &'a [u8],
+    },
+    /// The socket of an [`Output::AskRecursor`] has received something, or has failed.
+    FromRecursor {
+        /// Ticket of the query.
+        ticket: u64,
+        /// A datagram or the next bytes of the connection, or else an error message.
+        result: Result<&'a [u8], String>,
     },
     /// The peer has closed its sending half.
     Eof {
@@ -275,6 +283,8 @@ pub struct Reload {
     pub backup_keep: usize,
     /// Settings of a relay; `None` for a server.
     pub relay: Option<Relay>,
+    /// The recursors of DNS, and the clients for which it forwards.
+    pub recursion: RecursionOptions,
     /// The token of `dns.token_file`; empty for none.
     pub dns_token: Token,
     /// The token of `consul.token_file`; empty for none.
@@ -312,6 +322,8 @@ pub struct ProcessStats {
     pub data_dir_is_gone: bool,
     /// With the postgres engine: the age of the lease, and the slowest write since the last sample.
     pub database: Option<(Duration, Duration)>,
+    /// The gateways of the default routes; `None` if they are unknown, or if DNS does not need them.
+    pub gateways: Option<Vec<IpAddr>>,
 }
 
 /// Facts about the TLS files in force. Times are in seconds since the Unix epoch.
@@ -455,6 +467,25 @@ pub enum Output {
         to: SocketAddr,
         /// The datagram.
         bytes: Vec<u8>,
+    },
+    /// Sends a query to a recursor from a new socket with a random port, which receives only from that recursor.
+    /// Answered with any number of [`Input::FromRecursor`], until [`Output::CloseRecursor`].
+    #[non_exhaustive]
+    AskRecursor {
+        /// Identifies the query.
+        ticket: u64,
+        /// Address of the recursor.
+        to: SocketAddr,
+        /// Whether to use TCP instead of UDP.
+        is_tcp: bool,
+        /// The bytes to send.
+        bytes: Vec<u8>,
+    },
+    /// Closes the socket of a query to a recursor.
+    #[non_exhaustive]
+    CloseRecursor {
+        /// Ticket of the query.
+        ticket: u64,
     },
     /// Pauses or resumes reading from a connection.
     Read {

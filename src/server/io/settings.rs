@@ -12,6 +12,7 @@ use crate::base::host::{Host, TrustedOrigin};
 use crate::base::id::ReplicaId;
 use crate::base::network::Network;
 use crate::base::secret::Token;
+use crate::base::service::recursion::RecursionOptions;
 use crate::base::service::zone::ZoneOptions;
 use crate::config::{Config, Overrides};
 use crate::conn::tls::TlsClient;
@@ -86,6 +87,8 @@ pub struct Settings {
     pub registrations: super::Registrations,
     /// The zone that DNS serves.
     pub zone: ZoneOptions,
+    /// The recursors of DNS, and the clients for which it forwards.
+    pub recursion: RecursionOptions,
     /// `consul.local_networks`
     pub local_networks: Vec<Network>,
     /// The first address of `listen.dns`, or the machine's address in place of a wildcard.
@@ -281,6 +284,7 @@ impl Settings {
             relay: None,
             registrations: super::Registrations::default(),
             zone: config.zone.clone(),
+            recursion: config.recursion.clone(),
             local_networks: config.local_networks.clone(),
             dns_address: config.listen_dns.map(|address| address.ip()),
             dns_token: Token::default(),

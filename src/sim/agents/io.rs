@@ -120,6 +120,7 @@ impl Process {
             backup_every: Duration::ZERO,
             backup_keep: 0,
             relay: settings.relay,
+            recursion: settings.recursion,
             dns_token: settings.dns_token,
             consul_token: settings.consul_token,
             enrolment: None,

@@ -261,6 +261,8 @@ impl Process {
             Output::Backup(_) => {}
             Output::Node(output) => self.serve_agent(cx, output),
             Output::Datagram { bytes, .. } => self.on_dns_response(cx, &bytes),
+            // A simulated process has no recursors.
+            Output::AskRecursor { .. } | Output::CloseRecursor { .. } => {}
             Output::RememberServers(_) | Output::Renew(_) | Output::NeedsOperator | Output::CloseDns => {}
             Output::Audit(line) => cx.trace.bytes(line.as_bytes()),
             Output::SyncAudit { ticket, .. } => self.sync_audit(cx, ticket),

@@ -7,6 +7,7 @@
 mod consul_files;
 mod http;
 mod links;
+mod recursors;
 mod server;
 
 use std::sync::Arc;

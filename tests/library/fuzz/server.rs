@@ -133,7 +133,7 @@ pub fn ctx() -> Ctx {
     }
 }
 
-fn settings() -> Settings {
+pub fn settings() -> Settings {
     Settings {
         server_id: nodes::node_id(99),
         advertise_rpc: "127.0.0.1:4647".into(),
@@ -156,14 +156,21 @@ pub struct Rig {
     next_conn: u64,
     open: Vec<ConnId>,
     turn: usize,
+    /// The responses of the DNS port, and its queries to recursors.
+    pub dns: Vec<Output>,
 }
 
 impl Rig {
     pub fn new() -> Rig {
+        Rig::with(settings())
+    }
+
+    pub fn with(settings: Settings) -> Rig {
         let current_state = Arc::new(ArcSwap::from_pointee(state_with_nodes()));
         let wall = WallTime::from_unix_nanos(NOW);
-        let server = Server::new(settings(), current_state.clone(), Instant::ZERO, wall);
-        let mut rig = Rig { server, current_state, now: Instant::ZERO, next_conn: 0, open: Vec::new(), turn: 0 };
+        let server = Server::new(settings, current_state.clone(), Instant::ZERO, wall);
+        let mut rig =
+            Rig { server, current_state, now: Instant::ZERO, next_conn: 0, open: Vec::new(), turn: 0, dns: Vec::new() };
         let leader = Some(ReplicaId(1));
         let leadership = Leadership { term: Term(2), leader, is_self: true, ready: true, ..Leadership::default() };
         rig.input(Input::Notices(vec![Notice::Leadership(leadership)]));
@@ -218,7 +225,7 @@ impl Rig {
         self.now = end;
     }
 
-    fn input(&mut self, input: Input<'_>) {
+    pub fn input(&mut self, input: Input<'_>) {
         self.server.handle_input(self.now, WallTime::from_unix_nanos(NOW), input);
         while let Some(output) = self.server.poll_output() {
             self.perform(output);
@@ -238,6 +245,7 @@ impl Rig {
                 self.server.handle_input(self.now, WallTime::from_unix_nanos(NOW), Input::Ran { job: job.id, outcome });
             }
             Output::Propose(proposals) => self.apply(proposals),
+            Output::Datagram { .. } | Output::AskRecursor { .. } => self.dns.push(output),
             Output::Exit { status } => panic!("it ended with {status}"),
             _ => {}
         }

@@ -202,6 +202,7 @@ fn consul_check_judges_each_definition_and_setting_without_a_cluster() {
         "off.json",
         r#"{"recursors": [], "translate_wan_addrs": false, "watches": null, "partition": "default", "peering": {}}"#,
     );
+    write("dns.hcl", "recursors = [\"192.0.2.53\"]");
     write("web.hcl", &service("web", 1, "check { args = [\"x\", \"hunter2\"] interval = \"1s\" }"));
     let text = check(&[]).ok();
     assert!(
@@ -209,7 +210,7 @@ fn consul_check_judges_each_definition_and_setting_without_a_cluster() {
         "{text}"
     );
 
-    fs::remove_file(folder.path().join("off.json")).unwrap();
+    ["off.json", "dns.hcl"].iter().for_each(|name| fs::remove_file(folder.path().join(name)).unwrap());
     write("x.hcl", "watches = []\nservice {");
     write("y.hcl", "\nwatches = [{ type = \"nodes\" }]");
     write("~z.hcl", "");

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::base::service::recursion::{RECURSORS_MAX, parse_recursor};
 use crate::base::service::zone::{ZoneOptions, parse_domain};
 use crate::base::time::parse_go_duration;
 use crate::config::node::consul::{Fate, Note};
@@ -23,13 +24,15 @@ const VALUES_MAX: usize = 4096;
 /// Maximum length of the path of a setting, which each of its values repeats.
 const PATH_BYTES_MAX: usize = 1024;
 /// The settings whose values matter.
-const READ: [&str; 14] = [
+const READ: [&str; 16] = [
     "connect",
     "node_name",
     "node_meta",
     "datacenter",
     "domain",
     "dns_config",
+    "recursors",
+    "recursor",
     "bind_addr",
     "advertise_addr",
     "client_addr",
@@ -54,6 +57,7 @@ pub(in crate::cli) struct ConsulSettings {
     pub(in crate::cli) datacenter: Option<String>,
     pub(in crate::cli) meta: BTreeMap<String, String>,
     pub(in crate::cli) zone: ZoneOptions,
+    pub(in crate::cli) recursors: Vec<SocketAddr>,
     /// The address that the agent advertises, if the files name one.
     pub(in crate::cli) address: Option<IpAddr>,
     /// The addresses of the API and of DNS; none for a port that is turned off.
@@ -80,6 +84,8 @@ struct Given {
 #[derive(Default)]
 struct Reader {
     values: BTreeMap<String, Given>,
+    /// The recursors of all files, because Consul joins lists.
+    recursors: Vec<Given>,
     losses: Vec<Loss>,
 }
 
@@ -167,7 +173,11 @@ impl Reader {
             }
             let line = hcl::line_of(text, &item);
             for (path, text) in values {
-                self.values.insert(path.clone(), Given { file: file.to_owned(), line, path, text });
+                let given = Given { file: file.to_owned(), line, path, text };
+                match &*given.path {
+                    "recursors" | "recursor" => self.recursors.push(given),
+                    _ => _ = self.values.insert(given.path.clone(), given),
+                }
             }
         }
         Ok(())
@@ -222,6 +232,12 @@ impl Reader {
         if let Some(given) = self.flag("dns_config.only_passing") {
             self.lose(&given, "an instance with a warning stays in DNS", false);
         }
+        if let Some(given) = self.get("dns_config.recursor_timeout") {
+            self.lose(&given, "each recursor has 1.5 seconds to answer", false);
+        }
+        if let Some(given) = self.get("dns_config.recursor_strategy").filter(|given| given.text != "sequential") {
+            self.lose(&given, "recursors are asked in their order", false);
+        }
         let domain = self.text_for("domain", "dns.domain").and_then(|domain| parse_domain(&domain).ok());
         ConsulSettings {
             name: self.text_for("node_name", "name"),
@@ -233,6 +249,7 @@ impl Reader {
                 ttl_seconds: self.ttl_seconds(),
                 truncates: self.flag("dns_config.enable_truncate").is_some(),
             },
+            recursors: self.recursors(),
             address: self.address(),
             http: self.listeners("http", CONSUL_HTTP_PORT),
             dns: self.listeners("dns", CONSUL_DNS_PORT),
@@ -269,6 +286,19 @@ impl Reader {
             self.lose(&given, "all records have one TTL, which is the shortest of any service", false);
         }
         u32::try_from(ttl).unwrap_or(0)
+    }
+
+    fn recursors(&mut self) -> Vec<SocketAddr> {
+        let mut found = Vec::new();
+        for given in std::mem::take(&mut self.recursors).iter().filter(|given| !given.text.is_empty()) {
+            match parse_recursor(given.text.trim()) {
+                Some(address) if found.contains(&address) => {}
+                Some(address) if found.len() < RECURSORS_MAX => found.push(address),
+                Some(_) => self.lose(given, &format!("dns.recursors takes only {RECURSORS_MAX} addresses"), false),
+                None => self.lose(given, "no name or template is evaluated; write the IP addresses instead", false),
+            }
+        }
+        found
     }
 
     fn address(&mut self) -> Option<IpAddr> {
@@ -338,6 +368,16 @@ mod tests {
     }
 
     #[test]
+    fn the_recursors_of_all_files_add_up() {
+        let settings =
+            read(&["recursors = [\"10.0.0.2\", \"[::2]:54\"]", r#"{"Recursor": "10.0.0.3"}"#, "recursors = []"]);
+        assert_eq!(format!("{:?}", settings.recursors), "[10.0.0.2:53, [::2]:54, 10.0.0.3:53]");
+        let many: Vec<String> = (1..20).map(|nth| format!("10.0.0.{}", nth / 2)).collect();
+        let settings = read(&[&format!("recursors = {many:?}")]);
+        assert_eq!((settings.recursors.len(), settings.losses.len()), (RECURSORS_MAX, 1));
+    }
+
+    #[test]
     fn limits_apply_before_values_are_copied() {
         let mut values = Vec::new();
         assert!(flatten("ports", &Value::List(vec![Value::Bool(true); 9]), 2, &mut values).is_err());
@@ -375,6 +415,8 @@ mod tests {
             ("ports { https = 8501 grpc = -1 serf_lan = 1 }", "ports.https", false),
             ("domain = \"hunter2..\"", "domain", true),
             ("node_meta { a = \"hunter2\\n\" }", "node_meta.a", false),
+            ("recursors = [\"10.0.0.2\", \"hunter2.example.org\"]", "recursors", false),
+            ("dns_config { recursor_timeout = \"9s\" }", "dns_config.recursor_timeout", false),
             ("dns_config { only_passing = true }", "dns_config.only_passing", false),
             ("dns_config { service_ttl { \"*\" = \"9s\" db = \"0s\" } }", "dns_config.service_ttl.*", false),
             ("dns_config { service_ttl { db = \"9s\" } }", "dns_config.service_ttl.db", false),

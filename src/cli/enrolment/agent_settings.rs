@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use crate::base::network::Network;
+use crate::base::service::recursion::RecursionOptions;
 use crate::base::service::zone::ZoneOptions;
 use crate::cli::consul::values::quoted;
 use crate::config::Config;
@@ -16,6 +17,7 @@ pub(super) const DEFAULT_DATACENTER: &str = "dc1";
 pub(super) struct AgentSettings {
     pub(super) datacenter: String,
     pub(super) zone: ZoneOptions,
+    pub(super) recursion: RecursionOptions,
     pub(super) address: Option<IpAddr>,
     pub(super) meta: BTreeMap<String, String>,
     /// `None` for the machine's default directory.
@@ -33,6 +35,7 @@ impl Default for AgentSettings {
         AgentSettings {
             datacenter: DEFAULT_DATACENTER.to_owned(),
             zone: ZoneOptions::default(),
+            recursion: RecursionOptions::default(),
             address: None,
             meta: BTreeMap::new(),
             services_dir: None,
@@ -45,11 +48,17 @@ impl Default for AgentSettings {
     }
 }
 
+/// Returns a TOML array of addresses or networks.
+fn list(items: &[impl ToString]) -> String {
+    format!("{:?}", items.iter().map(ToString::to_string).collect::<Vec<_>>())
+}
+
 impl AgentSettings {
     pub(super) fn of(config: &Config) -> AgentSettings {
         AgentSettings {
             datacenter: config.datacenter.clone(),
             zone: config.zone.clone(),
+            recursion: config.recursion.clone(),
             address: config.node.address,
             meta: config.node.meta.clone(),
             services_dir: config.node.services_dir.clone(),
@@ -64,17 +73,18 @@ impl AgentSettings {
     /// Returns the keys that have a value, other than those for the directory and the ports, with the values in TOML.
     fn keys(&self) -> Vec<(String, String)> {
         let ZoneOptions { domain, ttl_seconds, truncates } = &self.zone;
-        let networks: Vec<String> = self.local_networks.iter().map(ToString::to_string).collect();
         let keys = [
             ("datacenter", quoted(&self.datacenter)),
             ("node.allow_commands", self.allows_commands.to_string()),
             ("dns.domain", quoted(domain)),
             ("dns.ttl", format!("\"{ttl_seconds}s\"")),
             ("dns.truncate", truncates.to_string()),
-            ("consul.local_networks", format!("{networks:?}")),
+            ("dns.recursors", list(&self.recursion.recursors)),
+            ("consul.local_networks", list(&self.local_networks)),
         ];
         let keys = keys.into_iter().chain(self.address.map(|address| ("node.address", format!("\"{address}\""))));
         let keys = keys.chain(self.command_user.as_deref().map(|user| ("node.command_user", quoted(user))));
+        let keys = keys.chain(self.recursion.forward_for.as_deref().map(|all| ("dns.forward_for", list(all))));
         let meta = self.meta.iter().map(|(key, value)| (format!("node.meta.{}", quoted(key)), quoted(value)));
         keys.map(|(key, value)| (key.to_owned(), value)).chain(meta).collect()
     }

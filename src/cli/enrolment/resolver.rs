@@ -1,4 +1,5 @@
 //! `join --resolver`: has the machine's resolver forward the agent's zone, and checks that programs get its names.
+//! The agent in turn asks that resolver for the targets of CNAME records.
 //!
 //! The package's script `packaging/resolver` makes the change, because the package's removal must undo it.
 
@@ -7,10 +8,12 @@ use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use crate::base::service::recursion::{RecursionOptions, parse_recursor};
 use crate::base::service::zone::LINK_ADDRESS;
 use crate::cli::args::JoinArgs;
 use crate::cli::{Failure, config_source, output};
 use crate::config::LISTENS_MAX;
+use crate::console::log_line;
 
 use super::machine::{Machine, Plan};
 use super::wait_within;
@@ -58,6 +61,31 @@ pub(super) fn needs_link_listener(args: &JoinArgs, machine: &Machine, plan: &Pla
 pub(super) fn add_link_listener(plan: &mut Plan) {
     let own = plan.listen.get(3).filter(|_| plan.agent.dns.len() + 1 < LISTENS_MAX);
     plan.agent.dns.extend(own.map(|own| SocketAddr::new(LINK_ADDRESS.into(), own.port())));
+}
+
+/// Has the agent ask the machine's resolver for the targets of CNAME records, which dnsmasq does not follow. For an
+/// edited configuration, only says how.
+pub(super) fn add_recursor(machine: &Machine, plan: &mut Plan) {
+    let printed = Command::new(SCRIPT).arg("address").stdin(Stdio::null()).output().map(|ended| ended.stdout);
+    // Without a resolver that the script knows, `set_up` reports the failure.
+    let Some(address) = parse_recursor(String::from_utf8_lossy(&printed.unwrap_or_default()).trim()) else { return };
+    if !machine.is_edited() {
+        plan.agent.recursion = with_recursor(&plan.agent.recursion, address);
+    } else if plan.agent.recursion.recursors.is_empty() {
+        log_line(&format!(
+            "warning: the configuration has been edited; for services that are registered under a host name, write \
+             recursors = [\"{address}\"] and forward_for = [] under [dns] there, and reload the agent"
+        ));
+    }
+}
+
+/// Returns the settings that use a resolver for the targets of CNAME records, and forward nothing. Recursors that
+/// forward are Consul's, and stay.
+fn with_recursor(present: &RecursionOptions, resolver: SocketAddr) -> RecursionOptions {
+    if !present.recursors.is_empty() && !present.is_for_targets_only() {
+        return present.clone();
+    }
+    RecursionOptions { recursors: vec![resolver], forward_for: Some(Vec::new()) }
 }
 
 /// Makes the names of a running agent work for every program. Returns whether anything has changed.
@@ -143,5 +171,21 @@ impl Zone {
         let ended = ended.map_err(|error| format!("{SCRIPT}: {error}"))?;
         let said = String::from_utf8_lossy(&ended.stderr);
         if ended.status.success() { Ok(()) } else { Err(output::clean(&said.trim().replace('\n', " "))) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::enrolment::agent_settings::AgentSettings;
+
+    #[test]
+    fn the_machines_resolver_serves_only_targets_and_replaces_no_recursor_of_consuls() {
+        let [resolved, dnsmasq] = ["127.0.0.53", "127.0.0.1"].map(|ip| parse_recursor(ip).unwrap());
+        let recursion = with_recursor(&with_recursor(&RecursionOptions::default(), resolved), dnsmasq);
+        let lines = AgentSettings { recursion, ..AgentSettings::default() }.lines_of("dns.");
+        assert_eq!(lines, "recursors = [\"127.0.0.1:53\"]\nforward_for = []\n");
+        let of_consul = RecursionOptions { recursors: vec![resolved], forward_for: None };
+        assert_eq!(with_recursor(&of_consul, dnsmasq), of_consul);
     }
 }

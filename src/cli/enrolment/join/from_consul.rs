@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::base::host::Host;
 use crate::base::network::Network;
+use crate::base::service::recursion::RecursionOptions;
 use crate::base::suggest::{shell_path, shell_word};
 use crate::cli::args::JoinArgs;
 use crate::cli::consul::values::{ConsulSettings, Loss};
@@ -39,6 +40,14 @@ fn take_node_address(advertise: &mut Option<String>) -> Option<IpAddr> {
         }
         _ => None,
     }
+}
+
+/// Returns the settings for Consul's recursors. If Consul has none, those of an editor or of `--resolver` stay.
+fn recursion(of_consul: &[SocketAddr], present: &RecursionOptions, is_edited: bool) -> RecursionOptions {
+    if of_consul.is_empty() && (is_edited || present.is_for_targets_only()) {
+        return present.clone();
+    }
+    RecursionOptions { recursors: of_consul.to_vec(), forward_for: present.forward_for.clone().filter(|_| is_edited) }
 }
 
 impl TakeOver {
@@ -141,6 +150,7 @@ impl TakeOver {
         plan.agent = AgentSettings {
             datacenter: consul.datacenter.clone().unwrap_or_else(|| DEFAULT_DATACENTER.to_owned()),
             zone: consul.zone.clone(),
+            recursion: recursion(&consul.recursors, &plan.agent.recursion, machine.is_edited()),
             address: consul.address.or(plan.agent.address),
             meta: consul.meta.clone(),
             services_dir: Some(self.dir.clone()),
@@ -160,5 +170,22 @@ impl TakeOver {
         warnings.extend(machine.check_services(plan, region)?);
         warnings.iter().for_each(|text| log_line(&format!("warning: {}", output::clean(text))));
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn consuls_recursors_forward_and_those_of_the_resolver_option_stay_without_them() {
+        let [local, consuls] = [[127, 0, 0, 1], [10, 0, 0, 2]].map(|ip| vec![SocketAddr::from((ip, 53))]);
+        let of_resolver = RecursionOptions { recursors: local, forward_for: Some(Vec::new()) };
+        let forwarding = RecursionOptions { recursors: consuls.clone(), forward_for: None };
+        assert_eq!(recursion(&[], &of_resolver, false), of_resolver);
+        assert_eq!(recursion(&consuls, &of_resolver, false), forwarding);
+        assert_eq!(recursion(&consuls, &of_resolver, true).forward_for, of_resolver.forward_for);
+        assert_eq!(recursion(&[], &forwarding, false), RecursionOptions::default());
+        assert_eq!(recursion(&[], &forwarding, true), forwarding);
     }
 }

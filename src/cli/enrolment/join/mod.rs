@@ -76,6 +76,9 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
     if listens_on_link {
         resolver::add_link_listener(&mut plan);
     }
+    if args.resolver {
+        resolver::add_recursor(&machine, &mut plan);
+    }
     if let Some(former) = stored.as_ref().filter(|_| is_server && is_anew) {
         quorum::check_left(&machine, former, &plan)?;
     }

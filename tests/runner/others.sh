@@ -17,7 +17,7 @@ pages() {
     else skip 'missing: mandoc: THE MAN PAGES WERE NOT CHECKED'; fi
     if has shellcheck; then
         check quietly "$part_limit" shellcheck -x tests/{run,runner/*.sh,seeds,build,released/build,smoke.sh} .ci/{run,deny,lint} tests/{data_dirs,released/enrolment}/make \
-            packaging/{build,configure,relay-access,resolver,tool,train,deb/p*,rpm/p*} \
+            packaging/{build,configure,relay-access,resolver,tool,deb/p*,rpm/p*} \
             tests/bench/{cluster_failover,cluster_fleet} tests/consul/{cluster.sh,move,nomad,programs,resolvers} \
             tests/package/{make,run,pages,services,resolver,secrets.sh,migrate,tour,recipes,reproducible,fresh}
     else skip 'missing: shellcheck: THE SCRIPTS WERE NOT CHECKED'; fi

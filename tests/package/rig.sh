@@ -21,12 +21,12 @@ silent() {
 }
 # same NAME WANTED GOT
 same() { if [ "$2" = "$3" ]; then ok "$1"; else bad "$1" "wanted $2, got $3"; fi; }
-# await SECONDS COMMAND...: until it succeeds.
+# await SECONDS COMMAND...: until it succeeds. The last try, when the time is up, shows its output.
 await() {
     local end=$((SECONDS + $1)) pause_ms=10
     shift
     until "$@" >/dev/null 2>&1; do
-        [ "$SECONDS" -lt "$end" ] || return 1
+        [ "$SECONDS" -lt "$end" ] || { "$@" >&2; return; }
         sleep "${pause_ms}e-3"
         [ "$pause_ms" -gt 100 ] || pause_ms=$((pause_ms * 2))
     done

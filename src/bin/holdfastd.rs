@@ -14,6 +14,9 @@ use holdfast::edge::signals::Signals;
 /// Coordination server for fleets of machines.
 #[derive(Parser, Debug)]
 #[command(name = "holdfastd", disable_version_flag = true)]
+#[command(
+    after_help = "\"holdfastd agent\" takes the flags and files of \"consul agent\"; see \"holdfastd agent -help\"."
+)]
 struct Args {
     /// Run a single server on loopback, with its data in a temporary directory
     #[arg(long)]
@@ -57,6 +60,11 @@ fn main() {
     completion::answer(Args::command);
     // Catch signals first, so that one that arrives during startup is queued and does not kill the process.
     let signals = Signals::catch();
+    let line: Vec<_> = std::env::args_os().skip(1).collect();
+    // Consul's flags have one dash and a long name, which clap cannot read.
+    if let Some((_, flags)) = line.split_first().filter(|(first, _)| *first == "agent") {
+        exit::at_once(with_signals(signals, |signals| daemon::run_as_consul(flags, signals)));
+    }
     let args = match Args::try_parse() {
         Ok(args) => args,
         Err(error) => exit::at_once(report_usage(&error)),
@@ -105,14 +113,16 @@ fn run(args: Args, signals: std::io::Result<Signals>) -> u8 {
     if args.test {
         return check(&source);
     }
-    match signals {
-        Ok(signals) if args.agent => daemon::run_with_agent(&source, signals),
-        Ok(signals) => daemon::run(&source, signals),
-        Err(error) => {
-            eprintln!("holdfastd: cannot catch signals: {error}");
-            daemon::NO_START
-        }
-    }
+    let run = if args.agent { daemon::run_with_agent } else { daemon::run };
+    with_signals(signals, |signals| run(&source, signals))
+}
+
+#[allow(clippy::print_stderr)]
+fn with_signals(signals: std::io::Result<Signals>, run: impl FnOnce(Signals) -> u8) -> u8 {
+    signals.map(run).unwrap_or_else(|error| {
+        eprintln!("holdfastd: cannot catch signals: {error}");
+        daemon::NO_START
+    })
 }
 
 #[allow(clippy::print_stdout, clippy::print_stderr)]

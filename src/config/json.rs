@@ -56,6 +56,14 @@ impl Config {
         });
         // More fields in the macro would exceed the compiler's limit on recursion.
         json["ConsulAddresses"] = self.consul_addresses().iter().map(ToString::to_string).collect();
+        json["JoinAddress"] = self.listen_join.map(|address| address.to_string()).into();
+        json["Admit"] = format!("{:?}", self.like_consul.admit).to_lowercase().into();
+        json["CountAny"] = self.like_consul.counts_any.into();
+        json["ConsulOpen"] = self.like_consul.is_open.into();
+        json["ConsulDefaultPolicy"] = if self.like_consul.allows_by_default { "allow" } else { "deny" }.into();
+        json["ConsulUI"] = self.like_consul.has_ui.into();
+        json["ConsulStartEmpty"] = self.like_consul.may_start_empty.into();
+        json["InitialTokenFile"] = json!(path_text(&self.initial_token_file));
         json["AuditEnforce"] = self.enforces_audit.into();
         json["ConsulLocalNetworks"] = self.local_networks.iter().map(ToString::to_string).collect();
         json["DNSAddresses"] = self.dns_addresses().iter().map(ToString::to_string).collect();

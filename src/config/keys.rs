@@ -53,6 +53,12 @@ pub const KEYS: &[Key] = &[
     key("role", Kind::Choice(&["server", "relay"]), "\"server\"", "Whether the daemon keeps state or only relays"),
     key("listen.rpc", Kind::Listen, "\"127.0.0.1:4647\"", "Where the RPC port listens"),
     key("listen.http", Kind::Listen, "\"127.0.0.1:4646\"", "Where the HTTP port listens"),
+    unset(
+        "listen.join",
+        Kind::Listen,
+        "none",
+        "A second address of the RPC port, for the join lists of Consul's agents",
+    ),
     unset("listen.consul", Kind::Listens, "none", "Where the port for Consul's API listens"),
     unset("listen.dns", Kind::Listens, "none", "Where DNS listens"),
     key(
@@ -80,7 +86,14 @@ pub const KEYS: &[Key] = &[
         key("cluster.engine", Kind::Choice(&["raft", "postgres"]), "\"raft\"", "How servers agree"),
         Unsupported::Word("postgres", "engine \"postgres\""),
     ),
-    key("cluster.bootstrap_expect", Kind::Count(1, 7), "1", "How many servers found the cluster"),
+    key("cluster.bootstrap_expect", Kind::Count(0, 7), "1", "How many servers found the cluster"),
+    key(
+        "cluster.count_any",
+        Kind::Flag,
+        "false",
+        "Whether any servers that link up found the cluster, whatever cluster.join names",
+    ),
+    key("cluster.admit", Kind::Choice(&["secret", "file", "all"]), "\"secret\"", "Which servers may join"),
     key("cluster.join", Kind::Addresses, "[]", "RPC addresses of other servers of the region"),
     unset(
         "cluster.secret_file",
@@ -204,6 +217,20 @@ pub const KEYS: &[Key] = &[
         "\"default\"",
         "The namespace whose policies and quotas apply to Consul's keys",
     ),
+    key(
+        "consul.open",
+        Kind::Flag,
+        "false",
+        "Whether every caller of the Consul port counts as a local one, as in Consul",
+    ),
+    key(
+        "consul.default_policy",
+        Kind::Choice(&["deny", "allow"]),
+        "\"deny\"",
+        "What Consul's routes permit a caller without a token",
+    ),
+    key("consul.ui", Kind::Flag, "false", "Whether the Consul port serves the web page at /ui/"),
+    key("consul.start_empty", Kind::Flag, "false", "Whether holdfastd agent starts a new server beside Consul's data"),
     key("dns.domain", Kind::Text, "\"consul\"", "The zone that DNS serves"),
     key("dns.ttl", Kind::Span(secs(0), DAY), "\"0s\"", "How long resolvers may keep the records of DNS"),
     key("dns.truncate", Kind::Flag, "false", "Whether a partial DNS answer over UDP has the truncation flag"),
@@ -296,6 +323,12 @@ pub const KEYS: &[Key] = &[
     unset("tls.http_cert_file", Kind::Path, "none", "A second certificate for HTTPS, as from a public CA, PEM"),
     unset("tls.http_key_file", Kind::Path, "none", "The key of that certificate, PEM"),
     key("acl.enabled", Kind::Flag, "false", "Whether callers need a token"),
+    unset(
+        "acl.initial_token_file",
+        Kind::Path,
+        "none",
+        "The file with the secret of a management token that the leader creates",
+    ),
     key(
         "acl.max_token_ttl",
         Kind::Span(secs(60), secs(87_600 * 3600)),

@@ -23,6 +23,7 @@ use std::time::Duration;
 mod assignment;
 mod check;
 mod compat;
+pub(crate) mod consul;
 pub(crate) mod https;
 mod json;
 pub mod keys;
@@ -41,6 +42,7 @@ use crate::base::service::recursion::RecursionOptions;
 use crate::base::service::zone::{ZoneOptions, parse_domain};
 pub use assignment::Assignment;
 pub(crate) use check::LISTENS_MAX;
+pub use consul::{Admit, LikeConsul};
 use node::NodeConfig;
 pub(crate) use reader::enrolment;
 pub(crate) use reader::node::http_options::{check_headers, tls_server_name};
@@ -71,6 +73,18 @@ pub struct Config {
     pub listen_rpc: SocketAddr,
     /// `listen.http`
     pub listen_http: SocketAddr,
+    /// `listen.join`
+    pub(crate) listen_join: Option<SocketAddr>,
+    /// The keys that `holdfastd agent` turns on.
+    pub(crate) like_consul: LikeConsul,
+    /// `acl.initial_token_file`
+    pub(crate) initial_token_file: Option<PathBuf>,
+    /// The secrets of `holdfastd agent`.
+    pub(crate) given: consul::GivenSecrets,
+    /// Whether the process also runs an agent, if this is a server, or a server, if this is an agent.
+    pub(crate) is_half: bool,
+    /// On such an agent, the server's advertised address and the one at which it listens.
+    pub(crate) own_server: Option<(String, SocketAddr)>,
     /// The first address of `listen.consul`; `None`: there is no such listener.
     pub listen_consul: Option<SocketAddr>,
     /// The other addresses of `listen.consul`.
@@ -360,6 +374,7 @@ impl Config {
     /// Returns warnings about settings that are valid but risky.
     pub fn warnings(&self) -> Vec<String> {
         self.plaintext_warnings()
+            .chain(self.open_doors())
             .chain(self.placeholders.iter().cloned())
             .chain(relay::warnings(self))
             .chain(self.node.warnings())
@@ -410,6 +425,12 @@ fn assemble(file: &str, values: &Values, overrides: &Overrides, host_name: &str)
         node: values.node(file),
         listen_rpc: values.listen("listen.rpc"),
         listen_http: values.listen("listen.http"),
+        listen_join: values.set_listen("listen.join"),
+        like_consul: LikeConsul::read(values),
+        initial_token_file: values.path("acl.initial_token_file"),
+        given: consul::GivenSecrets::default(),
+        is_half: false,
+        own_server: None,
         listen_consul: values.listens("listen.consul").first().copied(),
         more_consul: values.listens("listen.consul").into_iter().skip(1).collect(),
         listen_dns: values.listens("listen.dns").first().copied(),

@@ -209,6 +209,7 @@ impl Reader {
         self.check_value_size();
         self.check_relay_servers();
         self.check_bootstrap_majority();
+        self.check_admission();
         self.check_regions();
         self.check_query_times();
         self.check_lease();
@@ -315,7 +316,10 @@ impl Reader {
     fn check_bootstrap_majority(&mut self) {
         let names = ["cluster.bootstrap_expect", "cluster.join", "advertise.rpc"];
         // An enrolled server never bootstraps a cluster.
-        if self.is_refused(&names) || self.values.path("enrolment.dir").is_some() {
+        if self.is_refused(&names)
+            || self.values.path("enrolment.dir").is_some()
+            || self.values.flag("cluster.count_any")
+        {
             return;
         }
         let own = self.values.text("advertise.rpc").unwrap_or_else(|| self.values.listen("listen.rpc").to_string());
@@ -330,6 +334,13 @@ impl Reader {
             servers / 2 + 1
         );
         self.error(self.values.last_line(&names[..2]), "cluster.bootstrap_expect", what);
+    }
+
+    fn check_admission(&mut self) {
+        if self.values.flag("acl.enabled") && self.values.text("cluster.admit").as_deref() == Some("all") {
+            let what = "must not be \"all\" with acl.enabled, because a server that joins can read every token";
+            self.error(self.values.last_line(&["cluster.admit"]), "cluster.admit", what);
+        }
     }
 
     fn check_regions(&mut self) {
@@ -453,11 +464,15 @@ impl Values {
         }
     }
 
-    pub(super) fn listen(&self, name: &str) -> SocketAddr {
+    pub(super) fn set_listen(&self, name: &str) -> Option<SocketAddr> {
         match self.value(name) {
-            Some(Checked::Listen(address)) => address,
-            _ => SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0),
+            Some(Checked::Listen(address)) => Some(address),
+            _ => None,
         }
+    }
+
+    pub(super) fn listen(&self, name: &str) -> SocketAddr {
+        self.set_listen(name).unwrap_or(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0))
     }
 
     pub(super) fn listens(&self, name: &str) -> Vec<SocketAddr> {

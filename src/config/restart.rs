@@ -11,7 +11,7 @@ impl Config {
         }
         let keys = differing! {
             "name" name, "region" region, "datacenter" datacenter, "data_dir" data_dir,
-            "listen.rpc" listen_rpc, "listen.http" listen_http, "listen.unix" listen_unix,
+            "listen.rpc" listen_rpc, "listen.http" listen_http, "listen.unix" listen_unix, "listen.join" listen_join,
             "listen.consul" listen_consul more_consul, "consul.namespace" consul_namespace,
             "consul.max_value_size" consul_max_value_bytes, "consul.local_networks" local_networks,
             "listen.http_origins" http_origins, "listen.ui" ui, "listen.dns" listen_dns more_dns,
@@ -30,6 +30,7 @@ impl Config {
             "limits.variable_bytes_per_namespace" variable_bytes_per_namespace,
             "limits.new_nodes_per_client" new_nodes_per_client, "limits.memory" memory_bytes,
             "acl.enabled" acl_enabled, "acl.max_token_ttl" max_token_ttl,
+            "acl.initial_token_file" initial_token_file,
             "heartbeat." heartbeat_unlist_after heartbeat_keep_for,
             "heartbeat." heartbeat_min_ttl heartbeat_grace heartbeat_max_per_second heartbeat_failover_ttl,
             "heartbeat.purge_after" heartbeat_purge_after,
@@ -37,7 +38,16 @@ impl Config {
             "audit.enforce" enforces_audit,
         };
         let role = ("role", self.relay.is_some() != other.relay.is_some());
+        let (like, other_like) = (&self.like_consul, &other.like_consul);
         let nested = [
+            ("cluster.count_any", like.counts_any != other_like.counts_any),
+            ("cluster.admit", like.admit != other_like.admit),
+            ("cluster.secret_file", self.given.cluster != other.given.cluster),
+            ("acl.initial_token_file", self.given.initial != other.given.initial),
+            ("consul.open", like.is_open != other_like.is_open),
+            ("consul.default_policy", like.allows_by_default != other_like.allows_by_default),
+            ("consul.ui", like.has_ui != other_like.has_ui),
+            ("consul.start_empty", like.may_start_empty != other_like.may_start_empty),
             ("dns.domain", self.zone.domain != other.zone.domain),
             ("dns.ttl", self.zone.ttl_seconds != other.zone.ttl_seconds),
             ("dns.truncate", self.zone.truncates != other.zone.truncates),

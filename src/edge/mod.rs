@@ -12,12 +12,14 @@
 //! | `storage` | the data directory |
 //! | `database` | PostgreSQL, for the lease engine |
 //! | `node` | the node agent's identity, host information, and health checks |
+//! | `consul` | the flags and files of Consul's agent |
 //! | `enrolment` | the files of an enrolment, the calls that make and renew it, and a cluster's first data directory |
 //! | `net`, `tls` | sockets; certificates and keys |
 //! | `sys` | clocks, randomness, signals and systemd |
 
 mod compat;
 pub(crate) mod consensus;
+pub(crate) mod consul;
 pub mod daemon;
 pub(crate) mod database;
 pub(crate) mod enrolment;

@@ -189,6 +189,8 @@ impl Server {
             advertised: if settings.relay.is_none() { &settings.advertise_rpc } else { &settings.advertise_http }
                 .clone(),
             max_value_bytes: settings.consul_max_value_bytes,
+            is_beside_server: settings.own_server.is_some(),
+            has_ui: settings.like_consul.has_ui,
             node: None,
         };
         let relay = RelayRole::new(now, wall, &settings);
@@ -197,6 +199,7 @@ impl Server {
             acl_enabled: settings.acl_enabled && relay.is_none(),
             names: settings.own_names(settings.enrolment.as_ref()),
             trusted: settings.http_origins.clone(),
+            open_domain: settings.open_domain(),
         };
         let keys = KeyManager::new(&root.load());
         let peers = Peers::new(&settings, &root.load(), now, wall);
@@ -233,7 +236,7 @@ impl Server {
             quotas: QuotaMonitor::default(),
             keys,
             restores: Restores::default(),
-            dials: Dials::default(),
+            dials: Dials::new(&settings),
             peers,
             forwarding: Forwarding::new(&settings),
             relay,

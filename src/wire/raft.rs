@@ -175,6 +175,8 @@ pub struct Rules {
     pub consul_namespace: String,
     /// `consul.max_value_size`; 0 from a build without that key.
     pub consul_max_value_bytes: u64,
+    /// Whether `consul.default_policy` is `allow`.
+    pub consul_allows: bool,
 }
 
 /// The handshake message, which identifies the sender.

@@ -25,6 +25,8 @@ pub(crate) struct Peer {
     pub(crate) is_local: bool,
     /// Only such a local caller may change the node itself, or withdraw a configured instance.
     pub(crate) is_loopback: bool,
+    /// Whether `consul.open` applies, so that only the token decides.
+    pub(crate) is_open: bool,
     pub(crate) has_acls: bool,
 }
 
@@ -94,7 +96,7 @@ impl ProgramCall {
         }
         let withdraws_configured =
             self.request.action == action::MAINTAIN && old.is_some_and(|it| it.program().is_none());
-        if !rights.has_acls && !self.peer.is_loopback && withdraws_configured {
+        if !rights.has_acls && !self.peer.is_loopback && !self.peer.is_open && withdraws_configured {
             return Err(with_status(403, NOT_LOOPBACK));
         }
         if let Some(name) = names.iter().find(|name| !rights.writable.contains(name)) {
@@ -133,8 +135,9 @@ impl ProgramCall {
         let mut checks = old.iter().flat_map(|node| &node.checks);
         let is_foreign = checks.any(|it| !it.registrant.is_empty() && edits::changes_node_check(&self.request, it));
         match rights.has_acls {
+            _ if self.peer.is_open && rights.writes_node => Ok(true),
             false if !self.peer.is_loopback => Err(with_status(403, NOT_LOOPBACK)),
-            true if !is_agent && !rights.writes_node => {
+            true if (!is_agent || (is_lent && self.peer.is_open)) && !rights.writes_node => {
                 let need = "the node's checks and maintenance need the agent's token or node:write";
                 Err(with_status(403, format_args!("{PERMISSION_DENIED}: {need}")))
             }

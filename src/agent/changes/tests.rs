@@ -37,7 +37,7 @@ struct Rig {
 
 impl Rig {
     fn new() -> Rig {
-        let (now, peer) = (Instant::ZERO, Peer { is_local: true, is_loopback: true, has_acls: false });
+        let (now, peer) = (Instant::ZERO, Peer { is_local: true, is_loopback: true, is_open: false, has_acls: false });
         let agent = Agent::new(now, Default::default(), Arc::new(setup()), Checks::default());
         Rig {
             changes: Changes::default(),

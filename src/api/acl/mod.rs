@@ -83,17 +83,35 @@ pub(super) fn bootstrap(request: &Request<'_>, state: &State, ctx: &Ctx) -> Hand
             return Err(coded(400, text));
         }
     }
-    let token = AclToken {
+    let token = management_token("Bootstrap Token", if given.is_empty() { secret_uuid(ctx, 1) } else { given }, ctx);
+    let finish = Finish::AclTokens(vec![token.accessor_id.clone()]);
+    Ok(Outcome::Propose { command: Command::AclBootstrap { token: Box::new(token), reset_index: made }, finish })
+}
+
+/// Returns the command that creates the management token of `acl.initial_token_file`, unless it exists. The first one
+/// counts as the bootstrap, which anybody could do otherwise.
+pub(crate) fn initial_token(secret: &str, state: &State, ctx: &Ctx) -> Option<Command> {
+    if !ctx.server.acl_enabled || secret.is_empty() || state.token_by_secret(secret).is_some() {
+        return None;
+    }
+    let token = management_token("Initial Management Token", secret.to_owned(), ctx);
+    let command = match state.acl_bootstrap_index().0 {
+        0 => Command::AclBootstrap { token: Box::new(token), reset_index: 0 },
+        _ => Command::AclUpsertTokens { tokens: vec![token] },
+    };
+    Some(super::auth::stored::for_log(command, state, ctx))
+}
+
+fn management_token(name: &str, secret_id: String, ctx: &Ctx) -> AclToken {
+    AclToken {
         accessor_id: secret_uuid(ctx, 0),
-        secret_id: if given.is_empty() { secret_uuid(ctx, 1) } else { given },
-        name: "Bootstrap Token".to_owned(),
+        secret_id,
+        name: name.to_owned(),
         kind: "management".to_owned(),
         global: true,
         create_time: go_time(ctx.wall.unix_nanos()),
         ..AclToken::default()
-    };
-    let finish = Finish::AclTokens(vec![token.accessor_id.clone()]);
-    Ok(Outcome::Propose { command: Command::AclBootstrap { token: Box::new(token), reset_index: made }, finish })
+    }
 }
 
 /// ACL.WhoAmI.

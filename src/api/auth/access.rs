@@ -193,6 +193,47 @@ pub(in crate::api) fn access_with_reason(
     identify(auth_token, state, ctx).map_err(HandlerError::from)
 }
 
+/// The rules that callers without a token have on Consul's routes, besides the policy `anonymous`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ConsulDefault(Option<Arc<Rules>>);
+
+impl Eq for ConsulDefault {}
+
+impl ConsulDefault {
+    pub(crate) fn new(allows: bool, namespace: &str) -> ConsulDefault {
+        let text = format!(
+            r#"namespace {namespace:?} {{
+                 service "*" {{ policy = "write" }}
+                 variables {{ path "*" {{ capabilities = ["read", "write", "destroy"] }} }}
+               }}
+               node {{ policy = "write" }}
+               operator {{ policy = "read" }}"#
+        );
+        ConsulDefault(Rules::parse(&text).ok().filter(|_| allows).map(Arc::new))
+    }
+}
+
+/// Like [`identify`], for the methods behind Consul's routes. Only they apply `consul.default_policy`.
+pub(in crate::api) fn identify_for_consul(
+    auth_token: &str,
+    state: &State,
+    ctx: &Ctx,
+) -> Result<Authorization, AuthError> {
+    let mut access = identify(auth_token, state, ctx)?;
+    if matches!(access.identity, Identity::Anonymous) {
+        access.acl.policies.extend(ctx.server.consul_default.0.clone());
+    }
+    Ok(access)
+}
+
+/// Like [`access`], for the methods behind Consul's routes.
+///
+/// # Errors
+/// As there.
+pub(in crate::api) fn consul_access(auth_token: &str, state: &State, ctx: &Ctx) -> Result<Authorization, HandlerError> {
+    identify_for_consul(auth_token, state, ctx).map_err(|_| DENIED)
+}
+
 /// Resolves a token to the caller's identity and permissions. Policies and roles that do not exist are skipped.
 pub(in crate::api) fn identify(auth_token: &str, state: &State, ctx: &Ctx) -> Result<Authorization, AuthError> {
     if !ctx.server.acl_enabled {
@@ -207,7 +248,11 @@ pub(in crate::api) fn identify(auth_token: &str, state: &State, ctx: &Ctx) -> Re
         }
         state.node_by_secret(auth_token).ok_or(AuthError::NotFound)?
     } else {
-        signed_by_node(auth_token, state, ctx)?
+        match signed_by_node(auth_token, state, ctx) {
+            Ok(node) => node,
+            // The secret of `acl.initial_token_file` may be any text.
+            Err(error) => return by_token(state.token_by_secret(auth_token).ok_or(error)?, state, ctx),
+        }
     };
     Ok(Authorization { identity: Identity::Node(Arc::clone(&node.id)), acl: Acl::default() })
 }
@@ -219,7 +264,10 @@ pub(crate) fn is_valid_token(auth_token: &str, state: &State, now: WallTime) -> 
 
 /// Whether `auth_token` looks like a secret, but belongs to no token or node. It may have been created after `state`.
 pub(crate) fn is_unknown_token(auth_token: &str, state: &State, ctx: &Ctx) -> bool {
-    is_uuid(auth_token) && matches!(identify(auth_token, state, ctx), Err(AuthError::NotFound))
+    // Verifying a node's identity would be costly.
+    !auth_token.is_empty()
+        && auth_token.split('.').count() != 3
+        && matches!(identify(auth_token, state, ctx), Err(AuthError::NotFound | AuthError::Malformed))
 }
 
 /// Whether a token could be allowed to call a method, whatever the arguments are. `false` means that the handler would
@@ -229,7 +277,7 @@ pub(crate) fn may_be_allowed(method: &str, auth_token: &str, state: &State, ctx:
     if permission == "none" {
         return true;
     }
-    identify(auth_token, state, ctx).is_ok_and(|Authorization { identity, acl }| match permission {
+    identify_for_consul(auth_token, state, ctx).is_ok_and(|Authorization { identity, acl }| match permission {
         "management" => acl.management,
         rule if rule.contains(':') => {
             acl.management || !acl.policies.is_empty() || matches!(identity, Identity::Node(_))

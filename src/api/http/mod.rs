@@ -38,6 +38,7 @@ use self::routes::{Parts, PlanResult, RouteMatch, RouteRequest};
 use self::session_headers::SessionHeaders;
 pub use self::session_headers::{ACKNOWLEDGED_BELOW, SEEN, SEQUENCE, SESSION, SessionFields};
 pub use self::txn::read_ops;
+pub(crate) use self::ui::is_for_page;
 use super::outcome::ReplyResult;
 use super::{Method, StreamingMethod};
 
@@ -130,6 +131,8 @@ pub struct HttpInfo {
     pub fronts_nomad: bool,
     /// Whether the request came to the Consul listener, which has an API of its own.
     pub(crate) is_consul: bool,
+    /// Whether the request stands for one to the web page or its API at the Consul listener.
+    pub(crate) is_below_consul: bool,
     /// Whether this process is a node agent.
     pub(crate) has_node: bool,
     /// Whether this server has verified the request's token; see [`token_to_verify`]. A relay cannot.
@@ -154,6 +157,10 @@ pub(crate) fn plan_without_body(request: &HttpRequest, info: &HttpInfo) -> (Plan
 
 /// Plans a request under the origin policy. Also returns whether the plan is the outline of a call.
 fn admitted(request: &HttpRequest, info: &HttpInfo, reads_body: bool) -> (Plan, bool) {
+    if is_for_page(request, info) {
+        let info = HttpInfo { is_consul: false, is_below_consul: true, ui: true, ..info.clone() };
+        return admitted(&ui::at_http_port(request), &info, reads_body);
+    }
     let forbidden = |text| (Plan::Reply(text_reply(403, text)), false);
     let verdict = match info.visitors.admit(request, info) {
         Err(text) if !info.visitors.acl_enabled => return forbidden(text),

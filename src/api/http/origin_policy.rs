@@ -10,7 +10,7 @@ use crate::api::methods;
 use crate::base::host::{Host, Origin, TrustedOrigin};
 use crate::wire::http::HttpRequest;
 
-use super::{HttpInfo, Plan, consul, query};
+use super::{HttpInfo, Plan, consul, query, ui};
 
 /// Names for the local host in the hosts files of common systems.
 const LOOPBACK_NAMES: [&str; 4] = ["localhost", "localhost.localdomain", "ip6-localhost", "ip6-loopback"];
@@ -24,6 +24,8 @@ pub struct OriginPolicy {
     pub names: Vec<Host>,
     /// `listen.http_origins`
     pub trusted: Vec<TrustedOrigin>,
+    /// With `consul.open`, the domain that DNS serves. All hosts that no stranger can register are accepted then.
+    pub open_domain: Option<String>,
 }
 
 impl OriginPolicy {
@@ -71,8 +73,18 @@ impl OriginPolicy {
             // An unspecified address leads here too, and no name does.
             Host::Address(address) => address.is_loopback() || address.is_unspecified(),
         };
-        is_local || self.names.contains(host) || self.trusted.iter().any(|trusted| trusted.host() == host)
+        is_local
+            || self.open_domain.as_ref().is_some_and(|domain| is_private(host, domain))
+            || self.names.contains(host)
+            || self.trusted.iter().any(|trusted| trusted.host() == host)
     }
+}
+
+/// Whether a host is an address, or a name that no public name server can point at this machine.
+fn is_private(host: &Host, domain: &str) -> bool {
+    let Host::Name(name) = host else { return true };
+    let is_under = |domain: &str| name.strip_suffix(domain).is_some_and(|start| start.ends_with('.'));
+    !name.contains('.') || ["internal", "local", domain].into_iter().any(is_under)
 }
 
 /// Whether ACLs are on and the request has a token, or is the preflight of one that may have a token.
@@ -115,7 +127,11 @@ pub(crate) fn token_to_verify(request: &HttpRequest, info: &HttpInfo) -> Option<
 
 /// Returns the token that the request's call carries.
 fn token_of(request: &HttpRequest, info: &HttpInfo) -> String {
-    if info.is_consul { consul::token(request) } else { query::token(request).to_owned() }
+    if info.is_consul && !ui::is_for_page(request, info) {
+        consul::token(request)
+    } else {
+        query::token(request).to_owned()
+    }
 }
 
 /// Whether a request is a health check, which is served even to a client that has reached its connection limit.

@@ -1,10 +1,10 @@
 //! Serves the web UI. Its files are embedded in the binary and load nothing from other sites.
 
-use crate::wire::http::HttpReply;
+use crate::wire::http::{HttpReply, HttpRequest};
 
-use super::Plan;
 use super::reply::refusal;
 use super::routes::{PlanResult, RouteRequest};
+use super::{HttpInfo, Plan};
 
 /// The UI's Content-Security-Policy: it may load its own files and call its own server.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; \
@@ -32,6 +32,22 @@ static FILES: &[File] = files! {
     "session.js" "style.css" "tree.js" "variables.js" "windows.js" "words.js"
 };
 
+/// The path below which the page calls holdfast's API on the Consul port.
+const API: &str = "/ui/api";
+
+/// Whether a request to the Consul port is for the page or its API, and not for one of Consul's routes.
+pub(crate) fn is_for_page(request: &HttpRequest, info: &HttpInfo) -> bool {
+    let path = request.path.as_str();
+    info.is_consul && info.agent.has_ui && (path.starts_with("/ui/") || matches!(path, "/" | "/ui" | "/favicon.ico"))
+}
+
+/// Returns the request to the HTTP port that stands for one of which [`is_for_page`] holds.
+pub(super) fn at_http_port(request: &HttpRequest) -> HttpRequest {
+    let of_api = request.path.strip_prefix(API).filter(|path| path.starts_with("/v1/"));
+    let path = of_api.unwrap_or(if request.path == "/" { "/ui" } else { &request.path });
+    HttpRequest { path: path.to_owned(), ..request.clone() }
+}
+
 /// Below `/ui/`.
 pub(super) fn file(ask: &RouteRequest<'_>) -> PlanResult {
     ask.only(&["GET", "HEAD"])?;
@@ -52,7 +68,13 @@ pub(super) fn file(ask: &RouteRequest<'_>) -> PlanResult {
         // A browser asks again each time: the next version of the server may have other files.
         ("Cache-Control", "no-cache".to_owned()),
     ];
-    Ok(Plan::Reply(HttpReply { status: 200, headers, body: content.to_vec() }))
+    let body = match *name == "index.html" && ask.info.is_below_consul {
+        true => {
+            String::from_utf8_lossy(content).replacen("<html ", &format!("<html data-api=\"{API}\" "), 1).into_bytes()
+        }
+        false => content.to_vec(),
+    };
+    Ok(Plan::Reply(HttpReply { status: 200, headers, body }))
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use crate::wire::body::kv::MAX_KEY_BYTES;
 
 use super::Ctx;
 use super::answer::HandlerError;
-use super::auth::access::{Authorization, access};
+use super::auth::access::{Authorization, consul_access};
 use super::auth::owner::Owner;
 use super::var::read::NO_KEY_RING;
 
@@ -29,7 +29,7 @@ struct Permissions<'a> {
 impl<'a> Permissions<'a> {
     /// Resolves a token.
     fn of(token: &str, state: &State, ctx: &'a Ctx) -> Result<Permissions<'a>, HandlerError> {
-        Ok(Permissions { access: access(token, state, ctx)?, namespace: &ctx.server.consul_namespace })
+        Ok(Permissions { access: consul_access(token, state, ctx)?, namespace: &ctx.server.consul_namespace })
     }
 
     fn allow(&self, key: &str, capability: VarCapability) -> bool {

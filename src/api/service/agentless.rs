@@ -1,7 +1,7 @@
 //! Handlers that register and remove nodes without an agent, with their instances and checks.
 
 use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded};
-use crate::api::auth::access::{Authorization, access};
+use crate::api::auth::access::{Authorization, consul_access};
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::methods::Row;
 use crate::api::outcome::{Finish, Outcome};
@@ -55,7 +55,7 @@ wire_structs! {
 /// Holdfast.CatalogRegister.
 pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let RegisterRequest { definitions, registration: mut new, write } = arguments(request)?;
-    let (access, namespace) = (access(&write.auth_token, state, ctx)?, &ctx.server.consul_namespace);
+    let (access, namespace) = (consul_access(&write.auth_token, state, ctx)?, &ctx.server.consul_namespace);
     admit(request, &access, ctx)?;
     access.require(new.instance.iter().all(|instance| access.acl.publishes_service(namespace, &instance.name)))?;
     if request.body.len() > REQUEST_BYTES_MAX {
@@ -87,7 +87,7 @@ pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) 
 /// Holdfast.CatalogDeregister. Succeeds also if there is nothing to remove.
 pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let DeregisterRequest { removal, write } = arguments(request)?;
-    let access = access(&write.auth_token, state, ctx)?;
+    let access = consul_access(&write.auth_token, state, ctx)?;
     admit(request, &access, ctx)?;
     check_node_name(&removal.node).map_err(|why| coded(400, why))?;
     for id in [&removal.service_id, &removal.check_id].into_iter().filter(|id| !id.is_empty()) {
@@ -102,11 +102,12 @@ pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx
     Ok(outcome(&plan, Command::CatalogDeregister { removal, permitted }, state))
 }
 
-/// Requires `node:write` or, without ACLs, a caller on loopback.
+/// Requires `node:write` or, without ACLs and `consul.open`, a caller on loopback.
 pub(super) fn admit(request: &Request<'_>, access: &Authorization, ctx: &Ctx) -> Result<(), HandlerError> {
     debug_assert!(Row::of(request.method).agentless, "{}", request.method);
     access.require(access.acl.node_write())?;
-    if ctx.server.acl_enabled || request.caller.is_on_loopback() { Ok(()) } else { Err(coded(403, NOT_LOCAL)) }
+    let is_admitted = ctx.server.acl_enabled || ctx.server.is_open || request.caller.is_on_loopback();
+    if is_admitted { Ok(()) } else { Err(coded(403, NOT_LOCAL)) }
 }
 
 /// If a node has no agent, requires for an operator's action on it what `catalog/deregister` of the node requires.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::api::answer::{HandlerResult, arguments, body, namespace_or_default};
-use crate::api::auth::access::{AuthError, Authorization, Identity, access, identify};
+use crate::api::auth::access::{AuthError, Authorization, Identity, access, identify_for_consul};
 use crate::api::auth::node::{PresentedToken, prove, require_tls_name};
 use crate::api::auth::owner::Owner;
 use crate::api::node::heartbeat::{NODE_NOT_FOUND, require_proof};
@@ -58,9 +58,9 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     require_holder(node, &agent)?;
     registered.iter_mut().for_each(|one| one.service.namespace.clone_from(&ctx.server.consul_namespace));
     registered.iter_mut().take(SERVICES_PER_NODE_MAX).for_each(|one| keep_last_address(one, node, state));
-    let old = identify(&args.service_token, state, ctx);
+    let old = identify_for_consul(&args.service_token, state, ctx);
     let of_files = registered.iter().filter(|one| one.is_of_file).map(|one| &one.service);
-    let (grant, token_refusal) = match new_token.as_ref().map(|token| identify(token, state, ctx)) {
+    let (grant, token_refusal) = match new_token.as_ref().map(|token| identify_for_consul(token, state, ctx)) {
         Some(new) => match shortfall(&new, &old, args.services.iter().chain(of_files)) {
             Some(reason) => (old, Some(reason)),
             None => (new, Some(String::new())),
@@ -206,7 +206,7 @@ impl<'a> Difference<'a> {
             let extras = extras.clone().filter(|it| !it.is_empty() && self.ctx.supports_checks).map(Box::new);
             let texts = service.tags.iter().chain(meta.keys()).chain(meta.values());
             bytes += texts.map(String::len).sum::<usize>() + extras.as_ref().map_or(0, |it| it.tagged_bytes());
-            let grant = if *is_of_file { self.grant.clone() } else { identify(token, self.state, self.ctx) };
+            let grant = if *is_of_file { self.grant.clone() } else { identify_for_consul(token, self.state, self.ctx) };
             let own = (InstanceDetails { id: id.clone(), meta: meta.clone(), extras }, grant);
             let added = match bytes {
                 ..=REGISTERED_BYTES_MAX => self.add(position, service, Some(own), stale.contains(&position)),

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use crate::base::network::Network;
 use crate::base::service::recursion::RecursionOptions;
 use crate::base::service::zone::ZoneOptions;
-use crate::cli::consul::values::quoted;
 use crate::config::Config;
+use crate::edge::consul::values::quoted;
 
 /// The default of `datacenter`, in holdfast as in Consul.
 pub(super) const DEFAULT_DATACENTER: &str = "dc1";

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use crate::base::crc32c::crc32c;
-use crate::cli::consul::values::quoted;
+use crate::edge::consul::values::quoted;
 use crate::edge::enrolment::store::{AUTHORITIES, CERTIFICATE, KEY, TOKEN};
 
 use super::agent_settings::AgentSettings;

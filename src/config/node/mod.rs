@@ -44,7 +44,9 @@ pub(crate) struct NodeConfig {
     pub(crate) command_user: Option<String>,
     /// The reason why no command may run, if every user can change the main configuration.
     pub(crate) exposed_configuration: Option<String>,
-    /// The definitions in Consul's files in `node.services_dir`.
+    /// Consul's files outside `node.services_dir`, which `holdfastd agent` names.
+    pub(crate) sources: super::consul::ConsulSources,
+    /// The definitions in all of Consul's files.
     pub(crate) consul: ConsulFiles,
     /// The TOML files of that directory that describe a service.
     pub(super) service_files: Vec<PathBuf>,

@@ -221,6 +221,7 @@ impl Values {
             allows_commands: self.flag("node.allow_commands"),
             command_user: self.text("node.command_user"),
             exposed_configuration: None,
+            sources: Default::default(),
             consul: ConsulFiles::default(),
             service_files: Vec::new(),
             unused_files: Vec::new(),

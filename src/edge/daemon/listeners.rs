@@ -34,6 +34,10 @@ pub(super) fn open_listeners(config: &Config) -> Result<Vec<(Listener, ListenSoc
             listeners.push((listener, socket.into()));
         }
     }
+    if let Some(address) = config.listen_join.filter(|_| addresses_of(&listeners, Listener::Rpc).len() == 1) {
+        let socket = listener::listen(address).map_err(|error| format!("listen.join = \"{address}\": {error}"))?;
+        listeners.push((Listener::Rpc, socket.into()));
+    }
     let inherited = addresses_of(&listeners, Listener::Consul);
     for address in to_open("listen.consul", config.consul_addresses(), &inherited, is_handed_over) {
         let socket =
@@ -101,7 +105,7 @@ fn warn_of_kept_addresses(config: &Config, listeners: &[(Listener, ListenSocket)
             (Listener::Consul, _) => ("listen.consul", config.consul_addresses().into_iter().any(is_at)),
             (Listener::Dns, _) if systemd::address_of(socket).is_ok_and(|at| at.port() == DNS_PORT) => continue,
             (Listener::Dns, _) => ("listen.dns", config.dns_addresses().into_iter().any(is_at)),
-            _ => ("listen.rpc", is_at(config.listen_rpc)),
+            _ => ("listen.rpc", is_at(config.listen_rpc) || config.listen_join.is_some_and(is_at)),
         };
         if !is_current {
             log::warn!(target: LOG_TARGET, "{key} differs from the socket that was handed over, which stays until a restart");

@@ -1,9 +1,10 @@
 //! Assembles the daemon from its settings, threads and event loop, runs it, and shuts it down cleanly.
 
 mod config_json;
-mod dev_agent;
+
 mod engine;
 mod listeners;
+mod pair;
 pub(crate) mod recover;
 mod relay;
 mod settings;
@@ -33,8 +34,8 @@ use crate::server::io::{ClusterFile, ClusterSecrets, Listener, Settings};
 use crate::state::State;
 use crate::wire::raft::KeyFile;
 
-pub use self::dev_agent::run_with_agent;
 use self::listeners::{address_of, addresses, open_listeners};
+pub use self::pair::{run_as_consul, run_with_agent};
 use self::settings::settings;
 use super::consensus::channel::ConsensusChannel;
 use super::consensus::local_snapshots::LocalSnapshots;
@@ -62,7 +63,7 @@ use super::workers::handler_pool::{self, HandlerPool};
 use super::workers::inbox::{InboxSender, LoopWaker};
 use super::workers::keyring::Keyring;
 use super::workers::logging::{self, Logs, Style};
-use super::workers::reload::{ConfigSource, LoadedConfig, Reloader};
+use super::workers::reload::{ConfigReader, ConfigSource, LoadedConfig, Reloader};
 use super::workers::snapshot_in::SnapshotReceiver;
 
 const LOG_TARGET: &str = "holdfast::edge::daemon";
@@ -88,11 +89,12 @@ const LAST_ENTRIES_WAIT: Duration = Duration::from_secs(10);
 
 /// Runs a server until it is asked to stop. Returns the exit status.
 pub fn run(source: &ConfigSource, signals: Signals) -> u8 {
+    let source = &ConfigReader::from(source.clone());
     run_with(source, |loaded, logs| serve(source, loaded, signals, logs, drop))
 }
 
 /// Reads the configuration, starts the log and calls `serve`. Returns the exit status.
-fn run_with(source: &ConfigSource, serve: impl FnOnce(LoadedConfig, Logs) -> Result<u8, String>) -> u8 {
+fn run_with(source: &ConfigReader, serve: impl FnOnce(LoadedConfig, Logs) -> Result<u8, String>) -> u8 {
     #[cfg(target_env = "gnu")]
     super::sys::allocator::configure();
     let read = if super::event_loop::upgrade::is_successor() { source.read_as_successor() } else { source.read_all() };
@@ -162,13 +164,20 @@ struct Consensus {
     _lock: super::storage::data_dir::DataDirLock,
 }
 
-/// Runs a server or a relay. A server passes its RPC address to `on_listening` just before its event loop starts.
+/// The addresses of a server's RPC port.
+#[derive(Clone)]
+struct Listening {
+    bound: SocketAddr,
+    advertised: String,
+}
+
+/// Runs a server or a relay. A server calls `on_listening` just before its event loop starts.
 fn serve(
-    source: &ConfigSource,
+    source: &ConfigReader,
     loaded: LoadedConfig,
     mut signals: Signals,
     logs: Logs,
-    on_listening: impl FnOnce(SocketAddr),
+    on_listening: impl FnOnce(Listening),
 ) -> Result<u8, String> {
     if loaded.config.relay.is_some() {
         return relay::serve(source, loaded, signals, logs);
@@ -233,6 +242,8 @@ fn serve(
     for fault in &loaded.tls.faults {
         error!(target: LOG_TARGET, "others will refuse this server's certificate, replace it and reload: {fault}");
     }
+    let listening =
+        Listening { bound: address_of(&listeners, Listener::Rpc)?, advertised: settings.advertise_rpc.clone() };
     let machine = Server::new(settings, consensus.current_state.clone(), clock.now(), clock.wall());
     let mut expiry = expiry::ExpiryWarnings::default();
     expiry.watch_all(&loaded.tls);
@@ -252,7 +263,7 @@ fn serve(
         backups: Some(BackupFolder::new(config, folder.path())),
         notifier: Notifier::from_environment(),
         keyring: Some(keyring),
-        reloader: Some(Reloader::new(source.clone(), loaded.clone())),
+        reloader: Some(Reloader::with_reader(source.clone(), loaded.clone())),
         expiry,
         succession: None,
         bootstrap_reset: config.acl_enabled.then(|| BootstrapReset::new(folder.path())),
@@ -265,7 +276,7 @@ fn serve(
         services.notifier.ready();
     }
     owner.restore();
-    on_listening(address_of(&listeners, Listener::Rpc)?);
+    on_listening(listening);
     let parts =
         LoopParts { machine, poll, bell: waker, clock, listeners, signals: Some(signals), channels, hands: services };
     let status = run_loop(EventLoop::new(parts).map_err(system)?).map_err(system)?;
@@ -283,6 +294,10 @@ fn serve(
 fn cluster_secrets(config: &Config, data_dir: &Path, wrapping: &WrappingKeys) -> Result<ClusterSecrets, String> {
     let kept = secret_file::read_wrapped(data_dir, wrapping)?;
     let given = match secret_file::given(config.secret_file.as_deref()) {
+        Ok(none) if none.0.is_empty() && !config.given.cluster.0.is_empty() => {
+            let text = format!("holdfast: the gossip key {}", config.given.cluster.0);
+            KeyFile(digest(&SHA256, text.as_bytes()).as_ref().to_vec())
+        }
         Err(why) if kept.number > 0 => {
             warn!(target: LOG_TARGET, "{why}");
             KeyFile::default()

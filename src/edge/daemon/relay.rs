@@ -32,7 +32,7 @@ use crate::edge::workers::audit::Audit;
 use crate::edge::workers::handler_pool::{self, HandlerPool};
 use crate::edge::workers::inbox::{InboxSender, LoopWaker};
 use crate::edge::workers::logging::Logs;
-use crate::edge::workers::reload::{ConfigSource, LoadedConfig, Reloader};
+use crate::edge::workers::reload::{ConfigReader, LoadedConfig, Reloader};
 
 const LOG_TARGET: &str = "holdfast::edge::relay";
 
@@ -57,7 +57,7 @@ fn set_up_node(loaded: &mut LoadedConfig) -> Result<Option<StateDir>, String> {
 /// # Errors
 /// The relay cannot start.
 pub(super) fn serve(
-    source: &ConfigSource,
+    source: &ConfigReader,
     mut loaded: LoadedConfig,
     signals: Signals,
     logs: Logs,
@@ -114,7 +114,7 @@ pub(super) fn serve(
         backups: None,
         notifier: Notifier::from_environment(),
         keyring: None,
-        reloader: Some(Reloader::new(source.clone(), loaded.clone())),
+        reloader: Some(Reloader::with_reader(source.clone(), loaded.clone())),
         expiry,
         succession: Some(Succession::new().map_err(system)?),
         bootstrap_reset: None,

@@ -44,9 +44,15 @@ pub(in crate::edge) fn settings(
     };
     let rpc = advertised("advertise.rpc", &config.advertise_rpc, Listener::Rpc)?;
     let http = advertised("advertise.http", &config.advertise_http, Listener::Http)?;
+    let share = match (config.is_half, &config.relay) {
+        (false, _) => memory_limit::Share::All,
+        (true, None) => memory_limit::Share::Server,
+        (true, Some(_)) => memory_limit::Share::Agent,
+    };
     Ok(Settings {
         server_id,
-        memory_bytes: memory_limit::effective(config.memory_bytes, thread_count(config.handler_threads)),
+        memory_bytes: memory_limit::effective(config.memory_bytes, thread_count(config.handler_threads), share),
+        initial_token: loaded.initial_token.clone(),
         dns_token: loaded.dns_token.clone(),
         consul_token: loaded.consul_token.clone(),
         enrolment: loaded.enrolment.clone(),

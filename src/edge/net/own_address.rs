@@ -74,7 +74,7 @@ fn source_towards(far: IpAddr) -> Option<IpAddr> {
 }
 
 /// Returns the source address of the route to `far`. Connecting a UDP socket only looks up the route and sends nothing.
-pub(in crate::edge) fn route_source(far: IpAddr) -> io::Result<IpAddr> {
+pub(crate) fn route_source(far: IpAddr) -> io::Result<IpAddr> {
     let any: IpAddr = if far.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0))?;
     socket.connect((far, 9))?;

@@ -68,8 +68,9 @@ impl NodeFiles {
         let token = |key: &str, file: &Option<PathBuf>, bytes_max: u64| {
             file.as_deref().map(|file| read_token(&node.place_of(key), file, bytes_max)).transpose()
         };
+        let given = Some(config.given.node.clone()).filter(|token| !token.0.is_empty());
         Ok(NodeFiles {
-            service_token: token("node.token_file", &node.token_file, TOKEN_BYTES_MAX)?,
+            service_token: token("node.token_file", &node.token_file, TOKEN_BYTES_MAX)?.or(given),
             intro_token: token("node.intro_token_file", &node.intro_token_file, INTRO_TOKEN_BYTES_MAX)?,
             host_info: HostInfo::read().map_err(|why| format!("{}: {why}", node.place_of("node.enabled")))?,
             maintenance: maintenance::Stored::read(&node.state_dir).map_err(|why| node.state_dir_error(&why))?,

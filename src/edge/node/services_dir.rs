@@ -1,4 +1,4 @@
-//! Reads the files of `node.services_dir`.
+//! Reads the files of `node.services_dir`, and those that `holdfastd agent` names.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use super::exposure;
 use crate::agent::files;
 use crate::base::service::CheckDefinition;
 use crate::base::{encoding, secret};
+use crate::config::consul::ConsulSources;
 use crate::config::node::NodeConfig;
 use crate::config::node::consul::{Part, Parts, Unusable};
 use crate::edge::storage::files::read_start;
@@ -37,16 +38,54 @@ pub(crate) fn is_consuls(path: &Path) -> bool {
     path.extension().is_some_and(|ending| ending == "json" || ending == "hcl")
 }
 
+/// Returns the files that Consul reads for these sources, and those that they name in vain. A file that is named twice
+/// has its later place.
+///
+/// # Errors
+/// A path is missing or cannot be listed.
+pub(in crate::edge) fn list_sources(sources: &ConsulSources) -> Result<(Vec<PathBuf>, Vec<PathBuf>), String> {
+    let (mut files, mut skipped) = (Vec::<PathBuf>::new(), Vec::new());
+    let is_read = |path: &PathBuf| sources.reads_any_name || is_consuls(path);
+    for path in &sources.paths {
+        let wrong = |error: io::Error| format!("Consul's configuration {}: {error}", secret::path(path));
+        let mut found = vec![path.clone()];
+        if fs::metadata(path).map_err(wrong)?.is_dir() {
+            let entries = fs::read_dir(path).map_err(wrong)?.map(|entry| Ok(entry?.path()));
+            found = entries.collect::<io::Result<_>>().map_err(wrong)?;
+            found.sort();
+        } else if !is_read(path) {
+            skipped.push(path.clone());
+        }
+        found.retain(|path| is_read(path) && !path.is_dir());
+        files.retain(|path| !found.contains(path));
+        files.extend(found);
+    }
+    Ok((files, skipped))
+}
+
+/// Returns each `-hcl`, after the name that stands for it in messages.
+pub(in crate::edge) fn inline_texts(sources: &ConsulSources) -> impl Iterator<Item = (PathBuf, &str)> {
+    (1..).zip(&sources.texts).map(|(nth, text)| (format!("-hcl number {nth}").into(), text.0.as_str()))
+}
+
 /// Reads those of `paths` that are Consul's files, for the node with this name.
 pub(crate) fn read_consul_files(paths: &[PathBuf], node_name: &str) -> Vec<(PathBuf, Result<Parts, Unusable>)> {
-    let read = |path: &Path| match read_consul_text(path) {
+    paths
+        .iter()
+        .filter(|path| is_consuls(path) && !path.is_dir())
+        .map(|path| read_consul_file(path, node_name))
+        .collect()
+}
+
+fn read_consul_file(path: &Path, node_name: &str) -> (PathBuf, Result<Parts, Unusable>) {
+    let parts = match read_consul_text(path) {
         Ok(text) => files::parse(&text, node_name),
         Err(why) => {
             let start = path.is_file().then(|| read_start(path, SEARCHED_BYTES_MAX).ok()).flatten();
             Err(files::unusable(why, &String::from_utf8_lossy(&start.unwrap_or_default())))
         }
     };
-    paths.iter().filter(|path| is_consuls(path) && !path.is_dir()).map(|path| (path.clone(), read(path))).collect()
+    (path.to_owned(), parts)
 }
 
 /// Returns the text of one of Consul's files.
@@ -60,10 +99,14 @@ pub(crate) fn read_consul_text(path: &Path) -> Result<String, String> {
 /// # Errors
 /// Every problem in TOML, each with its file. A missing directory is one, because it would withdraw all its services.
 pub(crate) fn read(node: &mut NodeConfig, node_name: &str) -> Result<(), Vec<String>> {
-    let runs_commands = node.enabled && node.allows_commands;
-    let Some(folder) = &node.services_dir.clone().filter(|_| node.enabled) else { return Ok(()) };
-    let place = node.place_of("node.services_dir");
-    let paths = list(folder).map_err(|error| vec![format!("{place} = {:?}: {error}", secret::path(folder))])?;
+    if !node.enabled {
+        return Ok(());
+    }
+    let (runs_commands, place) = (node.allows_commands, node.place_of("node.services_dir"));
+    let listed =
+        |folder: &Path| list(folder).map_err(|error| vec![format!("{place} = {:?}: {error}", secret::path(folder))]);
+    let paths = node.services_dir.as_deref().map(listed).transpose()?.unwrap_or_default();
+    let (named, _) = list_sources(&node.sources).map_err(|why| vec![why])?;
     node.forget_service_files();
     let mut errors = Vec::new();
     for path in paths.iter().filter(|path| !is_consuls(path)) {
@@ -75,25 +118,27 @@ pub(crate) fn read(node: &mut NodeConfig, node_name: &str) -> Result<(), Vec<Str
                 Err(error) => errors.push(error),
             }
             let added = node.services.iter_mut().skip(count).flat_map(|service| &mut service.checks);
-            refuse_exposed(added.filter(|_| runs_commands), &[folder, path]);
+            refuse_exposed(added.filter(|_| runs_commands), path);
         } else if MISTAKEN_ENDINGS.iter().any(|ending| name.to_ascii_lowercase().ends_with(ending)) {
             node.unused_files.push(path.clone());
         }
     }
     let mut of_consul = read_consul_files(&paths, node_name);
+    of_consul.extend(named.iter().map(|path| read_consul_file(path, node_name)));
     for (path, parts) in of_consul.iter_mut().filter(|_| runs_commands) {
         let parts = parts.iter_mut().flat_map(Arc::make_mut);
         let checks =
             parts.filter_map(|(_, part)| if let Part::Check(_, check) = part { Some(&mut **check) } else { None });
-        refuse_exposed(checks, &[folder, path]);
+        refuse_exposed(checks, path);
     }
+    of_consul.extend(inline_texts(&node.sources).map(|(name, text)| (name, files::parse(text, node_name))));
     node.consul = node.consul.updated(of_consul, (&node.services, &node.checks));
     if errors.is_empty() { Ok(()) } else { Err(errors) }
 }
 
-/// Keeps the commands of these checks from running if every user can write one of the `places` that define them.
-fn refuse_exposed<'a>(checks: impl Iterator<Item = &'a mut CheckDefinition>, places: &[&PathBuf]) {
-    if let Some(why) = places.iter().find_map(|path| exposure::refusal(path)) {
+/// Keeps the commands of these checks from running if every user can write the file that defines them, or its directory.
+fn refuse_exposed<'a>(checks: impl Iterator<Item = &'a mut CheckDefinition>, file: &Path) {
+    if let Some(why) = file.parent().into_iter().chain([file]).find_map(exposure::refusal) {
         checks.filter(|check| check.command().is_some()).for_each(|check| *check = check.clone().unserved(&why));
     }
 }

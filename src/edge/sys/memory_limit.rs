@@ -61,13 +61,39 @@ pub(in crate::edge) fn check_room(handler_threads: usize) -> Result<(), String> 
     Ok(())
 }
 
-/// Returns the limit in bytes, given `limits.memory`, and logs where it comes from.
-pub(in crate::edge) fn effective(configured: usize, handler_threads: usize) -> usize {
+/// The part of the process that plans with a limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::edge) enum Share {
+    All,
+    /// A server whose process also runs an agent.
+    Server,
+    /// That agent, which gets a quarter.
+    Agent,
+}
+
+impl Share {
+    fn of(self, bytes: usize) -> usize {
+        let of_agent = (bytes / 4).max(LIMIT_BYTES_MIN);
+        match self {
+            Share::All => bytes,
+            Share::Server => bytes.saturating_sub(of_agent),
+            Share::Agent => of_agent,
+        }
+    }
+}
+
+/// Returns a share of the limit in bytes, given `limits.memory`, and logs where it comes from.
+pub(in crate::edge) fn effective(configured: usize, handler_threads: usize, share: Share) -> usize {
     let mapped = address_space::limits().iter().map(|limit| (limit.usable_bytes(handler_threads), limit.name));
     let ((bytes, source), lower) = choose(configured as u64, resident_limit(), mapped.min());
-    let bytes = usize::try_from(bytes).unwrap_or(usize::MAX).max(LIMIT_BYTES_MIN);
-    log::info!(target: LOG_TARGET, "planning with {} MiB of memory, set by {source}", bytes >> 20);
-    if let Some((lower_bytes, name)) = lower {
+    let bytes = share.of(usize::try_from(bytes).unwrap_or(usize::MAX)).max(LIMIT_BYTES_MIN);
+    let whose = match share {
+        Share::All => "",
+        Share::Server => " for the server",
+        Share::Agent => " for the agent",
+    };
+    log::info!(target: LOG_TARGET, "planning with {} MiB of memory{whose}, set by {source}", bytes >> 20);
+    if let Some((lower_bytes, name)) = lower.filter(|_| share != Share::Agent) {
         let [configured, mib] = [configured as u64 >> 20, lower_bytes >> 20];
         log::warn!(target: LOG_TARGET, "limits.memory is {configured} MiB, but {name} allows only {mib} MiB: lower it");
     }

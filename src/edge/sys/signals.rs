@@ -62,12 +62,15 @@ impl Signals {
         })
     }
 
-    /// Returns the signals of a second event loop, which gets only a stop for each byte written to the socket. From now
-    /// on USR2 does nothing, because a successor could not replace both loops.
+    /// Returns the signals of a second event loop, which gets HUP, and a stop for each byte written to the socket. From
+    /// now on USR2 does nothing, because a successor could not replace both loops.
     pub(in crate::edge) fn split_off(&mut self) -> io::Result<(Signals, UnixStream)> {
         let ((stop, writer), stop_waits) = (UnixStream::pair()?, Arc::default());
         self.hand_over = pipe(&[])?;
-        Ok((Signals { stop, reload: pipe(&[])?, dump_metrics: pipe(&[])?, hand_over: pipe(&[])?, stop_waits }, writer))
+        Ok((
+            Signals { stop, reload: pipe(&[SIGHUP])?, dump_metrics: pipe(&[])?, hand_over: pipe(&[])?, stop_waits },
+            writer,
+        ))
     }
 
     /// Sends this process TERM.

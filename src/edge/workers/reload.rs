@@ -9,6 +9,7 @@ use std::thread;
 use rustix::process::geteuid;
 
 use crate::base::{encoding, secret};
+use crate::config::consul::ConsulSources;
 use crate::config::node::NodeConfig;
 use crate::config::node::consul::ConsulFiles;
 use crate::config::{Config, Overrides, RelayConfig};
@@ -41,6 +42,24 @@ pub struct ConfigSource {
     pub host_name: String,
 }
 
+/// Reads the configuration of one server or relay. The argument has the last good version of each of Consul's files.
+#[derive(Clone)]
+pub(in crate::edge) struct ConfigReader(Arc<ReadConfig>);
+
+type ReadConfig = dyn Fn(&ConsulFiles) -> Result<Config, Vec<String>> + Send + Sync;
+
+impl std::fmt::Debug for ConfigReader {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ConfigReader")
+    }
+}
+
+impl From<ConfigSource> for ConfigReader {
+    fn from(source: ConfigSource) -> ConfigReader {
+        ConfigReader::new(move |before| source.read_with(ConsulSources::default(), before))
+    }
+}
+
 /// A configuration together with the contents of the files it names.
 #[derive(Clone, Debug)]
 pub struct LoadedConfig {
@@ -56,6 +75,8 @@ pub struct LoadedConfig {
     pub(in crate::edge) dns_token: Token,
     /// The token of `consul.token_file`; empty for none.
     pub(in crate::edge) consul_token: Token,
+    /// The token of `acl.initial_token_file`; empty for none.
+    pub(in crate::edge) initial_token: Token,
     /// The certificate in [`LoadedConfig::tls`], if `enrolment.dir` is set.
     pub(in crate::edge) enrolment: Option<HeldCertificate>,
 }
@@ -83,46 +104,16 @@ impl LoadedConfig {
     }
 }
 
-impl ConfigSource {
-    /// Returns the name of the file, or `command line` if there is none.
-    pub fn name(&self) -> String {
-        self.file.as_ref().map_or("command line".to_owned(), |file| file.display().to_string())
+impl ConfigReader {
+    pub(in crate::edge) fn new(
+        read: impl Fn(&ConsulFiles) -> Result<Config, Vec<String>> + Send + Sync + 'static,
+    ) -> ConfigReader {
+        ConfigReader(Arc::new(read))
     }
 
-    /// Reads and checks the file, and those of `node.services_dir`.
-    ///
-    /// # Errors
-    /// Every problem found, one per line, with the file's name.
-    pub fn read(&self) -> Result<Config, Vec<String>> {
-        self.read_after(&ConsulFiles::default())
-    }
-
-    /// Like [`ConfigSource::read`]. One of Consul's files that cannot be read keeps its version in `before`.
-    fn read_after(&self, before: &ConsulFiles) -> Result<Config, Vec<String>> {
-        let name = self.name();
-        let text = match &self.file {
-            Some(path) => {
-                let bytes = fs::read(path).map_err(|error| vec![format!("{name}: {error}")])?;
-                encoding::read(bytes).map_err(|wrong| vec![format!("{name}:{}: {wrong}", wrong.line)])?
-            }
-            None => String::new(),
-        };
-        let mut config = Config::parse(&name, &text, &self.overrides, &self.host_name)
-            .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>())?;
-        if config.node.enabled && config.node.services_dir.is_some() {
-            config.node.consul.clone_from(before);
-        }
-        config.node.exposed_configuration = self.file.as_deref().and_then(node::exposure::refusal);
-        node::services_dir::read(&mut config.node, &config.name)?;
-        Ok(config)
-    }
-
-    /// Reads the configuration and the files it names, and also rejects a certificate that peers would refuse.
-    ///
-    /// # Errors
-    /// As [`ConfigSource::read_all`], plus the faults of the certificate and of a relay's token file.
-    pub fn read_strictly(&self) -> Result<LoadedConfig, Vec<String>> {
-        self.read_all()?.refuse(|_| true)
+    /// As [`ConfigSource::read_all`].
+    pub(in crate::edge) fn read_all(&self) -> Result<LoadedConfig, Vec<String>> {
+        ConfigSource::with_files(self.0(&ConsulFiles::default())?, None)
     }
 
     /// Reads the configuration for a relay that replaces a running one, which is better kept than replaced by one whose
@@ -139,11 +130,59 @@ impl ConfigSource {
     /// A single server works with a certificate that others would not admit, and must be able to renew it.
     fn read_again(&self, running: &Config, in_force: &[Fault]) -> Result<LoadedConfig, Vec<String>> {
         // A changed region takes effect only at a restart, so the certificate must fit the present one.
-        let read = Self::with_files(self.read_after(&running.node.consul)?, Some(&running.region))?;
+        let read = ConfigSource::with_files(self.0(&running.node.consul)?, Some(&running.region))?;
         if read.config.tls.enrolment_dir != running.tls.enrolment_dir {
             return Err(vec!["enrolment.dir has changed, which needs a restart".to_owned()]);
         }
         read.refuse(|fault| fault.kind != FaultKind::Membership || !in_force.contains(fault))
+    }
+}
+
+impl ConfigSource {
+    /// Returns the name of the file, or `command line` if there is none.
+    pub fn name(&self) -> String {
+        self.file.as_ref().map_or("command line".to_owned(), |file| file.display().to_string())
+    }
+
+    /// Reads and checks the file, and those of `node.services_dir`.
+    ///
+    /// # Errors
+    /// Every problem found, one per line, with the file's name.
+    pub fn read(&self) -> Result<Config, Vec<String>> {
+        self.read_with(ConsulSources::default(), &ConsulFiles::default())
+    }
+
+    /// Like [`ConfigSource::read`], with further files of Consul's. One that cannot be read keeps its version in `before`.
+    pub(in crate::edge) fn read_with(
+        &self,
+        sources: ConsulSources,
+        before: &ConsulFiles,
+    ) -> Result<Config, Vec<String>> {
+        let name = self.name();
+        let text = match &self.file {
+            Some(path) => {
+                let bytes = fs::read(path).map_err(|error| vec![format!("{name}: {error}")])?;
+                encoding::read(bytes).map_err(|wrong| vec![format!("{name}:{}: {wrong}", wrong.line)])?
+            }
+            None => String::new(),
+        };
+        let mut config = Config::parse(&name, &text, &self.overrides, &self.host_name)
+            .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>())?;
+        config.node.sources = sources;
+        if config.node.enabled {
+            config.node.consul.clone_from(before);
+        }
+        config.node.exposed_configuration = self.file.as_deref().and_then(node::exposure::refusal);
+        node::services_dir::read(&mut config.node, &config.name)?;
+        Ok(config)
+    }
+
+    /// Reads the configuration and the files it names, and also rejects a certificate that peers would refuse.
+    ///
+    /// # Errors
+    /// As [`ConfigSource::read_all`], plus the faults of the certificate and of a relay's token file.
+    pub fn read_strictly(&self) -> Result<LoadedConfig, Vec<String>> {
+        self.read_all()?.refuse(|_| true)
     }
 
     /// Implements `-t`: checks that a running server would accept the configuration, and returns warnings for the
@@ -199,13 +238,14 @@ impl ConfigSource {
             relay.servers.extend(newer);
         }
         let node = config.node.enabled.then(|| NodeFiles::read(&config)).transpose().map_err(|why| vec![why])?;
-        let token = |key, path: &Option<PathBuf>| {
+        let token = |key, path: &Option<PathBuf>, given: &Token| {
             let token = path.as_deref().map(|path| read_token(key, path, TOKEN_BYTES_MAX));
-            token.transpose().map(Option::unwrap_or_default).map_err(|why| vec![why])
+            token.unwrap_or_else(|| Ok(given.clone())).map_err(|why| vec![why])
         };
-        let dns_token = token("dns.token_file", &config.dns_token_file)?;
-        let consul_token = token("consul.token_file", &config.consul_token_file)?;
-        Ok(LoadedConfig { config, tls, relay, node, dns_token, consul_token, enrolment })
+        let dns_token = token("dns.token_file", &config.dns_token_file, &config.given.dns)?;
+        let consul_token = token("consul.token_file", &config.consul_token_file, &config.given.consul)?;
+        let initial_token = token("acl.initial_token_file", &config.initial_token_file, &config.given.initial)?;
+        Ok(LoadedConfig { config, tls, relay, node, dns_token, consul_token, initial_token, enrolment })
     }
 }
 
@@ -252,7 +292,7 @@ fn lines(faults: &[Fault]) -> Vec<String> {
 /// Reloads the configuration on request, one reload at a time.
 #[derive(Debug)]
 pub struct Reloader {
-    source: ConfigSource,
+    source: ConfigReader,
     in_force: LoadedConfig,
     reading: bool,
     /// Whether another reload was requested during the current one.
@@ -264,6 +304,10 @@ pub struct Reloader {
 impl Reloader {
     /// Creates a reloader, given the configuration currently in effect.
     pub fn new(source: ConfigSource, in_force: LoadedConfig) -> Reloader {
+        Reloader::with_reader(source.into(), in_force)
+    }
+
+    pub(in crate::edge) fn with_reader(source: ConfigReader, in_force: LoadedConfig) -> Reloader {
         Reloader { source, in_force, reading: false, again: false, wants_services: false }
     }
 
@@ -400,6 +444,8 @@ impl Reloader {
         rest.recursion.clone_from(&new.config.recursion);
         rest.dns_token_file.clone_from(&new.config.dns_token_file);
         rest.consul_token_file.clone_from(&new.config.consul_token_file);
+        let (cluster, initial) = (rest.given.cluster, rest.given.initial);
+        rest.given = crate::config::consul::GivenSecrets { cluster, initial, ..new.config.given.clone() };
         rest.backup_every = new.config.backup_every;
         rest.backup_keep = new.config.backup_keep;
         if reload.relay.is_some() {

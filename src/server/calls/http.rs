@@ -81,7 +81,8 @@ impl StreamContext<'_> {
             self.conns.note_request(self.now, conn, &request);
         }
         self.conns.fill_http_info(conn, &mut self.http.info);
-        let HttpInfo { is_consul, has_node, is_loopback, is_in_local_network, .. } = self.http.info;
+        let is_consul = self.http.info.is_consul && !paths::is_for_page(&request, &self.http.info);
+        let HttpInfo { has_node, is_loopback, is_in_local_network, .. } = self.http.info;
         if is_consul && has_node && (is_loopback || is_in_local_network) {
             self.http.registrations.on_request(conn, &request);
         }
@@ -95,14 +96,14 @@ impl StreamContext<'_> {
         if let Some((_, length)) = pending
             && !matches!(&plan, Plan::Reply(reply) if reply.status > 400)
         {
-            if let Some(text) = length.and_then(|length| self.excess_of(&plan, &request.path, length)) {
+            if let Some(text) = length.and_then(|length| self.excess_of(&plan, (&request.path, is_consul), length)) {
                 let reply = text_reply(413, &text);
                 self.count_without_call(conn, 0, &reply);
                 self.http_send(conn, reply, false);
                 return None;
             }
             // These routes read a body without saying so.
-            if matches!(plan, Plan::Upload { .. }) || (self.http.info.is_consul && !needs_body) {
+            if matches!(plan, Plan::Upload { .. }) || (is_consul && !needs_body) {
                 return Some(HttpWork::Body);
             }
         }
@@ -167,13 +168,12 @@ impl StreamContext<'_> {
     }
 
     /// Returns the error for a body of `length` bytes, if its route can use none so large.
-    fn excess_of(&self, plan: &Plan, path: &str, length: usize) -> Option<String> {
+    fn excess_of(&self, plan: &Plan, (path, is_consul): (&str, bool), length: usize) -> Option<String> {
         let name = if let Plan::Call { method, .. } = plan { method.name } else { "" };
-        let has_values =
-            self.http.info.is_consul && !path.starts_with("/v1/agent/") && !path.starts_with("/v1/session/");
+        let has_values = is_consul && !path.starts_with("/v1/agent/") && !path.starts_with("/v1/session/");
         let limit = match name {
             _ if has_values => self.http.info.agent.max_value_bytes,
-            _ if self.http.info.is_consul => SMALL_BODY_BYTES,
+            _ if is_consul => SMALL_BODY_BYTES,
             "Holdfast.KVApply" => self.http.info.agent.max_value_bytes,
             "Variables.Apply" | "Variables.RenewLock" => {
                 // A relay knows only the highest limit that its servers can have.

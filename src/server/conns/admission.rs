@@ -130,7 +130,8 @@ impl Connections {
         }
         let is_in_local_network = listener == Listener::Consul
             && !proxied
-            && settings.local_networks.iter().any(|network| network.contains(peer.ip()));
+            && (settings.like_consul.is_open
+                || settings.local_networks.iter().any(|network| network.contains(peer.ip())));
         let info = ConnInfo { is_in_local_network, ..ConnInfo::new(ConnOrigin::Accepted(listener), peer, Some(place)) };
         self.table.insert(id, conn.budgeted(self.answer_bytes_max), info);
     }

@@ -27,9 +27,15 @@ const LINK_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(in crate::server) struct Dials {
     by_ticket: BTreeMap<u64, ConnOrigin>,
     last: u64,
+    /// See [`Settings::own_server`]. A container often cannot reach the address that it advertises.
+    own_server: Option<(String, SocketAddr)>,
 }
 
 impl Dials {
+    pub(in crate::server) fn new(settings: &Settings) -> Dials {
+        Dials { own_server: settings.own_server.clone(), ..Dials::default() }
+    }
+
     /// Requests a connection for the purpose `via`. The connection itself later reports when it is ready and when it
     /// ends.
     pub(in crate::server) fn dial(&mut self, outputs: &mut Outputs, via: ConnOrigin) {
@@ -38,7 +44,8 @@ impl Dials {
         };
         let is_link = matches!(via, ConnOrigin::Raft(_));
         self.last += 1;
-        let (ticket, address) = (self.last, address.to_string());
+        let own = self.own_server.as_ref().filter(|(advertised, _)| **advertised == **address);
+        let (ticket, address) = (self.last, own.map_or_else(|| address.to_string(), |(_, bound)| bound.to_string()));
         log_dial(outputs, &via, "dialling");
         self.by_ticket.insert(ticket, via);
         let timeout = if is_link { LINK_DIAL_TIMEOUT } else { DIAL_TIMEOUT };

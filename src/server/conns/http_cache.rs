@@ -46,6 +46,7 @@ impl HttpState {
                 ui,
                 fronts_nomad: false,
                 is_consul: false,
+                is_below_consul: false,
                 has_node: false,
                 has_valid_token: false,
                 agent: Arc::new(agent),

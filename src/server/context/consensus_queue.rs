@@ -20,6 +20,8 @@ pub(in crate::server) enum OwnProposal {
     Task(WritePurpose),
     /// Adds a new key to the key ring.
     NewKey,
+    /// Creates the token of `acl.initial_token_file`.
+    InitialToken,
     /// A step of the restore with this ID.
     Restore(u64),
     /// Writes a server's record.

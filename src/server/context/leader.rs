@@ -19,6 +19,8 @@ pub(in crate::server) struct Leader {
     pub(in crate::server) has_lapsed: bool,
     /// Whether the encryption and signing keys for this leadership are loaded.
     has_keys: bool,
+    /// The progress of this leadership with `acl.initial_token_file`.
+    pub(in crate::server) initial_token: InitialToken,
     /// Whether this server's state differs from that of the others, so that it no longer serves anything.
     pub(in crate::server) diverged: bool,
     /// Description of how this server's rules are laxer than the others', if they are. Such a server must not lead.
@@ -34,6 +36,15 @@ pub(in crate::server) struct Leader {
     pub(in crate::server) awaits_admission: bool,
     /// The replica's view of the database, with the postgres engine.
     pub(in crate::server) database: DatabaseStatus,
+}
+
+/// The progress of a new leader in creating the token of `acl.initial_token_file`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::server) enum InitialToken {
+    #[default]
+    Unchecked,
+    Proposed,
+    Settled,
 }
 
 /// Whether an enrolled server may serve its state. Only that of a member learns of deleted tokens.
@@ -73,7 +84,9 @@ impl Leader {
             is_about_self: known.is_self != self.known.is_self,
             begins: known.is_self && known.ready && !self.known.ready,
         };
-        self.has_keys &= !news.begins;
+        if news.begins {
+            (self.has_keys, self.initial_token) = (false, InitialToken::Unchecked);
+        }
         if news.is_another {
             self.since = Some(wall);
         }

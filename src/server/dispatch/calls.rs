@@ -347,6 +347,7 @@ impl Server {
                 ControlFlow::Break(next) => self.calls.resume(id, next),
             },
             Some(OwnProposal::Task(purpose)) => self.drive_tasks(now, tasks::Input::Settled(purpose, &resolution)),
+            Some(OwnProposal::InitialToken) => self.on_initial_token(now, &resolution),
             Some(OwnProposal::NewKey) => self.keys.on_settled(resolution),
             Some(OwnProposal::Restore(id)) => self.restores.on_settled(id, resolution),
             Some(OwnProposal::ServerWritten) => self.peers.on_server_written(),

@@ -4,14 +4,17 @@ use std::sync::Arc;
 
 use log::Level;
 
+use crate::api::acl;
 use crate::api::{ServerEntry, ServerInfo};
 use crate::base::time::Instant;
+use crate::consensus::Resolution;
 use crate::consensus::lease::history::DatabaseStatus;
 use crate::consensus::{self, Leadership, lease};
 use crate::server::Server;
 use crate::server::calls::handlers::use_keys;
 use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::context;
+use crate::server::context::leader::InitialToken;
 use crate::server::io::Output;
 use crate::server::peers::PeerEvent;
 use crate::server::peers::keyring::KeyManager;
@@ -218,7 +221,7 @@ impl Server {
 
     /// Starts serving as leader once the keys are loaded. Held calls are served then, so that no caller has to retry.
     pub(super) fn begin_to_serve(&mut self, now: Instant) {
-        if self.ctx.sealer.is_none() || !self.leader.on_keys() {
+        if self.ctx.sealer.is_none() || self.awaits_initial_token() || !self.leader.on_keys() {
             return;
         }
         self.ctx.is_leader = self.leader.serves();
@@ -227,6 +230,28 @@ impl Server {
         self.status.report_ready(context!(self, now), self.forwarding.servers.neighbours().len());
         self.health.check_soon();
         self.calls.retry_held();
+    }
+
+    /// Proposes the token of `acl.initial_token_file`, once in a term. Returns whether that is unresolved, since the calls
+    /// that have waited for a leader may need the token.
+    fn awaits_initial_token(&mut self) -> bool {
+        if self.leader.lacks_keys() && self.leader.initial_token == InitialToken::Unchecked {
+            let (state, ctx) = (self.current_state.load_full(), self.own_ctx());
+            let command = acl::initial_token(&self.settings.initial_token.0, &state, &ctx);
+            self.leader.initial_token = if command.is_some() { InitialToken::Proposed } else { InitialToken::Settled };
+            command.into_iter().for_each(|command| self.writes.propose_own(command, OwnProposal::InitialToken));
+        }
+        self.leader.initial_token == InitialToken::Proposed
+    }
+
+    pub(super) fn on_initial_token(&mut self, now: Instant, resolution: &Resolution) {
+        if let Resolution::Rejected(why) = resolution {
+            self.outputs.log(Level::Error, format!("the initial management token was not created: error={why:?}"));
+        }
+        if self.leader.initial_token == InitialToken::Proposed {
+            self.leader.initial_token = InitialToken::Settled;
+            self.begin_to_serve(now);
+        }
     }
 
     /// Reports readiness once another server leads and its address is known, so that calls can be forwarded.

@@ -81,6 +81,12 @@ pub struct Settings {
     pub advertise_http: String,
     /// Number of servers that bootstrap the cluster.
     pub bootstrap_expect: u64,
+    /// The keys that `holdfastd agent` turns on.
+    pub like_consul: crate::config::LikeConsul,
+    /// The secret of `acl.initial_token_file`; empty for none.
+    pub initial_token: Token,
+    /// On an agent whose process also runs a server, that server's advertised address and the one at which it listens.
+    pub own_server: Option<(String, std::net::SocketAddr)>,
     /// Settings of a relay; `None` for a server.
     pub relay: Option<Relay>,
     /// The stored registrations, with which a node agent starts.
@@ -216,6 +222,18 @@ impl Settings {
         self.http_names.iter().cloned().chain(further).collect()
     }
 
+    /// Returns the value of [`OriginPolicy::open_domain`](crate::api::http::OriginPolicy::open_domain).
+    pub(in crate::server) fn open_domain(&self) -> Option<String> {
+        self.like_consul.is_open.then(|| self.zone.domain.to_string())
+    }
+
+    /// Returns the secret with which an agent without a token opens its session: its node's. Only `holdfastd agent` runs
+    /// without a token by design.
+    pub(in crate::server) fn stand_in_token(&self) -> Option<&Token> {
+        let relay = self.relay.as_ref().filter(|relay| self.like_consul.is_open && relay.token.0.is_empty())?;
+        Some(&relay.node.as_ref()?.secret)
+    }
+
     /// Returns the settings that follow from the configuration alone.
     ///
     /// Fields that need the host, a file or a bound socket are left empty for the caller: the server's identity and
@@ -226,6 +244,8 @@ impl Settings {
             region: config.region.clone(),
             datacenter: config.datacenter.clone(),
             bootstrap_expect: config.bootstrap_expect,
+            like_consul: config.like_consul,
+            own_server: config.own_server.clone(),
             join: config.join.clone(),
             regions: config.regions.clone(),
             dead_server_after: config.dead_server_after,
@@ -288,6 +308,7 @@ impl Settings {
             local_networks: config.local_networks.clone(),
             dns_address: config.listen_dns.map(|address| address.ip()),
             dns_token: Token::default(),
+            initial_token: Token::default(),
             consul_token: Token::default(),
             enrolment: None,
             replica: ReplicaId(0),

@@ -8,12 +8,15 @@
 //! therefore be replaced, but only by a smaller set in ID order, and only after one of its own founders has announced a
 //! smaller set. That founder can never announce the old set again, so nobody can bootstrap it any more.
 //!
+//! With `cluster.count_any`, nothing rules out disjoint sets, as in Consul. A server that expects nothing then proposes no
+//! set, but promises one that names it.
+//!
 //! **Invariants:** everything announced in a hello is on disk; a server's promised set only ever gets smaller.
 
 use crate::base::id::ReplicaId;
 use crate::server::io::{ClusterFile, cluster_id_of};
 
-use super::table::PeerTable;
+use super::table::{HelloInfo, PeerTable};
 
 /// Whether `bootstrap_expect` is more than half of the `servers` that the configuration names.
 pub(super) fn is_majority(bootstrap_expect: u64, servers: usize) -> bool {
@@ -45,6 +48,8 @@ pub(super) struct Bootstrap {
     founded: bool,
     /// Whether the configuration allows this server to bootstrap.
     allowed: bool,
+    /// `cluster.count_any`
+    counts_any: bool,
 }
 
 /// The next step of bootstrap.
@@ -63,7 +68,26 @@ impl Bootstrap {
             kept.cluster_id = cluster_id_of(&[own_id.to_owned()]);
         }
         let own_id = own_id.to_owned();
-        Bootstrap { expect, own_id, kept, keeping: None, disk: Disk::Unread, founded: false, allowed }
+        Bootstrap {
+            expect,
+            own_id,
+            kept,
+            keeping: None,
+            disk: Disk::Unread,
+            founded: false,
+            allowed,
+            counts_any: false,
+        }
+    }
+
+    /// Like [`Bootstrap::new`], with `cluster.count_any`. `expect` may be 0.
+    pub(super) fn counting_any(expect: u64, own_id: &str, kept: ClusterFile) -> Bootstrap {
+        Bootstrap { counts_any: true, ..Bootstrap::new(expect, own_id, kept, true) }
+    }
+
+    /// Whether this server may wait for others although it names none.
+    pub(super) fn counts_any(&self) -> bool {
+        self.counts_any
     }
 
     /// Creates the state of a server that never bootstraps a cluster, and expects no founders.
@@ -212,17 +236,18 @@ impl Bootstrap {
         })
     }
 
-    /// Whether a server has no cluster yet and has the same `bootstrap_expect` as this one.
+    /// Whether a server has no cluster yet, and its `bootstrap_expect` agrees with this one's.
     fn fits(&self, table: &PeerTable, id: &str) -> bool {
-        table.hello_of(id).is_some_and(|hello| hello.cluster_id.is_empty() && hello.bootstrap_expect == self.expect)
+        let agrees = |expect: u64| expect == self.expect || (self.counts_any && expect.min(self.expect) == 0);
+        table.hello_of(id).is_some_and(|hello| hello.cluster_id.is_empty() && agrees(hello.bootstrap_expect))
     }
 
     /// Returns the smallest set that includes this server and that another server has promised.
     fn proposed<'a>(&self, table: &'a PeerTable) -> Option<&'a Vec<String>> {
-        let expect = usize::try_from(self.expect).ok()?;
         let proposed = table.peers().filter(|(id, _)| self.fits(table, id)).filter_map(|(id, peer)| {
-            let founders = &peer.hello.as_ref()?.founders;
-            let whole = founders.len() == expect && founders.is_sorted_by(|a, b| a < b);
+            let HelloInfo { founders, bootstrap_expect, .. } = peer.hello.as_ref()?;
+            let whole =
+                founders.len() as u64 == self.expect.max(*bootstrap_expect) && founders.is_sorted_by(|a, b| a < b);
             (whole && founders.contains(&self.own_id) && founders.contains(id)).then_some(founders)
         });
         proposed.min()
@@ -237,20 +262,22 @@ impl Bootstrap {
     }
 
     /// Makes the first promise: the set that another server proposed or, if enough servers are linked and this one has
-    /// the lowest ID, the servers with the lowest IDs.
+    /// the lowest ID of those that expect any, itself and the others with the lowest IDs.
     fn promise(&mut self, table: &PeerTable, is_linked: impl Fn(&str) -> bool) -> Option<BootstrapStep> {
         let expect = usize::try_from(self.expect).ok()?;
         let founders = match self.proposed(table) {
             Some(founders) => founders.clone(),
             None => {
                 let linked = |id: &&String| self.fits(table, id) && is_linked(id);
-                let others = table.peers().map(|(id, _)| id).filter(linked).cloned();
-                let mut unfounded: Vec<String> = others.chain([self.own_id.clone()]).collect();
-                unfounded.sort();
-                if unfounded.len() < expect || unfounded.first() != Some(&self.own_id) {
+                let mut unfounded: Vec<String> = table.peers().map(|(id, _)| id).filter(linked).cloned().collect();
+                let expects = |id: &String| table.hello_of(id).is_some_and(|hello| hello.bootstrap_expect > 0);
+                let others = expect.checked_sub(1).filter(|others| unfounded.len() >= *others)?;
+                if unfounded.iter().any(|id| *id < self.own_id && expects(id)) {
                     return None;
                 }
-                unfounded.truncate(expect);
+                unfounded.truncate(others);
+                unfounded.push(self.own_id.clone());
+                unfounded.sort();
                 unfounded
             }
         };
@@ -277,7 +304,7 @@ impl Bootstrap {
     /// Returns a message that tells operators what bootstrap is waiting for. `unanswered` are the addresses in
     /// `cluster.join` without a link.
     pub(super) fn missing(&self, table: &PeerTable, unanswered: &[&str]) -> String {
-        if self.expect == 0 {
+        if self.expect == 0 && !self.counts_any {
             return "this server has no data yet, and waits for another server of its cluster".to_owned();
         }
         if !self.allowed {
@@ -290,7 +317,11 @@ impl Bootstrap {
             let names = if known.is_empty() { "only this one".to_owned() } else { known.join(",") };
             let awaited =
                 if unanswered.is_empty() { String::new() } else { format!("; awaited: {}", unanswered.join(",")) };
-            return format!("waiting for {} servers, know {}: {names}{awaited}", self.expect, known.len() + 1);
+            let wanted = match self.expect {
+                0 => "a cluster, or for a server with bootstrap_expect to found one".to_owned(),
+                expect => format!("{expect} servers"),
+            };
+            return format!("waiting for {wanted}, know {}: {names}{awaited}", known.len() + 1);
         }
         let silent = self.kept.founders.iter().filter(|id| !self.has_agreed(table, id));
         let silent: Vec<&str> = silent.map(|id| table.peer(id).map_or(id, |peer| &peer.server.name).as_str()).collect();

@@ -128,6 +128,19 @@ impl Identity {
 }
 
 impl PeerMachine {
+    /// Returns the end of the remedy for a missing leader, if this server has moved: the others know only its former address.
+    pub(in crate::server) fn missing_names(&self) -> String {
+        if !self.identity.has_moved {
+            return String::new();
+        }
+        let silent = self.links.unanswered().join(",");
+        let silent = if silent.is_empty() { silent } else { format!("; no answer from: {silent}") };
+        format!(
+            "; this server's address has changed, so the names in cluster.join, or in Consul's -retry-join, must \
+             connect a majority{silent}"
+        )
+    }
+
     /// Decides whether the process at the other end of `conn` may use its ID.
     pub(super) fn verdict(&mut self, now: Instant, conn: ConnId, claimant: &ServerHello) -> Verdict {
         let id = &claimant.id;

@@ -134,6 +134,9 @@ impl PeerMachine {
         let allowed = is_majority(settings.bootstrap_expect, named + 1);
         let bootstrap = match settings.enrolment {
             Some(_) => Bootstrap::joining(&own.id, settings.cluster.clone()),
+            None if settings.like_consul.counts_any && !settings.is_relay() => {
+                Bootstrap::counting_any(settings.bootstrap_expect, &own.id, settings.cluster.clone())
+            }
             None => Bootstrap::new(settings.bootstrap_expect, &own.id, settings.cluster.clone(), allowed),
         };
         let rng = Rng::from_seed(settings.seed ^ settings.replica.0.rotate_left(17));
@@ -175,6 +178,7 @@ impl PeerMachine {
                 variables_max_bytes: settings.variables_max_bytes as u64,
                 locks_min_ttl_ms: u64::try_from(settings.locks_min_ttl.as_millis()).unwrap_or(u64::MAX),
                 consul_max_value_bytes: settings.consul_max_value_bytes as u64,
+                consul_allows: settings.like_consul.allows_by_default,
                 consul_namespace: match settings.consul_namespace.as_str() {
                     "default" => String::new(),
                     named => named.to_owned(),
@@ -202,7 +206,8 @@ impl PeerMachine {
 
     /// Returns the time at which [`PeerMachine::on_due`] must next be called.
     pub(super) fn next(&self) -> Option<Instant> {
-        let waiting = (self.bootstrap.is_waiting() && !self.links.is_empty()).then_some(self.waiting_at);
+        let awaits_others = !self.links.is_empty() || self.bootstrap.counts_any();
+        let waiting = (self.bootstrap.is_waiting() && awaits_others).then_some(self.waiting_at);
         let names = self.links.names_due().filter(|_| self.lacks_peers());
         self.links.next().into_iter().chain(waiting).chain(names).chain(self.check_at).chain(self.identity.next()).min()
     }

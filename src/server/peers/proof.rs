@@ -5,13 +5,15 @@
 //! contents of both first hellos: server IDs, cluster IDs, challenges, and which side dialled. A proof therefore cannot
 //! be replayed on another link or reflected to its sender. It never contains the secret itself.
 //!
-//! **Invariant:** once every member has had a secret, a server is admitted only on the strength of its proof.
+//! **Invariant:** once every member has had a secret, a server is admitted only on the strength of its proof, unless
+//! `cluster.admit` is `all`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ring::hmac;
 
 use crate::base::id::ConnId;
+use crate::config::Admit;
 use crate::conn::Security;
 use crate::server::io::{ClusterSecrets, Settings};
 use crate::wire::raft::{Hello, KeyFile, SecretFile};
@@ -75,6 +77,7 @@ pub(super) struct Proofs {
     /// The secret file being written, if any.
     keeping: Option<SecretFile>,
     given: KeyFile,
+    admit: Admit,
     /// Whether the cluster is bootstrapped by several servers.
     names_others: bool,
     by_certificate: bool,
@@ -105,7 +108,8 @@ impl Proofs {
             kept,
             keeping: None,
             given,
-            names_others: settings.bootstrap_expect > 1 || settings.enrolment.is_some(),
+            admit: settings.like_consul.admit,
+            names_others: settings.bootstrap_expect != 1 || settings.enrolment.is_some(),
             by_certificate: false,
             has_cluster: !settings.cluster.cluster_id.is_empty(),
             members: None,
@@ -155,9 +159,14 @@ impl Proofs {
         }
     }
 
-    /// Returns a cluster's first secret: the operator's, or else a new one.
+    /// Returns a cluster's first secret: the operator's, or else a new one. A secret that admits servers for as long as
+    /// it is configured must not outlast that as the cluster's own.
     pub(super) fn first_secret(&mut self) -> KeyFile {
-        if self.given.0.is_empty() { self.fresh_secret() } else { self.given.clone() }
+        if self.given.0.is_empty() || self.admit == Admit::File { self.fresh_secret() } else { self.given.clone() }
+    }
+
+    pub(super) fn admits_only_by_secret(&self) -> bool {
+        self.admit == Admit::Secret
     }
 
     pub(super) fn fresh_secret(&mut self) -> KeyFile {
@@ -259,7 +268,7 @@ impl Proofs {
         };
         // A secret from the members supersedes the operator's, which may have been rotated because it leaked.
         let in_force = if self.kept.number == 0 { &self.given } else { &self.kept.secret };
-        if shows(in_force) {
+        if self.admit == Admit::All || shows(in_force) || (self.admit == Admit::File && shows(&self.given)) {
             ProvedSecret::Secret
         } else if shows(&self.kept.before) {
             ProvedSecret::Before
@@ -293,6 +302,7 @@ impl Proofs {
         match self.shown(conn) {
             ProvedSecret::Secret => true,
             ProvedSecret::Before => self.is_member(replica),
+            ProvedSecret::Nothing if self.admit == Admit::File => false,
             ProvedSecret::Nothing => {
                 !self.kept.is_strict && self.is_member(replica) || is_named && self.is_bootstrapping()
             }

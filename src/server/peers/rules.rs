@@ -1,5 +1,5 @@
-//! Handles differences in settings that must be equal on all servers: `acl.enabled`, `consul.namespace`,
-//! `variables.max_size`, `locks.min_ttl` and `consul.max_value_size`.
+//! Handles differences in settings that must be equal on all servers: `acl.enabled`, `consul.default_policy`,
+//! `consul.namespace`, `variables.max_size`, `locks.min_ttl` and `consul.max_value_size`.
 //!
 //! Servers exchange these rules in their hellos. A server that accepts more than another voter does not lead. A server
 //! without ACLs among servers with ACLs does not answer requests either: it forwards everything to the leader, which
@@ -16,9 +16,10 @@ use super::Peers;
 
 /// Returns a sort key that is higher for stricter rules. ACLs rank first, and the order is total, so any set of servers
 /// has a strictest one. A named namespace ranks above the default, which a forgotten server has.
-fn strictness(rules: &Rules) -> (bool, &str, Reverse<u64>, u64, Reverse<u64>) {
+fn strictness(rules: &Rules) -> (bool, bool, &str, Reverse<u64>, u64, Reverse<u64>) {
     (
         rules.acl_enabled,
+        !rules.consul_allows,
         &rules.consul_namespace,
         Reverse(rules.variables_max_bytes),
         rules.locks_min_ttl_ms,
@@ -34,6 +35,9 @@ fn value_bytes(rules: &Rules) -> u64 {
 fn difference((name, own): (&str, &Rules), (other, others): (&str, &Rules)) -> String {
     let (key, here, there) = if own.acl_enabled != others.acl_enabled {
         ("acl.enabled", own.acl_enabled.to_string(), others.acl_enabled.to_string())
+    } else if own.consul_allows != others.consul_allows {
+        let shown = |allows: bool| if allows { "allow" } else { "deny" }.to_owned();
+        ("consul.default_policy", shown(own.consul_allows), shown(others.consul_allows))
     } else if own.consul_namespace != others.consul_namespace {
         let shown = |name: &str| if name.is_empty() { "default" } else { name }.to_owned();
         ("consul.namespace", shown(&own.consul_namespace), shown(&others.consul_namespace))
@@ -91,8 +95,9 @@ impl Peers {
             Some(difference((&entry.name, own), (other.name, other.rules)))
         };
         let all: Vec<Option<String>> = entries.iter().map(lax).collect();
-        let is_open = !machine.rules.acl_enabled
-            && stricter(&machine.rules, &known, count).is_some_and(|other| other.rules.acl_enabled);
+        let closed = |rules: &Rules| (rules.acl_enabled, rules.acl_enabled && !rules.consul_allows);
+        let is_open =
+            stricter(&machine.rules, &known, count).is_some_and(|other| closed(other.rules) > closed(&machine.rules));
         // No member has reported its rules yet. If ACLs were ever bootstrapped, the others may require tokens.
         let members = entries.iter().filter(|entry| entry.is_member && entry.id != cx.settings.server_id);
         let has_hello = |entry: &ServerEntry| machine.peer_table.hello_of(&entry.id).is_some();

@@ -34,7 +34,7 @@ impl PeerMachine {
         let kept = self.proofs.kept().clone();
         if kept.number == 0 {
             let secret = self.proofs.first_secret();
-            self.log(Level::Info, "the cluster has a secret now: new servers need it to join".to_owned());
+            self.log_secret("the cluster has a secret now: new servers need it to join");
             let is_strict = self.others().is_empty() || self.proofs.starts_strict;
             return self.next_secret(term, SecretFile { secret, is_strict, ..kept });
         }
@@ -45,7 +45,7 @@ impl PeerMachine {
             return;
         }
         if lacking.is_empty() && !(kept.is_strict && kept.before.0.is_empty()) {
-            self.log(Level::Info, "all members have the cluster's secret: servers without it are refused".to_owned());
+            self.log_secret("all members have the cluster's secret: servers without it are refused");
             return self.next_secret(term, SecretFile { before: KeyFile::default(), is_strict: true, ..kept });
         }
         for replica in lacking {
@@ -97,6 +97,13 @@ impl PeerMachine {
         self.proofs.is_bootstrapping()
             && others
                 .any(|(id, peer)| peer.belongs_to(self.cluster_id()) && peer.beat.last_index == 0 && self.may_join(id))
+    }
+
+    /// Logs a line about the secret, unless `cluster.admit` makes it untrue.
+    fn log_secret(&mut self, text: &str) {
+        if self.proofs.admits_only_by_secret() {
+            self.log(Level::Info, text.to_owned());
+        }
     }
 
     fn others(&self) -> Vec<u64> {

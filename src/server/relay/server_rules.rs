@@ -116,11 +116,17 @@ impl ServerRules {
         self.acls.is_some_and(|acls| acls != Acls::Off)
     }
 
+    /// Whether the servers are known to require no tokens.
+    pub(in crate::server) fn lacks_acls(&self) -> bool {
+        self.acls == Some(Acls::Off)
+    }
+
     /// Returns the origin policy of the servers, with the relay's own names and origins. Until the servers have
     /// answered, it is the strict one of servers without ACLs.
     pub(in crate::server) fn origin_policy(&self, settings: &Settings) -> Arc<OriginPolicy> {
         let trusted = settings.http_origins.iter().chain(&self.origins).cloned().collect();
-        Arc::new(OriginPolicy { acl_enabled: self.has_acls(), names: settings.http_names.clone(), trusted })
+        let (names, open_domain) = (settings.http_names.clone(), settings.open_domain());
+        Arc::new(OriginPolicy { acl_enabled: self.has_acls(), names, trusted, open_domain })
     }
 
     /// Sends the call that is due.
@@ -232,7 +238,7 @@ impl ServerRules {
     }
 
     /// Returns the condition that follows from the relay's region or token, if any.
-    pub(in crate::server) fn condition(&self, forwarding: &Forwarding, is_enrolled: bool) -> Option<Condition> {
+    pub(in crate::server) fn condition(&self, forwarding: &Forwarding, settings: &Settings) -> Option<Condition> {
         if let Some(regions) = &self.other_regions {
             let cause = match regions.as_slice() {
                 [] => "the servers are of another region".to_owned(),
@@ -242,7 +248,7 @@ impl ServerRules {
             let remedy = "set region in the relay's configuration to that of the servers, and restart the relay";
             return Some(Condition::unavailable("wrong_region", cause, remedy));
         }
-        let give_token = if is_enrolled {
+        let give_token = if settings.enrolment.is_some() {
             "run \"holdfast join\" with a valid join token, and restart an agent that was set up with --dir"
         } else {
             "put a valid token into relay.token_file and reload the relay"
@@ -250,7 +256,9 @@ impl ServerRules {
         let (why, remedy) = match self.acls {
             // Nomad servers have no sessions, so the token is of no use there.
             _ if forwarding.fronts_nomad() => return None,
-            Some(Acls::Missing) => ("the servers have ACLs and the relay has no token", give_token),
+            Some(Acls::Missing) if settings.stand_in_token().is_none() => {
+                ("the servers have ACLs and the relay has no token", give_token)
+            }
             Some(Acls::Refused) if forwarding.accepted_token.is_some() && !forwarding.stamps.is_denied => {
                 let cause = "the servers refuse the new token of relay.token_file, so the previous one stays in use";
                 return Some(Condition::degraded("relay_token_refused", cause, give_token));

@@ -153,7 +153,7 @@ arrays! {
     MetServer { id, rpc_addr }
     Acknowledged { replica, index }
     SecretFile { number, secret, before, is_strict }
-    Rules { acl_enabled, variables_max_bytes, locks_min_ttl_ms; consul_namespace, consul_max_value_bytes }
+    Rules { acl_enabled, variables_max_bytes, locks_min_ttl_ms; consul_namespace, consul_max_value_bytes, consul_allows }
     ServerHello { id, replica, name, region, datacenter, rpc_addr, http_addr, build, since }
     Beat {
         number, term, applied, last_index, leader, leaving, digest_index, digest;

@@ -98,6 +98,7 @@ fn rules(n: u64) -> Rules {
         locks_min_ttl_ms: n / 2,
         consul_namespace: n.to_string(),
         consul_max_value_bytes: n,
+        consul_allows: n % 2 == 1,
     }
 }
 

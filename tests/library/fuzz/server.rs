@@ -99,6 +99,8 @@ pub fn ctx() -> Ctx {
         ..ServerEntry::default()
     };
     let info = ServerInfo {
+        is_open: false,
+        consul_default: Default::default(),
         is_enrolled: false,
         name: "hf1".into(),
         id: nodes::node_id(99),

@@ -30,7 +30,7 @@ fn a_lent_token_changes_the_node_only_over_loopback() {
     for (token, is_loopback, is_permitted) in
         [(None, false, false), (None, true, true), (Some("own"), false, true), (Some("admin"), false, true)]
     {
-        rig.peer = Peer { is_local: true, is_loopback, has_acls: true };
+        rig.peer = Peer { is_local: true, is_loopback, is_open: false, has_acls: true };
         let result = call(&mut rig, token, maintain());
         assert_eq!(result.is_ok(), is_permitted, "{token:?} {is_loopback}: {result:?}");
     }

@@ -30,6 +30,10 @@ pub(crate) struct ConsulAgent {
     pub(crate) advertised: String,
     /// `consul.max_value_size`, which also limits the body of a transaction.
     pub(crate) max_value_bytes: usize,
+    /// Whether the relay's process also runs a server.
+    pub(crate) is_beside_server: bool,
+    /// `consul.ui`
+    pub(crate) has_ui: bool,
     /// The relay's own node, if it has one.
     pub(crate) node: Option<ConsulNode>,
 }
@@ -64,7 +68,7 @@ impl ConsulRequest<'_> {
         let address = address.map_or_else(|| agent.host.clone(), |address| address.to_string());
         let id = agent.node.as_ref().map(|node| &node.id).or(agent.server_id.as_ref()).map_or("", String::as_str);
         let port = agent.advertised.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(0);
-        let (datacenter, is_server) = (&*agent.datacenter, agent.server_id.is_some());
+        let (datacenter, is_server) = (&*agent.datacenter, agent.server_id.is_some() || agent.is_beside_server);
         let member = Member { id, name, address: &address, port, datacenter, is_server, status: ServerStatus::Alive };
         let json = json!({
             "Config": {

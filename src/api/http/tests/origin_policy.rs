@@ -6,6 +6,7 @@ use crate::base::host::{Host, TrustedOrigin};
 fn visitors(acl_enabled: bool) -> OriginPolicy {
     let trusted = ["https://tools.example", "hf.home.arpa"];
     OriginPolicy {
+        open_domain: None,
         acl_enabled,
         names: vec![Host::parse("hf1").unwrap(), Host::parse("10.0.0.1").unwrap()],
         trusted: trusted.iter().map(|text| TrustedOrigin::parse(text).unwrap()).collect(),

@@ -3,6 +3,8 @@
 import { refusal } from './rights.js';
 import { holdPermit } from './windows.js';
 
+/** The start of every path. Consul's port serves the API below the page. */
+const API = document.documentElement.dataset.api ?? '';
 const KEY = 'holdfast-token';
 let token = sessionStorage.getItem(KEY) ?? '';
 
@@ -66,7 +68,7 @@ async function request(method, path, { body, signal, secret = token, timeout = T
 	const timer = setTimeout(() => late.abort(), timeout);
 	let reply;
 	try {
-		reply = await fetch(path, {
+		reply = await fetch(API + path, {
 			method, headers, body: body === undefined || body instanceof Uint8Array ? body : JSON.stringify(body), cache: 'no-store',
 			signal: signal ? AbortSignal.any([signal, late.signal]) : late.signal,
 		});

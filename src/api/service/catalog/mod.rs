@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, body, coded};
-use crate::api::auth::access::{Authorization, access};
+use crate::api::auth::access::{Authorization, consul_access};
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
 use crate::api::memory::ListLimit;
@@ -51,7 +51,7 @@ pub(in crate::api) fn node_named<'a>(name: &str, state: &'a State, ctx: &'a Ctx)
 /// Holdfast.AgentService at a server: tells an agent what its caller may do.
 pub(in crate::api) fn rights(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let AgentServiceRequest { names, node_id, query, .. } = arguments(request)?;
-    let (access, namespace) = (access(&query.auth_token, state, ctx)?, &ctx.server.consul_namespace);
+    let (access, namespace) = (consul_access(&query.auth_token, state, ctx)?, &ctx.server.consul_namespace);
     let allowed = |allows: fn(&Acl, &str, &str) -> bool| -> Vec<String> {
         let asked = names.iter().take(2 * SERVICES_PER_NODE_MAX);
         asked.filter(|name| allows(&access.acl, namespace, name)).cloned().collect()
@@ -79,7 +79,8 @@ pub(in crate::api) fn rights(request: &Request<'_>, state: &State, ctx: &Ctx) ->
 pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let mut args: CatalogRequest = arguments(request)?;
     args.name.make_ascii_lowercase();
-    let (access, namespace) = (access(&args.query.auth_token, state, ctx)?, ctx.server.consul_namespace.as_str());
+    let (access, namespace) =
+        (consul_access(&args.query.auth_token, state, ctx)?, ctx.server.consul_namespace.as_str());
     let view = view::base(&args.view);
     access.require(view != view::ENDPOINTS || access.acl.reads_service(namespace, &args.name))?;
     access.require(!matches!(view, view::NODE_ENDPOINTS | view::ALIAS) || access.acl.node_read())?;

@@ -9,14 +9,14 @@ use crate::base::network::Network;
 use crate::base::service::recursion::RecursionOptions;
 use crate::base::suggest::{shell_path, shell_word};
 use crate::cli::args::JoinArgs;
-use crate::cli::consul::values::{ConsulSettings, Loss};
 use crate::cli::enrolment::agent_settings::{AgentSettings, DEFAULT_DATACENTER};
 use crate::cli::enrolment::machine::{ConsulPort, Machine, Plan};
 use crate::cli::{Failure, output};
 use crate::config::node::consul::Fate;
 use crate::console::log_line;
+use crate::edge::consul::values::{ConsulSettings, Loss};
 use crate::edge::enrolment::store::Credentials;
-use crate::edge::net::own_address::machine_addresses;
+use crate::edge::net::own_address::{machine_addresses, route_source};
 use crate::edge::node::services_dir;
 
 /// Consul's settings, and the command line that they complete.
@@ -88,6 +88,7 @@ impl TakeOver {
                         of Consul's servers running until no program asks them";
             warnings.push(text.to_owned());
         }
+        consul.has_address_template &= address.is_none();
         consul.address = address.or(consul.address);
         let has_consuls_name = args.machine.name.is_none() && consul.name.is_some();
         args.machine.name = args.machine.name.or(consul.name.take());
@@ -127,7 +128,7 @@ impl TakeOver {
         &self,
         machine: &Machine,
         kept: Option<&Credentials>,
-        region: &str,
+        (region, servers): (&str, &[String]),
         plan: &mut Plan,
     ) -> Result<(), Failure> {
         if let Some(name) = kept.map(|it| &it.record.name).filter(|name| self.has_consuls_name && **name != plan.name) {
@@ -147,11 +148,14 @@ impl TakeOver {
             true => plan.agent.local_networks.clone(),
             false => self.local_networks(&plan.agent.local_networks, &mut warnings)?,
         };
+        // A template is evaluated only now. An agent without an address finds this one itself, also after it has changed.
+        let routed = servers.iter().filter_map(|server| route_source(server.parse::<SocketAddr>().ok()?.ip()).ok());
+        let is_routed = consul.has_address_template && routed.into_iter().any(|own| Some(own) == consul.address);
         plan.agent = AgentSettings {
             datacenter: consul.datacenter.clone().unwrap_or_else(|| DEFAULT_DATACENTER.to_owned()),
             zone: consul.zone.clone(),
             recursion: recursion(&consul.recursors, &plan.agent.recursion, machine.is_edited()),
-            address: consul.address.or(plan.agent.address),
+            address: if is_routed && !machine.is_edited() { None } else { consul.address.or(plan.agent.address) },
             meta: consul.meta.clone(),
             services_dir: Some(self.dir.clone()),
             allows_commands: consul.allows_commands,

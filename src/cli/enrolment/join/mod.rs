@@ -71,7 +71,8 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
     let listens_on_link = resolver::needs_link_listener(args, &machine, &plan);
     plan.agent.dns.retain(|address| address.ip() != LINK_ADDRESS || machine.is_edited());
     if let Some(take_over) = &take_over {
-        take_over.apply(&machine, kept, region, &mut plan)?;
+        let servers = kept.map(|kept| &kept.record.servers).or(token.as_ref().map(|token| &token.servers));
+        take_over.apply(&machine, kept, (region, servers.map_or(&[], Vec::as_slice)), &mut plan)?;
     }
     if listens_on_link {
         resolver::add_link_listener(&mut plan);

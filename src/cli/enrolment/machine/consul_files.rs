@@ -6,10 +6,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::base::suggest::{shell_path, shell_word};
-use crate::cli::consul::values::quoted;
 use crate::cli::enrolment::agent_settings::AgentSettings;
 use crate::cli::{Failure, output};
 use crate::config::{Config, Overrides};
+use crate::edge::consul::values::quoted;
 use crate::edge::node::services_dir;
 use crate::edge::sys::as_user::as_member;
 use crate::edge::sys::service_user::{self, GROUPS, USERS};

@@ -25,8 +25,11 @@ impl Server {
         let from = active.query.caller.peer.ip().to_canonical();
         let (is_loopback, is_own) =
             (from.is_loopback(), is_in_local_network && relay.agent.node_address() == Some(from));
-        let peer =
-            Peer { is_local: is_loopback || is_in_local_network, is_loopback, has_acls: relay.server_rules.has_acls() };
+        let (is_open, has_acls) =
+            (is_in_local_network && self.settings.like_consul.is_open, relay.server_rules.has_acls());
+        // Until the servers have told their rules, they may have ACLs.
+        let is_loopback = is_loopback || (is_open && relay.server_rules.lacks_acls());
+        let peer = Peer { is_local: is_loopback || is_in_local_network, is_loopback, is_open, has_acls };
         match AgentServiceRequest::from_bytes(&active.query.body) {
             Ok(request) if request.action == action::RELOAD => {
                 return self.reloads.reload_services(context!(self, now), id, is_loopback || is_own);

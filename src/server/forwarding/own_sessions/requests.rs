@@ -53,7 +53,8 @@ impl Forwarding {
         }
         let relay = cx.settings.relay.as_ref();
         let auth_token =
-            relay.map(|relay| self.accepted_token.as_ref().unwrap_or(&relay.token).0.clone()).unwrap_or_default();
+            self.accepted_token.as_ref().or(cx.settings.stand_in_token()).or(relay.map(|relay| &relay.token));
+        let auth_token = auth_token.map(|token| token.0.clone()).unwrap_or_default();
         let region = cx.settings.region.clone();
         let write = WriteRequest { region, forwarded: true, auth_token, ..WriteRequest::default() };
         let (purpose, method, body) = match action {

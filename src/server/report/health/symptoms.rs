@@ -129,8 +129,7 @@ impl Observations {
         }
         certain.extend(subjects.peers.identity_conditions());
         certain.extend(super::database::condition(cx.leader));
-        let is_enrolled = cx.settings.enrolment.is_some();
-        certain.extend(subjects.relay.and_then(|relay| relay.server_rules.condition(subjects.forwarding, is_enrolled)));
+        certain.extend(subjects.relay.and_then(|relay| relay.server_rules.condition(subjects.forwarding, cx.settings)));
         // Each of the above explains why there is no leader to be reached.
         let is_explained = certain.iter().any(|condition| condition.severity == Severity::Unavailable);
         let mut symptoms = Vec::new();
@@ -294,6 +293,7 @@ impl Observations {
         if !awaited.is_empty() {
             remedy = format!("{remedy}; awaited: {}", awaited.join(","));
         }
+        remedy.push_str(&peers.machine.missing_names());
         Condition::unavailable("no_leader", "no leader", remedy)
     }
 

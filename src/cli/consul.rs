@@ -1,9 +1,6 @@
 //! `holdfast consul check`: says what a node agent would make of a directory of Consul's files. Prints no value of a
 //! setting, since it may be secret.
 
-mod settings;
-pub(in crate::cli) mod values;
-
 use std::fs;
 use std::io::Write;
 use std::path::Path;
@@ -14,11 +11,10 @@ use crate::base::secret;
 use crate::cli::args::ConsulCommand;
 use crate::cli::{Context, Exit, Failure, output};
 use crate::config::node::consul::{ConsulFiles, Fate, Note};
+use crate::edge::consul::values::{ConsulSettings, Loss};
+use crate::edge::consul::verdicts::{self, Verdict};
 use crate::edge::daemon::host_name;
 use crate::edge::node::services_dir;
-
-use self::settings::Verdict;
-use self::values::{ConsulSettings, Loss};
 
 fn judge(note: &Note) -> (Verdict, &str) {
     match &note.fate {
@@ -27,7 +23,7 @@ fn judge(note: &Note) -> (Verdict, &str) {
             (Verdict::Served, "needs node.allow_commands, which join takes from enable_local_script_checks")
         }
         Fate::Lost(why) | Fate::Fault(why) => (Verdict::Lost, why.as_str()),
-        Fate::Setting { is_off } => match settings::judge(&note.subject) {
+        Fate::Setting { is_off } => match verdicts::judge(&note.subject) {
             (Verdict::Lost, _) if *is_off => (Verdict::Unneeded, "the value turns nothing on"),
             judged => judged,
         },

@@ -1,25 +1,27 @@
 //! The settings of Consul's agent, and what takes the place of each.
 
-use self::Verdict::{Lost, Replaced, Unneeded};
+use self::Verdict::{Lost, Protection, Replaced, Unneeded};
 
 /// The verdict on a definition or a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     Served,
     /// A setting or a command of holdfast does the same.
     Replaced,
     /// The setting concerns a mechanism that holdfast does without.
     Unneeded,
     Lost,
+    /// The setting protects the cluster, so `holdfastd agent` does not start without it.
+    Protection,
 }
 
 impl Verdict {
-    pub(super) fn word(self) -> &'static str {
+    pub(crate) fn word(self) -> &'static str {
         match self {
             Verdict::Served => "served",
             Replaced => "replaced",
             Unneeded => "unneeded",
-            Lost => "lost",
+            Lost | Protection => "lost",
         }
     }
 }
@@ -48,6 +50,7 @@ const SETTINGS: &[(&str, Verdict, &str)] = &[
     ("limits", Replaced, "the table limits"),
     ("autopilot", Replaced, "cluster.dead_server_after"),
     ("max_query_time default_query_time", Replaced, "rpc.max_query_time and rpc.default_query_time"),
+    ("session_ttl_min", Replaced, "locks.min_ttl"),
     ("auto_reload_config", Lost, "files are read only at a reload"),
     ("encrypt encrypt_* gossip_* serf_* disable_keyring_file", Unneeded, "there is no gossip"),
     ("retry_interval retry_max rejoin_after_leave", Unneeded, "an agent tries until a server answers"),
@@ -74,14 +77,71 @@ const SETTINGS: &[(&str, Verdict, &str)] = &[
         Lost,
         "other datacenters are not served",
     ),
+    (
+        "cache discovery_max_stale use_streaming_backend rpc experiments server_rejoin_age_max disable_kv_key_validation \
+         disable_http_unprintable_char_filter",
+        Unneeded,
+        "the setting tunes Consul's own workings",
+    ),
+    ("license_* reporting snapshot_agent", Unneeded, "the setting belongs to another of Consul's products"),
+    ("ui_dir ui_content_path", Lost, "the web page is built in, and is at /ui/"),
+    ("read_replica non_voting_server", Lost, "every server votes"),
+    ("primary_gateways* reconnect_timeout_wan", Lost, "other datacenters are not served"),
+    ("xds default_intention_policy", Lost, "the service mesh is not served"),
     ("partition segment segments", Lost, "partitions and segments are not served"),
 ];
 
+const NO_TLS: &str = "holdfastd agent has no TLS, and does not start without this protection; set up a cluster with TLS \
+                      by \"holdfast init\" and \"holdfast join\", as holdfast-container(7) shows";
+const NO_FILTER: &str = "holdfast has no such restriction, and does not start without it; remove the setting, and use \
+                         ACLs or a firewall";
+
+/// The verdicts of `holdfastd agent` that differ from those in [`SETTINGS`]. A name covers all below it.
+const OF_AGENT: &[(&str, Verdict, &str)] = &[
+    ("verify_* tls.defaults.verify_* tls.internal_rpc.verify_* tls.https.verify_*", Protection, NO_TLS),
+    (
+        "auto_encrypt.tls auto_encrypt.allow_tls auto_config.enabled auto_config.authorization.enabled",
+        Protection,
+        NO_TLS,
+    ),
+    ("http_config.allow_write_http_from http_config.block_endpoints serf_lan_allowed_cidrs", Protection, NO_FILTER),
+    ("tls ca_file ca_path cert_file key_file server_name tls_*", Lost, "holdfastd agent has no TLS"),
+    ("acl.enable_key_list_policy acl_enable_key_list_policy", Lost, "a token that may read keys may list them"),
+    ("acl acl_* enable_acl_replication", Unneeded, "the servers check every token"),
+    ("connect.enabled", Lost, "the service mesh is not served"),
+    ("ui_config.dir ui_config.content_path", Lost, "the web page is built in, and is at /ui/"),
+    ("ui_config", Lost, "the web page has no such setting"),
+    ("http_config.response_headers", Replaced, "listen.http_origins"),
+    ("http_config.use_cache log_rotate_* syslog_facility", Unneeded, "the setting tunes Consul's own workings"),
+    ("log_* enable_syslog", Lost, "the log goes to standard error, as text"),
+];
+
+/// Whether a name in a table stands for this path, or for a setting above it.
+pub(super) fn covers(name: &str, path: &str) -> bool {
+    match name.strip_suffix('*') {
+        Some(start) => path.starts_with(start),
+        None => path.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.')),
+    }
+}
+
+/// Returns the verdict of `holdfastd agent` on a value that it does not translate, between the start of the path that
+/// the verdict concerns and its detail.
+pub(super) fn judge_path(path: &str) -> (&str, Verdict, &'static str) {
+    let start = |parts: usize| path.match_indices('.').nth(parts).map_or(path, |(at, _)| &path[..at]);
+    let own = OF_AGENT.iter().find_map(|(names, verdict, detail)| {
+        let name = names.split(' ').find(|name| covers(name, path))?;
+        Some((start(name.matches('.').count()), *verdict, *detail))
+    });
+    own.unwrap_or_else(|| {
+        let (verdict, detail) = judge(start(0));
+        (start(0), verdict, detail)
+    })
+}
+
 /// Returns the verdict on a setting, and its detail.
-pub(super) fn judge(name: &str) -> (Verdict, &'static str) {
+pub(crate) fn judge(name: &str) -> (Verdict, &'static str) {
     let name = name.to_ascii_lowercase();
-    let fits = |known: &str| known.strip_suffix('*').map_or(known == name, |start| name.starts_with(start));
-    let found = SETTINGS.iter().find(|(names, ..)| names.split(' ').any(fits));
+    let found = SETTINGS.iter().find(|(names, ..)| names.split_whitespace().any(|known| covers(known, &name)));
     found.map_or((Lost, "holdfast has no such setting"), |(_, verdict, detail)| (*verdict, *detail))
 }
 
@@ -92,7 +152,7 @@ mod tests {
 
     #[test]
     fn every_named_replacement_is_a_key() {
-        let words = SETTINGS.iter().flat_map(|(_, _, detail)| detail.split([' ', ',', ';']));
+        let words = SETTINGS.iter().chain(OF_AGENT).flat_map(|(_, _, detail)| detail.split([' ', ',', ';']));
         for word in words.filter(|word| word.contains(['.', '_'])) {
             assert!(KEYS.iter().any(|key| key.name.trim_end_matches(".*") == word), "{word}");
         }

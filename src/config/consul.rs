@@ -1,0 +1,110 @@
+//! The settings with which holdfast behaves as Consul does. `holdfastd agent` sets them, and all are off by default.
+
+use std::path::PathBuf;
+
+use super::Config;
+use super::reader::Values;
+use crate::base::secret::Token;
+
+/// `cluster.admit`: the servers that may join a cluster, besides those that have its secret.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Admit {
+    /// No others.
+    #[default]
+    Secret,
+    /// Those that have the secret of `cluster.secret_file`, which is then never the cluster's own.
+    File,
+    /// Every server.
+    All,
+}
+
+/// The keys that decide how servers find together, and what callers may do.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LikeConsul {
+    /// `cluster.count_any`
+    pub counts_any: bool,
+    /// `cluster.admit`
+    pub admit: Admit,
+    /// `consul.open`
+    pub is_open: bool,
+    /// Whether `consul.default_policy` is `allow`.
+    pub allows_by_default: bool,
+    /// `consul.ui`
+    pub has_ui: bool,
+    /// `consul.start_empty`
+    pub may_start_empty: bool,
+}
+
+impl LikeConsul {
+    pub(super) fn read(values: &Values) -> LikeConsul {
+        LikeConsul {
+            counts_any: values.flag("cluster.count_any"),
+            admit: match values.text("cluster.admit").as_deref() {
+                Some("file") => Admit::File,
+                Some("all") => Admit::All,
+                _ => Admit::Secret,
+            },
+            is_open: values.flag("consul.open"),
+            allows_by_default: values.text("consul.default_policy").as_deref() == Some("allow"),
+            has_ui: values.flag("consul.ui"),
+            may_start_empty: values.flag("consul.start_empty"),
+        }
+    }
+}
+
+/// Secrets from Consul's settings, each of which stands in for the file of a key that is not set. They are never
+/// written to disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct GivenSecrets {
+    /// For `cluster.secret_file`.
+    pub(crate) cluster: Token,
+    /// For `acl.initial_token_file`.
+    pub(crate) initial: Token,
+    /// For `consul.token_file`.
+    pub(crate) consul: Token,
+    /// For `dns.token_file`.
+    pub(crate) dns: Token,
+    /// For `node.token_file`.
+    pub(crate) node: Token,
+}
+
+/// The configuration that Consul's command line names.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ConsulSources {
+    /// Each `-config-file` and `-config-dir`, in their order.
+    pub(crate) paths: Vec<PathBuf>,
+    /// Whether files are read whatever their names end with, as after `-config-format`.
+    pub(crate) reads_any_name: bool,
+    /// Each `-hcl`, which may contain secrets.
+    pub(crate) texts: Vec<Token>,
+}
+
+/// The warning about `consul.open` without ACLs.
+pub(crate) const OPEN: &str =
+    "the cluster is open: it has no ACLs, so whoever reaches its ports may read and change everything";
+
+impl Config {
+    /// Returns a warning for each door that these keys open on a server.
+    pub(super) fn open_doors(&self) -> impl Iterator<Item = String> {
+        let LikeConsul { admit, is_open, allows_by_default, .. } = self.like_consul;
+        let doors = [
+            (is_open && !self.acl_enabled, OPEN),
+            (
+                allows_by_default && self.acl_enabled,
+                "the default policy is allow: callers without a token may read and change keys, sessions and services",
+            ),
+            (
+                admit == Admit::All,
+                "servers are admitted without a secret: whoever reaches the RPC port may join, and read everything",
+            ),
+            (
+                admit == Admit::File,
+                "the key in Consul's encrypt, or in cluster.secret_file, admits servers: its holders can read everything",
+            ),
+        ];
+        let is_server = self.relay.is_none();
+        doors.into_iter().filter(move |(is_open, _)| *is_open && is_server).map(|(_, text)| text.to_owned())
+    }
+}

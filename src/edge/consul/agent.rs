@@ -1,0 +1,348 @@
+//! Translates the command line and the files of `consul agent` into holdfast's configuration keys.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use base64::Engine;
+
+use super::flags::{CommandLine, parse_flag};
+use super::reader::{Given, Reader};
+use super::values::{ConsulSettings, parse_ip, quoted};
+use super::verdicts::{self, Verdict};
+use crate::base::secret::{self, Token};
+use crate::base::time::{format_duration, parse_go_duration};
+use crate::config::consul::{ConsulSources, GivenSecrets, OPEN};
+use crate::config::node::consul::Fate;
+use crate::config::{CONSUL_VALUE_BYTES_MAX, Overrides};
+use crate::edge::net::interfaces::InterfaceAddress;
+use crate::edge::node::services_dir;
+use crate::edge::storage::files::SERVER_ID_FILE;
+
+/// Consul's default ports for its servers and for gossip.
+const SERVER_PORT: u16 = 8300;
+const GOSSIP_PORT: u16 = 8301;
+/// The least value of `locks.min_ttl`.
+const TTL_MIN: std::time::Duration = std::time::Duration::from_secs(2);
+/// The directory of holdfast's data in Consul's.
+const OWN_DIR: &str = "holdfast";
+/// The files or directories in which a Consul server keeps its log.
+const RAFT_DATA: [&str; 2] = ["raft/raft.db", "raft/wal"];
+
+/// The settings that are translated, with all below them.
+const TAKEN: &str = "acl.enabled acl.default_policy acl.tokens acl_datacenter acl_default_policy acl_token \
+    acl_agent_token acl_master_token addresses advertise_addr bind_addr bootstrap bootstrap_expect client_addr data_dir \
+    datacenter default_query_time dns_config domain enable_local_script_checks enable_script_checks encrypt \
+    limits.http_max_conns_per_client limits.kv_max_value_size limits.txn_max_req_len log_level max_query_time node_meta session_ttl_min \
+    node_name ports recursor recursors retry_join server start_join ui ui_config.enabled";
+
+/// The configuration of the process.
+#[derive(Clone, Debug, Default)]
+pub(in crate::edge) struct Translation {
+    /// The keys of the server, if there is one, and of the agent.
+    pub(in crate::edge) overrides: Overrides,
+    pub(in crate::edge) is_server: bool,
+    pub(in crate::edge) secrets: GivenSecrets,
+    pub(in crate::edge) sources: ConsulSources,
+    /// Consul's data directory, unless the data is temporary.
+    pub(in crate::edge) data_dir: Option<PathBuf>,
+    /// The warnings to log at the start.
+    pub(in crate::edge) warnings: Vec<String>,
+}
+
+/// The values, and the keys that they have become so far.
+struct Translator {
+    reader: Reader,
+    is_dev: bool,
+    keys: Vec<String>,
+    warnings: Vec<String>,
+}
+
+/// Translates a command line and the files that it names.
+///
+/// # Errors
+/// Each reason why the process must not start.
+pub(in crate::edge) fn translate(
+    line: &CommandLine,
+    interfaces: Vec<InterfaceAddress>,
+) -> Result<Translation, Vec<String>> {
+    let (files, skipped) = services_dir::list_sources(&line.sources).map_err(|why| vec![why])?;
+    let warnings =
+        skipped.iter().map(|path| format!("{} is not read: its name must end with .hcl or .json", secret::path(path)));
+    let reader = Reader::of_agent(line, &files, interfaces);
+    let mut it = Translator { reader, is_dev: line.is_dev, keys: Vec::new(), warnings: warnings.collect() };
+    it.judge_the_rest();
+    let is_server = it.switch(&["server"]).unwrap_or(line.is_dev);
+    let (agent, mut secrets, join) = (ConsulSettings::of(&mut it.reader), it.tokens(), it.join_list());
+    let mut errors = Vec::new();
+    it.agent_keys(&agent);
+    it.limits();
+    let data_dir = it.reader.get("data_dir").filter(|_| !line.is_dev).map(|given| PathBuf::from(given.text));
+    errors.extend((data_dir.is_none() && !line.is_dev).then(|| "-data-dir is needed, unless -dev is given".to_owned()));
+    if let Some(own) = data_dir.as_ref().map(|dir| dir.join(OWN_DIR)) {
+        let (key, dir) = if is_server { ("data_dir", own) } else { ("node.state_dir", own.join("agent")) };
+        it.set(key, quoted(&dir.to_string_lossy()));
+    }
+    if is_server {
+        secrets.cluster = it.gossip_key();
+        errors.extend(it.server_keys(&agent, &join, !secrets.cluster.0.is_empty()).err());
+    } else {
+        errors.extend(it.client_keys(&join).err());
+    }
+    let log = it.log_filter();
+    for loss in &it.reader.losses {
+        if let Fate::Lost(why) = &loss.note.fate {
+            if loss.is_fatal { &mut errors } else { &mut it.warnings }.push(loss.note.message(why));
+        }
+    }
+    if !errors.is_empty() {
+        return Err(errors);
+    }
+    let set = it.keys.into_iter().map(Into::into).chain(line.set.iter().cloned()).collect();
+    let overrides = Overrides { set, log, dev: line.is_dev, ..Overrides::default() };
+    Ok(Translation { overrides, is_server, secrets, sources: line.sources.clone(), data_dir, warnings: it.warnings })
+}
+
+/// Refuses to start a new server beside the data of one of Consul's, whose clients would find no keys.
+///
+/// # Errors
+/// The message, with the remedies.
+pub(in crate::edge) fn check_no_consul_data(data_dir: &Path) -> Result<(), String> {
+    let found = RAFT_DATA.iter().map(|name| data_dir.join(name)).find(|path| path.exists());
+    let Some(found) = found.filter(|_| !data_dir.join(OWN_DIR).join(SERVER_ID_FILE).exists()) else { return Ok(()) };
+    Err(format!(
+        "{} is the data of a Consul server, which holdfast cannot read, so this server would start without its keys. \
+         Start the old image and save them with \"consul kv export >keys.json\". Then start this server with \
+         \"--set consul.start_empty=true\" and run \"consul kv import - <keys.json\". Consul's files stay as they are",
+        found.display()
+    ))
+}
+
+fn list(items: &[impl ToString]) -> String {
+    format!("{:?}", items.iter().map(ToString::to_string).collect::<Vec<_>>())
+}
+
+impl Translator {
+    fn set(&mut self, key: &str, value: impl std::fmt::Display) {
+        self.keys.push(format!("{key}={value}"));
+    }
+
+    /// Returns the first of these settings that has a value. The later names are those of older versions.
+    fn first(&self, paths: &[&str]) -> Option<Given> {
+        paths.iter().find_map(|path| self.reader.get(path))
+    }
+
+    /// Converts a value, or refuses it as not being `wanted`.
+    fn value<T>(&mut self, paths: &[&str], wanted: &str, convert: impl FnOnce(&str) -> Option<T>) -> Option<T> {
+        let given = self.first(paths)?;
+        convert(&given.text).or_else(|| {
+            self.reader.lose(&given, &format!("must be {wanted}"), true);
+            None
+        })
+    }
+
+    fn switch(&mut self, paths: &[&str]) -> Option<bool> {
+        self.value(paths, "true or false", parse_flag)
+    }
+
+    fn port(&mut self, path: &str, default: u16) -> u16 {
+        self.value(&[path], "a port from 1 to 65535", |text| text.parse().ok().filter(|port| *port > 0))
+            .unwrap_or(default)
+    }
+
+    /// Notes each setting that is not translated, unless it is unneeded or its value turns nothing on.
+    fn judge_the_rest(&mut self) {
+        let mut seen = BTreeSet::new();
+        for given in self.reader.all() {
+            let is_off = ["", "false", "0", "0s", "-1"].contains(&&*given.text)
+                || (given.path == "partition" && given.text == "default");
+            if is_off || TAKEN.split_whitespace().any(|name| verdicts::covers(name, &given.path)) {
+                continue;
+            }
+            let (subject, verdict, detail) = verdicts::judge_path(&given.path);
+            let why = match verdict {
+                Verdict::Served | Verdict::Unneeded => continue,
+                Verdict::Replaced => format!("ignored; in its place, holdfast has {detail}"),
+                Verdict::Lost => format!("ignored: {detail}"),
+                Verdict::Protection => detail.to_owned(),
+            };
+            if seen.insert(subject.to_owned()) {
+                let given = Given { path: subject.to_owned(), ..given.clone() };
+                self.reader.lose(&given, &why, verdict == Verdict::Protection);
+            }
+        }
+    }
+
+    fn agent_keys(&mut self, agent: &ConsulSettings) {
+        for (key, value) in [("name", &agent.name), ("datacenter", &agent.datacenter)] {
+            value.iter().for_each(|value| self.set(key, quoted(value)));
+        }
+        agent.meta.iter().for_each(|(key, value)| self.set(&format!("node.meta.{key}"), quoted(value)));
+        let is_on_loopback = self.is_dev && self.first(&["advertise_addr", "bind_addr"]).is_none();
+        let address = agent.address.or(is_on_loopback.then_some(Ipv4Addr::LOCALHOST.into()));
+        address.iter().for_each(|address| self.set("node.address", address));
+        let has_ui = self.switch(&["ui_config.enabled", "ui"]).unwrap_or(self.is_dev);
+        for (key, value) in [
+            ("listen.consul", list(&agent.http)),
+            ("listen.dns", list(&agent.dns)),
+            ("consul.open", true.to_string()),
+            ("consul.ui", has_ui.to_string()),
+            ("dns.domain", quoted(&agent.zone.domain)),
+            ("dns.ttl", format!("{}s", agent.zone.ttl_seconds)),
+            ("dns.truncate", agent.zone.truncates.to_string()),
+            ("dns.recursors", list(&agent.recursors)),
+            ("node.allow_commands", agent.allows_commands.to_string()),
+            // Container runtimes kill a process 10 seconds after they have asked it to stop.
+            ("rpc.drain_timeout", "3s".to_owned()),
+            ("listen.http", "127.0.0.1:0".to_owned()),
+        ] {
+            self.set(key, value);
+        }
+    }
+
+    fn limits(&mut self) {
+        for (path, key) in [("max_query_time", "rpc.max_query_time"), ("default_query_time", "rpc.default_query_time")]
+        {
+            let time = self.value(&[path], "a duration such as 300s", parse_go_duration);
+            time.into_iter().for_each(|time| self.set(key, format_duration(time)));
+        }
+        let ttl = self.value(&["session_ttl_min"], "a duration such as 10s", parse_go_duration);
+        ttl.into_iter().for_each(|ttl| self.set("locks.min_ttl", format_duration(ttl.max(TTL_MIN))));
+        let mut number = |path: &str| self.value(&[path], "a number", |text| text.parse::<usize>().ok());
+        let bytes = number("limits.kv_max_value_size").max(number("limits.txn_max_req_len"));
+        // A limit below holdfast's default protects nothing here.
+        let conns = number("limits.http_max_conns_per_client").filter(|conns| *conns == 0 || *conns > 1000);
+        conns.into_iter().for_each(|conns| self.set("limits.consul_max_conns_per_client", conns.min(1_000_000)));
+        if let Some(bytes) = bytes.filter(|bytes| *bytes > 512 * 1024) {
+            self.set("consul.max_value_size", bytes.min(CONSUL_VALUE_BYTES_MAX));
+            let lower = format!("limits: a value or a transaction has at most {CONSUL_VALUE_BYTES_MAX} bytes");
+            self.warnings.extend((bytes > CONSUL_VALUE_BYTES_MAX).then_some(lower));
+        }
+    }
+
+    fn log_filter(&mut self) -> Option<String> {
+        self.value(&["log_level"], "trace, debug, info, warn or err", |text| match &*text.to_ascii_lowercase() {
+            "err" => Some("error".to_owned()),
+            level => level.parse::<log::LevelFilter>().ok().map(|_| level.to_owned()),
+        })
+    }
+
+    fn has_acls(&mut self) -> bool {
+        self.switch(&["acl.enabled"]).unwrap_or(self.reader.get("acl_datacenter").is_some())
+    }
+
+    fn tokens(&self) -> GivenSecrets {
+        let token = |paths: &[&[&str]]| Token(self.first(&paths.concat()).map(|given| given.text).unwrap_or_default());
+        let (default, agent) = (&["acl.tokens.default", "acl_token"], &["acl.tokens.agent", "acl_agent_token"]);
+        GivenSecrets {
+            cluster: Token::default(),
+            initial: token(&[&["acl.tokens.initial_management", "acl.tokens.master", "acl_master_token"]]),
+            consul: token(&[default]),
+            dns: token(&[&["acl.tokens.dns"], default]),
+            node: token(&[&["acl.tokens.config_file_service_registration"], default, agent]),
+        }
+    }
+
+    fn gossip_key(&mut self) -> Token {
+        let key = self.value(&["encrypt"], "16, 24 or 32 bytes in Base64, as \"consul keygen\" prints", |text| {
+            let bytes = base64::engine::general_purpose::STANDARD.decode(text.trim()).ok()?;
+            [16, 24, 32].contains(&bytes.len()).then(|| hex::encode(bytes))
+        });
+        Token(key.unwrap_or_default())
+    }
+
+    /// Returns the addresses of the servers. A join list has gossip ports: the usual one stands for the servers' port, and
+    /// a server listens on any other that it has.
+    fn join_list(&mut self) -> Vec<String> {
+        let (server_port, gossip_port) =
+            (self.port("ports.server", SERVER_PORT), self.port("ports.serf_lan", GOSSIP_PORT));
+        let usual = if gossip_port == GOSSIP_PORT { server_port } else { SERVER_PORT };
+        let mut found = Vec::new();
+        for given in self.reader.items(&["retry_join", "start_join"]) {
+            if given.text.contains("provider=") {
+                self.reader.lose(&given, "ignored: no cloud is asked for the servers; write their names", false);
+                continue;
+            }
+            for word in self.reader.evaluated(&given, true).unwrap_or_default().split_whitespace() {
+                let (host, port) = match (parse_ip(word), word.rsplit_once(':')) {
+                    (Some(IpAddr::V6(ip)), _) => (format!("[{ip}]"), Some(gossip_port)),
+                    (_, Some((host, port))) => (host.to_owned(), port.parse().ok()),
+                    (_, None) => (word.to_owned(), Some(gossip_port)),
+                };
+                // A wildcard leads to this machine, for Consul too.
+                let host = if parse_ip(&host).is_some_and(|ip| ip.is_unspecified()) { "127.0.0.1" } else { &host };
+                match port.map(|port| format!("{host}:{}", if port == GOSSIP_PORT { usual } else { port })) {
+                    Some(address) if found.contains(&address) => {}
+                    Some(address) if crate::config::check_tcp_target(&address).is_ok() => found.push(address),
+                    _ => self.reader.lose(&given, "must be a host name or an IP address, with or without a port", true),
+                }
+            }
+        }
+        found
+    }
+
+    fn server_keys(&mut self, agent: &ConsulSettings, join: &[String], has_key: bool) -> Result<(), String> {
+        let any = if self.is_dev { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
+        let bind = self.reader.address("bind_addr").unwrap_or(any.into());
+        let (port, gossip_port) = (self.port("ports.server", SERVER_PORT), self.port("ports.serf_lan", GOSSIP_PORT));
+        self.set("listen.rpc", SocketAddr::new(bind, port));
+        if gossip_port != GOSSIP_PORT {
+            self.set("listen.join", SocketAddr::new(bind, gossip_port));
+        }
+        agent.address.iter().for_each(|address| self.set("advertise.rpc", SocketAddr::new(*address, port)));
+        let count =
+            self.value(&["bootstrap_expect"], "a number from 0 to 7", |text| text.parse().ok().filter(|it| *it <= 7));
+        let is_alone = self.is_dev || self.switch(&["bootstrap"]) == Some(true);
+        let expect: u8 = count.filter(|count| *count > 0).unwrap_or(is_alone.into());
+        let allows = self.value(&["acl.default_policy", "acl_default_policy"], "allow or deny", |text| {
+            ["allow", "deny"].contains(&text).then_some(text == "allow")
+        });
+        let has_acls = self.has_acls();
+        for (key, value) in [
+            ("cluster.bootstrap_expect", &*expect.to_string()),
+            ("cluster.count_any", "true"),
+            ("cluster.join", &list(join)),
+            (
+                "cluster.admit",
+                if has_key {
+                    "file"
+                } else if has_acls {
+                    "secret"
+                } else {
+                    "all"
+                },
+            ),
+            // Replaced containers leave their nodes behind, which Consul removes after this time.
+            ("heartbeat.purge_after", "72h"),
+            ("acl.enabled", &has_acls.to_string()),
+            ("consul.default_policy", if has_acls && allows != Some(false) { "allow" } else { "deny" }),
+        ] {
+            self.set(key, value);
+        }
+        // A single server may name itself, or its clients, in a join list that all share.
+        if has_acls && !has_key && expect != 1 {
+            return Err(
+                "several servers with ACLs need the setting encrypt, or anybody could join as a server and read \
+                        every token: give all of them one key from \"openssl rand -base64 32\""
+                    .to_owned(),
+            );
+        }
+        Ok(())
+    }
+
+    fn client_keys(&mut self, join: &[String]) -> Result<(), String> {
+        for (key, value) in [("role", "relay"), ("node.enabled", "true"), ("listen.rpc", "127.0.0.1:0")] {
+            self.set(key, value);
+        }
+        self.set("relay.servers", list(join));
+        if !self.has_acls() {
+            self.warnings.push(format!("unless the servers have ACLs, {OPEN}"));
+        }
+        if self.switch(&["bootstrap"]) == Some(true)
+            || self.reader.get("bootstrap_expect").is_some_and(|it| it.text != "0")
+        {
+            return Err("-bootstrap and -bootstrap-expect need -server".to_owned());
+        }
+        if join.is_empty() { Err("an agent without -server needs a server in -retry-join".to_owned()) } else { Ok(()) }
+    }
+}

@@ -1,0 +1,190 @@
+//! Runs a server and a node agent in one process, each with its own event loop: for `--dev --agent` and for `holdfastd
+//! agent`, which may also run an agent alone.
+
+use std::ffi::OsString;
+use std::io::Write;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::thread;
+
+use crate::config::node::consul::ConsulFiles;
+use crate::config::{Assignment, Config, Overrides};
+use crate::edge::consul::agent::{Translation, check_no_consul_data, translate};
+use crate::edge::consul::flags::CommandLine;
+use crate::edge::net::interfaces;
+use crate::edge::storage::files::DataFolder;
+use crate::edge::sys::signals::Signals;
+use crate::edge::workers::logging::Logs;
+use crate::edge::workers::reload::{ConfigReader, ConfigSource, LoadedConfig};
+
+use super::{BAD_CONFIGURATION, LOG_TARGET, LOST, Listening, STOPPED, relay, report, run_with, serve};
+
+/// The beginnings of the keys that only the agent gets, and of those that both halves get.
+const AGENT_KEYS: &str = "listen.consul listen.dns listen.unix consul.local_networks consul.token_file consul.ui dns. \
+                          node. relay. limits.consul_max_conns_per_client";
+const SHARED_KEYS: &str = "consul.open consul.max_value_size limits.memory listen.http_origins rpc.";
+const AGENT_DEFAULTS: [&str; 6] = [
+    "role=relay",
+    "node.enabled=true",
+    "listen.rpc=127.0.0.1:0",
+    "listen.http=127.0.0.1:0",
+    "listen.consul=127.0.0.1:4650",
+    "listen.dns=127.0.0.1:4653",
+];
+
+const HELP: &str = "\
+Usage: holdfastd agent [FLAGS]
+
+Runs holdfast with the flags and the files of \"consul agent\", on Consul's ports.
+
+  -dev                     Run one server whose data is temporary
+  -server                  Run a server beside the agent
+  -bootstrap-expect N      Found a cluster once N servers know each other
+  -retry-join HOST         Join the server on HOST; may be repeated
+  -client ADDRESS          Serve HTTP and DNS on this address
+  -bind ADDRESS            Listen for other servers and agents on this address
+  -data-dir DIR            Keep the data in DIR/holdfast
+  -config-dir DIR          Read Consul's files in DIR
+  -hcl TEXT                Read settings from TEXT
+  -ui                      Serve the web page at /ui/
+  --set KEY=VALUE          Set a key of holdfastd.toml(5)
+
+holdfast-container(7) describes the other flags.
+";
+
+/// Reads the settings of the whole process, at the start and for each reload.
+type ReadAll = Arc<dyn Fn() -> Result<Translation, Vec<String>> + Send + Sync>;
+
+/// Runs a server and a node agent until they are asked to stop. Returns the exit status.
+pub fn run_with_agent(source: &ConfigSource, signals: Signals) -> u8 {
+    let all = Translation { overrides: source.overrides.clone(), is_server: true, ..Translation::default() };
+    run(&all.clone(), Arc::new(move || Ok(all.clone())), source.host_name.clone(), signals)
+}
+
+/// Implements `holdfastd agent`, which these arguments follow. Returns the exit status.
+#[allow(clippy::print_stdout)]
+pub fn run_as_consul(arguments: &[OsString], signals: Signals) -> u8 {
+    let read = CommandLine::parse(arguments).map_err(|why| vec![why]).and_then(|line| {
+        if line.wants_help {
+            return Ok(None);
+        }
+        let read_all: ReadAll = Arc::new(move || translate(&line, interfaces::list()));
+        Ok(Some((read_all()?, read_all)))
+    });
+    // Unlike holdfast, Consul keeps the domain in the name of its node.
+    let host_name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    match read {
+        Ok(Some((all, read_all))) => run(&all, read_all, host_name, signals),
+        Ok(None) => {
+            print!("{HELP}");
+            STOPPED
+        }
+        Err(errors) => {
+            report(&errors);
+            BAD_CONFIGURATION
+        }
+    }
+}
+
+fn run(all: &Translation, read_all: ReadAll, host_name: String, signals: Signals) -> u8 {
+    let warn = || all.warnings.iter().for_each(|text| log::warn!(target: LOG_TARGET, "{text}"));
+    if !all.is_server {
+        let reader = ConfigReader::new(move |before| agent_config(read_all()?, &host_name, before));
+        return run_with(&reader, |loaded, logs| {
+            warn();
+            serve(&reader, loaded, signals, logs, drop)
+        });
+    }
+    let for_server = Arc::clone(&read_all);
+    let reader = ConfigReader::new(move |_| server_config(for_server()?, &host_name));
+    run_with(&reader, |loaded, logs| {
+        if loaded.config.relay.is_some() {
+            return Err("this process starts a relay beside a server: leave role out".to_owned());
+        }
+        let data_dir = all.data_dir.as_deref().filter(|_| !loaded.config.like_consul.may_start_empty);
+        data_dir.map_or(Ok(()), check_no_consul_data)?;
+        warn();
+        serve_both(&reader, loaded, read_all, signals, logs)
+    })
+}
+
+fn serve_both(
+    reader: &ConfigReader,
+    loaded: LoadedConfig,
+    read_all: ReadAll,
+    mut signals: Signals,
+    logs: Logs,
+) -> Result<u8, String> {
+    let temporary = loaded.config.data_dir.is_none().then(DataFolder::temporary).transpose()?;
+    let data_dir = loaded.config.data_dir.as_deref().or(temporary.as_ref().map(DataFolder::path));
+    let (config, state_dir) = (loaded.config.clone(), data_dir.map(|dir| dir.join("agent")).unwrap_or_default());
+    let (server_signals, mut stop) = signals.split_off().map_err(|error| error.to_string())?;
+    let (sender, listening) = crossbeam_channel::bounded(1);
+    let server_logs = logs.clone();
+    thread::scope(|scope| {
+        let server = scope.spawn(move || {
+            let status = serve(reader, loaded, server_signals, server_logs, move |at| _ = sender.send(at));
+            Signals::request_stop();
+            status
+        });
+        let agent = listening.recv().map_or(Ok(STOPPED), |listening| {
+            let server = OwnServer { config, listening, state_dir };
+            let reader = ConfigReader::new(move |before| server.agent_config(read_all()?, before));
+            let loaded = reader.read_all().inspect_err(|errors| report(errors));
+            loaded.map_or(Ok(BAD_CONFIGURATION), |loaded| relay::serve(&reader, loaded, signals, logs))
+        });
+        // The write fails if the server has ended first.
+        let _ = stop.write_all(&[0]);
+        Ok(server.join().unwrap_or(Ok(LOST))?.max(agent?))
+    })
+}
+
+fn is_among(keys: &str, set: &Assignment) -> bool {
+    set.split().is_some_and(|(key, _)| keys.split_whitespace().any(|start| key.starts_with(start)))
+}
+
+fn server_config(mut all: Translation, host_name: &str) -> Result<Config, Vec<String>> {
+    all.overrides.set.retain(|set| !is_among(AGENT_KEYS, set));
+    let mut config = ConfigSource { file: None, overrides: all.overrides, host_name: host_name.to_owned() }.read()?;
+    (config.given.cluster, config.given.initial, config.is_half) = (all.secrets.cluster, all.secrets.initial, true);
+    Ok(config)
+}
+
+fn agent_config(all: Translation, host_name: &str, before: &ConsulFiles) -> Result<Config, Vec<String>> {
+    let source = ConfigSource { file: None, overrides: all.overrides, host_name: host_name.to_owned() };
+    let mut config = source.read_with(all.sources, before)?;
+    (config.given.consul, config.given.dns, config.given.node) =
+        (all.secrets.consul, all.secrets.dns, all.secrets.node);
+    Ok(config)
+}
+
+/// The server of this process, as its agent needs to know it.
+struct OwnServer {
+    config: Config,
+    listening: Listening,
+    state_dir: PathBuf,
+}
+
+impl OwnServer {
+    fn agent_config(&self, mut all: Translation, before: &ConsulFiles) -> Result<Config, Vec<String>> {
+        let Listening { mut bound, advertised } = self.listening.clone();
+        if bound.ip().is_unspecified() {
+            bound.set_ip(if bound.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
+        }
+        let servers = std::iter::once(&advertised).chain(&self.config.join).map(|one| format!("relay.servers={one}"));
+        let address = advertised.parse().ok().map(|address: SocketAddr| format!("node.address={}", address.ip()));
+        let derived = [
+            format!("node.state_dir={}", self.state_dir.display()),
+            format!("datacenter={}", self.config.datacenter),
+            format!("region={}", self.config.region),
+        ];
+        all.overrides.set.retain(|set| is_among(AGENT_KEYS, set) || is_among(SHARED_KEYS, set));
+        let own = AGENT_DEFAULTS.map(str::to_owned).into_iter().chain(servers).chain(address).chain(derived);
+        let set = own.map(Assignment::from).chain(all.overrides.set).collect();
+        let overrides = Overrides { set, log: all.overrides.log, ..Overrides::default() };
+        let mut config = agent_config(Translation { overrides, ..all }, &self.config.name, before)?;
+        (config.is_half, config.own_server) = (true, Some((advertised, bound)));
+        Ok(config)
+    }
+}

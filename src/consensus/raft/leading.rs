@@ -252,9 +252,11 @@ impl RaftReplica {
             let _ = self.hand_over(now, None, None);
         }
         self.stopping = true;
-        self.applier.settle_until(now + self.settle_wait());
+        // The server has closed its links by now, so only messages that have arrived can still commit anything.
+        let until = now + self.settle_wait().min(self.election_timeout().saturating_mul(2));
+        self.applier.settle_until(until);
         if self.changing.is_some() {
-            self.change_until.get_or_insert(now + self.settle_wait());
+            self.change_until.get_or_insert(until);
         }
     }
 

@@ -29,6 +29,7 @@ mod client_library;
 mod consul;
 mod consul_agent;
 mod consul_clients;
+mod consul_command;
 mod consul_files;
 mod data_dir_format;
 mod data_folder;

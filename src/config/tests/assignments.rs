@@ -48,7 +48,7 @@ fn errors_name_the_command_line_and_the_key() {
         ("acl.enabled=yes", "acl.enabled: must be true or false"),
         ("acl.enabled=", "acl.enabled: must be true or false"),
         ("data_dir=", "data_dir: must not be empty"),
-        ("cluster.bootstrap_expect=9", "cluster.bootstrap_expect: must be from 1 to 7"),
+        ("cluster.bootstrap_expect=9", "cluster.bootstrap_expect: must be from 0 to 7"),
         ("rpc.hold_timeout=5", "rpc.hold_timeout: \"5\" is not a duration"),
         // The rules between keys apply as they do to the file.
         ("relay.servers=a:1", "role: must be \"relay\""),

@@ -193,7 +193,7 @@ impl Translator {
             ("dns.recursors", list(&agent.recursors)),
             ("node.allow_commands", agent.allows_commands.to_string()),
             // Container runtimes kill a process 10 seconds after they have asked it to stop.
-            ("rpc.drain_timeout", "3s".to_owned()),
+            ("rpc.drain_timeout", "2s".to_owned()),
             ("listen.http", "127.0.0.1:0".to_owned()),
         ] {
             self.set(key, value);

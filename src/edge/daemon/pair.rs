@@ -40,7 +40,7 @@ Runs holdfast with the flags and the files of \"consul agent\", on Consul's port
 
   -dev                     Run one server whose data is temporary
   -server                  Run a server beside the agent
-  -bootstrap-expect N      Found a cluster once N servers know each other
+  -bootstrap-expect N      Start a cluster once N servers know each other
   -retry-join HOST         Join the server on HOST; may be repeated
   -client ADDRESS          Serve HTTP and DNS on this address
   -bind ADDRESS            Listen for other servers and agents on this address

@@ -1,0 +1,134 @@
+//! Tests of the translation of Consul's command line into keys.
+
+use std::ffi::OsString;
+use std::fs;
+
+use super::interfaces;
+use crate::config::{Admit, Config};
+use crate::edge::consul::agent::{Translation, check_no_consul_data, translate};
+use crate::edge::consul::flags::{self, CommandLine};
+use crate::edge::consul::verdicts::judge_path;
+
+const KEY: &str = "-encrypt=YSBnb3NzaXAga2V5IGZvciB0aGVzZSB0ZXN0cyAzMmI=";
+
+/// Translates flags that spaces separate, and then each text as `-hcl`.
+fn read(flags: &str, texts: &[&str]) -> Result<Translation, String> {
+    let texts = texts.iter().map(|text| format!("-hcl={text}"));
+    let words: Vec<OsString> = flags.split_whitespace().map(str::to_owned).chain(texts).map(Into::into).collect();
+    translate(&CommandLine::parse(&words)?, interfaces()).map_err(|errors| errors.join("\n"))
+}
+
+fn config(flags: &str, texts: &[&str]) -> Config {
+    Config::parse("", "", &read(flags, texts).unwrap().overrides, "host").unwrap()
+}
+
+#[test]
+fn dev_is_one_open_server_on_loopback_with_the_page() {
+    let config = config("-dev -data-dir /unused -client 0.0.0.0", &[]);
+    let like = config.like_consul;
+    assert_eq!((config.bootstrap_expect, &config.data_dir, like.admit), (1, &None, Admit::All));
+    assert!(like.is_open && like.has_ui && !config.acl_enabled);
+    let addresses = (config.listen_rpc, config.consul_addresses(), config.dns_addresses());
+    assert_eq!(format!("{addresses:?}"), "(127.0.0.1:8300, [0.0.0.0:8500], [0.0.0.0:8600])");
+}
+
+#[test]
+fn flags_win_over_files_and_lists_add_up() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(
+        dir.path().join("a.json"),
+        r#"{"node_name": "a", "datacenter": "a", "domain": "a", "retry_join": ["a"]}"#,
+    )
+    .unwrap();
+    fs::write(dir.path().join(".b.hcl"), "server = true").unwrap();
+    fs::write(dir.path().join("c.hcl.bak"), "not read").unwrap();
+    let dir = dir.path().display();
+    let flags =
+        format!("--config-dir {dir} -node=flag -dc flag -join b:9 -data-dir=/d -node-meta k:v:w -config-dir={dir}");
+    let config = config(&flags, &["datacenter = \"hcl\" bind_addr = \"{{ GetPrivateIP }}\""]);
+    assert_eq!([&config.name, &config.datacenter, &config.node.meta["k"]], ["flag", "hcl", "v:w"]);
+    assert_eq!((&*config.zone.domain, config.bootstrap_expect), ("a", 0));
+    assert_eq!(config.join, ["b:9", "a:8300"]);
+    assert_eq!((config.data_dir, config.advertise_rpc), (Some("/d/holdfast".into()), Some("10.0.0.5:8300".to_owned())));
+}
+
+#[test]
+fn a_join_list_leads_to_the_servers_ports() {
+    for (flags, wanted) in [
+        ("-retry-join a -retry-join a:8301 -join ::1 -join [::2]:7", "a:8300 [::1]:8300 [::2]:7"),
+        ("-server-port 9300 -retry-join a", "a:9300"),
+        ("-server-port 9300 -serf-lan-port 9301 -retry-join a -retry-join b:8301", "a:9301 b:8300"),
+    ] {
+        assert_eq!(config(&format!("-data-dir /d {flags}"), &[]).relay.unwrap().servers.join(" "), wanted);
+    }
+    let listen_join = |port| config(&format!("-dev -serf-lan-port {port}"), &[]).listen_join.map(|it| it.port());
+    assert_eq!([8301, 9301].map(listen_join), [None, Some(9301)]);
+}
+
+#[test]
+fn acls_and_the_gossip_key_decide_which_servers_are_admitted() {
+    let acls = "acl { enabled = true tokens { initial_management = \"my root\" default = \"d\" agent = \"a\" } }";
+    let (one, three) = ("-server -bootstrap -data-dir /d", "-server -bootstrap-expect 3 -data-dir /d");
+    let like = config(one, &[acls]).like_consul;
+    assert_eq!((like.admit, like.allows_by_default), (Admit::Secret, true));
+    let like = config(&format!("{three} {KEY}"), &[acls, "acl_default_policy = \"deny\""]).like_consul;
+    assert_eq!((like.admit, like.allows_by_default), (Admit::File, false));
+    assert!(read(three, &[acls]).unwrap_err().contains("need the setting encrypt"));
+    let secrets = read(one, &[acls]).unwrap().secrets;
+    assert_eq!([secrets.initial.0, secrets.consul.0, secrets.dns.0, secrets.node.0], ["my root", "d", "d", "d"]);
+}
+
+#[test]
+fn a_lost_protection_or_a_wrong_value_stops_the_start_and_is_not_shown() {
+    for (flags, text, wanted) in [
+        ("-dev", "verify_incoming = true", "holdfast init"),
+        ("-dev", "verify_outgoing = true", "holdfast init"),
+        ("-dev", "tls { internal_rpc { verify_server_hostname = true } }", "tls.internal_rpc.verify_server_hostname"),
+        ("-dev", "auto_encrypt { tls = true }", "holdfast init"),
+        ("-dev -allow-write-http-from hunter2", "", "-allow-write-http-from"),
+        ("-dev", "acl { default_policy = \"hunter2\" }", "allow or deny"),
+        ("-dev", "acl { enabled = \"hunter2\" }", "true or false"),
+        ("-dev", "acl { hunter2", "-hcl number 1"),
+        ("-dev -encrypt hunter2", "", "Base64"),
+        ("-dev -bind {{hunter2}}", "", "-bind"),
+        ("-dev -colour=hunter2", "", "no flag \"-colour\""),
+        ("-dev hunter2", "", "argument 2"),
+        ("-dev -config-dir /nonexistent", "", "/nonexistent"),
+        ("-server", "", "-data-dir is needed"),
+        ("-data-dir /d", "", "-retry-join"),
+    ] {
+        let error = read(flags, &[text]).unwrap_err();
+        assert!(error.contains(wanted) && !error.contains("hunter2"), "{flags} {text}: {error}");
+    }
+}
+
+#[test]
+fn a_lost_setting_is_named_once_and_an_unneeded_one_never() {
+    let text = "watches = [{ type = \"a\" }, { key = \"b\" }] verify_incoming = false connect { enabled = false }
+                performance { raft_multiplier = 1 } acl { enable_token_persistence = true }";
+    let warnings =
+        read("-dev -disable-host-node-id -rejoin -retry-join-wan a -retry-join-wan b", &[text]).unwrap().warnings;
+    assert!(
+        matches!(&warnings[..], [wan, watches] if wan.contains("join-wan") && watches.contains("watches")),
+        "{warnings:?}"
+    );
+}
+
+#[test]
+fn every_flag_has_a_verdict() {
+    for path in flags::settings() {
+        assert_ne!(judge_path(path).2, "holdfast has no such setting", "{path}");
+    }
+}
+
+#[test]
+fn only_a_new_server_refuses_consuls_data() {
+    let dir = tempfile::tempdir().unwrap();
+    assert_eq!(check_no_consul_data(dir.path()), Ok(()));
+    fs::create_dir_all(dir.path().join("raft/wal")).unwrap();
+    let error = check_no_consul_data(dir.path()).unwrap_err();
+    assert!(error.contains("consul kv export") && error.contains("consul.start_empty"), "{error}");
+    fs::create_dir(dir.path().join("holdfast")).unwrap();
+    fs::write(dir.path().join("holdfast").join(crate::edge::storage::files::SERVER_ID_FILE), "").unwrap();
+    assert_eq!(check_no_consul_data(dir.path()), Ok(()));
+}

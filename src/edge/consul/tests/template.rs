@@ -1,0 +1,57 @@
+//! Tests of go-sockaddr's templates.
+
+use proptest::prelude::*;
+
+use super::interfaces;
+use crate::edge::consul::template::evaluate;
+
+#[test]
+fn the_usual_templates_find_their_addresses() {
+    for (template, wanted) in [
+        ("10.1.1.1", "10.1.1.1"),
+        (r#"{{ GetInterfaceIP "eth0" }}"#, "10.0.0.5"),
+        ("127.0.0.1 {{GetInterfaceIP `docker.`}}:8301", "127.0.0.1 172.17.0.1:8301"),
+        (r#"{{ GetInterfaceIP "wlan0" }}"#, ""),
+        (r#"{{ GetInterfaceIPs "eth0" }}"#, "10.0.0.5 fe80::1 fd00::5"),
+        ("{{- GetPrivateIP -}}", "10.0.0.5"),
+        ("{{ GetPrivateIPs }}", "172.17.0.1 10.0.0.5 fd00::5"),
+        ("{{ GetPublicIP }}", "9.9.9.5"),
+        (
+            r#"{{ GetPrivateInterfaces | include "network" "172.16.0.0/12|192.168.0.1/16" | attr "address" }}"#,
+            "172.17.0.1",
+        ),
+        (r#"{{ GetPrivateInterfaces | exclude "type" "IPv6" | join "address" " " }}"#, "10.0.0.5 172.17.0.1"),
+        (r#"{{ GetDefaultInterfaces | include "type" "ipv4" | limit 1 | attr "address" }}"#, "10.0.0.5"),
+        (
+            r#"{{ GetAllInterfaces | include "name" "^eth" | include "flags" "forwardable" | sort "type,-name" | attr "address" }}"#,
+            "9.9.9.5",
+        ),
+        (r#"{{ GetAllInterfaces | include "rfc" "1918" | offset -1 | attr "name" }}"#, "eth0"),
+    ] {
+        assert_eq!(evaluate(template, &interfaces()).as_deref(), Ok(wanted), "{template}");
+    }
+}
+
+#[test]
+fn other_templates_are_refused() {
+    for template in [
+        "{{ GetPrivateIP",
+        "{{ GetInterfaceIP }}",
+        "{{ GetInterfaceIP \"eth0 }}",
+        "{{ GetAllInterfaces }}",
+        "{{ GetPrivateIP | limit 1 }}",
+        "{{ with $all := GetAllInterfaces }}",
+        r#"{{ GetAllInterfaces | include "colour" "red" | attr "address" }}"#,
+    ] {
+        assert!(evaluate(template, &interfaces()).is_err(), "{template}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn no_result_has_an_action(text in r#"(\{\{|\}\}|GetAllInterfaces|GetPrivateIP| \| |sort |offset |-9|attr |name|["`\\$ é-]){0,12}"#) {
+        prop_assert!(!evaluate(&text, &interfaces()).unwrap_or_default().contains("{{"));
+    }
+}

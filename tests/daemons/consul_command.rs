@@ -1,0 +1,143 @@
+//! `holdfastd agent`, which takes the command line of Consul's agent.
+
+use std::fs;
+use std::io::Write;
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use crate::rig::consul::Consul;
+use crate::rig::daemon::{Log, program};
+use crate::rig::dns::until_dig;
+use crate::rig::{Daemon, HttpClient, Setup, eventually, json, own_address};
+
+const KEY: &str = "-encrypt=YSBnb3NzaXAga2V5IGZvciB0aGVzZSB0ZXN0cyAzMmI=";
+
+/// Starts the program with `rpc` as its address for servers, and with ports of its own for its clients.
+fn start(rpc: SocketAddr, dir: &Path, flags: &[&str]) -> Daemon {
+    let mut command = program();
+    command.args(["agent", &format!("-bind={}", rpc.ip()), &format!("-server-port={}", rpc.port())]);
+    command.args([format!("-node=n{}", rpc.port()), format!("-client={}", rpc.ip())]).arg("-data-dir").arg(dir);
+    command.args(["http", "dns"].map(|name| format!("-{name}-port={}", own_address().port()))).args(flags);
+    let mut child = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let log = Log::read(child.stderr.take().unwrap());
+    Daemon { setup: Setup::new(""), child, log, rpc, http: rpc, start_time: Duration::ZERO }
+}
+
+fn status(consul: &Consul, method: &str, path: &str, headers: &[&str], body: &str) -> u16 {
+    HttpClient::dial(consul.address).request(method, path, headers, body.as_bytes()).status
+}
+
+fn status_for_host(consul: &Consul, host: &str) -> u16 {
+    let mut stream = TcpStream::connect(consul.address).unwrap();
+    write!(stream, "GET /v1/kv/none HTTP/1.1\r\nHost: {host}:8500\r\nConnection: close\r\n\r\n").unwrap();
+    std::io::read_to_string(stream).unwrap()[9..12].parse().unwrap()
+}
+
+fn until_healthy(consul: &Consul) {
+    let health = || HttpClient::dial(consul.address).get("/ui/api/v1/holdfast/health").json();
+    eventually("a healthy agent", || (health()["Status"] == "ok").then_some(()));
+}
+
+#[test]
+fn dev_serves_files_the_page_and_private_names_and_reloads() {
+    let dir = tempfile::tempdir().unwrap();
+    let service = |name: &str| format!("service {{ name = \"{name}\" port = 80 address = \"10.0.0.7\" }}");
+    let config_dir = format!("-config-dir={}", dir.path().display());
+    // The process cannot reach the address that it advertises.
+    let flags = ["-dev", &config_dir, "-hcl", &service("inline"), "-advertise=127.255.255.7", "-domain=example.org"];
+    let mut agent = start(own_address(), dir.path(), &flags);
+    let consul = Consul::of(&agent).ready();
+    fs::write(dir.path().join("web.hcl"), service("web")).unwrap();
+    agent.signal(Signal::HUP);
+    let all = json!({ "consul": [], "inline": [], "web": [] });
+    eventually("both services", || (consul.get("catalog/services").json() == all).then_some(()));
+
+    let hosts = ["consul", "app_consul_1", "10.0.0.1", "host.docker.internal", "a.local", "a.example.org"];
+    assert_eq!(hosts.map(|host| status_for_host(&consul, host)), [404; 6]);
+    assert_eq!(["evil.example.com", "notexample.org"].map(|host| status_for_host(&consul, host)), [403; 2]);
+    assert!(HttpClient::dial(consul.address).get("/ui/").text().contains("data-api=\"/ui/api\""));
+    let large = json!({ "Items": { "k": "v".repeat(40_000) } }).to_string();
+    assert_eq!(status(&consul, "PUT", "/ui/api/v1/var/a", &[], &large), 200);
+    assert_eq!(["/v1/var/a", "/ui/api/v1/var/a"].map(|path| status(&consul, "GET", path, &[], "")), [501, 200]);
+    let command = json!({ "Name": "c", "Args": ["true"], "Interval": "1s" }).to_string();
+    assert_eq!(consul.request("PUT", "agent/check/register", command).status, 400);
+    agent.stop();
+    assert_eq!(agent.log.count("the cluster is open"), 1);
+    assert!(!dir.path().join("holdfast").exists());
+}
+
+#[test]
+fn the_default_policy_covers_only_consuls_routes_and_the_page_is_lent_no_token() {
+    let dir = tempfile::tempdir().unwrap();
+    let acl =
+        |more: &str| format!("-hcl=acl {{ enabled = true tokens {{ initial_management = \"my root\" }} {more} }}");
+    let start = |more: &str| start(own_address(), dir.path(), &["-server", "-bootstrap", "-ui", &acl(more)]);
+    let of_page = |consul: &Consul, path: &str| status(consul, "GET", &format!("/ui/api/v1/{path}"), &[], "");
+
+    let mut agent = start("");
+    let consul = Consul::of(&agent).ready();
+    let web = json!({ "Name": "web", "Port": 80, "Address": "10.0.0.7" }).to_string();
+    assert_eq!(consul.request("PUT", "agent/service/register", &web).status, 200);
+    until_dig(&agent, "web", Ok(vec![7]));
+    assert!(consul.put(&format!("a?acquire={}", consul.session(r#"{"TTL": "1m"}"#)), "kept"));
+    assert_eq!(["var/a", "nodes", "services"].map(|path| of_page(&consul, path)), [403; 3]);
+    assert_eq!(status(&consul, "PUT", "/ui/api/v1/acl/bootstrap", &[], ""), 400);
+    until_healthy(&consul);
+    agent.stop();
+
+    let mut agent = start("default_policy = \"deny\"");
+    let consul = Consul::of(&agent);
+    let root = consul.with_token("my root").ready();
+    assert_eq!([consul.get("kv/a").status, consul.with_token("other").get("kv/a").status], [403, 403]);
+    assert_eq!(consul.request("PUT", "agent/maintenance?enable=true", "").status, 403);
+    assert_eq!(root.get("kv/a?raw").text(), "kept");
+    agent.stop();
+
+    let agent = start("default_policy = \"deny\" tokens { default = \"my root\" }");
+    let consul = Consul::of(&agent).ready();
+    assert_eq!(of_page(&consul, "var/a"), 403);
+    assert_eq!(status(&consul, "GET", "/ui/api/v1/var/a", &["X-Nomad-Token: my root"], ""), 404);
+    assert_eq!(agent.log.count("my root"), 0);
+}
+
+#[test]
+fn servers_that_expect_nothing_found_a_cluster_that_returns_at_new_addresses() {
+    let dirs = [(); 5].map(|()| tempfile::tempdir().unwrap());
+    let start_three = || {
+        let first = own_address();
+        let join = format!("-retry-join={first}");
+        let other = |nth: usize| start(own_address(), dirs[nth].path(), &["-server", KEY, &join]);
+        (join.clone(), [start(first, dirs[0].path(), &["-server", KEY, "-bootstrap-expect", "3"]), other(1), other(2)])
+    };
+    let (join, mut servers) = start_three();
+    let client = start(own_address(), dirs[3].path(), &[&join]);
+    assert!(Consul::of(&client).ready().put("a", "kept"));
+    assert_eq!(status(&Consul::of(&client), "GET", "/ui/", &[], ""), 501);
+    let stranger = start(own_address(), dirs[4].path(), &["-server", &join]);
+    stranger.log.until("another server refused this one");
+    assert_eq!(Consul::of(&client).get("status/peers").json().as_array().unwrap().len(), 3);
+    for server in &mut servers {
+        server.signal(Signal::TERM);
+        assert_eq!(server.exit_within(Duration::from_secs(8)).code(), Some(0));
+    }
+
+    let (_, servers) = start_three();
+    assert_eq!(Consul::of(&servers[2]).ready().get("kv/a?raw").text(), "kept");
+}
+
+#[test]
+fn a_new_server_leaves_consuls_data_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir(dir.path().join("raft")).unwrap();
+    fs::write(dir.path().join("raft/raft.db"), "Consul's").unwrap();
+    let mut refused = start(own_address(), dir.path(), &["-server", "-bootstrap"]);
+    refused.log.until("consul.start_empty");
+    assert_eq!((refused.exit().code(), dir.path().join("holdfast").exists()), (Some(2), false));
+    let agent = start(own_address(), dir.path(), &["-server", "-bootstrap", "--set", "consul.start_empty=true"]);
+    Consul::of(&agent).ready();
+    assert_eq!(fs::read(dir.path().join("raft/raft.db")).unwrap(), b"Consul's");
+}

@@ -17,9 +17,10 @@ pages() {
     else skip 'missing: mandoc: THE MAN PAGES WERE NOT CHECKED'; fi
     if has shellcheck; then
         check quietly "$part_limit" shellcheck -x tests/{run,runner/*.sh,seeds,build,released/build,smoke.sh} .ci/{run,deny,lint} tests/{data_dirs,released/enrolment}/make \
-            packaging/{build,configure,relay-access,resolver,tool,deb/p*,rpm/p*} \
+            packaging/{build,configure,relay-access,resolver,tool,image/*,deb/p*,rpm/p*} \
             tests/bench/{cluster_failover,cluster_fleet} tests/consul/{cluster.sh,move,nomad,programs,resolvers} \
-            tests/package/{make,run,pages,services,resolver,secrets.sh,migrate,tour,recipes,reproducible,fresh}
+            tests/package/{make,run,pages,services,resolver,secrets.sh,migrate,tour,recipes,reproducible,fresh} \
+            tests/package/{image,containers/run}
     else skip 'missing: shellcheck: THE SCRIPTS WERE NOT CHECKED'; fi
     if has promtool; then check promtool test rules packaging/prometheus/alerts_test.yml
     else skip 'missing: promtool (Debian package prometheus): THE ALERT RULES WERE NOT TESTED'; fi
@@ -68,6 +69,13 @@ web_page() {
 make_packages() {
     if has dpkg-shlibdeps; then script "$package_limit" tests/package/make
     else skip 'missing: dpkg-shlibdeps: NO PACKAGE WAS MADE OR INSTALLED'; fi
+    script "$package_limit" tests/package/image
+}
+
+containers() {
+    local archive=("$target"/package-test/image/*.oci.tar)
+    if [ -e "${archive[0]}" ]; then script "$package_limit" tests/package/containers/run "${archive[0]}"
+    else skip 'missing: the image: NO CONTAINER WAS STARTED'; fi
 }
 
 one_machine() {

@@ -70,12 +70,13 @@ install_packages() {
     ! wants man || tools+=(mandoc:mandoc shellcheck:shellcheck promtool:prometheus)
     ! wants smoke || tools+=(nc.openbsd:netcat-openbsd nc.traditional:netcat-traditional ncat:ncat openssl:openssl)
     ! wants go || tools+=(go:golang-go)
-    ! wants python patroni ui || tools+=(python3:python3 ensurepip:python3-venv)
+    ! wants python patroni ui package || tools+=(python3:python3 ensurepip:python3-venv)
     ! wants patroni || tools+=(ip:iproute2)
     ! wants ui || tools+=(chromium:chromium chromedriver:chromium-driver npm:npm)
     ! wants package || tools+=(dpkg-shlibdeps:dpkg-dev lintian:lintian rpmlint:rpmlint rpm:rpm debootstrap:debootstrap
         systemd-nspawn:systemd-container promtool:prometheus zsh:zsh fish:fish jq:jq curl:curl ip:iproute2
-        dig:bind9-dnsutils)
+        dig:bind9-dnsutils podman:podman runc:runc podman/netavark:netavark podman/aardvark-dns:aardvark-dns
+        iptables:iptables docker-compose:docker-compose)
     install "${tools[@]}"
 }
 
@@ -101,4 +102,5 @@ prepare_tools() {
     fi
     if wants go && has_go; then quietly "$part_limit" env -C tests/go go test -c -o /dev/null .; fi
     ! wants package || quietly "$package_limit" tests/package/make prepare
+    ! wants package || quietly "$package_limit" tests/package/image prepare
 }

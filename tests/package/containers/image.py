@@ -1,0 +1,162 @@
+"""Checks the image itself: users, the init process, variables, mounts and holdfast's own commands."""
+
+import json
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+
+from rig import IMAGE, SUBNET, api, attempt, cleaned_up, eventually, expect, has_leader, podman, same, step, stop
+
+HOST = f"{SUBNET}.5"
+SERVER = ["agent", "-server", "-bootstrap", "-client=0.0.0.0"]
+ON_BRIDGE = ["--network=test", f"--ip={HOST}"]
+
+
+def start(*arguments: str) -> None:
+    """Starts the container "one", and waits for its leader."""
+    podman("run", "--detach", "--replace", "--name=one", *ON_BRIDGE, *arguments)
+    eventually(lambda: has_leader(HOST))
+
+
+def shell(script: str) -> str:
+    return podman("exec", "one", "sh", "-ec", script)
+
+
+def processes() -> list[tuple[str, int]]:
+    """Returns the name and the user of each process of the container, the first one first."""
+    lines = shell(r"for p in /proc/[0-9]*; do [ $p = /proc/$$ ] || echo $(cat $p/comm) $(stat -c %u $p); done")
+    return [(line.split()[0], int(line.split()[1])) for line in lines.splitlines() if line]
+
+
+def runs_as(user: int) -> None:
+    same([("dumb-init", user), ("holdfastd", user)], processes())
+
+
+def reaps_orphans() -> None:
+    orphan = shell("sleep 0.2 >/dev/null 2>&1 & echo $!")
+    eventually(lambda: shell(f"test ! -e /proc/{orphan}"))
+
+
+def default_command(_: Path) -> None:
+    start(IMAGE)
+    runs_as(100)
+    same("100:1000", shell("echo $(id -u consul):$(id -g consul)"))
+    reaps_orphans()
+    shell("test ! -e /etc/machine-id; wget -qO- http://localhost:8500/v1/status/leader")
+    shell("holdfast status; holdfast server health")
+    stop("one")
+
+
+def replaced_entry_point(_: Path) -> None:
+    start("--entrypoint=consul", IMAGE, "agent", "-dev", "-client=0.0.0.0")
+    runs_as(0)
+    reaps_orphans()
+    stop("one")
+
+
+def data_of_root(folder: Path) -> None:
+    """A shell keeps root, as in Consul's image. The next container takes its files over."""
+    mount = f"--volume={folder}:/data"
+    start(mount, IMAGE, "sh", "-c", f"exec consul {' '.join(SERVER)} -node=a -data-dir=/data")
+    runs_as(0)
+    eventually(lambda: api(HOST, "kv/key", "PUT", b"1"))
+    podman("kill", "one")
+    start(mount, IMAGE, "consul", *SERVER, "-node=a", "-data-dir", "/data")
+    runs_as(100)
+    eventually(lambda: same(1, api(HOST, "kv/key?raw")))
+
+
+def restart_after_kill(_: Path) -> None:
+    start(IMAGE, *SERVER)
+    podman("kill", "one")
+    podman("wait", "one")
+    podman("start", "one")
+    eventually(lambda: shell("holdfast server health"))
+
+
+def other_user(_: Path) -> None:
+    local = "--env=CONSUL_LOCAL_CONFIG=" + json.dumps({"datacenter": "local"})
+    start("--user=4321:4321", "--cap-drop=all", local, IMAGE, *SERVER)
+    runs_as(4321)
+    same("local", api(HOST, "agent/self")["Config"]["Datacenter"])
+    shell("holdfast status")
+    stop("one")
+
+
+def read_only(folder: Path) -> None:
+    folder.chmod(0o755)
+    (folder / "node.hcl").write_text('node_name = "named"\n')
+    local = "--env=CONSUL_LOCAL_CONFIG=" + json.dumps({"datacenter": "local"})
+    start("--read-only", "--read-only-tmpfs=false", f"--volume={folder}:/consul/config:ro", local, IMAGE)
+    config = api(HOST, "agent/self")["Config"]
+    same(("named", "local"), (config["NodeName"], config["Datacenter"]))
+    eventually(lambda: shell("consul kv put key value"))
+
+
+def variables(_: Path) -> None:
+    local = json.dumps({"datacenter": "local", "ports": {"dns": 53}})
+    names = ["BIND_INTERFACE=eth0", "CLIENT_INTERFACE=eth0", f"LOCAL_CONFIG={local}", "ALLOW_PRIVILEGED_PORTS="]
+    start(*(f"--env=CONSUL_{name}" for name in names), IMAGE, "agent", "-server", "-bootstrap")
+    same(f"{HOST}:8300", api(HOST, "status/leader"))
+    same("local", api(HOST, "agent/self")["Config"]["Datacenter"])
+    shell(f"! consul members && CONSUL_HTTP_ADDR={HOST}:8500 consul info")
+    done = attempt("podman", "run", "--network=none", "--env=CONSUL_BIND_INTERFACE=absent0", IMAGE, *SERVER)
+    expect(done.returncode != 0 and b"absent0" in done.stderr, done)
+
+
+def reload(folder: Path) -> None:
+    start(f"--volume={folder}:/consul/config", IMAGE)
+    (folder / "web.hcl").write_text('service { name = "web" }\n')
+    podman("kill", "--signal=HUP", "one")
+    eventually(lambda: same(["web"], list(api(HOST, "agent/services"))))
+
+
+def beside_consul(folder: Path) -> None:
+    raft = folder / "raft" / "raft.db"
+    raft.parent.mkdir()
+    raft.write_text("log")
+    mount = f"--volume={folder}:/consul/data"
+    done = attempt("podman", "run", "--rm", *ON_BRIDGE, mount, IMAGE, *SERVER)
+    expect(done.returncode != 0 and b"consul kv export" in done.stderr, done)
+    start(mount, IMAGE, *SERVER, "--set", "consul.start_empty=true")
+    same(("log", 0), (raft.read_text(), raft.stat().st_uid))
+
+
+def shared_network(_: Path) -> None:
+    """Two containers share this namespace's network, and holdfast reaches the agent of its own."""
+    for number in (1, 2):
+        ports = f"ports {{ http = 850{number}, dns = 860{number}, server = 831{number} }}"
+        podman("run", "--detach", f"--name=host{number}", "--network=host", IMAGE, "agent", "-dev", f"-hcl={ports}")
+    for number in (1, 2):
+        said = eventually(lambda number=number: podman("exec", f"host{number}", "holdfast", "status"))
+        expect(f"127.0.0.1:831{number}" in said, said)
+
+
+def own_commands(folder: Path) -> None:
+    mount = f"--volume={folder}:/srv/server"
+    podman("run", "--rm", *ON_BRIDGE, mount, IMAGE, "holdfast", "init", "--dir", "/srv/server")
+    same(100, (folder / "holdfastd.toml").stat().st_uid)
+    podman("run", "--rm", *ON_BRIDGE, mount, IMAGE, "holdfastd", "-t", "-c", "/srv/server/holdfastd.toml")
+    said = podman("run", "--rm", "--network=none", IMAGE, "version")
+    expect("holdfast, not Consul" in said, said)
+
+
+CHECKS: dict[str, Callable[[Path], None]] = {
+    "the default command runs as user 100, reaps orphans and answers holdfast": default_command,
+    "consul as the entry point reaps orphans and stops": replaced_entry_point,
+    "data that root has written is taken over": data_of_root,
+    "a killed container starts again": restart_after_kill,
+    "another user": other_user,
+    "a read-only root and configuration": read_only,
+    "Consul's variables": variables,
+    "SIGHUP reloads": reload,
+    "no start with empty keys beside Consul's Raft data": beside_consul,
+    "containers on the host's network": shared_network,
+    "holdfast's own commands": own_commands,
+}
+
+
+def check_image() -> None:
+    for name, check in CHECKS.items():
+        with tempfile.TemporaryDirectory() as folder, cleaned_up():
+            step(f"image: {name}", lambda check=check, folder=folder: check(Path(folder)))

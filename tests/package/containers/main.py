@@ -1,0 +1,43 @@
+"""Runs the parts that the arguments name. The script `run` starts this in its namespaces."""
+
+import sys
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+from command import check_command
+from compose import check_compose
+from image import check_image
+from project import check_project
+from rig import BACKEND_PORT, SUBNET, counts, podman
+
+PARTS = {"image": check_image, "command": check_command, "compose": check_compose}
+
+
+class Backend(BaseHTTPRequestHandler):
+    """The service that the projects register and check."""
+
+    def do_GET(self) -> None:
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(b"backend")
+
+    def log_message(self, format: str, *args: object) -> None:
+        pass
+
+
+def main(parts: list[str]) -> int:
+    podman("network", "create", f"--subnet={SUBNET}.0/24", "test")
+    threading.Thread(target=ThreadingHTTPServer(("", BACKEND_PORT), Backend).serve_forever, daemon=True).start()
+    for part in parts or [*PARTS, str(Path(__file__).with_name("projects"))]:
+        if part in PARTS:
+            PARTS[part]()
+            continue
+        for path in sorted(Path(part).glob("*.json")) or [Path(part)]:
+            check_project(path)
+    print(f"\npackage: {counts['passed']} passed, {counts['failed']} failed, {counts['skipped']} skipped")
+    return 1 if counts["failed"] else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

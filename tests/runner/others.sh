@@ -20,7 +20,7 @@ pages() {
             packaging/{build,configure,relay-access,resolver,tool,image/*,deb/p*,rpm/p*} \
             tests/bench/{cluster_failover,cluster_fleet} tests/consul/{cluster.sh,move,nomad,programs,resolvers} \
             tests/package/{make,run,pages,services,resolver,secrets.sh,migrate,tour,recipes,reproducible,fresh} \
-            tests/package/{image,containers/run}
+            tests/package/{image,podman.sh,containers/run}
     else skip 'missing: shellcheck: THE SCRIPTS WERE NOT CHECKED'; fi
     if has promtool; then check promtool test rules packaging/prometheus/alerts_test.yml
     else skip 'missing: promtool (Debian package prometheus): THE ALERT RULES WERE NOT TESTED'; fi

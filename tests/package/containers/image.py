@@ -44,6 +44,8 @@ def default_command(_: Path) -> None:
     reaps_orphans()
     shell("test ! -e /etc/machine-id; wget -qO- http://localhost:8500/v1/status/leader")
     shell("holdfast status; holdfast server health")
+    # A profile wins over the container's agent.
+    shell("! HOLDFAST_PROFILE=/absent holdfast status")
     stop("one")
 
 

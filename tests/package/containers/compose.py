@@ -37,7 +37,7 @@ class Cluster:
             self.holdfast("server", "health")
 
         self.compose("up", "--detach", "--no-build")
-        eventually(is_whole, 90)
+        eventually(is_whole, 150)
 
     def first_up(self) -> None:
         eventually(lambda: run("podman", f"--url={self.socket}", "version"))

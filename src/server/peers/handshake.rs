@@ -185,6 +185,9 @@ impl PeerMachine {
             if let Some(older) = self.links.settle_incoming(now, conn, id, replica) {
                 self.close(older);
             }
+            if known.is_none() {
+                self.links.retry_refused(now, &hello.server.rpc_addr);
+            }
             self.send_hello(conn);
         } else if !self.links.settle_outgoing(now, conn, id, replica) {
             self.close(conn);

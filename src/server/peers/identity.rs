@@ -9,6 +9,7 @@
 //! restarts.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use log::Level;
@@ -128,13 +129,15 @@ impl Identity {
 }
 
 impl PeerMachine {
-    /// Returns the end of the remedy for a missing leader, if this server has moved: the others know only its former address.
+    /// Returns the end of the remedy for a missing leader. After a move, only `cluster.join` leads to the others. A server
+    /// that has kept its address lists the silent host names too, since the others may have moved.
     pub(in crate::server) fn missing_names(&self) -> String {
+        let mut silent = self.links.unanswered();
+        silent.retain(|address| self.identity.has_moved || address.parse::<SocketAddr>().is_err());
+        let silent = if silent.is_empty() { String::new() } else { format!("; no answer from: {}", silent.join(",")) };
         if !self.identity.has_moved {
-            return String::new();
+            return silent;
         }
-        let silent = self.links.unanswered().join(",");
-        let silent = if silent.is_empty() { silent } else { format!("; no answer from: {silent}") };
         format!(
             "; this server's address has changed, so the names in cluster.join, or in Consul's -retry-join, must \
              connect a majority{silent}"

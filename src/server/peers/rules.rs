@@ -118,6 +118,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn default_policy_ranks_after_acls_and_before_the_limits() {
+        let denies = Rules { acl_enabled: true, variables_max_bytes: 200, ..Rules::default() };
+        let allows = Rules { consul_allows: true, variables_max_bytes: 100, ..denies.clone() };
+        let yields = |own, rules| stricter(own, &[Voter { name: "a", is_alive: true, rules }], 3).is_some();
+        let open = Rules::default();
+        assert_eq!([yields(&allows, &denies), yields(&denies, &allows)], [true, false]);
+        assert_eq!([yields(&open, &allows), yields(&allows, &open)], [true, false]);
+    }
+
+    #[test]
     fn permissive_server_yields_to_stricter_members_or_a_majority() {
         let rules = |acl_enabled, max| Rules {
             acl_enabled,

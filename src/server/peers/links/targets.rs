@@ -115,6 +115,14 @@ impl Links {
         }
     }
 
+    /// Ends the long delay after refusals at the address of a server that has just been admitted on its own link. Their
+    /// cause is probably mended, and the server cannot become a member before it is dialled.
+    pub(in crate::server::peers) fn retry_refused(&mut self, now: Instant, address: &str) {
+        if let Some(Target { state: DialState::Idle(at), refusals: 1.., .. }) = self.targets.get_mut(address) {
+            *at = now;
+        }
+    }
+
     /// Adds the other addresses of a configured name that stands for several servers. The first is being dialled
     /// already, and one address of each IP version is taken for a single server.
     pub(in crate::server) fn on_resolved(&mut self, now: Instant, name: &str, addresses: &[SocketAddr]) {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+mod forming;
 mod secret;
 
 use crate::base::id::{ConnId, ReplicaId};

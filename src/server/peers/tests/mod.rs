@@ -236,11 +236,15 @@ impl World {
 
     /// Asks for something by HTTP; [`World::received`] has the answer.
     fn ask(&mut self, n: usize, method: &str, target: &str) -> ConnId {
+        self.ask_on(n, Listener::Http, method, target)
+    }
+
+    fn ask_on(&mut self, n: usize, listener: Listener, method: &str, target: &str) -> ConnId {
         self.conns += 2;
         let conn = ConnId(self.conns);
         let peer = "10.0.0.8:1".parse().unwrap();
         self.received.insert((n, conn), Vec::new());
-        self.input(n, Input::Accepted { conn, listener: Listener::Http, peer });
+        self.input(n, Input::Accepted { conn, listener, peer });
         let text = format!("{method} {target} HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n");
         self.input(n, Input::Received { conn, bytes: text.as_bytes() });
         conn

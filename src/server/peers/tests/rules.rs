@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{World, cluster};
+use crate::server::io::Listener;
 
 const STALE: &str = "/v1/nodes?stale";
 
@@ -64,4 +65,30 @@ fn acls_are_switched_on_server_by_server() {
         }
     }
     assert!((0..3).all(|n| world.server(n).leader.lax.is_none()));
+}
+
+#[test]
+fn server_that_allows_by_default_yields_to_one_that_denies() {
+    // A key that may be read is not found.
+    for (allowing, expected) in [(3, "HTTP/1.1 404"), (2, "HTTP/1.1 403")] {
+        let mut world = World::new(3, 3);
+        for (n, host) in world.hosts.iter_mut().enumerate() {
+            host.settings.acl_enabled = true;
+            host.settings.like_consul.is_open = true;
+            host.settings.like_consul.allows_by_default = n < allowing;
+        }
+        world.elect(3, 1 << 40, Duration::from_secs(8));
+        for n in 0..3 {
+            let conns = ["/v1/kv/a?stale", "/v1/kv/a"].map(|target| world.ask_on(n, Listener::Consul, "GET", target));
+            world.run(Duration::from_secs(1));
+            for response in conns.map(|conn| world.received(n, conn)) {
+                assert!(response.starts_with(expected), "{allowing} allow, server {n}: {response}");
+            }
+        }
+        if allowing == 2 {
+            assert_eq!(world.leader(), Some(2));
+            let text = "its consul.default_policy is allow, that of s2 is deny";
+            assert!((0..2).all(|n| world.logged(n, text)), "{:#?}", world.hosts[0].lines);
+        }
+    }
 }

@@ -20,7 +20,7 @@ fn old_cluster(seed: u64) -> Net {
 
 impl Net {
     /// Time passes while one leads.
-    fn lead(&mut self, leader: usize, time: Duration) {
+    pub(super) fn lead(&mut self, leader: usize, time: Duration) {
         let until = self.now + time;
         while self.now < until {
             let at = Duration::from_nanos(self.now.as_nanos()) + Duration::from_millis(250);
@@ -32,7 +32,7 @@ impl Net {
         }
     }
 
-    fn kept(&self, n: usize) -> &SecretFile {
+    pub(super) fn kept(&self, n: usize) -> &SecretFile {
         &self.hosts[n].settings.belonging.kept
     }
 

@@ -16,6 +16,7 @@
 //! | Clients, their protocol and their workloads | `clients` |
 //! | Machines that run the node agent, and their programs | `agents` |
 //! | Fault injection and repeated scenarios | [`nemesis`], `scenarios`, `operations` |
+//! | Clusters that form as Consul's do, and the replacement of all servers | [`forming`] |
 //! | Recorded requests and replies, and the reference log | [`history`], `oracle` |
 //! | Invariants during the run, and checkers after it | `invariants`, [`check`] |
 //! | Mutants, which prove that the checkers can fail | `mutants` |
@@ -27,6 +28,7 @@ mod compat;
 pub(crate) mod context;
 pub mod database;
 mod final_checks;
+pub mod forming;
 pub mod history;
 pub(crate) mod host;
 pub(crate) mod invariants;

@@ -8,6 +8,7 @@ use crate::server::io::Input;
 
 use super::context::{Event, Nemesis, SimContext};
 use super::database::Step;
+use super::forming;
 use super::history::Request;
 use super::host::site::HostNumber;
 use super::mutants::fault::Mutant;
@@ -74,6 +75,7 @@ pub(super) fn plan(cx: &mut SimContext) {
         cx.queue.push(at, Event::Nemesis(host, Nemesis::Start));
     }
     scenarios::plan(cx);
+    forming::plan(cx);
     if cx.options.restores {
         plan_wrong_clocks(cx);
     }
@@ -340,6 +342,7 @@ impl World {
                 let to = any(&mut self.ground);
                 self.transfer(to);
             }
+            ClusterNemesis::Retire(host) if !self.ground.can_spare(host) => {}
             ClusterNemesis::Retire(host) => {
                 // A server that has yet to join has no keys, and rightly does not take the lease.
                 let mut others = self.ground.sites.iter().enumerate().filter(|(other, _)| *other != host);

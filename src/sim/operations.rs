@@ -34,6 +34,10 @@ pub enum Operation {
     PutBack(HostNumber, Box<Host>),
     /// Starts a server that was kept down.
     Resume(HostNumber),
+    /// Restarts all servers at other addresses.
+    ReplaceAll,
+    /// Checks that the others name this server, which is down, in their health.
+    CheckMissing(HostNumber),
 }
 
 /// Schedules the first operation. The spare host runs only copies.
@@ -43,7 +47,7 @@ pub(super) fn plan(cx: &mut SimContext) {
     cx.queue.push(Instant::ZERO + SETTLED, step(Operation::Next(false)));
 }
 
-fn step(operation: Operation) -> Event {
+pub(super) fn step(operation: Operation) -> Event {
     Event::Cluster(ClusterNemesis::Operate(operation))
 }
 
@@ -77,6 +81,8 @@ impl World {
                     self.fault_unless_quiet(copy, Nemesis::CutPower);
                 }
             }
+            Operation::ReplaceAll => self.replace_all(),
+            Operation::CheckMissing(hub) => self.check_missing(hub),
             Operation::StopCopy => {
                 self.ground.site(copy).gone = true;
                 self.die(copy);

@@ -13,6 +13,7 @@ use crate::mux::limits::Limits as MuxLimits;
 use crate::server::io::{ClusterFile, ClusterSecrets, Relay, Settings, Token};
 use crate::wire::raft::KeyFile;
 
+use super::forming::Forming;
 use super::host::site::{HostNumber, address, replica_id, server_id};
 use super::host::space::SmallDisk;
 use super::mutants::fault::Mutant;
@@ -44,6 +45,8 @@ pub struct Options {
     pub servers: usize,
     /// Number of additional hosts, whose servers join later.
     pub spares: usize,
+    /// The way in which the cluster forms, unless all initial servers expect and name each other.
+    pub forming: Option<Forming>,
     /// Number of relays. If there are any, all clients connect through a relay.
     pub relays: usize,
     /// Number of machines whose relay runs the node agent. No client connects to them.
@@ -144,6 +147,7 @@ impl Options {
             loses_log: false,
             servers: 1,
             spares: 0,
+            forming: None,
             relays: 0,
             agents: 0,
             disk_blocks: true,

@@ -397,6 +397,9 @@ impl World {
         if is_at_rest && !self.broken {
             self.check_final_state();
         }
+        if !self.broken {
+            self.check_formed(is_at_rest);
+        }
         let now = self.ground.now;
         for operation in 0..self.ground.history.operations.len() {
             self.ground.history.end(operation, now, Outcome::Unknown);

@@ -14,6 +14,7 @@ mod batches;
 mod cluster;
 mod consul;
 mod failed_syncs;
+mod forming;
 mod full_memory;
 mod health;
 mod keys;

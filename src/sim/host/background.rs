@@ -14,7 +14,7 @@ use crate::wire::raft::{KeyFile, SecretFile};
 
 use super::disk::snapshot_bytes;
 use super::process::Process;
-use super::site::{address, site_of};
+use super::site::address;
 use super::sockets::Socket;
 use crate::sim::context::{Event, ProcessEvent, SimContext};
 use crate::sim::mutants::fault::Mutant;
@@ -42,7 +42,7 @@ pub enum BackgroundOp {
 /// The dials and snapshot transfers in progress.
 #[derive(Debug, Default)]
 pub(in crate::sim) struct PendingIo {
-    /// Ticket and target host of each pending dial, by link.
+    /// Ticket and number of the address of each pending dial, by link.
     dials: BTreeMap<LinkId, (u64, usize)>,
     /// Outgoing snapshots by ticket: the chunks and the position of the next one.
     reading: BTreeMap<u64, (Vec<Vec<u8>>, usize)>,
@@ -203,10 +203,10 @@ impl Process {
 
     fn dial(&mut self, cx: &mut SimContext, ticket: u64, to: &str, timeout: Duration) {
         cx.trace.step("dial", &[self.site as u64, ticket]);
-        match site_of(to).filter(|host| *host < cx.sites.len()) {
+        match cx.resolve(to) {
             Some(host) => {
                 let link = cx.dial(Party::Site(self.site), host, LinkFailure::default());
-                self.background.dials.insert(link, (ticket, host));
+                self.background.dials.insert(link, (ticket, cx.address_number(host)));
                 cx.after(timeout, Event::Process(self.life, ProcessEvent::DialTimeout(link)));
             }
             None => self.follow_ups.push_back(dial_failed(ticket, to, "no route to host")),

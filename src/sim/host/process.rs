@@ -119,6 +119,7 @@ impl Process {
         let secrets = ClusterSecrets { kept: cx.site(host).secret.clone(), ..cx.options.belonging() };
         let (server_id, replica) = (server_id(identity), cx.options.replica_id(identity));
         let settings = Settings { belonging: secrets, server_id, replica, ..cx.options.settings(host, life, cluster) };
+        let settings = cx.with_forming(host, settings);
         let server = Box::new(Server::new(cx.with_agent(host, settings), Arc::clone(&current_state), shown, wall));
         cx.trace.step("start", &[life as u64, current_state.load().index().0]);
         let mut process = Process {

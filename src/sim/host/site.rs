@@ -89,6 +89,8 @@ pub struct Host {
     pub gone: bool,
     /// The number that the server's IDs derive from, if that is not the host's own: after a wipe, or in a copy.
     pub identity: Option<usize>,
+    /// The number that the address derives from, if that is not the host's own: after a replacement.
+    pub(in crate::sim) address_number: Option<usize>,
 }
 
 /// The server's id.

@@ -54,7 +54,7 @@ impl Process {
                 cx.after(wait, Event::Net(NetEvent::Connected(link)));
                 // The clients' relay is no agent, so it too must be local to change the catalog.
                 let is_local = cx.options.has_catalog && cx.options.relays > 0 && host + 1 == cx.sites.len();
-                [if is_local { 127 } else { 10 }, 0, 0, (host + 1) as u8]
+                [if is_local { 127 } else { 10 }, 0, 0, (cx.address_number(host) + 1) as u8]
             }
         };
         cx.accepted(link);

@@ -68,7 +68,8 @@ impl ConsensusThread {
         recovered: Recovered,
         now: Instant,
     ) -> Result<ConsensusThread, String> {
-        let (id, limits, founds_alone) = (options.replica_id(identity), options.replica(), options.servers == 1);
+        let (id, limits, founds_alone) =
+            (options.replica_id(identity), options.replica(), options.founds_alone(identity));
         let replica = options.engine.start(StartParams {
             id,
             seed,

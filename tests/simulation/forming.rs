@@ -1,0 +1,57 @@
+//! Clusters that form as Consul's do, and whose servers are all replaced at once, under the usual faults.
+
+use std::time::Duration;
+
+use holdfast::sim::Options;
+
+use crate::rig::{Worlds, run_briefly, seeds, try_all};
+
+const FORMING: Worlds = Worlds {
+    seeds: 24,
+    of: Options::with_forming,
+    with_mutant: |seed, mutant| Options { fault: Some(mutant), ..Options::with_forming(seed) },
+};
+
+/// Returns a short world with few clients, whose servers are replaced once.
+fn short(seed: u64, is_hub_late: bool) -> Options {
+    let mut options = Options::with_forming(seed);
+    let forming = options.forming.as_mut().unwrap();
+    (forming.replacements, forming.is_hub_late) = (1, is_hub_late);
+    Options { busy: Duration::from_secs(16), nodes: 1, others: 1, lockers: 0, sessions: 0, keepers: 1, ..options }
+}
+
+#[test]
+fn each_shape_forms_and_returns_after_a_replacement() {
+    try_all(
+        seeds(6),
+        |seed| short(seed, false),
+        run_briefly,
+        |report| {
+            assert!(report.answered > 0, "seed {}", report.seed);
+            assert_eq!(report.injected.get("replacements of all servers"), Some(&1), "seed {}", report.seed);
+        },
+    );
+}
+
+#[test]
+fn health_names_the_server_without_which_the_others_cannot_meet() {
+    let of = |seed| Options { nemeses: 0, drill: None, ..short(seed, true) };
+    let mut reported = 0;
+    // In the other worlds, all servers name each other.
+    try_all(seeds(3).filter(|seed| seed % 3 != 1), of, run_briefly, |report| {
+        reported += report.injected.get("missing names reported").unwrap_or(&0);
+    });
+    assert!(reported > 0, "no server was without a leader");
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
+fn all_is_well_in_even_seeds() {
+    FORMING.try_seeds(0);
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
+fn all_is_well_in_odd_seeds() {
+    FORMING.try_seeds(1);
+}

@@ -186,10 +186,14 @@ impl Server {
             datacenter: settings.datacenter.clone(),
             host: settings.consul_host.clone(),
             server_id: settings.relay.is_none().then(|| settings.server_id.clone()),
-            advertised: if settings.relay.is_none() { &settings.advertise_rpc } else { &settings.advertise_http }
-                .clone(),
+            advertised: match (&settings.own_server, &settings.relay) {
+                (Some((advertised, _)), _) => advertised.clone(),
+                (None, None) => settings.advertise_rpc.clone(),
+                (None, Some(_)) => settings.advertise_http.clone(),
+            },
             max_value_bytes: settings.consul_max_value_bytes,
             is_beside_server: settings.own_server.is_some(),
+            is_open: settings.like_consul.is_open,
             has_ui: settings.like_consul.has_ui,
             node: None,
         };

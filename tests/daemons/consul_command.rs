@@ -113,6 +113,9 @@ fn servers_that_expect_nothing_found_a_cluster_that_returns_at_new_addresses() {
         let other = |nth: usize| start(own_address(), dirs[nth].path(), &["-server", KEY, &join]);
         (join.clone(), [start(first, dirs[0].path(), &["-server", KEY, "-bootstrap-expect", "3"]), other(1), other(2)])
     };
+    let alone = start(own_address(), dirs[4].path(), &["-server", "-bootstrap-expect=3"]);
+    assert_eq!(Consul::of(&alone).get("status/leader").text().trim(), "\"\"");
+    drop(alone);
     let (join, mut servers) = start_three();
     let client = start(own_address(), dirs[3].path(), &[&join]);
     assert!(Consul::of(&client).ready().put("a", "kept"));
@@ -126,7 +129,25 @@ fn servers_that_expect_nothing_found_a_cluster_that_returns_at_new_addresses() {
     }
 
     let (_, servers) = start_three();
-    assert_eq!(Consul::of(&servers[2]).ready().get("kv/a?raw").text(), "kept");
+    let consul = Consul::of(&servers[2]).ready();
+    assert_eq!(consul.get("kv/a?raw").text(), "kept");
+    // Each process has another name now, and its node has followed.
+    for server in &servers {
+        let path = format!("health/node/n{}", server.rpc.port());
+        let web = json!({ "Name": "web", "Check": { "TTL": "1h", "CheckID": "of-web" } }).to_string();
+        assert_eq!(Consul::of(server).request("PUT", "agent/service/register", web).status, 200);
+        eventually("the node's service", || consul.get(&path).text().contains("of-web").then_some(()));
+    }
+}
+
+#[test]
+fn an_agent_stays_with_its_own_server() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let other = start(own_address(), dirs[0].path(), &["-dev"]);
+    assert!(Consul::of(&other).ready().put("a", "other"));
+    let own = start(own_address(), dirs[1].path(), &["-dev", &format!("-retry-join={}", other.rpc)]);
+    assert!(!own.log.until("role=relay").contains(&other.rpc.to_string()));
+    assert_eq!(Consul::of(&own).ready().get("kv/a").status, 404);
 }
 
 #[test]

@@ -169,16 +169,18 @@ fn check_new_name(head: &NodeSummary, caller: &Caller, state: &State, ctx: &Ctx)
     let peer = caller.peer.ip().to_canonical();
     let address = ip_of(&head.http_addr).filter(|ip| *ip == peer || (ip.is_loopback() && peer.is_loopback()));
     let mut servers = ctx.servers.iter().filter(|server| server.name.eq_ignore_ascii_case(&head.name));
-    let (holder, remedy) = if servers.any(|server| address.is_none() || ip_of(&server.rpc_addr) != address) {
-        (
-            "a server that advertises another address",
-            "; on the server's own machine, join again with --reset and --name",
-        )
-    } else if state.agentless_node(&head.name).is_some() {
-        ("a node without an agent", "")
-    } else {
-        return Ok(());
-    };
+    // A replaced container of `holdfastd agent` renames its server and its node together.
+    let (holder, remedy) =
+        if !ctx.server.is_open && servers.any(|server| address.is_none() || ip_of(&server.rpc_addr) != address) {
+            (
+                "a server that advertises another address",
+                "; on the server's own machine, join again with --reset and --name",
+            )
+        } else if state.agentless_node(&head.name).is_some() {
+            ("a node without an agent", "")
+        } else {
+            return Ok(());
+        };
     Err(coded(
         403,
         format_args!("{holder} is called {:?} already; give the agent its former name, or another{remedy}", head.name),

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use base64::Engine;
 
+use super::data_dir::{self, OWN_DIR};
 use super::flags::{CommandLine, parse_flag};
 use super::reader::{Given, Reader};
 use super::values::{ConsulSettings, parse_ip, quoted};
@@ -17,20 +18,16 @@ use crate::config::node::consul::Fate;
 use crate::config::{CONSUL_VALUE_BYTES_MAX, Overrides};
 use crate::edge::net::interfaces::InterfaceAddress;
 use crate::edge::node::services_dir;
-use crate::edge::storage::files::SERVER_ID_FILE;
 
 /// Consul's default ports for its servers and for gossip.
 const SERVER_PORT: u16 = 8300;
 const GOSSIP_PORT: u16 = 8301;
 /// The least value of `locks.min_ttl`.
 const TTL_MIN: std::time::Duration = std::time::Duration::from_secs(2);
-/// The directory of holdfast's data in Consul's.
-const OWN_DIR: &str = "holdfast";
-/// The files or directories in which a Consul server keeps its log.
-const RAFT_DATA: [&str; 2] = ["raft/raft.db", "raft/wal"];
 
 /// The settings that are translated, with all below them.
-const TAKEN: &str = "acl.enabled acl.default_policy acl.tokens acl_datacenter acl_default_policy acl_token \
+const TAKEN: &str = "acl.enabled acl.default_policy acl.tokens.initial_management acl.tokens.master acl.tokens.default \
+    acl.tokens.agent acl.tokens.dns acl.tokens.config_file_service_registration acl_datacenter acl_default_policy acl_token \
     acl_agent_token acl_master_token addresses advertise_addr bind_addr bootstrap bootstrap_expect client_addr data_dir \
     datacenter default_query_time dns_config domain enable_local_script_checks enable_script_checks encrypt \
     limits.http_max_conns_per_client limits.kv_max_value_size limits.txn_max_req_len log_level max_query_time node_meta session_ttl_min \
@@ -84,8 +81,13 @@ pub(in crate::edge) fn translate(
         it.set(key, quoted(&dir.to_string_lossy()));
     }
     if is_server {
-        secrets.cluster = it.gossip_key();
-        errors.extend(it.server_keys(&agent, &join, !secrets.cluster.0.is_empty()).err());
+        let stored =
+            data_dir.as_deref().filter(|_| it.reader.get("encrypt").is_none()).map(data_dir::stored_gossip_key);
+        let stored = stored.transpose().map_err(|why| errors.push(why)).ok().flatten().flatten();
+        secrets.cluster = it.gossip_key(stored.as_deref());
+        let (has_key, had_key) =
+            (!secrets.cluster.0.is_empty(), data_dir.as_deref().is_some_and(data_dir::had_gossip_key));
+        errors.extend(it.server_keys(&agent, &join, (has_key, had_key)).err());
     } else {
         errors.extend(it.client_keys(&join).err());
     }
@@ -101,21 +103,6 @@ pub(in crate::edge) fn translate(
     let set = it.keys.into_iter().map(Into::into).chain(line.set.iter().cloned()).collect();
     let overrides = Overrides { set, log, dev: line.is_dev, ..Overrides::default() };
     Ok(Translation { overrides, is_server, secrets, sources: line.sources.clone(), data_dir, warnings: it.warnings })
-}
-
-/// Refuses to start a new server beside the data of one of Consul's, whose clients would find no keys.
-///
-/// # Errors
-/// The message, with the remedies.
-pub(in crate::edge) fn check_no_consul_data(data_dir: &Path) -> Result<(), String> {
-    let found = RAFT_DATA.iter().map(|name| data_dir.join(name)).find(|path| path.exists());
-    let Some(found) = found.filter(|_| !data_dir.join(OWN_DIR).join(SERVER_ID_FILE).exists()) else { return Ok(()) };
-    Err(format!(
-        "{} is the data of a Consul server, which holdfast cannot read, so this server would start without its keys. \
-         Start the old image and save them with \"consul kv export >keys.json\". Then start this server with \
-         \"--set consul.start_empty=true\" and run \"consul kv import - <keys.json\". Consul's files stay as they are",
-        found.display()
-    ))
 }
 
 fn list(items: &[impl ToString]) -> String {
@@ -243,12 +230,14 @@ impl Translator {
         }
     }
 
-    fn gossip_key(&mut self) -> Token {
-        let key = self.value(&["encrypt"], "16, 24 or 32 bytes in Base64, as \"consul keygen\" prints", |text| {
+    /// Returns the key of `encrypt`, or else the `stored` one, in hexadecimal.
+    fn gossip_key(&mut self, stored: Option<&str>) -> Token {
+        let decode = |text: &str| {
             let bytes = base64::engine::general_purpose::STANDARD.decode(text.trim()).ok()?;
             [16, 24, 32].contains(&bytes.len()).then(|| hex::encode(bytes))
-        });
-        Token(key.unwrap_or_default())
+        };
+        let key = self.value(&["encrypt"], "16, 24 or 32 bytes in Base64, as \"consul keygen\" prints", decode);
+        Token(key.or(stored.map(|text| decode(text).unwrap_or_else(|| text.to_owned()))).unwrap_or_default())
     }
 
     /// Returns the addresses of the servers. A join list has gossip ports: the usual one stands for the servers' port, and
@@ -281,7 +270,12 @@ impl Translator {
         found
     }
 
-    fn server_keys(&mut self, agent: &ConsulSettings, join: &[String], has_key: bool) -> Result<(), String> {
+    fn server_keys(
+        &mut self,
+        agent: &ConsulSettings,
+        join: &[String],
+        (has_key, had_key): (bool, bool),
+    ) -> Result<(), String> {
         let any = if self.is_dev { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
         let bind = self.reader.address("bind_addr").unwrap_or(any.into());
         let (port, gossip_port) = (self.port("ports.server", SERVER_PORT), self.port("ports.serf_lan", GOSSIP_PORT));
@@ -306,7 +300,7 @@ impl Translator {
                 "cluster.admit",
                 if has_key {
                     "file"
-                } else if has_acls {
+                } else if has_acls || had_key {
                     "secret"
                 } else {
                     "all"
@@ -319,8 +313,13 @@ impl Translator {
         ] {
             self.set(key, value);
         }
+        if had_key && !has_key {
+            let text = "encrypt is missing, but this server has had it, so it admits no new server: give the key again, or \
+                        admit everybody with \"--set cluster.admit=all\"";
+            self.warnings.push(text.to_owned());
+        }
         // A single server may name itself, or its clients, in a join list that all share.
-        if has_acls && !has_key && expect != 1 {
+        if has_acls && !has_key && !had_key && expect != 1 {
             return Err(
                 "several servers with ACLs need the setting encrypt, or anybody could join as a server and read \
                         every token: give all of them one key from \"openssl rand -base64 32\""

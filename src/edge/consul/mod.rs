@@ -5,6 +5,7 @@
 //! a value, since it may be secret.
 
 pub(in crate::edge) mod agent;
+pub(in crate::edge) mod data_dir;
 pub(in crate::edge) mod flags;
 mod reader;
 mod template;

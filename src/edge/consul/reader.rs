@@ -124,7 +124,7 @@ impl Reader {
     pub(super) fn add_file(&mut self, path: &Path, text: Result<String, String>) {
         let file = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         if let Err(why) = text.and_then(|text| self.add_text(&file, &text.replace("\r\n", "\n"))) {
-            let fate = Fate::Lost(format!("{why}; correct the file, which may have settings"));
+            let fate = Fate::Lost(format!("{why}; correct the file, or its settings would be missing"));
             let note = Note { file, line: None, subject: "the file".to_owned(), fate };
             self.losses.push(Loss { note, is_fatal: true });
         }
@@ -186,10 +186,12 @@ impl Reader {
     /// Returns a value after evaluating its templates, or notes the loss.
     pub(super) fn evaluated(&mut self, given: &Given, is_fatal: bool) -> Option<String> {
         let text = template::evaluate(&given.text, &self.interfaces);
-        let text = text.and_then(|text| {
-            if text.trim().is_empty() { Err("the template finds no address on this machine") } else { Ok(text) }
-        });
-        text.map_err(|why| self.lose(given, why, is_fatal)).ok()
+        let text =
+            text.and_then(|text| if text.trim().is_empty() { Err("the template finds no address") } else { Ok(text) });
+        let names: std::collections::BTreeSet<&str> =
+            self.interfaces.iter().map(|one| one.name.as_str()).take(32).collect();
+        let text = text.map_err(|why| format!("{why}; the interfaces are: {}", Vec::from_iter(names).join(", ")));
+        text.map_err(|why| self.lose(given, &why, is_fatal)).ok()
     }
 
     /// Returns the one address that a setting stands for. A join can do without it.

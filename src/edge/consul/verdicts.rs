@@ -93,6 +93,8 @@ const SETTINGS: &[(&str, Verdict, &str)] = &[
 
 const NO_TLS: &str = "holdfastd agent has no TLS, and does not start without this protection; set up a cluster with TLS \
                       by \"holdfast init\" and \"holdfast join\", as holdfast-container(7) shows";
+const NO_LIST_POLICY: &str = "a token that may read keys may also list them, and holdfast does not start without this \
+                              protection; remove the setting if you accept that";
 const NO_FILTER: &str = "holdfast has no such restriction, and does not start without it; remove the setting, and use \
                          ACLs or a firewall";
 
@@ -106,8 +108,16 @@ const OF_AGENT: &[(&str, Verdict, &str)] = &[
     ),
     ("http_config.allow_write_http_from http_config.block_endpoints serf_lan_allowed_cidrs", Protection, NO_FILTER),
     ("tls ca_file ca_path cert_file key_file server_name tls_*", Lost, "holdfastd agent has no TLS"),
-    ("acl.enable_key_list_policy acl_enable_key_list_policy", Lost, "a token that may read keys may list them"),
-    ("acl acl_* enable_acl_replication", Unneeded, "the servers check every token"),
+    ("acl.enable_key_list_policy acl_enable_key_list_policy", Protection, NO_LIST_POLICY),
+    (
+        "acl.enable_token_* acl.policy_ttl acl.role_ttl acl.token_ttl acl.down_policy acl.msp_disable_bootstrap acl_ttl \
+         acl.tokens.replication acl.tokens.agent_recovery acl.tokens.agent_master acl.tokens.managed_service_provider \
+         acl_down_policy acl_agent_master_token acl_replication_token acl_enforce_version_8 enable_acl_replication",
+        Unneeded,
+        "the servers check every token",
+    ),
+    ("encrypt_verify_incoming encrypt_verify_outgoing", Unneeded, "there is no gossip"),
+    ("acl.tokens.* acl.* acl* encrypt*", Protection, "Consul has no such setting; correct the name of this protection"),
     ("connect.enabled", Lost, "the service mesh is not served"),
     ("ui_config.dir ui_config.content_path", Lost, "the web page is built in, and is at /ui/"),
     ("ui_config", Lost, "the web page has no such setting"),
@@ -129,7 +139,7 @@ pub(super) fn covers(name: &str, path: &str) -> bool {
 pub(super) fn judge_path(path: &str) -> (&str, Verdict, &'static str) {
     let start = |parts: usize| path.match_indices('.').nth(parts).map_or(path, |(at, _)| &path[..at]);
     let own = OF_AGENT.iter().find_map(|(names, verdict, detail)| {
-        let name = names.split(' ').find(|name| covers(name, path))?;
+        let name = names.split_whitespace().find(|name| covers(name, path))?;
         Some((start(name.matches('.').count()), *verdict, *detail))
     });
     own.unwrap_or_else(|| {

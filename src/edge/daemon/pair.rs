@@ -10,7 +10,8 @@ use std::thread;
 
 use crate::config::node::consul::ConsulFiles;
 use crate::config::{Assignment, Config, Overrides};
-use crate::edge::consul::agent::{Translation, check_no_consul_data, translate};
+use crate::edge::consul::agent::{Translation, translate};
+use crate::edge::consul::data_dir::{check_no_consul_data, remember_gossip_key};
 use crate::edge::consul::flags::CommandLine;
 use crate::edge::net::interfaces;
 use crate::edge::storage::files::DataFolder;
@@ -105,6 +106,9 @@ fn run(all: &Translation, read_all: ReadAll, host_name: String, signals: Signals
         let data_dir = all.data_dir.as_deref().filter(|_| !loaded.config.like_consul.may_start_empty);
         data_dir.map_or(Ok(()), check_no_consul_data)?;
         warn();
+        if let Some(dir) = all.data_dir.as_deref().filter(|_| !all.secrets.cluster.0.is_empty()) {
+            remember_gossip_key(dir)?;
+        }
         serve_both(&reader, loaded, read_all, signals, logs)
     })
 }
@@ -172,7 +176,8 @@ impl OwnServer {
         if bound.ip().is_unspecified() {
             bound.set_ip(if bound.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
         }
-        let servers = std::iter::once(&advertised).chain(&self.config.join).map(|one| format!("relay.servers={one}"));
+        // The server tells the agent of the others. The join list may lead to another cluster.
+        let servers = [format!("relay.servers={advertised}")];
         let address = advertised.parse().ok().map(|address: SocketAddr| format!("node.address={}", address.ip()));
         let derived = [
             format!("node.state_dir={}", self.state_dir.display()),

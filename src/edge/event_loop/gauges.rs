@@ -13,6 +13,7 @@ use arc_swap::ArcSwap;
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::base::time::{Clock, Instant};
+use crate::edge::net::own_address::machine_addresses;
 use crate::edge::storage::data_dir::part_ids;
 use crate::edge::storage::files::free_bytes;
 use crate::edge::storage::snapshots::SnapshotFiles;
@@ -181,6 +182,9 @@ impl<M: Machine> EventLoop<M> {
         #[cfg(target_env = "gnu")]
         crate::edge::sys::allocator::trim_soon(resident_bytes);
         let needs_gateways = self.services.reloader.as_ref().is_some_and(|it| it.config().recursion.needs_gateways());
+        // The port forwarder of a rootless container passes on the questions of outsiders under the container's address.
+        let is_open = self.services.reloader.as_ref().is_some_and(|reloader| reloader.config().like_consul.is_open);
+        let own_addresses = if needs_gateways && is_open { machine_addresses() } else { Vec::new() };
         let stats = ProcessStats {
             resident_bytes,
             descriptors: procfs::descriptors(),
@@ -195,7 +199,7 @@ impl<M: Machine> EventLoop<M> {
             disk_surplus_bytes: disk.map_or(0, |disk| disk.surplus_bytes),
             database: DATABASE.read(now),
             acl_bootstrap_reset: None,
-            gateways: needs_gateways.then(default_gateways).flatten(),
+            gateways: needs_gateways.then(default_gateways).flatten().map(|found| [found, own_addresses].concat()),
         };
         self.feed(Input::Process(stats));
     }

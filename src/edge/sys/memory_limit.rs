@@ -86,6 +86,10 @@ impl Share {
 pub(in crate::edge) fn effective(configured: usize, handler_threads: usize, share: Share) -> usize {
     let mapped = address_space::limits().iter().map(|limit| (limit.usable_bytes(handler_threads), limit.name));
     let ((bytes, source), lower) = choose(configured as u64, resident_limit(), mapped.min());
+    if share == Share::Server && bytes < 2 * LIMIT_BYTES_MIN as u64 {
+        let [has, needs] = [bytes, 2 * LIMIT_BYTES_MIN as u64].map(|bytes| bytes >> 20);
+        log::warn!(target: LOG_TARGET, "{source} allows {has} MiB of memory, but a server with an agent may use {needs} MiB: raise it");
+    }
     let bytes = share.of(usize::try_from(bytes).unwrap_or(usize::MAX)).max(LIMIT_BYTES_MIN);
     let whose = match share {
         Share::All => "",

@@ -45,7 +45,9 @@ impl ConsulRequest<'_> {
             return Err(refusal(400, "network segments are not served: remove segment"));
         }
         let name = if self.switch("wan")? { view::WAN } else { "" };
-        self.view(view::MEMBERS, name, QueryOptions { min_query_index: 0, ..self.read()? })
+        let query = self.read()?;
+        let allow_stale = query.allow_stale || self.info.agent.is_open;
+        self.view(view::MEMBERS, name, QueryOptions { min_query_index: 0, allow_stale, ..query })
     }
 
     /// Plans `operator/raft/configuration`.

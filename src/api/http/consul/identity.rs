@@ -32,6 +32,8 @@ pub(crate) struct ConsulAgent {
     pub(crate) max_value_bytes: usize,
     /// Whether the relay's process also runs a server.
     pub(crate) is_beside_server: bool,
+    /// `consul.open`
+    pub(crate) is_open: bool,
     /// `consul.ui`
     pub(crate) has_ui: bool,
     /// The relay's own node, if it has one.

@@ -71,7 +71,10 @@ pub(super) fn plan(request: &HttpRequest, info: &HttpInfo, reads_body: bool) -> 
         ("catalog" | "health", rest) => ask.checked()?.catalog(group, rest),
         ("status", "leader" | "peers") => {
             ask.check_datacenter()?;
-            super::planned(request, info, false, reads_body)
+            // The health checks of containers call these routes before there is a leader, and Consul answers at once.
+            let is_stale = info.agent.is_open && request.query.is_empty();
+            let stale = is_stale.then(|| HttpRequest { query: "stale".to_owned(), ..request.clone() });
+            super::planned(stale.as_ref().unwrap_or(request), info, false, reads_body)
         }
         _ => Err(ask.not_served()),
     }

@@ -5,7 +5,8 @@ use std::fs;
 
 use super::interfaces;
 use crate::config::{Admit, Config};
-use crate::edge::consul::agent::{Translation, check_no_consul_data, translate};
+use crate::edge::consul::agent::{Translation, translate};
+use crate::edge::consul::data_dir::{check_no_consul_data, remember_gossip_key};
 use crate::edge::consul::flags::{self, CommandLine};
 use crate::edge::consul::verdicts::judge_path;
 
@@ -79,6 +80,18 @@ fn acls_and_the_gossip_key_decide_which_servers_are_admitted() {
 }
 
 #[test]
+fn a_server_that_has_had_a_gossip_key_stays_closed() {
+    let dir = tempfile::tempdir().unwrap();
+    let flags = format!("-server -bootstrap -data-dir {}", dir.path().display());
+    assert_eq!(config(&flags, &[]).like_consul.admit, Admit::All);
+    remember_gossip_key(dir.path()).unwrap();
+    assert_eq!(config(&flags, &[]).like_consul.admit, Admit::Secret);
+    fs::create_dir(dir.path().join("serf")).unwrap();
+    fs::write(dir.path().join("serf/local.keyring"), format!("[{:?}]", &KEY["-encrypt=".len()..])).unwrap();
+    assert_eq!(read(&flags, &[]).unwrap().secrets, read(&format!("{flags} {KEY}"), &[]).unwrap().secrets);
+}
+
+#[test]
 fn a_lost_protection_or_a_wrong_value_stops_the_start_and_is_not_shown() {
     for (flags, text, wanted) in [
         ("-dev", "verify_incoming = true", "holdfast init"),
@@ -88,6 +101,9 @@ fn a_lost_protection_or_a_wrong_value_stops_the_start_and_is_not_shown() {
         ("-dev -allow-write-http-from hunter2", "", "-allow-write-http-from"),
         ("-dev", "acl { default_policy = \"hunter2\" }", "allow or deny"),
         ("-dev", "acl { enabled = \"hunter2\" }", "true or false"),
+        ("-dev", "acl { enable = true }", "acl.enable: Consul has no such setting"),
+        ("-dev", "encrypt_key = \"hunter2\"", "encrypt_key"),
+        ("-dev", "acl { enable_key_list_policy = true }", "list"),
         ("-dev", "acl { hunter2", "-hcl number 1"),
         ("-dev -encrypt hunter2", "", "Base64"),
         ("-dev -bind {{hunter2}}", "", "-bind"),

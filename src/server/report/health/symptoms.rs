@@ -232,6 +232,9 @@ impl Observations {
         let is_linked = peers.is_linked_to_leader(cx);
         if !is_linked && let Some(lacks_secret) = peers.recent_refusal(cx.now) {
             let (why, remedy) = match lacks_secret {
+                true if cx.settings.like_consul.counts_any => {
+                    (", which lacks the cluster's key", "give all servers the same key in the setting encrypt")
+                }
                 true => (
                     ", which does not have the cluster's secret",
                     "put the output of \"holdfast operator secret show DATA_DIR\" on a member into cluster.secret_file",

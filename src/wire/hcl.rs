@@ -49,7 +49,8 @@ enum Dialect {
     /// The grammar of version 0.1.1. It must neither change nor grow, because servers of every version parse the stored
     /// policies again.
     Policy,
-    /// Also has commas at the top level, octal escapes and bare quotes in `${...}`. `/*/` only opens a comment.
+    /// Also has commas at the top level, octal escapes and bare quotes in `${...}`. `/*/` only opens a comment. Servers
+    /// parse the stored policies of Consul with it, so a text that it accepts must keep its meaning.
     Consul,
 }
 

@@ -1,7 +1,7 @@
 //! Handlers for Consul's keys and sessions, the `Holdfast.KV*` methods.
 //!
-//! Permissions are the variable rules of the namespace `consul.namespace`, with the key as the path. Values are
-//! encrypted like the items of variables, and count towards that namespace's quotas.
+//! Permissions come from Consul's policies, and from the rules for variables and keys of the namespace
+//! `consul.namespace`. Values are encrypted like the items of variables, and count towards that namespace's quotas.
 
 pub(crate) mod encoding;
 pub(super) mod read;
@@ -33,17 +33,26 @@ impl<'a> Permissions<'a> {
     }
 
     fn allow(&self, key: &str, capability: VarCapability) -> bool {
-        self.access.acl.allows_variable(self.namespace, key, capability)
+        self.access.acl.allows_key(self.namespace, key, capability)
+    }
+
+    /// Whether the capability on an existing key extends to its session or to its prefix.
+    fn allow_through(&self, key: &str, capability: VarCapability) -> bool {
+        self.access.acl.allows_through_key(self.namespace, key, capability)
     }
 
     /// Whether the capability is allowed on every key that can have this prefix.
     fn allow_all_under(&self, prefix: &str, capability: VarCapability) -> bool {
-        self.access.acl.allows_all_under(self.namespace, prefix, capability)
+        self.access.acl.allows_all_keys_under(self.namespace, prefix, capability)
     }
 
     /// Whether the caller may do everything with a session, whichever keys it holds.
     fn owns(&self, session: &KvSession) -> bool {
-        self.access.acl.management || self.access.owner() == Owner::parse(&session.spec.owner)
+        let acl = &self.access.acl;
+        // Consul's policies give the creator of a session no rights of its own.
+        let is_creator = self.access.owner() == Owner::parse(&session.spec.owner)
+            && (acl.has_own_policies() || !acl.has_consul_rules());
+        acl.management || is_creator || acl.writes_sessions_of(self.namespace, &session.spec.node)
     }
 
     /// Whether the caller may use and renew a session. Its ID is no secret, since readers of its keys see it.
@@ -52,7 +61,7 @@ impl<'a> Permissions<'a> {
             return true;
         }
         let mut held = state.kv_held_by(&session.spec.id).peekable();
-        held.peek().is_some() && held.all(|key| self.allow(key, VarCapability::Write))
+        held.peek().is_some() && held.all(|key| self.allow_through(key, VarCapability::Write))
     }
 }
 

@@ -146,7 +146,7 @@ struct View<'a> {
 impl<'a> View<'a> {
     fn new(prefix: &'a str, args: &KvListRequest, permissions: &'a Permissions<'a>) -> View<'a> {
         let capability = if args.keys_only { VarCapability::List } else { VarCapability::Read };
-        let sees_all = permissions.access.acl.allows_variables_under(permissions.namespace, prefix, capability);
+        let sees_all = permissions.access.acl.allows_keys_under(permissions.namespace, prefix, capability);
         View { prefix, permissions, capability, sees_all }
     }
 

@@ -59,13 +59,15 @@ pub(super) fn check_id(id: &str) -> Result<(), String> {
     }
 }
 
-/// Holdfast.KVSessionCreate and Holdfast.KVSessionCreateChecked. Requires the permission to write some key.
+/// Holdfast.KVSessionCreate and Holdfast.KVSessionCreateChecked. Requires the permission to write some key or, from
+/// Consul's policies, the sessions of the node.
 ///
 /// The second name is for requests with checks, which an older server must refuse rather than ignore.
 pub(in crate::api) fn create(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvSessionCreateRequest = arguments(request)?;
     let Permissions { access, namespace } = Permissions::of(&args.write.auth_token, state, ctx)?;
-    access.require(access.acl.allows_some_variable(namespace, VarCapability::Write))?;
+    let writes_keys = access.acl.allows_some_key(namespace, VarCapability::Write);
+    access.require(writes_keys || access.acl.has_consul_rules())?;
     if args.name.len().max(args.node.len()) > MAX_NAME_BYTES {
         return Err(coded(400, format_args!("Name and Node are limited to {MAX_NAME_BYTES} bytes")));
     }
@@ -79,17 +81,22 @@ pub(in crate::api) fn create(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     }
     let lifetime = if args.without_ttl && is_no_ttl(&args.ttl) { NEVER } else { lifetime(&args.ttl, ctx)? };
     let node = args.agent.as_ref().filter(|_| lifetime == NEVER).map(|agent| node_of(agent, state)).transpose()?;
+    let node_name = node.map_or(args.node.clone(), |node| node.name.chars().take(MAX_NAME_BYTES).collect());
+    let is_by_node = access.acl.creates_sessions_of(&node_name);
+    access.require(writes_keys || is_by_node)?;
     let checks = args.checks.filter(|checks| checks.ids().next().is_some());
     let checks = checks.map(|checks| located(checks, &args.node, node, state, ctx)).transpose()?;
     // Beside servers that store no checks, the refusal of the command names the cause.
     if let Some(checks) = checks.as_ref().filter(|_| ctx.supports_checks) {
-        require_readable(checks, &access.acl, namespace, state)?;
+        // Consul's policies let a session name every check of its node.
+        let is_own_node = state.node(&checks.node_id).is_some_and(|it| it.name.eq_ignore_ascii_case(&node_name));
+        require_readable(checks, (!is_by_node || !is_own_node).then_some(&access.acl), namespace, state)?;
     }
     let id: Arc<str> = secret_uuid(ctx, 0).into();
     let spec = KvSessionSpec {
         id: Arc::clone(&id),
         name: args.name,
-        node: node.map_or(args.node, |node| node.name.chars().take(MAX_NAME_BYTES).collect()),
+        node: node_name,
         ttl_text: args.ttl,
         lifetime,
         lock_delay: args.lock_delay,
@@ -131,10 +138,14 @@ fn located(
 }
 
 /// Refuses a check that the caller may not read like a missing one, since the other errors would reveal its status.
-fn require_readable(checks: &KvSessionChecks, acl: &Acl, namespace: &str, state: &State) -> Result<(), String> {
-    let of_node = state.node_report(&checks.node_id).filter(|_| acl.node_read()).map(|report| (None, &report.checks));
-    let is_readable =
-        |name: &InstanceName| *name.namespace == *namespace && acl.reads_service(namespace, &name.service);
+/// Without `acl`, the caller may read those of the node and of the namespace.
+fn require_readable(checks: &KvSessionChecks, acl: Option<&Acl>, namespace: &str, state: &State) -> Result<(), String> {
+    let node = state.node(&checks.node_id).map_or("", |node| &node.name);
+    let reads_node = acl.is_none_or(|acl| acl.reads_consul_node(node));
+    let of_node = state.node_report(&checks.node_id).filter(|_| reads_node).map(|report| (None, &report.checks));
+    let is_readable = |name: &InstanceName| {
+        *name.namespace == *namespace && acl.is_none_or(|acl| acl.reads_instance(namespace, &name.service, node))
+    };
     let instances =
         state.instances_on(&checks.node_id).filter(|it| is_readable(&it.spec.name) && !it.checks.is_omitted());
     let lists = of_node.into_iter().chain(instances.map(|it| (Some(it.consul_id()), &it.checks)));
@@ -206,7 +217,7 @@ pub(in crate::api) fn destroy(request: &Request<'_>, state: &State, ctx: &Ctx) -
     if !permissions.owns(session) {
         let mut deleted = state.kv_held_by(&session.spec.id).take_while(|_| session.spec.deletes);
         permissions.access.require(permissions.may_use(session, state))?;
-        permissions.access.require(deleted.all(|key| permissions.allow(key, VarCapability::Destroy)))?;
+        permissions.access.require(deleted.all(|key| permissions.allow_through(key, VarCapability::Destroy)))?;
         if ctx.supports_guards {
             command = state.guard(command);
         }
@@ -233,7 +244,7 @@ pub(in crate::api) fn list_of_node(request: &Request<'_>, state: &State, ctx: &C
     show(sessions, &args.query, request, state, ctx)
 }
 
-/// Answers with those of the sessions that the caller may use, or with all for `operator:read`.
+/// Answers with those of the sessions that the caller may use or read, or with all for `operator:read`.
 fn show<'a>(
     sessions: impl Iterator<Item = &'a Arc<KvSession>>,
     query: &QueryOptions,
@@ -243,10 +254,14 @@ fn show<'a>(
 ) -> HandlerResult {
     let permissions = Permissions::of(&query.auth_token, state, ctx)?;
     let keys = || vec![WatchKey::kv_sessions()];
-    blocking(request, ctx, query, state.kv_sessions_index(), keys, |meta| {
-        let sees_all = permissions.access.acl.operator_read();
+    let acl = &permissions.access.acl;
+    // Consul's policies decide by the node which sessions a list has, so it changes with them.
+    let changed_at = if acl.has_consul_rules() { permissions.access.changed_at(state) } else { Index(0) };
+    blocking(request, ctx, query, state.kv_sessions_index().max(changed_at), keys, |meta| {
+        let sees_all = acl.operator_read();
+        let sees = |it: &KvSession| sees_all || acl.reads_sessions_of(&it.spec.node) || permissions.may_use(it, state);
         let (mut stubs, mut bytes, mut limit) = (Vec::new(), 0, ListLimit::new());
-        for session in sessions.filter(|session| sees_all || permissions.may_use(session, state)) {
+        for session in sessions.filter(|session| sees(session)) {
             bytes += STUB_BYTES + session.spec.name.len() + session.spec.node.len();
             bytes += state.kv_session_checks(&session.spec.id).map_or(0, Weight::weight);
             limit.check(bytes, state, ctx)?;

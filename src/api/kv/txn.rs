@@ -74,9 +74,8 @@ pub(in crate::api) fn write(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
 pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvTxnReadRequest = arguments(request)?;
     let permissions = Permissions::of(&args.query.auth_token, state, ctx)?;
-    permissions
-        .access
-        .require(permissions.access.acl.allows_some_variable(permissions.namespace, VarCapability::Read))?;
+    let Permissions { access, namespace } = &permissions;
+    access.require(access.acl.has_consul_rules() || access.acl.allows_some_key(namespace, VarCapability::Read))?;
     let mut reply = KvTxnReadResponse { meta: query_meta(ctx, state.kv_index().0.max(1)), ..Default::default() };
     let (mut bytes, mut limit) = (0, ListLimit::new());
     for ((op_index, verb), requested) in (0..).zip(check_all(&args.ops, ctx)?).zip(&args.ops) {

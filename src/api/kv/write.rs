@@ -90,7 +90,7 @@ pub(super) fn permissions_of<'a>(
     ctx: &'a Ctx,
 ) -> Result<Permissions<'a>, HandlerError> {
     let permissions = Permissions::of(&write.auth_token, state, ctx)?;
-    permissions.access.require(permissions.access.acl.has_variable_rules(permissions.namespace))?;
+    permissions.access.require(permissions.access.acl.has_key_rules(permissions.namespace))?;
     Ok(permissions)
 }
 
@@ -132,10 +132,15 @@ pub(super) fn prepare(
         }
         KvVerb::DeleteTree => {
             op.index = state.api_index().0.max(1);
-            let may_delete = |key: &str| permissions.allow(key, VarCapability::Destroy);
+            let may_delete = |key: &str| permissions.allow_through(key, VarCapability::Destroy);
             // If a prefix without keys were always allowed, the answer would tell whether somebody else has keys there.
             let is_own = || may_delete(key) || state.kv_under(key, "").next().is_some();
             is_own() && state.kv_under(key, "").all(|row| may_delete(&row.key))
+        }
+        // Consul's policies treat this condition as a write.
+        KvVerb::CheckNotExists => {
+            permissions.allow_through(key, VarCapability::Read)
+                || [VarCapability::Read, VarCapability::Write].into_iter().all(|it| permissions.allow(key, it))
         }
         _ if verb.deletes() => permissions.allow(key, VarCapability::Destroy),
         _ if verb.writes() => permissions.allow(key, VarCapability::Write),
@@ -143,7 +148,8 @@ pub(super) fn prepare(
     })?;
     if verb.takes_session() {
         let session = state.kv_session(&requested.session);
-        permissions.access.require(session.is_none_or(|session| permissions.may_use(session, state)))?;
+        let takes_any = permissions.access.acl.locks_with_any_session(permissions.namespace, key);
+        permissions.access.require(takes_any || session.is_none_or(|session| permissions.may_use(session, state)))?;
         // The end of such a session deletes its keys.
         let deletes_later = verb == KvVerb::Lock && session.is_some_and(|session| session.spec.deletes);
         permissions.access.require(!deletes_later || permissions.allow(key, VarCapability::Destroy))?;

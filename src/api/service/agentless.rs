@@ -20,6 +20,7 @@ use crate::wire::entry::check::kind;
 use crate::wire::entry::kv::SERF_HEALTH;
 use crate::wire_structs;
 
+use super::published::publishes;
 use super::write::NAMESPACE_MAX;
 
 pub(crate) const CATALOG_REGISTER: &str = "Holdfast.CatalogRegister";
@@ -56,8 +57,11 @@ wire_structs! {
 pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let RegisterRequest { definitions, registration: mut new, write } = arguments(request)?;
     let (access, namespace) = (consul_access(&write.auth_token, state, ctx)?, &ctx.server.consul_namespace);
-    admit(request, &access, ctx)?;
-    access.require(new.instance.iter().all(|instance| access.acl.publishes_service(namespace, &instance.name)))?;
+    // A registration under the ID of another node renames that one.
+    let renamed = state.node(&new.node_id.to_ascii_lowercase());
+    access.require(renamed.is_none_or(|node| access.acl.writes_consul_node(&node.name)))?;
+    admit_by_name(request, &access, &new.node, state, ctx)?;
+    access.require(new.instance.iter().all(|instance| access.acl.writes_consul_service(namespace, &instance.name)))?;
     if request.body.len() > REQUEST_BYTES_MAX {
         return Err(coded(413, format_args!("the registration is too large: the limit is {REQUEST_BYTES_MAX} bytes")));
     }
@@ -74,7 +78,7 @@ pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) 
     }
     new.datacenter.clone_from(&ctx.server.datacenter);
     let plan = state.plan_registration(&new, &definitions, namespace).map_err(|why| coded(400, why))?;
-    let permitted = permitted(&plan, &access)?;
+    let permitted = permitted(&plan, &access, ctx)?;
     require_room(&plan, namespace, state)?;
     let (registration, namespace) = (Box::new(new), namespace.clone());
     let command = match definitions.iter().all(String::is_empty) {
@@ -88,7 +92,7 @@ pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) 
 pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let DeregisterRequest { removal, write } = arguments(request)?;
     let access = consul_access(&write.auth_token, state, ctx)?;
-    admit(request, &access, ctx)?;
+    admit_by_name(request, &access, &removal.node, state, ctx)?;
     check_node_name(&removal.node).map_err(|why| coded(400, why))?;
     for id in [&removal.service_id, &removal.check_id].into_iter().filter(|id| !id.is_empty()) {
         check_id(id).map_err(|why| coded(400, why))?;
@@ -98,14 +102,31 @@ pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx
         require_no_agent(&removal.node, state, ctx)?;
     }
     let plan = state.plan_removal(&removal);
-    let permitted = permitted(&plan, &access)?;
+    let permitted = permitted(&plan, &access, ctx)?;
     Ok(outcome(&plan, Command::CatalogDeregister { removal, permitted }, state))
 }
 
 /// Requires `node:write` or, without ACLs and `consul.open`, a caller on loopback.
 pub(super) fn admit(request: &Request<'_>, access: &Authorization, ctx: &Ctx) -> Result<(), HandlerError> {
-    debug_assert!(Row::of(request.method).agentless, "{}", request.method);
     access.require(access.acl.node_write())?;
+    require_place(request, ctx)
+}
+
+/// Like [`admit`], for Consul's routes. A name finds its node in any letter case, so both spellings must be allowed.
+fn admit_by_name(
+    request: &Request<'_>,
+    access: &Authorization,
+    name: &str,
+    state: &State,
+    ctx: &Ctx,
+) -> Result<(), HandlerError> {
+    let stored = state.agentless_node(name).map_or(name, |node| &node.name);
+    access.require(access.acl.writes_consul_node(name) && access.acl.writes_consul_node(stored))?;
+    require_place(request, ctx)
+}
+
+fn require_place(request: &Request<'_>, ctx: &Ctx) -> Result<(), HandlerError> {
+    debug_assert!(Row::of(request.method).agentless, "{}", request.method);
     let is_admitted = ctx.server.acl_enabled || ctx.server.is_open || request.caller.is_on_loopback();
     if is_admitted { Ok(()) } else { Err(coded(403, NOT_LOCAL)) }
 }
@@ -149,8 +170,8 @@ fn require_no_agent(name: &str, state: &State, ctx: &Ctx) -> Result<(), HandlerE
 }
 
 /// Requires the right to publish every service that a plan affects. Returns their keys, unless the caller may publish all.
-fn permitted(plan: &Plan, access: &Authorization) -> Result<Option<Vec<String>>, HandlerError> {
-    access.require(plan.affected().all(|name| access.acl.publishes_service(&name.namespace, &name.service)))?;
+fn permitted(plan: &Plan, access: &Authorization, ctx: &Ctx) -> Result<Option<Vec<String>>, HandlerError> {
+    access.require(plan.affected().all(|name| publishes(access, &name.namespace, &name.service, ctx)))?;
     Ok(access.require_management().is_err().then(|| plan.service_keys()))
 }
 

@@ -46,6 +46,15 @@ pub(super) fn own_rights(token: &str, grant: Option<&Authorization>, node: &Node
     Raw(rights.to_shared())
 }
 
+/// Whether a service may be published. Consul's policies cover only `consul.namespace`.
+pub(super) fn publishes(access: &Authorization, namespace: &str, name: &str, ctx: &Ctx) -> bool {
+    if namespace == ctx.server.consul_namespace {
+        access.acl.writes_consul_service(namespace, name)
+    } else {
+        access.acl.publishes_service(namespace, name)
+    }
+}
+
 /// Gives an instance of Consul's files the stored address of its host name, if the agent has none.
 ///
 /// An agent that has restarted may publish before its first lookup ends. The address is part of the instance's ID, so

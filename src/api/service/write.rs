@@ -28,7 +28,7 @@ use crate::wire::entry::check::CheckList;
 use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, ServicesUpdate};
 
 pub(crate) use super::published::instance_id;
-use super::published::{keep_last_address, own_rights, printable_reason, spec_of, vacated};
+use super::published::{keep_last_address, own_rights, printable_reason, publishes, spec_of, vacated};
 use super::results::{Results, StoredChecks, all_failed, keeps_health};
 
 /// The most that the instances of one namespace may take. Publishes that are in flight together may exceed it.
@@ -61,7 +61,7 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     let old = identify_for_consul(&args.service_token, state, ctx);
     let of_files = registered.iter().filter(|one| one.is_of_file).map(|one| &one.service);
     let (grant, token_refusal) = match new_token.as_ref().map(|token| identify_for_consul(token, state, ctx)) {
-        Some(new) => match shortfall(&new, &old, args.services.iter().chain(of_files)) {
+        Some(new) => match shortfall(&new, &old, args.services.iter().chain(of_files), ctx) {
             Some(reason) => (old, Some(reason)),
             None => (new, Some(String::new())),
         },
@@ -234,9 +234,9 @@ impl<'a> Difference<'a> {
         let mut spec = spec_of(self.node, service, details.as_ref())?;
         let InstanceName { namespace, service: name, .. } = &spec.name;
         let denied = match &grant {
-            Some(grant) => (!grant.as_ref().is_ok_and(|it| it.acl.publishes_service(namespace, name)))
+            Some(grant) => (!grant.as_ref().is_ok_and(|it| publishes(it, namespace, name, self.ctx)))
                 .then(|| REGISTRANT_DENIED.to_owned()),
-            None => denial(&self.grant, namespace, name),
+            None => denial(&self.grant, namespace, name, self.ctx),
         };
         if let Some(reason) = denied {
             self.denied.insert(service_key(&spec.name, details.as_ref()), reason.clone());
@@ -424,9 +424,9 @@ impl<'a> Difference<'a> {
 }
 
 /// Returns the reason why a service token may not publish a service, if any.
-fn denial(grant: &Grant, namespace: &str, name: &str) -> Option<String> {
+fn denial(grant: &Grant, namespace: &str, name: &str, ctx: &Ctx) -> Option<String> {
     let cause = match grant {
-        Ok(grant) if grant.acl.publishes_service(namespace, name) => return None,
+        Ok(grant) if publishes(grant, namespace, name, ctx) => return None,
         Ok(Authorization { identity: Identity::Anonymous, .. }) => "the node has no token",
         Ok(_) => "the node's token lacks the permission",
         Err(AuthError::Expired) => "the node's token has expired",
@@ -437,8 +437,13 @@ fn denial(grant: &Grant, namespace: &str, name: &str) -> Option<String> {
 
 /// Returns the reason why a new token must not replace the old one, if any: it would lose a service, or is invalid
 /// while the old one is valid.
-fn shortfall<'a>(new: &Grant, old: &Grant, services: impl Iterator<Item = &'a PublishedService>) -> Option<String> {
-    let denied = |grant, one: &PublishedService| denial(grant, namespace_or_default(&one.namespace), &one.name);
+fn shortfall<'a>(
+    new: &Grant,
+    old: &Grant,
+    services: impl Iterator<Item = &'a PublishedService>,
+    ctx: &Ctx,
+) -> Option<String> {
+    let denied = |grant, one: &PublishedService| denial(grant, namespace_or_default(&one.namespace), &one.name, ctx);
     let lost = services.filter(|one| denied(old, one).is_none()).find_map(|one| denied(new, one));
     let is_old_valid = old.as_ref().is_ok_and(|old| !matches!(old.identity, Identity::Anonymous));
     lost.or_else(|| (new.is_err() && is_old_valid).then(|| UNKNOWN_TOKEN.to_owned()))

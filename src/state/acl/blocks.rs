@@ -17,7 +17,7 @@ pub(super) fn items_named<'a>(items: &'a [Item], key: &str) -> impl Iterator<Ite
 }
 
 /// Returns the objects in a value, which may be one object, a list of objects, or null. Returns `None` otherwise.
-fn objects(value: &Value) -> Option<Vec<&[Item]>> {
+pub(super) fn objects(value: &Value) -> Option<Vec<&[Item]>> {
     match value {
         Value::Object(items) => Some(vec![items]),
         Value::List(values) => values

@@ -1,111 +1,212 @@
-//! Translates a policy in Consul's language, for the error that refuses it.
+//! Consul's policies, and the decisions that they make about a name.
+//!
+//! A rule for the exact name wins, and otherwise the one with the longest prefix. Names are compared byte for byte. If
+//! several rules have the same name, in one policy or in several, `deny` wins over `write`, and `write` over `read`.
+//! Source: Consul 1.22 `acl`.
 
-use std::collections::BTreeSet;
+mod parse;
+mod translation;
 
-use crate::state::acl::blocks::labelled;
-use crate::state::acl::rules::policy_in;
-use crate::wire::hcl;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
 
-/// Consul's resources that have no top-level block of the same name here.
-const RESOURCES: [&str; 5] = ["key", "service", "session", "event", "query"];
+pub(crate) use self::translation::equivalent;
 
-/// The lines of a translation.
-#[derive(Default)]
-struct Translation {
-    paths: Vec<String>,
-    in_namespace: Vec<String>,
-    top: BTreeSet<String>,
-    omitted: Vec<String>,
+/// A kind of resource whose rules have names. Those for sessions and agents name a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Resource {
+    Key,
+    Session,
+    Service,
+    Node,
+    Agent,
 }
 
-impl Translation {
-    /// Translates one rule. Returns `None` if it has no equivalent.
-    fn add(&mut self, kind: &str, label: &str, policy: &str) -> Option<()> {
-        let (resource, star) = kind.strip_suffix("_prefix").map_or((kind, ""), |resource| (resource, "*"));
-        let glob = format!("{label}{star}");
-        match (resource, policy) {
-            // Sessions and `agent/self` need no rule.
-            ("session" | "agent", "read" | "write") => {}
-            // A star is an ordinary character in Consul, and would grant more here.
-            _ if label.contains('*') || label.starts_with('/') || glob.is_empty() => return None,
-            ("key", _) => {
-                let capabilities: &[&str] = match policy {
-                    "read" | "list" => &["read"],
-                    "write" => &["read", "write", "destroy"],
-                    "deny" => &["deny"],
-                    _ => return None,
-                };
-                self.paths.push(format!("    path {glob:?} {{ capabilities = {capabilities:?} }}"));
-            }
-            ("service", "read" | "write") => {
-                self.in_namespace.push(format!("  service {glob:?} {{ policy = {policy:?} }}"))
-            }
-            // Here, `write` would also allow draining and purging every node.
-            ("node", "read" | "write") if glob == "*" => _ = self.top.insert("node { policy = \"read\" }".to_owned()),
-            _ => return None,
-        }
-        Some(())
-    }
+/// The access that a call needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Need {
+    Read,
+    Write,
+}
 
-    fn into_text(self, namespace: &str) -> String {
-        let block = |head: String, lines: Vec<String>, end: &str| {
-            (!lines.is_empty()).then(|| format!("{head} {{\n{}\n{end}", lines.join("\n")))
-        };
-        let inner = block("  variables".to_owned(), self.paths, "  }").into_iter().chain(self.in_namespace).collect();
-        let omitted = self.omitted.iter().map(|rule| format!("/* no equivalent: {} */", rule.replace("*/", "* /")));
-        let lines: Vec<String> =
-            omitted.chain(block(format!("namespace {namespace:?}"), inner, "}")).chain(self.top).collect();
-        if lines.is_empty() { "/* no rule is needed */".to_owned() } else { lines.join("\n") }
+/// The `policy` of a rule. Among rules with the same name, the greatest wins. `list` counts as `read`, as it does in a
+/// Consul without `enable_key_list_policy`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Level {
+    /// `write` with a capital letter, which Consul obeys but lets every other rule override.
+    WeakWrite,
+    Read,
+    Write,
+    Deny,
+}
+
+impl Level {
+    fn grants(self, need: Need) -> bool {
+        match self {
+            Level::Write | Level::WeakWrite => true,
+            Level::Read => need == Need::Read,
+            Level::Deny => false,
+        }
     }
 }
 
-/// Returns the equivalent of a policy in Consul's language, or `None` if the text is no such policy.
-pub(crate) fn equivalent(text: &str, namespace: &str) -> Option<String> {
-    let items = hcl::read(text).ok()?;
-    let kinds = || items.iter().filter_map(|item| item.keys.first()).map(String::as_str);
-    if !kinds().any(|kind| kind.ends_with("_prefix") || RESOURCES.contains(&kind))
-        || kinds().any(|kind| kind == "namespace")
-    {
-        return None;
+type Levels = BTreeMap<Box<[u8]>, Level>;
+
+/// The rules of one policy for one kind of resource.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct NameRules {
+    exact: Levels,
+    prefixes: Levels,
+}
+
+impl NameRules {
+    fn of_kind(&self, is_prefix: bool) -> &Levels {
+        if is_prefix { &self.prefixes } else { &self.exact }
     }
-    let mut translation = Translation::default();
-    for item in &items {
-        let kind = item.keys.first()?;
-        let Ok(rules) = labelled(std::slice::from_ref(item), kind) else {
-            translation.omitted.push(kind.escape_debug().to_string());
-            continue;
-        };
-        for (label, body) in rules {
-            let policy = policy_in(body).ok().flatten().unwrap_or_default();
-            if translation.add(kind, label, &policy).is_none() {
-                translation.omitted.push(format!("{} {label:?} with policy {policy:?}", kind.escape_debug()));
+
+    /// Returns the length and the level of the longest prefix of `name` that has a rule.
+    fn longest_prefix(&self, mut name: &[u8]) -> Option<(usize, Level)> {
+        // A prefix of the name that sorts before a candidate is a prefix of the candidate too.
+        loop {
+            let up_to_name = (Bound::Unbounded, Bound::Included(name));
+            let (candidate, level) = self.prefixes.range::<[u8], _>(up_to_name).next_back()?;
+            let common = candidate.iter().zip(name).take_while(|(a, b)| a == b).count();
+            if common == candidate.len() {
+                return Some((common, *level));
             }
+            name = &name[..common];
         }
     }
-    Some(translation.into_text(namespace))
+
+    /// Returns the rules that apply to only some of the names with this prefix, each with whether it is a prefix.
+    fn within<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a [u8], bool)> {
+        [(false, Bound::Included(prefix)), (true, Bound::Excluded(prefix))].into_iter().flat_map(
+            move |(is_prefix, start)| {
+                let names = self.of_kind(is_prefix).range::<[u8], _>((start, Bound::Unbounded));
+                names.map(move |(name, _)| (&**name, is_prefix)).take_while(move |(name, _)| name.starts_with(prefix))
+            },
+        )
+    }
+}
+
+/// The rules of one of Consul's policies, or of an identity.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct ConsulRules {
+    /// The rules by [`Resource`].
+    named: [NameRules; 5],
+    operator: Option<Level>,
+    ignored: Vec<String>,
+}
+
+impl ConsulRules {
+    /// Parses a policy in HCL or JSON. The result depends only on the text, so every replica gets the same.
+    ///
+    /// # Errors
+    /// The text for the policy's author.
+    pub(crate) fn parse(text: &str) -> Result<ConsulRules, String> {
+        parse::rules(text)
+    }
+
+    /// Returns the rules of a service identity: it registers the service, and discovers all others.
+    pub(crate) fn of_service_identity(name: &str) -> ConsulRules {
+        let mut rules = ConsulRules::default();
+        rules.add(Resource::Service, name, false, Level::Write);
+        rules.add(Resource::Service, &format!("{name}-sidecar-proxy"), false, Level::Write);
+        rules.add(Resource::Service, "", true, Level::Read);
+        rules.add(Resource::Node, "", true, Level::Read);
+        rules
+    }
+
+    /// Returns the rules of a node identity: it changes the node, and reads all services.
+    pub(crate) fn of_node_identity(name: &str) -> ConsulRules {
+        let mut rules = ConsulRules::default();
+        rules.add(Resource::Node, name, false, Level::Write);
+        rules.add(Resource::Service, "", true, Level::Read);
+        rules
+    }
+
+    /// Returns the rules that grant nothing here, in the order of the text, such as `acl = "write"`.
+    pub(crate) fn ignored(&self) -> Vec<String> {
+        self.ignored.clone()
+    }
+
+    fn add(&mut self, resource: Resource, name: &str, is_prefix: bool, level: Level) {
+        let NameRules { exact, prefixes } = &mut self.named[resource as usize];
+        let kept = if is_prefix { prefixes } else { exact }.entry(name.as_bytes().into()).or_insert(level);
+        *kept = level.max(*kept);
+    }
+}
+
+/// The permissions that a caller has from Consul's policies. Nothing is merged in advance.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct ConsulAcl {
+    /// The rules of the token's policies and identities, and those of its roles.
+    pub(crate) policies: Vec<Arc<ConsulRules>>,
+    /// Whether a name that no rule covers is allowed.
+    pub(crate) allows_by_default: bool,
+}
+
+impl ConsulAcl {
+    fn rules(&self, resource: Resource) -> impl Iterator<Item = &NameRules> {
+        self.policies.iter().map(move |policy| &policy.named[resource as usize])
+    }
+
+    /// Returns the level that wins among the rules with exactly this name.
+    fn merged(&self, resource: Resource, name: &[u8], is_prefix: bool) -> Option<Level> {
+        self.rules(resource).filter_map(|rules| rules.of_kind(is_prefix).get(name).copied()).max()
+    }
+
+    /// Returns the decision of the rules about a name, or `None` if none covers it.
+    pub(super) fn decide(&self, resource: Resource, name: &str, need: Need) -> Option<bool> {
+        let exact = self.merged(resource, name.as_bytes(), false).map(|level| level.grants(need));
+        exact.or_else(|| self.decide_by_prefix(resource, name, need))
+    }
+
+    /// Like [`ConsulAcl::decide`], without the rules for exact names.
+    pub(super) fn decide_by_prefix(&self, resource: Resource, name: &str, need: Need) -> Option<bool> {
+        let longest = self.rules(resource).filter_map(|rules| rules.longest_prefix(name.as_bytes())).max();
+        longest.map(|(_, level)| level.grants(need))
+    }
+
+    /// Returns the decision about all names with this prefix, whether or not they exist: one rule that refuses is
+    /// enough. `None` means that no rule refuses, but that some names have none.
+    pub(super) fn decide_all_under(&self, resource: Resource, prefix: &str, need: Need) -> Option<bool> {
+        let is_refused = self.merged_within(resource, prefix).any(|(.., level)| !level.grants(need));
+        if is_refused { Some(false) } else { self.decide_by_prefix(resource, prefix, need) }
+    }
+
+    /// Whether the same rule, or none, applies to all names with this prefix.
+    pub(super) fn is_uniform_under(&self, resource: Resource, prefix: &str) -> bool {
+        self.rules(resource).all(|rules| rules.within(prefix.as_bytes()).next().is_none())
+    }
+
+    pub(super) fn has_rules(&self, resource: Resource) -> bool {
+        self.rules(resource).any(|rules| !rules.exact.is_empty() || !rules.prefixes.is_empty())
+    }
+
+    /// Returns the decision about reading the cluster's configuration, or `None` without a rule.
+    pub(super) fn decide_operator(&self) -> Option<bool> {
+        self.policies.iter().filter_map(|policy| policy.operator).max().map(|level| level.grants(Need::Read))
+    }
+
+    fn merged_within<'a>(
+        &'a self,
+        resource: Resource,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = (&'a [u8], bool, Level)> {
+        let all = self.rules(resource).flat_map(|rules| rules.within(prefix.as_bytes()));
+        all.filter_map(move |(name, is_prefix)| Some((name, is_prefix, self.merged(resource, name, is_prefix)?)))
+    }
+
+    /// Returns the rules for services, apart from that for the empty prefix: the name, whether it is a prefix, and
+    /// whether the services may be written.
+    pub(super) fn service_rules(&self) -> impl Iterator<Item = (String, bool, bool)> {
+        self.merged_within(Resource::Service, "").map(|(name, is_prefix, level)| {
+            (String::from_utf8_lossy(name).into(), is_prefix, level.grants(Need::Write))
+        })
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::equivalent;
-    use crate::state::acl::rules::{Acl, Rules, VarCapability};
-
-    #[test]
-    fn the_equivalent_is_a_policy_that_grants_the_same_keys() {
-        let consul = r#"
-            key_prefix "vault/" { policy = "write" }
-            key "vault/root" { policy = "deny" }
-            key "a*/" { policy = "write" }
-            session_prefix "" { policy = "write" }
-            node_prefix "" { policy = "write" }
-            keyring = "read"
-        "#;
-        let text = equivalent(consul, "db").unwrap();
-        let acl = Acl { management: false, policies: vec![Rules::parse(&text).unwrap().into()] };
-        let may = ["vault/a", "vault/root", "ab/"].map(|key| acl.allows_variable("db", key, VarCapability::Destroy));
-        assert_eq!((may, acl.node_write(), text.matches("no equivalent").count()), ([true, false, false], false, 2));
-        let json = equivalent(r#"{"key_prefix": {"": {"policy": "read"}}}"#, "db").unwrap();
-        assert!(json.contains(r#"path "*" { capabilities = ["read"] }"#), "{json}");
-        assert_eq!(equivalent(&text, "db"), None);
-    }
-}
+mod tests;

@@ -32,6 +32,7 @@ const NAMESPACE: Block = &[
     ("policy", ValueKind::Words),
     ("capabilities", ValueKind::Words),
     ("variables", ValueKind::Blocks(VARIABLES)),
+    ("keys", ValueKind::Blocks(VARIABLES)),
     ("service", ValueKind::Labelled(POLICY)),
 ];
 const TOP: Block = &[
@@ -55,6 +56,7 @@ pub(super) fn is_top(key: &str) -> bool {
 pub(super) fn placement_hint(items: &[Item]) -> &'static str {
     let hint = |item: &Item| match item.keys.first()?.as_str() {
         "path" | "variables" => Some(r#"; path rules belong in namespace "default" { variables { ... } }"#),
+        "keys" => Some(r#"; the keys block belongs in namespace "default" { ... }"#),
         "service" => Some(r#"; service rules belong in namespace "default" { ... }"#),
         _ => None,
     };

@@ -5,6 +5,8 @@
 //!
 //! **Invariant:** the globs of a [`RuleSet`] are sorted by precedence, so the first match is the best.
 
+mod consul;
+mod keys;
 mod prefixes;
 mod services;
 
@@ -253,6 +255,10 @@ impl RuleSet {
         set
     }
 
+    fn is_empty(&self) -> bool {
+        self.exact.is_empty() && self.globs.is_empty()
+    }
+
     fn exact(&self, namespace: &str, path: &str) -> Option<Bits> {
         self.exact.get(namespace)?.get(path).copied()
     }
@@ -307,6 +313,8 @@ impl Level {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct CompiledPolicy {
     variables: RuleSet,
+    /// The rules of the blocks `variables` and `keys` together, if there is a `keys` block.
+    keys: Option<RuleSet>,
     services: RuleSet,
     namespaces: RuleSet,
     node_pools: RuleSet,
@@ -319,12 +327,15 @@ pub(super) struct CompiledPolicy {
 impl CompiledPolicy {
     /// Compiles rules whose capabilities have been validated and expanded.
     pub(super) fn of(rules: &Rules) -> CompiledPolicy {
-        let variables = rules.namespaces.iter().flat_map(|namespace| {
-            namespace.variables.iter().flatten().map(|path| {
-                let bits = path.capabilities.iter().fold(0, |bits, word| bits | variable_bits(word));
-                (&*namespace.name, &*path.name, bits)
-            })
-        });
+        let paths = |with_keys: bool| {
+            RuleSet::of(rules.namespaces.iter().flat_map(|namespace| {
+                let blocks = namespace.variables.iter().chain(namespace.keys.iter().filter(move |_| with_keys));
+                blocks.flatten().map(|path| {
+                    let bits = path.capabilities.iter().fold(0, |bits, word| bits | variable_bits(word));
+                    (&*namespace.name, &*path.name, bits)
+                })
+            }))
+        };
         let namespaces = rules.namespaces.iter().map(|namespace| {
             (&*namespace.name, "", namespace.capabilities.iter().fold(0, |bits, word| bits | namespace_bits(word)))
         });
@@ -335,7 +346,8 @@ impl CompiledPolicy {
         let operator = rules.operator.as_ref();
         let operator_words = operator.iter().flat_map(|operator| &operator.capabilities);
         CompiledPolicy {
-            variables: RuleSet::of(variables),
+            variables: paths(false),
+            keys: rules.namespaces.iter().any(|namespace| namespace.keys.is_some()).then(|| paths(true)),
             services: services::compile(rules),
             namespaces: RuleSet::of(namespaces),
             node_pools: RuleSet::of(node_pools),
@@ -344,6 +356,10 @@ impl CompiledPolicy {
             operator: Level::of(operator.map(|operator| &*operator.policy)),
             operator_bits: operator_words.fold(0, |bits, word| bits | operator_bits(word)),
         }
+    }
+
+    fn keys(&self) -> &RuleSet {
+        self.keys.as_ref().unwrap_or(&self.variables)
     }
 }
 
@@ -383,12 +399,16 @@ impl Acl {
     /// Whether any variable rule stands in the namespace, so that a list or a subscription makes sense. For `*`: in
     /// any namespace.
     pub fn has_variable_rules(&self, namespace: &str) -> bool {
+        self.has_rules_in(|policy| &policy.variables, namespace)
+    }
+
+    fn has_rules_in(&self, select: impl Fn(&CompiledPolicy) -> &RuleSet, namespace: &str) -> bool {
         let stands = |set: &RuleSet| {
             set.exact.contains_key(namespace)
                 || set.globs.iter().any(|glob| glob.namespace.matches(namespace))
-                || (namespace == "*" && !set.exact.is_empty() | !set.globs.is_empty())
+                || (namespace == "*" && !set.is_empty())
         };
-        self.management || self.policies.iter().any(|policy| stands(&policy.compiled.variables))
+        self.management || self.policies().map(select).any(stands)
     }
 
     /// Whether any variable rule stands in the namespace, and some variable rule grants this capability.

@@ -5,6 +5,7 @@
 
 use crate::state::acl::blocks::{blocks, failed, items_named, labelled};
 use crate::state::acl::capabilities;
+use crate::state::acl::consul::ConsulAcl;
 use crate::state::acl::keys;
 use crate::state::acl::permissions::CompiledPolicy;
 use crate::wire::hcl::{self, Item, Value};
@@ -34,6 +35,8 @@ pub struct Rules {
     plugin: Option<String>,
     refused: Option<String>,
     pub(super) compiled: CompiledPolicy,
+    /// Only in the entry that [`Acl::with_consul`] adds, which has no other rules.
+    pub(super) consul: Option<ConsulAcl>,
 }
 
 /// Treatment of keys that do not exactly match a known one.
@@ -55,6 +58,8 @@ pub(super) struct NamespaceRule {
     pub(super) capabilities: Vec<String>,
     /// `None` without a block of variables.
     pub(super) variables: Option<Vec<NamedRule>>,
+    /// The paths of the `keys` blocks, which cover only Consul's keys; `None` without such a block.
+    pub(super) keys: Option<Vec<NamedRule>>,
     /// The `service` blocks, with their names in lower case.
     pub(super) services: Vec<NamedRule>,
 }
@@ -97,6 +102,10 @@ impl Rules {
         Rules { refused: Some(why.chars().take(MAX_REASON_CHARS).collect()), ..rules }
     }
 
+    pub(super) fn of_consul(consul: ConsulAcl) -> Rules {
+        Rules { consul: Some(consul), ..Rules::default() }
+    }
+
     /// Returns the reason why this build would refuse the policy if it were written again, if any.
     pub fn refused(&self) -> Option<&str> {
         self.refused.as_deref()
@@ -125,6 +134,7 @@ impl Rules {
             plugin: top.policy("plugin")?,
             refused: None,
             compiled: CompiledPolicy::default(),
+            consul: None,
         };
         if rules.is_empty() {
             return Err(format!("Invalid policy: {text}{}", keys::placement_hint(&items)));
@@ -228,23 +238,20 @@ fn policy_map(e: &mut Encoder, policy: &Option<String>) {
 
 impl NamespaceRule {
     fn read((name, items): (&str, &[Item]), keys: KeyMatching) -> Parsed<NamespaceRule> {
-        let variables = blocks(items, "variables")?;
-        let mut paths = Vec::new();
-        for block in &variables {
-            paths.extend(named(block, "path")?);
-        }
+        let variables = paths_in(items, "variables")?;
         Ok(NamespaceRule {
             name: name.to_owned(),
             policy: policy_in(items)?.unwrap_or_default(),
             capabilities: capabilities_in(items)?,
-            variables: (!variables.is_empty()).then_some(paths),
-            // A policy with faults is older than this rule, and must keep its meaning.
+            variables,
+            // A policy with faults is older than these rules, and must keep its meaning.
+            keys: if keys == KeyMatching::Checked { paths_in(items, "keys")? } else { None },
             services: if keys == KeyMatching::Checked { named(items, "service")? } else { Vec::new() },
         })
     }
 
     fn check_and_expand(&mut self) -> Parsed<()> {
-        let NamespaceRule { name, policy, capabilities, variables, services } = self;
+        let NamespaceRule { name, policy, capabilities, variables, keys, services } = self;
         if !is_name(name, b"-*") {
             return Err(format!("Invalid namespace name: {name:?}"));
         }
@@ -256,6 +263,10 @@ impl NamespaceRule {
         }
         capabilities::expand_namespace(policy, capabilities);
         services.iter_mut().try_for_each(NamedRule::check_service)?;
+        if keys.as_ref().is_some_and(Vec::is_empty) {
+            return Err(format!("Invalid keys policy: no paths in namespace {name}"));
+        }
+        keys.iter_mut().flatten().try_for_each(|path| path.check_path(name))?;
         let Some(paths) = variables else { return Ok(()) };
         if paths.is_empty() {
             return Err(format!("Invalid variable policy: no variable paths in namespace {name}"));
@@ -264,7 +275,11 @@ impl NamespaceRule {
     }
 
     fn encode(&self, e: &mut Encoder) {
-        e.map(4 + usize::from(!self.services.is_empty()));
+        e.map(4 + usize::from(!self.services.is_empty()) + usize::from(self.keys.is_some()));
+        if let Some(paths) = &self.keys {
+            e.str("Keys");
+            encode_paths(e, paths);
+        }
         if !self.services.is_empty() {
             e.str("Services");
             list(e, &self.services, NamedRule::encode);
@@ -276,15 +291,25 @@ impl NamespaceRule {
         capabilities(e, &self.capabilities);
         e.str("Variables");
         let Some(paths) = &self.variables else { return e.nil() };
-        e.map(1);
-        e.str("Paths");
-        list(e, paths, |path, e| {
-            e.map(2);
-            e.str("PathSpec");
-            e.str(&path.name);
-            capabilities(e, &path.capabilities);
-        });
+        encode_paths(e, paths);
     }
+}
+
+/// Returns the paths of the blocks with this name, or `None` if there is no such block.
+fn paths_in(items: &[Item], key: &str) -> Parsed<Option<Vec<NamedRule>>> {
+    let paths = blocks(items, key)?.into_iter().map(|block| named(block, "path")).collect::<Parsed<Vec<_>>>()?;
+    Ok((!paths.is_empty()).then(|| paths.concat()))
+}
+
+fn encode_paths(e: &mut Encoder, paths: &[NamedRule]) {
+    e.map(1);
+    e.str("Paths");
+    list(e, paths, |path, e| {
+        e.map(2);
+        e.str("PathSpec");
+        e.str(&path.name);
+        capabilities(e, &path.capabilities);
+    });
 }
 
 impl NamedRule {

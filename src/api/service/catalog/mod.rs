@@ -61,16 +61,17 @@ pub(in crate::api) fn rights(request: &Request<'_>, state: &State, ctx: &Ctx) ->
         Some(_) if ctx.supports_registrations => None,
         Some(_) => Some(super::write::UNSUPPORTED.to_owned()),
     };
+    let node = state.node(&node_id);
     Ok(body(&ServiceRights {
         namespace: namespace.clone(),
         has_acls: ctx.server.acl_enabled,
         accessor: access.owner().to_string(),
-        readable: allowed(Acl::reads_service),
-        writable: allowed(Acl::publishes_service),
-        reads_node: access.acl.node_read(),
-        writes_node: access.acl.node_write(),
+        readable: allowed(Acl::reads_consul_service),
+        writable: allowed(Acl::writes_consul_service),
+        reads_node: node.map_or(access.acl.node_read(), |node| access.acl.reads_consul_node(&node.name)),
+        writes_node: node.map_or(access.acl.node_write(), |node| access.acl.writes_consul_node(&node.name)),
         takes_no_port: ctx.supports_checks,
-        is_drained: state.node(&node_id).is_some_and(|node| state.is_drained(node)),
+        is_drained: node.is_some_and(|node| state.is_drained(node)),
         obstacle,
     }))
 }
@@ -82,8 +83,7 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let (access, namespace) =
         (consul_access(&args.query.auth_token, state, ctx)?, ctx.server.consul_namespace.as_str());
     let view = view::base(&args.view);
-    access.require(view != view::ENDPOINTS || access.acl.reads_service(namespace, &args.name))?;
-    access.require(!matches!(view, view::NODE_ENDPOINTS | view::ALIAS) || access.acl.node_read())?;
+    access.require(may_ask(&access.acl, view, &args.name, state, ctx))?;
     check_tags(&args.tags).map_err(|why| coded(400, why))?;
     if args.datacenter.len() > DATACENTER_BYTES_MAX {
         return Err(coded(400, format_args!("the datacenter's name has over {DATACENTER_BYTES_MAX} bytes")));
@@ -91,13 +91,30 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let is_full = !matches!(view, view::SERVICE | view::SERVICE_HEALTH);
     let (reads_nodes, writes_nodes) = (access.acl.node_read(), access.acl.node_write());
     let stores_checks = ctx.supports_checks || state.has_stored_checks();
-    let writer = Writer { state, datacenter: &args.datacenter, reads_nodes, writes_nodes, is_full, stores_checks };
+    let (acl, datacenter) = (&access.acl, &*args.datacenter);
+    let writer = Writer { state, datacenter, acl, reads_nodes, writes_nodes, is_full, stores_checks };
     let filter = page::filter(&args.query)?;
-    let catalog = Catalog { args: &args, view, state, ctx, access, namespace, filter, writer };
+    let catalog = Catalog { args: &args, view, state, ctx, access: &access, namespace, filter, writer };
     let watched = catalog.watched();
     let changes = (catalog.index(&watched), |seen| catalog.has_changed(&watched, seen));
     let answer = |meta| catalog.answer(&dated(meta, request, ctx)?);
     blocking_on_part(request, ctx, &args.query, changes, || catalog.keys(&watched), answer)
+}
+
+/// Whether the caller gets an answer about a name in lower case. Consul's policies may allow only the stored spelling.
+fn may_ask(acl: &Acl, view: &str, name: &str, state: &State, ctx: &Ctx) -> bool {
+    let namespace = &ctx.server.consul_namespace;
+    match view {
+        view::ENDPOINTS => {
+            let stored = state.services_named(name).filter(|it| *it.namespace == **namespace).map(|it| &*it.name);
+            std::iter::once(name).chain(stored).any(|name| acl.reads_consul_service(namespace, name))
+        }
+        view::NODE_ENDPOINTS | view::ALIAS => {
+            acl.reads_consul_node(name)
+                || Machine::named(name, state, ctx).is_some_and(|it| acl.reads_consul_node(it.name()))
+        }
+        _ => true,
+    }
 }
 
 /// A query whose name is in lower case.
@@ -107,7 +124,7 @@ struct Catalog<'a> {
     view: &'a str,
     state: &'a State,
     ctx: &'a Ctx,
-    access: Authorization,
+    access: &'a Authorization,
     namespace: &'a str,
     filter: Option<Filter>,
     writer: Writer<'a>,
@@ -115,12 +132,23 @@ struct Catalog<'a> {
 
 impl<'a> Catalog<'a> {
     fn is_visible(&self, namespace: &str, service: &str) -> bool {
-        namespace == self.namespace && self.access.acl.reads_service(namespace, service)
+        namespace == self.namespace && self.access.acl.reads_consul_service(namespace, service)
     }
 
-    /// Returns whether the machine has the query's `node-meta`. A caller that may not read nodes finds none by it.
+    /// Whether the caller may see the instances of a visible service on this node.
+    fn is_visible_on(&self, service: &str, node: &str) -> bool {
+        let acl = &self.access.acl;
+        !acl.has_consul_rules() || acl.reads_instance(self.namespace, service, node)
+    }
+
+    fn is_shown(&self, instance: &Instance) -> bool {
+        self.is_visible_on(&instance.spec.name.service, &instance.node.name)
+    }
+
+    /// Returns whether the machine has the query's `node-meta`. A caller that may not read it does not find it so.
     fn is_selected(&self, machine: impl FnOnce() -> Machine<'a>) -> bool {
-        self.args.node_meta.is_empty() || (self.writer.reads_nodes && machine().has_meta(&self.args.node_meta))
+        let has_meta = |it: Machine<'a>| self.writer.reads_node(it.name()) && it.has_meta(&self.args.node_meta);
+        self.args.node_meta.is_empty() || has_meta(machine())
     }
 
     fn services(&self) -> impl Iterator<Item = &'a Service> {
@@ -137,9 +165,14 @@ impl<'a> Catalog<'a> {
     }
 
     /// Returns the instances of a service, without the unhealthy ones of replaced nodes.
-    fn instances_of(&self, service: &'a Service) -> impl Iterator<Item = &'a Instance> + use<'a> {
+    fn current_instances_of(&self, service: &'a Service) -> impl Iterator<Item = &'a Instance> + use<'a> {
         let state = self.state;
         state.instances_of(service).filter(move |it| it.may_be_returned() || !Machine::of(it, state).is_replaced(state))
+    }
+
+    /// Like [`Catalog::current_instances_of`], for those that the caller may see.
+    fn instances_of(&self, service: &'a Service) -> impl Iterator<Item = &'a Instance> {
+        self.current_instances_of(service).filter(|it| self.is_shown(it))
     }
 
     /// Returns the instances that the query selects, apart from its `node-meta` and its filter.
@@ -158,7 +191,9 @@ impl<'a> Catalog<'a> {
     /// Returns the servers, if the caller may see them as a service.
     fn servers(&self) -> Vec<Machine<'a>> {
         let is_visible = self.is_visible(self.namespace, SERVERS_SERVICE);
-        if is_visible { Machine::servers(self.state, self.ctx) } else { Vec::new() }
+        let mut servers = if is_visible { Machine::servers(self.state, self.ctx) } else { Vec::new() };
+        servers.retain(|it| self.is_visible_on(SERVERS_SERVICE, it.name()));
+        servers
     }
 
     fn names_servers(&self) -> bool {
@@ -176,8 +211,9 @@ impl<'a> Catalog<'a> {
     }
 
     fn machines(&self) -> impl Iterator<Item = Machine<'a>> {
-        let all = self.writer.reads_nodes.then(|| Machine::all(self.state, self.ctx));
-        all.into_iter().flatten().filter(|it| self.is_selected(|| *it))
+        let may_read_some = self.writer.reads_nodes || self.access.acl.has_consul_rules();
+        let all = may_read_some.then(|| Machine::all(self.state, self.ctx));
+        all.into_iter().flatten().filter(|it| self.writer.reads_node(it.name()) && self.is_selected(|| *it))
     }
 
     /// Returns the machines that have the query's name or, except for health, its ID.
@@ -187,11 +223,11 @@ impl<'a> Catalog<'a> {
         let with_id = self.state.node(name).filter(|node| !node.name.eq_ignore_ascii_case(name));
         Machine::among(self.state.nodes_named(name).chain(with_id), self.state, self.ctx)
             .filter(move |it| it.name().eq_ignore_ascii_case(name) || is_id(*it))
-            .filter(|it| self.writer.reads_nodes && self.is_selected(|| *it))
+            .filter(|it| self.writer.reads_node(it.name()) && self.is_selected(|| *it))
     }
 
     fn machine_named(&self, name: &str) -> Option<Machine<'a>> {
-        self.writer.reads_nodes.then(|| Machine::named(name, self.state, self.ctx)).flatten()
+        Machine::named(name, self.state, self.ctx).filter(|it| self.writer.reads_node(it.name()))
     }
 
     fn instances_on(&self, machine: Machine<'a>) -> impl Iterator<Item = &'a Instance> {
@@ -201,7 +237,8 @@ impl<'a> Catalog<'a> {
 
     fn checks_of(&self, instance: &'a Instance) -> impl Iterator<Item = Row<'a>> {
         let is_summary = self.writer.has_only_summary(instance, || Machine::of(instance, self.state));
-        consul_rows(instance, is_summary, self.state.stands_in(instance), self.writer.reads_nodes).map(Row::Check)
+        let reads_node = self.writer.reads_node(&instance.node.name);
+        consul_rows(instance, is_summary, self.state.stands_in(instance), reads_node).map(Row::Check)
     }
 
     fn passes(&self, row: Row<'a>) -> Result<bool, HandlerError> {
@@ -307,8 +344,11 @@ impl<'a> Catalog<'a> {
         let server = server.map(|_| Provider::Server(machine));
         let mut by_id = BTreeMap::new();
         for provider in server.into_iter().chain(self.instances_on(machine).map(Provider::Instance)) {
-            if self.passes(Row::Bare(provider))? {
-                let InstanceRow { id, port, .. } = provider.shown();
+            let InstanceRow { id, name, port, .. } = provider.shown();
+            // In this view, Consul applies the rules for services to the IDs.
+            let is_shown =
+                !is_by_id || self.access.acl.reads_service(self.namespace, name) || self.is_visible(self.namespace, id);
+            if is_shown && self.passes(Row::Bare(provider))? {
                 // An instance whose ID is `consul` stands beside the server.
                 let is_taken = server.is_some() && id == SERVERS_SERVICE && matches!(provider, Provider::Instance(_));
                 by_id.insert(if is_taken { Cow::from(format!("{id}:{port}")) } else { id.into() }, provider);
@@ -329,7 +369,7 @@ impl<'a> Catalog<'a> {
         if !self.state.has_namesakes() || is_shown() {
             return Some(service.tags.keys().collect());
         }
-        let mut instances = self.instances_of(service).peekable();
+        let mut instances = self.current_instances_of(service).peekable();
         instances.peek()?;
         Some(instances.flat_map(|it| &it.spec.tags).collect())
     }

@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use crate::api::service::checks::{CheckRow, consul_rows, node_rows, serf_row};
 use crate::state::State;
+use crate::state::acl::rules::Acl;
 use crate::state::service::{Instance, Status};
 use crate::wire::body::catalog::SERVERS_SERVICE;
 use crate::wire::body::node_agent::SUMMARIZED;
@@ -78,9 +79,9 @@ const SUMMARIZING_AGENT: &str = "+holdfast.0.1.1";
 pub(super) struct Writer<'a> {
     pub(super) state: &'a State,
     pub(super) datacenter: &'a str,
-    /// Whether the caller may see the metadata of nodes.
+    pub(super) acl: &'a Acl,
+    /// Whether the caller may read every node, and write every node. Otherwise Consul's policies may allow some.
     pub(super) reads_nodes: bool,
-    /// Whether the caller could have stored the definitions of checks, and so may see their secrets.
     pub(super) writes_nodes: bool,
     /// Whether rows have their indexes, and the tagged addresses that only repeat others. The lists of a service's
     /// instances lack them, because every change sends such a list to each of its watchers.
@@ -90,6 +91,17 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
+    /// Whether the caller may see a node, its metadata and its checks.
+    pub(super) fn reads_node(self, name: &str) -> bool {
+        self.reads_nodes || (self.acl.has_consul_rules() && self.acl.reads_consul_node(name))
+    }
+
+    /// Writes a check. Only a caller that could have stored its definition sees the secrets in it.
+    fn push_check(self, check: CheckRow<'_>, out: &mut impl RowOutput) {
+        let is_by_name = self.acl.has_consul_rules() && !check.record.definition.is_empty();
+        check.push(self.writes_nodes || (is_by_name && self.acl.writes_consul_node(check.node)), out);
+    }
+
     /// Whether an instance on this machine may have checks of which only the summary is stored.
     pub(super) fn has_only_summary(self, instance: &Instance, machine: impl FnOnce() -> Machine<'a>) -> bool {
         let says_so = |version: &str| version.ends_with(SUMMARIZING_AGENT) || version.ends_with(SUMMARIZED);
@@ -111,7 +123,7 @@ impl<'a> Writer<'a> {
                 self.push_checks((provider, machine), stands_in, out.field("Checks"));
             }),
             Row::Bare(provider) => self.instance(provider).push(out),
-            Row::Check(check) => check.push(self.writes_nodes, out),
+            Row::Check(check) => self.push_check(check, out),
             Row::Node(machine) => out.object(|out| {
                 self.push_node_fields(machine, "Meta", out);
                 push_indexes(self.is_full.then(|| machine.indexes(self.state)), out);
@@ -156,19 +168,21 @@ impl<'a> Writer<'a> {
                 }
             }),
         }
-        out.field(meta_field).pairs(machine.meta().take_while(|_| self.reads_nodes));
+        let reads_node = self.reads_node(machine.name());
+        out.field(meta_field).pairs(machine.meta().take_while(|_| reads_node));
     }
 
     /// Writes the checks of the node, and then those of the instance.
     fn push_checks<O: RowOutput>(self, (provider, machine): (Provider<'a>, Machine<'a>), stands_in: bool, out: &mut O) {
+        let reads_node = self.reads_node(machine.name());
         let push = |mut check: CheckRow<'_>, out: &mut O| {
             // Every reader of the service needs the status of the node's checks, but not their texts.
-            if !self.reads_nodes && check.owner.is_none() && check.record.id != SERF_HEALTH {
+            if !reads_node && check.owner.is_none() && check.record.id != SERF_HEALTH {
                 let notes =
                     if check.record.is_maintenance() { "Maintenance mode is enabled for this node." } else { "" };
                 (check.record.notes, check.record.output, check.record.definition) = (notes, "", "");
             }
-            check.push(self.writes_nodes, out);
+            self.push_check(check, out);
         };
         let Provider::Instance(instance @ Instance { node, .. }) = provider else {
             return out.list([machine.server_check()], push);

@@ -1,4 +1,4 @@
-//! Decides from the rules alone whether a capability covers every path under a prefix, including future ones.
+//! Decides from the rules alone whether a capability covers every key under a prefix, including future ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,13 +8,13 @@ use super::{Acl, Bits, Glob, VarCapability, has};
 const PREFIXES_MAX: usize = 64;
 
 impl Acl {
-    fn globs_under<'a>(&'a self, namespace: &'a str, prefix: &'a str) -> impl Iterator<Item = &'a Glob> {
-        let globs = self.policies().flat_map(|policy| &policy.variables.globs);
+    pub(super) fn globs_under<'a>(&'a self, namespace: &'a str, prefix: &'a str) -> impl Iterator<Item = &'a Glob> {
+        let globs = self.policies().flat_map(|policy| &policy.keys().globs);
         globs.filter(move |glob| glob.path.matches_any_under(prefix) && glob.namespace.matches(namespace))
     }
 
-    /// Whether a capability is certain to be allowed on all paths that have this prefix, by however many rules.
-    pub(crate) fn allows_all_under(&self, namespace: &str, prefix: &str, capability: VarCapability) -> bool {
+    /// Whether holdfast's policies are certain to allow a capability on all keys that have this prefix, by however many rules.
+    pub(super) fn allows_all_under(&self, namespace: &str, prefix: &str, capability: VarCapability) -> bool {
         if self.management {
             return true;
         }
@@ -23,11 +23,11 @@ impl Acl {
             by_precedence.entry(glob.order()).or_insert((glob, 0)).1 |= glob.bits;
         }
         let mut granting = by_precedence.values().take_while(|(_, bits)| has(*bits, capability.bit()));
-        let exact = self.policies().filter_map(|policy| policy.variables.exact.get(namespace)).flat_map(BTreeMap::keys);
+        let exact = self.policies().filter_map(|policy| policy.keys().exact.get(namespace)).flat_map(BTreeMap::keys);
         granting.any(|(glob, _)| glob.path.matches_all_under(prefix))
             && exact
                 .filter(|path| path.starts_with(prefix))
-                .all(|path| self.allows_variable(namespace, path, capability))
+                .all(|path| self.own_policies_allow_key(namespace, path, capability))
     }
 
     /// Returns longer prefixes than `prefix` for which [`Acl::allows_all_under`] holds: `app/` for the rule `app/*`.

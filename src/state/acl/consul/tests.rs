@@ -1,0 +1,1 @@
+//! Tests of Consul's policies, through the checks that handlers make.

@@ -13,13 +13,14 @@ import (
 )
 
 const usage = `usage: go run -C tests/consul . clients [-v] [-parallel N] [-allow N] FILE
-       go run -C tests/consul . compare [-files] [-n N] [-seed N] [-list] [-only REGEXP] [-patience TIME] [-twin]`
+       go run -C tests/consul . compare [-files] [-n N] [-seed N] [-list] [-only REGEXP] [-patience TIME] [-twin]
+       go run -C tests/consul . rights [-n N] [-seed N] [-twin]`
 
 // isolatedVariable is set for the processes that are in the network namespace.
 const isolatedVariable = "HOLDFAST_ISOLATED"
 
 func main() {
-	commands := map[string]func([]string) error{"clients": clients, "compare": compare, "agent": standIn}
+	commands := map[string]func([]string) error{"clients": clients, "compare": compare, "rights": rights, "agent": standIn}
 	if len(os.Args) < 2 || commands[os.Args[1]] == nil {
 		fmt.Fprintln(os.Stderr, usage)
 		os.Exit(2)

@@ -28,6 +28,8 @@ type peer struct {
 	port    int
 	process *exec.Cmd
 	folder  string
+	// defaultPolicy turns ACLs on, if it is set.
+	defaultPolicy string
 }
 
 // An answer has an HTTP status or a DNS response code. Its body is decoded if it is JSON.
@@ -49,8 +51,11 @@ func (p *peer) start() (err error) {
 	variable, arguments := "HOLDFASTD", holdfastArguments(agentNode, p.port, p.port+1, nil)
 	arguments = append(arguments, "--set", "node.services_dir="+files, "--set", "node.allow_commands=true")
 	if p.isConsul {
+		variable = "CONSUL"
+	}
+	if p.isConsul || p.defaultPolicy != "" {
 		file := filepath.Join(p.folder, "consul.json")
-		variable, arguments = "CONSUL", []string{"agent", "-dev", "-config-file", file, "-config-dir", files}
+		arguments = []string{"agent", "-dev", "-config-file", file, "-config-dir", files}
 		if err := os.WriteFile(file, []byte(toJSON(p.consulConfig())), 0o600); err != nil {
 			return err
 		}
@@ -78,7 +83,7 @@ func (p *peer) start() (err error) {
 }
 
 func (p *peer) consulConfig() object {
-	return object{
+	config := object{
 		"node_name": agentNode, "disable_update_check": true, "log_level": "err", "connect": object{"enabled": false},
 		"bind_addr": "127.0.0.1", "advertise_addr": "127.0.0.1", "client_addr": "127.0.0.1",
 		// By default, a new output reaches the catalog only after minutes.
@@ -88,6 +93,11 @@ func (p *peer) consulConfig() object {
 			"http": p.port, "dns": p.port + 1, "server": p.port + 2, "serf_lan": p.port + 3, "serf_wan": -1, "grpc": -1,
 		},
 	}
+	if p.defaultPolicy != "" {
+		tokens := object{"master": managementToken, "agent": managementToken}
+		config["acl"] = object{"enabled": true, "default_policy": p.defaultPolicy, "tokens": tokens}
+	}
+	return config
 }
 
 func (p *peer) stop() {
@@ -105,11 +115,22 @@ func (p *peer) log() string {
 	return string(text[max(0, len(text)-2000):])
 }
 
-// request returns the status -1 if there is no answer, so that a crash or a hang is a difference like any other.
+// request has every permission.
 func (p *peer) request(method, path, body string) answer {
+	if p.defaultPolicy == "" {
+		return p.requestAs("", method, path, body)
+	}
+	return p.requestAs(managementToken, method, path, body)
+}
+
+// requestAs returns the status -1 if there is no answer, so that a crash or a hang is a difference like any other.
+func (p *peer) requestAs(token, method, path, body string) answer {
 	request, err := http.NewRequest(method, fmt.Sprintf("http://127.0.0.1:%d/v1/%s", p.port, path), strings.NewReader(body))
 	if err != nil {
 		panic(err)
+	}
+	if token != "" {
+		request.Header.Set("X-Consul-Token", token)
 	}
 	response, err := client.Do(request)
 	if err != nil {

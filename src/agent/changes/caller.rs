@@ -105,7 +105,8 @@ impl ProgramCall {
                 true => (name.as_str(), ""),
                 false => ("NAME", ", for the name that this ID has now"),
             };
-            let rule = format!("service {name:?} {{ policy = \"write\" }} in consul.namespace{whose}");
+            let place = if rights.is_consul_token { "" } else { " in consul.namespace" };
+            let rule = format!("service {name:?} {{ policy = \"write\" }}{place}{whose}");
             let more = if losers.is_empty() { "" } else { ", and for the instance that has a check with this CheckID" };
             return Err(with_status(403, format_args!("{PERMISSION_DENIED}: the token needs {rule}{more}")));
         }
@@ -137,8 +138,11 @@ impl ProgramCall {
         match rights.has_acls {
             _ if self.peer.is_open && rights.writes_node => Ok(true),
             false if !self.peer.is_loopback => Err(with_status(403, NOT_LOOPBACK)),
-            true if (!is_agent || (is_lent && self.peer.is_open)) && !rights.writes_node => {
-                let need = "the node's checks and maintenance need the agent's token or node:write";
+            true if (!is_agent || rights.is_consul_token || (is_lent && self.peer.is_open)) && !rights.writes_node => {
+                let need = match rights.is_consul_token {
+                    true => "the node's checks and maintenance need a rule that lets the token write this node",
+                    false => "the node's checks and maintenance need the agent's token or node:write",
+                };
                 Err(with_status(403, format_args!("{PERMISSION_DENIED}: {need}")))
             }
             true if is_lent && !self.peer.is_loopback => Err(with_status(403, LENT_ELSEWHERE)),
@@ -165,6 +169,7 @@ impl ProgramCall {
             writable,
             reads_node: is_known,
             writes_node: !self.has_agents_token(agent),
+            is_consul_token: false,
             takes_no_port: true,
             is_drained: own.is_drained,
             obstacle: None,

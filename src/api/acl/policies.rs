@@ -62,6 +62,9 @@ pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     Ok(Outcome::Propose { command: Command::AclUpsertPolicies { policies: args.policies }, finish: Finish::WriteMeta })
 }
 
+/// The start of the error for a policy of Consul's.
+const IN_CONSULS_LANGUAGE: &str = "they are in Consul's language, which only Consul's /v1/acl/policy takes";
+
 /// Returns all validation errors of a policy, in the order in which Nomad checks.
 fn faults(policy: &AclPolicy, consul_namespace: &str) -> Vec<String> {
     let mut faults = Vec::new();
@@ -70,7 +73,7 @@ fn faults(policy: &AclPolicy, consul_namespace: &str) -> Vec<String> {
     }
     if let Err(why) = Rules::parse(&policy.rules) {
         let why = consul::equivalent(&policy.rules, consul_namespace)
-            .map_or(why, |rules| format!("they are in Consul's language; the equivalent is:\n{rules}"));
+            .map_or(why, |rules| format!("{IN_CONSULS_LANGUAGE}; the equivalent is:\n{rules}"));
         faults.push(format!("failed to parse rules: {why}"));
     }
     faults.extend(description_error(&policy.description));

@@ -3,6 +3,7 @@
 //! Source: Nomad `nomad/operator_endpoint.go`.
 
 use crate::state::State;
+use crate::wire::body::catalog::RaftConfigurationRequest;
 use crate::wire::body::operator::{
     ConnectionsResponse, LeadershipTransferResponse, RaftConfigurationResponse, RaftIdAddress, RaftPeerByIdRequest,
     RaftPeerRequest, RaftServer, WriteOnly,
@@ -12,7 +13,7 @@ use crate::wire::class::{ErrorKind, NO_LEADER, with_status};
 use crate::wire::msgpack::Msg;
 
 use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded};
-use crate::api::auth::access::access;
+use crate::api::auth::access::{access, consul_access};
 use crate::api::outcome::{ClusterChange, Outcome, Reply, ReplyResult};
 use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
 
@@ -33,7 +34,12 @@ pub(in crate::api) fn connections(request: &Request<'_>, state: &State, ctx: &Ct
 /// Operator.RaftGetConfiguration: who is a member, with a vote or without.
 pub(in crate::api) fn raft_configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
-    access(&args.query.auth_token, state, ctx)?.require_management()?;
+    if RaftConfigurationRequest::from_bytes(request.body).is_ok_and(|it| it.is_for_consul) {
+        let access = consul_access(&args.query.auth_token, state, ctx)?;
+        access.require(access.acl.reads_consul_raft())?;
+    } else {
+        access(&args.query.auth_token, state, ctx)?.require_management()?;
+    }
     Ok(body(&RaftConfigurationResponse {
         servers: members(ctx).map(|server| raft_server(server, ctx)).collect(),
         index: 0,

@@ -13,14 +13,13 @@ use std::sync::Arc;
 
 pub(crate) use self::translation::equivalent;
 
-/// A kind of resource whose rules have names. Those for sessions and agents name a node.
+/// A kind of resource whose rules have names. Those for sessions name a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Resource {
     Key,
     Session,
     Service,
     Node,
-    Agent,
 }
 
 /// The access that a call needs.
@@ -94,7 +93,7 @@ impl NameRules {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ConsulRules {
     /// The rules by [`Resource`].
-    named: [NameRules; 5],
+    named: [NameRules; 4],
     operator: Option<Level>,
     ignored: Vec<String>,
 }

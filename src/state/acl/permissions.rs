@@ -411,12 +411,6 @@ impl Acl {
         self.management || self.policies().map(select).any(stands)
     }
 
-    /// Whether any variable rule stands in the namespace, and some variable rule grants this capability.
-    pub(crate) fn allows_some_variable(&self, namespace: &str, capability: VarCapability) -> bool {
-        let grants = |policy: &CompiledPolicy| policy.variables.all_bits().any(|bits| has(bits, capability.bit()));
-        self.management || (self.has_variable_rules(namespace) && self.policies().any(grants))
-    }
-
     /// Whether the namespace may be seen: any capability but deny. For `*`: whether any may.
     pub fn sees_namespace(&self, namespace: &str) -> bool {
         if namespace == "*" && self.policies().any(|policy| policy.namespaces.all_bits().any(|bits| has(bits, SEES))) {

@@ -51,6 +51,13 @@ pub(crate) mod view {
 }
 
 wire_structs! {
+    /// Arguments of Operator.RaftGetConfiguration for Consul's route.
+    pub struct RaftConfigurationRequest {
+        /// Whether the request is for Consul's route, on which Consul's policies apply.
+        is_for_consul: bool = "HoldfastConsul",
+        ..query: QueryOptions,
+    }
+
     /// Arguments of Holdfast.Catalog. The namespace is always the servers' `consul.namespace`.
     pub struct CatalogRequest {
         /// One of [`view`].

@@ -144,6 +144,8 @@ wire_structs! {
         /// Whether the caller may read the node's own checks, and change them.
         reads_node: bool = "ReadsNode",
         writes_node: bool = "WritesNode",
+        /// Whether the token is one of Consul's, which has no further rights for being the agent's own.
+        is_consul_token: bool = "ConsulToken",
         /// Whether the servers store a service without a port, and whatever else version 0.1.1 refuses.
         takes_no_port: bool = "NoPort",
         /// Whether the agent's node is drained.

@@ -6,8 +6,8 @@ use crate::api::http::query::parse_bool;
 use crate::api::http::reply::{Refusal, json_reply, refusal};
 use crate::api::http::routes::PlanResult;
 use crate::api::http::{Plan, accepts_gzip};
-use crate::wire::body::catalog::{CATALOG, CatalogRequest, view};
-use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::catalog::{CATALOG, CatalogRequest, RaftConfigurationRequest, view};
+use crate::wire::body::query::QueryOptions;
 use crate::wire::msgpack::Raw;
 
 use super::{ConsulRendering, ConsulRequest};
@@ -52,7 +52,11 @@ impl ConsulRequest<'_> {
     pub(super) fn raft_configuration(&self) -> PlanResult {
         self.only("GET")?;
         let kind = ConsulRendering::Raft { region_bytes: u8::try_from(self.info.region.len()).unwrap_or(0) };
-        self.call("Operator.RaftGetConfiguration", &GenericRequest { query: self.read()? }, kind)
+        self.call(
+            "Operator.RaftGetConfiguration",
+            &RaftConfigurationRequest { is_for_consul: true, query: self.read()? },
+            kind,
+        )
     }
 
     /// Plans a read of the catalog. `tag`, `passing` and `node-meta` apply to the views in which Consul 1.7.3 has them.

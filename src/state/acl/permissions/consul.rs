@@ -102,20 +102,10 @@ impl Acl {
         self.node_write() || self.consul_allows_on(Resource::Node, name, Need::Write, |policy| policy.node)
     }
 
-    /// Whether the agent of the node with this name may be inspected.
-    pub(crate) fn reads_consul_agent(&self, node: &str) -> bool {
-        self.agent_read() || self.consul_allows_on(Resource::Agent, node, Need::Read, |policy| policy.agent)
-    }
-
-    /// Whether the agent of the node with this name may be controlled.
-    pub(crate) fn writes_consul_agent(&self, node: &str) -> bool {
-        self.agent_write() || self.consul_allows_on(Resource::Agent, node, Need::Write, |policy| policy.agent)
-    }
-
-    /// Whether the members of the cluster and their health may be read.
-    pub(crate) fn reads_consul_operator(&self) -> bool {
+    /// Whether the raft configuration may be read, which holdfast's own policies never allow.
+    pub(crate) fn reads_consul_raft(&self) -> bool {
         let is_denied = || self.level(|policy| policy.operator) == Level::Deny;
-        self.operator_read() || self.consul_allows(ConsulAcl::decide_operator, is_denied)
+        self.management || self.consul_allows(ConsulAcl::decide_operator, is_denied)
     }
 
     /// Whether Consul's policies show the sessions of a node, whoever has created them.

@@ -5,6 +5,8 @@ pub mod acl;
 pub mod agent;
 #[cfg(feature = "core")]
 pub(crate) mod catalog;
+#[cfg(feature = "core")]
+pub(crate) mod consul_acl;
 pub mod event;
 pub mod health;
 pub mod keyring;

@@ -30,7 +30,8 @@ pub(crate) mod kind {
 pub(crate) mod mode {
     /// Stores the objects as given, whether or not they exist. All need their IDs, and tokens their secrets. A token may
     /// get another secret or expiration time, which may have passed. Links go by ID, and those to missing objects are
-    /// dropped. Deleting a missing object does nothing.
+    /// dropped. Deleting a missing object does nothing. A token that links the built-in policy is skipped if one of
+    /// holdfast's own management tokens has its secret.
     pub(crate) const COPY: &str = "";
     /// Creates objects by Consul's rules: missing IDs and secrets are generated, and links may go by name.
     pub(crate) const CREATE: &str = "create";
@@ -148,6 +149,9 @@ wire_structs! {
         deleted_roles: Vec<String> = "DeletedRoles",
         /// Accessors of the tokens to delete.
         deleted_tokens: Vec<String> = "DeletedTokens",
+        /// Unless empty, the datacenter by which the limits of policies and identities are judged from now on. An import
+        /// gives that of Consul. Until then, each server takes its own.
+        datacenter: String = "Datacenter",
     }
 
     /// Arguments of Holdfast.ConsulACLWrite.

@@ -332,7 +332,8 @@ fn who(method: &str, token: &str, state: &State, ctx: &Ctx, caller: &Caller) -> 
             return (String::new(), Some(identity.node_id().to_owned()));
         }
     }
-    let accessor = match (ctx.server.acl_enabled, token.is_empty(), &proven) {
+    let is_anonymous = matches!(token, "" | crate::wire::body::consul_acl::ANONYMOUS_SECRET);
+    let accessor = match (ctx.server.acl_enabled, is_anonymous, &proven) {
         (_, _, Some(_)) => "",
         (false, ..) => "acls-disabled",
         (true, true, None) => "anonymous",

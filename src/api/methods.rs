@@ -248,6 +248,9 @@ methods! {
     "Holdfast.CatalogRegister" Heavy agentless => service::agentless::register, "node:write" (nomad "no such call"),
         Audit::with(&[Name("Node")]);
     "Holdfast.Connections" Light => operator::raft::connections, "operator:read" (nomad "no such call"), COMMON;
+    "Holdfast.ConsulACLRead" Heavy => acl::consul::read, "management" (nomad "no such call"), ALWAYS;
+    "Holdfast.ConsulACLSelf" Light => acl::consul::own, "filtered" (nomad "no such call"), COMMON;
+    "Holdfast.ConsulACLWrite" Heavy => acl::consul::write, "management" (nomad "no such call"), COMMON;
     "Holdfast.Drain" Light remedy => agent::drain, "agent:write" (nomad "no such call"), ALWAYS;
     "Holdfast.Enrol" Heavy repeatable small(cost::never) => enrolment::enrol,
         "a join token, or management" (nomad "no such call"),

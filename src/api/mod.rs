@@ -216,6 +216,7 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
         Finish::LockRenew { namespace, path, lock_id } => var::lock::finish_renew(namespace, path, lock_id, state),
         Finish::AclTokens(accessor_ids) => acl::tokens::finish_upsert(accessor_ids, index, state, ctx),
         Finish::AclRoles(ids) => acl::roles::finish_upsert(ids, index, state),
+        Finish::ConsulAcl { kind, id } => acl::consul::finish(kind, id, index, state, ctx),
         Finish::OneTimeToken(accessor_id) => acl::one_time::finish_make(accessor_id, index, state, ctx),
         Finish::Exchanged(accessor_id) => acl::one_time::finish_exchange(accessor_id, index, state, ctx),
         Finish::KeyringRotate { full } => operator::keyring::finish_rotate(*full, index, state),

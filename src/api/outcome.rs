@@ -293,6 +293,13 @@ pub enum Finish {
     ServicePublishWithChecks(Vec<RefusedService>, Option<String>, StoredChecks),
     /// A resent write that its handler answered without a change. The entry only takes the write's sequence number.
     Decided(ReplyResult),
+    /// Holdfast.ConsulACLWrite that has created or updated one object.
+    ConsulAcl {
+        /// `policy`, `role` or `token`.
+        kind: String,
+        /// The object's ID or accessor.
+        id: String,
+    },
 }
 
 impl Finish {
@@ -300,6 +307,7 @@ impl Finish {
     pub(crate) fn hands_out_secret(&self) -> bool {
         match self {
             Finish::VarApply(write) => write.generates_lock_id,
+            Finish::ConsulAcl { kind, .. } => kind == crate::wire::body::consul_acl::kind::TOKEN,
             _ => matches!(self, Finish::AclTokens(_) | Finish::OneTimeToken(_) | Finish::Exchanged(_)),
         }
     }

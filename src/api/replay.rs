@@ -76,6 +76,7 @@ kinds! {
     KvWrite = 19,
     KvSessionCreated = 20,
     Fingerprinted = 21,
+    ConsulAcl = 22,
 }
 
 /// Encodes a write's continuation for storage. The result is empty if the request suffices to rebuild it.
@@ -132,6 +133,11 @@ fn encode(finish: &Finish, e: &mut Encoder) {
         Finish::OneTimeToken(id) | Finish::Exchanged(id) => {
             let is_exchange = matches!(finish, Finish::Exchanged(_));
             head(if is_exchange { Kind::Exchanged } else { Kind::OneTimeToken }, 1);
+            e.str(id);
+        }
+        Finish::ConsulAcl { kind, id } => {
+            head(Kind::ConsulAcl, 2);
+            e.str(kind);
             e.str(id);
         }
         Finish::NamespaceDelete => head(Kind::NamespaceDelete, 0),
@@ -233,6 +239,7 @@ fn read(bytes: &[u8]) -> Decoded<Option<Finish>> {
         Kind::AclRoles => Finish::AclRoles(Msg::decode(d)?),
         Kind::OneTimeToken => Finish::OneTimeToken(Msg::decode(d)?),
         Kind::Exchanged => Finish::Exchanged(Msg::decode(d)?),
+        Kind::ConsulAcl => Finish::ConsulAcl { kind: Msg::decode(d)?, id: Msg::decode(d)? },
         Kind::NamespaceDelete => Finish::NamespaceDelete,
         Kind::KeyringRotate => Finish::KeyringRotate { full: Msg::decode(d)? },
         Kind::KeyringDelete => Finish::KeyringDelete { key_id: Msg::decode(d)? },
@@ -308,6 +315,7 @@ fn is_result_of(method: &Method, kept: &Finish, answered: &StoredResult) -> bool
         Finish::AclTokens(_) if answered.tag == CommandTag::AclBootstrap as u64 => &["ACL.Bootstrap"],
         Finish::AclTokens(_) => &["ACL.UpsertTokens"],
         Finish::AclRoles(_) => &["ACL.UpsertRoles", "Holdfast.RoleCas"],
+        Finish::ConsulAcl { .. } => &["Holdfast.ConsulACLWrite"],
         Finish::OneTimeToken(_) => &["ACL.UpsertOneTimeToken"],
         Finish::Exchanged(_) => &["ACL.ExchangeOneTimeToken"],
         Finish::KvWrite if answered.tag == CommandTag::KvBatch as u64 => &["Holdfast.KVBatch"],
@@ -349,7 +357,7 @@ fn may_see(
         Finish::Exchanged(accessor) => may_see_by_key(accessor),
         Finish::OneTimeToken(_) => matches!(run_again(), Outcome::Propose { finish, .. } if finish == *kept),
         Finish::AclTokens(ids) if answered.tag == CommandTag::AclBootstrap as u64 => ids.iter().all(may_see_by_key),
-        Finish::AclTokens(_) | Finish::AclRoles(_) => {
+        Finish::AclTokens(_) | Finish::AclRoles(_) | Finish::ConsulAcl { .. } => {
             begin(request, state, ctx, |args: &WriteOnly| &args.write.auth_token).is_ok_and(|(_, by)| by.acl.management)
         }
         _ => true,

@@ -51,8 +51,8 @@ pub struct ServerInfo {
     pub acl_enabled: bool,
     /// `consul.open`
     pub is_open: bool,
-    /// What `consul.default_policy` gives callers without a token on Consul's routes.
-    pub consul_default: auth::access::ConsulDefault,
+    /// Whether `consul.default_policy` allows what no rule of Consul's policies covers.
+    pub consul_allows: bool,
     /// Whether this server has its certificate from the cluster's own CA.
     pub is_enrolled: bool,
     /// Maximum size of a variable's item names and values, combined, in bytes.

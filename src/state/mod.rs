@@ -310,6 +310,7 @@ impl State {
             Command::AclUpsertRoles { roles } => self.acl.upsert_roles(at, roles),
             Command::AclWriteRoles { roles } => self.acl.write_roles(at, roles),
             Command::AclDeleteRoles { ids } => self.acl.delete_roles(at, ids),
+            Command::ConsulAclWrite { changes, must_exist } => self.acl.write_consul(at, changes, *must_exist),
             Command::OneTimeTokenUpsert { token } => self.acl.one_time.upsert(at, token),
             Command::OneTimeTokenTake { secret_id } => self.acl.one_time.take(at, secret_id),
             Command::OneTimeTokensExpire => self.acl.one_time.expire(at),

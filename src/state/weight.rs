@@ -20,12 +20,12 @@ use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec};
 use crate::wire::entry::{Command, Entry};
 
 /// Memory of an entry of a map or list beyond its texts, in bytes.
-const ENTRY_BYTES: usize = 96;
+pub(super) const ENTRY_BYTES: usize = 96;
 /// Memory of a map's first tree node, and of an event beyond its texts, in bytes.
 const MAP_BYTES: usize = 576;
 const EVENT_BYTES: usize = 192;
 /// Memory of a policy's rules, as text and parsed, as a multiple of the text.
-const RULES_COPIES: usize = 4;
+pub(super) const RULES_COPIES: usize = 4;
 /// Least weight of a node, which stands for its entries in other tables too, in bytes.
 const NODE_BYTES_MIN: usize = 4096;
 /// Memory of an enrolment or a join token, whose fields are all short, in bytes.

@@ -17,6 +17,7 @@ use crate::wire::msgpack::{DecodeError, Decoder, Encoder, Raw, Result, owned};
 pub mod catalog;
 pub mod check;
 mod codec;
+pub mod consul_acl;
 pub mod enrolment;
 mod extras;
 pub mod guarded;
@@ -574,6 +575,14 @@ commands! {
     },
     /// Applies a command, unless the objects that it affects have changed since the caller's permissions were checked.
     95 "GuardedRequestType" Guarded(body: guarded::Guarded),
+    /// Stores and deletes Consul's policies, roles and tokens, all or none (Holdfast.ConsulACLWrite). Such tokens are also
+    /// removed by [`Command::AclDeleteTokens`] and [`Command::AclExpireTokens`].
+    96 "ConsulACLRequestType" ConsulAclWrite {
+        /// The changes. Indexes are set from the entry, and a token without a secret keeps the one that it has.
+        changes: Box<consul_acl::ConsulAclChanges> as boxed,
+        /// Whether the stored objects must exist already, or must not; `None` if either will do.
+        must_exist: Option<bool>,
+    },
 }
 
 impl Command {

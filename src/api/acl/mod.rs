@@ -2,6 +2,7 @@
 //!
 //! Source: Nomad `nomad/acl_endpoint.go`.
 
+pub(super) mod consul;
 pub(super) mod one_time;
 pub(super) mod policies;
 pub(super) mod roles;

@@ -55,6 +55,9 @@ pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) ->
 
 /// Validates a token and fills in the fields that the server generates.
 fn complete(token: &mut AclToken, nth: usize, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
+    if state.consul_acl().token(&token.accessor_id).is_some() {
+        return Err(coded(400, format_args!("token {nth} is one of Consul's: change it with consul acl token update")));
+    }
     let known = state.token(&token.accessor_id);
     let ends = end_of(token);
     match known {

@@ -100,7 +100,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     access.require_management()?;
     check_prefix(&args.query.prefix)?;
     let filter = page::filter(&args.query)?;
-    blocking(request, ctx, &args.query, state.tokens_index(), watch_keys, |mut meta| {
+    blocking(request, ctx, &args.query, state.all_tokens_index(), watch_keys, |mut meta| {
         let (tokens, next) = page(state, &args, filter.as_ref())?;
         meta.next_token = next;
         check_list(tokens.iter().map(|row| row.weight()), state, ctx)?;
@@ -119,9 +119,11 @@ fn page<'a>(
     let place =
         move |token: &Token| (if by_accessor { 0 } else { token.body.create_index }, token.body.accessor_id.clone());
     let begin = begin_of(query, by_accessor)?;
+    let has_prefix = |token: &&Arc<Token>| token.body.accessor_id.starts_with(&query.prefix);
     let mut rows: Vec<&Arc<Token>> = state
         .tokens_from(&query.prefix)
-        .take_while(|token| token.body.accessor_id.starts_with(&query.prefix))
+        .take_while(has_prefix)
+        .chain(state.consul_acl().views_from(&query.prefix).take_while(has_prefix))
         .filter(|token| token.body.global || !args.global_only)
         .collect();
     rows.sort_by_cached_key(|token| place(token));
@@ -177,7 +179,7 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
     }
     check_prefix(&args.accessor_id)?;
     let token = state.token(&args.accessor_id);
-    let index = token.map_or(state.tokens_index(), |token| Index(token.body.modify_index));
+    let index = token.map_or(state.all_tokens_index(), |token| Index(token.body.modify_index));
     blocking(request, ctx, &args.query, index, watch_keys, |meta| {
         let token = token.map(|token| with_secret(token, &args.query.auth_token, state, ctx)).transpose()?;
         Ok(body(&SingleAclTokenResponse { token, meta }))
@@ -189,7 +191,7 @@ pub(in crate::api) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -
     enabled(ctx)?;
     let args: AclTokenSetRequest = arguments(request)?;
     access_with_reason(&args.query.auth_token, state, ctx)?.require_management()?;
-    blocking(request, ctx, &args.query, state.tokens_index(), watch_keys, |meta| {
+    blocking(request, ctx, &args.query, state.all_tokens_index(), watch_keys, |meta| {
         let tokens = args.accessor_ids.iter().filter_map(|id| state.token(id));
         check_list(tokens.clone().map(|row| row.weight()), state, ctx)?;
         let tokens = tokens.map(|token| with_secret(token, "", state, ctx).map(|one| (one.accessor_id.clone(), one)));
@@ -204,7 +206,7 @@ pub(in crate::api) fn resolve(request: &Request<'_>, state: &State, ctx: &Ctx) -
     enabled(ctx)?;
     let args: ResolveAclTokenRequest = arguments(request)?;
     let token = state.token_by_secret(&args.secret_id).filter(|token| !token.is_expired(ctx.wall.unix_nanos()));
-    let index = token.map_or(state.tokens_index().0, |token| token.body.modify_index).max(1);
+    let index = token.map_or(state.all_tokens_index().0, |token| token.body.modify_index).max(1);
     let token = token.map(|token| token_for_reply(token, args.secret_id, state));
     Ok(body(&SingleAclTokenResponse { token, meta: query_meta(ctx, index) }))
 }

@@ -64,6 +64,17 @@ impl WrittenObjects {
                 named(roles.iter().map(|role| id_or_name(state.role(&role.id).is_some(), &role.id, &role.name)))
             }
             Command::AclUpsertPolicies { policies } => named(policies.iter().map(|policy| &policy.name)),
+            Command::ConsulAclWrite { changes, .. } => {
+                let (policies, roles) = (changes.policies.iter(), changes.roles.iter());
+                let names = policies.map(|policy| &policy.name).chain(roles.map(|role| &role.name));
+                let stored = names.chain(changes.tokens.iter().map(|token| &token.accessor_id));
+                let operation = match (changes.stored_count(), changes.deleted().count()) {
+                    (_, 0) => "store",
+                    (0, _) => "delete",
+                    _ => "store-and-delete",
+                };
+                named(stored.chain(changes.deleted())).by(operation)
+            }
             Command::NamespaceUpsert { namespaces } => named(namespaces.iter().map(|namespace| &namespace.name)),
             Command::NodePoolUpsert { pools } => named(pools.iter().map(|pool| &pool.name)),
             Command::CheckAndSet { write, .. } => match write {
@@ -167,7 +178,7 @@ fn keys<'a>(op: &'a KvOp, state: &'a State) -> impl Iterator<Item = &'a Arc<str>
 pub(crate) fn written_ids(finish: &Finish) -> Box<[String]> {
     match finish {
         Finish::AclTokens(ids) | Finish::AclRoles(ids) => ids.as_slice().into(),
-        Finish::OneTimeToken(id) | Finish::Exchanged(id) => [id.clone()].into(),
+        Finish::OneTimeToken(id) | Finish::Exchanged(id) | Finish::ConsulAcl { id, .. } => [id.clone()].into(),
         Finish::KvSessionCreated(id) => [id.to_string()].into(),
         _ => Box::default(),
     }

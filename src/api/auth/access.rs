@@ -11,8 +11,11 @@ use crate::base::time::WallTime;
 use crate::base::uuid::is_uuid;
 use crate::state::State;
 use crate::state::acl::Token;
+use crate::state::acl::consul::ConsulAcl;
+use crate::state::acl::consul_tables::TokenRow;
 use crate::state::acl::rules::{Acl, Rules};
 use crate::state::node::Node;
+use crate::wire::body::consul_acl::{ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET};
 use crate::wire::class::{ErrorKind, PERMISSION_DENIED};
 
 use super::identity::{Identity as SignedIdentity, Verification};
@@ -26,6 +29,9 @@ pub(in crate::api) const DISABLED_ACCESSOR: &str = "acls-disabled";
 /// Accessor of callers without a token, and the name of the policy that applies to them.
 pub(in crate::api) const ANONYMOUS: &str = "anonymous";
 
+/// The start of every signed identity: that of a JSON object in base64.
+const SIGNED_START: &str = "eyJ";
+
 /// The identity of a caller.
 #[derive(Clone)]
 pub(in crate::api) enum Identity {
@@ -33,10 +39,21 @@ pub(in crate::api) enum Identity {
     AclsOff,
     /// The caller presented no token.
     Anonymous,
-    /// A token.
+    /// A token, which may be one of Consul's.
     Token(Arc<Token>),
     /// ID of a node that authenticated with its SecretID or a signed identity.
     Node(Arc<str>),
+}
+
+impl Identity {
+    /// Returns the caller's row among Consul's tokens: that of the anonymous token for a caller without one.
+    pub(in crate::api) fn consul_token<'a>(&self, state: &'a State) -> Option<&'a TokenRow> {
+        match self {
+            Identity::AclsOff | Identity::Node(_) => None,
+            Identity::Anonymous => state.consul_acl().token(ANONYMOUS_ACCESSOR),
+            Identity::Token(token) => state.consul_acl().token(&token.body.accessor_id),
+        }
+    }
 }
 
 impl fmt::Debug for Identity {
@@ -102,6 +119,8 @@ impl Authorization {
         // A policy or role that is missing was deleted at its table's last change at the latest.
         let of_policy = |name| state.policy(name).map_or(state.policies_index().0, |policy| policy.body.modify_index);
         let of_policies = self.policy_names(state).into_iter().map(of_policy).max().unwrap_or(0);
+        let of_consul = self.identity.consul_token(state).map_or(0, |token| state.consul_acl().changed_at(token));
+        let of_policies = of_policies.max(of_consul);
         let Identity::Token(token) = &self.identity else { return Index(of_policies) };
         let roles = token.body.roles.iter().flatten();
         let of_roles = roles.map(|link| state.role(&link.id).map_or(state.roles_index().0, |role| role.modify_index));
@@ -193,37 +212,24 @@ pub(in crate::api) fn access_with_reason(
     identify(auth_token, state, ctx).map_err(HandlerError::from)
 }
 
-/// The rules that callers without a token have on Consul's routes, besides the policy `anonymous`.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct ConsulDefault(Option<Arc<Rules>>);
-
-impl Eq for ConsulDefault {}
-
-impl ConsulDefault {
-    pub(crate) fn new(allows: bool, namespace: &str) -> ConsulDefault {
-        let text = format!(
-            r#"namespace {namespace:?} {{
-                 service "*" {{ policy = "write" }}
-                 variables {{ path "*" {{ capabilities = ["read", "write", "destroy"] }} }}
-               }}
-               node {{ policy = "write" }}
-               operator {{ policy = "read" }}"#
-        );
-        ConsulDefault(Rules::parse(&text).ok().filter(|_| allows).map(Arc::new))
-    }
-}
-
-/// Like [`identify`], for the methods behind Consul's routes. Only they apply `consul.default_policy`.
+/// Like [`identify`], for the methods behind Consul's routes. Only they apply Consul's policies and
+/// `consul.default_policy`: to Consul's tokens, and to callers without a token.
 pub(in crate::api) fn identify_for_consul(
     auth_token: &str,
     state: &State,
     ctx: &Ctx,
 ) -> Result<Authorization, AuthError> {
-    let mut access = identify(auth_token, state, ctx)?;
-    if matches!(access.identity, Identity::Anonymous) {
-        access.acl.policies.extend(ctx.server.consul_default.0.clone());
-    }
-    Ok(access)
+    let Authorization { identity, acl } = match identify(auth_token, state, ctx) {
+        Err(AuthError::Malformed) if auth_token == ANONYMOUS_SECRET => identify("", state, ctx)?,
+        identified => identified?,
+    };
+    let consul = identity.consul_token(state).filter(|_| !acl.management);
+    let consul = consul.and_then(|token| state.consul_acl().grant(token, &ctx.server.datacenter));
+    let acl = match consul.map(|policies| ConsulAcl { policies, allows_by_default: ctx.server.consul_allows }) {
+        Some(consul) if consul.allows_by_default || !consul.policies.is_empty() => acl.with_consul(consul),
+        _ => acl,
+    };
+    Ok(Authorization { identity, acl })
 }
 
 /// Like [`access`], for the methods behind Consul's routes.
@@ -250,7 +256,7 @@ pub(in crate::api) fn identify(auth_token: &str, state: &State, ctx: &Ctx) -> Re
     } else {
         match signed_by_node(auth_token, state, ctx) {
             Ok(node) => node,
-            // The secret of `acl.initial_token_file` may be any text.
+            // The secrets of `acl.initial_token_file` and of Consul's tokens may be any text.
             Err(error) => return by_token(state.token_by_secret(auth_token).ok_or(error)?, state, ctx),
         }
     };
@@ -266,8 +272,9 @@ pub(crate) fn is_valid_token(auth_token: &str, state: &State, now: WallTime) -> 
 pub(crate) fn is_unknown_token(auth_token: &str, state: &State, ctx: &Ctx) -> bool {
     // Verifying a node's identity would be costly.
     !auth_token.is_empty()
-        && auth_token.split('.').count() != 3
-        && matches!(identify(auth_token, state, ctx), Err(AuthError::NotFound | AuthError::Malformed))
+        && !(auth_token.starts_with(SIGNED_START) && auth_token.split('.').count() == 3)
+        && auth_token != ANONYMOUS_SECRET
+        && identify(auth_token, state, ctx).is_err_and(|error| error != AuthError::Expired)
 }
 
 /// Whether a token could be allowed to call a method, whatever the arguments are. `false` means that the handler would
@@ -280,7 +287,11 @@ pub(crate) fn may_be_allowed(method: &str, auth_token: &str, state: &State, ctx:
     identify_for_consul(auth_token, state, ctx).is_ok_and(|Authorization { identity, acl }| match permission {
         "management" => acl.management,
         rule if rule.contains(':') => {
-            acl.management || !acl.policies.is_empty() || matches!(identity, Identity::Node(_))
+            let of_consul = |token: &TokenRow| ctx.server.consul_allows || token.has_links();
+            acl.management
+                || !acl.policies.is_empty()
+                || matches!(identity, Identity::Node(_))
+                || identity.consul_token(state).is_some_and(of_consul)
         }
         _ => true,
     })
@@ -288,11 +299,15 @@ pub(crate) fn may_be_allowed(method: &str, auth_token: &str, state: &State, ctx:
 
 /// Returns the size of the policies that apply to a token, in bytes, which bounds the time of a permission check.
 pub(in crate::api) fn rules_bytes(auth_token: &str, state: &State) -> usize {
-    let names = match auth_token {
-        "" => vec![ANONYMOUS],
-        secret => state.token_by_secret(secret).map_or_else(Vec::new, |token| policy_names(token, state)),
+    let token = Some(auth_token).filter(|secret| !secret.is_empty()).and_then(|secret| state.token_by_secret(secret));
+    let (names, accessor) = match token {
+        Some(token) => (policy_names(token, state), token.body.accessor_id.as_str()),
+        None if matches!(auth_token, "" | ANONYMOUS_SECRET) => (vec![ANONYMOUS], ANONYMOUS_ACCESSOR),
+        None => return 0,
     };
-    names.into_iter().filter_map(|name| state.policy(name)).map(|policy| policy.body.rules.len().max(1)).sum()
+    let own = names.into_iter().filter_map(|name| state.policy(name)).map(|policy| policy.body.rules.len().max(1));
+    let consul = state.consul_acl();
+    own.chain(consul.token(accessor).map(|token| consul.rules_bytes(token))).sum()
 }
 
 fn by_token(token: &Arc<Token>, state: &State, ctx: &Ctx) -> Result<Authorization, AuthError> {

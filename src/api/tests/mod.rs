@@ -98,7 +98,7 @@ impl World {
         };
         let info = ServerInfo {
             is_open: false,
-            consul_default: Default::default(),
+            consul_allows: false,
             is_enrolled: false,
             name: "golden".to_owned(),
             id: "ac5f8898-16df-9985-dd63-14f4b415308e".to_owned(),

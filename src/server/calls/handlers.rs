@@ -7,7 +7,6 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use log::Level;
 
-use crate::api::auth::access::ConsulDefault;
 use crate::api::auth::identity::Signer;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::api::var::encryption::VariableCipher;
@@ -44,7 +43,7 @@ pub(in crate::server) fn initial_ctx(settings: &Settings, wall: WallTime) -> Ctx
         proxies: settings.proxy_protocol_from.as_slice().into(),
         acl_enabled: settings.acl_enabled,
         is_open: settings.like_consul.is_open,
-        consul_default: ConsulDefault::new(settings.like_consul.allows_by_default, &settings.consul_namespace),
+        consul_allows: settings.like_consul.allows_by_default,
         is_enrolled: settings.enrolment.is_some(),
         variables_max_bytes: settings.variables_max_bytes,
         locks_min_ttl: settings.locks_min_ttl,

@@ -24,7 +24,7 @@ impl OrphanedSessions {
         if !at.has_acl || !at.leads() || self.in_flight > 0 {
             return;
         }
-        let seen = (at.state.tokens_index().0, at.state.nodes_index().0);
+        let seen = (at.state.all_tokens_index().0, at.state.nodes_index().0);
         if seen == self.seen || (tokens_only && seen.0 == self.seen.0) {
             return;
         }

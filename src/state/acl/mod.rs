@@ -5,6 +5,7 @@
 mod blocks;
 mod capabilities;
 pub(crate) mod consul;
+pub(crate) mod consul_tables;
 pub(super) mod hashes;
 mod keys;
 mod one_time;

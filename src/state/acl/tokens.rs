@@ -9,6 +9,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use crate::base::id::Index;
+use crate::state::acl::consul_tables::ConsulTables;
 use crate::state::acl::one_time::OneTimeTokens;
 use crate::state::acl::{Policy, Token, hashes};
 use crate::state::events::{self, Event};
@@ -24,7 +25,7 @@ use crate::wire::body::acl::{AclPolicy, AclRole, AclToken};
 #[derive(Clone, Debug)]
 pub(in crate::state) struct AclTables {
     pub(super) tokens: Table<Token>,
-    secrets: SecretIndex,
+    pub(super) secrets: SecretIndex,
     /// Expiration time and accessor of each token that expires.
     expirations: OrdSet<(i64, Arc<str>)>,
     pub(super) policies: Table<Policy>,
@@ -33,24 +34,25 @@ pub(in crate::state) struct AclTables {
     role_names: OrdMap<Arc<str>, Arc<str>>,
     pub(super) bootstrap_index: Index,
     pub(in crate::state) one_time: OneTimeTokens,
+    pub(super) consul: ConsulTables,
 }
 
 impl Default for AclTables {
     fn default() -> AclTables {
         let (tokens, policies, roles) = (Table::weighed(), Table::weighed(), Table::weighed());
-        let (secrets, expirations, role_names, bootstrap_index, one_time) = Default::default();
-        AclTables { tokens, secrets, expirations, policies, roles, role_names, bootstrap_index, one_time }
+        let (secrets, expirations, role_names, bootstrap_index, one_time, consul) = Default::default();
+        AclTables { tokens, secrets, expirations, policies, roles, role_names, bootstrap_index, one_time, consul }
     }
 }
 
 impl AclTables {
     /// Returns the number of rows. A token has a second one, with the copy of its secret.
     pub(in crate::state) fn row_count(&self) -> usize {
-        self.policies.len() + self.roles.len() + 2 * self.tokens.len()
+        self.policies.len() + self.roles.len() + 2 * self.tokens.len() + self.consul.row_count() + self.consul.tokens.len()
     }
 
     pub(in crate::state) fn weight(&self) -> usize {
-        self.tokens.weight() + self.policies.weight() + self.roles.weight()
+        self.tokens.weight() + self.policies.weight() + self.roles.weight() + self.consul.weight()
     }
 
     /// Adds or replaces a token.
@@ -71,6 +73,7 @@ impl AclTables {
             Some(Token { body: AclToken { secret_id, ..token.body.clone() }, ..*token })
         });
         self.one_time.convert_secrets(conversion);
+        self.consul.convert_secrets(conversion);
     }
 
     /// Removes a token from the secondary indexes.
@@ -203,6 +206,9 @@ impl AclTables {
         if body.accessor_id.is_empty() || body.secret_id.is_empty() {
             return Err("a token has an accessor and a secret".to_owned());
         }
+        if self.consul.tokens.row(&body.accessor_id).is_some() {
+            return Err("one of Consul's tokens has this accessor".to_owned());
+        }
         body.modify_index = at.index.0;
         body.hash = hashes::of_token(&body);
         Token::new(body).ok_or_else(|| "the token's expiration time is malformed".to_owned())
@@ -214,8 +220,12 @@ impl AclTables {
         accessor_ids: &[String],
         doomed: impl Fn(&Token) -> bool,
     ) -> Applied {
-        let mut events = Vec::new();
+        let (mut events, mut has_removed_consuls) = (Vec::new(), false);
         for accessor_id in accessor_ids {
+            if self.consul.view(accessor_id).is_some_and(|token| doomed(token)) {
+                self.remove_consul_token(at.index, accessor_id);
+                has_removed_consuls = true;
+            }
             if !self.tokens.row(accessor_id).is_some_and(|token| doomed(token)) {
                 continue;
             }
@@ -223,7 +233,7 @@ impl AclTables {
                 events.push(Event::of_token(events::ACL_TOKEN_DELETED, &token));
             }
         }
-        changed_if_any(events)
+        if has_removed_consuls { changed(events) } else { changed_if_any(events) }
     }
 
     pub(in crate::state) fn upsert_policies(&mut self, at: EntryPosition, policies: &[AclPolicy]) -> Applied {
@@ -282,6 +292,7 @@ impl AclTables {
     pub(in crate::state) fn check_invariants(&self) {
         assert_eq!(self.secrets.pairs(), self.tokens.len());
         self.one_time.check_invariants();
+        self.consul.check_invariants();
         let ends = self.tokens.rows_from("").filter_map(|token| {
             assert!(self.secrets.candidates(&token.body.secret_id).iter().any(|id| **id == *token.body.accessor_id));
             token.expires_unix_nanos.map(|at| (at, Arc::from(token.body.accessor_id.as_str())))
@@ -292,7 +303,7 @@ impl AclTables {
     }
 }
 
-fn changed(events: Vec<Event>) -> Applied {
+pub(super) fn changed(events: Vec<Event>) -> Applied {
     Applied { touched: [WatchKey::acl()].into(), events: events.into(), ..Applied::default() }
 }
 
@@ -302,19 +313,21 @@ fn changed_if_any(events: Vec<Event>) -> Applied {
 }
 
 impl State {
-    /// Returns the token with this accessor.
+    /// Returns the token with this accessor. One of Consul's appears as a management token, or as a client token without
+    /// policies.
     pub fn token(&self, accessor_id: &str) -> Option<&Arc<Token>> {
-        self.acl.tokens.row(accessor_id)
+        self.acl.tokens.row(accessor_id).or_else(|| self.acl.consul.view(accessor_id))
     }
 
     /// Returns the token with this secret, even if it has expired. Looks it up by hash and compares in constant time.
     pub fn token_by_secret(&self, secret_id: &str) -> Option<&Arc<Token>> {
         let presented = Presented::new(secret_id);
         let candidates = self.acl.secrets.candidates_for(&presented).iter();
-        candidates.filter_map(|id| self.token(id)).find(|token| presented.is(&token.body.secret_id))
+        let own = candidates.filter_map(|id| self.acl.tokens.row(id)).find(|token| presented.is(&token.body.secret_id));
+        own.or_else(|| self.acl.consul.view_by_secret(&presented))
     }
 
-    /// Returns the tokens in accessor order, starting at the first accessor at or after `from`.
+    /// Returns holdfast's own tokens in accessor order, starting at the first accessor at or after `from`.
     pub fn tokens_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<Token>> + use<'a> {
         self.acl.tokens.rows_from(from)
     }
@@ -324,21 +337,33 @@ impl State {
         self.acl.tokens.index()
     }
 
+    /// Like [`State::tokens_index`], but also counts changes to Consul's tokens, roles and policies.
+    pub(crate) fn all_tokens_index(&self) -> Index {
+        self.tokens_index().max(self.acl.consul.index())
+    }
+
+    /// Returns the expiration times and accessors of holdfast's tokens and of Consul's.
+    fn expirations(&self) -> impl Iterator<Item = &OrdSet<(i64, Arc<str>)>> {
+        [&self.acl.expirations, &self.acl.consul.expirations].into_iter()
+    }
+
     /// Returns the earliest expiration time of any token, in nanoseconds since the Unix epoch.
     pub fn next_token_expiry(&self) -> Option<i64> {
-        self.acl.expirations.get_min().map(|(at, _)| *at)
+        self.expirations().filter_map(OrdSet::get_min).map(|(at, _)| *at).min()
     }
 
     /// Returns the earliest expiration time after `unix_nanos`.
     pub(crate) fn next_token_expiry_after(&self, unix_nanos: i64) -> Option<i64> {
-        self.acl.expirations.get_max().filter(|(last, _)| *last > unix_nanos)?;
-        self.acl.expirations.range((unix_nanos + 1, Arc::from(""))..).next().map(|(at, _)| *at)
+        let later = self.expirations().filter(|set| set.get_max().is_some_and(|(last, _)| *last > unix_nanos));
+        later.filter_map(|set| set.range((unix_nanos + 1, Arc::from(""))..).next()).map(|(at, _)| *at).min()
     }
 
     /// Returns the accessors of up to `most` tokens that have expired at `unix_nanos`, earliest first.
     pub fn tokens_expired(&self, unix_nanos: i64, most: usize) -> Vec<String> {
-        let over = self.acl.expirations.iter().take_while(|(at, _)| *at <= unix_nanos);
-        over.take(most).map(|(_, accessor)| accessor.to_string()).collect()
+        let over = self.expirations().flat_map(|set| set.iter().take_while(|(at, _)| *at <= unix_nanos).take(most));
+        let mut over: Vec<_> = over.collect();
+        over.sort_unstable();
+        over.into_iter().take(most).map(|(_, accessor)| accessor.to_string()).collect()
     }
 
     /// Returns the policy with this name.

@@ -59,6 +59,11 @@ pub(crate) fn with_digests(
                 replace(&mut token.secret_id, source, Some(Holder::Token(&token.accessor_id)));
             }
         }
+        Command::ConsulAclWrite { changes, .. } => {
+            for token in &mut changes.tokens {
+                replace(&mut token.secret_id, source, Some(Holder::Token(&token.accessor_id)));
+            }
+        }
         Command::Enrol { token: Some(token), .. }
         | Command::EnrolReplacing { token: Some(token), .. }
         | Command::MachineProfileEnrol { token, .. }
@@ -100,6 +105,7 @@ pub(crate) fn has_secret(command: &Command) -> bool {
         Command::LocksExpire { locks } => locks.iter().any(|name| is_secret(&name.lock_id)),
         Command::AclBootstrap { token, .. } => is_secret(&token.secret_id),
         Command::AclUpsertTokens { tokens } => tokens.iter().any(|token| is_secret(&token.secret_id)),
+        Command::ConsulAclWrite { changes, .. } => changes.tokens.iter().any(|token| is_secret(&token.secret_id)),
         Command::Enrol { token: Some(token), .. }
         | Command::EnrolReplacing { token: Some(token), .. }
         | Command::MachineProfileEnrol { token, .. }

@@ -111,7 +111,7 @@ impl State {
             // The archive of a restore may be from before the conversion.
             return self.has_unencrypted_copies() || self.restore_under_way().is_some();
         }
-        self.node_count() + self.lock_count() + self.session_count() > 0 || self.tokens_index() != Index(0)
+        self.node_count() + self.lock_count() + self.session_count() > 0 || self.all_tokens_index() != Index(0)
     }
 
     /// Returns the copy of a holder's secret, if that secret has this digest.
@@ -164,6 +164,10 @@ impl State {
             Command::AclDeleteTokens { accessor_ids } | Command::AclExpireTokens { accessor_ids } => {
                 accessor_ids.iter().flat_map(|id| [Holder::Token(id).key(), Holder::OneTime(id).key()]).collect()
             }
+            Command::ConsulAclWrite { changes, .. } => {
+                let deleted = changes.deleted_tokens.iter();
+                deleted.flat_map(|id| [Holder::Token(id).key(), Holder::OneTime(id).key()]).collect()
+            }
             Command::OneTimeTokenUpsert { .. } | Command::OneTimeTokenTake { .. } | Command::OneTimeTokensExpire => {
                 let first: Arc<str> = Holder::OneTime("").key().into();
                 let keys = self.secret_copies.rows.range(Arc::clone(&first)..).map(|(key, _)| key.to_string());
@@ -206,8 +210,9 @@ impl State {
     /// Panics unless exactly the secrets that the API returns have copies.
     #[cfg(test)]
     pub(crate) fn check_secret_copies(&self) {
-        let one_time = self.tokens_from("").filter(|token| self.one_time_token(&token.body.accessor_id).is_some());
-        let holders = self.tokens_from("").count() + one_time.count() + self.lock_count();
+        let tokens = || self.tokens_from("").chain(self.consul_acl().views_from(""));
+        let one_time = tokens().filter(|token| self.one_time_token(&token.body.accessor_id).is_some());
+        let holders = tokens().count() + one_time.count() + self.lock_count();
         let holders = holders + usize::from(self.authorities().is_some());
         let copies = &self.secret_copies;
         assert!(copies.rows.values().all(|copy| self.is_held(copy)));

@@ -69,6 +69,7 @@ sections! {
     kv::checks::SECTION,
     enrolment::details::SECTION,
     kv::batches::SECTION => batches,
+    acl::consul_tables::rows::SECTION,
 }
 
 // Checks the list at compile time.

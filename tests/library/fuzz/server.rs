@@ -100,7 +100,7 @@ pub fn ctx() -> Ctx {
     };
     let info = ServerInfo {
         is_open: false,
-        consul_default: Default::default(),
+        consul_allows: false,
         is_enrolled: false,
         name: "hf1".into(),
         id: nodes::node_id(99),

@@ -2,6 +2,7 @@
 //!
 //! The behaviour is that of Consul 1.7.3 as Patroni, Terraform, Vault and Traefik rely on it.
 
+mod acl;
 mod agent;
 mod bodies;
 mod catalog;
@@ -62,6 +63,7 @@ pub(super) fn plan(request: &HttpRequest, info: &HttpInfo, reads_body: bool) -> 
         ("kv", key) => ask.checked()?.key(key),
         ("session", rest) => ask.checked()?.session(rest),
         ("txn", "") => ask.checked()?.txn(),
+        ("acl", rest) => ask.checked()?.acl(rest),
         ("agent", "self") => ask.agent_self(),
         ("agent", "members") => ask.checked()?.members(),
         ("operator", "raft/configuration") => ask.checked()?.raft_configuration(),

@@ -5,6 +5,7 @@ use serde_json::json;
 use crate::api::http::render::read_fields;
 use crate::api::http::reply::{coded, empty_reply, json_bytes_reply, json_reply, text_reply};
 use crate::wire::body::catalog::CatalogResponse;
+use crate::wire::body::consul_acl::ConsulAclResponse;
 use crate::wire::body::kv::{
     KvEntry, KvReadResponse, KvSessionCreateResponse, KvSessionStub, KvSessionsResponse, KvTxnError, KvTxnReadResponse,
     KvWriteResponse,
@@ -62,6 +63,14 @@ pub enum ConsulRendering {
         /// The length of the region's name, which the reply appends to that of each server.
         region_bytes: u8,
     },
+    /// One policy or role; 404 if there is none.
+    AclObject,
+    /// One token; 403 if there is none.
+    AclToken,
+    /// A list of policies, roles or tokens.
+    AclList,
+    /// The token that a bootstrap has created.
+    AclBootstrap,
 }
 
 /// Renders the reply of a successful call.
@@ -124,6 +133,11 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
             super::agent::health_reply(CatalogResponse::from_bytes(body)?.json.0, is_text, pretty)
         }
         ConsulRendering::Raft { region_bytes } => json(200, raft(&Msg::from_bytes(body)?, region_bytes.into())),
+        ConsulRendering::AclObject | ConsulRendering::AclToken | ConsulRendering::AclList => {
+            let response = ConsulAclResponse::from_bytes(body)?;
+            with_meta(super::acl::render::objects(kind, &response, pretty), &response.meta)
+        }
+        ConsulRendering::AclBootstrap => json(200, super::acl::render::bootstrap(&Msg::from_bytes(body)?)),
         ConsulRendering::True => json(200, "true".to_owned()),
     })
 }
@@ -169,6 +183,9 @@ fn long_list(body: &[u8], pretty: bool) -> Result<HttpReply> {
 /// Every temporary failure has status 500. Patroni retries that, and demotes its primary after one 429, 503 or 504.
 pub(in crate::api::http) fn error(text: &str, code: ErrorCode) -> HttpReply {
     let bare = without_prefixes(text);
+    if let Some(reply) = super::acl::render::error(bare) {
+        return reply;
+    }
     match (code.class, coded(without_hops(text))) {
         (Class::OutcomeUnknown, _) => text_reply(500, bare),
         (_, Some((status @ (400 | 403 | 404 | 409 | 413), _))) => text_reply(status, bare),

@@ -1,48 +1,10 @@
-//! Consul's policies, roles and tokens, and the requests and replies of the `Holdfast.ConsulACL*` methods.
-//!
-//! - `Holdfast.ConsulACLRead` takes a [`ConsulAclReadRequest`]. With only `secrets` set, it lists everything.
-//! - `Holdfast.ConsulACLWrite` takes a [`ConsulAclWriteRequest`], and applies all of its changes or none.
-//! - `Holdfast.ConsulACLSelf` takes a `GenericRequest`, and returns the caller's own token.
-//!
-//! All reply with a [`ConsulAclResponse`]. The first two need a management token.
+//! Consul's policies, roles and tokens, as the log, snapshots and the `Holdfast.ConsulACL*` methods have them.
 
 use crate::wire_structs;
 
-use super::query::{QueryMeta, QueryOptions, WriteRequest};
-
-/// ID of the built-in policy that makes a token a management token.
-pub(crate) const MANAGEMENT_POLICY_ID: &str = "00000000-0000-0000-0000-000000000001";
-/// Accessor of the built-in token whose permissions callers without a token have.
-pub(crate) const ANONYMOUS_ACCESSOR: &str = "00000000-0000-0000-0000-000000000002";
-/// The text that Consul shows as the secret of that token.
-pub(crate) const ANONYMOUS_SECRET: &str = "anonymous";
-/// Maximum number of objects that one write may store or delete.
-pub(crate) const MAX_CHANGES: usize = 256;
-
-/// The values of [`ConsulAclReadRequest::kind`].
-pub(crate) mod kind {
-    pub(crate) const POLICY: &str = "policy";
-    pub(crate) const ROLE: &str = "role";
-    pub(crate) const TOKEN: &str = "token";
-}
-
-/// The values of [`ConsulAclWriteRequest::mode`].
-pub(crate) mod mode {
-    /// Stores the objects as given, whether or not they exist. All need their IDs, and tokens their secrets. A token may
-    /// get another secret or expiration time, which may have passed. Links go by ID, and those to missing objects are
-    /// dropped. Deleting a missing object does nothing. A token that links the built-in policy is skipped if one of
-    /// holdfast's own management tokens has its secret.
-    pub(crate) const COPY: &str = "";
-    /// Creates objects by Consul's rules: missing IDs and secrets are generated, and links may go by name.
-    pub(crate) const CREATE: &str = "create";
-    /// Replaces existing objects by Consul's rules: a token keeps its secret and its expiration time.
-    pub(crate) const UPDATE: &str = "update";
-    /// Creates a token like each given one, of which only the accessor and the description are read.
-    pub(crate) const CLONE: &str = "clone";
-}
-
 wire_structs! {
     /// A policy. The built-in one always exists, and only its name and description can be written.
+    #[non_exhaustive]
     pub struct ConsulPolicy {
         /// A UUID.
         id: String = "ID",
@@ -61,6 +23,7 @@ wire_structs! {
     }
 
     /// A reference to a policy or a role.
+    #[non_exhaustive]
     pub struct ConsulLink {
         /// ID of the object.
         id: String = "ID",
@@ -69,6 +32,7 @@ wire_structs! {
     }
 
     /// The permissions that an instance of a service needs.
+    #[non_exhaustive]
     pub struct ConsulServiceIdentity {
         /// Name of the service.
         service_name: String = "ServiceName",
@@ -77,6 +41,7 @@ wire_structs! {
     }
 
     /// The permissions that the agent of a node needs.
+    #[non_exhaustive]
     pub struct ConsulNodeIdentity {
         /// Name of the node.
         node_name: String = "NodeName",
@@ -85,6 +50,7 @@ wire_structs! {
     }
 
     /// A role.
+    #[non_exhaustive]
     pub struct ConsulRole {
         /// A UUID.
         id: String = "ID",
@@ -105,6 +71,7 @@ wire_structs! {
     }
 
     /// A token. The anonymous one always exists, and neither expires nor gets another secret.
+    #[non_exhaustive]
     pub struct ConsulToken {
         /// A UUID.
         accessor_id: String = "AccessorID",
@@ -136,6 +103,7 @@ wire_structs! {
     }
 
     /// Changes that are applied together: first the deletions, then policies, roles and tokens.
+    #[non_exhaustive]
     pub struct ConsulAclChanges {
         /// The policies to store.
         policies: Vec<ConsulPolicy> = "Policies",
@@ -153,43 +121,16 @@ wire_structs! {
         /// gives that of Consul. Until then, each server takes its own.
         datacenter: String = "Datacenter",
     }
+}
 
-    /// Arguments of Holdfast.ConsulACLWrite.
-    pub struct ConsulAclWriteRequest {
-        /// One of [`mode`].
-        mode: String = "Mode",
-        /// Up to [`MAX_CHANGES`] changes.
-        changes: ConsulAclChanges = "Changes",
-        ..write: WriteRequest,
+impl ConsulAclChanges {
+    /// Returns the number of objects that are stored.
+    pub(crate) fn stored_count(&self) -> usize {
+        self.policies.len() + self.roles.len() + self.tokens.len()
     }
 
-    /// Arguments of Holdfast.ConsulACLRead. Expired tokens are never returned.
-    pub struct ConsulAclReadRequest {
-        /// One of [`kind`]; empty for all kinds.
-        kind: String = "Kind",
-        /// Unless empty, selects the object with this ID or accessor.
-        id: String = "ID",
-        /// Unless empty, selects the policy or role with this name.
-        name: String = "Name",
-        /// Unless empty, selects the roles and tokens that link the policy with this ID.
-        policy: String = "Policy",
-        /// Unless empty, selects the tokens that link the role with this ID.
-        role: String = "Role",
-        /// Whether tokens come with their secrets.
-        secrets: bool = "Secrets",
-        ..query: QueryOptions,
-    }
-
-    /// The objects that were read, in the order of their IDs. After a creation, update or clone, those that were stored.
-    pub struct ConsulAclResponse {
-        /// The policies.
-        policies: Vec<ConsulPolicy> = "Policies",
-        /// The roles.
-        roles: Vec<ConsulRole> = "Roles",
-        /// The tokens.
-        tokens: Vec<ConsulToken> = "Tokens",
-        /// In the reply to a read: the datacenter by which the servers judge the limits of policies and identities.
-        datacenter: String = "Datacenter",
-        ..meta: QueryMeta,
+    /// Returns the IDs of the objects that are deleted.
+    pub(crate) fn deleted(&self) -> impl Iterator<Item = &String> {
+        self.deleted_policies.iter().chain(&self.deleted_roles).chain(&self.deleted_tokens)
     }
 }

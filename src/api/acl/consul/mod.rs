@@ -1,0 +1,148 @@
+//! Handlers that read Consul's policies, roles and tokens. Writes are in [`mod@write`].
+
+mod write;
+
+use crate::base::id::Index;
+use crate::state::State;
+use crate::state::acl::consul_tables::{ConsulTables, RoleRow, TokenRow};
+use crate::state::secret::copies::Holder;
+use crate::state::weight::Weight;
+use crate::wire::body::acl::AclToken;
+use crate::wire::body::consul_acl::{
+    ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, ConsulAclReadRequest, ConsulAclResponse, ConsulLink, ConsulRole, ConsulToken,
+    MANAGEMENT_POLICY_ID, MANAGEMENT_POLICY_NAME, kind,
+};
+use crate::wire::body::node::go_time_unix_nanos;
+use crate::wire::body::query::{GenericRequest, QueryMeta};
+use crate::wire::class::{ErrorKind, with_status};
+
+pub(in crate::api) use self::write::write;
+use super::{begin, enabled, watch_keys};
+use crate::api::answer::{DENIED, HandlerError, HandlerResult, arguments, blocking, body, coded};
+use crate::api::auth::access::{Identity, identify_for_consul};
+use crate::api::auth::stored::reveal;
+use crate::api::memory::check_list;
+use crate::api::{Ctx, Request};
+
+/// Holdfast.ConsulACLRead.
+pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let (args, access) = begin::<ConsulAclReadRequest>(request, state, ctx, |args| &args.query.auth_token)?;
+    access.require_management()?;
+    if !["", kind::POLICY, kind::ROLE, kind::TOKEN].contains(&args.kind.as_str()) {
+        return Err(coded(400, "Kind must be policy, role, token or empty"));
+    }
+    blocking(request, ctx, &args.query, state.consul_acl().index(), watch_keys, |meta| {
+        Ok(body(&ConsulAclResponse { meta, ..selected(&args, state, ctx)? }))
+    })
+}
+
+/// Returns the reply to a write that has stored one object.
+pub(in crate::api) fn finish(kind: &str, id: &str, index: Index, state: &State, ctx: &Ctx) -> HandlerResult {
+    let select = |secrets| {
+        let args = ConsulAclReadRequest { kind: kind.to_owned(), id: id.to_owned(), secrets, ..Default::default() };
+        selected(&args, state, ctx)
+    };
+    // An update has succeeded even if the key of the token's secret is lost.
+    let is_update = state.consul_acl().token(id).is_some_and(|token| token.body.create_index < index.0);
+    let objects = select(true).or_else(|error| if is_update { select(false) } else { Err(error) })?;
+    Ok(body(&ConsulAclResponse { meta: QueryMeta { index: index.0, ..QueryMeta::default() }, ..objects }))
+}
+
+/// Holdfast.ConsulACLSelf. One of holdfast's own tokens is shown in Consul's form.
+pub(in crate::api) fn own(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    enabled(ctx)?;
+    let args: GenericRequest = arguments(request)?;
+    let secret = &args.query.auth_token;
+    let unknown = |_| HandlerError::new(ErrorKind::Denied, with_status(403, "ACL not found"));
+    let identity = identify_for_consul(secret, state, ctx).map_err(unknown)?.identity;
+    let token = match (identity.consul_token(state), &identity) {
+        (Some(token), _) => shown_token(token, state.consul_acl()),
+        (None, Identity::Token(token)) => in_consuls_form(&token.body),
+        (None, _) => return Err(DENIED),
+    };
+    let secret_id = if secret.is_empty() { ANONYMOUS_SECRET } else { secret }.to_owned();
+    blocking(request, ctx, &args.query, state.all_tokens_index(), watch_keys, |meta| {
+        Ok(body(&ConsulAclResponse { tokens: vec![ConsulToken { secret_id, ..token }], meta, ..Default::default() }))
+    })
+}
+
+/// Returns one of holdfast's own tokens as Consul's API shows it. Its policies have names but no IDs.
+pub(in crate::api) fn in_consuls_form(token: &AclToken) -> ConsulToken {
+    let link = |id: &str, name: &str| ConsulLink { id: id.to_owned(), name: name.to_owned() };
+    let built_in = (token.kind == "management").then(|| link(MANAGEMENT_POLICY_ID, MANAGEMENT_POLICY_NAME));
+    let nanos = |time: &[u8]| go_time_unix_nanos(time).unwrap_or(0).max(0);
+    ConsulToken {
+        accessor_id: token.accessor_id.clone(),
+        secret_id: token.secret_id.clone(),
+        description: token.name.clone(),
+        policies: token.policies.iter().flatten().map(|name| link("", name)).chain(built_in).collect(),
+        roles: token.roles.iter().flatten().map(|role| link(&role.id, &role.name)).collect(),
+        expires_unix_nanos: token.expiration_time.as_ref().map_or(0, |time| nanos(&time.0)),
+        created_unix_nanos: nanos(&token.create_time.0),
+        create_index: token.create_index,
+        modify_index: token.modify_index,
+        ..ConsulToken::default()
+    }
+}
+
+/// Returns the objects that a read selects.
+fn selected(args: &ConsulAclReadRequest, state: &State, ctx: &Ctx) -> Result<ConsulAclResponse, HandlerError> {
+    let tables = state.consul_acl();
+    let has = |links: &[ConsulLink], id: &str| id.is_empty() || links.iter().any(|link| link.id == id);
+    let policies = rows(args, kind::POLICY, tables.policies(), |id| tables.policy(id), |it| tables.policy_by_name(it));
+    let mut roles = rows(args, kind::ROLE, tables.roles(), |id| tables.role(id), |name| tables.role_by_name(name));
+    roles.retain(|role| has(&role.body.policies, &args.policy));
+    let mut tokens = rows(args, kind::TOKEN, tables.tokens(), |id| tables.token(id), |_| None);
+    tokens.retain(|token| has(&token.body.policies, &args.policy) && has(&token.body.roles, &args.role));
+    tokens.retain(|token| !token.view.is_expired(ctx.wall.unix_nanos()));
+    let weights = policies.iter().map(|row| row.weight()).chain(roles.iter().map(|row| row.weight()));
+    check_list(weights.chain(tokens.iter().map(|row| row.weight())), state, ctx)?;
+    let with_secret = |token: &TokenRow| {
+        let secret_id = match token.body.accessor_id.as_str() {
+            _ if !args.secrets => String::new(),
+            ANONYMOUS_ACCESSOR => ANONYMOUS_SECRET.to_owned(),
+            accessor => reveal(Holder::Token(accessor), &token.body.secret_id, state, ctx)?,
+        };
+        Ok(ConsulToken { secret_id, ..shown_token(token, tables) })
+    };
+    Ok(ConsulAclResponse {
+        policies: policies.into_iter().map(|policy| policy.body.clone()).collect(),
+        roles: roles.into_iter().map(|role| shown_role(role, tables)).collect(),
+        tokens: tokens.into_iter().map(with_secret).collect::<Result<_, HandlerError>>()?,
+        datacenter: tables.datacenter(&ctx.server.datacenter).to_owned(),
+        meta: QueryMeta::default(),
+    })
+}
+
+/// Returns the rows of one kind that a read selects by kind, ID and name.
+fn rows<T>(
+    args: &ConsulAclReadRequest,
+    kind: &str,
+    all: impl Iterator<Item = T>,
+    by_id: impl Fn(&str) -> Option<T>,
+    by_name: impl Fn(&str) -> Option<T>,
+) -> Vec<T> {
+    match (args.id.as_str(), args.name.as_str()) {
+        _ if !args.kind.is_empty() && args.kind != kind => Vec::new(),
+        ("", "") => all.collect(),
+        ("", name) => by_name(name).into_iter().collect(),
+        (id, _) => by_id(id).into_iter().collect(),
+    }
+}
+
+/// Returns links with the present names of their objects, and without those to deleted objects.
+fn shown_links<'a>(links: &[ConsulLink], name_of: impl Fn(&str) -> Option<&'a String>) -> Vec<ConsulLink> {
+    links.iter().filter_map(|link| Some(ConsulLink { id: link.id.clone(), name: name_of(&link.id)?.clone() })).collect()
+}
+
+fn shown_role(role: &RoleRow, tables: &ConsulTables) -> ConsulRole {
+    let policies = shown_links(&role.body.policies, |id| Some(&tables.policy(id)?.body.name));
+    ConsulRole { policies, ..role.body.clone() }
+}
+
+/// Returns a token as replies show it, without its secret.
+fn shown_token(token: &TokenRow, tables: &ConsulTables) -> ConsulToken {
+    let policies = shown_links(&token.body.policies, |id| Some(&tables.policy(id)?.body.name));
+    let roles = shown_links(&token.body.roles, |id| Some(&tables.role(id)?.body.name));
+    ConsulToken { secret_id: String::new(), policies, roles, ..token.body.clone() }
+}

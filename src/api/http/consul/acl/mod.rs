@@ -1,0 +1,204 @@
+//! Consul's routes for policies, roles and tokens, and its bootstrap.
+
+pub(super) mod render;
+
+use serde_json::Value;
+
+use crate::api::http::body::go_time_of;
+use crate::api::http::query::go_duration;
+use crate::api::http::reply::refusal;
+use crate::api::http::routes::PlanResult;
+use crate::wire::body::acl::AclBootstrapRequest;
+use crate::wire::body::consul_acl::{
+    ConsulAclChanges, ConsulAclReadRequest, ConsulAclWriteRequest, ConsulLink, ConsulNodeIdentity, ConsulPolicy,
+    ConsulRole, ConsulServiceIdentity, ConsulToken, kind, mode,
+};
+use crate::wire::body::node::go_time_unix_nanos;
+use crate::wire::body::query::GenericRequest;
+
+use super::registration::{Object, Parsed, parse};
+use super::{ConsulRendering, ConsulRequest};
+
+/// Parameters that would change a reply, and belong to features that are not served.
+const UNSERVED_PARAMETERS: [&str; 3] = ["authmethod", "servicename", "expanded"];
+
+impl ConsulRequest<'_> {
+    /// Plans a request for a path below `/v1/acl/`.
+    pub(super) fn acl(&self, path: &str) -> PlanResult {
+        if let Some(name) = UNSERVED_PARAMETERS.iter().find(|name| self.query.non_empty(name).is_some()) {
+            return Err(refusal(400, &format!("the parameter {name} is not served")));
+        }
+        match path.split_once('/').unwrap_or((path, "")) {
+            ("bootstrap", "") => self.bootstrap(),
+            ("policies", "") => self.list_acls(kind::POLICY),
+            ("roles", "") => self.list_acls(kind::ROLE),
+            ("tokens", "") => self.list_acls(kind::TOKEN),
+            (kind::TOKEN, "self") => {
+                self.only("GET")?;
+                self.call("Holdfast.ConsulACLSelf", &GenericRequest { query: self.read()? }, ConsulRendering::AclToken)
+            }
+            (kind @ (kind::POLICY | kind::ROLE | kind::TOKEN), rest) => self.acl_object(kind, rest),
+            _ => Err(self.not_served()),
+        }
+    }
+
+    fn bootstrap(&self) -> PlanResult {
+        self.only("PUT")?;
+        let call = |bootstrap_secret| {
+            let arguments = AclBootstrapRequest { bootstrap_secret, write: self.write() };
+            self.call("ACL.Bootstrap", &arguments, ConsulRendering::AclBootstrap)
+        };
+        match self.body(|| call(String::new()))? {
+            [] => call(String::new()),
+            body => call(parse(body, |object| object.text("BootstrapSecret"))?),
+        }
+    }
+
+    fn list_acls(&self, kind: &str) -> PlanResult {
+        self.only("GET")?;
+        let (kind, policy, role) = (kind.to_owned(), self.query.text("policy"), self.query.text("role"));
+        let arguments = ConsulAclReadRequest { kind, policy, role, query: self.read()?, ..Default::default() };
+        self.call("Holdfast.ConsulACLRead", &arguments, ConsulRendering::AclList)
+    }
+
+    fn acl_object(&self, kind: &str, rest: &str) -> PlanResult {
+        let read = |id: &str, name: &str| {
+            let (id, name, query) = (id.to_owned(), name.to_owned(), self.read()?);
+            let arguments =
+                ConsulAclReadRequest { kind: kind.to_owned(), id, name, secrets: true, query, ..Default::default() };
+            self.call("Holdfast.ConsulACLRead", &arguments, rendering(kind))
+        };
+        match (self.request.method.as_str(), rest.split_once('/')) {
+            (_, Some(("name", ""))) => Err(refusal(400, &format!("Missing {kind} Name"))),
+            (_, Some(("name", name))) if kind != kind::TOKEN => self.only("GET").and_then(|()| read("", name)),
+            (_, Some((id, "clone"))) if kind == kind::TOKEN => {
+                self.only("PUT").and_then(|()| self.store_acl(kind, mode::CLONE, id))
+            }
+            (_, Some(_)) => Err(self.not_served()),
+            ("PUT", None) => self.store_acl(kind, if rest.is_empty() { mode::CREATE } else { mode::UPDATE }, rest),
+            ("GET" | "DELETE", None) if rest.is_empty() => Err(refusal(400, &format!("Missing {kind} ID"))),
+            ("GET", None) => read(rest, ""),
+            ("DELETE", None) => {
+                let mut changes = ConsulAclChanges::default();
+                match kind {
+                    kind::POLICY => changes.deleted_policies.push(rest.to_owned()),
+                    kind::ROLE => changes.deleted_roles.push(rest.to_owned()),
+                    _ => changes.deleted_tokens.push(rest.to_owned()),
+                }
+                self.write_acls(mode::COPY, changes, ConsulRendering::True)
+            }
+            _ => Err(self.wrong_method("GET, PUT, DELETE")),
+        }
+    }
+
+    /// Plans a write of the object in the body. `path_id` is empty for a creation.
+    fn store_acl(&self, kind: &str, mode: &str, path_id: &str) -> PlanResult {
+        let body = self.body(|| self.write_acls(mode, ConsulAclChanges::default(), rendering(kind)))?;
+        let body: &[u8] = if body.is_empty() && mode == mode::CLONE { b"{}" } else { body };
+        let set_id = |id: &mut String| match path_id {
+            "" => Ok(()),
+            _ if !id.is_empty() && id != path_id => Err(refusal(400, "the IDs in the URL and the payload do not match")),
+            _ => {
+                path_id.clone_into(id);
+                Ok(())
+            }
+        };
+        let mut changes = ConsulAclChanges::default();
+        match kind {
+            kind::POLICY => changes.policies.push(parse(body, policy)?),
+            kind::ROLE => changes.roles.push(parse(body, role)?),
+            _ => changes.tokens.push(parse(body, token)?),
+        }
+        changes.policies.iter_mut().try_for_each(|policy| set_id(&mut policy.id))?;
+        changes.roles.iter_mut().try_for_each(|role| set_id(&mut role.id))?;
+        changes.tokens.iter_mut().try_for_each(|token| set_id(&mut token.accessor_id))?;
+        self.write_acls(mode, changes, rendering(kind))
+    }
+
+    fn write_acls(&self, mode: &str, changes: ConsulAclChanges, rendering: ConsulRendering) -> PlanResult {
+        let arguments = ConsulAclWriteRequest { mode: mode.to_owned(), changes, write: self.write() };
+        self.call("Holdfast.ConsulACLWrite", &arguments, rendering)
+    }
+}
+
+fn rendering(kind: &str) -> ConsulRendering {
+    if kind == kind::TOKEN { ConsulRendering::AclToken } else { ConsulRendering::AclObject }
+}
+
+/// Skips the fields that the server sets. Clients send them back when they update an object.
+fn skip_generated(object: &mut Object<'_>) -> Parsed<()> {
+    for name in ["Hash", "CreateTime", "CreateIndex", "ModifyIndex"] {
+        object.take(name);
+    }
+    object.refuse_unless_default(&["Namespace", "Partition"])
+}
+
+fn policy(object: &mut Object<'_>) -> Parsed<ConsulPolicy> {
+    skip_generated(object)?;
+    Ok(ConsulPolicy {
+        id: object.text("ID")?,
+        name: object.text("Name")?,
+        description: object.text("Description")?,
+        rules: object.text("Rules")?,
+        datacenters: object.texts("Datacenters")?,
+        ..ConsulPolicy::default()
+    })
+}
+
+fn role(object: &mut Object<'_>) -> Parsed<ConsulRole> {
+    skip_generated(object)?;
+    Ok(ConsulRole {
+        id: object.text("ID")?,
+        name: object.text("Name")?,
+        description: object.text("Description")?,
+        policies: list(object, "Policies", link)?,
+        service_identities: list(object, "ServiceIdentities", service_identity)?,
+        node_identities: list(object, "NodeIdentities", node_identity)?,
+        ..ConsulRole::default()
+    })
+}
+
+fn token(object: &mut Object<'_>) -> Parsed<ConsulToken> {
+    skip_generated(object)?;
+    let ttl = object.take("ExpirationTTL").map_or(Some(0), |ttl| ttl.as_str().map_or_else(|| ttl.as_i64(), go_duration));
+    let expires = match object.text("ExpirationTime")?.as_str() {
+        "" | "0001-01-01T00:00:00Z" => Some(0),
+        // The epoch itself must not stand for a token that never expires.
+        time => go_time_of(time).and_then(|time| go_time_unix_nanos(&time)).map(|nanos| nanos.max(1)),
+    };
+    Ok(ConsulToken {
+        accessor_id: object.text("AccessorID")?,
+        secret_id: object.text("SecretID")?,
+        description: object.text("Description")?,
+        policies: list(object, "Policies", link)?,
+        roles: list(object, "Roles", link)?,
+        service_identities: list(object, "ServiceIdentities", service_identity)?,
+        node_identities: list(object, "NodeIdentities", node_identity)?,
+        local: object.get("Local", "true or false")?,
+        expires_unix_nanos: expires.ok_or("ExpirationTime must be a time such as 2030-01-31T12:00:00Z")?,
+        ttl_nanos: ttl.ok_or("ExpirationTTL must be a duration such as \"24h\", or nanoseconds")?,
+        ..ConsulToken::default()
+    })
+}
+
+fn list<T>(object: &mut Object<'_>, name: &str, read: fn(&mut Object<'_>) -> Parsed<T>) -> Parsed<Vec<T>> {
+    match object.take(name) {
+        None => Ok(Vec::new()),
+        Some(Value::Array(items)) => {
+            items.iter().map(|item| Object::read(item, &format!("an item of {name}"), read)).collect()
+        }
+        Some(_) => Err(format!("{name} must be a list")),
+    }
+}
+
+fn link(object: &mut Object<'_>) -> Parsed<ConsulLink> {
+    Ok(ConsulLink { id: object.text("ID")?, name: object.text("Name")? })
+}
+
+fn service_identity(object: &mut Object<'_>) -> Parsed<ConsulServiceIdentity> {
+    Ok(ConsulServiceIdentity { service_name: object.text("ServiceName")?, datacenters: object.texts("Datacenters")? })
+}
+
+fn node_identity(object: &mut Object<'_>) -> Parsed<ConsulNodeIdentity> {
+    Ok(ConsulNodeIdentity { node_name: object.text("NodeName")?, datacenter: object.text("Datacenter")? })
+}

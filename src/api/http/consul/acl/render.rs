@@ -1,0 +1,114 @@
+//! Renders Consul's policies, roles and tokens, and the errors of its ACL routes that clients recognize.
+
+use ring::digest::{SHA256, digest};
+use serde_json::{Value, json};
+
+use crate::api::acl::consul::in_consuls_form;
+use crate::api::http::ConsulRendering;
+use crate::api::http::reply::{json_reply, text_reply};
+use crate::wire::body::acl::AclTokenUpsertResponse;
+use crate::wire::body::consul_acl::{
+    ConsulAclResponse, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity, ConsulToken,
+};
+use crate::wire::body::node::go_time;
+use crate::wire::http::HttpReply;
+use crate::wire::json::{go_time_text, push_base64};
+
+/// Renders the objects of a reply as a list, or the only one.
+pub(in crate::api::http::consul) fn objects(
+    kind: ConsulRendering,
+    response: &ConsulAclResponse,
+    pretty: bool,
+) -> HttpReply {
+    let is_list = kind == ConsulRendering::AclList;
+    let policies = response.policies.iter().map(|one| policy(one, is_list));
+    let all = policies.chain(response.roles.iter().map(role)).chain(response.tokens.iter().map(token));
+    let mut texts = all.map(|object| object.to_string());
+    if is_list {
+        return json_reply(200, format!("[{}]", texts.collect::<Vec<_>>().join(",")), pretty);
+    }
+    match texts.next() {
+        Some(text) => json_reply(200, text, pretty),
+        None if kind == ConsulRendering::AclToken => text_reply(403, "ACL not found"),
+        None => text_reply(404, "Requested object does not exist: ACL not found"),
+    }
+}
+
+/// Renders the token of a bootstrap. `ID` is the legacy name of its secret.
+pub(in crate::api::http::consul) fn bootstrap(response: &AclTokenUpsertResponse) -> String {
+    let created = response.tokens.first().map(in_consuls_form).unwrap_or_default();
+    let mut object = token(&created);
+    object["ID"] = created.secret_id.into();
+    object.to_string()
+}
+
+/// Returns Consul's form of an error that holdfast's own ACL methods word otherwise.
+pub(in crate::api::http::consul) fn error(text: &str) -> Option<HttpReply> {
+    if text == "ACL support disabled" {
+        return Some(text_reply(401, text));
+    }
+    let index = text.strip_prefix("ACL bootstrap already done")?;
+    Some(text_reply(403, &format!("Permission denied: ACL bootstrap no longer allowed{index}")))
+}
+
+fn policy(policy: &ConsulPolicy, is_in_list: bool) -> Value {
+    let ConsulPolicy { id, name, description, rules, datacenters, create_index, modify_index } = policy;
+    let object = json!({ "ID": id, "Name": name, "Description": description, "Rules": rules });
+    let mut object = finished(object, [("Datacenters", json!(datacenters))], (*create_index, *modify_index));
+    if let Some(fields) = object.as_object_mut().filter(|_| is_in_list) {
+        fields.remove("Rules");
+    }
+    object
+}
+
+fn role(role: &ConsulRole) -> Value {
+    let object = json!({ "ID": role.id, "Name": role.name, "Description": role.description });
+    let [services, nodes] = identities(&role.service_identities, &role.node_identities);
+    finished(object, [("Policies", links(&role.policies)), services, nodes], (role.create_index, role.modify_index))
+}
+
+fn token(token: &ConsulToken) -> Value {
+    let time = |unix_nanos| Value::from(go_time_text(&go_time(unix_nanos).0));
+    let object = json!({
+        "AccessorID": token.accessor_id, "Description": token.description, "Local": token.local,
+        "CreateTime": time(token.created_unix_nanos),
+    });
+    let [services, nodes] = identities(&token.service_identities, &token.node_identities);
+    let lists = [("Policies", links(&token.policies)), ("Roles", links(&token.roles)), services, nodes];
+    let mut object = finished(object, lists, (token.create_index, token.modify_index));
+    if token.expires_unix_nanos != 0 {
+        object["ExpirationTime"] = time(token.expires_unix_nanos);
+    }
+    if !token.secret_id.is_empty() {
+        object["SecretID"] = token.secret_id.as_str().into();
+    }
+    object
+}
+
+fn links(links: &[ConsulLink]) -> Value {
+    links.iter().map(|link| json!({ "ID": link.id, "Name": link.name })).collect()
+}
+
+fn identities(services: &[ConsulServiceIdentity], nodes: &[ConsulNodeIdentity]) -> [(&'static str, Value); 2] {
+    let service = |identity: &ConsulServiceIdentity| match identity.datacenters.as_slice() {
+        [] => json!({ "ServiceName": identity.service_name }),
+        datacenters => json!({ "ServiceName": identity.service_name, "Datacenters": datacenters }),
+    };
+    let node = |it: &ConsulNodeIdentity| json!({ "NodeName": it.node_name, "Datacenter": it.datacenter });
+    [("ServiceIdentities", services.iter().map(service).collect()), ("NodeIdentities", nodes.iter().map(node).collect())]
+}
+
+/// Adds to an object the lists that are not empty, a hash of the result, and its CreateIndex and ModifyIndex.
+fn finished<const N: usize>(mut object: Value, lists: [(&str, Value); N], (created, modified): (u64, u64)) -> Value {
+    for (name, list) in lists {
+        if list.as_array().is_some_and(|items| !items.is_empty()) {
+            object[name] = list;
+        }
+    }
+    let mut hash = String::new();
+    push_base64(digest(&SHA256, object.to_string().as_bytes()).as_ref(), &mut hash);
+    object["Hash"] = hash.into();
+    object["CreateIndex"] = created.into();
+    object["ModifyIndex"] = modified.into();
+    object
+}

@@ -1,0 +1,88 @@
+//! Requests and replies of the `Holdfast.ConsulACL*` methods, which manage Consul's policies, roles and tokens.
+//!
+//! - `Holdfast.ConsulACLRead` takes a [`ConsulAclReadRequest`]. With only `secrets` set, it lists everything.
+//! - `Holdfast.ConsulACLWrite` takes a [`ConsulAclWriteRequest`], and applies all of its changes or none.
+//! - `Holdfast.ConsulACLSelf` takes a `GenericRequest`, and returns the caller's own token.
+//!
+//! All reply with a [`ConsulAclResponse`]. The first two need a management token.
+
+pub(crate) use crate::wire::entry::consul_acl::{
+    ConsulAclChanges, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity, ConsulToken,
+};
+use crate::wire_structs;
+
+use super::query::{QueryMeta, QueryOptions, WriteRequest};
+
+/// ID of the built-in policy that makes a token a management token.
+pub(crate) const MANAGEMENT_POLICY_ID: &str = "00000000-0000-0000-0000-000000000001";
+/// The name that the built-in policy has until it is renamed.
+pub(crate) const MANAGEMENT_POLICY_NAME: &str = "global-management";
+/// Accessor of the built-in token whose permissions callers without a token have.
+pub(crate) const ANONYMOUS_ACCESSOR: &str = "00000000-0000-0000-0000-000000000002";
+/// The text that Consul shows as the secret of that token.
+pub(crate) const ANONYMOUS_SECRET: &str = "anonymous";
+/// Maximum number of objects that one write may store or delete.
+pub(crate) const MAX_CHANGES: usize = 256;
+
+/// The values of [`ConsulAclReadRequest::kind`].
+pub(crate) mod kind {
+    pub(crate) const POLICY: &str = "policy";
+    pub(crate) const ROLE: &str = "role";
+    pub(crate) const TOKEN: &str = "token";
+}
+
+/// The values of [`ConsulAclWriteRequest::mode`].
+pub(crate) mod mode {
+    /// Stores the objects as given, whether or not they exist. All need their IDs, and tokens their secrets. A token may
+    /// get another secret or expiration time, which may have passed. Links go by ID, and those to missing objects are
+    /// dropped. Deleting a missing object does nothing. A token that links the built-in policy is skipped if one of
+    /// holdfast's own management tokens has its secret.
+    pub(crate) const COPY: &str = "";
+    /// Creates one object by Consul's rules: missing IDs and secrets are generated, and links may go by name.
+    pub(crate) const CREATE: &str = "create";
+    /// Replaces one existing object by Consul's rules: a token keeps its secret and its expiration time.
+    pub(crate) const UPDATE: &str = "update";
+    /// Creates a token like the given one, of which only the accessor and the description are read.
+    pub(crate) const CLONE: &str = "clone";
+}
+
+wire_structs! {
+    /// Arguments of Holdfast.ConsulACLWrite.
+    pub struct ConsulAclWriteRequest {
+        /// One of [`mode`].
+        mode: String = "Mode",
+        /// Up to [`MAX_CHANGES`] changes.
+        changes: ConsulAclChanges = "Changes",
+        ..write: WriteRequest,
+    }
+
+    /// Arguments of Holdfast.ConsulACLRead. Expired tokens are never returned.
+    pub struct ConsulAclReadRequest {
+        /// One of [`kind`]; empty for all kinds.
+        kind: String = "Kind",
+        /// Unless empty, selects the object with this ID or accessor.
+        id: String = "ID",
+        /// Unless empty, selects the policy or role with this name.
+        name: String = "Name",
+        /// Unless empty, selects the roles and tokens that link the policy with this ID.
+        policy: String = "Policy",
+        /// Unless empty, selects the tokens that link the role with this ID.
+        role: String = "Role",
+        /// Whether tokens come with their secrets.
+        secrets: bool = "Secrets",
+        ..query: QueryOptions,
+    }
+
+    /// The objects that were read, in the order of their IDs. After a creation, update or clone, the stored one.
+    pub struct ConsulAclResponse {
+        /// The policies.
+        policies: Vec<ConsulPolicy> = "Policies",
+        /// The roles.
+        roles: Vec<ConsulRole> = "Roles",
+        /// The tokens.
+        tokens: Vec<ConsulToken> = "Tokens",
+        /// In the reply to a read: the datacenter by which the servers judge the limits of policies and identities.
+        datacenter: String = "Datacenter",
+        ..meta: QueryMeta,
+    }
+}

@@ -166,7 +166,7 @@ func (g *generator) attempt() attempt {
 	case 5:
 		body := session(node, "new")
 		if g.chance(50) {
-			body["Checks"] = []string{"disk"}
+			body["NodeChecks"] = []string{"disk"}
 		}
 		return attempt{method: "PUT", path: "session/create", body: body, part: "sessions"}
 	case 6:

@@ -128,6 +128,13 @@ impl Authorization {
         Index(if last > token.body.create_index { last } else { 0 })
     }
 
+    /// Whether the caller has sent one of Consul's tokens, other than a management token.
+    pub(in crate::api) fn has_consul_token(&self, state: &State) -> bool {
+        matches!(self.identity, Identity::Token(_))
+            && !self.acl.management
+            && self.identity.consul_token(state).is_some()
+    }
+
     /// Whether the caller's token holds this role.
     pub(in crate::api) fn holds_role(&self, role_id: &str) -> bool {
         let Identity::Token(token) = &self.identity else { return false };

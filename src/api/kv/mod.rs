@@ -46,18 +46,23 @@ impl<'a> Permissions<'a> {
         self.access.acl.allows_all_keys_under(self.namespace, prefix, capability)
     }
 
+    /// Whether Consul's policies apply to the caller, even if it has none.
+    fn follows_consul(&self, state: &State) -> bool {
+        self.access.acl.has_consul_rules() || self.access.has_consul_token(state)
+    }
+
     /// Whether the caller may do everything with a session, whichever keys it holds.
-    fn owns(&self, session: &KvSession) -> bool {
+    fn owns(&self, session: &KvSession, state: &State) -> bool {
         let acl = &self.access.acl;
         // Consul's policies give the creator of a session no rights of its own.
         let is_creator = self.access.owner() == Owner::parse(&session.spec.owner)
-            && (acl.has_own_policies() || !acl.has_consul_rules());
+            && (acl.has_own_policies() || !self.follows_consul(state));
         acl.management || is_creator || acl.writes_sessions_of(self.namespace, &session.spec.node)
     }
 
     /// Whether the caller may use and renew a session. Its ID is no secret, since readers of its keys see it.
     fn may_use(&self, session: &KvSession, state: &State) -> bool {
-        if self.owns(session) {
+        if self.owns(session, state) {
             return true;
         }
         let mut held = state.kv_held_by(&session.spec.id).peekable();

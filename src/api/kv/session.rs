@@ -214,7 +214,7 @@ pub(in crate::api) fn destroy(request: &Request<'_>, state: &State, ctx: &Ctx) -
         return Ok(body(&GenericResponse { meta: WriteMeta { index: state.api_index().0 } }));
     };
     let mut command = Command::KvSessionDestroy { id: args.id };
-    if !permissions.owns(session) {
+    if !permissions.owns(session, state) {
         let mut deleted = state.kv_held_by(&session.spec.id).take_while(|_| session.spec.deletes);
         permissions.access.require(permissions.may_use(session, state))?;
         permissions.access.require(deleted.all(|key| permissions.allow_through(key, VarCapability::Destroy)))?;
@@ -256,7 +256,7 @@ fn show<'a>(
     let keys = || vec![WatchKey::kv_sessions()];
     let acl = &permissions.access.acl;
     // Consul's policies decide by the node which sessions a list has, so it changes with them.
-    let changed_at = if acl.has_consul_rules() { permissions.access.changed_at(state) } else { Index(0) };
+    let changed_at = if permissions.follows_consul(state) { permissions.access.changed_at(state) } else { Index(0) };
     blocking(request, ctx, query, state.kv_sessions_index().max(changed_at), keys, |meta| {
         let sees_all = acl.operator_read();
         let sees = |it: &KvSession| sees_all || acl.reads_sessions_of(&it.spec.node) || permissions.may_use(it, state);

@@ -70,7 +70,7 @@ pub(in crate::api) fn rights(request: &Request<'_>, state: &State, ctx: &Ctx) ->
         writable: allowed(Acl::writes_consul_service),
         reads_node: node.map_or(access.acl.node_read(), |node| access.acl.reads_consul_node(&node.name)),
         writes_node: node.map_or(access.acl.node_write(), |node| access.acl.writes_consul_node(&node.name)),
-        is_consul_token: access.acl.has_consul_rules() && !query.auth_token.is_empty(),
+        is_consul_token: access.has_consul_token(state),
         takes_no_port: ctx.supports_checks,
         is_drained: node.is_some_and(|node| state.is_drained(node)),
         obstacle,

@@ -100,8 +100,10 @@ func (s *side) restore(part string) {
 		for id, name := range fixtureNodes[part] {
 			s.must("PUT", "agent/service/register", localService(id, name))
 			s.must("PUT", "agent/service/maintenance/"+id+"?enable=false", nil)
+			s.must("PUT", "agent/check/pass/service:"+id, nil)
 		}
 		s.must("PUT", "agent/check/register", ttlCheck("disk"))
+		s.must("PUT", "agent/check/pass/disk", nil)
 	default:
 		s.must("PUT", "catalog/deregister", object{"Node": part})
 		for id, name := range fixtureNodes[part] {
@@ -127,8 +129,15 @@ func allReads(hasDNS bool) (reads []attempt) {
 	add(fixtureKeys, "kv/%")
 	add(keyPrefixes, "kv/%?recurse", "kv/%?keys", "kv/%?keys&separator=/")
 	add(nodeNames, "session/info/$%", "session/node/%", "health/node/%", "catalog/node-services/%")
-	add(serviceNames, "catalog/service/%", "health/service/%", "health/checks/%", "agent/health/service/name/%")
-	add([]string{"web", "db-1"}, "agent/service/%", "agent/health/service/id/%")
+	add(serviceNames, "catalog/service/%", "health/checks/%")
+	// For every token, the service consul lacks the checks of the agent that shares the server's name.
+	add(without(serviceNames, []string{"consul"}), "health/service/%")
+	add([]string{"web", "db-1"}, "agent/service/%")
+	for _, path := range []string{"name/web", "name/Web", "name/db", "id/web", "id/db-1"} {
+		reads = append(reads, attempt{method: "GET", path: "agent/health/service/" + path, excuse: func(may oracle, row string) string {
+			return when(row == "check "+agentNode+"/disk" && !may("node", agentNode, "read"), "The token may not read the agent's node")
+		}})
+	}
 	add([]string{""}, "session/list", "catalog/services", "catalog/nodes", "health/state/any", "agent/services",
 		"agent/checks", "agent/members", "catalog/nodes?node-meta=rack:ext1", "health/service/web?node-meta=rack:ext1")
 	for _, node := range nodeNames {

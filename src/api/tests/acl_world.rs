@@ -3,6 +3,7 @@
 use super::*;
 use crate::wire::body::acl::{AclPolicy, AclRole, AclRoleLink, AclToken};
 use crate::wire::body::node::go_time;
+use crate::wire::entry::consul_acl::{ConsulAclChanges, ConsulLink, ConsulPolicy, ConsulToken};
 
 /// The secret of the first token, which may do everything.
 pub(super) const ROOT: &str = "00000000-aaaa-bbbb-cccc-00000000000f";
@@ -95,6 +96,20 @@ impl World {
         let name = format!("policy-{nth}");
         self.write_policy(&name, rules);
         self.write_token(nth, &[&name], &[], 0)
+    }
+}
+
+impl World {
+    /// Stores one of Consul's policies and a token that has only it, or replaces the rules. Returns the token's secret.
+    pub(super) fn consul_token_with(&mut self, nth: u8, rules: &str) -> String {
+        let [id, secret_id] = ["b0", "5e"].map(|kind| format!("c0c0c0{kind}-0000-0000-0000-0000000000{nth:02x}"));
+        let policies = vec![ConsulLink { id: id.clone(), ..Default::default() }];
+        let token =
+            ConsulToken { accessor_id: accessor(nth), secret_id: secret_id.clone(), policies, ..Default::default() };
+        let policy = ConsulPolicy { id, name: format!("p{nth}"), rules: rules.to_owned(), ..Default::default() };
+        let changes = ConsulAclChanges { policies: vec![policy], tokens: vec![token], ..Default::default() };
+        self.write(Command::ConsulAclWrite { changes: Box::new(changes), must_exist: None });
+        secret_id
     }
 }
 

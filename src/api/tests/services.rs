@@ -3,6 +3,7 @@
 pub(super) mod agentless;
 mod catalog;
 mod checks;
+mod consul_rules;
 mod nomad_json;
 mod unconfirmed;
 

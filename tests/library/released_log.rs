@@ -36,6 +36,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-93", 93),
     ("command-94", 94),
     ("8e1abdd", 95),
+    ("command-96", 96),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

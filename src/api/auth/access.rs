@@ -225,9 +225,9 @@ pub(in crate::api) fn identify_for_consul(
     };
     let consul = identity.consul_token(state).filter(|_| !acl.management);
     let consul = consul.and_then(|token| state.consul_acl().grant(token, &ctx.server.datacenter));
-    let acl = match consul.map(|policies| ConsulAcl { policies, allows_by_default: ctx.server.consul_allows }) {
-        Some(consul) if consul.allows_by_default || !consul.policies.is_empty() => acl.with_consul(consul),
-        _ => acl,
+    let acl = match consul {
+        Some(policies) => acl.with_consul(ConsulAcl { policies, allows_by_default: ctx.server.consul_allows }),
+        None => acl,
     };
     Ok(Authorization { identity, acl })
 }
@@ -287,11 +287,7 @@ pub(crate) fn may_be_allowed(method: &str, auth_token: &str, state: &State, ctx:
     identify_for_consul(auth_token, state, ctx).is_ok_and(|Authorization { identity, acl }| match permission {
         "management" => acl.management,
         rule if rule.contains(':') => {
-            let of_consul = |token: &TokenRow| ctx.server.consul_allows || token.has_links();
-            acl.management
-                || !acl.policies.is_empty()
-                || matches!(identity, Identity::Node(_))
-                || identity.consul_token(state).is_some_and(of_consul)
+            acl.management || !acl.policies.is_empty() || matches!(identity, Identity::Node(_))
         }
         _ => true,
     })

@@ -1,6 +1,7 @@
 //! Consul's keys and sessions, through the handlers and the state.
 
 mod checks;
+mod consul_tokens;
 mod ties;
 mod tombstones;
 mod txn;

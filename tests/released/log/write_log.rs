@@ -27,6 +27,9 @@ use holdfast::wire::body::operator::{AutopilotConfig, SchedulerConfiguration};
 use holdfast::wire::body::session::SessionKey;
 use holdfast::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval};
 use holdfast::wire::entry::check::{CheckList, NodeReport};
+use holdfast::wire::entry::consul_acl::{
+    ConsulAclChanges, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity, ConsulToken,
+};
 use holdfast::wire::entry::enrolment::{
     Departures, EnrolledRole, Enrolment, Grant, JoinTerms, JoinTokenRecord, NewAuthority, Renewal,
 };
@@ -167,6 +170,7 @@ pub fn entries() -> Vec<Entry> {
     machine_profiles(&mut log);
     batches(&mut log);
     guarded_actions(&mut log);
+    consul_acls(&mut log);
     log.entries
 }
 
@@ -1120,4 +1124,57 @@ fn guard(command: &Command, permitted: &[&str]) -> Command {
     let bytes: Vec<u8> = permitted.iter().flat_map(|name| name.bytes().chain([0xff])).collect();
     (*guarded.command, guarded.permitted) = (command.clone(), Bytes(digest(&SHA256, &bytes).as_ref().into()));
     Command::Guarded(guarded)
+}
+
+/// Stores Consul's policies, roles and tokens, has writes refused, removes tokens in each way, and restores them.
+fn consul_acls(log: &mut Log) {
+    let write = |must_exist: Option<bool>, fill: &dyn Fn(&mut ConsulAclChanges)| {
+        let mut changes = Box::<ConsulAclChanges>::default();
+        fill(&mut changes);
+        Command::ConsulAclWrite { changes, must_exist }
+    };
+    let link = |id: &str| {
+        let mut link = ConsulLink::default();
+        link.id = id.into();
+        link
+    };
+    let policy = |id: &str| {
+        let mut policy = ConsulPolicy::default();
+        (policy.id, policy.name, policy.description) = (id.into(), "app".into(), "keys".into());
+        (policy.rules, policy.datacenters) = ("key_prefix \"a\" { policy = \"write\" }".into(), names(&["eu"]));
+        policy
+    };
+    let token = |accessor: &str, secret: &str, expires_unix_nanos: i64| {
+        let mut token = ConsulToken::default();
+        (token.accessor_id, token.secret_id, token.local) = (accessor.into(), secret.into(), true);
+        (token.policies, token.roles) = (vec![link("p")], vec![link("r")]);
+        (token.created_unix_nanos, token.expires_unix_nanos) = (START, expires_unix_nanos);
+        token
+    };
+    let (mut role, mut service, mut node) =
+        (ConsulRole::default(), ConsulServiceIdentity::default(), ConsulNodeIdentity::default());
+    (service.service_name, node.node_name, node.datacenter) = ("web".into(), "web1".into(), "eu".into());
+    (role.id, role.name, role.policies) =
+        ("r".into(), "ops".into(), vec![link("00000000-0000-0000-0000-000000000001")]);
+    (role.service_identities, role.node_identities) = (vec![service], vec![node]);
+    log.push(write(None, &|changes| {
+        (changes.policies, changes.roles, changes.datacenter) = (vec![policy("p")], vec![role.clone()], "eu".into());
+        changes.tokens = vec![token("c1", "one", 0), token("c2", "two", START), token("c3", "three", i64::MAX)];
+    }));
+    let saved = snapshot_bytes(&log.state);
+    log.push(write(Some(true), &|changes| changes.tokens = vec![token("c1", "", 0)]));
+    log.push(write(Some(true), &|changes| changes.tokens = vec![token("c4", "four", 0)]));
+    log.push(write(Some(false), &|changes| changes.tokens = vec![token("c1", "four", 0)]));
+    log.push(write(None, &|changes| changes.tokens = vec![token("c4", "one", 0)]));
+    log.push(write(None, &|changes| changes.policies = vec![policy("q")]));
+    log.push(Command::AclExpireTokens { accessor_ids: names(&["c2", "c3"]) });
+    log.push(Command::AclDeleteTokens { accessor_ids: names(&["c3"]) });
+    log.push(write(None, &|changes| {
+        (changes.deleted_policies, changes.deleted_roles) = (names(&["p"]), names(&["r"]));
+        changes.deleted_tokens = names(&["c1"]);
+    }));
+    log.push(Command::RestoreBegin(RestoreBegin { id: 96, total_bytes: saved.len() as u64 }));
+    let sha256 = Bytes(digest(&SHA256, &saved).as_ref().into());
+    log.push(Command::RestoreChunk(RestoreChunk { id: 96, offset: 0, bytes: Bytes(saved) }));
+    log.push(Command::RestoreFinish { end: RestoreEnd { id: 96, sha256 }, min_index: 0 });
 }

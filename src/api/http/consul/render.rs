@@ -67,6 +67,8 @@ pub enum ConsulRendering {
     AclObject,
     /// One token; 403 if there is none.
     AclToken,
+    /// The token that the process has lent to a local caller, which must not learn its secret.
+    AclLentToken,
     /// A list of policies, roles or tokens.
     AclList,
     /// The token that a bootstrap has created.
@@ -133,8 +135,14 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
             super::agent::health_reply(CatalogResponse::from_bytes(body)?.json.0, is_text, pretty)
         }
         ConsulRendering::Raft { region_bytes } => json(200, raft(&Msg::from_bytes(body)?, region_bytes.into())),
-        ConsulRendering::AclObject | ConsulRendering::AclToken | ConsulRendering::AclList => {
-            let response = ConsulAclResponse::from_bytes(body)?;
+        ConsulRendering::AclObject
+        | ConsulRendering::AclToken
+        | ConsulRendering::AclLentToken
+        | ConsulRendering::AclList => {
+            let mut response = ConsulAclResponse::from_bytes(body)?;
+            if kind == ConsulRendering::AclLentToken {
+                response.tokens.iter_mut().for_each(|token| token.secret_id.clear());
+            }
             with_meta(super::acl::render::objects(kind, &response, pretty), &response.meta)
         }
         ConsulRendering::AclBootstrap => json(200, super::acl::render::bootstrap(&Msg::from_bytes(body)?)),

@@ -128,7 +128,8 @@ impl AclTables {
         changes: &ConsulAclChanges,
         must_exist: Option<bool>,
     ) -> Applied {
-        let mut next = AclTables { consul: self.consul.or_built_in().clone(), ..self.clone() };
+        let mut next = self.clone();
+        next.consul = self.consul.or_built_in().clone();
         match next.change_consul(at.index, changes, must_exist).and_then(|()| next.check_unique(changes)) {
             Ok(()) => {
                 *self = next;
@@ -145,7 +146,12 @@ impl AclTables {
         }
     }
 
-    fn change_consul(&mut self, index: Index, changes: &ConsulAclChanges, must_exist: Option<bool>) -> Result<(), String> {
+    fn change_consul(
+        &mut self,
+        index: Index,
+        changes: &ConsulAclChanges,
+        must_exist: Option<bool>,
+    ) -> Result<(), String> {
         if changes.deleted_policies.iter().any(|id| id == MANAGEMENT_POLICY_ID) {
             return Err("Delete operation not permitted on the builtin global-management policy".to_owned());
         }

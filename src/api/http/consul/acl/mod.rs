@@ -17,7 +17,7 @@ use crate::wire::body::node::go_time_unix_nanos;
 use crate::wire::body::query::GenericRequest;
 
 use super::registration::{Object, Parsed, parse};
-use super::{ConsulRendering, ConsulRequest};
+use super::{ConsulRendering, ConsulRequest, token_in};
 
 /// Parameters that would change a reply, and belong to features that are not served.
 const UNSERVED_PARAMETERS: [&str; 3] = ["authmethod", "servicename", "expanded"];
@@ -35,7 +35,9 @@ impl ConsulRequest<'_> {
             ("tokens", "") => self.list_acls(kind::TOKEN),
             (kind::TOKEN, "self") => {
                 self.only("GET")?;
-                self.call("Holdfast.ConsulACLSelf", &GenericRequest { query: self.read()? }, ConsulRendering::AclToken)
+                let is_lent = token_in(self.request, &self.query) != self.token();
+                let rendering = if is_lent { ConsulRendering::AclLentToken } else { ConsulRendering::AclToken };
+                self.call("Holdfast.ConsulACLSelf", &GenericRequest { query: self.read()? }, rendering)
             }
             (kind @ (kind::POLICY | kind::ROLE | kind::TOKEN), rest) => self.acl_object(kind, rest),
             _ => Err(self.not_served()),
@@ -97,7 +99,9 @@ impl ConsulRequest<'_> {
         let body: &[u8] = if body.is_empty() && mode == mode::CLONE { b"{}" } else { body };
         let set_id = |id: &mut String| match path_id {
             "" => Ok(()),
-            _ if !id.is_empty() && id != path_id => Err(refusal(400, "the IDs in the URL and the payload do not match")),
+            _ if !id.is_empty() && id != path_id => {
+                Err(refusal(400, "the IDs in the URL and the payload do not match"))
+            }
             _ => {
                 path_id.clone_into(id);
                 Ok(())
@@ -160,7 +164,8 @@ fn role(object: &mut Object<'_>) -> Parsed<ConsulRole> {
 
 fn token(object: &mut Object<'_>) -> Parsed<ConsulToken> {
     skip_generated(object)?;
-    let ttl = object.take("ExpirationTTL").map_or(Some(0), |ttl| ttl.as_str().map_or_else(|| ttl.as_i64(), go_duration));
+    let ttl =
+        object.take("ExpirationTTL").map_or(Some(0), |ttl| ttl.as_str().map_or_else(|| ttl.as_i64(), go_duration));
     let expires = match object.text("ExpirationTime")?.as_str() {
         "" | "0001-01-01T00:00:00Z" => Some(0),
         // The epoch itself must not stand for a token that never expires.

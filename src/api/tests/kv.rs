@@ -2,6 +2,7 @@
 
 mod checks;
 mod consul_rules;
+mod consul_tokens;
 mod ties;
 mod tombstones;
 mod txn;

@@ -30,6 +30,9 @@ type attempt struct {
 	excuse func(may oracle, row string) string
 }
 
+// These rows stand for a refused call as a whole: one that Consul answers with rows, and one that it answers without.
+const wholeCall, emptyCall = "all", "none"
+
 // An oracle asks Consul whether the token has an access to a resource.
 type oracle func(resource, name, access string) bool
 
@@ -190,9 +193,10 @@ func (g *generator) attempt() attempt {
 func (g *generator) transaction() attempt {
 	var operations []object
 	var got []string
-	writes, getsTree := false, false
+	writes, getsTree, isOnlyTrees := false, false, true
 	for _, nth := range g.Perm(len(fixtureKeys))[:1+g.IntN(3)] {
 		verb, key := g.pick("set", "delete", "get", "get", "get-tree", "check-not-exists", "lock"), fixtureKeys[nth]
+		isOnlyTrees = isOnlyTrees && verb == "get-tree"
 		switch verb {
 		case "get":
 			got = append(got, key)
@@ -216,7 +220,10 @@ func (g *generator) transaction() attempt {
 		if slices.ContainsFunc(got, func(key string) bool { return !may("key", key, "read") }) {
 			return "A transaction gets a key that the token may not read"
 		}
-		return when(writes && getsTree && row == "", "A transaction writes, and also has a get-tree")
+		if !writes && row == emptyCall && !slices.ContainsFunc(fixtureKeys, func(key string) bool { return may("key", key, "read") }) {
+			return when(isOnlyTrees, "A caller without any policy sends a transaction")
+		}
+		return when(writes && getsTree && (row == wholeCall || row == emptyCall), "A transaction writes, and also has a get-tree")
 	}}
 }
 
@@ -235,14 +242,11 @@ func (g *generator) changeOfCatalog() attempt {
 		body["ServiceID"] = id
 	case 4:
 		body["CheckID"] = g.pick("disk", "of-"+id)
-		affectsAll = body["CheckID"] == "disk"
-	default:
-		affectsAll = true
 	}
 	return attempt{"PUT", path, body, node, func(may oracle, _ string) string {
 		for _, name := range fixtureNodes[node] {
 			if affectsAll && !may("service", name, "write") {
-				return "The token may not write a service that a call on the catalog affects"
+				return "The token may not write a service whose instances a"
 			}
 		}
 		return when(!may("node", node, "write"), "The token may not write the node of a")

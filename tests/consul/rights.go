@@ -169,10 +169,12 @@ func (t *trial) judge(a attempt, want, got outcome) (string, error) {
 	if len(without(got.rows, want.rows)) > 0 || (a.part != "" && got.isPermitted && !want.isPermitted) {
 		return "", fault("holdfast permits more")
 	}
-	// The empty row stands for the call as a whole.
 	missing := without(want.rows, got.rows)
 	if a.part != "" && want.isPermitted && !got.isPermitted {
-		missing = []string{""}
+		missing = []string{wholeCall}
+		if len(want.rows) == 0 {
+			missing = []string{emptyCall}
+		}
 	}
 	result := kind + " that both refuse, or answer with nothing"
 	if len(got.rows) > 0 || (a.part != "" && got.isPermitted) {

@@ -102,7 +102,9 @@ pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx
         require_no_agent(&removal.node, state, ctx)?;
     }
     let plan = state.plan_removal(&removal);
-    let permitted = permitted(&plan, &access, ctx)?;
+    let clears_node = state.agentless_node(&removal.node).is_some_and(|it| access.acl.clears_consul_node(&it.name))
+        && plan.affected().all(|name| *name.namespace == *ctx.server.consul_namespace);
+    let permitted = if clears_node { Some(plan.service_keys()) } else { permitted(&plan, &access, ctx)? };
     Ok(outcome(&plan, Command::CatalogDeregister { removal, permitted }, state))
 }
 

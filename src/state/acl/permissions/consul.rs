@@ -102,6 +102,11 @@ impl Acl {
         self.node_write() || self.consul_allows_on(Resource::Node, name, Need::Write, |policy| policy.node)
     }
 
+    /// Whether Consul's policies allow removing every instance from a node, whatever the rules for services say.
+    pub(crate) fn clears_consul_node(&self, name: &str) -> bool {
+        self.consul_allows(|it| it.decide(Resource::Node, name, Need::Write), || self.has_own_policies())
+    }
+
     /// Whether the raft configuration may be read, which holdfast's own policies never allow.
     pub(crate) fn reads_consul_raft(&self) -> bool {
         let is_denied = || self.level(|policy| policy.operator) == Level::Deny;

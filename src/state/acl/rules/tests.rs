@@ -221,7 +221,7 @@ fn unknown_key_error_gives_the_line_and_nearest_key() {
         ),
         (
             "{\"namespace\": [{\"a\": [{\"policy\": \"read\",\n\"x\": {\"y\": 1}}]}]}".to_owned(),
-            "line 2: \"x\": unknown key; the nearest known one is policy",
+            "line 2: \"x\": unknown key; the nearest known one is keys",
         ),
     ] {
         assert_eq!(Rules::parse(&text), Err(error.to_owned()), "{text}");

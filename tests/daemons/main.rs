@@ -27,6 +27,7 @@ mod cli_trees;
 mod cli_typed;
 mod client_library;
 mod consul;
+mod consul_acl;
 mod consul_agent;
 mod consul_clients;
 mod consul_files;

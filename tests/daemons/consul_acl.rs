@@ -49,7 +49,7 @@ fn tokens_are_managed_through_consuls_routes_and_named_in_the_audit_log() {
     assert_eq!(app.request("PUT", "kv/app/a", "2").status, 403);
     assert!(root.done("DELETE", &path, ""));
     for gone in [root.get(&path), app.get("acl/token/self")] {
-        assert_eq!((gone.status, gone.text().trim()), (403, "ACL not found"));
+        assert!(gone.status == 403 && gone.text().starts_with("ACL not found"), "{gone:?}");
     }
     assert_eq!([root.get("acl/role/name/none").status, root.get("acl/auth-methods").status], [404, 501]);
     assert_eq!(root.request("PUT", "acl/token", r#"{"Rules":"key \"\" {}"}"#).status, 400);

@@ -17,17 +17,24 @@ use crate::wire::body::query::{GenericRequest, QueryMeta};
 use crate::wire::class::{ErrorKind, with_status};
 
 pub(in crate::api) use self::write::write;
-use super::{begin, enabled, watch_keys};
+use super::{enabled, watch_keys};
 use crate::api::answer::{DENIED, HandlerError, HandlerResult, arguments, blocking, body, coded};
-use crate::api::auth::access::{Identity, identify_for_consul};
+use crate::api::auth::access::{Authorization, Identity, access, identify_for_consul};
 use crate::api::auth::stored::reveal;
 use crate::api::memory::check_list;
 use crate::api::{Ctx, Request};
 
+/// Checks that ACLs are on, and that the caller has a management token.
+fn manager(auth_token: &str, state: &State, ctx: &Ctx) -> Result<Authorization, HandlerError> {
+    enabled(ctx)?;
+    let access = access(auth_token, state, ctx)?;
+    access.require_management().map(|()| access)
+}
+
 /// Holdfast.ConsulACLRead.
 pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let (args, access) = begin::<ConsulAclReadRequest>(request, state, ctx, |args| &args.query.auth_token)?;
-    access.require_management()?;
+    let args: ConsulAclReadRequest = arguments(request)?;
+    manager(&args.query.auth_token, state, ctx)?;
     if !["", kind::POLICY, kind::ROLE, kind::TOKEN].contains(&args.kind.as_str()) {
         return Err(coded(400, "Kind must be policy, role, token or empty"));
     }
@@ -50,10 +57,11 @@ pub(in crate::api) fn finish(kind: &str, id: &str, index: Index, state: &State, 
 
 /// Holdfast.ConsulACLSelf. One of holdfast's own tokens is shown in Consul's form.
 pub(in crate::api) fn own(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    enabled(ctx)?;
     let args: GenericRequest = arguments(request)?;
+    enabled(ctx)?;
     let secret = &args.query.auth_token;
-    let unknown = |_| HandlerError::new(ErrorKind::Denied, with_status(403, "ACL not found"));
+    // Consul's clients look for the first words.
+    let unknown = |_| HandlerError::new(ErrorKind::Denied, with_status(403, "ACL not found: Permission denied"));
     let identity = identify_for_consul(secret, state, ctx).map_err(unknown)?.identity;
     let token = match (identity.consul_token(state), &identity) {
         (Some(token), _) => shown_token(token, state.consul_acl()),

@@ -15,9 +15,8 @@ use crate::wire::body::consul_acl::{
 };
 use crate::wire::entry::Command;
 
-use super::shown_token;
-use crate::api::acl::begin;
-use crate::api::answer::{HandlerResult, coded};
+use super::{manager, shown_token};
+use crate::api::answer::{HandlerResult, arguments, coded};
 use crate::api::auth::owner::Owner;
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::outcome::{Finish, Outcome};
@@ -35,8 +34,8 @@ type Checked<T = ()> = Result<T, String>;
 
 /// Holdfast.ConsulACLWrite.
 pub(in crate::api) fn write(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let (args, access) = begin::<ConsulAclWriteRequest>(request, state, ctx, |args| &args.write.auth_token)?;
-    access.require_management()?;
+    let args: ConsulAclWriteRequest = arguments(request)?;
+    let access = manager(&args.write.auth_token, state, ctx)?;
     let ConsulAclWriteRequest { mode, mut changes, .. } = args;
     if changes.deleted_tokens.iter().any(|id| access.owner() == Owner::Token(id)) {
         return Err(coded(400, "Deletion of the request's authorization token is not permitted"));

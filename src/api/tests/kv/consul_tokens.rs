@@ -238,7 +238,7 @@ fn holdfasts_own_methods_list_and_delete_consuls_tokens_but_do_not_change_them()
     let mut world = world_with_token();
     let listed = world.call_as(ROOT, "ACL.ListTokens", &[]).body::<AclTokenListResponse>().tokens;
     assert_eq!(listed.iter().map(|token| &*token.accessor_id).collect::<Vec<_>>(), [ROOT_ACCESSOR, ACCESSOR]);
-    let update = super::super::acl_world::list(&[texts(&[("AccessorID", ACCESSOR), ("Type", "management")])]);
+    let update = acl_world::list(&[texts(&[("AccessorID", ACCESSOR), ("Type", "management")])]);
     assert!(world.call_as(ROOT, "ACL.UpsertTokens", &[("Tokens", update)]).error().contains("one of Consul's"));
     let deletion = world.call_as(ROOT, "ACL.DeleteTokens", &[("AccessorIDs", list_of(&[ACCESSOR]))]);
     assert!(matches!(deletion, CallResult::Body(_)) && !world.may_set(TEXT, "app/a"));

@@ -12,6 +12,7 @@ use crate::state::acl::rules::{Acl, JobCapability, VarCapability};
 use crate::state::events::{Event, Payload, TOPIC_SERVICE, TOPIC_VARIABLE};
 use crate::state::var::Var;
 use crate::state::watch::WatchKey;
+use crate::wire::body::consul_acl;
 use crate::wire::body::service::RefusedService;
 use crate::wire::body::session::SessionKey;
 use crate::wire::class::{Class, ErrorCode, ErrorKind};
@@ -307,7 +308,7 @@ impl Finish {
     pub(crate) fn hands_out_secret(&self) -> bool {
         match self {
             Finish::VarApply(write) => write.generates_lock_id,
-            Finish::ConsulAcl { kind, .. } => kind == crate::wire::body::consul_acl::kind::TOKEN,
+            Finish::ConsulAcl { kind, .. } => matches!(kind.as_str(), consul_acl::kind::TOKEN),
             _ => matches!(self, Finish::AclTokens(_) | Finish::OneTimeToken(_) | Finish::Exchanged(_)),
         }
     }

@@ -15,6 +15,11 @@ pub(crate) fn says_path_is_invalid(text: &str) -> bool {
     without_position(text).starts_with("invalid path ")
 }
 
+/// Returns the rest of an error which says that the ACLs have been bootstrapped before. It has the reset index.
+pub(crate) fn after_bootstrap_is_done(text: &str) -> Option<&str> {
+    text.strip_prefix("ACL bootstrap already done")
+}
+
 /// Returns whether this server's own error leaves open that the write is applied.
 pub(crate) fn says_write_may_apply(text: &str) -> bool {
     text == LEADERSHIP_LOST || text.starts_with(OUTCOME_UNKNOWN)

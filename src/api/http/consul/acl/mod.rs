@@ -72,8 +72,8 @@ impl ConsulRequest<'_> {
         };
         match (self.request.method.as_str(), rest.split_once('/')) {
             (_, Some(("name", ""))) => Err(refusal(400, &format!("Missing {kind} Name"))),
-            (_, Some(("name", name))) if kind != kind::TOKEN => self.only("GET").and_then(|()| read("", name)),
-            (_, Some((id, "clone"))) if kind == kind::TOKEN => {
+            (_, Some(("name", name))) if !matches!(kind, kind::TOKEN) => self.only("GET").and_then(|()| read("", name)),
+            (_, Some((id, "clone"))) if matches!(kind, kind::TOKEN) => {
                 self.only("PUT").and_then(|()| self.store_acl(kind, mode::CLONE, id))
             }
             (_, Some(_)) => Err(self.not_served()),
@@ -126,7 +126,7 @@ impl ConsulRequest<'_> {
 }
 
 fn rendering(kind: &str) -> ConsulRendering {
-    if kind == kind::TOKEN { ConsulRendering::AclToken } else { ConsulRendering::AclObject }
+    if matches!(kind, kind::TOKEN) { ConsulRendering::AclToken } else { ConsulRendering::AclObject }
 }
 
 /// Skips the fields that the server sets. Clients send them back when they update an object.

@@ -11,6 +11,8 @@ use crate::wire::body::consul_acl::{
     ConsulAclResponse, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity, ConsulToken,
 };
 use crate::wire::body::node::go_time;
+use crate::wire::class::ErrorKind;
+use crate::wire::class::server::after_bootstrap_is_done;
 use crate::wire::http::HttpReply;
 use crate::wire::json::{go_time_text, push_base64};
 
@@ -44,10 +46,10 @@ pub(in crate::api::http::consul) fn bootstrap(response: &AclTokenUpsertResponse)
 
 /// Returns Consul's form of an error that holdfast's own ACL methods word otherwise.
 pub(in crate::api::http::consul) fn error(text: &str) -> Option<HttpReply> {
-    if text == "ACL support disabled" {
+    if ErrorKind::of_reply(text) == ErrorKind::AclDisabled {
         return Some(text_reply(401, text));
     }
-    let index = text.strip_prefix("ACL bootstrap already done")?;
+    let index = after_bootstrap_is_done(text)?;
     Some(text_reply(403, &format!("Permission denied: ACL bootstrap no longer allowed{index}")))
 }
 

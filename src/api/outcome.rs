@@ -12,6 +12,7 @@ use crate::state::acl::rules::{Acl, JobCapability, VarCapability};
 use crate::state::events::{Event, Payload, TOPIC_SERVICE, TOPIC_VARIABLE};
 use crate::state::var::Var;
 use crate::state::watch::WatchKey;
+use crate::wire::body::consul_acl;
 use crate::wire::body::service::RefusedService;
 use crate::wire::body::session::SessionKey;
 use crate::wire::class::{Class, ErrorCode, ErrorKind};
@@ -293,6 +294,13 @@ pub enum Finish {
     ServicePublishWithChecks(Vec<RefusedService>, Option<String>, StoredChecks),
     /// A resent write that its handler answered without a change. The entry only takes the write's sequence number.
     Decided(ReplyResult),
+    /// Holdfast.ConsulACLWrite that has created or updated one object.
+    ConsulAcl {
+        /// `policy`, `role` or `token`.
+        kind: String,
+        /// The object's ID or accessor.
+        id: String,
+    },
 }
 
 impl Finish {
@@ -300,6 +308,7 @@ impl Finish {
     pub(crate) fn hands_out_secret(&self) -> bool {
         match self {
             Finish::VarApply(write) => write.generates_lock_id,
+            Finish::ConsulAcl { kind, .. } => matches!(kind.as_str(), consul_acl::kind::TOKEN),
             _ => matches!(self, Finish::AclTokens(_) | Finish::OneTimeToken(_) | Finish::Exchanged(_)),
         }
     }

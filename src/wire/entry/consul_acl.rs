@@ -1,0 +1,136 @@
+//! Consul's policies, roles and tokens, as the log, snapshots and the `Holdfast.ConsulACL*` methods have them.
+
+use crate::wire_structs;
+
+wire_structs! {
+    /// A policy. The built-in one always exists, and only its name and description can be written.
+    #[non_exhaustive]
+    pub struct ConsulPolicy {
+        /// A UUID.
+        id: String = "ID",
+        /// A name that no other policy has.
+        name: String = "Name",
+        /// Any text.
+        description: String = "Description",
+        /// The rules in Consul's language, as HCL or JSON.
+        rules: String = "Rules",
+        /// The datacenters in which the policy applies; empty for all.
+        datacenters: Vec<String> = "Datacenters",
+        /// Index of the entry that created the policy. Ignored in a write.
+        create_index: u64 = "CreateIndex",
+        /// Index of the last change. Ignored in a write.
+        modify_index: u64 = "ModifyIndex",
+    }
+
+    /// A reference to a policy or a role.
+    #[non_exhaustive]
+    pub struct ConsulLink {
+        /// ID of the object.
+        id: String = "ID",
+        /// The object's present name. Links are stored without it.
+        name: String = "Name",
+    }
+
+    /// The permissions that an instance of a service needs.
+    #[non_exhaustive]
+    pub struct ConsulServiceIdentity {
+        /// Name of the service.
+        service_name: String = "ServiceName",
+        /// The datacenters in which the identity applies; empty for all.
+        datacenters: Vec<String> = "Datacenters",
+    }
+
+    /// The permissions that the agent of a node needs.
+    #[non_exhaustive]
+    pub struct ConsulNodeIdentity {
+        /// Name of the node.
+        node_name: String = "NodeName",
+        /// The datacenter in which the identity applies.
+        datacenter: String = "Datacenter",
+    }
+
+    /// A role.
+    #[non_exhaustive]
+    pub struct ConsulRole {
+        /// A UUID.
+        id: String = "ID",
+        /// A name that no other role has.
+        name: String = "Name",
+        /// Any text.
+        description: String = "Description",
+        /// The role's policies. Replies omit those that have been deleted.
+        policies: Vec<ConsulLink> = "Policies",
+        /// The role's service identities.
+        service_identities: Vec<ConsulServiceIdentity> = "ServiceIdentities",
+        /// The role's node identities.
+        node_identities: Vec<ConsulNodeIdentity> = "NodeIdentities",
+        /// Index of the entry that created the role. Ignored in a write.
+        create_index: u64 = "CreateIndex",
+        /// Index of the last change. Ignored in a write.
+        modify_index: u64 = "ModifyIndex",
+    }
+
+    /// A token. The anonymous one always exists, and neither expires nor gets another secret.
+    #[non_exhaustive]
+    pub struct ConsulToken {
+        /// A UUID.
+        accessor_id: String = "AccessorID",
+        /// Any text that is not the secret of another token or of a node. The state has only its digest.
+        secret_id: String = "SecretID",
+        /// Any text.
+        description: String = "Description",
+        /// The token's policies. Replies omit those that have been deleted.
+        policies: Vec<ConsulLink> = "Policies",
+        /// The token's roles. Replies omit those that have been deleted.
+        roles: Vec<ConsulLink> = "Roles",
+        /// The token's service identities.
+        service_identities: Vec<ConsulServiceIdentity> = "ServiceIdentities",
+        /// The token's node identities.
+        node_identities: Vec<ConsulNodeIdentity> = "NodeIdentities",
+        /// Consul's mark of a token that is not replicated to other datacenters. Only stored.
+        local: bool = "Local",
+        /// Expiration time in nanoseconds since the Unix epoch; 0 for never. Later times than the type has are given
+        /// as its maximum.
+        expires_unix_nanos: i64 = "ExpiresUnixNanos",
+        /// Lifetime in nanoseconds, which a creation turns into the expiration time. Never stored.
+        ttl_nanos: i64 = "TTLNanos",
+        /// Creation time in nanoseconds since the Unix epoch. In a write, 0 selects the present time.
+        created_unix_nanos: i64 = "CreatedUnixNanos",
+        /// Index of the entry that created the token. Ignored in a write.
+        create_index: u64 = "CreateIndex",
+        /// Index of the last change. Ignored in a write.
+        modify_index: u64 = "ModifyIndex",
+    }
+
+    /// Changes that are applied together: first the deletions, then policies, roles and tokens.
+    #[non_exhaustive]
+    pub struct ConsulAclChanges {
+        /// The policies to store.
+        policies: Vec<ConsulPolicy> = "Policies",
+        /// The roles to store.
+        roles: Vec<ConsulRole> = "Roles",
+        /// The tokens to store.
+        tokens: Vec<ConsulToken> = "Tokens",
+        /// IDs of the policies to delete.
+        deleted_policies: Vec<String> = "DeletedPolicies",
+        /// IDs of the roles to delete.
+        deleted_roles: Vec<String> = "DeletedRoles",
+        /// Accessors of the tokens to delete.
+        deleted_tokens: Vec<String> = "DeletedTokens",
+        /// Unless empty, the datacenter by which the limits of policies and identities are judged from now on. An import
+        /// gives that of Consul. Until then, each server takes its own.
+        datacenter: String = "Datacenter",
+    }
+}
+
+impl ConsulAclChanges {
+    /// Returns the number of objects that are stored.
+    pub(crate) fn stored_count(&self) -> usize {
+        self.policies.len() + self.roles.len() + self.tokens.len()
+    }
+
+    /// Returns the IDs of the objects that are deleted.
+    pub(crate) fn deleted(&self) -> impl Iterator<Item = &String> {
+        self.deleted_policies.iter().chain(&self.deleted_roles).chain(&self.deleted_tokens)
+    }
+}

@@ -40,7 +40,7 @@ const ID_TAKEN: &str = "a file of the agent has a check with this ID; remove tha
 #[derive(Debug)]
 pub(crate) struct Instance {
     pub(crate) definition: Arc<Definition>,
-    /// In the order of the definition's checks, which a stand-in for a check of a file may follow.
+    /// In the order of the definition's checks, which checks of files or their stand-in may follow.
     pub(super) checks: Vec<CheckState>,
 }
 
@@ -97,6 +97,8 @@ fn report(step: &mut Step<'_>, owner: Option<&Definition>, check: &mut CheckStat
 #[derive(Debug, Default)]
 pub(crate) struct Checks {
     instances: Vec<Instance>,
+    /// The configured instances, including those whose place a program's has taken.
+    configured: Vec<Arc<Definition>>,
     /// The node's checks from the configuration, and those from programs.
     of_node: Vec<CheckState>,
     registered_node: Option<Instance>,
@@ -248,7 +250,8 @@ impl Checks {
     /// Replaces the configured instances and the node's checks.
     pub(super) fn configure(&mut self, now: Instant, configured: Vec<Arc<Definition>>, of_node: &[CheckDefinition]) {
         self.of_node = carry_over(now, of_node, &mut self.of_node);
-        let all = configured.into_iter().chain(self.registered().cloned()).collect();
+        let all = configured.iter().chain(self.registered()).cloned().collect();
+        self.configured = configured;
         self.replace(now, all);
         if let Some(wall) = self.resumed_at.take() {
             self.resume_file_ttls(now, wall);
@@ -258,8 +261,7 @@ impl Checks {
 
     /// Replaces the registered instances. The checks whose IDs are in `renewed` start anew.
     pub(super) fn register(&mut self, step: &mut Step<'_>, registered: &[Arc<Definition>], renewed: &[String]) {
-        let configured = self.instances.iter().map(|one| &one.definition).filter(|one| one.program().is_none());
-        let all = configured.chain(registered).cloned().collect();
+        let all = self.configured.iter().chain(registered).cloned().collect();
         self.has_dropped = false;
         self.replace(step.now, all);
         let mut has_ttl = false;
@@ -274,17 +276,18 @@ impl Checks {
         self.update_due();
     }
 
-    fn replace(&mut self, now: Instant, all: Vec<Arc<Definition>>) {
+    fn replace(&mut self, now: Instant, mut all: Vec<Arc<Definition>>) {
+        let mut kept = self.hide_overridden(&mut all);
         let mut before = std::mem::take(&mut self.instances);
         before.extend(self.registered_node.take());
         let mut replaced = Vec::new();
         let of_files = all.iter().filter(|one| one.program().is_none()).flat_map(|one| &one.checks);
-        let of_files = of_files.chain(self.of_node.iter().map(|check| &check.definition));
+        let of_files = of_files.chain(kept.values().flatten()).chain(self.of_node.iter().map(|check| &check.definition));
         let taken: BTreeSet<String> = of_files.map(|check| check.id.clone()).filter(|id| !id.is_empty()).collect();
         let mut used = taken.clone();
         used.extend(all.iter().flat_map(|one| &one.checks).map(|check| check.id.clone()));
         for definition in all {
-            // A file takes the place of a program's instance with the same ID.
+            // A new or changed file takes the place of a program's instance with the same ID.
             let id = definition.registered_id();
             if id.is_some() && self.instances.iter().any(|one| one.definition.registered_id() == id) {
                 self.has_dropped = true;
@@ -292,7 +295,9 @@ impl Checks {
             }
             let old = before.iter().position(|old| old.continues_as(&definition)).map(|at| before.swap_remove(at));
             let mut old = old.map(|old| old.checks).unwrap_or_default();
-            let checks = carry_over(now, &self.checks_to_run(&definition, &taken, &mut used), &mut old);
+            let mut to_run = self.checks_to_run(&definition, &taken, &mut used);
+            to_run.extend(id.and_then(|id| kept.remove(id)).unwrap_or_default());
+            let checks = carry_over(now, &to_run, &mut old);
             replaced.push(Instance { definition: Arc::clone(&definition), checks: old });
             match definition.is_node() {
                 true => self.registered_node = Some(Instance { definition, checks }),

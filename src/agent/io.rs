@@ -95,6 +95,10 @@ pub(crate) struct FileMemory {
     pub(crate) ttls: Vec<SavedTtl>,
     /// For each file by its name, the owners outside of it to which its last good version gave a check.
     pub(super) checked: BTreeMap<String, BTreeSet<String>>,
+    /// The IDs of the instances whose place a program's registration has taken, each with whether the file's checks
+    /// still run.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) overridden: BTreeMap<String, bool>,
 }
 
 /// The last result of a TTL check.
@@ -110,7 +114,7 @@ pub(crate) struct SavedTtl {
 
 impl FileMemory {
     pub(crate) fn is_empty(&self) -> bool {
-        self.ttls.is_empty() && self.checked.is_empty()
+        self.ttls.is_empty() && self.checked.is_empty() && self.overridden.is_empty()
     }
 }
 

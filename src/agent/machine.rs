@@ -272,6 +272,7 @@ impl Agent {
     pub(crate) fn configure(&mut self, now: Instant, setup: Arc<NodeSetup>) {
         self.lookup_at = Some(now);
         if setup != self.host.setup {
+            self.checks.prefer_changed_files(&self.host.setup, &setup);
             self.host.setup = setup;
             self.configure_checks(now);
             self.on_info_changed(now);

@@ -183,7 +183,7 @@ impl Publisher {
                 Some(Program { id, meta, extras, token, .. }) => {
                     let extras = Some(extras).filter(|extras| !extras.is_empty());
                     let is_of_file = definition.program().is_none();
-                    let token = if is_of_file { tokens.0.clone() } else { token.0 };
+                    let token = if is_of_file && token.0.is_empty() { tokens.0.clone() } else { token.0 };
                     registered.push(RegisteredService { id, meta, extras, token, is_of_file, service });
                 }
             }

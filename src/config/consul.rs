@@ -1,6 +1,6 @@
 //! The settings with which holdfast behaves as Consul does. `holdfastd agent` sets them, and all are off by default.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::Config;
 use super::reader::Values;
@@ -51,6 +51,30 @@ impl LikeConsul {
             has_ui: values.flag("consul.ui"),
             may_start_empty: values.flag("consul.start_empty"),
         }
+    }
+}
+
+/// The files of `listen.consul_https`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ConsulTls {
+    pub(crate) cert_file: Option<PathBuf>,
+    pub(crate) key_file: Option<PathBuf>,
+    /// If this is set, every client needs a certificate from one of these CAs.
+    pub(crate) client_ca_file: Option<PathBuf>,
+}
+
+impl ConsulTls {
+    pub(crate) const KEYS: [&str; 3] = ["consul.cert_file", "consul.key_file", "consul.client_ca_file"];
+
+    pub(super) fn read(values: &Values) -> ConsulTls {
+        let [cert_file, key_file, client_ca_file] = ConsulTls::KEYS.map(|key| values.path(key));
+        ConsulTls { cert_file, key_file, client_ca_file }
+    }
+
+    /// Returns each key that is set, with its file.
+    pub(crate) fn files(&self) -> impl Iterator<Item = (&'static str, &Path)> {
+        let files = [&self.cert_file, &self.key_file, &self.client_ca_file];
+        ConsulTls::KEYS.into_iter().zip(files).filter_map(|(key, file)| Some((key, file.as_deref()?)))
     }
 }
 

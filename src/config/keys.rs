@@ -60,6 +60,7 @@ pub const KEYS: &[Key] = &[
         "A second address of the RPC port, for the join lists of Consul's agents",
     ),
     unset("listen.consul", Kind::Listens, "none", "Where the port for Consul's API listens"),
+    unset("listen.consul_https", Kind::Listens, "none", "Where Consul's API is served over TLS"),
     unset("listen.dns", Kind::Listens, "none", "Where DNS listens"),
     key(
         "listen.proxy_protocol_from",
@@ -243,6 +244,9 @@ pub const KEYS: &[Key] = &[
     ),
     unset("dns.token_file", Kind::Path, "none", "The file with the token with which DNS reads services"),
     unset("consul.token_file", Kind::Path, "none", "The file with the token of local Consul clients that send none"),
+    unset("consul.cert_file", Kind::Path, "none", "The certificate of listen.consul_https, PEM"),
+    unset("consul.key_file", Kind::Path, "none", "The key of that certificate, PEM"),
+    unset("consul.client_ca_file", Kind::Path, "none", "The CAs from which that port's clients need a certificate, PEM"),
     key(
         "consul.local_networks",
         Kind::Networks,

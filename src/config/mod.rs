@@ -89,6 +89,10 @@ pub struct Config {
     pub listen_consul: Option<SocketAddr>,
     /// The other addresses of `listen.consul`.
     pub(crate) more_consul: Vec<SocketAddr>,
+    /// `listen.consul_https`
+    pub(crate) listen_consul_https: Vec<SocketAddr>,
+    /// `consul.cert_file`, `consul.key_file` and `consul.client_ca_file`
+    pub(crate) consul_tls: consul::ConsulTls,
     /// The first address of `listen.dns`.
     pub listen_dns: Option<SocketAddr>,
     /// The other addresses of `listen.dns`.
@@ -433,6 +437,8 @@ fn assemble(file: &str, values: &Values, overrides: &Overrides, host_name: &str)
         own_server: None,
         listen_consul: values.listens("listen.consul").first().copied(),
         more_consul: values.listens("listen.consul").into_iter().skip(1).collect(),
+        listen_consul_https: values.listens("listen.consul_https"),
+        consul_tls: consul::ConsulTls::read(values),
         listen_dns: values.listens("listen.dns").first().copied(),
         more_dns: values.listens("listen.dns").into_iter().skip(1).collect(),
         local_networks: values.networks("consul.local_networks"),

@@ -254,7 +254,7 @@ impl Reader {
             self.error(self.values.last_line(&names), "listen.http", format!("is the same as listen.rpc, {rpc}"));
         }
         let mut taken: Vec<_> = names.into_iter().zip([rpc, http]).collect();
-        for key in ["listen.consul", "listen.dns"] {
+        for key in ["listen.consul", "listen.consul_https", "listen.dns"] {
             for address in self.values.listens(key).into_iter().filter(|address| address.port() != 0) {
                 if let Some((name, _)) = taken.iter().find(|(_, other)| *other == address) {
                     let what =

@@ -15,6 +15,7 @@ impl Config {
             "listen.consul" listen_consul more_consul, "consul.namespace" consul_namespace,
             "consul.max_value_size" consul_max_value_bytes, "consul.local_networks" local_networks,
             "listen.http_origins" http_origins, "listen.ui" ui, "listen.dns" listen_dns more_dns,
+            "listen.consul_https" listen_consul_https,
             "advertise.rpc" advertise_rpc, "advertise.http" advertise_http,
             "cluster." postgres bootstrap_expect join secret_file election_timeout dead_server_after stalled_sync
                 min_free_bytes digest_entries,

@@ -124,6 +124,8 @@ wire_structs! {
         roles: Vec<String> = "RoleNames",
         /// Whether the leader revokes the agents once they have vanished.
         is_ephemeral: bool = "Ephemeral",
+        /// Whether an agent's token, which its local callers get, may use Consul's keys and sessions.
+        grants_keys: bool = "ConsulKeys",
         ..write: WriteRequest,
     }
     /// Argument of Holdfast.EnrolmentGrant.
@@ -167,6 +169,8 @@ wire_structs! {
         /// Whether all members know the permissions of machines, ephemeral agents and profiles that expire. Version
         /// 0.1.1 would ignore the fields of a request that ask for these.
         supports_terms: bool = "SupportsTerms",
+        /// Whether all members know the block `keys` of policies. Version 0.1.2 would ignore a request for it.
+        supports_keys: bool = "SupportsKeys",
         ..meta: QueryMeta,
     }
     /// A join token, as Holdfast.JoinTokenList shows it.

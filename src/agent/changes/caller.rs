@@ -95,7 +95,7 @@ impl ProgramCall {
             return Err(with_status(403, NOT_LOCAL));
         }
         let withdraws_configured =
-            self.request.action == action::MAINTAIN && old.is_some_and(|it| it.program().is_none());
+            self.request.action != action::SET_CHECK && old.is_some_and(|it| it.program().is_none());
         if !rights.has_acls && !self.peer.is_loopback && !self.peer.is_open && withdraws_configured {
             return Err(with_status(403, NOT_LOOPBACK));
         }

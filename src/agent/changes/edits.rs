@@ -2,16 +2,15 @@
 
 use std::sync::Arc;
 
+use super::Draft;
 use crate::agent::formats::{OWN_NODE, check_of, definition_of};
+use crate::base::secret::Token;
 use crate::base::service::{
     CHECKS_PER_OWNER_MAX, CheckDefinition, CheckKind, Definition, OUTPUT_BYTES_MAX, REGISTERED_CHECKS_MAX,
-    SERVICES_PER_NODE_MAX, Usage, check_unreserved, in_alias_circles, in_field,
+    Maintenance, Program, SERVICES_PER_NODE_MAX, Source, Usage, check_unreserved, in_alias_circles, in_field,
 };
-use crate::wire::body::registration::{AgentServiceRequest, RegisteredCheck, Registration, ServiceRights, action};
+use crate::wire::body::registration::{AgentServiceRequest, RegisteredCheck, Registration, ServiceRights, TOKEN_BYTES_MAX, action};
 use crate::wire::class::with_status;
-
-/// Maximum length of a stored token. Without ACLs any text is accepted, and every publication repeats it.
-const TOKEN_BYTES_MAX: usize = 1024;
 
 /// The facts about the machine that limit its registrations.
 #[derive(Clone, Copy)]
@@ -98,6 +97,42 @@ pub(super) fn apply(
         check_limits(&changed, machine.configured)?;
     }
     *all = changed;
+    Ok(())
+}
+
+/// Like [`apply`], for a registration or a further check that has the ID of an instance of Consul's files. The program's
+/// instance takes that one's place, with its TTL checks and with the maintenance that a program has begun for it.
+pub(super) fn apply_over(
+    draft: &mut Draft,
+    (file, orders): (&Definition, &[Maintenance]),
+    request: &AgentServiceRequest,
+    rights: Option<&ServiceRights>,
+    machine: Machine<'_>,
+) -> Result<(), String> {
+    let mut all = draft.all.clone();
+    let is_first = target(&all, request).is_none();
+    if is_first {
+        let details = Program {
+            token: Token(request.query.auth_token.clone()),
+            accessor: rights.map(|rights| rights.accessor.clone()).unwrap_or_default(),
+            ..file.details().cloned().unwrap_or_default()
+        };
+        let order = orders.iter().find(|order| order.is_of_program && order.covers(file));
+        let maintenance = order.map(|order| CheckDefinition::new(CheckKind::Maintenance(order.reason.clone())));
+        let checks = file.checks.iter().filter(|check| check.ttl().is_some()).cloned().chain(maintenance).collect();
+        all.push(Arc::new(Definition { source: Source::Program(details), checks, ..file.clone() }));
+    }
+    apply(&mut all, request, rights, "", machine)?;
+    let kept_checks = is_first || draft.files.overridden.get(&request.id) != Some(&false);
+    let keeps_checks = kept_checks && !(request.action == action::REGISTER && request.is_on);
+    let count = |new: &Definition| {
+        new.checks.iter().filter(|check| !check.is_maintenance()).count() + file.checks_beside(new).count()
+    };
+    if keeps_checks && target(&all, request).is_some_and(|new| count(new) > CHECKS_PER_OWNER_MAX) {
+        return Err(invalid(format_args!("an instance has at most {CHECKS_PER_OWNER_MAX} checks, with those of its file")));
+    }
+    draft.all = all;
+    draft.files.overridden.insert(request.id.clone(), keeps_checks);
     Ok(())
 }
 

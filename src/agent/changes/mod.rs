@@ -6,6 +6,7 @@
 
 mod caller;
 mod edits;
+mod handover;
 mod hosts;
 mod lists;
 mod orders;
@@ -30,6 +31,7 @@ use crate::wire::body::registration::{AgentServiceRequest, Registration, Service
 use crate::wire::class::with_status;
 
 pub(crate) use self::caller::Peer;
+pub(crate) use self::handover::{Handover, TtlResult};
 use self::hosts::Hosts;
 use self::program::ProgramCall;
 use super::formats::registration_of;
@@ -331,9 +333,10 @@ impl Changes {
             }
         }
         agent.change_checks(step.now, |checks| {
+            let has_other_checks = checks.saved_files.overridden != files.overridden;
             checks.saved_files.clone_from(files);
             checks.register(step, all, renewed);
-            *all != before
+            *all != before || has_other_checks
         });
     }
 
@@ -422,11 +425,14 @@ impl Changes {
             Draft { all: agent.checks().to_save(step.now), renewed: Vec::new(), files: agent.checks().files_to_save() };
         self.hosts.update(&mut draft.all);
         self.advance_programs(step, agent, Some(&mut draft));
+        draft.files.overridden.retain(|id, _| draft.all.iter().any(|one| one.registered_id() == Some(id)));
         self.calls.iter_mut().filter(|call| call.stage == Stage::Unsaved).for_each(|call| call.stage = Stage::Saving);
         if !is_due && self.calls.iter().all(|call| call.stage != Stage::Saving) {
             return;
         }
-        let is_outdated = agent.checks().has_dropped || agent.checks().has_unsaved_files();
+        let is_outdated = agent.checks().has_dropped
+            || agent.checks().has_unsaved_files()
+            || draft.files.overridden != agent.checks().saved_files.overridden;
         // After a failure, the contents of the file are unknown.
         if self.failed_at.is_none() && !is_outdated && draft.all.iter().eq(agent.checks().registered()) {
             self.saving = Some(Save::Registrations(draft));

@@ -1,6 +1,7 @@
 //! The steps of a call with which a program registers a service, sets a check or reads either.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use crate::agent::checks::unix_millis;
 use crate::agent::machine::Agent;
@@ -63,14 +64,17 @@ impl ProgramCall {
         }
         let Some(draft) = draft else { return Ok(Stage::Queued) };
         let (target, losers) = (edits::target(&draft.all, &self.request), edits::losers(&draft.all, &self.request));
-        if !self.authorize(agent, target, &losers)? {
+        let may_override = matches!(&*self.request.action, action::REGISTER | action::ADD_CHECK);
+        let file = agent.checks().in_files(&self.request.id).map(Arc::as_ref).filter(|_| may_override);
+        if !self.authorize(agent, target.or(file), &losers)? {
             return Ok(Stage::Asking);
         }
         let is_configured = match &*self.request.action {
             action::REMOVE_CHECK => is_configured_check(agent, &self.request.id),
-            _ => agent.configured(&self.request.id).is_some(),
+            _ => file.is_none() && agent.configured(&self.request.id).is_some(),
         };
-        let has_configured_check = self.request.registration.checks.iter().any(|it| is_configured_check(agent, &it.id));
+        let mut others = self.request.registration.checks.iter().filter(|it| file.is_none_or(|file| file.check(&it.id).is_none()));
+        let has_configured_check = others.any(|it| is_configured_check(agent, &it.id));
         if is_configured || has_configured_check {
             return Err(with_status(400, CONFIGURED));
         }
@@ -83,7 +87,11 @@ impl ProgramCall {
         let configured = agent.instances().iter().map(|one| &*one.definition).filter(|one| one.program().is_none());
         let configured = (configured.clone().count(), configured.map(Usage::of).sum());
         let machine = edits::Machine { name: &agent.setup().name, configured };
-        edits::apply(&mut draft.all, &self.request, self.rights.as_ref(), self.registrant(agent), machine)?;
+        let (request, rights) = (&self.request, self.rights.as_ref());
+        match file {
+            Some(file) => edits::apply_over(draft, (file, &agent.checks().orders), request, rights, machine)?,
+            None => edits::apply(&mut draft.all, request, rights, self.registrant(agent), machine)?,
+        }
         draft.renewed.extend(self.request.registration.checks.iter().map(|check| check.id.clone()));
         Ok(Stage::Saving)
     }

@@ -1,7 +1,10 @@
 //! The facts about the checks of Consul's files that outlast a restart. They are saved with the registrations.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use crate::agent::io::{FileMemory, NodeSetup, SavedTtl};
-use crate::base::service::{CheckDefinition, CheckStatus};
+use crate::base::service::{CheckDefinition, CheckStatus, Definition};
 use crate::base::time::{Instant, WallTime};
 
 use super::Checks;
@@ -67,6 +70,33 @@ impl Checks {
             let [owner, id, status, output] = texts.map(str::to_owned);
             SavedTtl { owner, id, status, output, renewed_at }
         });
-        FileMemory { ttls: ttls.collect(), checked: self.checked_by_file.clone() }
+        let overridden = self.saved_files.overridden.clone();
+        FileMemory { ttls: ttls.collect(), checked: self.checked_by_file.clone(), overridden }
+    }
+
+    /// Returns the instance of Consul's files that has this ID, even if a program's has taken its place.
+    pub(in crate::agent) fn in_files(&self, id: &str) -> Option<&Arc<Definition>> {
+        self.configured.iter().find(|one| one.registered_id() == Some(id))
+    }
+
+    /// Gives the place of each program's instance back to the file whose definition a reload has changed.
+    pub(in crate::agent) fn prefer_changed_files(&mut self, old: &NodeSetup, new: &NodeSetup) {
+        let changed = new.instances.iter().filter(|one| !old.instances.contains(one));
+        changed.filter_map(|one| one.registered_id()).for_each(|id| _ = self.saved_files.overridden.remove(id));
+    }
+
+    /// Removes the files' instances whose place a program's has taken. Returns the checks that run on for each ID.
+    pub(super) fn hide_overridden(&self, all: &mut Vec<Arc<Definition>>) -> BTreeMap<String, Vec<CheckDefinition>> {
+        let mut kept = BTreeMap::new();
+        for (id, keeps_checks) in &self.saved_files.overridden {
+            let find = |is_of_program: bool| {
+                all.iter().position(|one| one.registered_id() == Some(id) && one.program().is_some() == is_of_program)
+            };
+            let Some((of_file, of_program)) = find(false).zip(find(true)) else { continue };
+            let checks = all[of_file].checks_beside(&all[of_program]).filter(|_| *keeps_checks);
+            kept.insert(id.clone(), checks.cloned().collect());
+            all.remove(of_file);
+        }
+        kept
     }
 }

@@ -31,7 +31,7 @@ const OF_SERVICE: [(&str, Fate); 23] = [
     (r#"socket_path = "/run/a""#, Lost),
     (r#"check { ttl = "1s" }"#, Effect),
     (r#"checks = [{ ttl = "1s" }]"#, Effect),
-    (r#"token = "t""#, Lost),
+    (r#"token = "t""#, Effect),
     (r#"weights { passing = 2 }"#, Effect),
     (r#"weights { warning = 0 }"#, Effect),
     (r#"enable_tag_override = true"#, Lost),

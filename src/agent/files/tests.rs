@@ -32,7 +32,7 @@ pub(super) fn problems(files: &ConsulFiles) -> String {
 #[test]
 fn all_spellings_give_the_same_service() {
     let snake = r#"{"service": {"name": "web", "port": 80, "tags": ["a"], "meta": {"port": "1", "b": "true"},
-        "enable_tag_override": true, "token": "hunter2", "weights": {"passing": 1, "warning": 3},
+        "enable_tag_override": true, "token": "", "weights": {"passing": 1, "warning": 3},
         "tagged_addresses": {"lan": {"address": "192.0.2.1", "port": 81}},
         "check": {"http": "http://localhost:80/", "interval": "5s", "header": {"Port": ["1"]}}}}"#;
     let expected = one(snake).services;

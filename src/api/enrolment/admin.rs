@@ -27,6 +27,8 @@ use super::{NAME_BYTES_MAX, TTL_MAX, grants, own_authorities, server_addresses, 
 
 /// Maximum number of patterns of services in a join token.
 const SERVICES_MAX: usize = 64;
+/// The rule for all of Consul's keys and sessions.
+const ALL_KEYS: &str = "  keys { path \"*\" { capabilities = [\"read\", \"write\", \"destroy\"] } }\n";
 /// Number of digits of a SHA-256.
 const DIGEST_DIGITS: usize = 64;
 
@@ -66,10 +68,14 @@ pub(in crate::api) fn create_join_token(request: &Request<'_>, state: &State, ct
         EnrolledRole::Agent if namespace != "*" && state.namespace(namespace).is_none() => {
             return Err(coded(400, format_args!("there is no namespace {namespace:?}")));
         }
-        EnrolledRole::Agent => {
-            Some(agent_policy(namespace, &args.services, &ctx.server.consul_namespace).map_err(|why| coded(400, why))?)
+        EnrolledRole::Agent if args.grants_keys && !ctx.supports_consul_acls => {
+            return Err(coded(400, "access to Consul's keys needs this version on all servers"));
         }
-        EnrolledRole::Server if !args.is_reusable && args.services.is_empty() && !has_terms => None,
+        EnrolledRole::Agent => {
+            let policy = agent_policy(namespace, &args.services, &ctx.server.consul_namespace, args.grants_keys);
+            Some(policy.map_err(|why| coded(400, why))?)
+        }
+        EnrolledRole::Server if !args.is_reusable && args.services.is_empty() && !has_terms && !args.grants_keys => None,
         _ => return Err(coded(400, "a join token is for agents, or for one server and without services")),
     };
     let token = JoinTokenRecord {
@@ -94,10 +100,11 @@ pub(in crate::api) fn create_join_token(request: &Request<'_>, state: &State, ct
 }
 
 /// Returns the policy of agents that publish these services, or any if none is named. Equal rules get the same name.
+/// With `grants_keys`, they may also use Consul's keys and sessions, but no variables.
 ///
 /// # Errors
 /// A pattern is malformed.
-pub(crate) fn agent_policy(namespace: &str, services: &[String], consul_namespace: &str) -> Result<AclPolicy, String> {
+pub(crate) fn agent_policy(namespace: &str, services: &[String], consul_namespace: &str, grants_keys: bool) -> Result<AclPolicy, String> {
     let is_pattern = |text: &str| {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.*".contains(&byte);
         (1..=NAME_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_allowed)
@@ -109,10 +116,12 @@ pub(crate) fn agent_policy(namespace: &str, services: &[String], consul_namespac
     for pattern in services.iter().map(String::as_str).chain(services.is_empty().then_some("*")) {
         let _ = writeln!(rules, "  service \"{pattern}\" {{ policy = \"write\" }}");
     }
-    rules.push_str("}\n");
+    let keys = if grants_keys { ALL_KEYS } else { "" };
     if namespace != consul_namespace && namespace != "*" {
         // DNS and Consul's API look up the services of this namespace.
-        let _ = writeln!(rules, "namespace \"{consul_namespace}\" {{ capabilities = [\"read-job\"] }}");
+        let _ = writeln!(rules, "}}\nnamespace \"{consul_namespace}\" {{ capabilities = [\"read-job\"] {keys}}}");
+    } else {
+        let _ = writeln!(rules, "{keys}}}");
     }
     rules.push_str("node { policy = \"read\" }\n");
     Rules::parse(&rules)?;
@@ -224,8 +233,8 @@ pub(in crate::api) fn read_authority(request: &Request<'_>, state: &State, ctx: 
     let (authorities, generation) = (present.trusted(ctx.wall.unix_seconds()), present.generation);
     let founder = state.founder().map(|row| row.id.clone()).unwrap_or_default();
     let (servers, is_in_handover) = (server_addresses(ctx), present.handover(ctx.wall.unix_seconds()).is_some());
-    let supports_terms = ctx.supports_terms;
-    Ok(body(&AuthorityResponse { authorities, generation, servers, founder, is_in_handover, supports_terms, meta }))
+    let (supports_terms, supports_keys) = (ctx.supports_terms, ctx.supports_consul_acls);
+    Ok(body(&AuthorityResponse { authorities, generation, servers, founder, is_in_handover, supports_terms, supports_keys, meta }))
 }
 
 /// Holdfast.CARotate.

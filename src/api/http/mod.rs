@@ -26,6 +26,7 @@ use crate::wire::class::ErrorCode;
 use crate::wire::http::{HttpReply, HttpRequest};
 
 pub use self::consul::ConsulRendering;
+pub(crate) use self::consul::{StoredCheck, stored_check, stored_service};
 pub(crate) use self::consul::{ConsulAgent, ConsulNode, FileContext, owners_of_lone_checks, read_file, unserved_route};
 pub(crate) use self::origin_policy::token_to_verify;
 pub use self::origin_policy::{OriginPolicy, is_health_check};
@@ -125,6 +126,8 @@ pub struct HttpInfo {
     pub is_loopback: bool,
     /// Whether the request came to the Consul listener from `consul.local_networks`, without TLS.
     pub(crate) is_in_local_network: bool,
+    /// Whether the request came to `listen.consul_https` over loopback or from `consul.local_networks`.
+    pub(crate) is_local_with_tls: bool,
     /// Whether the web UI is enabled.
     pub ui: bool,
     /// Whether this process is a relay in front of Nomad servers.

@@ -206,7 +206,9 @@ impl<'a> Difference<'a> {
             let extras = extras.clone().filter(|it| !it.is_empty() && self.ctx.supports_checks).map(Box::new);
             let texts = service.tags.iter().chain(meta.keys()).chain(meta.values());
             bytes += texts.map(String::len).sum::<usize>() + extras.as_ref().map_or(0, |it| it.tagged_bytes());
-            let grant = if *is_of_file { self.grant.clone() } else { identify_for_consul(token, self.state, self.ctx) };
+            // A file's own token counts where the node's does not suffice.
+            let is_of_node = *is_of_file && denial(&self.grant, &service.namespace, &service.name).is_none();
+            let grant = if is_of_node { self.grant.clone() } else { identify_for_consul(token, self.state, self.ctx) };
             let own = (InstanceDetails { id: id.clone(), meta: meta.clone(), extras }, grant);
             let added = match bytes {
                 ..=REGISTERED_BYTES_MAX => self.add(position, service, Some(own), stale.contains(&position)),

@@ -25,7 +25,7 @@ fn cluster() -> World {
     (world.ctx.server, world.ctx.supports_unique_names) = (Arc::new(info), true);
     world.write(Command::AuthorityReplace(new_authority(None, 600, SECONDS, 0, 1).unwrap()));
     for role in [EnrolledRole::Agent, EnrolledRole::Server] {
-        let policy = crate::api::enrolment::admin::agent_policy("default", &[], "default").unwrap();
+        let policy = crate::api::enrolment::admin::agent_policy("default", &[], "default", false).unwrap();
         let (digest, is_reusable) = (join_token::digest_of(role.word()), role == EnrolledRole::Agent);
         let token = JoinTokenRecord {
             digest,

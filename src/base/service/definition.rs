@@ -150,7 +150,8 @@ impl CheckDefinition {
 pub(crate) enum Source {
     #[default]
     Configuration,
-    /// One of Consul's files. Such an instance is configured, but is published like a program's, with the node's token.
+    /// One of Consul's files. Such an instance is configured, but is published like a program's: with the node's token,
+    /// or else with the one in the file.
     ConsulFile(Program),
     Program(Program),
 }
@@ -191,7 +192,7 @@ impl Definition {
         if let Source::Program(program) = &self.source { Some(program) } else { None }
     }
 
-    /// Like [`Definition::program`], and also for an instance of Consul's files, which has no token.
+    /// Like [`Definition::program`], and also for an instance of Consul's files.
     pub(crate) fn details(&self) -> Option<&Program> {
         if let Source::Program(it) | Source::ConsulFile(it) = &self.source { Some(it) } else { None }
     }
@@ -213,6 +214,12 @@ impl Definition {
             "" => Some(0),
             rest => rest.strip_prefix(':')?.parse().ok().filter(|number| *number > 0),
         }
+    }
+
+    /// Returns the checks of a file's instance that run beside those of the program's which has taken its place. A TTL
+    /// check becomes the program's instead, since programs renew it.
+    pub(crate) fn checks_beside<'a>(&'a self, other: &'a Definition) -> impl Iterator<Item = &'a CheckDefinition> {
+        self.checks.iter().filter(|check| check.ttl().is_none() && other.check(&check.id).is_none())
     }
 
     /// Returns the check that has been given this ID.

@@ -119,6 +119,9 @@ pub struct JoinTokenArgs {
     /// An ACL role for root and the group holdfast-access on the agent's machine; can be given more than once
     #[arg(long, value_name = "NAME", conflicts_with = "server")]
     pub role: Vec<String>,
+    /// Let local programs without a token use all of Consul's keys and sessions, but no variables
+    #[arg(long, conflicts_with = "server")]
+    pub consul_keys: bool,
     /// Revoke each agent once it has been silent for the servers' heartbeat.purge_after
     #[arg(long, conflicts_with = "server")]
     pub ephemeral: bool,

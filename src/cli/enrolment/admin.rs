@@ -72,6 +72,9 @@ pub(super) fn make_join_token(
     if grants_profile || request.is_ephemeral {
         require_terms(&cluster, "a token with --policy, --role or --ephemeral")?;
     }
+    if request.grants_keys && !cluster.supports_keys {
+        return Err(Failure::Other("--consul-keys needs this version on all servers; upgrade the older ones first".into()));
+    }
     // A joining machine tries the servers in turn, and would wait for one that is lost.
     cluster.servers.sort_by_key(|address| context.settings.addresses().first() != Some(&address.as_str()));
     let (authority, _) = inspect_first(&cluster.authorities).map_err(Failure::Other)?;
@@ -114,6 +117,7 @@ pub(in crate::cli) fn join_token(
                 policies: args.policy.clone(),
                 roles: args.role.clone(),
                 is_ephemeral: args.ephemeral,
+                grants_keys: args.consul_keys,
                 write: WriteRequest {
                     namespace: args.namespace.clone().unwrap_or_default(),
                     ..WriteRequest::default()

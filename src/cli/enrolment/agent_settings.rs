@@ -8,10 +8,24 @@ use crate::base::network::Network;
 use crate::base::service::recursion::RecursionOptions;
 use crate::base::service::zone::ZoneOptions;
 use crate::config::Config;
+use crate::config::consul::ConsulTls;
 use crate::edge::consul::values::quoted;
+use crate::edge::enrolment::store::TOKEN;
 
 /// The default of `datacenter`, in holdfast as in Consul.
 pub(super) const DEFAULT_DATACENTER: &str = "dc1";
+
+/// The keys of the files with the tokens of callers that send none: for Consul's API, and for DNS.
+pub(super) const LENT_KEYS: [&str; 2] = ["consul.token_file", "dns.token_file"];
+
+/// The token of callers that send none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum Lent {
+    #[default]
+    Agents,
+    Anonymous,
+    File(PathBuf),
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct AgentSettings {
@@ -28,6 +42,11 @@ pub(super) struct AgentSettings {
     pub(super) consul: Vec<SocketAddr>,
     pub(super) dns: Vec<SocketAddr>,
     pub(super) local_networks: Vec<Network>,
+    /// `listen.consul_https`, and its files.
+    pub(super) https: Vec<SocketAddr>,
+    pub(super) tls: ConsulTls,
+    /// In the order of [`LENT_KEYS`].
+    pub(super) lent: [Lent; 2],
 }
 
 impl Default for AgentSettings {
@@ -44,18 +63,29 @@ impl Default for AgentSettings {
             consul: Vec::new(),
             dns: Vec::new(),
             local_networks: Vec::new(),
+            https: Vec::new(),
+            tls: ConsulTls::default(),
+            lent: Default::default(),
         }
     }
 }
 
 /// Returns a TOML array of addresses or networks.
-fn list(items: &[impl ToString]) -> String {
+pub(super) fn list(items: &[impl ToString]) -> String {
     format!("{:?}", items.iter().map(ToString::to_string).collect::<Vec<_>>())
 }
 
 impl AgentSettings {
     pub(super) fn of(config: &Config) -> AgentSettings {
+        let lent = |file: &Option<PathBuf>| match file {
+            None => Lent::Anonymous,
+            Some(file) if config.tls.enrolment_dir.as_ref().is_some_and(|dir| dir.join(TOKEN) == *file) => Lent::Agents,
+            Some(file) => Lent::File(file.clone()),
+        };
         AgentSettings {
+            https: config.listen_consul_https.clone(),
+            tls: config.consul_tls.clone(),
+            lent: [&config.consul_token_file, &config.dns_token_file].map(lent),
             datacenter: config.datacenter.clone(),
             zone: config.zone.clone(),
             recursion: config.recursion.clone(),
@@ -70,7 +100,7 @@ impl AgentSettings {
         }
     }
 
-    /// Returns the keys that have a value, other than those for the directory and the ports, with the values in TOML.
+    /// Returns the keys that have a value, other than those for the directory, the ports and the tokens, with the values in TOML.
     fn keys(&self) -> Vec<(String, String)> {
         let ZoneOptions { domain, ttl_seconds, truncates } = &self.zone;
         let keys = [
@@ -85,6 +115,7 @@ impl AgentSettings {
         let keys = keys.into_iter().chain(self.address.map(|address| ("node.address", format!("\"{address}\""))));
         let keys = keys.chain(self.command_user.as_deref().map(|user| ("node.command_user", quoted(user))));
         let keys = keys.chain(self.recursion.forward_for.as_deref().map(|all| ("dns.forward_for", list(all))));
+        let keys = keys.chain(self.tls.files().map(|(key, file)| (key, quoted(&file.to_string_lossy()))));
         let meta = self.meta.iter().map(|(key, value)| (format!("node.meta.{}", quoted(key)), quoted(value)));
         keys.map(|(key, value)| (key.to_owned(), value)).chain(meta).collect()
     }

@@ -7,7 +7,7 @@ use crate::base::crc32c::crc32c;
 use crate::edge::consul::values::quoted;
 use crate::edge::enrolment::store::{AUTHORITIES, CERTIFICATE, KEY, TOKEN};
 
-use super::agent_settings::AgentSettings;
+use super::agent_settings::{AgentSettings, Lent, list};
 
 /// The start of the last line, which has a checksum of the others.
 const SEAL: &str = "# holdfast replaces this file only while it is unedited: ";
@@ -111,22 +111,35 @@ impl Common<'_> {
         };
         let (consul, dns) = (listed(consul, &more.consul), listed(dns, &more.dns));
         let [of_top, of_node, of_dns, of_consul] = ["", "node.", "dns.", "consul."].map(|table| more.lines_of(table));
+        let token = path(&self.enrolment_dir.join(TOKEN));
+        let [consul_token, dns_token] = more.lent.each_ref().map(|lent| match lent {
+            Lent::Agents => format!("token_file = {token}\n"),
+            Lent::Anonymous => String::new(),
+            Lent::File(file) => format!("token_file = {}\n", path(file)),
+        });
+        let callers = match more.lent {
+            [Lent::Agents, _] => "Every local program may look up services, and register those that the agent may publish.",
+            _ => "Callers without a token get the one in token_file, or else the anonymous token, as in Consul.",
+        };
+        let https = match more.https[..] {
+            [] => String::new(),
+            _ => format!("consul_https = {}   # with consul.cert_file\n", list(&more.https)),
+        };
         let servers: Vec<String> = servers.iter().map(|address| quoted(address)).collect();
         sealed(&format!(
             "{head}{of_top}role = \"relay\"\n\n\
              # These ports have no TLS, so keep them on loopback.\n\
-             [listen]\nrpc = \"{rpc}\"\nhttp = \"{http}\"\nconsul = {consul}\ndns = {dns}\n\n\
+             [listen]\nrpc = \"{rpc}\"\nhttp = \"{http}\"\nconsul = {consul}\ndns = {dns}\n{https}\n\
              [relay]\nservers = [{servers}]\ntoken_file = {token}\n\n\
              {certificates}\n\
              # This machine's node, and the services that it publishes: holdfast-services(7).\n\
              [node]\nenabled = true\nstate_dir = {state_dir}\nservices_dir = {services}\ntoken_file = {token}\n\
              {of_node}\n\
-             # Every local program may look up services, and register those that the agent may publish.\n\
-             [dns]\ntoken_file = {token}\n{of_dns}\n\
-             [consul]\ntoken_file = {token}\n{of_consul}\n",
+             # {callers}\n\
+             [dns]\n{dns_token}{of_dns}\n\
+             [consul]\n{consul_token}{of_consul}\n",
             head = self.head("an agent"),
             servers = servers.join(", "),
-            token = path(&self.enrolment_dir.join(TOKEN)),
             certificates = self.certificates(),
             state_dir = path(self.data_dir),
             services = path(more.services_dir.as_deref().unwrap_or(services)),

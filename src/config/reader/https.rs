@@ -2,6 +2,7 @@
 
 use super::Reader;
 use crate::base::host::Host;
+use crate::config::consul::ConsulTls;
 use crate::config::https::{FILE_KEYS, is_role_name};
 
 const NAMES: &str = "tls.http_names";
@@ -21,6 +22,10 @@ impl Reader {
         if !names.is_empty() && (!has_https || self.values.path("enrolment.dir").is_none()) {
             faults
                 .push((NAMES, "needs enrolment.dir and tls.http = true; only the cluster's own CA adds names".into()));
+        }
+        let lacks_file = ConsulTls::KEYS[..2].iter().any(|key| self.values.path(key).is_none());
+        if lacks_file && !self.values.listens("listen.consul_https").is_empty() && !self.is_refused(&ConsulTls::KEYS) {
+            faults.push(("listen.consul_https", "needs consul.cert_file and consul.key_file".into()));
         }
         if names.len() > NAMES_MAX {
             faults.push((NAMES, format!("must not have more than {NAMES_MAX} names; found: {}", names.len())));

@@ -68,6 +68,7 @@ fn context_of(key: &Key) -> Vec<(&'static str, &'static str)> {
         _ if key.is_of_relays() => RELAY.to_vec(),
         _ if key.is_of_database() => DATABASE.to_vec(),
         _ if key.name == "audit.enforce" => vec![("audit.file", "'/audit'")],
+        _ if key.name == "listen.consul_https" => vec![("consul.cert_file", "'/c'"), ("consul.key_file", "'/k'")],
         _ if key.name == "enrolment.dir" => ENROLLED.to_vec(),
         _ if key.name.starts_with("tls.http_") => [ENROLLED, HTTPS].concat(),
         _ => Vec::new(),

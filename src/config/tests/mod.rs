@@ -110,6 +110,8 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         listen_consul: None,
         listen_dns: None,
         more_consul: Vec::new(),
+        listen_consul_https: Vec::new(),
+        consul_tls: Default::default(),
         more_dns: Vec::new(),
         local_networks: Vec::new(),
         zone: ZoneOptions::default(),

@@ -2,9 +2,12 @@
 //!
 //! `flags` and `reader` collect the values, and `template` evaluates those that stand for addresses. `values` takes
 //! what every agent needs, `agent` turns all into configuration keys, and `verdicts` judges the rest. No message repeats
-//! a value, since it may be secret.
+//! a value, since it may be secret. `access` has the values that decide who may call, and `data_dir` reads what programs
+//! have registered.
 
+pub(crate) mod access;
 pub(in crate::edge) mod agent;
+pub(crate) mod data_dir;
 pub(in crate::edge) mod flags;
 mod reader;
 mod template;

@@ -17,7 +17,7 @@ pub(super) const VALUES_MAX: usize = 4096;
 /// Maximum length of the path of a setting, which each of its values repeats.
 pub(super) const PATH_BYTES_MAX: usize = 1024;
 /// The settings whose values matter to a join.
-const READ: [&str; 16] = [
+const READ: [&str; 28] = [
     "connect",
     "node_name",
     "node_meta",
@@ -34,6 +34,18 @@ const READ: [&str; 16] = [
     "enable_script_checks",
     "enable_local_script_checks",
     "server",
+    "data_dir",
+    "acl",
+    "acl_datacenter",
+    "acl_default_policy",
+    "acl_token",
+    "tls",
+    "cert_file",
+    "key_file",
+    "ca_file",
+    "ca_path",
+    "verify_incoming",
+    "verify_incoming_https",
 ];
 
 /// The definitions, which are no settings.
@@ -60,7 +72,7 @@ pub(super) struct Reader {
     /// The items of [`LISTS`].
     items: Vec<Given>,
     /// Whether all settings are read, and not only [`READ`].
-    reads_all: bool,
+    pub(super) reads_all: bool,
     interfaces: Vec<InterfaceAddress>,
     pub(super) losses: Vec<Loss>,
 }
@@ -160,6 +172,11 @@ impl Reader {
     /// Returns a value, unless it is missing or empty.
     pub(super) fn get(&self, path: &str) -> Option<Given> {
         self.values.get(path).filter(|given| !given.text.is_empty()).cloned()
+    }
+
+    /// Returns the first of these settings that has a value. The later names are those of older versions.
+    pub(super) fn first(&self, paths: &[&str]) -> Option<Given> {
+        paths.iter().find_map(|path| self.get(path))
     }
 
     /// Returns all values but the items of [`LISTS`].

@@ -5,10 +5,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::access::Acls;
 use super::reader::{Given, Reader};
 use crate::base::service::recursion::{RECURSORS_MAX, parse_recursor};
 use crate::base::service::zone::{ZoneOptions, parse_domain};
 use crate::base::time::parse_go_duration;
+use crate::config::consul::ConsulTls;
 use crate::config::node::consul::Note;
 use crate::config::{Config, Overrides};
 use crate::edge::net::interfaces;
@@ -42,6 +44,12 @@ pub(crate) struct ConsulSettings {
     /// The addresses of the API and of DNS; none for a port that is turned off.
     pub(crate) http: Vec<SocketAddr>,
     pub(crate) dns: Vec<SocketAddr>,
+    /// The addresses of the API over TLS, and its files; neither if the port is off or cannot be served.
+    pub(crate) https: Vec<SocketAddr>,
+    pub(crate) tls: ConsulTls,
+    /// `None` unless the files turn ACLs on.
+    pub(crate) acls: Option<Acls>,
+    pub(crate) data_dir: Option<PathBuf>,
     pub(crate) allows_commands: bool,
     pub(crate) is_server: bool,
     /// Whether the files set `connect.enabled` to false.
@@ -92,7 +100,6 @@ impl Reader {
 
     fn settings(&mut self) -> ConsulSettings {
         for (path, why) in [
-            ("ports.https", "the agent serves Consul's API without TLS, at the port for http"),
             ("ports.grpc", "the service mesh is not served"),
             ("ports.grpc_tls", "the service mesh is not served"),
             ("dns_config.a_record_limit", "an answer has as many records as fit"),
@@ -112,7 +119,12 @@ impl Reader {
         }
         let address_path = if self.get("advertise_addr").is_some() { "advertise_addr" } else { "bind_addr" };
         let domain = self.text_for("domain", "dns.domain").and_then(|domain| parse_domain(&domain).ok());
+        let (https, tls) = self.https().unwrap_or_default();
         ConsulSettings {
+            https,
+            tls,
+            acls: self.acls(),
+            data_dir: self.get("data_dir").map(|given| given.text.into()),
             name: self.text_for("node_name", "name"),
             // Consul 1.7.3 shows the datacenter in lower case.
             datacenter: self.text_for("datacenter", "datacenter").map(|name| name.to_ascii_lowercase()),
@@ -178,7 +190,7 @@ impl Reader {
     }
 
     /// Returns the addresses of the port that has this name in `ports` and `addresses`.
-    fn listeners(&mut self, name: &str, default_port: u16) -> Vec<SocketAddr> {
+    pub(super) fn listeners(&mut self, name: &str, default_port: u16) -> Vec<SocketAddr> {
         let mut port = default_port;
         if let Some(given) = self.get(&format!("ports.{name}")) {
             match given.text.parse::<i64>().map(|number| u16::try_from(number.max(0))) {

@@ -38,11 +38,14 @@ pub(super) fn open_listeners(config: &Config) -> Result<Vec<(Listener, ListenSoc
         let socket = listener::listen(address).map_err(|error| format!("listen.join = \"{address}\": {error}"))?;
         listeners.push((Listener::Rpc, socket.into()));
     }
-    let inherited = addresses_of(&listeners, Listener::Consul);
-    for address in to_open("listen.consul", config.consul_addresses(), &inherited, is_handed_over) {
-        let socket =
-            listener::listen_early(address).map_err(|error| format!("listen.consul = \"{address}\": {error}"))?;
-        listeners.push((Listener::Consul, socket.into()));
+    for (listener, key, configured) in [
+        (Listener::Consul, "listen.consul", config.consul_addresses()),
+        (Listener::ConsulHttps, "listen.consul_https", config.listen_consul_https.clone()),
+    ] {
+        for address in to_open(key, configured, &addresses_of(&listeners, listener), is_handed_over) {
+            let socket = listener::listen_early(address).map_err(|error| format!("{key} = \"{address}\": {error}"))?;
+            listeners.push((listener, socket.into()));
+        }
     }
     if let Some(path) = &config.listen_unix
         && listeners.iter().all(|(held, _)| *held != Listener::Local)
@@ -103,6 +106,7 @@ fn warn_of_kept_addresses(config: &Config, listeners: &[(Listener, ListenSocket)
             }
             (Listener::Http, _) => ("listen.http", is_at(config.listen_http)),
             (Listener::Consul, _) => ("listen.consul", config.consul_addresses().into_iter().any(is_at)),
+            (Listener::ConsulHttps, _) => ("listen.consul_https", config.listen_consul_https.iter().copied().any(is_at)),
             (Listener::Dns, _) if systemd::address_of(socket).is_ok_and(|at| at.port() == DNS_PORT) => continue,
             (Listener::Dns, _) => ("listen.dns", config.dns_addresses().into_iter().any(is_at)),
             _ => ("listen.rpc", is_at(config.listen_rpc) || config.listen_join.is_some_and(is_at)),
@@ -117,7 +121,7 @@ fn warn_of_kept_addresses(config: &Config, listeners: &[(Listener, ListenSocket)
 pub(super) fn addresses(listeners: &[(Listener, ListenSocket)]) -> Result<String, String> {
     let (rpc, http) = (address_of(listeners, Listener::Rpc)?, address_of(listeners, Listener::Http)?);
     let mut text = format!("rpc={rpc} http={http}");
-    for listener in [Listener::Consul, Listener::Dns] {
+    for listener in [Listener::Consul, Listener::ConsulHttps, Listener::Dns] {
         let name = systemd::name_of(listener);
         text.extend(addresses_of(listeners, listener).iter().map(|address| format!(" {name}={address}")));
     }

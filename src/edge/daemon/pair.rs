@@ -22,7 +22,8 @@ use super::{BAD_CONFIGURATION, LOG_TARGET, LOST, Listening, STOPPED, relay, repo
 
 /// The beginnings of the keys that only the agent gets, and of those that both halves get.
 const AGENT_KEYS: &str = "listen.consul listen.dns listen.unix consul.local_networks consul.token_file consul.ui dns. \
-                          node. relay. limits.consul_max_conns_per_client";
+                          node. relay. limits.consul_max_conns_per_client consul.cert_file consul.key_file \
+                          consul.client_ca_file";
 const SHARED_KEYS: &str = "consul.open consul.max_value_size limits.memory listen.http_origins rpc.";
 const AGENT_DEFAULTS: [&str; 6] = [
     "role=relay",

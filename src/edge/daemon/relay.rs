@@ -38,12 +38,13 @@ const LOG_TARGET: &str = "holdfast::edge::relay";
 
 /// Adds the node's setup to the relay's settings, if `[node]` is enabled. Returns the locked state directory.
 fn set_up_node(loaded: &mut LoadedConfig) -> Result<Option<StateDir>, String> {
-    let (Some(files), Ok(Some(relay))) = (&loaded.node, &mut loaded.relay) else { return Ok(None) };
+    let (Some(files), Ok(Some(relay))) = (&mut loaded.node, &mut loaded.relay) else { return Ok(None) };
     let node = &loaded.config.node;
     let wrong = |why: String| node.state_dir_error(&why);
     let predecessor = upgrade::is_successor().then(std::os::unix::process::parent_id);
     let state_dir = StateDir::open(&node.state_dir, predecessor).map_err(wrong)?;
     let identity = identity::load_or_create(&node.state_dir, &Fingerprint::of_this_machine()).map_err(wrong)?;
+    files.take_over(&loaded.config, &identity.id).map_err(wrong)?;
     let services = node.services.len() + node.consul.services.len();
     info!(target: LOG_TARGET, "node agent enabled: id={} services={services}", identity.id);
     let boot_id = files.boot_id(&node.state_dir).map_err(|error| wrong(error.to_string()))?;

@@ -49,6 +49,7 @@ pub(in crate::edge) fn settings(
         (true, None) => memory_limit::Share::Server,
         (true, Some(_)) => memory_limit::Share::Agent,
     };
+    let has_consul = listeners.iter().any(|(listener, _)| listener.is_consul());
     Ok(Settings {
         server_id,
         memory_bytes: memory_limit::effective(config.memory_bytes, thread_count(config.handler_threads), share),
@@ -61,9 +62,10 @@ pub(in crate::edge) fn settings(
         certificates: loaded.tls.policy.clone(),
         rpc_security: loaded.tls.rpc.clone(),
         http_security: loaded.tls.http.clone(),
+        consul_security: loaded.consul_security.clone(),
         http_names: own_names(config, [&rpc, &http]),
         config_json: config_json(config, &rpc, &http, config.acl_enabled).into(),
-        consul_host: address_of(listeners, Listener::Consul).map(|_| reachable_host(config, &rpc)).unwrap_or_default(),
+        consul_host: if has_consul { reachable_host(config, &rpc) } else { String::new() },
         dns_address: config.listen_dns.and_then(|first| match first.ip() {
             ip if ip.is_unspecified() => reachable_host(config, &rpc).parse().ok(),
             ip => Some(ip),

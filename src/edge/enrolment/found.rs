@@ -214,7 +214,7 @@ fn add_join_token(new: &mut Builder, role: EnrolledRole, server: &Credentials) -
         grants_profile: false,
     };
     let is_reusable = role == EnrolledRole::Agent;
-    let policy = is_reusable.then(|| agent_policy("default", &[], "default")).transpose()?;
+    let policy = is_reusable.then(|| agent_policy("default", &[], "default", false)).transpose()?;
     let record = JoinTokenRecord {
         digest: token.digest(),
         role,

@@ -275,6 +275,7 @@ impl Acceptor {
             Listener::Http => "HTTP",
             Listener::Local => "local",
             Listener::Consul => "Consul",
+            Listener::ConsulHttps => "Consul HTTPS",
             Listener::Dns => "DNS",
         }
     }

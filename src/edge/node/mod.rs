@@ -6,6 +6,7 @@
 mod background_file;
 mod command;
 pub(crate) mod exposure;
+pub(crate) mod from_consul;
 mod host_info;
 pub(crate) mod identity;
 mod maintenance;

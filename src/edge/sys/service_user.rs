@@ -106,6 +106,9 @@ impl ServiceUser {
             ("cluster.wrapping_key_file", &config.wrapping_key_file),
             ("dns.token_file", &config.dns_token_file),
             ("consul.token_file", &config.consul_token_file),
+            ("consul.cert_file", &config.consul_tls.cert_file),
+            ("consul.key_file", &config.consul_tls.key_file),
+            ("consul.client_ca_file", &config.consul_tls.client_ca_file),
         ];
         // A server runs without these files, and takes them once they appear.
         let public = [("tls.http_cert_file", &tls.https.cert_file), ("tls.http_key_file", &tls.https.key_file)];

@@ -161,11 +161,12 @@ impl Notifier {
 }
 
 /// The names of listeners, for sockets that others have opened (`FileDescriptorName=`).
-const NAMES: [(&str, Listener); 5] = [
+const NAMES: [(&str, Listener); 6] = [
     ("rpc", Listener::Rpc),
     ("http", Listener::Http),
     ("unix", Listener::Local),
     ("consul", Listener::Consul),
+    ("consul-https", Listener::ConsulHttps),
     ("dns", Listener::Dns),
 ];
 
@@ -186,7 +187,7 @@ pub(in crate::edge) fn socket_named(name: &str, descriptor: i32) -> Result<(List
             .map(ListenSocket::Udp)
             .or_else(|_| os::inherited_listener(descriptor).map(ListenSocket::Tcp)),
         Listener::Local => os::inherited_unix_listener(descriptor).map(ListenSocket::Unix),
-        Listener::Rpc | Listener::Http | Listener::Consul => os::inherited_listener(descriptor).map(ListenSocket::Tcp),
+        Listener::Rpc | Listener::Http | Listener::Consul | Listener::ConsulHttps => os::inherited_listener(descriptor).map(ListenSocket::Tcp),
     };
     let socket = socket.map_err(|error| format!("descriptor {descriptor} ({name}): {error}"))?;
     Ok((*listener, socket))

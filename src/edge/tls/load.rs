@@ -24,6 +24,7 @@ use crate::base::host::Host;
 use crate::base::secret;
 use crate::base::time::{WallTime, format_rfc3339};
 use crate::config::TlsConfig;
+use crate::config::consul::ConsulTls;
 use crate::conn::Security;
 use crate::conn::tls::{ExpiryWaiver, TlsClient, TlsServer};
 use crate::edge::storage::files::read_start;
@@ -106,6 +107,28 @@ pub fn load(config: &TlsConfig, region: &str, now: WallTime) -> Result<TlsMateri
     }
     material.fingerprint.copy_from_slice(digest.finish().as_ref());
     Ok(material)
+}
+
+/// Reads the files of `listen.consul_https`. They are apart from the others, so that their faults stop no renewal.
+///
+/// # Errors
+/// Every fault that prevents building the configuration.
+pub(crate) fn of_consul(config: &ConsulTls) -> Result<Security, Vec<Fault>> {
+    if config.cert_file.is_none() && config.key_file.is_none() {
+        return Ok(Security::default());
+    }
+    let ([cert_key, key_key, ca_key], mut faults) = (ConsulTls::KEYS, Vec::new());
+    let files = [&config.cert_file, &config.key_file];
+    let Some(own) = Identity::read([cert_key, key_key], files, &mut Context::new(&SHA256), &mut faults) else {
+        return Err(faults);
+    };
+    let verifier = config.client_ca_file.as_deref().map(|file| {
+        let trust = Trust::new(file, read(ca_key, file, None, pem::authorities)?, Vec::new(), None)?;
+        trust.of_clients(ClientAuth::Required)
+    });
+    let verifier = verifier.transpose().map_err(|fault| vec![Fault { key: ca_key, ..fault }])?;
+    let tls = own.server(verifier).map_err(|fault| vec![fault])?;
+    Ok(Security { tls: Some(Arc::new(tls)), require_tls: true, ..Security::default() })
 }
 
 /// The contents of all TLS files.

@@ -13,6 +13,7 @@ use crate::config::consul::ConsulSources;
 use crate::config::node::NodeConfig;
 use crate::config::node::consul::ConsulFiles;
 use crate::config::{Config, Overrides, RelayConfig};
+use crate::conn::Security;
 use crate::server::io::{HeldCertificate, NodeSetup, Relay, Reload, Token};
 
 use super::inbox::{InboxMessage, InboxSender};
@@ -67,6 +68,8 @@ pub struct LoadedConfig {
     pub config: Config,
     /// Certificates and keys.
     pub tls: TlsMaterial,
+    /// The TLS settings of `listen.consul_https`.
+    pub(in crate::edge) consul_security: Security,
     /// The settings of a relay, or the reason why its token cannot be read.
     pub relay: Result<Option<Relay>, String>,
     /// The files and host information that the node agent needs; `None` unless it is enabled.
@@ -231,6 +234,7 @@ impl ConfigSource {
         // The record is written last, so the certificate that is read after it is at least as new.
         let record = config.tls.enrolment_dir.as_deref().map(Record::read).transpose().map_err(|why| vec![why])?;
         let tls = tls::load::load(&config.tls, region, clock::wall()).map_err(|faults| lines(&faults))?;
+        let consul_security = tls::load::of_consul(&config.consul_tls).map_err(|faults| lines(&faults))?;
         let enrolment = record.map(|record| record.held(&tls));
         let mut relay = config.relay.as_ref().map(relay_settings).transpose();
         if let (Ok(Some(relay)), Some(held)) = (&mut relay, &enrolment) {
@@ -245,7 +249,7 @@ impl ConfigSource {
         let dns_token = token("dns.token_file", &config.dns_token_file, &config.given.dns)?;
         let consul_token = token("consul.token_file", &config.consul_token_file, &config.given.consul)?;
         let initial_token = token("acl.initial_token_file", &config.initial_token_file, &config.given.initial)?;
-        Ok(LoadedConfig { config, tls, relay, node, dns_token, consul_token, initial_token, enrolment })
+        Ok(LoadedConfig { config, tls, consul_security, relay, node, dns_token, consul_token, initial_token, enrolment })
     }
 }
 
@@ -415,6 +419,7 @@ impl Reloader {
         let reload = Reload {
             rpc_security: new.tls.rpc.clone(),
             http_security: new.tls.http.clone(),
+            consul_security: new.consul_security,
             verify_tls_names: new.config.tls.checks_names(),
             certificates: new.tls.policy.clone(),
             tls_changed: new.tls.fingerprint != self.in_force.tls.fingerprint,
@@ -435,6 +440,7 @@ impl Reloader {
         // The reloadable settings are copied; any remaining difference needs a restart.
         let mut rest = self.in_force.config.clone();
         rest.tls = new.config.tls.clone();
+        rest.consul_tls.clone_from(&new.config.consul_tls);
         rest.log_filter.clone_from(&new.config.log_filter);
         rest.placeholders.clone_from(&new.config.placeholders);
         rest.rpc_max_conns_per_client = new.config.rpc_max_conns_per_client;

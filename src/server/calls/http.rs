@@ -82,8 +82,8 @@ impl StreamContext<'_> {
         }
         self.conns.fill_http_info(conn, &mut self.http.info);
         let is_consul = self.http.info.is_consul && !paths::is_for_page(&request, &self.http.info);
-        let HttpInfo { has_node, is_loopback, is_in_local_network, .. } = self.http.info;
-        if is_consul && has_node && (is_loopback || is_in_local_network) {
+        let HttpInfo { has_node, is_loopback, is_in_local_network, is_local_with_tls, .. } = self.http.info;
+        if is_consul && has_node && (is_loopback || is_in_local_network || is_local_with_tls) {
             self.http.registrations.on_request(conn, &request);
         }
         let token = self.guarded(conn, |info| paths::token_to_verify(&request, info))?;

@@ -33,14 +33,14 @@ const fn option_of(listener: Listener) -> &'static str {
     match listener {
         Listener::Rpc | Listener::Local => "limits.rpc_max_conns_per_client",
         Listener::Http => "limits.http_max_conns_per_client",
-        Listener::Consul | Listener::Dns => "limits.consul_max_conns_per_client",
+        Listener::Consul | Listener::ConsulHttps | Listener::Dns => "limits.consul_max_conns_per_client",
     }
 }
 
 /// Returns the response to a connection over a limit, if its listener sends one.
 fn too_many(listener: Listener) -> Option<Vec<u8>> {
     match listener {
-        Listener::Rpc | Listener::Local | Listener::Dns => None,
+        Listener::Rpc | Listener::Local | Listener::Dns | Listener::ConsulHttps => None,
         Listener::Http => Some(bare_reply(429, TOO_MANY_TEXT)),
         // Patroni retries a 500, and demotes its primary after a 429.
         Listener::Consul => Some(bare_reply(500, TOO_MANY_TEXT)),
@@ -52,7 +52,7 @@ impl Connections {
         match listener {
             Listener::Rpc | Listener::Local => &mut self.rpc_counts,
             Listener::Http => &mut self.http_counts,
-            Listener::Consul | Listener::Dns => &mut self.consul_counts,
+            Listener::Consul | Listener::ConsulHttps | Listener::Dns => &mut self.consul_counts,
         }
     }
 
@@ -61,14 +61,14 @@ impl Connections {
         match listener {
             Listener::Rpc | Listener::Local | Listener::Dns => None,
             Listener::Http => Some(&mut self.http_over_limit),
-            Listener::Consul => Some(&mut self.consul_over_limit),
+            Listener::Consul | Listener::ConsulHttps => Some(&mut self.consul_over_limit),
         }
     }
 
     fn count_accepted(outputs: &mut Outputs, listener: Listener) {
         outputs.metrics.count(match listener {
             Listener::Rpc | Listener::Local => Id::RpcAcceptConn,
-            Listener::Http | Listener::Consul => Id::HttpAcceptConn,
+            Listener::Http | Listener::Consul | Listener::ConsulHttps => Id::HttpAcceptConn,
             Listener::Dns => return,
         });
     }
@@ -108,6 +108,10 @@ impl Connections {
                 ConnInfo::new(ConnOrigin::Accepted(listener), peer, None),
             );
         }
+        // A reload may have removed the certificate, while the socket stays until a restart.
+        if listener == Listener::ConsulHttps && settings.consul_security.tls.is_none() {
+            return self.table.refuse(id, None);
+        }
         let proxied = settings.proxy_protocol_from.iter().any(|network| network.contains(peer.ip()));
         let mut place = if proxied { ClientKey::Unnamed(peer.ip()) } else { ClientKey::Address(peer.ip()) };
         if !self.counts(listener).enter(&place) && !self.admit_over_limit(now, outputs, id, listener, &mut place) {
@@ -115,8 +119,12 @@ impl Connections {
             return self.table.refuse(id, too_many(listener));
         }
         let limits = self.limits();
-        let is_http = matches!(listener, Listener::Http | Listener::Consul);
-        let security = if is_http { &settings.http_security } else { &settings.rpc_security };
+        let is_http = listener == Listener::Http || listener.is_consul();
+        let security = match listener {
+            Listener::ConsulHttps => &settings.consul_security,
+            _ if is_http => &settings.http_security,
+            _ => &settings.rpc_security,
+        };
         let mut conn = match (proxied, is_http) {
             (true, _) => Conn::accept_proxied(now, limits, security, is_http),
             (false, true) => Conn::accept_http(now, limits, security),
@@ -128,7 +136,7 @@ impl Connections {
         if self.is_draining {
             conn.drain(now);
         }
-        let is_in_local_network = listener == Listener::Consul
+        let is_in_local_network = listener.is_consul()
             && !proxied
             && (settings.like_consul.is_open
                 || settings.local_networks.iter().any(|network| network.contains(peer.ip())));
@@ -170,6 +178,8 @@ impl Connections {
         certificate: Option<&PeerCertificate>,
     ) {
         let Some(info) = self.info_mut(id) else { return };
+        // The names that Consul's CA has signed grant no role here.
+        let certificate = certificate.filter(|_| info.via != ConnOrigin::Accepted(Listener::ConsulHttps));
         let tls_names = certificate.map(|certificate| certificate.names.clone());
         let provenance = Provenance { certificates: certificate.map(PeerCertificate::ids), ..Provenance::default() };
         info.caller = Arc::new(Caller { tls_names, provenance, ..(*info.caller).clone() });
@@ -296,7 +306,12 @@ impl Connections {
     /// Replaces the details of the previous request's connection with those of this one.
     pub(in crate::server) fn fill_http_info(&mut self, id: ConnId, http: &mut HttpInfo) {
         let found = self.table.get(id);
-        http.is_consul = found.as_ref().is_some_and(|(_, info)| info.via == ConnOrigin::Accepted(Listener::Consul));
+        let info = found.as_ref().map(|(_, info)| info);
+        http.is_consul = info.is_some_and(|info| matches!(info.via, ConnOrigin::Accepted(it) if it.is_consul()));
+        http.is_local_with_tls = info.is_some_and(|info| {
+            info.via == ConnOrigin::Accepted(Listener::ConsulHttps)
+                && (info.is_in_local_network || info.peer.ip().to_canonical().is_loopback())
+        });
         // With TLS, the certificate already tells a browser which server it has reached.
         let plain = found.filter(|(conn, _)| !conn.is_tls());
         (http.is_loopback, http.is_in_local_network) = plain.map_or((false, false), |(_, info)| {
@@ -348,7 +363,7 @@ impl Connections {
     ) {
         let (cause, rejected) = match listener {
             Listener::Rpc | Listener::Local => (Cause::RpcCrowded, Id::RpcRejectConn),
-            Listener::Http | Listener::Consul | Listener::Dns => (Cause::HttpCrowded, Id::HttpRejectConn),
+            Listener::Http | Listener::Consul | Listener::ConsulHttps | Listener::Dns => (Cause::HttpCrowded, Id::HttpRejectConn),
         };
         outputs.metrics.count(rejected);
         let (limit, key) = (self.counts(listener).limit_of(place), place.to_string());

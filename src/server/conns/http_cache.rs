@@ -43,6 +43,7 @@ impl HttpState {
                 visitors: Arc::new(visitors),
                 is_loopback: false,
                 is_in_local_network: false,
+                is_local_with_tls: false,
                 ui,
                 fronts_nomad: false,
                 is_consul: false,

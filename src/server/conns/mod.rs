@@ -375,6 +375,7 @@ impl Connections {
             let (peer, via) = (info.peer, info.via.clone());
             let security = match via {
                 ConnOrigin::Accepted(Listener::Http | Listener::Consul) => &settings.http_security,
+                ConnOrigin::Accepted(Listener::ConsulHttps) => &settings.consul_security,
                 _ => &settings.rpc_security,
             };
             let revoked = match (&certificate, &security.tls) {

@@ -171,7 +171,7 @@ impl Server {
             self.calls.fail(id, with_status(status, text));
         } else {
             self.budget.attribute_refusal(context!(self, now), conn, text);
-            let is_consul = self.conns.via(conn) == Some(ConnOrigin::Accepted(Listener::Consul));
+            let is_consul = matches!(self.conns.via(conn), Some(ConnOrigin::Accepted(it)) if it.is_consul());
             self.stream_context(now).1.send_dated(conn, &text_reply(if is_consul { 500 } else { status }, text));
         }
     }

@@ -248,6 +248,7 @@ impl Server {
         self.conns.set_limits(&reload);
         self.settings.rpc_security = reload.rpc_security;
         self.settings.http_security = reload.http_security;
+        self.settings.consul_security = reload.consul_security;
         let verify_tls_names = reload.verify_tls_names;
         let proxies = reload.proxy_protocol_from.as_slice().into();
         self.ctx.server = Arc::new(ServerInfo { verify_tls_names, proxies, ..ServerInfo::clone(&self.ctx.server) });

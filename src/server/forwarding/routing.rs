@@ -160,7 +160,16 @@ impl Forwarding {
             && self.leaderless_since.is_some_and(|since| {
                 cx.now.since(since.min(active.retries.wait(cx.now))) < holding::timeout_of(active, cx.settings) / 2
             });
-        match route(served, &active.fields, &cx.settings.region, known) {
+        let mut decision = route(served, &active.fields, &cx.settings.region, known);
+        // Only a replica that has caught up can tell an index that is ahead of the leader's from its own lag.
+        if decision == Decision::Here
+            && holding::is_ahead(active, cx.current_state, cx.ctx)
+            && (known.here || has_live_leader())
+            && !cx.shutdown.is_draining()
+        {
+            decision = Decision::HereOnceCaughtUp;
+        }
+        match decision {
             Decision::Here | Decision::HereOnceCaughtUp if skips_replica && has_live_leader() => {
                 self.forward_to_leader(cx, id)
             }

@@ -59,6 +59,15 @@ pub enum Listener {
     Consul,
     /// The DNS port, which has a TCP and a UDP socket.
     Dns,
+    /// The port for Consul's API over TLS, which has a certificate of its own.
+    ConsulHttps,
+}
+
+impl Listener {
+    /// Whether the listener serves Consul's API.
+    pub(crate) fn is_consul(self) -> bool {
+        matches!(self, Listener::Consul | Listener::ConsulHttps)
+    }
 }
 
 /// An event that the I/O layer passes to the server.
@@ -261,6 +270,8 @@ pub struct Reload {
     pub rpc_security: Security,
     /// HTTP listener.
     pub http_security: Security,
+    /// The listener of `listen.consul_https`.
+    pub consul_security: Security,
     /// Whether certificates' names are to be checked.
     pub verify_tls_names: bool,
     /// Rules for the certificates of callers whose calls are forwarded.

@@ -137,6 +137,8 @@ pub struct Settings {
     pub rpc_security: Security,
     /// TLS settings of the HTTP listener.
     pub http_security: Security,
+    /// TLS settings of `listen.consul_https`.
+    pub consul_security: Security,
     /// Whether certificates' names are checked for methods.
     pub verify_tls_names: bool,
     /// Rules for the certificates of callers whose calls are forwarded.
@@ -318,6 +320,7 @@ impl Settings {
             certificates: CertificatePolicy::default(),
             rpc_security: Security::default(),
             http_security: Security::default(),
+            consul_security: Security::default(),
             http_names: Vec::new(),
             config_json: "{}".into(),
         }

@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use crate::api::Access;
+use arc_swap::ArcSwap;
+
+use crate::api::{Access, Ctx};
+use crate::state::State;
+use crate::wire::body::catalog::CATALOG;
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::consensus;
@@ -52,6 +56,16 @@ pub(in crate::server) fn hold(cx: &mut ServerContext<'_>, id: CallId, known: Rou
     Next::Wait
 }
 
+/// Whether a call is a blocking query of Consul's API whose index this replica has never given out.
+pub(in crate::server) fn is_ahead(active: &ActiveCall, state: &ArcSwap<State>, ctx: &Ctx) -> bool {
+    let (index, name) = (active.fields.min_query_index, active.query.method.name);
+    // An empty state replies with 1, and the indexes around a loss of the database have replies of their own.
+    index > 1
+        && (name == CATALOG || name.starts_with("Holdfast.KV"))
+        && index > state.load().api_index().0
+        && ctx.skipped_indexes.iter().all(|skipped| !(skipped.start..=skipped.end).contains(&index))
+}
+
 /// Requests a read index, so that the call runs once this replica has applied everything committed so far.
 pub(in crate::server) fn catch_up(cx: &mut ServerContext<'_>, id: CallId) -> Next {
     let (leader, draining) = (cx.leader.view(), cx.shutdown.is_draining());
@@ -80,5 +94,7 @@ pub(in crate::server) fn on_read_ready(cx: &mut ServerContext<'_>, id: CallId, o
     }
     active.retries.start_anew();
     active.caught_up = true;
+    // No change would reach such an index, so the caller has it from Consul.
+    active.last_run |= is_ahead(active, cx.current_state, cx.ctx);
     Next::Run
 }

@@ -109,6 +109,7 @@ impl Process {
         let reload = Reload {
             rpc_security: settings.rpc_security,
             http_security: settings.http_security,
+            consul_security: settings.consul_security,
             verify_tls_names: settings.verify_tls_names,
             certificates: settings.certificates,
             tls_changed: false,

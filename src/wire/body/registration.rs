@@ -14,6 +14,8 @@ use crate::wire_structs;
 use super::query::QueryOptions;
 
 pub(crate) const AGENT_SERVICE: &str = "Holdfast.AgentService";
+/// Maximum length of an instance's token. Without ACLs any text is accepted, and every publication repeats it.
+pub(crate) const TOKEN_BYTES_MAX: usize = 1024;
 
 /// The values of [`AgentServiceRequest::action`].
 pub(crate) mod action {

@@ -58,7 +58,7 @@ pub(super) fn update(object: &mut Object<'_>) -> Parsed<(CheckStatus, String)> {
     Ok((object.status()?.ok_or("Status is needed")?, object.text("Output")?))
 }
 
-fn cut(mut text: String, bytes_max: usize) -> String {
+pub(super) fn cut(mut text: String, bytes_max: usize) -> String {
     text.truncate(text.floor_char_boundary(bytes_max));
     text
 }

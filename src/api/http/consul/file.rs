@@ -8,7 +8,7 @@ use crate::base::service::{
 };
 use crate::config::check_command;
 use crate::config::node::consul::{Part, Parts};
-use crate::wire::body::registration::{RegisteredCheck, Registration};
+use crate::wire::body::registration::{RegisteredCheck, Registration, TOKEN_BYTES_MAX};
 use crate::wire::hcl::{self, Item, Value};
 
 use super::registration::{self, Object, Parsed, normalized};
@@ -169,7 +169,11 @@ impl File<'_> {
             for name in ["Proxy", "Connect", "Check", "Checks", "Ports", "SocketPath", "Locality"] {
                 object.take(name);
             }
-            registration::service(object).map(|it| Registration { port: default_port.unwrap_or(it.port), ..it })
+            let token = object.text("Token")?;
+            if token.len() > TOKEN_BYTES_MAX {
+                return Err(format!("Token has at most {TOKEN_BYTES_MAX} bytes"));
+            }
+            registration::service(object).map(|it| Registration { port: default_port.unwrap_or(it.port), token, ..it })
         });
         let registration = registration.map_err(|why| self.error_in(block, &why))?;
         lost.extend(losses::of_service(&fields, &registration));

@@ -57,6 +57,15 @@ impl ConsulAgent {
 }
 
 impl ConsulRequest<'_> {
+    /// Answers `agent/metrics` as `/v1/metrics`. Consul also takes the media types that Prometheus asks for as a format.
+    pub(super) fn metrics(&self) -> PlanResult {
+        self.only("GET")?;
+        let accepted = self.request.header("accept").unwrap_or_default().replace(' ', "");
+        let is_scraper = ["application/openmetrics-text", "text/plain;version=0.0.4"].iter().any(|it| accepted.contains(it));
+        let prometheus = is_scraper || self.query.get("format") == Some("prometheus");
+        Ok(Plan::Metrics { prometheus, pretty: self.query.has("pretty") })
+    }
+
     /// Answers `agent/self`, which needs no token. `consul lock` reads the name, Patroni the least TTL, and Vault
     /// without `api_addr` the address.
     ///

@@ -8,13 +8,12 @@ use crate::wire::body::registration::Registration;
 
 use super::registration::{is_absent, normalized};
 
-const TOKEN: &str = "the agent publishes with its own token, which must permit this; see holdfast-agent(7)";
+const TOKEN: &str = "a check is published with the token of the agent or of its service; see holdfast-agent(7)";
 
 /// A field, whether its value is lost, and the consequence.
 type Rule = (&'static str, fn(&Value) -> bool, &'static str);
 
-const OF_SERVICE: [Rule; 5] = [
-    ("token", |_| true, TOKEN),
+const OF_SERVICE: [Rule; 4] = [
     ("socket_path", |_| true, "a service has no Unix socket, so lookups give the node's address without a port"),
     ("locality", |_| true, "no lookup prefers near instances"),
     ("enable_tag_override", |_| true, "only this file sets the tags, and catalog/register cannot change them"),

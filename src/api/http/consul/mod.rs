@@ -13,6 +13,7 @@ mod losses;
 mod paths;
 mod registration;
 mod render;
+mod stored;
 
 use crate::api::cost::SMALL_BODY_BYTES;
 use crate::api::kv::write::too_large;
@@ -33,6 +34,7 @@ pub(super) use self::paths::at_wrong_port;
 pub(crate) use self::paths::unserved_route;
 pub use self::render::ConsulRendering;
 pub(super) use self::render::{body, error};
+pub(crate) use self::stored::{StoredCheck, stored_check, stored_service};
 use super::arguments::ReadOptions;
 use super::query::{Query, bearer_token, parse_uint, percent_decode};
 use super::reply::{Refusal, refusal, text_reply};
@@ -63,6 +65,7 @@ pub(super) fn plan(request: &HttpRequest, info: &HttpInfo, reads_body: bool) -> 
         ("session", rest) => ask.checked()?.session(rest),
         ("txn", "") => ask.checked()?.txn(),
         ("agent", "self") => ask.agent_self(),
+        ("agent", "metrics") => ask.metrics(),
         ("agent", "members") => ask.checked()?.members(),
         ("operator", "raft/configuration") => ask.checked()?.raft_configuration(),
         ("agent", rest) => ask.checked()?.agent(rest),
@@ -131,8 +134,9 @@ impl<'a> ConsulRequest<'a> {
 
     fn token(&self) -> String {
         let token = token_in(self.request, &self.query);
+        let HttpInfo { is_loopback, is_in_local_network, is_local_with_tls, .. } = *self.info;
         let is_local =
-            || (self.info.is_loopback || self.info.is_in_local_network) && !super::probes::is_probe(self.request);
+            || (is_loopback || is_in_local_network || is_local_with_tls) && !super::probes::is_probe(self.request);
         if token.is_empty() && is_local() { self.info.consul_token.0.clone() } else { token }
     }
 

@@ -21,7 +21,7 @@ use super::Join;
 /// Time limit for one call to this machine's process.
 const CALL_WAIT: Duration = Duration::from_secs(3);
 
-fn query(held: &Credentials, secret: &str) -> QueryOptions {
+pub(super) fn query(held: &Credentials, secret: &str) -> QueryOptions {
     QueryOptions { region: held.record.region.clone(), auth_token: secret.to_owned(), ..QueryOptions::default() }
 }
 
@@ -107,7 +107,7 @@ impl Join<'_> {
     }
 }
 
-fn servers_of(held: &Credentials) -> Result<Client, Failure> {
+pub(super) fn servers_of(held: &Credentials) -> Result<Client, Failure> {
     let tls = Some(profile_use::tls_settings(held)?);
     Ok(Client::new(Settings { tls, waits_for_leader: false, ..Settings::new(held.record.servers.join(",")) }))
 }

@@ -12,6 +12,7 @@ use crate::cli::args::JoinArgs;
 use crate::cli::enrolment::agent_settings::{AgentSettings, DEFAULT_DATACENTER};
 use crate::cli::enrolment::machine::{ConsulPort, Machine, Plan};
 use crate::cli::{Failure, output};
+use crate::config::consul::ConsulTls;
 use crate::config::node::consul::Fate;
 use crate::console::log_line;
 use crate::edge::consul::values::{ConsulSettings, Loss};
@@ -19,14 +20,16 @@ use crate::edge::enrolment::store::Credentials;
 use crate::edge::net::own_address::{machine_addresses, route_source};
 use crate::edge::node::services_dir;
 
+use super::handover::Inheritance;
+
 /// Consul's settings, and the command line that they complete.
 pub(super) struct TakeOver {
     /// The arguments, with Consul's name of the node unless they have one.
     pub(super) args: JoinArgs,
     /// Whether the name is from Consul's files.
     has_consuls_name: bool,
-    dir: PathBuf,
-    consul: ConsulSettings,
+    pub(super) dir: PathBuf,
+    pub(super) consul: ConsulSettings,
     warnings: Vec<String>,
 }
 
@@ -104,7 +107,7 @@ impl TakeOver {
         };
         let given = self.args.local_networks.iter().map(|text| parse(text)).collect::<Result<Vec<_>, _>>()?;
         let mut networks = if given.is_empty() { present.to_vec() } else { given };
-        let open: Vec<IpAddr> = self.consul.http.iter().map(SocketAddr::ip).filter(|ip| !ip.is_loopback()).collect();
+        let open: Vec<IpAddr> = self.consul.http.iter().chain(&self.consul.https).map(SocketAddr::ip).filter(|ip| !ip.is_loopback()).collect();
         let has_wildcard = open.iter().any(IpAddr::is_unspecified);
         // Many IPv6 addresses are temporary.
         for own in machine_addresses().into_iter().filter(|own| open.contains(own) || (has_wildcard && own.is_ipv4())) {
@@ -113,7 +116,7 @@ impl TakeOver {
             }
         }
         if !open.is_empty() && self.args.local_networks.is_empty() && present.is_empty() {
-            let text = "containers and other machines find no service through Consul's API without a token of holdfast; \
+            let text = "containers and other machines find no service through Consul's API without a token; \
                         --local-networks lets them in as local programs";
             warnings.push(text.to_owned());
         }
@@ -130,7 +133,7 @@ impl TakeOver {
         kept: Option<&Credentials>,
         (region, servers): (&str, &[String]),
         plan: &mut Plan,
-    ) -> Result<(), Failure> {
+    ) -> Result<Inheritance, Failure> {
         if let Some(name) = kept.map(|it| &it.record.name).filter(|name| self.has_consuls_name && **name != plan.name) {
             return Err(Failure::Other(output::clean(&format!(
                 "this machine is enrolled as {name}, but Consul's node_name is {}; keep the former with --name {}, or \
@@ -144,6 +147,9 @@ impl TakeOver {
             machine.further_addresses(plan, port, addresses, self.args.side_by_side, &mut warnings)
         };
         let (http, dns) = (further(ConsulPort::Http, &consul.http)?, further(ConsulPort::Dns, &consul.dns)?);
+        let https = further(ConsulPort::Https, &consul.https)?;
+        let tls = self.certificate(machine, &plan.agent, &mut warnings)?;
+        let inherited = Inheritance::read(machine, self, kept.is_some(), plan, &mut warnings)?;
         let local_networks = match machine.is_edited() && self.args.local_networks.is_empty() {
             true => plan.agent.local_networks.clone(),
             false => self.local_networks(&plan.agent.local_networks, &mut warnings)?,
@@ -162,6 +168,9 @@ impl TakeOver {
             command_user: plan.agent.command_user.clone(),
             local_networks,
             consul: http,
+            https,
+            tls,
+            lent: inherited.lent(machine, &plan.agent),
             dns,
         };
         if self.args.side_by_side && machine.is_edited() {
@@ -173,7 +182,27 @@ impl TakeOver {
         machine.check_default_services(&self.dir)?;
         warnings.extend(machine.check_services(plan, region)?);
         warnings.iter().for_each(|text| log_line(&format!("warning: {}", output::clean(text))));
-        Ok(())
+        Ok(inherited)
+    }
+
+    /// Returns the files of the HTTPS port. Side by side they stay as they are, and a fault is only a warning.
+    fn certificate(
+        &self,
+        machine: &Machine,
+        present: &AgentSettings,
+        warnings: &mut Vec<String>,
+    ) -> Result<ConsulTls, Failure> {
+        let ConsulSettings { tls, http, .. } = &self.consul;
+        match machine.check_certificate(tls) {
+            Err(Failure::Other(why) | Failure::Usage(why)) if self.args.side_by_side => warnings.push(why),
+            checked => checked?,
+        }
+        if tls.client_ca_file.is_some() && http.is_empty() {
+            let text = "the HTTPS port demands certificates as before, but the agent's own port in listen.consul serves \
+                        this machine's programs without one";
+            warnings.push(text.to_owned());
+        }
+        Ok(if self.args.side_by_side { &present.tls } else { tls }.clone())
     }
 }
 

@@ -6,6 +6,7 @@
 mod checks;
 mod comparison;
 mod from_consul;
+mod handover;
 mod new_key;
 mod permissions;
 
@@ -70,10 +71,9 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
     let mut plan = machine.plan(&args.machine, region)?;
     let listens_on_link = resolver::needs_link_listener(args, &machine, &plan);
     plan.agent.dns.retain(|address| address.ip() != LINK_ADDRESS || machine.is_edited());
-    if let Some(take_over) = &take_over {
-        let servers = kept.map(|kept| &kept.record.servers).or(token.as_ref().map(|token| &token.servers));
-        take_over.apply(&machine, kept, (region, servers.map_or(&[], Vec::as_slice)), &mut plan)?;
-    }
+    let servers = kept.map(|kept| &kept.record.servers).or(token.as_ref().map(|token| &token.servers));
+    let cluster = (region.as_str(), servers.map_or(&[][..], Vec::as_slice));
+    let inherited = take_over.as_ref().map(|it| it.apply(&machine, kept, cluster, &mut plan)).transpose()?;
     if listens_on_link {
         resolver::add_link_listener(&mut plan);
     }
@@ -85,6 +85,8 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
     }
     machine.make_directories()?;
 
+    let has_new_tokens = inherited.as_ref().map_or(Ok(false), |it| it.prepare(&machine))?;
+
     let mut join = Join { args, token, machine, plan };
     join.remove_copied_profile()?;
     let current = kept.map(|kept| join.compare(kept)).transpose()?.flatten();
@@ -94,6 +96,7 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, args: &JoinArg
         None => (join.set_up(&server, stored.as_ref())?, true),
     };
     join.remove_pending()?;
+    let has_changed = inherited.map_or(Ok(false), |it| it.finish(&join, &held, has_new_tokens))? || has_changed;
     // The agent starts even if its machine gets no profile.
     let settled = if is_server { Ok(false) } else { join.settle_profile(&held, is_repair) };
     let has_changed = join.machine.fit_sandbox(&join.plan)? || has_changed || join.machine.needs_start();

@@ -6,8 +6,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::base::suggest::{shell_path, shell_word};
-use crate::cli::enrolment::agent_settings::AgentSettings;
+use crate::cli::enrolment::agent_settings::{AgentSettings, LENT_KEYS, Lent};
 use crate::cli::{Failure, output};
+use crate::config::consul::ConsulTls;
+use crate::edge::tls::load;
 use crate::config::{Config, Overrides};
 use crate::edge::consul::values::quoted;
 use crate::edge::node::services_dir;
@@ -47,6 +49,19 @@ impl Machine {
     pub(in crate::cli::enrolment) fn list_for_agent(&self, dir: &Path) -> Result<Vec<PathBuf>, Failure> {
         let paths = services_dir::list(dir).map_err(|error| self.unreadable(dir, dir, &error))?;
         let needed = [dir].into_iter().chain(paths.iter().map(PathBuf::as_path).filter(|path| is_read(path)));
+        self.check_readable(needed).map(|()| paths.clone())
+    }
+
+    /// Checks that the agent will be able to serve HTTPS with these files.
+    pub(in crate::cli::enrolment) fn check_certificate(&self, tls: &ConsulTls) -> Result<(), Failure> {
+        self.check_readable(tls.files().map(|(_, file)| file))?;
+        self.as_agent(|| load::of_consul(tls))?.map(drop).map_err(|faults| {
+            Failure::Other(output::clean(&faults.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")))
+        })
+    }
+
+    /// Checks that neither its user nor its sandbox keeps the agent from reading these files and directories.
+    fn check_readable<'a>(&self, needed: impl Iterator<Item = &'a Path>) -> Result<(), Failure> {
         let resolve = |path| fs::canonicalize(path).map_err(|error| self.unreadable(path, path, &error));
         let needed = needed.map(|path| Ok((path, resolve(path)?))).collect::<Result<Vec<_>, Failure>>()?;
         if let Some(unit) = self.unit {
@@ -71,8 +86,7 @@ impl Machine {
                 opened.err().map(|error| (*path, obstacle(path, resolved), error))
             })
         })?;
-        refused.map_or(Ok(()), |(path, obstacle, error)| Err(self.unreadable(path, &obstacle, &error)))?;
-        Ok(paths)
+        refused.map_or(Ok(()), |(path, obstacle, error)| Err(self.unreadable(path, &obstacle, &error)))
     }
 
     /// Returns the failure to read `path`, with the remedy for the file or the directory that is in the way.
@@ -117,7 +131,21 @@ impl Machine {
         if let Some(dir) = wanted.services_dir.as_ref().filter(|_| wanted.services_dir != present.services_dir) {
             missing.push(format!("node.services_dir = {}", quoted(&dir.to_string_lossy())));
         }
-        let lists = [("consul", &wanted.consul, old.consul_addresses()), ("dns", &wanted.dns, old.dns_addresses())];
+        for (key, (wanted, present)) in LENT_KEYS.into_iter().zip(wanted.lent.iter().zip(&present.lent)) {
+            match wanted {
+                Lent::File(file) if wanted != present => missing.push(format!(
+                    "{key} = {} (join again before the restart, which writes that file)",
+                    quoted(&file.to_string_lossy())
+                )),
+                Lent::Anonymous if wanted != present => missing.push(format!("no {key}")),
+                _ => {}
+            }
+        }
+        let lists = [
+            ("consul", &wanted.consul, old.consul_addresses()),
+            ("consul_https", &wanted.https, old.listen_consul_https.clone()),
+            ("dns", &wanted.dns, old.dns_addresses()),
+        ];
         for (key, wanted, present) in lists {
             // The editor chooses the addresses, and may have listed some in place of a wildcard.
             let absent = wanted.iter().filter(|address| present.iter().all(|it| it.port() != address.port()));

@@ -14,13 +14,18 @@ const UNPRIVILEGED_PORT: u16 = 1024;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::cli::enrolment) enum ConsulPort {
     Http,
+    Https,
     Dns,
 }
 
 impl ConsulPort {
-    /// Returns the port's name in `[listen]` and in its socket unit.
+    /// Returns the port's name in its socket unit.
     fn name(self) -> &'static str {
-        if self == ConsulPort::Http { "consul" } else { "dns" }
+        match self {
+            ConsulPort::Http => "consul",
+            ConsulPort::Https => "consul-https",
+            ConsulPort::Dns => "dns",
+        }
     }
 
     fn bind(self, address: SocketAddr) -> io::Result<()> {
@@ -44,6 +49,7 @@ impl Machine {
     ) -> Result<Vec<SocketAddr>, Failure> {
         let (own, present) = match port {
             ConsulPort::Http => (plan.listen.get(2), &plan.agent.consul),
+            ConsulPort::Https => (None, &plan.agent.https),
             ConsulPort::Dns => (plan.listen.get(3), &plan.agent.dns),
         };
         let wanted = of_consul.iter().copied().filter(|address| Some(address) != own).collect();
@@ -67,7 +73,7 @@ impl Machine {
         let of_unit = self.unit.map(|unit| unit.socket_addresses(&format!("-{}", port.name()))).unwrap_or_default();
         let running = self.config.as_ref().filter(|_| self.is_running());
         let held =
-            running.map(|config| [config.consul_addresses(), config.dns_addresses()].concat()).unwrap_or_default();
+            running.map(|config| [config.consul_addresses(), config.listen_consul_https.clone(), config.dns_addresses()].concat()).unwrap_or_default();
         let mut further = Vec::new();
         for address in wanted.into_iter().filter(|address| !of_unit.contains(address)) {
             let remedy = if address.ip().is_unspecified() { "replace the unit's addresses" } else { "add it" };

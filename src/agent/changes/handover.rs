@@ -1,0 +1,129 @@
+//! Adds what programs had registered with Consul's agent to this agent's saved state, by the rules of their requests.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Draft, edits};
+use crate::agent::formats::{definition_of, registration_of};
+use crate::agent::io::{Registrations, SavedTtl};
+use crate::base::service::{CheckDefinition, CheckStatus, Definition, Maintenance, OUTPUT_BYTES_MAX, Usage};
+use crate::wire::body::query::QueryOptions;
+use crate::wire::body::registration::{AgentServiceRequest, Registration, ServiceRights, action};
+use crate::wire::class::split_status;
+
+/// The registrations of Consul's agent. There is no `Debug`, because they contain tokens.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Handover {
+    /// An entry without a name only adds checks or a maintenance: to the node, or to an instance of Consul's files.
+    pub(crate) services: Vec<Registration>,
+    pub(crate) ttls: Vec<TtlResult>,
+}
+
+/// The last result of a TTL check.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct TtlResult {
+    pub(crate) id: String,
+    pub(crate) status: String,
+    pub(crate) output: String,
+    /// The end of the TTL, in seconds since the Unix epoch.
+    pub(crate) expires: i64,
+}
+
+/// The agent's node: its name, its configured instances and its configured checks.
+type Node<'a> = (&'a str, &'a [Definition], &'a [CheckDefinition]);
+
+impl Handover {
+    /// Adds the registrations to those that the agent has, which win because they are newer. Returns a message for each
+    /// that is refused. A repetition changes nothing.
+    pub(crate) fn apply(&self, node: Node<'_>, saved: &mut Registrations, orders: &mut Vec<Maintenance>) -> Vec<String> {
+        let all = saved.0.services.iter().map(|one| Arc::new(definition_of(one))).collect();
+        let mut draft = Draft { all, renewed: Vec::new(), files: saved.0.files.clone() };
+        let mut losses = Vec::new();
+        // The maintenance of a file's instance goes to a program's that takes its place.
+        let (with_checks, others): (Vec<_>, Vec<_>) =
+            self.services.iter().partition(|one| !one.name.is_empty() || !one.checks.is_empty());
+        for one in with_checks.into_iter().chain(others) {
+            if let Err(why) = self.add(one, node, &mut draft, orders) {
+                let subject = match one.checks.first() {
+                    _ if !one.name.is_empty() => format!("the registered service {:?}", one.id),
+                    Some(check) => format!("the registered check {:?}", check.id),
+                    None => format!("the maintenance of {:?}", one.id),
+                };
+                losses.push(format!("{subject} is lost: {}", split_status(&why).map_or(&*why, |(_, text)| text)));
+            }
+        }
+        let of_files = node.1.iter().filter_map(|one| Some((one.registered_id()?, &one.checks[..])));
+        for (owner, checks) in of_files.chain([("", node.2)]) {
+            for check in checks {
+                let is_known = draft.files.ttls.iter().any(|ttl| ttl.id == check.id);
+                let millis = check.ttl().and_then(|ttl| u64::try_from(ttl.as_millis()).ok()).filter(|_| !is_known);
+                if let Some((status, output, renewed_at)) = millis.and_then(|millis| self.result(&check.id, millis)) {
+                    let (owner, id, status) = (owner.to_owned(), check.id.clone(), status.as_str().to_owned());
+                    draft.files.ttls.push(SavedTtl { owner, id, status, output, renewed_at });
+                }
+            }
+        }
+        saved.0.services = draft.all.iter().filter_map(|one| registration_of(one)).map(Arc::new).collect();
+        saved.0.files = draft.files;
+        losses
+    }
+
+    /// Returns the status, the output to save and the time of the last renewal of a check with this TTL.
+    fn result(&self, id: &str, ttl_millis: u64) -> Option<(CheckStatus, String, i64)> {
+        let TtlResult { status, output, expires, .. } = self.ttls.iter().find(|result| result.id == id)?;
+        let status = CheckStatus::parse(status)?;
+        let length = if status == CheckStatus::Passing { 0 } else { output.floor_char_boundary(OUTPUT_BYTES_MAX) };
+        Some((status, output[..length].to_owned(), expires.saturating_mul(1000).saturating_sub_unsigned(ttl_millis).max(1)))
+    }
+
+    fn add(
+        &self,
+        one: &Registration,
+        (name, configured, _): Node<'_>,
+        draft: &mut Draft,
+        orders: &mut Vec<Maintenance>,
+    ) -> Result<(), String> {
+        let Registration { id, namespace, token, accessor, .. } = one.clone();
+        let machine = edits::Machine { name, configured: (configured.len(), configured.iter().map(Usage::of).sum()) };
+        let rights = ServiceRights { namespace, accessor, takes_no_port: true, ..ServiceRights::default() };
+        let registrant = if id.is_empty() { one.maintenance_registrant.as_str() } else { "" };
+        let file = configured.iter().find(|file| file.registered_id() == Some(&id));
+        let file = file.map(|file| Definition { namespace: rights.namespace.clone(), ..file.clone() });
+        let mut request = AgentServiceRequest {
+            action: if one.name.is_empty() { action::ADD_CHECK } else { action::REGISTER }.to_owned(),
+            id,
+            registration: Registration { maintenance: None, maintenance_registrant: String::new(), ..one.clone() },
+            query: QueryOptions { auth_token: token, ..QueryOptions::default() },
+            ..AgentServiceRequest::default()
+        };
+        request.registration.checks.retain(|check| draft.all.iter().all(|other| other.check(&check.id).is_none()));
+        for check in request.registration.checks.iter_mut().filter(|check| check.ttl_millis > 0) {
+            if let Some((status, output, renewed_at)) = self.result(&check.id, check.ttl_millis) {
+                check.set_status(status);
+                (check.output, check.renewed_at) = (output, renewed_at);
+            }
+        }
+        let is_new = match one.name.is_empty() {
+            true => !request.registration.checks.is_empty(),
+            false => edits::target(&draft.all, &request).is_none(),
+        };
+        match &file {
+            _ if !is_new => {}
+            Some(file) => edits::apply_over(draft, (file, &[]), &request, Some(&rights), machine)?,
+            None => edits::apply(&mut draft.all, &request, Some(&rights), registrant, machine)?,
+        }
+        let Some(reason) = one.maintenance.clone() else { return Ok(()) };
+        let registration = Registration::default();
+        let request =
+            AgentServiceRequest { action: action::MAINTAIN.to_owned(), is_on: true, note: reason, registration, ..request };
+        let Some(file) = file.filter(|_| edits::target(&draft.all, &request).is_none()) else {
+            return edits::apply(&mut draft.all, &request, Some(&rights), registrant, machine);
+        };
+        if !orders.iter().any(|order| order.is_of_program && order.covers(&file)) {
+            let (Definition { namespace, name, port, .. }, id) = (file, Some(request.id));
+            orders.push(Maintenance { namespace, name, port, reason: request.note, is_of_program: true, id });
+        }
+        Ok(())
+    }
+}

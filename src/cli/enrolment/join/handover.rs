@@ -1,0 +1,259 @@
+//! The part of `join --from-consul` that concerns programs: their registrations, and the tokens of those that send none.
+//!
+//! [`Inheritance::read`] changes nothing. [`Inheritance::prepare`] comes before the configuration is written, and
+//! [`Inheritance::finish`] once the machine is enrolled. A run that is interrupted between them can be repeated.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use crate::agent::changes::Handover;
+use crate::agent::io::Registrations;
+use crate::base::service::zone::LINK_ADDRESS;
+use crate::base::suggest::shell_path;
+use crate::cli::enrolment::agent_settings::{AgentSettings, Lent};
+use crate::cli::enrolment::machine::{Machine, Plan, remove};
+use crate::cli::{Failure, output};
+use crate::client::Client;
+use crate::config::node::consul::ConsulFiles;
+use crate::console::log_line;
+use crate::edge::consul::access::LocalTokens;
+use crate::edge::consul::data_dir::{self, ConsulData};
+use crate::edge::enrolment::store::{Credentials, read_text, write_text};
+use crate::edge::node::from_consul::Record;
+use crate::edge::node::services_dir;
+use crate::server::io::RenewalError;
+use crate::wire::body::kv::KvReadRequest;
+use crate::wire::body::registration::{AGENT_SERVICE, AgentServiceRequest, ServiceRights};
+use crate::wire::msgpack::{Msg, Raw};
+
+use super::Join;
+use super::checks::{query, servers_of};
+use super::from_consul::TakeOver;
+
+/// The files in the agent's state directory with the tokens for Consul's API and for DNS.
+const TOKEN_FILES: [&str; 2] = ["consul-token", "dns-token"];
+/// The name of a key and of a service with which permissions are tried. Neither need exist.
+const TRIAL_NAME: &str = "holdfast-join";
+
+const IMPORT: &str = "\"holdfast consul import\" copies Consul's tokens";
+const NO_KEYS: &str = "Consul had no ACLs, but here programs without a token cannot use keys or sessions, and a list of \
+                       keys looks empty to them; if they need to, join with --reset and a token from \"holdfast \
+                       join-token --agent --consul-keys\"";
+const MOVED_EARLIER: &str = "Consul had ACLs, but an earlier version has lent the agent's token to this machine's programs, \
+                             so they register services without one; join with --reset and a token to end that";
+
+/// What this machine's programs had in Consul.
+pub(super) struct Inheritance {
+    /// The record as it is stored, or is to be before the configuration; `None` for a machine that needs none.
+    record: Option<Record>,
+    /// The record with the contents of Consul's data directory, if this run takes them.
+    taken: Option<Record>,
+    /// The tokens of callers that send none; `None` leaves them as they are.
+    tokens: Option<LocalTokens>,
+    has_acls: bool,
+    denies: bool,
+}
+
+fn token_files(machine: &Machine) -> [PathBuf; 2] {
+    TOKEN_FILES.map(|name| machine.data_dir.join(name))
+}
+
+fn warn(text: &str) {
+    log_line(&format!("warning: {}", output::clean(text)));
+}
+
+/// Reads Consul's data directory, if its files name one that exists.
+fn read_data(from: &TakeOver, name: &str, warnings: &mut Vec<String>) -> Result<Option<Record>, Failure> {
+    let Some(dir) = from.consul.data_dir.as_deref().filter(|dir| dir.is_absolute() && dir.exists()) else {
+        let text = "no file of Consul's has the whole path of an existing data_dir, so registered services and \
+                    maintenance are not taken over; write it into one, and join again";
+        warnings.push(text.to_owned());
+        return Ok(None);
+    };
+    if let Some(pid) = data_dir::user_of(dir) {
+        return Err(Failure::Other(output::clean(&format!(
+            "Consul still uses {} as process {pid}; stop it with \"systemctl disable --now consul\", or add --side-by-side",
+            shell_path(dir)
+        ))));
+    }
+    let has_tokens = from.consul.acls.as_ref().is_some_and(|acls| acls.persists_tokens);
+    let data = ConsulData::read(dir, has_tokens).map_err(|why| Failure::Other(output::clean(&why)))?;
+    let paths = services_dir::list(&from.dir).map_err(|error| Failure::in_file(&from.dir, error))?;
+    let files = ConsulFiles::default().updated(services_dir::read_consul_files(&paths, name), (&[], &[]));
+    warnings.extend(data.losses);
+    let node = (name, &files.services[..], &files.checks[..]);
+    warnings.extend(data.handover.apply(node, &mut Registrations::default(), &mut Vec::new()));
+    let mut record = Record::default();
+    (record.has_taken, record.tokens, record.pending) = (true, data.tokens, Some(data.handover));
+    Ok(Some(record))
+}
+
+impl Inheritance {
+    /// Finds out what the machine inherits. `plan` still has the agent's present settings.
+    ///
+    /// # Errors
+    /// Consul is running, or its data directory cannot be read.
+    pub(super) fn read(
+        machine: &Machine,
+        from: &TakeOver,
+        keeps_enrolment: bool,
+        plan: &Plan,
+        warnings: &mut Vec<String>,
+    ) -> Result<Inheritance, Failure> {
+        let (acls, present) = (from.consul.acls.as_ref(), &plan.agent);
+        let (has_acls, denies) = (acls.is_some(), acls.is_some_and(|acls| acls.denies));
+        let stored = machine.as_user(|| Record::read(&machine.data_dir))?;
+        // Version 0.1.2 wrote no record. If it has taken Consul's ports, Consul's data is out of date.
+        let has_moved = present.services_dir.as_ref() == Some(&from.dir)
+            && present.consul.iter().chain(&present.dns).any(|address| address.ip() != LINK_ADDRESS);
+        if stored.is_none() && has_moved && keeps_enrolment {
+            warnings.extend((has_acls && present.lent[0] == Lent::Agents).then(|| MOVED_EARLIER.to_owned()));
+            return Ok(Inheritance { record: None, taken: None, tokens: None, has_acls, denies });
+        }
+        let record = stored.unwrap_or_else(|| {
+            let mut new = Record::default();
+            new.has_taken = has_moved;
+            new
+        });
+        let takes = !record.has_taken && !from.args.side_by_side;
+        let taken = if takes { read_data(from, &plan.name, warnings)? } else { None };
+        let tokens = acls.map(|acls| acls.tokens.in_force(&taken.as_ref().unwrap_or(&record).tokens));
+        Ok(Inheritance { record: Some(record), taken, tokens, has_acls, denies })
+    }
+
+    /// Returns the tokens of callers that send none. An editor's choice of another than the agent's own stays.
+    pub(super) fn lent(&self, machine: &Machine, present: &AgentSettings) -> [Lent; 2] {
+        let mut lent = present.lent.clone();
+        let secrets = self.tokens.iter().flat_map(|tokens| [&tokens.default, &tokens.dns]);
+        for ((lent, secret), file) in lent.iter_mut().zip(secrets).zip(token_files(machine)) {
+            if !machine.is_edited() || *lent == Lent::Agents {
+                *lent = if secret.is_empty() { Lent::Anonymous } else { Lent::File(file) };
+            }
+        }
+        lent
+    }
+
+    /// Writes the files that the new configuration needs. Returns whether a token has changed.
+    pub(super) fn prepare(&self, machine: &Machine) -> Result<bool, Failure> {
+        machine.as_user(|| {
+            if let Some(record) = &self.record
+                && Record::read(&machine.data_dir)?.is_none()
+            {
+                record.write(&machine.data_dir)?;
+            }
+            let mut has_changed = false;
+            let secrets = self.tokens.iter().flat_map(|tokens| [&tokens.default, &tokens.dns]);
+            for (secret, file) in secrets.zip(token_files(machine)).filter(|(secret, _)| !secret.is_empty()) {
+                if read_text(&file)?.is_none_or(|old| old.trim() != secret) {
+                    write_text(&file, &format!("{secret}\n"))?;
+                    has_changed = true;
+                }
+            }
+            Ok(has_changed)
+        })
+    }
+
+    /// Hands the registrations over, and warns of each permission that programs will lack. Returns whether the agent
+    /// needs a restart, and then leaves it stopped.
+    pub(super) fn finish(mut self, join: &Join<'_>, held: &Credentials, has_new_tokens: bool) -> Result<bool, Failure> {
+        let (machine, cluster) = (&join.machine, Cluster { join, held, client: servers_of(held)? });
+        let own = machine.acl_token()?;
+        if let Some(mut record) = self.taken.take() {
+            if let Some(handover) = &mut record.pending {
+                self.assign_tokens(handover, &cluster, &own)?;
+                let count = handover.services.iter().filter(|one| !one.name.is_empty()).count();
+                log_line(&format!("taking over {count} registered service{}", if count == 1 { "" } else { "s" }));
+            }
+            machine.as_user(|| record.write(&machine.data_dir))?;
+            self.record = Some(record);
+        }
+        let is_pending = self.record.as_ref().is_some_and(|record| record.pending.is_some());
+        let needs_restart = has_new_tokens || (is_pending && machine.is_running());
+        if needs_restart {
+            machine.stop()?;
+        }
+        let is_unused = |file: &PathBuf| !join.plan.agent.lent.contains(&Lent::File(file.clone()));
+        machine.as_user(|| token_files(machine).into_iter().filter(is_unused).try_for_each(|file| remove(&file)))?;
+        match &self.tokens {
+            Some(tokens) => self.check_tokens(tokens, &cluster)?,
+            None if self.has_acls || join.plan.agent.lent[0] != Lent::Agents => {}
+            None => {
+                let request = KvReadRequest { key: TRIAL_NAME.to_owned(), redirect: None, query: query(held, &own) };
+                if cluster.ask::<Raw>("Holdfast.KVRead", &request)?.is_none() {
+                    warn(NO_KEYS);
+                }
+            }
+        }
+        Ok(needs_restart)
+    }
+
+    /// Gives each registration the token that its program's calls will have, and that token's accessor.
+    fn assign_tokens(&self, handover: &mut Handover, cluster: &Cluster<'_>, own: &str) -> Result<(), Failure> {
+        let lent = self.tokens.as_ref().map_or(own, |tokens| &tokens.default);
+        let namespace = cluster.rights(own, Vec::new())?.unwrap_or_default().namespace;
+        let mut names: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for one in &mut handover.services {
+            // Without ACLs, Consul has stored whatever a program sent.
+            if one.token.is_empty() || !self.has_acls {
+                lent.clone_into(&mut one.token);
+            }
+            names.entry(one.token.clone()).or_default().extend(Some(one.name.clone()).filter(|name| !name.is_empty()));
+        }
+        for (token, names) in names {
+            let rights = cluster.rights(&token, names.iter().cloned().collect())?.unwrap_or_default();
+            for name in names.iter().filter(|name| !rights.writable.contains(name)) {
+                let remedy = if self.has_acls { IMPORT } else { "the join token must permit it" };
+                warn(&format!("the service {name:?} stays unlisted until its token may publish it here; {remedy}"));
+            }
+            for one in handover.services.iter_mut().filter(|one| one.token == token) {
+                (one.namespace, one.accessor) = (namespace.clone(), rights.accessor.clone());
+                if one.id.is_empty() && token != lent {
+                    one.maintenance_registrant.clone_from(&rights.accessor);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Warns if the cluster gives callers without a token nothing, or more than Consul did.
+    fn check_tokens(&self, tokens: &LocalTokens, cluster: &Cluster<'_>) -> Result<(), Failure> {
+        for (token, callers) in [(&tokens.default, "programs without a token"), (&tokens.dns, "DNS queries")] {
+            match cluster.rights(token, vec![TRIAL_NAME.to_owned()])? {
+                None => warn(&format!("{callers} are refused, because this cluster lacks their token; {IMPORT}")),
+                Some(rights) if token.is_empty() && rights.readable.is_empty() && !rights.reads_node => {
+                    warn(&format!("{callers} get the anonymous token, which may read little or nothing here; {IMPORT}"));
+                }
+                Some(rights) if token.is_empty() && self.denies && !rights.writable.is_empty() => {
+                    let text = "Consul denied by default, but this cluster lets callers without a token register services; \
+                                check the anonymous token, and consul.default_policy on the servers";
+                    warn(text);
+                    break;
+                }
+                Some(_) => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The servers, which judge tokens.
+struct Cluster<'a> {
+    join: &'a Join<'a>,
+    held: &'a Credentials,
+    client: Client,
+}
+
+impl Cluster<'_> {
+    /// Returns `None` if the servers refuse the request's token.
+    fn ask<R: Msg>(&self, method: &str, request: &impl Msg) -> Result<Option<R>, Failure> {
+        let reply = self.join.retry(|| match self.client.call(method, request) {
+            Err(error) if error.kind().rejects_token() => Ok(None),
+            result => result.map(Some).map_err(|error| RenewalError::from(error.to_string())),
+        });
+        reply.map_err(|error| Failure::Lost(output::clean(&error.text)))
+    }
+
+    fn rights(&self, token: &str, names: Vec<String>) -> Result<Option<ServiceRights>, Failure> {
+        self.ask(AGENT_SERVICE, &AgentServiceRequest { names, query: query(self.held, token), ..Default::default() })
+    }
+}

@@ -1,0 +1,75 @@
+//! The file in `node.state_dir` through which `join --from-consul` hands the registrations of Consul's agent over.
+//!
+//! `join` never writes the agent's own files, which a running agent would overwrite. The agent adds the registrations at
+//! its next start, and then removes them from this file. The rest tells a later `join` that they have been taken.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use super::state_dir::write_json;
+use super::{NodeFiles, maintenance, registrations};
+use crate::agent::changes::Handover;
+use crate::config::Config;
+use crate::edge::consul::access::LocalTokens;
+use crate::edge::storage::files::unusable;
+use crate::edge::sys::service_file;
+
+const LOG_TARGET: &str = "holdfast::edge::node";
+const FILE: &str = "from-consul.json";
+const FORMAT: u32 = 1;
+const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// The contents of the file. It has no `Debug`, because it contains tokens.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Record {
+    format: u32,
+    /// Whether Consul's data directory has been read.
+    pub(crate) has_taken: bool,
+    /// The tokens that were set through Consul's API.
+    pub(crate) tokens: LocalTokens,
+    /// The registrations, until the agent has them.
+    pub(crate) pending: Option<Handover>,
+}
+
+impl Record {
+    /// Reads the file, if there is one.
+    ///
+    /// # Errors
+    /// The file is unreadable, damaged or too new.
+    pub(crate) fn read(state_dir: &Path) -> Result<Option<Record>, String> {
+        let path = state_dir.join(FILE);
+        let bytes = match service_file::read(&path, FILE_BYTES_MAX) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(|error| unusable("reading", &path, &error))?,
+        };
+        let record = serde_json::from_slice(&bytes).ok().filter(|record: &Record| record.format == FORMAT);
+        let remedy = "delete it, and restart the programs that register services";
+        record.map(Some).ok_or_else(|| format!("{} is damaged or from a newer version; {remedy}", path.display()))
+    }
+
+    /// Replaces the file and syncs it.
+    pub(crate) fn write(&self, state_dir: &Path) -> Result<(), String> {
+        write_json(&state_dir.join(FILE), &Record { format: FORMAT, ..self.clone() })
+    }
+}
+
+impl NodeFiles {
+    /// Moves pending registrations into the agent's own files. After a crash, the next start does that again.
+    pub(in crate::edge) fn take_over(&mut self, config: &Config, node_id: &str) -> Result<(), String> {
+        let dir = &config.node.state_dir;
+        let Some(mut record) = Record::read(dir)? else { return Ok(()) };
+        let Some(handover) = record.pending.take() else { return Ok(()) };
+        let (instances, checks) = config.node.to_run();
+        let (mut saved, mut orders) = (registrations::load(dir, node_id, false)?, self.maintenance.clone().of(node_id));
+        for loss in handover.apply((&config.name, &instances, &checks), &mut saved, &mut orders) {
+            log::warn!(target: LOG_TARGET, "{loss}");
+        }
+        registrations::save(dir, node_id.to_owned(), saved)?;
+        maintenance::save(dir, node_id.to_owned(), orders)?;
+        self.maintenance = maintenance::Stored::read(dir)?;
+        log::info!(target: LOG_TARGET, "registrations taken over from Consul: count={}", handover.services.len());
+        record.write(dir)
+    }
+}

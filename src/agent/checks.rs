@@ -282,7 +282,8 @@ impl Checks {
         before.extend(self.registered_node.take());
         let mut replaced = Vec::new();
         let of_files = all.iter().filter(|one| one.program().is_none()).flat_map(|one| &one.checks);
-        let of_files = of_files.chain(kept.values().flatten()).chain(self.of_node.iter().map(|check| &check.definition));
+        let of_files =
+            of_files.chain(kept.values().flatten()).chain(self.of_node.iter().map(|check| &check.definition));
         let taken: BTreeSet<String> = of_files.map(|check| check.id.clone()).filter(|id| !id.is_empty()).collect();
         let mut used = taken.clone();
         used.extend(all.iter().flat_map(|one| &one.checks).map(|check| check.id.clone()));

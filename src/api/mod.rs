@@ -341,6 +341,8 @@ pub struct Ctx {
     pub supports_batches: bool,
     /// Whether all members know guarded commands.
     pub supports_guards: bool,
+    /// Whether every member knows Consul's tokens, and with them the block `keys` of policies.
+    pub supports_consul_acls: bool,
     /// The previous signing key.
     pub older_signer: Option<Arc<auth::identity::Signer>>,
     /// Encrypts and decrypts the items of variables, once there is a key.
@@ -408,6 +410,7 @@ impl Ctx {
             supports_terms: false,
             supports_batches: false,
             supports_guards: false,
+            supports_consul_acls: false,
             older_signer: None,
             sealer: None,
             acl_bootstrap_reset: None,

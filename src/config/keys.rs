@@ -246,7 +246,12 @@ pub const KEYS: &[Key] = &[
     unset("consul.token_file", Kind::Path, "none", "The file with the token of local Consul clients that send none"),
     unset("consul.cert_file", Kind::Path, "none", "The certificate of listen.consul_https, PEM"),
     unset("consul.key_file", Kind::Path, "none", "The key of that certificate, PEM"),
-    unset("consul.client_ca_file", Kind::Path, "none", "The CAs from which that port's clients need a certificate, PEM"),
+    unset(
+        "consul.client_ca_file",
+        Kind::Path,
+        "none",
+        "The CAs from which that port's clients need a certificate, PEM",
+    ),
     key(
         "consul.local_networks",
         Kind::Networks,

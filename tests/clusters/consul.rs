@@ -171,3 +171,30 @@ fn without_a_leader_every_failure_is_a_500_and_stale_reads_go_on() {
     });
     assert!(index_of(&consul.get("kv/k?stale")) > 1);
 }
+
+#[test]
+fn a_query_with_an_index_of_consuls_is_answered_at_once_and_the_next_one_waits() {
+    let mut cluster = Cluster::start(Shape::of(3).direct());
+    cluster.until_ready();
+    let relay = relay_to(&cluster, LISTEN);
+    let consul = Consul::of(&relay).ready();
+    // A relay shares the replies to equal queries once one has been this large.
+    assert!(consul.put("large", "x".repeat(32 << 10)));
+    let paths = ["kv/large?", "kv/none?", "kv/?recurse&", "session/list?", "catalog/services?", "health/service/web?"];
+    for path in paths {
+        // The relay draws a server for each stale read.
+        for mode in ["", "consistent&", "stale&", "stale&", "stale&", "stale&"] {
+            let (current, path) = (index_of(&consul.get(path)), format!("{path}{mode}"));
+            let ask = || index_of(&consul.get(&format!("{path}index=987654321&wait=10m")));
+            let indexes = thread::scope(|scope| [(); 3].map(|()| scope.spawn(ask)).map(|it| it.join().unwrap()));
+            assert!(indexes.iter().all(|index| (current..987_654_321).contains(index)), "{path}: {indexes:?}");
+        }
+    }
+    for round in 0..6 {
+        // A follower may not have this write yet, and must wait all the same.
+        assert!(consul.put("k", round.to_string()));
+        let (index, began) = (index_of(&consul.get("kv/k")), Instant::now());
+        assert_eq!(index_of(&consul.get(&format!("kv/k?stale&index={index}&wait=200ms"))), index);
+        assert!(began.elapsed() >= Duration::from_millis(200));
+    }
+}

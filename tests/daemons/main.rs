@@ -31,6 +31,7 @@ mod consul_agent;
 mod consul_clients;
 mod consul_command;
 mod consul_files;
+mod consul_moved;
 mod data_dir_format;
 mod data_folder;
 mod discovery;

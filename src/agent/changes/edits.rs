@@ -6,10 +6,12 @@ use super::Draft;
 use crate::agent::formats::{OWN_NODE, check_of, definition_of};
 use crate::base::secret::Token;
 use crate::base::service::{
-    CHECKS_PER_OWNER_MAX, CheckDefinition, CheckKind, Definition, OUTPUT_BYTES_MAX, REGISTERED_CHECKS_MAX,
-    Maintenance, Program, SERVICES_PER_NODE_MAX, Source, Usage, check_unreserved, in_alias_circles, in_field,
+    CHECKS_PER_OWNER_MAX, CheckDefinition, CheckKind, Definition, Maintenance, OUTPUT_BYTES_MAX, Program,
+    REGISTERED_CHECKS_MAX, SERVICES_PER_NODE_MAX, Source, Usage, check_unreserved, in_alias_circles, in_field,
 };
-use crate::wire::body::registration::{AgentServiceRequest, RegisteredCheck, Registration, ServiceRights, TOKEN_BYTES_MAX, action};
+use crate::wire::body::registration::{
+    AgentServiceRequest, RegisteredCheck, Registration, ServiceRights, TOKEN_BYTES_MAX, action,
+};
 use crate::wire::class::with_status;
 
 /// The facts about the machine that limit its registrations.
@@ -129,7 +131,9 @@ pub(super) fn apply_over(
         new.checks.iter().filter(|check| !check.is_maintenance()).count() + file.checks_beside(new).count()
     };
     if keeps_checks && target(&all, request).is_some_and(|new| count(new) > CHECKS_PER_OWNER_MAX) {
-        return Err(invalid(format_args!("an instance has at most {CHECKS_PER_OWNER_MAX} checks, with those of its file")));
+        return Err(invalid(format_args!(
+            "an instance has at most {CHECKS_PER_OWNER_MAX} checks, with those of its file"
+        )));
     }
     draft.all = all;
     draft.files.overridden.insert(request.id.clone(), keeps_checks);

@@ -36,7 +36,12 @@ type Node<'a> = (&'a str, &'a [Definition], &'a [CheckDefinition]);
 impl Handover {
     /// Adds the registrations to those that the agent has, which win because they are newer. Returns a message for each
     /// that is refused. A repetition changes nothing.
-    pub(crate) fn apply(&self, node: Node<'_>, saved: &mut Registrations, orders: &mut Vec<Maintenance>) -> Vec<String> {
+    pub(crate) fn apply(
+        &self,
+        node: Node<'_>,
+        saved: &mut Registrations,
+        orders: &mut Vec<Maintenance>,
+    ) -> Vec<String> {
         let all = saved.0.services.iter().map(|one| Arc::new(definition_of(one))).collect();
         let mut draft = Draft { all, renewed: Vec::new(), files: saved.0.files.clone() };
         let mut losses = Vec::new();
@@ -74,7 +79,11 @@ impl Handover {
         let TtlResult { status, output, expires, .. } = self.ttls.iter().find(|result| result.id == id)?;
         let status = CheckStatus::parse(status)?;
         let length = if status == CheckStatus::Passing { 0 } else { output.floor_char_boundary(OUTPUT_BYTES_MAX) };
-        Some((status, output[..length].to_owned(), expires.saturating_mul(1000).saturating_sub_unsigned(ttl_millis).max(1)))
+        Some((
+            status,
+            output[..length].to_owned(),
+            expires.saturating_mul(1000).saturating_sub_unsigned(ttl_millis).max(1),
+        ))
     }
 
     fn add(
@@ -115,8 +124,13 @@ impl Handover {
         }
         let Some(reason) = one.maintenance.clone() else { return Ok(()) };
         let registration = Registration::default();
-        let request =
-            AgentServiceRequest { action: action::MAINTAIN.to_owned(), is_on: true, note: reason, registration, ..request };
+        let request = AgentServiceRequest {
+            action: action::MAINTAIN.to_owned(),
+            is_on: true,
+            note: reason,
+            registration,
+            ..request
+        };
         let Some(file) = file.filter(|_| edits::target(&draft.all, &request).is_none()) else {
             return edits::apply(&mut draft.all, &request, Some(&rights), registrant, machine);
         };

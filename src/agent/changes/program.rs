@@ -73,7 +73,8 @@ impl ProgramCall {
             action::REMOVE_CHECK => is_configured_check(agent, &self.request.id),
             _ => file.is_none() && agent.configured(&self.request.id).is_some(),
         };
-        let mut others = self.request.registration.checks.iter().filter(|it| file.is_none_or(|file| file.check(&it.id).is_none()));
+        let mut others =
+            self.request.registration.checks.iter().filter(|it| file.is_none_or(|file| file.check(&it.id).is_none()));
         let has_configured_check = others.any(|it| is_configured_check(agent, &it.id));
         if is_configured || has_configured_check {
             return Err(with_status(400, CONFIGURED));

@@ -75,7 +75,9 @@ pub(in crate::api) fn create_join_token(request: &Request<'_>, state: &State, ct
             let policy = agent_policy(namespace, &args.services, &ctx.server.consul_namespace, args.grants_keys);
             Some(policy.map_err(|why| coded(400, why))?)
         }
-        EnrolledRole::Server if !args.is_reusable && args.services.is_empty() && !has_terms && !args.grants_keys => None,
+        EnrolledRole::Server if !args.is_reusable && args.services.is_empty() && !has_terms && !args.grants_keys => {
+            None
+        }
         _ => return Err(coded(400, "a join token is for agents, or for one server and without services")),
     };
     let token = JoinTokenRecord {
@@ -104,7 +106,12 @@ pub(in crate::api) fn create_join_token(request: &Request<'_>, state: &State, ct
 ///
 /// # Errors
 /// A pattern is malformed.
-pub(crate) fn agent_policy(namespace: &str, services: &[String], consul_namespace: &str, grants_keys: bool) -> Result<AclPolicy, String> {
+pub(crate) fn agent_policy(
+    namespace: &str,
+    services: &[String],
+    consul_namespace: &str,
+    grants_keys: bool,
+) -> Result<AclPolicy, String> {
     let is_pattern = |text: &str| {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.*".contains(&byte);
         (1..=NAME_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_allowed)
@@ -234,7 +241,16 @@ pub(in crate::api) fn read_authority(request: &Request<'_>, state: &State, ctx: 
     let founder = state.founder().map(|row| row.id.clone()).unwrap_or_default();
     let (servers, is_in_handover) = (server_addresses(ctx), present.handover(ctx.wall.unix_seconds()).is_some());
     let (supports_terms, supports_keys) = (ctx.supports_terms, ctx.supports_consul_acls);
-    Ok(body(&AuthorityResponse { authorities, generation, servers, founder, is_in_handover, supports_terms, supports_keys, meta }))
+    Ok(body(&AuthorityResponse {
+        authorities,
+        generation,
+        servers,
+        founder,
+        is_in_handover,
+        supports_terms,
+        supports_keys,
+        meta,
+    }))
 }
 
 /// Holdfast.CARotate.

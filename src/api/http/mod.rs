@@ -26,8 +26,8 @@ use crate::wire::class::ErrorCode;
 use crate::wire::http::{HttpReply, HttpRequest};
 
 pub use self::consul::ConsulRendering;
-pub(crate) use self::consul::{StoredCheck, stored_check, stored_service};
 pub(crate) use self::consul::{ConsulAgent, ConsulNode, FileContext, owners_of_lone_checks, read_file, unserved_route};
+pub(crate) use self::consul::{StoredCheck, stored_check, stored_service};
 pub(crate) use self::origin_policy::token_to_verify;
 pub use self::origin_policy::{OriginPolicy, is_health_check};
 pub(crate) use self::probes::{PROBE_HEADER, is_probe};

@@ -207,7 +207,7 @@ impl<'a> Difference<'a> {
             let texts = service.tags.iter().chain(meta.keys()).chain(meta.values());
             bytes += texts.map(String::len).sum::<usize>() + extras.as_ref().map_or(0, |it| it.tagged_bytes());
             // A file's own token counts where the node's does not suffice.
-            let is_of_node = *is_of_file && denial(&self.grant, &service.namespace, &service.name).is_none();
+            let is_of_node = *is_of_file && denial(&self.grant, &service.namespace, &service.name, self.ctx).is_none();
             let grant = if is_of_node { self.grant.clone() } else { identify_for_consul(token, self.state, self.ctx) };
             let own = (InstanceDetails { id: id.clone(), meta: meta.clone(), extras }, grant);
             let added = match bytes {

@@ -73,7 +73,9 @@ pub(super) fn make_join_token(
         require_terms(&cluster, "a token with --policy, --role or --ephemeral")?;
     }
     if request.grants_keys && !cluster.supports_keys {
-        return Err(Failure::Other("--consul-keys needs this version on all servers; upgrade the older ones first".into()));
+        return Err(Failure::Other(
+            "--consul-keys needs this version on all servers; upgrade the older ones first".into(),
+        ));
     }
     // A joining machine tries the servers in turn, and would wait for one that is lost.
     cluster.servers.sort_by_key(|address| context.settings.addresses().first() != Some(&address.as_str()));

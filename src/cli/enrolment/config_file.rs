@@ -118,7 +118,9 @@ impl Common<'_> {
             Lent::File(file) => format!("token_file = {}\n", path(file)),
         });
         let callers = match more.lent {
-            [Lent::Agents, _] => "Every local program may look up services, and register those that the agent may publish.",
+            [Lent::Agents, _] => {
+                "Every local program may look up services, and register those that the agent may publish."
+            }
             _ => "Callers without a token get the one in token_file, or else the anonymous token, as in Consul.",
         };
         let https = match more.https[..] {

@@ -98,7 +98,8 @@ impl Reader {
             (None, _) => None,
             (Some(_), Some(ca)) => Some(self.file_of(&ca)),
             (Some(demand), None) => {
-                let why = "clients' certificates are verified only against ca_file; put the CAs of ca_path into one file";
+                let why =
+                    "clients' certificates are verified only against ca_file; put the CAs of ca_path into one file";
                 self.lose(&demand, why, true);
                 return None;
             }

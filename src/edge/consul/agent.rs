@@ -36,6 +36,10 @@ const TAKEN: &str = "acl.enabled acl.default_policy acl.tokens acl_datacenter ac
     limits.http_max_conns_per_client limits.kv_max_value_size limits.txn_max_req_len log_level max_query_time node_meta session_ttl_min \
     node_name ports recursor recursors retry_join server start_join ui ui_config.enabled";
 
+/// The settings that are translated if the HTTPS port is on. Without a demand for certificates, no CA is needed.
+const OF_HTTPS: &str = "cert_file key_file ca_file tls.defaults.cert_file tls.defaults.key_file tls.defaults.ca_file \
+    tls.https.cert_file tls.https.key_file tls.https.ca_file";
+
 /// The configuration of the process.
 #[derive(Clone, Debug, Default)]
 pub(in crate::edge) struct Translation {
@@ -127,14 +131,9 @@ impl Translator {
         self.keys.push(format!("{key}={value}"));
     }
 
-    /// Returns the first of these settings that has a value. The later names are those of older versions.
-    fn first(&self, paths: &[&str]) -> Option<Given> {
-        paths.iter().find_map(|path| self.reader.get(path))
-    }
-
     /// Converts a value, or refuses it as not being `wanted`.
     fn value<T>(&mut self, paths: &[&str], wanted: &str, convert: impl FnOnce(&str) -> Option<T>) -> Option<T> {
-        let given = self.first(paths)?;
+        let given = self.reader.first(paths)?;
         convert(&given.text).or_else(|| {
             self.reader.lose(&given, &format!("must be {wanted}"), true);
             None
@@ -153,10 +152,13 @@ impl Translator {
     /// Notes each setting that is not translated, unless it is unneeded or its value turns nothing on.
     fn judge_the_rest(&mut self) {
         let mut seen = BTreeSet::new();
+        let has_https =
+            self.reader.get("ports.https").is_some_and(|port| port.text.parse().is_ok_and(|it: u16| it > 0));
+        let taken = TAKEN.split_whitespace().chain(OF_HTTPS.split_whitespace().filter(|_| has_https));
         for given in self.reader.all() {
             let is_off = ["", "false", "0", "0s", "-1"].contains(&&*given.text)
                 || (given.path == "partition" && given.text == "default");
-            if is_off || TAKEN.split_whitespace().any(|name| verdicts::covers(name, &given.path)) {
+            if is_off || taken.clone().any(|name| verdicts::covers(name, &given.path)) {
                 continue;
             }
             let (subject, verdict, detail) = verdicts::judge_path(&given.path);
@@ -178,12 +180,14 @@ impl Translator {
             value.iter().for_each(|value| self.set(key, quoted(value)));
         }
         agent.meta.iter().for_each(|(key, value)| self.set(&format!("node.meta.{key}"), quoted(value)));
-        let is_on_loopback = self.is_dev && self.first(&["advertise_addr", "bind_addr"]).is_none();
+        let is_on_loopback = self.is_dev && self.reader.first(&["advertise_addr", "bind_addr"]).is_none();
         let address = agent.address.or(is_on_loopback.then_some(Ipv4Addr::LOCALHOST.into()));
         address.iter().for_each(|address| self.set("node.address", address));
+        agent.tls.files().for_each(|(key, file)| self.set(key, quoted(&file.to_string_lossy())));
         let has_ui = self.switch(&["ui_config.enabled", "ui"]).unwrap_or(self.is_dev);
         for (key, value) in [
             ("listen.consul", list(&agent.http)),
+            ("listen.consul_https", list(&agent.https)),
             ("listen.dns", list(&agent.dns)),
             ("consul.open", true.to_string()),
             ("consul.ui", has_ui.to_string()),
@@ -232,7 +236,8 @@ impl Translator {
     }
 
     fn tokens(&self) -> GivenSecrets {
-        let token = |paths: &[&[&str]]| Token(self.first(&paths.concat()).map(|given| given.text).unwrap_or_default());
+        let token =
+            |paths: &[&[&str]]| Token(self.reader.first(&paths.concat()).map(|given| given.text).unwrap_or_default());
         let (default, agent) = (&["acl.tokens.default", "acl_token"], &["acl.tokens.agent", "acl_agent_token"]);
         GivenSecrets {
             cluster: Token::default(),

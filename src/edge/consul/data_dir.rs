@@ -96,14 +96,16 @@ impl ConsulData {
         }
         by_id.values_mut().for_each(|service| service.checks.sort_by(|one, other| one.id.cmp(&other.id)));
         data.handover.services = by_id.into_values().chain(additions).collect();
-        let states = data.files(&dir.join("checks/state"))?.into_iter().filter_map(|it| CheckState::deserialize(it).ok());
+        let states =
+            data.files(&dir.join("checks/state"))?.into_iter().filter_map(|it| CheckState::deserialize(it).ok());
         let result = |CheckState { id, status, output, expires }| TtlResult { id, status, output, expires };
         data.handover.ttls = states.map(result).collect();
         let path = dir.join("acl-tokens.json");
         if has_tokens && let Some(bytes) = read_file(&path)? {
             let tokens = serde_json::from_slice(&bytes).ok();
             let tokens = tokens.filter(|it: &LocalTokens| is_storable(&it.default) && is_storable(&it.dns));
-            let damaged = || format!("{} is damaged; remove it, and write its tokens in Consul's files", path.display());
+            let damaged =
+                || format!("{} is damaged; remove it, and write its tokens in Consul's files", path.display());
             data.tokens = tokens.ok_or_else(damaged)?;
         }
         Ok(data)

@@ -40,8 +40,16 @@ const SETTINGS: &[(&str, Verdict, &str)] = &[
     ("client_addr addresses ports", Replaced, "listen.consul, listen.consul_https and listen.dns"),
     ("enable_local_script_checks", Replaced, "node.allow_commands"),
     ("enable_script_checks", Replaced, "node.allow_commands, for files only: no program can register a command"),
-    ("acl acl_*", Replaced, "consul.token_file and dns.token_file, and the tokens that \"holdfast consul import\" copies"),
-    ("tls ca_file ca_path cert_file key_file server_name verify_* tls_*", Replaced, "the table tls, and for HTTPS consul.cert_file, consul.key_file and consul.client_ca_file"),
+    (
+        "acl acl_*",
+        Replaced,
+        "consul.token_file and dns.token_file, and the tokens that \"holdfast consul import\" copies",
+    ),
+    (
+        "tls ca_file ca_path cert_file key_file server_name verify_* tls_*",
+        Replaced,
+        "the table tls, and for HTTPS consul.cert_file, consul.key_file and consul.client_ca_file",
+    ),
     ("auto_encrypt auto_config", Replaced, "the certificate of \"holdfast join\""),
     ("ui ui_config", Replaced, "listen.ui"),
     ("log_level", Replaced, "holdfastd --log"),
@@ -91,8 +99,8 @@ const SETTINGS: &[(&str, Verdict, &str)] = &[
     ("partition segment segments", Lost, "partitions and segments are not served"),
 ];
 
-const NO_TLS: &str = "holdfastd agent has no TLS, and does not start without this protection; set up a cluster with TLS \
-                      by \"holdfast init\" and \"holdfast join\", as holdfast-container(7) shows";
+const NO_TLS: &str = "holdfastd agent verifies no certificates, and does not start without this protection; set up a \
+                      cluster with TLS by \"holdfast init\" and \"holdfast join\", as holdfast-container(7) shows";
 const NO_FILTER: &str = "holdfast has no such restriction, and does not start without it; remove the setting, and use \
                          ACLs or a firewall";
 
@@ -105,7 +113,11 @@ const OF_AGENT: &[(&str, Verdict, &str)] = &[
         NO_TLS,
     ),
     ("http_config.allow_write_http_from http_config.block_endpoints serf_lan_allowed_cidrs", Protection, NO_FILTER),
-    ("tls ca_file ca_path cert_file key_file server_name tls_*", Lost, "holdfastd agent has TLS only at its HTTPS port"),
+    (
+        "tls ca_file ca_path cert_file key_file server_name tls_*",
+        Lost,
+        "holdfastd agent has TLS only at its HTTPS port",
+    ),
     ("acl.enable_key_list_policy acl_enable_key_list_policy", Lost, "a token that may read keys may list them"),
     ("acl acl_* enable_acl_replication", Unneeded, "the servers check every token"),
     ("connect.enabled", Lost, "the service mesh is not served"),

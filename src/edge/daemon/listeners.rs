@@ -106,7 +106,9 @@ fn warn_of_kept_addresses(config: &Config, listeners: &[(Listener, ListenSocket)
             }
             (Listener::Http, _) => ("listen.http", is_at(config.listen_http)),
             (Listener::Consul, _) => ("listen.consul", config.consul_addresses().into_iter().any(is_at)),
-            (Listener::ConsulHttps, _) => ("listen.consul_https", config.listen_consul_https.iter().copied().any(is_at)),
+            (Listener::ConsulHttps, _) => {
+                ("listen.consul_https", config.listen_consul_https.iter().copied().any(is_at))
+            }
             (Listener::Dns, _) if systemd::address_of(socket).is_ok_and(|at| at.port() == DNS_PORT) => continue,
             (Listener::Dns, _) => ("listen.dns", config.dns_addresses().into_iter().any(is_at)),
             _ => ("listen.rpc", is_at(config.listen_rpc) || config.listen_join.is_some_and(is_at)),

@@ -187,7 +187,9 @@ pub(in crate::edge) fn socket_named(name: &str, descriptor: i32) -> Result<(List
             .map(ListenSocket::Udp)
             .or_else(|_| os::inherited_listener(descriptor).map(ListenSocket::Tcp)),
         Listener::Local => os::inherited_unix_listener(descriptor).map(ListenSocket::Unix),
-        Listener::Rpc | Listener::Http | Listener::Consul | Listener::ConsulHttps => os::inherited_listener(descriptor).map(ListenSocket::Tcp),
+        Listener::Rpc | Listener::Http | Listener::Consul | Listener::ConsulHttps => {
+            os::inherited_listener(descriptor).map(ListenSocket::Tcp)
+        }
     };
     let socket = socket.map_err(|error| format!("descriptor {descriptor} ({name}): {error}"))?;
     Ok((*listener, socket))

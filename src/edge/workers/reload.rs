@@ -249,7 +249,17 @@ impl ConfigSource {
         let dns_token = token("dns.token_file", &config.dns_token_file, &config.given.dns)?;
         let consul_token = token("consul.token_file", &config.consul_token_file, &config.given.consul)?;
         let initial_token = token("acl.initial_token_file", &config.initial_token_file, &config.given.initial)?;
-        Ok(LoadedConfig { config, tls, consul_security, relay, node, dns_token, consul_token, initial_token, enrolment })
+        Ok(LoadedConfig {
+            config,
+            tls,
+            consul_security,
+            relay,
+            node,
+            dns_token,
+            consul_token,
+            initial_token,
+            enrolment,
+        })
     }
 }
 

@@ -40,10 +40,10 @@ const fn option_of(listener: Listener) -> &'static str {
 /// Returns the response to a connection over a limit, if its listener sends one.
 fn too_many(listener: Listener) -> Option<Vec<u8>> {
     match listener {
-        Listener::Rpc | Listener::Local | Listener::Dns | Listener::ConsulHttps => None,
+        Listener::Rpc | Listener::Local | Listener::Dns => None,
         Listener::Http => Some(bare_reply(429, TOO_MANY_TEXT)),
         // Patroni retries a 500, and demotes its primary after a 429.
-        Listener::Consul => Some(bare_reply(500, TOO_MANY_TEXT)),
+        Listener::Consul | Listener::ConsulHttps => Some(bare_reply(500, TOO_MANY_TEXT)),
     }
 }
 
@@ -363,7 +363,9 @@ impl Connections {
     ) {
         let (cause, rejected) = match listener {
             Listener::Rpc | Listener::Local => (Cause::RpcCrowded, Id::RpcRejectConn),
-            Listener::Http | Listener::Consul | Listener::ConsulHttps | Listener::Dns => (Cause::HttpCrowded, Id::HttpRejectConn),
+            Listener::Http | Listener::Consul | Listener::ConsulHttps | Listener::Dns => {
+                (Cause::HttpCrowded, Id::HttpRejectConn)
+            }
         };
         outputs.metrics.count(rejected);
         let (limit, key) = (self.counts(listener).limit_of(place), place.to_string());

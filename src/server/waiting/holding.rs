@@ -5,8 +5,6 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 
 use crate::api::{Access, Ctx};
-use crate::state::State;
-use crate::wire::body::catalog::CATALOG;
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::consensus;
@@ -14,6 +12,8 @@ use crate::forward::route::{RouteStatus, after_hold};
 use crate::server::context::{Next, ServerContext};
 use crate::server::io::Settings;
 use crate::server::tables::calls::{ActiveCall, Step};
+use crate::state::State;
+use crate::wire::body::catalog::CATALOG;
 use crate::wire::body::query::HOLD_LEFT;
 use crate::wire::patch::number_at;
 

@@ -48,7 +48,11 @@ impl Default for AclTables {
 impl AclTables {
     /// Returns the number of rows. A token has a second one, with the copy of its secret.
     pub(in crate::state) fn row_count(&self) -> usize {
-        self.policies.len() + self.roles.len() + 2 * self.tokens.len() + self.consul.row_count() + self.consul.tokens.len()
+        self.policies.len()
+            + self.roles.len()
+            + 2 * self.tokens.len()
+            + self.consul.row_count()
+            + self.consul.tokens.len()
     }
 
     pub(in crate::state) fn weight(&self) -> usize {

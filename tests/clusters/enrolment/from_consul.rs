@@ -3,13 +3,16 @@
 use std::fs;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::Path;
 use std::process::Command;
 
 use tempfile::TempDir;
 
 use super::fleet::{Fleet, Machine};
 use crate::rig::cli::Ran;
-use crate::rig::{TIMEOUT, Value, http, json, own_address, require, until};
+use crate::rig::consul::Consul;
+use crate::rig::tls::{Authority, Files};
+use crate::rig::{HttpClient, Peer, TIMEOUT, Value, http, json, own_address, require, until};
 
 /// The directory and the ports of a Consul agent.
 struct ConsulDir {
@@ -200,4 +203,137 @@ fn options_win_and_the_join_warns_of_the_losses_that_consul_check_lists() {
         assert_eq!(config.contains("192.0.2.9"), keeps);
         assert!(config.contains("\nlocal_networks = [\"172.17.0.0/16\", \"fd00::/64\"]\n"), "{config}");
     }
+}
+
+/// The tokens in the recorded data directory.
+const PROGRAMS: &str = "root-secret";
+const DEFAULT: &str = "default-secret";
+
+/// Gives Consul a copy of the recorded data directory, with the files that it was recorded with.
+fn with_data(consul: &ConsulDir, tokens: [&str; 2]) -> TempDir {
+    let (data, recorded) =
+        (tempfile::tempdir().unwrap(), Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/consul/data-1.7.3"));
+    for folder in ["", "services", "checks", "checks/state"] {
+        fs::create_dir_all(data.path().join(folder)).unwrap();
+        for file in fs::read_dir(recorded.join(folder)).unwrap().flatten().filter(|it| it.path().is_file()) {
+            let text =
+                fs::read_to_string(file.path()).unwrap().replace(PROGRAMS, tokens[0]).replace(DEFAULT, tokens[1]);
+            // The results must not have expired, whenever the test runs.
+            let text = text.replace("\"Expires\":1", "\"Expires\":9");
+            fs::write(data.path().join(folder).join(file.file_name()), text).unwrap();
+        }
+    }
+    let files = r#"services = [{ name = "filed" check { id = "filed-ttl" ttl = "1h" } }, { name = "both" port = 82 }]"#;
+    consul.write("data.hcl", &format!("data_dir = {:?}\n{files}", data.path()));
+    data
+}
+
+fn status(consul: &Consul, method: &str, path: &str) -> u16 {
+    consul.request(method, path, "").status
+}
+
+#[test]
+fn programs_keep_their_registrations_and_tokens_and_others_get_the_default_token() {
+    let (fleet, _hf1) = Fleet::init(&[]);
+    let helper = fleet.join("helper", &fleet.token(&["--agent"]));
+    let root = fleet.json(&["acl", "token", "create", "--management"]);
+    let admin = helper.consul().with_token(root["secret_id"].as_str().unwrap());
+    let [programs, default] = ["write", "read"].map(|level| {
+        let rules = ["service", "node"].map(|kind| format!("{kind}_prefix \"\" {{ policy = {level:?} }}\n")).concat();
+        assert_eq!(
+            admin.request("PUT", "acl/policy", json!({ "Name": level, "Rules": rules }).to_string()).status,
+            200
+        );
+        let made = admin.request("PUT", "acl/token", json!({ "Policies": [{ "Name": level }] }).to_string());
+        made.json()["SecretID"].as_str().unwrap().to_owned()
+    });
+    let consul = ConsulDir::new("acl { enabled = true default_policy = \"deny\" enable_token_persistence = true }");
+    let data = with_data(&consul, [&programs, &default]);
+    let mut web = Machine::new("");
+    let ran = consul.join(&fleet, &web, &["--name", "web", "--side-by-side", &fleet.agent_token]);
+    assert!(ran.err.contains("DNS queries get the anonymous token") && !ran.err.contains("taking over"), "{ran:?}");
+    web.start();
+    web.register("stranger", 403);
+    let early = json!({ "Name": "resting", "Port": 99 }).to_string();
+    assert_eq!(web.consul().with_token(&programs).request("PUT", "agent/service/register", early).status, 200);
+
+    let snapshot = data.path().join("serf/local.snapshot");
+    let running = fs::create_dir(data.path().join("serf")).and_then(|()| fs::File::create(snapshot)).unwrap();
+    assert!(consul.join(&fleet, &web, &[]).failed(1).contains("Consul still uses"));
+    drop(running);
+    let ran = consul.join(&fleet, &web, &[]);
+    assert_eq!(ran.json()["restart"], true);
+    for text in ["\"service:job\" is lost", "\"px\" is lost", "\"job\" stays unlisted", "taking over 4 "] {
+        assert!(ran.err.contains(text), "{text} in {}", ran.err);
+    }
+    let config = fs::read_to_string(web.config()).unwrap();
+    assert!([&programs, &default].iter().all(|secret| !format!("{ran:?}{config}").contains(*secret)));
+    for name in ["consul-token", "dns-token", "from-consul.json"] {
+        assert_eq!(fs::metadata(web.dir().join("agent").join(name)).unwrap().mode() & 0o777, 0o600);
+    }
+    web.kill();
+    web.start();
+    let (anybody, program) = (Consul::at(consul.http), Consul::at(consul.http).with_token(&programs));
+    let checks = until("the checks", || {
+        let checks = anybody.get("health/node/web").json_or_null();
+        require(checks.to_string().contains("api-ttl"), checks.clone()).map(|()| checks)
+    });
+    let of = |id: &str| checks.as_array().unwrap().iter().find(|it| it["CheckID"] == id).map(|it| it["Status"].clone());
+    let found = ["api-ttl", "cron", "filed-ttl", "_node_maintenance", "_service_maintenance:resting"].map(of);
+    assert_eq!(found, ["warning", "passing", "passing", "critical", "critical"].map(|it| Some(json!(it))), "{checks}");
+    assert_eq!(
+        ["both", "resting"].map(|id| anybody.get(&format!("agent/service/{id}")).json()["Port"].clone()),
+        [83, 99]
+    );
+    web.register("stranger", 403);
+    for path in ["check/pass/api-ttl", "check/pass/extra", "maintenance?enable=false", "service/deregister/api-1"] {
+        assert_eq!([&anybody, &program].map(|who| status(who, "PUT", &format!("agent/{path}"))), [403, 200], "{path}");
+    }
+
+    web.name = "web".to_owned();
+    assert_eq!(web.holdfast(&fleet, &["join"]).json()["changed"], false);
+    for more in [&["--side-by-side"][..], &[]] {
+        assert_eq!(consul.join(&fleet, &web, more).json()["changed"], false, "{more:?}");
+    }
+    assert_eq!(fs::read_to_string(web.config()).unwrap(), config);
+    web.kill();
+    web.start();
+    assert_eq!(status(&anybody, "GET", "agent/service/api-1"), 404);
+    assert_eq!(fs::read_dir(data.path().join("services")).unwrap().count(), 5);
+}
+
+#[test]
+fn without_acls_an_option_gives_local_programs_keys_but_no_variables_also_over_https() {
+    let (fleet, _hf1) = Fleet::init(&[]);
+    let (consul, https, authority) = (ConsulDir::new(""), own_address(), Authority::new());
+    let (_data, folder) = (with_data(&consul, ["anything", ""]), consul.folder.path());
+    let files = format!("cert_file = {:?}\nkey_file = {:?}", folder.join("server.pem"), folder.join("server-key.pem"));
+    consul.write("tls.hcl", &format!("ports {{ https = {} }}\n{files}", https.port()));
+    let (mut web, token) = (Machine::new(""), fleet.token(&["--agent", "--consul-keys"]));
+    assert!(consul.join(&fleet, &web, &[&token]).failed(2).contains("server.pem"));
+    Files::write(folder, &authority, &authority.issue("localhost", 1));
+    let ran = consul.join(&fleet, &Machine::new(""), &["--name", "other", "--side-by-side", &fleet.agent_token]);
+    assert!(ran.err.contains("join-token --agent --consul-keys"), "{ran:?}");
+    let ran = consul.join(&fleet, &web, &["--name", "web", &token]);
+    assert!(ran.status == Some(0) && !ran.err.contains("--consul-keys") && !ran.err.contains("unlisted"), "{ran:?}");
+
+    web.start();
+    let program = Consul::at(consul.http).ready();
+    assert!(program.put(&format!("leader?acquire={}", program.session(r#"{"Checks":[],"TTL":"10s"}"#)), "web"));
+    for path in ["check/pass/api-ttl", "check/pass/cron", "maintenance?enable=false"] {
+        assert_eq!(status(&program, "PUT", &format!("agent/{path}")), 200, "{path}");
+    }
+    let peer = Peer::dial(https).shake_hands(&authority.client(None), "localhost").unwrap();
+    assert_eq!(HttpClient::over(peer).get("/v1/kv/leader?raw").text(), "web");
+    let secret = fs::read_to_string(web.dir().join("agent/enrolment/token")).unwrap();
+    let (header, own) =
+        (format!("X-Nomad-Token: {}", secret.trim()), SocketAddr::new(web.rpc.ip(), web.rpc.port() - 1));
+    assert_eq!(HttpClient::dial(own).request("GET", "/v1/var/leader", &[&header], b"").status, 403);
+    assert_eq!(consul.join(&fleet, &web, &[]).json()["changed"], false);
+
+    // Version 0.1.2 has left no record, and Consul's data is out of date by now.
+    fs::remove_file(web.dir().join("agent/from-consul.json")).unwrap();
+    consul.write("z.hcl", "acl { enabled = true }");
+    let ran = consul.join(&fleet, &web, &[]);
+    assert!(ran.json()["changed"] == false && ran.err.contains("an earlier version has lent"), "{ran:?}");
 }

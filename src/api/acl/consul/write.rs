@@ -97,7 +97,9 @@ impl Write<'_> {
                 return Err(format!("token {id} is holdfast's own: delete it with holdfast acl token delete"));
             }
             if let Some(accessor) = self.state.token_by_secret(id).map(|token| &token.body.accessor_id) {
-                return Err(format!("nothing was deleted: that is the secret of a token, not its accessor, {accessor}"));
+                return Err(format!(
+                    "nothing was deleted: that is the secret of a token, not its accessor, {accessor}"
+                ));
             }
         }
         Ok(())
@@ -169,7 +171,8 @@ impl Write<'_> {
         }
         token.policies = self.policy_links(&token.policies, policies)?;
         let id_of = |name: &str| Some(self.tables.role_by_name(name)?.body.id.clone());
-        token.roles = self.links("role", &token.roles, |id| roles.contains(id) || self.tables.role(id).is_some(), id_of)?;
+        token.roles =
+            self.links("role", &token.roles, |id| roles.contains(id) || self.tables.role(id).is_some(), id_of)?;
         let links = token.policies.len() + token.roles.len();
         check_length("Description", &token.description, TEXT_BYTES_MAX)
             .and_then(|()| check_identities(links, &token.service_identities, &token.node_identities))
@@ -212,7 +215,9 @@ impl Write<'_> {
             return Err("Invalid Token: AccessorID is the secret of a token".to_owned());
         }
         if secret_id.is_empty() || secret_id.len() > TEXT_BYTES_MAX || is_digest(secret_id) {
-            return Err(format!("Invalid Token: the SecretID of {accessor_id} must be 1 to {TEXT_BYTES_MAX} bytes of text"));
+            return Err(format!(
+                "Invalid Token: the SecretID of {accessor_id} must be 1 to {TEXT_BYTES_MAX} bytes of text"
+            ));
         }
         let is_taken = self.state.node_by_secret(secret_id).is_some() || self.state.token(secret_id).is_some();
         if is_taken || secret_id == ANONYMOUS_SECRET {
@@ -283,7 +288,8 @@ fn check_identities(links: usize, services: &[ConsulServiceIdentity], nodes: &[C
     }
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_".contains(&byte);
     let is_valid = |name: &str| (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed);
-    let mut names = services.iter().map(|service| &service.service_name).chain(nodes.iter().map(|node| &node.node_name));
+    let mut names =
+        services.iter().map(|service| &service.service_name).chain(nodes.iter().map(|node| &node.node_name));
     match names.find(|name| !is_valid(name)) {
         Some(name) => Err(format!(
             "the identity {name:?} has an invalid name. Only lowercase alphanumeric characters, '-' and '_' are allowed"

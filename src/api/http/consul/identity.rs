@@ -61,7 +61,8 @@ impl ConsulRequest<'_> {
     pub(super) fn metrics(&self) -> PlanResult {
         self.only("GET")?;
         let accepted = self.request.header("accept").unwrap_or_default().replace(' ', "");
-        let is_scraper = ["application/openmetrics-text", "text/plain;version=0.0.4"].iter().any(|it| accepted.contains(it));
+        let is_scraper =
+            ["application/openmetrics-text", "text/plain;version=0.0.4"].iter().any(|it| accepted.contains(it));
         let prometheus = is_scraper || self.query.get("format") == Some("prometheus");
         Ok(Plan::Metrics { prometheus, pretty: self.query.has("pretty") })
     }

@@ -107,7 +107,14 @@ impl TakeOver {
         };
         let given = self.args.local_networks.iter().map(|text| parse(text)).collect::<Result<Vec<_>, _>>()?;
         let mut networks = if given.is_empty() { present.to_vec() } else { given };
-        let open: Vec<IpAddr> = self.consul.http.iter().chain(&self.consul.https).map(SocketAddr::ip).filter(|ip| !ip.is_loopback()).collect();
+        let open: Vec<IpAddr> = self
+            .consul
+            .http
+            .iter()
+            .chain(&self.consul.https)
+            .map(SocketAddr::ip)
+            .filter(|ip| !ip.is_loopback())
+            .collect();
         let has_wildcard = open.iter().any(IpAddr::is_unspecified);
         // Many IPv6 addresses are temporary.
         for own in machine_addresses().into_iter().filter(|own| open.contains(own) || (has_wildcard && own.is_ipv4())) {

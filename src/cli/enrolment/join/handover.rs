@@ -221,7 +221,9 @@ impl Inheritance {
             match cluster.rights(token, vec![TRIAL_NAME.to_owned()])? {
                 None => warn(&format!("{callers} are refused, because this cluster lacks their token; {IMPORT}")),
                 Some(rights) if token.is_empty() && rights.readable.is_empty() && !rights.reads_node => {
-                    warn(&format!("{callers} get the anonymous token, which may read little or nothing here; {IMPORT}"));
+                    warn(&format!(
+                        "{callers} get the anonymous token, which may read little or nothing here; {IMPORT}"
+                    ));
                 }
                 Some(rights) if token.is_empty() && self.denies && !rights.writable.is_empty() => {
                     let text = "Consul denied by default, but this cluster lets callers without a token register services; \

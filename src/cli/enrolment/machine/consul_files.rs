@@ -9,12 +9,12 @@ use crate::base::suggest::{shell_path, shell_word};
 use crate::cli::enrolment::agent_settings::{AgentSettings, LENT_KEYS, Lent};
 use crate::cli::{Failure, output};
 use crate::config::consul::ConsulTls;
-use crate::edge::tls::load;
 use crate::config::{Config, Overrides};
 use crate::edge::consul::values::quoted;
 use crate::edge::node::services_dir;
 use crate::edge::sys::as_user::as_member;
 use crate::edge::sys::service_user::{self, GROUPS, USERS};
+use crate::edge::tls::load;
 
 use super::{Machine, Plan};
 

@@ -72,8 +72,11 @@ impl Machine {
         let socket_unit = format!("holdfast-relay-{}.socket", port.name());
         let of_unit = self.unit.map(|unit| unit.socket_addresses(&format!("-{}", port.name()))).unwrap_or_default();
         let running = self.config.as_ref().filter(|_| self.is_running());
-        let held =
-            running.map(|config| [config.consul_addresses(), config.listen_consul_https.clone(), config.dns_addresses()].concat()).unwrap_or_default();
+        let held = running
+            .map(|config| {
+                [config.consul_addresses(), config.listen_consul_https.clone(), config.dns_addresses()].concat()
+            })
+            .unwrap_or_default();
         let mut further = Vec::new();
         for address in wanted.into_iter().filter(|address| !of_unit.contains(address)) {
             let remedy = if address.ip().is_unspecified() { "replace the unit's addresses" } else { "add it" };

@@ -132,3 +132,13 @@ fn only_a_new_server_refuses_consuls_data() {
     fs::write(dir.path().join("holdfast").join(crate::edge::storage::files::SERVER_ID_FILE), "").unwrap();
     assert_eq!(check_no_consul_data(dir.path()), Ok(()));
 }
+
+#[test]
+fn the_https_port_takes_consuls_certificate_but_no_demand_for_one() {
+    let files = "tls { defaults { cert_file = \"c.pem\" key_file = \"k.pem\" ca_file = \"ca.pem\" } }";
+    let config = config("-dev -https-port 8501", &[files]);
+    assert_eq!((config.listen_consul_https[0].port(), config.consul_tls.files().count()), (8501, 2));
+    assert!(!read("-dev -https-port 8501", &[files]).unwrap().warnings.concat().contains("tls"));
+    assert!(read("-dev", &[files]).unwrap().warnings.concat().contains("only at its HTTPS port"));
+    assert!(read("-dev -https-port 8501", &[files, "verify_incoming = true"]).unwrap_err().contains("holdfast init"));
+}

@@ -1,6 +1,8 @@
 //! Tests of the reading of Consul's settings.
 
+mod access;
 mod agent;
+mod data_dir;
 mod template;
 mod values;
 

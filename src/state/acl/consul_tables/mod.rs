@@ -274,7 +274,8 @@ impl ConsulTables {
         // A policy or role that is missing was deleted at the last change at the latest.
         let of_policy = |id| self.policy(id).map_or(self.index().0, |policy| policy.body.modify_index);
         let of_role = |link: &ConsulLink| self.role(&link.id).map_or(self.index().0, |it| it.body.modify_index);
-        let linked = self.policy_ids(&token.body).into_iter().map(of_policy).chain(token.body.roles.iter().map(of_role));
+        let linked =
+            self.policy_ids(&token.body).into_iter().map(of_policy).chain(token.body.roles.iter().map(of_role));
         let last = linked.fold(token.body.modify_index, u64::max);
         if last > token.body.create_index { last } else { 0 }
     }

@@ -145,7 +145,12 @@ impl AclTables {
         }
     }
 
-    fn change_consul(&mut self, index: Index, changes: &ConsulAclChanges, must_exist: Option<bool>) -> Result<(), String> {
+    fn change_consul(
+        &mut self,
+        index: Index,
+        changes: &ConsulAclChanges,
+        must_exist: Option<bool>,
+    ) -> Result<(), String> {
         if changes.deleted_policies.iter().any(|id| id == MANAGEMENT_POLICY_ID) {
             return Err("Delete operation not permitted on the builtin global-management policy".to_owned());
         }

@@ -97,7 +97,9 @@ impl ConsulRequest<'_> {
         let body: &[u8] = if body.is_empty() && mode == mode::CLONE { b"{}" } else { body };
         let set_id = |id: &mut String| match path_id {
             "" => Ok(()),
-            _ if !id.is_empty() && id != path_id => Err(refusal(400, "the IDs in the URL and the payload do not match")),
+            _ if !id.is_empty() && id != path_id => {
+                Err(refusal(400, "the IDs in the URL and the payload do not match"))
+            }
             _ => {
                 path_id.clone_into(id);
                 Ok(())
@@ -160,7 +162,8 @@ fn role(object: &mut Object<'_>) -> Parsed<ConsulRole> {
 
 fn token(object: &mut Object<'_>) -> Parsed<ConsulToken> {
     skip_generated(object)?;
-    let ttl = object.take("ExpirationTTL").map_or(Some(0), |ttl| ttl.as_str().map_or_else(|| ttl.as_i64(), go_duration));
+    let ttl =
+        object.take("ExpirationTTL").map_or(Some(0), |ttl| ttl.as_str().map_or_else(|| ttl.as_i64(), go_duration));
     let expires = match object.text("ExpirationTime")?.as_str() {
         "" | "0001-01-01T00:00:00Z" => Some(0),
         // The epoch itself must not stand for a token that never expires.

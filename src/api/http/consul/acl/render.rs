@@ -95,7 +95,10 @@ fn identities(services: &[ConsulServiceIdentity], nodes: &[ConsulNodeIdentity]) 
         datacenters => json!({ "ServiceName": identity.service_name, "Datacenters": datacenters }),
     };
     let node = |it: &ConsulNodeIdentity| json!({ "NodeName": it.node_name, "Datacenter": it.datacenter });
-    [("ServiceIdentities", services.iter().map(service).collect()), ("NodeIdentities", nodes.iter().map(node).collect())]
+    [
+        ("ServiceIdentities", services.iter().map(service).collect()),
+        ("NodeIdentities", nodes.iter().map(node).collect()),
+    ]
 }
 
 /// Adds to an object the lists that are not empty, a hash of the result, and its CreateIndex and ModifyIndex.

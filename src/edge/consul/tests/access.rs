@@ -1,0 +1,50 @@
+//! Tests of the settings for HTTPS and for the tokens of local callers.
+
+use std::path::Path;
+
+use crate::edge::consul::access::LocalTokens;
+use crate::edge::consul::reader::Reader;
+use crate::edge::consul::values::ConsulSettings;
+
+const HTTPS: &str = "ports { https = 8501 }\ncert_file = \"/c\"\nkey_file = \"/k\"\n";
+
+fn read(text: &str) -> ConsulSettings {
+    let mut reader = Reader::new(Vec::new());
+    reader.add_file(Path::new("a.hcl"), Ok(text.to_owned()));
+    ConsulSettings::of(&mut reader)
+}
+
+#[test]
+fn a_demand_for_certificates_is_honoured_or_stops_the_join() {
+    for (demand, is_demanded) in [
+        ("", false),
+        ("verify_incoming_rpc = true", false),
+        ("verify_incoming = true", true),
+        ("verify_incoming = false\nverify_incoming_https = true", true),
+        ("tls { defaults { verify_incoming = true } }", true),
+        ("tls { defaults { verify_incoming = true } https { verify_incoming = false } }", false),
+    ] {
+        let with_ca = read(&format!("{HTTPS}ca_file = \"/ca\"\n{demand}"));
+        assert_eq!((with_ca.https.len(), with_ca.losses.len()), (1, 0), "{demand}");
+        assert_eq!(with_ca.tls.client_ca_file.is_some(), is_demanded, "{demand}");
+        let without = read(&format!("{HTTPS}ca_path = \"/cas\"\n{demand}"));
+        assert_eq!(without.losses.iter().any(|loss| loss.is_fatal), is_demanded, "{demand}");
+        assert_eq!(without.https.is_empty(), is_demanded, "{demand}");
+    }
+    let own = read(&format!("{HTTPS}tls {{ https {{ cert_file = \"own.pem\" }} }}"));
+    assert!(own.losses[0].is_fatal && own.losses[0].note.subject == "tls.https.cert_file");
+    assert_eq!(read("cert_file = \"/c\"\nkey_file = \"/k\"").tls, Default::default());
+}
+
+#[test]
+fn dns_falls_back_on_the_default_token_and_the_api_wins() {
+    assert!(read("acl { enabled = false tokens { default = \"d\" } }").acls.is_none());
+    let older = read("acl_datacenter = \"dc1\"\nacl_default_policy = \"deny\"\nacl_token = \"d\"").acls.unwrap();
+    let newer = read("acl { enabled = true tokens { default = \"d\" dns = \"n\" } }").acls.unwrap();
+    assert!(older.denies && !newer.denies);
+    for (acls, of_api, expected) in [(&older, "", ["d", "d"]), (&older, "a", ["a", "a"]), (&newer, "a", ["a", "n"])] {
+        let found = acls.tokens.in_force(&LocalTokens { default: of_api.to_owned(), dns: String::new() });
+        assert_eq!([found.default, found.dns], expected);
+    }
+    assert!(read("acl { enabled = true tokens { default = \"a b\" } }").losses[0].is_fatal);
+}

@@ -97,11 +97,6 @@ impl std::fmt::Debug for TokenRow {
 }
 
 impl TokenRow {
-    /// Returns whether the token has any policy, role or identity.
-    pub(crate) fn has_links(&self) -> bool {
-        !(self.body.policies.is_empty() && self.body.roles.is_empty() && self.identities.is_empty())
-    }
-
     fn is_anonymous(&self) -> bool {
         self.body.accessor_id == ANONYMOUS_ACCESSOR
     }

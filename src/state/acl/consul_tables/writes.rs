@@ -128,7 +128,8 @@ impl AclTables {
         changes: &ConsulAclChanges,
         must_exist: Option<bool>,
     ) -> Applied {
-        let mut next = AclTables { consul: self.consul.or_built_in().clone(), ..self.clone() };
+        let mut next = self.clone();
+        next.consul = self.consul.or_built_in().clone();
         match next.change_consul(at.index, changes, must_exist).and_then(|()| next.check_unique(changes)) {
             Ok(()) => {
                 *self = next;

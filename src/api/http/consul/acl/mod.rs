@@ -17,7 +17,7 @@ use crate::wire::body::node::go_time_unix_nanos;
 use crate::wire::body::query::GenericRequest;
 
 use super::registration::{Object, Parsed, parse};
-use super::{ConsulRendering, ConsulRequest};
+use super::{ConsulRendering, ConsulRequest, token_in};
 
 /// Parameters that would change a reply, and belong to features that are not served.
 const UNSERVED_PARAMETERS: [&str; 3] = ["authmethod", "servicename", "expanded"];
@@ -35,7 +35,9 @@ impl ConsulRequest<'_> {
             ("tokens", "") => self.list_acls(kind::TOKEN),
             (kind::TOKEN, "self") => {
                 self.only("GET")?;
-                self.call("Holdfast.ConsulACLSelf", &GenericRequest { query: self.read()? }, ConsulRendering::AclToken)
+                let is_lent = token_in(self.request, &self.query) != self.token();
+                let rendering = if is_lent { ConsulRendering::AclLentToken } else { ConsulRendering::AclToken };
+                self.call("Holdfast.ConsulACLSelf", &GenericRequest { query: self.read()? }, rendering)
             }
             (kind @ (kind::POLICY | kind::ROLE | kind::TOKEN), rest) => self.acl_object(kind, rest),
             _ => Err(self.not_served()),

@@ -30,6 +30,9 @@ type attempt struct {
 	excuse func(may oracle, row string) string
 }
 
+// These rows stand for a refused call as a whole: one that Consul answers with rows, and one that it answers without.
+const wholeCall, emptyCall = "all", "none"
+
 // An oracle asks Consul whether the token has an access to a resource.
 type oracle func(resource, name, access string) bool
 
@@ -100,8 +103,10 @@ func (s *side) restore(part string) {
 		for id, name := range fixtureNodes[part] {
 			s.must("PUT", "agent/service/register", localService(id, name))
 			s.must("PUT", "agent/service/maintenance/"+id+"?enable=false", nil)
+			s.must("PUT", "agent/check/pass/service:"+id, nil)
 		}
 		s.must("PUT", "agent/check/register", ttlCheck("disk"))
+		s.must("PUT", "agent/check/pass/disk", nil)
 	default:
 		s.must("PUT", "catalog/deregister", object{"Node": part})
 		for id, name := range fixtureNodes[part] {
@@ -127,8 +132,15 @@ func allReads(hasDNS bool) (reads []attempt) {
 	add(fixtureKeys, "kv/%")
 	add(keyPrefixes, "kv/%?recurse", "kv/%?keys", "kv/%?keys&separator=/")
 	add(nodeNames, "session/info/$%", "session/node/%", "health/node/%", "catalog/node-services/%")
-	add(serviceNames, "catalog/service/%", "health/service/%", "health/checks/%", "agent/health/service/name/%")
-	add([]string{"web", "db-1"}, "agent/service/%", "agent/health/service/id/%")
+	add(serviceNames, "catalog/service/%", "health/checks/%")
+	// For every token, the service consul lacks the checks of the agent that shares the server's name.
+	add(without(serviceNames, []string{"consul"}), "health/service/%")
+	add([]string{"web", "db-1"}, "agent/service/%")
+	for _, path := range []string{"name/web", "name/Web", "name/db", "id/web", "id/db-1"} {
+		reads = append(reads, attempt{method: "GET", path: "agent/health/service/" + path, excuse: func(may oracle, row string) string {
+			return when(row == "check "+agentNode+"/disk" && !may("node", agentNode, "read"), "The token may not read the agent's node")
+		}})
+	}
 	add([]string{""}, "session/list", "catalog/services", "catalog/nodes", "health/state/any", "agent/services",
 		"agent/checks", "agent/members", "catalog/nodes?node-meta=rack:ext1", "health/service/web?node-meta=rack:ext1")
 	for _, node := range nodeNames {
@@ -166,7 +178,7 @@ func (g *generator) attempt() attempt {
 	case 5:
 		body := session(node, "new")
 		if g.chance(50) {
-			body["Checks"] = []string{"disk"}
+			body["NodeChecks"] = []string{"disk"}
 		}
 		return attempt{method: "PUT", path: "session/create", body: body, part: "sessions"}
 	case 6:
@@ -181,9 +193,10 @@ func (g *generator) attempt() attempt {
 func (g *generator) transaction() attempt {
 	var operations []object
 	var got []string
-	writes, getsTree := false, false
+	writes, getsTree, isOnlyTrees := false, false, true
 	for _, nth := range g.Perm(len(fixtureKeys))[:1+g.IntN(3)] {
 		verb, key := g.pick("set", "delete", "get", "get", "get-tree", "check-not-exists", "lock"), fixtureKeys[nth]
+		isOnlyTrees = isOnlyTrees && verb == "get-tree"
 		switch verb {
 		case "get":
 			got = append(got, key)
@@ -207,7 +220,10 @@ func (g *generator) transaction() attempt {
 		if slices.ContainsFunc(got, func(key string) bool { return !may("key", key, "read") }) {
 			return "A transaction gets a key that the token may not read"
 		}
-		return when(writes && getsTree && row == "", "A transaction writes, and also has a get-tree")
+		if !writes && row == emptyCall && !slices.ContainsFunc(fixtureKeys, func(key string) bool { return may("key", key, "read") }) {
+			return when(isOnlyTrees, "A caller without any policy sends a transaction")
+		}
+		return when(writes && getsTree && (row == wholeCall || row == emptyCall), "A transaction writes, and also has a get-tree")
 	}}
 }
 
@@ -226,14 +242,11 @@ func (g *generator) changeOfCatalog() attempt {
 		body["ServiceID"] = id
 	case 4:
 		body["CheckID"] = g.pick("disk", "of-"+id)
-		affectsAll = body["CheckID"] == "disk"
-	default:
-		affectsAll = true
 	}
 	return attempt{"PUT", path, body, node, func(may oracle, _ string) string {
 		for _, name := range fixtureNodes[node] {
 			if affectsAll && !may("service", name, "write") {
-				return "The token may not write a service that a call on the catalog affects"
+				return "The token may not write a service whose instances a"
 			}
 		}
 		return when(!may("node", node, "write"), "The token may not write the node of a")

@@ -174,7 +174,7 @@ fn without_a_leader_every_failure_is_a_500_and_stale_reads_go_on() {
 
 #[test]
 fn a_query_with_an_index_of_consuls_is_answered_at_once_and_the_next_one_waits() {
-    let mut cluster = Cluster::start(Shape::of(3).direct());
+    let cluster = Cluster::start(Shape::of(3).direct());
     cluster.until_ready();
     let relay = relay_to(&cluster, LISTEN);
     let consul = Consul::of(&relay).ready();

@@ -237,7 +237,7 @@ fn programs_keep_their_registrations_and_tokens_and_others_get_the_default_token
     let (fleet, _hf1) = Fleet::init(&[]);
     let helper = fleet.join("helper", &fleet.token(&["--agent"]));
     let root = fleet.json(&["acl", "token", "create", "--management"]);
-    let admin = helper.consul().with_token(root["secret_id"].as_str().unwrap());
+    let admin = helper.consul().with_token(root["secret"].as_str().unwrap());
     let [programs, default] = ["write", "read"].map(|level| {
         let rules = ["service", "node"].map(|kind| format!("{kind}_prefix \"\" {{ policy = {level:?} }}\n")).concat();
         assert_eq!(
@@ -262,12 +262,12 @@ fn programs_keep_their_registrations_and_tokens_and_others_get_the_default_token
     assert!(consul.join(&fleet, &web, &[]).failed(1).contains("Consul still uses"));
     drop(running);
     let ran = consul.join(&fleet, &web, &[]);
-    assert_eq!(ran.json()["restart"], true);
     for text in ["\"service:job\" is lost", "\"px\" is lost", "\"job\" stays unlisted", "taking over 4 "] {
         assert!(ran.err.contains(text), "{text} in {}", ran.err);
     }
     let config = fs::read_to_string(web.config()).unwrap();
     assert!([&programs, &default].iter().all(|secret| !format!("{ran:?}{config}").contains(*secret)));
+    assert_eq!(ran.json()["restart"], true);
     for name in ["consul-token", "dns-token", "from-consul.json"] {
         assert_eq!(fs::metadata(web.dir().join("agent").join(name)).unwrap().mode() & 0o777, 0o600);
     }
@@ -335,5 +335,6 @@ fn without_acls_an_option_gives_local_programs_keys_but_no_variables_also_over_h
     fs::remove_file(web.dir().join("agent/from-consul.json")).unwrap();
     consul.write("z.hcl", "acl { enabled = true }");
     let ran = consul.join(&fleet, &web, &[]);
-    assert!(ran.json()["changed"] == false && ran.err.contains("an earlier version has lent"), "{ran:?}");
+    assert!(ran.err.contains("an earlier version has lent"), "{ran:?}");
+    assert_eq!(ran.json()["changed"], false);
 }

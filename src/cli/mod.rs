@@ -48,7 +48,7 @@ use crate::base::host::{not_an_address, socket_path, split_address};
 use crate::base::suggest::edit_distance;
 use crate::base::{encoding, secret};
 use crate::bench;
-use crate::cli::args::{CaCommand, Cli, Command, Global, ProfileCommand};
+use crate::cli::args::{CaCommand, Cli, Command, ConsulCommand, Global, ProfileCommand};
 use crate::cli::enrolment::machine_profile::choice::{self, concerns_agent};
 use crate::cli::enrolment::{profile, profile_use};
 use crate::client;
@@ -144,7 +144,7 @@ fn execute(
         enrolment_dir: None,
         // `tls` may be about to create the files that the environment names.
         settings: match cli.command {
-            Command::Tls(_) | Command::Consul(_) => Settings::new(args::DEFAULT_ADDRESS),
+            Command::Tls(_) | Command::Consul(ConsulCommand::Check { .. }) => Settings::new(args::DEFAULT_ADDRESS),
             _ => settings(&cli.global)?,
         },
         token: token(cli.global.token_file.as_deref())?,

@@ -32,6 +32,7 @@ enum Unit {
     Bytes,
     Variables,
     Keys,
+    Objects,
 }
 
 impl Step {
@@ -40,6 +41,7 @@ impl Step {
             Unit::Bytes => ("MiB", 20),
             Unit::Variables => ("variables", 0),
             Unit::Keys => ("keys", 0),
+            Unit::Objects => ("objects", 0),
         };
         let (name, done, seconds) = (self.name, self.done >> shift, elapsed.as_secs());
         match self.total {
@@ -75,6 +77,12 @@ impl Progress {
     /// Starts the next step, which handles `total` of Consul's keys if that is known.
     pub(super) fn begin_keys(&self, name: &'static str, total: Option<u64>) {
         *self.step.lock().unwrap_or_else(PoisonError::into_inner) = Step { name, unit: Unit::Keys, done: 0, total };
+    }
+
+    /// Starts the next step, which handles `total` objects of several kinds.
+    pub(super) fn begin_objects(&self, name: &'static str, total: usize) {
+        *self.step.lock().unwrap_or_else(PoisonError::into_inner) =
+            Step { name, unit: Unit::Objects, done: 0, total: Some(total as u64) };
     }
 
     /// Erases the line, and keeps it away while `print` writes to the terminal.

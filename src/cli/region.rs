@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::cli::args::{
-    ANY_NAME, CA_VARIABLE, CaCommand, Command, ExportArgs, Global, OperatorCommand, ProfileCommand,
+    ANY_NAME, CA_VARIABLE, CaCommand, Command, ConsulCommand, ExportArgs, Global, OperatorCommand, ProfileCommand,
     SERVER_NAME_VARIABLE, SecretCommand, SnapshotCommand, VarCommand,
 };
 use crate::cli::{Context, Failure, environment, settings};
@@ -27,7 +27,7 @@ pub(super) fn calls_server(command: &Command) -> bool {
             | Command::Ca(CaCommand::Rotate { compromised: true, .. })
             | Command::Profile(ProfileCommand::Admin { .. } | ProfileCommand::Show { .. } | ProfileCommand::Renew)
             | Command::Doctor(_)
-            | Command::Consul(_)
+            | Command::Consul(ConsulCommand::Check { .. })
             | Command::Var(VarCommand::Export(ExportArgs { snapshot: Some(_), .. }))
             | Command::Completion { .. }
             | Command::Operator(

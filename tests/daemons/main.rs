@@ -30,6 +30,7 @@ mod consul;
 mod consul_agent;
 mod consul_clients;
 mod consul_files;
+mod consul_import;
 mod data_dir_format;
 mod data_folder;
 mod discovery;

@@ -298,7 +298,7 @@ fn field(fields: Fields, key: &str) -> Option<(&'static str, Shape)> {
 }
 
 /// Converts an RFC 3339 time to Go's binary form, in UTC.
-pub(super) fn go_time_of(text: &str) -> Option<Vec<u8>> {
+pub(crate) fn go_time_of(text: &str) -> Option<Vec<u8>> {
     let (date, rest) = text.split_at_checked(10)?;
     let (day_time, rest) = rest.strip_prefix(['T', 't'])?.split_at_checked(8)?;
     let [year, month, day] = numbers(date, "-", [4, 2, 2])?;

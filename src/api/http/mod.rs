@@ -25,7 +25,9 @@ use crate::api::outcome::Redacted;
 use crate::wire::class::ErrorCode;
 use crate::wire::http::{HttpReply, HttpRequest};
 
+pub(crate) use self::body::go_time_of;
 pub use self::consul::ConsulRendering;
+pub(crate) use self::consul::read_registration;
 pub(crate) use self::consul::{ConsulAgent, ConsulNode, FileContext, owners_of_lone_checks, read_file, unserved_route};
 pub(crate) use self::origin_policy::token_to_verify;
 pub use self::origin_policy::{OriginPolicy, is_health_check};

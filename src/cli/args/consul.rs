@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
-/// The commands for a machine that moves from Consul.
+/// The commands for a cluster or a machine that moves from Consul.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 #[non_exhaustive]
 pub enum ConsulCommand {
@@ -17,5 +17,20 @@ Example: sudo holdfast consul check /etc/consul.d")]
         /// Directory with Consul's .json and .hcl files
         #[arg(value_name = "DIR")]
         dir: PathBuf,
+    },
+    /// Copy Consul's policies, roles, tokens, keys and external nodes; only reads from Consul
+    #[command(after_help = "\
+Consul's address, token and TLS settings come from CONSUL_HTTP_ADDR, CONSUL_HTTP_TOKEN and Consul's other environment \
+variables. Both clusters need a management token if they have ACLs. A repeated run copies only the differences, \
+including deletions.
+
+Example: CONSUL_HTTP_ADDR=consul1:8500 CONSUL_HTTP_TOKEN_FILE=consul.token holdfast consul import")]
+    Import {
+        /// Show the differences and what cannot be copied, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+        /// Also replace and delete what others have written to holdfast
+        #[arg(long)]
+        force: bool,
     },
 }

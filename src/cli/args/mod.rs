@@ -231,7 +231,7 @@ Example: sudo holdfast doctor || echo unhealthy")]
     /// Generate load on a server and measure its performance
     #[command(subcommand)]
     Bench(BenchCommand),
-    /// Prepare a machine's move from Consul
+    /// Move a cluster or a machine from Consul
     #[command(subcommand)]
     Consul(ConsulCommand),
 }

@@ -5,8 +5,8 @@
 //! has probably missed its purpose.
 
 pub(super) mod flags;
-mod read;
-mod transfer;
+pub(super) mod read;
+pub(super) mod transfer;
 mod unreadable;
 mod write;
 
@@ -87,7 +87,7 @@ fn named_file(file: Option<&Path>) -> Option<&Path> {
     file.filter(|name| name.as_os_str() != "-")
 }
 
-fn operation(verb: KvVerb, key: &str, index: Option<u64>) -> KvOperation {
+pub(super) fn operation(verb: KvVerb, key: &str, index: Option<u64>) -> KvOperation {
     let (verb, key) = (verb.as_word().to_owned(), key.to_owned());
     KvOperation { verb, key, index: index.unwrap_or(0), ..KvOperation::default() }
 }

@@ -177,7 +177,7 @@ fn print_details(out: &mut dyn Write, entry: &KvEntry, format: Format) -> std::i
 }
 
 /// Calls `each` with every page of a list.
-pub(super) fn pages(
+pub(in crate::cli) fn pages(
     context: &Context,
     mut request: KvListRequest,
     prefix: &str,

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
+use std::iter::{self, Peekable};
 use std::path::Path;
 
 use base64::Engine;
@@ -112,13 +113,7 @@ pub(super) fn import(
     progress.begin_keys("Importing", Some(total as u64));
     let (client, mut ops) = (context.client(), ops.into_iter().peekable());
     while ops.peek().is_some() {
-        let mut bytes = 0;
-        let mut fits = |op: &KvOperation| {
-            let is_first = bytes == 0;
-            bytes += op.key.len() + op.value.0.len();
-            is_first || bytes <= DEFAULT_VALUE_BYTES
-        };
-        let batch = std::iter::from_fn(|| ops.next_if(&mut fits)).take(MAX_TXN_OPS).collect();
+        let batch = next_batch(&mut ops, |op| op);
         let request = KvWriteRequest { ops: batch, write: context.write() };
         let reply: KvWriteResponse = client.call("Holdfast.KVTxn", &request).inspect_err(|_| {
             progress.suspend(|| {
@@ -131,6 +126,20 @@ pub(super) fn import(
     drop(progress);
     with_slash.iter().for_each(|key| warn_of_slash(key));
     context.print(out, &json!({ "keys": total, "index": index }), &format!("Imported {}", keys(total)))
+}
+
+/// Takes the next items whose operations fit into one transaction, and at least one.
+pub(in crate::cli) fn next_batch<T>(
+    items: &mut Peekable<impl Iterator<Item = T>>,
+    op_of: fn(&T) -> &KvOperation,
+) -> Vec<T> {
+    let mut bytes = 0;
+    let mut fits = |item: &T| {
+        let (is_first, op) = (bytes == 0, op_of(item));
+        bytes += op.key.len() + op.value.0.len();
+        is_first || bytes <= DEFAULT_VALUE_BYTES
+    };
+    iter::from_fn(|| items.next_if(&mut fits)).take(MAX_TXN_OPS).collect()
 }
 
 /// Reads the writes from a file or, as `consul kv import` does, from `@FILE` or from the argument itself.

@@ -36,6 +36,7 @@ use self::command::Commands;
 use self::host_info::HostInfo;
 pub(in crate::edge) use self::probe::CheckTls;
 use self::probe::Prober;
+pub(crate) use self::probe::{server_verifier, verifier_of};
 pub(in crate::edge) use self::state_dir::check_state_dir;
 use self::stats::Sampler;
 use super::net::own_address;

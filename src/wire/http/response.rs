@@ -69,6 +69,16 @@ impl Head {
         if let Framing::Bytes(length) = self.framing { Some(length) } else { None }
     }
 
+    /// Whether the body comes in chunks.
+    pub(crate) fn is_chunked(self) -> bool {
+        self.framing == Framing::Chunked
+    }
+
+    /// Returns the received bytes after the head, with their framing.
+    pub(crate) fn rest_in(self, received: &[u8]) -> &[u8] {
+        received.get(self.body_at..).unwrap_or_default()
+    }
+
     /// Returns as much of the body as has been received.
     pub(crate) fn body_in(self, received: &[u8]) -> Vec<u8> {
         let body = received.get(self.body_at..).unwrap_or_default();

@@ -58,6 +58,11 @@ fn skip_envelope(object: &mut Object<'_>) -> Parsed<()> {
     object.refuse_unless_default(&["Namespace", "Partition"])
 }
 
+/// Reads a value that has the form of the body of `catalog/register`. Also returns the definition of each check.
+pub(crate) fn read_registration(body: &Value) -> Result<(CatalogRegistration, Vec<String>), String> {
+    Object::read(body, "the registration", registration)
+}
+
 /// Reads the body of `catalog/register`. Also returns the definition of each check.
 fn registration(object: &mut Object<'_>) -> Parsed<(CatalogRegistration, Vec<String>)> {
     skip_envelope(object)?;

@@ -25,6 +25,7 @@ use rustls::ClientConfig;
 
 use self::attempt::Attempt;
 pub(in crate::edge) use self::trust::CheckTls;
+pub(crate) use self::trust::{server_verifier, verifier_of};
 use crate::base::service::{
     CHECKS_PER_OWNER_MAX, CONFIGURED_CHECKS_MAX, Probe, REGISTERED_CHECKS_MAX, SERVICES_PER_NODE_MAX,
 };

@@ -82,11 +82,17 @@ fn named_by_environment() -> Vec<PathBuf> {
     file.into_iter().chain(entries.map(|entry| entry.path()).filter(|path| path.is_file())).collect()
 }
 
-fn config(trust: &Trust, ca_file: Option<&Path>) -> Result<ClientConfig, String> {
+/// Returns a verifier that trusts these certificates, unless none of them is valid.
+pub(crate) fn verifier_of(trusted: Vec<CertificateDer<'static>>) -> Option<Arc<dyn ServerCertVerifier>> {
+    Some(Authorities::new(trusted)?)
+}
+
+/// Returns the verifier for a kind of trust. The system's CAs include those in `ca_file`.
+pub(crate) fn server_verifier(trust: &Trust, ca_file: Option<&Path>) -> Result<Arc<dyn ServerCertVerifier>, String> {
     let read = |path: &Path| {
         pem::certificates(&read_start(path, pem::FILE_BYTES_MAX).map_err(|error| pem::unread(path, &error))?)
     };
-    let verifier: Arc<dyn ServerCertVerifier> = match trust {
+    Ok(match trust {
         Trust::System => {
             let system = SYSTEM_BUNDLES.iter().find_map(|path| read(Path::new(path)).ok());
             let further = named_by_environment().into_iter().chain(ca_file.map(Path::to_owned));
@@ -99,7 +105,11 @@ fn config(trust: &Trust, ca_file: Option<&Path>) -> Result<ClientConfig, String>
                 .ok_or_else(|| format!("tls_ca_file: {} has no valid certificate", secret::path(path)))?
         }
         Trust::Any => Arc::new(Unverified),
-    };
+    })
+}
+
+fn config(trust: &Trust, ca_file: Option<&Path>) -> Result<ClientConfig, String> {
+    let verifier = server_verifier(trust, ca_file)?;
     let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
     let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     let mut config = builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();

@@ -8,7 +8,6 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use crate::base::secret;
-use crate::cli::args::ConsulCommand;
 use crate::cli::{Context, Exit, Failure, output};
 use crate::config::node::consul::{ConsulFiles, Fate, Note};
 use crate::edge::consul::values::{ConsulSettings, Loss};
@@ -44,8 +43,7 @@ fn hidden_files(dir: &Path) -> impl Iterator<Item = Note> {
 ///
 /// # Errors
 /// The directory cannot be listed, or has none of Consul's files.
-pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &ConsulCommand) -> Result<Exit, Failure> {
-    let ConsulCommand::Check { dir } = command;
+pub(super) fn run(context: &Context, out: &mut dyn Write, dir: &Path) -> Result<Exit, Failure> {
     let wrong = |why: &dyn std::fmt::Display| Failure::Usage(format!("{}: {why}", secret::path(dir)));
     let paths = services_dir::list(dir).map_err(|error| wrong(&error))?;
     let ConsulSettings { name, losses, disables_mesh, .. } = ConsulSettings::read(&paths);

@@ -1,0 +1,197 @@
+//! Checks that both clusters show everything to the import, and finds the settings and features that do not carry over.
+
+use serde_json::Value;
+
+use crate::cli::Failure;
+use crate::wire::body::acl::WhoAmIResponse;
+use crate::wire::body::consul_acl::MANAGEMENT_POLICY_ID;
+use crate::wire::body::kv::DEFAULT_VALUE_BYTES;
+use crate::wire::body::operator::AgentSelfResponse;
+use crate::wire::body::query::GenericRequest;
+
+use super::acl_source::read_one;
+use super::http::Consul;
+use super::report::Report;
+use super::{Run, items, text};
+
+const SESSIONS: &str = "Sessions and their locks do not move. Programs that write keys or hold locks must move together, \
+                        or there would be two leaders: stop them all, import once more, and then switch their machines.";
+const DATACENTERS: &str = "Each datacenter needs a holdfast cluster and an import of its own.";
+const NO_ACLS: &str = "The holdfast servers have no ACLs, so no token protects the keys. Set acl.enabled on all of them, \
+                       and import again.";
+const UNREPLICATED: &str = "This datacenter does not replicate tokens, so it lists only its local ones. Set \
+                            acl.enable_token_replication in Consul, and import again.";
+
+/// The lists of features that holdfast lacks: the path, the name of an item, the field that identifies it, the meaning.
+const FEATURES: [[&str; 4]; 6] = [
+    ["query", "prepared query", "Name", "holdfast has no prepared queries, so their names do not resolve."],
+    ["connect/intentions", "intention for", "DestinationName", "holdfast has no service mesh, and enforces no intention."],
+    ["config/service-resolver", "resolver", "Name", "holdfast has no service mesh, and no configuration entries."],
+    ["acl/auth-methods", "auth method", "Name", "Nobody can log in for a token. The tokens of earlier logins are copied."],
+    ["namespaces", "namespace", "Name", "holdfast takes only the default namespace of Consul Enterprise."],
+    ["partitions", "partition", "Name", "holdfast takes only the default partition of Consul Enterprise."],
+];
+
+/// The Consul cluster, as its agent describes it.
+
+pub(super) struct Source {
+    pub(super) version: String,
+    pub(super) datacenter: String,
+    pub(super) has_acls: bool,
+    /// Whether the default policy is `allow`, if the agent tells.
+    allows_by_default: Option<bool>,
+    lacks_global_tokens: bool,
+}
+
+impl Source {
+    /// Fails unless Consul answers, and shows everything to the token.
+    pub(super) fn read(consul: &Consul) -> Result<Source, Failure> {
+        let agent = consul.try_get("agent/self")?.map_err(|refusal| match refusal.status {
+            403 => not_management(&refusal.text),
+            _ => consul.refused("agent/self", &refusal),
+        })?;
+        let (config, debug, address) = (&agent["Config"], &agent["DebugConfig"], &consul.address);
+        let (version, datacenter) = (text(config, "Version").to_owned(), text(config, "Datacenter").to_owned());
+        if version.contains("holdfast") || datacenter.is_empty() {
+            let who = if datacenter.is_empty() { "another program" } else { "holdfast itself" };
+            let remedy = "set CONSUL_HTTP_ADDR to a machine that still runs Consul";
+            return Err(Failure::Usage(format!("{who} answers at {address}: {remedy}")));
+        }
+        let has_acls = match consul.try_get("acl/token/self")? {
+            Ok(token) => require_management(consul, &token).map(|()| true)?,
+            Err(refusal) if refusal.status == 401 => require_no_acls(consul).map(|()| false)?,
+            Err(refusal) if matches!(refusal.status, 400 | 403) => return Err(not_management(&refusal.text)),
+            Err(refusal) => return Err(consul.refused("acl/token/self", &refusal)),
+        };
+        let policy = [debug, &debug["ACLResolverSettings"]].into_iter().find_map(|it| it["ACLDefaultPolicy"].as_str());
+        let is_secondary = !["", &datacenter].contains(&text(debug, "PrimaryDatacenter"));
+        let lacks_global_tokens = has_acls && is_secondary && debug["ACLTokenReplication"] == false;
+        Ok(Source { version, datacenter, has_acls, allows_by_default: policy.map(|it| it == "allow"), lacks_global_tokens })
+    }
+}
+
+fn not_management(why: &str) -> Failure {
+    Failure::Usage(format!(
+        "Consul hides from its lists what a token may not read, so the import needs a management token in \
+         CONSUL_HTTP_TOKEN or CONSUL_HTTP_TOKEN_FILE ({why})"
+    ))
+}
+
+/// Fails unless a token has the management policy, and no other one that may take something away from it.
+fn require_management(consul: &Consul, token: &Value) -> Result<(), Failure> {
+    let mut links = items(&token["Policies"]).to_vec();
+    for role in items(&token["Roles"]) {
+        links.extend(read_one(consul, "role", text(role, "ID"))?.iter().flat_map(|it| items(&it["Policies"])).cloned());
+    }
+    if links.iter().all(|link| link["ID"] != MANAGEMENT_POLICY_ID) {
+        return Err(not_management("this one lacks the policy global-management"));
+    }
+    for link in links.iter().filter(|link| link["ID"] != MANAGEMENT_POLICY_ID) {
+        let policy = read_one(consul, "policy", text(link, "ID"))?.unwrap_or_default();
+        if text(&policy, "Rules").to_ascii_lowercase().contains("deny") {
+            return Err(not_management(&format!("this one also has the policy {:?}, which denies", text(link, "Name"))));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if only the agent has no ACLs. The servers then still filter its lists.
+fn require_no_acls(consul: &Consul) -> Result<(), Failure> {
+    let members = consul.get("agent/members")?;
+    let has_acls = |tags: &Value| tags["role"] == "consul" && !["", "0"].contains(&text(tags, "acls"));
+    if items(&members).iter().any(|member| member["Status"] == 1 && has_acls(&member["Tags"])) {
+        let why = "Consul's servers have ACLs, but this agent has none: set CONSUL_HTTP_ADDR to a server";
+        return Err(Failure::Usage(why.to_owned()));
+    }
+    Ok(())
+}
+
+/// The settings of the holdfast server that answers.
+
+pub(super) struct Target {
+    pub(super) has_acls: bool,
+    pub(super) value_bytes_max: usize,
+    datacenter: String,
+    allows_by_default: bool,
+}
+
+impl Target {
+    /// Fails unless a server answers, and shows everything to the token.
+    pub(super) fn read(run: &Run<'_>) -> Result<Target, Failure> {
+        let request = GenericRequest { query: run.context.fresh_query() };
+        let reply: AgentSelfResponse = run.client.call("Holdfast.AgentSelf", &request)?;
+        let config: Value = serde_json::from_str(&reply.config_json).unwrap_or_default();
+        if config["Server"]["Enabled"] != true {
+            let why = "the import needs the settings of a server, and an agent or relay answers: see --address";
+            return Err(Failure::Usage(why.to_owned()));
+        }
+        let has_acls = config["ACL"]["Enabled"] == true;
+        if has_acls {
+            let reply: WhoAmIResponse = run.client.call("ACL.WhoAmI", &request)?;
+            if reply.identity.and_then(|it| it.acl_token).is_none_or(|token| token.kind != "management") {
+                let why = "the import needs one of holdfast's management tokens: see --token-file and HOLDFAST_TOKEN";
+                return Err(Failure::Usage(why.to_owned()));
+            }
+        }
+        let own = &config["Holdfast"];
+        Ok(Target {
+            has_acls,
+            value_bytes_max: own["ConsulMaxValueSize"].as_u64().map_or(DEFAULT_VALUE_BYTES, |bytes| bytes as usize),
+            datacenter: text(&config, "Datacenter").to_owned(),
+            allows_by_default: own["ConsulDefaultPolicy"] == "allow",
+        })
+    }
+}
+
+/// Reports the settings that the move needs.
+pub(super) fn advise(source: &Source, target: &Target, report: &mut Report) {
+    let (theirs, ours) = (&source.datacenter, &target.datacenter);
+    if theirs != ours {
+        report.advice.push(format!(
+            "Consul's datacenter is {theirs:?}, and the servers' is {ours:?}. Set datacenter = {theirs:?} on all servers \
+             and agents. Otherwise, requests and DNS names with that datacenter fail, and the policies and identities \
+             that are limited to it grant nothing."
+        ));
+    }
+    let advice = match (source.has_acls, target.has_acls, source.allows_by_default) {
+        (true, false, _) => return report.omit(NO_ACLS, "all policies, roles and tokens"),
+        (false, true, _) => {
+            "Consul has no ACLs. Let the programs on each machine keep their access to keys and sessions: create the \
+             agents' token with \"holdfast join-token --agent --consul-keys\"."
+        }
+        (true, true, Some(true)) if !target.allows_by_default => {
+            "Consul's default policy is allow. Set consul.default_policy = \"allow\" on all servers. Otherwise, callers \
+             lose whatever no rule grants them."
+        }
+        (true, true, Some(false)) if target.allows_by_default => {
+            "Consul's default policy is deny. Set consul.default_policy = \"deny\" on all servers. Otherwise, callers \
+             gain whatever no rule denies them."
+        }
+        (true, true, None) => "Consul does not tell its default policy. Set consul.default_policy to it on all servers.",
+        _ => return,
+    };
+    report.advice.push(advice.to_owned());
+}
+
+/// Reports the sessions, and the features in use that holdfast lacks.
+pub(super) fn find_omissions(consul: &Consul, source: &Source, report: &mut Report) -> Result<(), Failure> {
+    // The ID of a session lets its reader renew or end it.
+    for session in items(&consul.get("session/list")?) {
+        report.omit(SESSIONS, format_args!("session {:?} on {:?}", text(session, "Name"), text(session, "Node")));
+    }
+    for name in items(&consul.get("catalog/datacenters")?).iter().filter(|name| **name != *source.datacenter) {
+        report.omit(DATACENTERS, format_args!("datacenter {name}"));
+    }
+    if source.lacks_global_tokens {
+        report.omit(UNREPLICATED, "the global tokens");
+    }
+    for [path, word, field, meaning] in FEATURES {
+        // A version or an edition that lacks a feature refuses its list.
+        let list = consul.try_get(path)?.unwrap_or_default();
+        let is_builtin = |item: &Value| matches!(path, "namespaces" | "partitions") && item[field] == "default";
+        for item in items(&list).iter().filter(|item| !is_builtin(item)) {
+            report.omit(meaning, format_args!("{word} {:?}", text(item, field)));
+        }
+    }
+    Ok(())
+}

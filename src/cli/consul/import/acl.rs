@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use crate::cli::Failure;
 use crate::wire::body::consul_acl::{
     ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, ConsulAclChanges, ConsulAclReadRequest, ConsulAclResponse,
-    ConsulAclWriteRequest, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity, ConsulToken,
-    MANAGEMENT_POLICY_ID, MAX_CHANGES, mode,
+    ConsulAclWriteRequest, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity,
+    ConsulToken, MANAGEMENT_POLICY_ID, MAX_CHANGES, mode,
 };
 
 use super::compare::{Change, Comparison, Kind, Name, Plan, Stored, sum_of};
@@ -133,7 +133,8 @@ impl Table {
     /// Reads the table again, and fails unless it is as expected. Returns the highest index of its objects.
     fn verify(&self, run: &Run<'_>) -> Result<u64, Failure> {
         let now = Table::read(run)?;
-        let is_known = |(name, (_, it)): (&Name, &(Object, Stored))| self.0.get(name).is_some_and(|own| own.1.digest == it.digest);
+        let is_known =
+            |(name, (_, it)): (&Name, &(Object, Stored))| self.0.get(name).is_some_and(|own| own.1.digest == it.digest);
         if now.sum() != self.sum() || !now.0.iter().all(is_known) {
             return Err(changed_meanwhile(Part::Acl));
         }
@@ -148,7 +149,8 @@ impl Table {
 
     /// Returns the tokens by their accessors.
     fn tokens(&self) -> BTreeMap<&str, &ConsulToken> {
-        let tokens = self.0.values().filter_map(|(object, _)| if let Object::Token(it) = object { Some(it) } else { None });
+        let tokens =
+            self.0.values().filter_map(|(object, _)| if let Object::Token(it) = object { Some(it) } else { None });
         tokens.map(|token| (token.accessor_id.as_str(), token)).collect()
     }
 }
@@ -163,7 +165,8 @@ pub(super) fn plan(
     let table = if target.has_acls { Table::read(run)? } else { Table::default() };
     let mut comparison = Comparison::new(table.0.iter().map(|(name, (_, stored))| (name.clone(), *stored)).collect());
     if source.has_acls && target.has_acls {
-        for object in acl_source::read(run, source, &table.tokens(), report)?.into_iter().filter(|it| !it.is_pristine()) {
+        for object in acl_source::read(run, source, &table.tokens(), report)?.into_iter().filter(|it| !it.is_pristine())
+        {
             comparison.offer(object.name(), object.digest(), || object);
         }
     }
@@ -217,7 +220,8 @@ fn write(
     let mut after = table.clone();
     batch.iter().for_each(|change| after.apply(change));
     journal.announce(Part::Acl, table.sum(), after.sum())?;
-    let request = ConsulAclWriteRequest { mode: mode::COPY.to_owned(), changes: changes_of(batch), write: run.context.write() };
+    let request =
+        ConsulAclWriteRequest { mode: mode::COPY.to_owned(), changes: changes_of(batch), write: run.context.write() };
     let Err(error) = run.client.call::<_, ConsulAclResponse>("Holdfast.ConsulACLWrite", &request) else {
         *table = after;
         return Ok(());
@@ -248,7 +252,11 @@ fn changes_of(batch: &[Change<Object>]) -> ConsulAclChanges {
                 all.policies.push(ConsulPolicy { id, name: MANAGEMENT_POLICY_NAME.to_owned(), ..Default::default() });
             }
             (None, Kind::Token) if id == ANONYMOUS_ACCESSOR => {
-                all.tokens.push(ConsulToken { accessor_id: id, secret_id: ANONYMOUS_SECRET.into(), ..Default::default() });
+                all.tokens.push(ConsulToken {
+                    accessor_id: id,
+                    secret_id: ANONYMOUS_SECRET.into(),
+                    ..Default::default()
+                });
             }
             (None, Kind::Policy) => all.deleted_policies.push(id),
             (None, Kind::Role) => all.deleted_roles.push(id),

@@ -101,7 +101,13 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn new(datacenter: &'a str, report: &'a mut Report) -> Reader<'a> {
-        Reader { datacenter, report, objects: Vec::new(), is_copied: BTreeMap::new(), management_roles: BTreeSet::new() }
+        Reader {
+            datacenter,
+            report,
+            objects: Vec::new(),
+            is_copied: BTreeMap::new(),
+            management_roles: BTreeSet::new(),
+        }
     }
 
     fn is_elsewhere(&self, datacenters: &[String]) -> bool {
@@ -142,11 +148,14 @@ impl<'a> Reader<'a> {
             service_name: name.to_owned(),
             datacenters: texts(&it["Datacenters"]),
         };
-        let node = |name: &str, datacenter: &str| ConsulNodeIdentity { node_name: name.into(), datacenter: datacenter.into() };
+        let node =
+            |name: &str, datacenter: &str| ConsulNodeIdentity { node_name: name.into(), datacenter: datacenter.into() };
         let mut services: Vec<_> =
             items(&json["ServiceIdentities"]).iter().map(|it| service(text(it, "ServiceName"), it)).collect();
-        let mut nodes: Vec<_> =
-            items(&json["NodeIdentities"]).iter().map(|it| node(text(it, "NodeName"), text(it, "Datacenter"))).collect();
+        let mut nodes: Vec<_> = items(&json["NodeIdentities"])
+            .iter()
+            .map(|it| node(text(it, "NodeName"), text(it, "Datacenter")))
+            .collect();
         for it in items(&json["TemplatedPolicies"]) {
             let (name, datacenters) = (text(&it["TemplateVariables"], "Name"), texts(&it["Datacenters"]));
             match text(it, "TemplateName") {
@@ -171,7 +180,8 @@ impl<'a> Reader<'a> {
         let Some(policies) = policies else { return self.report.omit(DEPENDENT, label) };
         self.management_roles.extend(policies.iter().any(|it| it.id == MANAGEMENT_POLICY_ID).then(|| id.clone()));
         let (service_identities, node_identities) = self.identities(json, &label);
-        let role = ConsulRole { id, name, description, policies, service_identities, node_identities, ..<_>::default() };
+        let role =
+            ConsulRole { id, name, description, policies, service_identities, node_identities, ..<_>::default() };
         self.objects.push(Object::Role(role));
     }
 

@@ -99,7 +99,8 @@ fn verifier(lookup: &impl Lookup) -> Result<Arc<dyn ServerCertVerifier>, String>
         (Some(file), _) => ("CONSUL_CACERT", load("CONSUL_CACERT", Path::new(&file), pem::certificates)?),
         (None, Some(folder)) => {
             let folder = Path::new(&folder);
-            let listed = fs::read_dir(folder).map_err(|why| format!("CONSUL_CAPATH: {}: {why}", secret::path(folder)))?;
+            let listed =
+                fs::read_dir(folder).map_err(|why| format!("CONSUL_CAPATH: {}: {why}", secret::path(folder)))?;
             let files = listed.flatten().take(CA_FILES_MAX).map(|entry| entry.path()).filter(|path| path.is_file());
             ("CONSUL_CAPATH", files.flat_map(|path| load("", &path, pem::certificates)).flatten().collect())
         }

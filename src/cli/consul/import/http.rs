@@ -239,7 +239,13 @@ mod tests {
     fn read(pieces: [&[u8]; 2], unread: Option<u64>, limit: u64) -> io::Result<String> {
         let [first, second] = pieces.map(|piece| io::Cursor::new(piece.to_vec()));
         let (chunks, left) = (unread.is_none().then(ChunkedBody::default), &Cell::new(limit));
-        io::read_to_string(Body { stream: Box::new(first.chain(second)), chunks, unread, decoded: <_>::default(), left })
+        io::read_to_string(Body {
+            stream: Box::new(first.chain(second)),
+            chunks,
+            unread,
+            decoded: <_>::default(),
+            left,
+        })
     }
 
     #[test]

@@ -118,7 +118,9 @@ fn write_of(change: Change<Contents>) -> Option<(KvOperation, u128)> {
     let op = |verb| operation(verb, &change.name.id, change.old.map(|old| old.index));
     let op = match change.new {
         None => op(KvVerb::DeleteCas),
-        Some((_, contents)) => contents.map(|(flags, value)| KvOperation { flags, value: Bytes(value), ..op(KvVerb::Cas) })?,
+        Some((_, contents)) => {
+            contents.map(|(flags, value)| KvOperation { flags, value: Bytes(value), ..op(KvVerb::Cas) })?
+        }
     };
     Some((op, difference))
 }

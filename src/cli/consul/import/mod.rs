@@ -66,7 +66,12 @@ pub(super) fn run(context: &Context, out: &mut dyn Write, is_dry: bool, force: b
 }
 
 /// Compares the clusters and copies the differences. Returns `false` if some values have not fitted into memory.
-fn pass(run: &Run<'_>, (source, target): (&Source, &Target), force: bool, report: &mut Report) -> Result<bool, Failure> {
+fn pass(
+    run: &Run<'_>,
+    (source, target): (&Source, &Target),
+    force: bool,
+    report: &mut Report,
+) -> Result<bool, Failure> {
     let mut journal = Journal::read(run)?;
     let (table, acl) = acl::plan(run, source, target, report)?;
     let nodes = nodes::plan(run, report)?;
@@ -116,7 +121,10 @@ fn rejection(error: client::Error) -> Result<String, Failure> {
 
 /// Returns the failure of a run that has met another writer.
 fn changed_meanwhile(part: Part) -> Failure {
-    Failure::Other(format!("somebody else has changed holdfast's {} during the import, which has stopped", part.words()))
+    Failure::Other(format!(
+        "somebody else has changed holdfast's {} during the import, which has stopped",
+        part.words()
+    ))
 }
 
 /// Returns a field that is a text. Go writes an empty one as null, or omits it.

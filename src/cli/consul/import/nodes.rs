@@ -27,7 +27,8 @@ use super::{Run, changed_meanwhile, items, rejection, text};
 
 const REFUSED: &str = "holdfast cannot store this part of the catalog. A service that is not copied cannot be found, \
                        nor can those of such a node. A check that is not copied keeps no traffic away.";
-const NO_DEFINITION: &str = "The check is copied with its status, but without its definition, so no monitor can run it.";
+const NO_DEFINITION: &str =
+    "The check is copied with its status, but without its definition, so no monitor can run it.";
 const CHECK_FIELDS: [&str; 8] = ["CheckID", "Name", "Status", "Notes", "Output", "ServiceID", "Type", "Definition"];
 
 /// The registration of one node, service or check, and the definition of such a check.
@@ -177,7 +178,9 @@ pub(super) fn copy(
     // Checks go before their service, and services before their node, so that each call changes one object.
     let deletions = changes.partition_point(|change| change.new.is_none());
     changes[..deletions].reverse();
-    for of_node in changes.chunk_by(|one, next| one.name.node == next.name.node && one.new.is_some() == next.new.is_some()) {
+    for of_node in
+        changes.chunk_by(|one, next| one.name.node == next.name.node && one.new.is_some() == next.new.is_some())
+    {
         sum = copy_node(run, of_node, sum, journal, report)?;
         run.progress.add(of_node.len());
     }

@@ -92,13 +92,19 @@ impl Record {
         let other = last.map(|last| last.datacenter.as_str()).filter(|last| *last != datacenter);
         let is_foreign = |part: &Part| match (last, found[*part as usize]) {
             (None, found) => found.destroys,
-            (Some(last), found) => other.is_some() || found.is_foreign || !last.sums[*part as usize].contains(&found.sum),
+            (Some(last), found) => {
+                other.is_some() || found.is_foreign || !last.sums[*part as usize].contains(&found.sum)
+            }
         };
         let foreign = Part::ALL.into_iter().filter(is_foreign).map(Part::words).collect::<Vec<_>>().join(" and its ");
         let why = (!foreign.is_empty()).then(|| match (last, other) {
-            (_, Some(other)) => format!("the last import was from the datacenter {other:?}, and this is {datacenter:?}"),
+            (_, Some(other)) => {
+                format!("the last import was from the datacenter {other:?}, and this is {datacenter:?}")
+            }
             (Some(_), _) => format!("somebody else has changed holdfast's {foreign} since the last complete import"),
-            (None, _) => format!("this is the first import, and holdfast's {foreign} include some that differ from Consul's"),
+            (None, _) => {
+                format!("this is the first import, and holdfast's {foreign} include some that differ from Consul's")
+            }
         });
         let sums = Part::ALL.map(|part| if is_foreign(&part) { Vec::new() } else { vec![found[part as usize].sum] });
         (Record { datacenter: datacenter.to_owned(), sums, acl_index: last.map_or(0, |last| last.acl_index) }, why)
@@ -177,8 +183,7 @@ mod tests {
     use super::super::compare::{Kind, Name};
     use super::*;
 
-    const FORMAT_1: &str =
-        r#"{"format":"1","datacenter":"dc1","acl":"0","acl_index":"7","keys":"a 2076190cc3f3377500b87144cf87ddf6","nodes":""}"#;
+    const FORMAT_1: &str = r#"{"format":"1","datacenter":"dc1","acl":"0","acl_index":"7","keys":"a 2076190cc3f3377500b87144cf87ddf6","nodes":""}"#;
 
     #[test]
     fn a_record_of_format_1_is_read_and_written_alike() {
@@ -203,7 +208,11 @@ mod tests {
         ] {
             let (begun, why) = Record::begin(last, datacenter, found);
             assert_eq!(why.is_some(), needs_force, "{last:?} {datacenter} {found:?}");
-            assert_eq!(Record::begin(Some(&begun), datacenter, found).1.is_some(), needs_force, "after an interruption");
+            assert_eq!(
+                Record::begin(Some(&begun), datacenter, found).1.is_some(),
+                needs_force,
+                "after an interruption"
+            );
         }
     }
 }

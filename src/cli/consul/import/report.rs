@@ -99,7 +99,8 @@ impl Report {
         let row = |(kind, row): (Kind, [usize; 4])| (kind.words().1.to_owned(), COLUMNS.into_iter().zip(row).collect());
         let counts: Map<String, Value> = Kind::ALL.into_iter().zip(self.counts).map(row).collect();
         let name = |it: &Name| json!({ "kind": it.kind.words().0, "node": it.node, "id": it.id });
-        let [replaced, deleted] = [&self.replaced, &self.deleted].map(|names| names.iter().map(name).collect::<Value>());
+        let [replaced, deleted] =
+            [&self.replaced, &self.deleted].map(|names| names.iter().map(name).collect::<Value>());
         let omitted = self.omissions.iter().map(|(meaning, objects)| json!({ "meaning": meaning, "objects": objects }));
         json!({
             "consul_version": self.version, "datacenter": self.datacenter, "dry_run": self.is_dry, "counts": counts,
@@ -129,7 +130,10 @@ impl Report {
         }
         self.advice.iter().try_for_each(|advice| writeln!(out, "\n{advice}"))?;
         writeln!(out, "\nNot copied:")?;
-        writeln!(out, "- The services of Consul's agents move with their machines: see \"holdfast join --from-consul\".")?;
+        writeln!(
+            out,
+            "- The services of Consul's agents move with their machines: see \"holdfast join --from-consul\"."
+        )?;
         for (meaning, objects) in &self.omissions {
             writeln!(out, "- {meaning}")?;
             objects.iter().take(NAMES_SHOWN).try_for_each(|object| writeln!(out, "    {}", output::clean(object)))?;

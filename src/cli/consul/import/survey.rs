@@ -25,9 +25,19 @@ const UNREPLICATED: &str = "This datacenter does not replicate tokens, so it lis
 /// The lists of features that holdfast lacks: the path, the name of an item, the field that identifies it, the meaning.
 const FEATURES: [[&str; 4]; 6] = [
     ["query", "prepared query", "Name", "holdfast has no prepared queries, so their names do not resolve."],
-    ["connect/intentions", "intention for", "DestinationName", "holdfast has no service mesh, and enforces no intention."],
+    [
+        "connect/intentions",
+        "intention for",
+        "DestinationName",
+        "holdfast has no service mesh, and enforces no intention.",
+    ],
     ["config/service-resolver", "resolver", "Name", "holdfast has no service mesh, and no configuration entries."],
-    ["acl/auth-methods", "auth method", "Name", "Nobody can log in for a token. The tokens of earlier logins are copied."],
+    [
+        "acl/auth-methods",
+        "auth method",
+        "Name",
+        "Nobody can log in for a token. The tokens of earlier logins are copied.",
+    ],
     ["namespaces", "namespace", "Name", "holdfast takes only the default namespace of Consul Enterprise."],
     ["partitions", "partition", "Name", "holdfast takes only the default partition of Consul Enterprise."],
 ];
@@ -66,7 +76,13 @@ impl Source {
         let policy = [debug, &debug["ACLResolverSettings"]].into_iter().find_map(|it| it["ACLDefaultPolicy"].as_str());
         let is_secondary = !["", &datacenter].contains(&text(debug, "PrimaryDatacenter"));
         let lacks_global_tokens = has_acls && is_secondary && debug["ACLTokenReplication"] == false;
-        Ok(Source { version, datacenter, has_acls, allows_by_default: policy.map(|it| it == "allow"), lacks_global_tokens })
+        Ok(Source {
+            version,
+            datacenter,
+            has_acls,
+            allows_by_default: policy.map(|it| it == "allow"),
+            lacks_global_tokens,
+        })
     }
 }
 
@@ -89,7 +105,10 @@ fn require_management(consul: &Consul, token: &Value) -> Result<(), Failure> {
     for link in links.iter().filter(|link| link["ID"] != MANAGEMENT_POLICY_ID) {
         let policy = read_one(consul, "policy", text(link, "ID"))?.unwrap_or_default();
         if text(&policy, "Rules").to_ascii_lowercase().contains("deny") {
-            return Err(not_management(&format!("this one also has the policy {:?}, which denies", text(link, "Name"))));
+            return Err(not_management(&format!(
+                "this one also has the policy {:?}, which denies",
+                text(link, "Name")
+            )));
         }
     }
     Ok(())
@@ -167,7 +186,9 @@ pub(super) fn advise(source: &Source, target: &Target, report: &mut Report) {
             "Consul's default policy is deny. Set consul.default_policy = \"deny\" on all servers. Otherwise, callers \
              gain whatever no rule denies them."
         }
-        (true, true, None) => "Consul does not tell its default policy. Set consul.default_policy to it on all servers.",
+        (true, true, None) => {
+            "Consul does not tell its default policy. Set consul.default_policy to it on all servers."
+        }
         _ => return,
     };
     report.advice.push(advice.to_owned());

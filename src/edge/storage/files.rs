@@ -209,7 +209,7 @@ pub(crate) fn read_server_id(data_dir: &Path) -> io::Result<String> {
 }
 
 /// Reads at most `bytes_max` bytes from the start of a file or a pipe that the user or the configuration names.
-pub(in crate::edge) fn read_start(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+pub(crate) fn read_start(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     if service_file::is_in_packaged_folder(path) {
         return service_file::read(path, bytes_max);
     }

@@ -8,11 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use crate::cli::Failure;
+use crate::wire::body::acl::WhoAmIResponse;
 use crate::wire::body::consul_acl::{
     ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, ConsulAclChanges, ConsulAclReadRequest, ConsulAclResponse,
     ConsulAclWriteRequest, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity,
     ConsulToken, MANAGEMENT_POLICY_ID, MAX_CHANGES, mode,
 };
+use crate::wire::body::query::{GenericRequest, QueryOptions};
 
 use super::compare::{Change, Comparison, Kind, Name, Plan, Stored, sum_of};
 use super::record::{Journal, Part};
@@ -23,6 +25,7 @@ use super::{Run, acl_source, changed_meanwhile, rejection};
 const MANAGEMENT_POLICY_NAME: &str = "global-management";
 /// Size of the rules from which a write takes no further policy, in bytes.
 const BATCH_BYTES: usize = 256 * 1024;
+const OWN: &str = "One of holdfast's management tokens has the same secret, so the token's programs go on working.";
 const REFUSED: &str = "holdfast refuses the token. Its programs need another one.";
 
 /// A policy, a role or a token. It has no `Debug`, because a token has its secret.
@@ -95,7 +98,11 @@ impl Object {
 
 /// holdfast's objects, as they were read or as the run's writes must have left them.
 #[derive(Clone, Default)]
-pub(super) struct Table(imbl::OrdMap<Name, (Object, Stored)>);
+pub(super) struct Table {
+    objects: imbl::OrdMap<Name, (Object, Stored)>,
+    /// Consul's datacenter. Each write names it, so that limits to datacenters mean what they did in Consul.
+    datacenter: String,
+}
 
 impl Table {
     fn read(run: &Run<'_>) -> Result<Table, Failure> {
@@ -110,16 +117,17 @@ impl Table {
 
     fn put(&mut self, index: u64, object: Object) {
         let (name, stored) = (object.name(), Stored { digest: object.digest(), index });
-        let _ = if object.is_pristine() { self.0.remove(&name) } else { self.0.insert(name, (object, stored)) };
+        let _ =
+            if object.is_pristine() { self.objects.remove(&name) } else { self.objects.insert(name, (object, stored)) };
     }
 
     fn apply(&mut self, change: &Change<Object>) {
         if let Some((_, object)) = &change.new {
             return self.put(0, object.clone());
         }
-        self.0.remove(&change.name);
+        self.objects.remove(&change.name);
         if change.name.kind != Kind::Token && change.name.id != MANAGEMENT_POLICY_ID {
-            let objects = self.0.values().filter(|(object, _)| !matches!(object, Object::Policy(_)));
+            let objects = self.objects.values().filter(|(object, _)| !matches!(object, Object::Policy(_)));
             let copies = objects.map(|(object, _)| object.clone());
             let unlinked: Vec<Object> = copies.filter_map(|mut it| it.unlink(&change.name).then_some(it)).collect();
             unlinked.into_iter().for_each(|object| self.put(0, object));
@@ -127,30 +135,48 @@ impl Table {
     }
 
     fn sum(&self) -> u128 {
-        sum_of(self.0.values().filter(|(object, _)| !object.expires()).map(|(_, stored)| stored.digest))
+        sum_of(self.objects.values().filter(|(object, _)| !object.expires()).map(|(_, stored)| stored.digest))
     }
 
     /// Reads the table again, and fails unless it is as expected. Returns the highest index of its objects.
     fn verify(&self, run: &Run<'_>) -> Result<u64, Failure> {
         let now = Table::read(run)?;
-        let is_known =
-            |(name, (_, it)): (&Name, &(Object, Stored))| self.0.get(name).is_some_and(|own| own.1.digest == it.digest);
-        if now.sum() != self.sum() || !now.0.iter().all(is_known) {
+        let is_known = |(name, (_, it)): (&Name, &(Object, Stored))| {
+            self.objects.get(name).is_some_and(|own| own.1.digest == it.digest)
+        };
+        if now.sum() != self.sum() || !now.objects.iter().all(is_known) {
             return Err(changed_meanwhile(Part::Acl));
         }
-        Ok(now.0.values().map(|(_, stored)| stored.index).max().unwrap_or(0))
+        Ok(now.objects.values().map(|(_, stored)| stored.index).max().unwrap_or(0))
     }
 
     /// Whether a plan replaces or deletes a token that expires, and that was written after `index`.
     pub(super) fn has_foreign_token(&self, plan: &Plan<Object>, index: u64) -> bool {
-        let mut changed = plan.changes.iter().filter_map(|change| self.0.get(&change.name));
+        let mut changed = plan.changes.iter().filter_map(|change| self.objects.get(&change.name));
         changed.any(|(object, stored)| object.expires() && stored.index > index)
+    }
+
+    /// Whether a management token's secret is that of one of holdfast's own, as when both programs were started from one
+    /// configuration. The servers skip such a token.
+    fn has_as_own(&self, run: &Run<'_>, object: &Object) -> Result<bool, Failure> {
+        let Object::Token(token) = object else { return Ok(false) };
+        if self.objects.contains_key(&object.name()) || token.policies.iter().all(|it| it.id != MANAGEMENT_POLICY_ID) {
+            return Ok(false);
+        }
+        let query = QueryOptions { auth_token: token.secret_id.clone(), ..run.context.fresh_query() };
+        let own = match run.client.call::<_, WhoAmIResponse>("ACL.WhoAmI", &GenericRequest { query }) {
+            Err(error) if error.refusal().is_some() || error.kind().rejects_token() => None,
+            reply => reply?.identity.and_then(|it| it.acl_token).filter(|own| own.kind == "management"),
+        };
+        Ok(own.is_some_and(|own| !self.objects.contains_key(&Name::of(Kind::Token, &own.accessor_id))))
     }
 
     /// Returns the tokens by their accessors.
     fn tokens(&self) -> BTreeMap<&str, &ConsulToken> {
-        let tokens =
-            self.0.values().filter_map(|(object, _)| if let Object::Token(it) = object { Some(it) } else { None });
+        let tokens = self
+            .objects
+            .values()
+            .filter_map(|(object, _)| if let Object::Token(it) = object { Some(it) } else { None });
         tokens.map(|token| (token.accessor_id.as_str(), token)).collect()
     }
 }
@@ -163,11 +189,17 @@ pub(super) fn plan(
     report: &mut Report,
 ) -> Result<(Table, Plan<Object>), Failure> {
     let table = if target.has_acls { Table::read(run)? } else { Table::default() };
-    let mut comparison = Comparison::new(table.0.iter().map(|(name, (_, stored))| (name.clone(), *stored)).collect());
+    let table = Table { datacenter: source.datacenter.clone(), ..table };
+    let mut comparison =
+        Comparison::new(table.objects.iter().map(|(name, (_, stored))| (name.clone(), *stored)).collect());
     if source.has_acls && target.has_acls {
         for object in acl_source::read(run, source, &table.tokens(), report)?.into_iter().filter(|it| !it.is_pristine())
         {
-            comparison.offer(object.name(), object.digest(), || object);
+            if table.has_as_own(run, &object)? {
+                report.omit(OWN, object.name());
+            } else {
+                comparison.offer(object.name(), object.digest(), || object);
+            }
         }
     }
     let mut plan = Plan { sum: table.sum(), ..comparison.finish() };
@@ -203,7 +235,7 @@ pub(super) fn copy(
         run.progress.add(batch.len());
     }
     let index = match plan.changes.is_empty() {
-        true => table.0.values().map(|(_, stored)| stored.index).max().unwrap_or(0),
+        true => table.objects.values().map(|(_, stored)| stored.index).max().unwrap_or(0),
         false => table.verify(run)?,
     };
     journal.finish_acl(table.sum(), index)
@@ -220,8 +252,8 @@ fn write(
     let mut after = table.clone();
     batch.iter().for_each(|change| after.apply(change));
     journal.announce(Part::Acl, table.sum(), after.sum())?;
-    let request =
-        ConsulAclWriteRequest { mode: mode::COPY.to_owned(), changes: changes_of(batch), write: run.context.write() };
+    let changes = ConsulAclChanges { datacenter: table.datacenter.clone(), ..changes_of(batch) };
+    let request = ConsulAclWriteRequest { mode: mode::COPY.to_owned(), changes, write: run.context.write() };
     let Err(error) = run.client.call::<_, ConsulAclResponse>("Holdfast.ConsulACLWrite", &request) else {
         *table = after;
         return Ok(());

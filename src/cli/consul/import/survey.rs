@@ -168,8 +168,7 @@ pub(super) fn advise(source: &Source, target: &Target, report: &mut Report) {
     if theirs != ours {
         report.advice.push(format!(
             "Consul's datacenter is {theirs:?}, and the servers' is {ours:?}. Set datacenter = {theirs:?} on all servers \
-             and agents. Otherwise, requests and DNS names with that datacenter fail, and the policies and identities \
-             that are limited to it grant nothing."
+             and agents. Otherwise, requests and DNS names with that datacenter fail."
         ));
     }
     let advice = match (source.has_acls, target.has_acls, source.allows_by_default) {

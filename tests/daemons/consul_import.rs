@@ -101,6 +101,13 @@ fn run(command: &mut Command) -> Ran {
     Ran::of(command.output().unwrap())
 }
 
+/// Returns the output of a forced run that has succeeded with a warning.
+#[track_caller]
+fn warned(ran: Ran) -> String {
+    assert!(ran.status == Some(0) && ran.err.contains("warning"), "{ran:?}");
+    ran.out
+}
+
 fn entry(key: &str, value: &str) -> Value {
     json!({ "Key": key, "Flags": u64::MAX, "Value": Some(STANDARD.encode(value)).filter(|_| !value.is_empty()) })
 }
@@ -153,7 +160,7 @@ fn writes_of_others_are_never_lost_in_silence() {
     assert!(refusal.contains("first import") && refusal.contains(r#"key "own""#), "{refusal}");
     assert_eq!(here.get("kv/?keys").json(), json!(["own"]));
     let forced = mock.import(&server, &["--force"]);
-    assert!(forced.err.contains(r#"key "own""#) && forced.ok().contains("Deleted:\n  key \"own\""));
+    assert!(forced.err.contains(r#"key "own""#) && warned(forced).contains("Deleted:\n  key \"own\""));
 
     assert!(here.done("DELETE", "kv/b", ""));
     assert!(mock.import(&server, &[]).failed(1).contains("somebody else"));
@@ -166,7 +173,7 @@ fn writes_of_others_are_never_lost_in_silence() {
     assert!(mock.import(&server, &["--force"]).failed(1).contains("during the import"));
     mock.import(&server, &[]).failed(1);
     assert_eq!(value(&here, "a").unwrap(), "late");
-    mock.import(&server, &["--force"]).ok();
+    warned(mock.import(&server, &["--force"]));
 
     // The next run notices a write during this one to a key that this one leaves alone.
     let other = here.clone();
@@ -177,7 +184,7 @@ fn writes_of_others_are_never_lost_in_silence() {
 
     let session = here.session(r#"{"TTL":"1h"}"#);
     assert!(here.put(&format!("a?acquire={session}"), "leader"));
-    assert!(mock.import(&server, &["--force"]).ok().contains("holds the key in holdfast"));
+    assert!(warned(mock.import(&server, &["--force"])).contains("holds the key in holdfast"));
     assert_eq!([value(&here, "a").unwrap(), value(&here, "b").unwrap()], ["leader", "1"]);
 }
 
@@ -215,7 +222,7 @@ fn a_wrong_or_broken_source_deletes_nothing() {
     mock.set("agent/self", json!({ "Config": { "Version": "1.7.3", "Datacenter": "west" } }));
     assert!(mock.import(&server, &[]).failed(1).contains("the last import was from"));
     assert_eq!(value(&here, "a").unwrap(), "1");
-    assert!(mock.import(&server, &["--force"]).ok().contains(r#"Set datacenter = "west""#));
+    assert!(warned(mock.import(&server, &["--force"])).contains(r#"Set datacenter = "west""#));
     assert_eq!(value(&here, "a"), None);
 }
 
@@ -343,7 +350,7 @@ fn tokens_keep_their_secrets_and_permissions() {
     for body in ["{}", r#"{"ExpirationTTL":"1h"}"#] {
         let made = admin.request("PUT", "acl/token", body).json();
         assert!(import(&[]).failed(1).contains(made["AccessorID"].as_str().unwrap()));
-        assert_eq!(counts(&import(&["--force", "--json"]).json(), "tokens"), [0, 0, 1, 2]);
+        assert_eq!(counts(&warned(import(&["--force", "--json"])).parse().unwrap(), "tokens"), [0, 0, 1, 2]);
     }
 }
 

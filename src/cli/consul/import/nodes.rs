@@ -58,6 +58,10 @@ impl Objects {
         for row in items(checks) {
             let mut check: Value = CHECK_FIELDS.into_iter().map(|field| (field, row[field].clone())).collect();
             let check_name = name(Kind::Check, text(row, "CheckID"));
+            // The servers would show a name of their own.
+            if text(row, "Name").is_empty() {
+                check["Name"] = row["CheckID"].clone();
+            }
             if CheckStatus::parse(text(row, "Status")).is_none() {
                 check["Status"] = CheckStatus::Critical.as_str().into();
             }

@@ -57,7 +57,7 @@ impl Source {
     /// Fails unless Consul answers, and shows everything to the token.
     pub(super) fn read(consul: &Consul) -> Result<Source, Failure> {
         let agent = consul.try_get("agent/self")?.map_err(|refusal| match refusal.status {
-            403 => not_management(&refusal.text),
+            403 => not_management(&format!("{} answers: {}", consul.address, refusal.text)),
             _ => consul.refused("agent/self", &refusal),
         })?;
         let (config, debug, address) = (&agent["Config"], &agent["DebugConfig"], &consul.address);

@@ -87,6 +87,9 @@ fn the_default_policy_covers_only_consuls_routes_and_the_page_is_lent_no_token()
     assert_eq!(["var/a", "nodes", "services"].map(|path| of_page(&consul, path)), [403; 3]);
     assert_eq!(status(&consul, "PUT", "/ui/api/v1/acl/bootstrap", &[], ""), 400);
     until_healthy(&consul);
+    let (join, client_dir) = (format!("-retry-join={}", agent.rpc), tempfile::tempdir().unwrap());
+    let client = self::start(own_address(), client_dir.path(), &[&join, &acl("default_policy = \"deny\"")]);
+    assert_eq!(Consul::of(&client).ready().request("PUT", "agent/service/register", &web).status, 403);
     agent.stop();
 
     let mut agent = start("default_policy = \"deny\"");

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 
 use base64::Engine;
 
-use super::server_dir::{self, OWN_DIR};
 use super::flags::{CommandLine, parse_flag};
 use super::reader::{Given, Reader};
+use super::server_dir::{self, OWN_DIR};
 use super::values::{ConsulSettings, parse_ip, quoted};
 use super::verdicts::{self, Verdict};
 use crate::base::secret::{self, Token};
@@ -222,6 +222,11 @@ impl Translator {
         self.switch(&["acl.enabled"]).unwrap_or(self.reader.get("acl_datacenter").is_some())
     }
 
+    fn allows_by_default(&mut self) -> bool {
+        let is_allow = |text: &str| ["allow", "deny"].contains(&text).then_some(text == "allow");
+        self.value(&["acl.default_policy", "acl_default_policy"], "allow or deny", is_allow).unwrap_or(true)
+    }
+
     fn tokens(&self) -> GivenSecrets {
         let token =
             |paths: &[&[&str]]| Token(self.reader.first(&paths.concat()).map(|given| given.text).unwrap_or_default());
@@ -293,10 +298,7 @@ impl Translator {
             self.value(&["bootstrap_expect"], "a number from 0 to 7", |text| text.parse().ok().filter(|it| *it <= 7));
         let is_alone = self.is_dev || self.switch(&["bootstrap"]) == Some(true);
         let expect: u8 = count.filter(|count| *count > 0).unwrap_or(is_alone.into());
-        let allows = self.value(&["acl.default_policy", "acl_default_policy"], "allow or deny", |text| {
-            ["allow", "deny"].contains(&text).then_some(text == "allow")
-        });
-        let has_acls = self.has_acls();
+        let (has_acls, allows) = (self.has_acls(), self.allows_by_default());
         for (key, value) in [
             ("cluster.bootstrap_expect", &*expect.to_string()),
             ("cluster.count_any", "true"),
@@ -314,7 +316,7 @@ impl Translator {
             // Replaced containers leave their nodes behind, which Consul removes after this time.
             ("heartbeat.purge_after", "72h"),
             ("acl.enabled", &has_acls.to_string()),
-            ("consul.default_policy", if has_acls && allows != Some(false) { "allow" } else { "deny" }),
+            ("consul.default_policy", if has_acls && allows { "allow" } else { "deny" }),
         ] {
             self.set(key, value);
         }
@@ -339,6 +341,8 @@ impl Translator {
             self.set(key, value);
         }
         self.set("relay.servers", list(join));
+        let denies = self.has_acls() && !self.allows_by_default();
+        self.set("consul.default_policy", if denies { "deny" } else { "allow" });
         if !self.has_acls() {
             self.warnings.push(format!("unless the servers have ACLs, {OPEN}"));
         }

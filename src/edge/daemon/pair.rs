@@ -11,8 +11,8 @@ use std::thread;
 use crate::config::node::consul::ConsulFiles;
 use crate::config::{Assignment, Config, Overrides};
 use crate::edge::consul::agent::{Translation, translate};
-use crate::edge::consul::server_dir::{check_no_consul_data, remember_gossip_key};
 use crate::edge::consul::flags::CommandLine;
+use crate::edge::consul::server_dir::{check_no_consul_data, remember_gossip_key};
 use crate::edge::net::interfaces;
 use crate::edge::storage::files::DataFolder;
 use crate::edge::sys::signals::Signals;
@@ -25,7 +25,8 @@ use super::{BAD_CONFIGURATION, LOG_TARGET, LOST, Listening, STOPPED, relay, repo
 const AGENT_KEYS: &str = "listen.consul listen.dns listen.unix consul.local_networks consul.token_file consul.ui dns. \
                           node. relay. limits.consul_max_conns_per_client consul.cert_file consul.key_file \
                           consul.client_ca_file";
-const SHARED_KEYS: &str = "consul.open consul.max_value_size limits.memory listen.http_origins rpc.";
+const SHARED_KEYS: &str =
+    "consul.open consul.default_policy consul.max_value_size limits.memory listen.http_origins rpc.";
 const AGENT_DEFAULTS: [&str; 6] = [
     "role=relay",
     "node.enabled=true",

@@ -131,6 +131,8 @@ wire_structs! {
         node_id: String = "NodeID",
         /// Whether the caller has sent no token, so that the one in `query` is that of `consul.token_file`.
         is_token_lent: bool = "Lent",
+        /// Whether the agent's own `consul.default_policy` is deny, which then overrides that of the servers.
+        denies_by_default: bool = "DeniesByDefault",
         ..query: QueryOptions,
     }
 

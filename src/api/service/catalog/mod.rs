@@ -18,7 +18,7 @@ use crate::api::list::filter::Filter;
 use crate::api::list::page;
 use crate::api::memory::ListLimit;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
-use crate::api::{Ctx, Request};
+use crate::api::{Ctx, Request, ServerInfo};
 use crate::base::service::{CheckStatus, SERVICES_PER_NODE_MAX, check_tags};
 use crate::state::State;
 use crate::state::acl::rules::Acl;
@@ -50,7 +50,10 @@ pub(in crate::api) fn node_named<'a>(name: &str, state: &'a State, ctx: &'a Ctx)
 
 /// Holdfast.AgentService at a server: tells an agent what its caller may do.
 pub(in crate::api) fn rights(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let AgentServiceRequest { names, node_id, query, .. } = arguments(request)?;
+    let AgentServiceRequest { names, node_id, query, denies_by_default, .. } = arguments(request)?;
+    let stricter = (denies_by_default && ctx.server.consul_allows)
+        .then(|| Ctx { server: ServerInfo { consul_allows: false, ..(*ctx.server).clone() }.into(), ..ctx.clone() });
+    let ctx = stricter.as_ref().unwrap_or(ctx);
     let (access, namespace) = (consul_access(&query.auth_token, state, ctx)?, &ctx.server.consul_namespace);
     let allowed = |allows: fn(&Acl, &str, &str) -> bool| -> Vec<String> {
         let asked = names.iter().take(2 * SERVICES_PER_NODE_MAX);

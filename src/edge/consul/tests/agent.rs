@@ -6,8 +6,8 @@ use std::fs;
 use super::interfaces;
 use crate::config::{Admit, Config};
 use crate::edge::consul::agent::{Translation, translate};
-use crate::edge::consul::server_dir::{check_no_consul_data, remember_gossip_key};
 use crate::edge::consul::flags::{self, CommandLine};
+use crate::edge::consul::server_dir::{check_no_consul_data, remember_gossip_key};
 use crate::edge::consul::verdicts::judge_path;
 
 const KEY: &str = "-encrypt=YSBnb3NzaXAga2V5IGZvciB0aGVzZSB0ZXN0cyAzMmI=";

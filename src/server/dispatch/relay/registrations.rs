@@ -77,7 +77,9 @@ impl Server {
     pub(in crate::server::dispatch) fn on_agent_step(&mut self, now: Instant, id: CallId, step: CallStep) {
         let Some(active) = self.calls.active(id) else { return };
         match step {
-            CallStep::Ask(question) => {
+            CallStep::Ask(mut question) => {
+                let like = &self.settings.like_consul;
+                question.denies_by_default = like.is_open && !like.allows_by_default;
                 let query = Query { body: question.to_shared(), ..active.query.clone() };
                 let fields = active.fields.clone();
                 self.calls.ask(now, Origin::Agent(id), query, fields);

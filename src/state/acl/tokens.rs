@@ -317,8 +317,8 @@ fn changed_if_any(events: Vec<Event>) -> Applied {
 }
 
 impl State {
-    /// Returns the token with this accessor. One of Consul's appears as a management token, or as a client token without
-    /// policies.
+    /// Returns the token with this accessor. One of Consul's appears as a management token, or as a client token
+    /// without policies.
     pub fn token(&self, accessor_id: &str) -> Option<&Arc<Token>> {
         self.acl.tokens.row(accessor_id).or_else(|| self.acl.consul.view(accessor_id))
     }

@@ -117,8 +117,8 @@ wire_structs! {
         deleted_roles: Vec<String> = "DeletedRoles",
         /// Accessors of the tokens to delete.
         deleted_tokens: Vec<String> = "DeletedTokens",
-        /// Unless empty, the datacenter by which the limits of policies and identities are judged from now on. An import
-        /// gives that of Consul. Until then, each server takes its own.
+        /// Unless empty, the datacenter by which the limits of policies and identities are judged from now on. An
+        /// import gives that of Consul. Until then, each server takes its own.
         datacenter: String = "Datacenter",
     }
 }

@@ -199,7 +199,8 @@ impl Write<'_> {
         self.check_credentials(token)
     }
 
-    /// Checks the accessor and the secret of a token that brings them. The state compares them with those of other tokens.
+    /// Checks the accessor and the secret of a token that brings them. The state compares them with those of other
+    /// tokens.
     fn check_credentials(&self, token: &mut ConsulToken) -> Checked {
         let ConsulToken { accessor_id, secret_id, .. } = token;
         if accessor_id == ANONYMOUS_ACCESSOR {

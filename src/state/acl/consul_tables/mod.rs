@@ -1,7 +1,7 @@
 //! The tables of Consul's policies, roles and tokens, and the rules that a token gets from them.
 //!
-//! Objects are linked by ID, and a link to a deleted object grants nothing. Each token has a *view*: a token of holdfast
-//! with the same accessor, secret and expiration time, by which all code that is not about Consul knows it.
+//! Objects are linked by ID, and a link to a deleted object grants nothing. Each token has a *view*: a token of
+//! holdfast with the same accessor, secret and expiration time, by which all code that is not about Consul knows it.
 //!
 //! **Invariants:** the indexes match the tables. A view is a management token exactly if its token links the built-in
 //! policy, directly or by a role. The anonymous token has no secret, and its view is never handed out.
@@ -26,7 +26,8 @@ use crate::wire::body::consul_acl::{
     MANAGEMENT_POLICY_ID, MANAGEMENT_POLICY_NAME,
 };
 
-/// The rules of the built-in policy. Only the anonymous token is judged by them, since it never becomes a management token.
+/// The rules of the built-in policy. Only the anonymous token is judged by them, since it never becomes a management
+/// token.
 const MANAGEMENT_RULES: &str = r#"acl = "write"
 agent_prefix "" { policy = "write" }
 event_prefix "" { policy = "write" }
@@ -253,8 +254,8 @@ impl ConsulTables {
         token.identities.iter().chain(self.roles_of(&token.body).flat_map(|role| &role.identities))
     }
 
-    /// Returns the rules that apply to a token at a server in the datacenter `own`. Returns `None` if one of its policies
-    /// cannot be read, since that one may deny what the others or the default allow.
+    /// Returns the rules that apply to a token at a server in the datacenter `own`. Returns `None` if one of its
+    /// policies cannot be read, since that one may deny what the others or the default allow.
     pub(crate) fn grant(&self, token: &TokenRow, own: &str) -> Option<Vec<Arc<ConsulRules>>> {
         let here = self.datacenter(own);
         let applies = |datacenters: &[String]| datacenters.is_empty() || datacenters.iter().any(|name| name == here);

@@ -33,9 +33,9 @@ pub(crate) mod kind {
 
 /// The values of [`ConsulAclWriteRequest::mode`].
 pub(crate) mod mode {
-    /// Stores the objects as given, whether or not they exist. All need their IDs, and tokens their secrets. A token may
-    /// get another secret or expiration time, which may have passed. Links go by ID, and those to missing objects are
-    /// dropped. Deleting a missing object does nothing. A token that links the built-in policy is skipped if one of
+    /// Stores the objects as given, whether or not they exist. All need their IDs, and tokens their secrets. A token
+    /// may get another secret or expiration time, which may have passed. Links go by ID, and those to missing objects
+    /// are dropped. Deleting a missing object does nothing. A token that links the built-in policy is skipped if one of
     /// holdfast's own management tokens has its secret.
     pub(crate) const COPY: &str = "";
     /// Creates one object by Consul's rules: missing IDs and secrets are generated, and links may go by name.

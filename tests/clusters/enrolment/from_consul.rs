@@ -27,6 +27,7 @@ impl ConsulDir {
         let (ip, http, dns) = (consul.http.ip(), consul.http.port(), consul.dns.port());
         let ports = format!("client_addr = \"{ip}\"\nports {{ http = {http} dns = {dns} }}");
         consul.write("consul.hcl", &format!("{ports}\nencrypt = \"hunter2\"\n{settings}"));
+        consul.write("data.hcl", &format!("data_dir = {:?}", consul.folder.path()));
         consul.write("web.json", r#"{"service": {"name": "web", "port": 80}}"#);
         consul
     }
@@ -67,6 +68,12 @@ fn until_resolved(server: SocketAddr, name: &str, address: [u8; 4]) -> u8 {
     })
 }
 
+/// Returns the output of a join that has succeeded, whatever it has said beside that.
+fn printed(ran: &Ran) -> Value {
+    assert_eq!(ran.status, Some(0), "{ran:?}");
+    serde_json::from_str(&ran.out).unwrap()
+}
+
 fn get(server: SocketAddr, target: &str) -> Value {
     http::try_once(server, "GET", target, &[], b"", TIMEOUT).unwrap().json()
 }
@@ -80,7 +87,8 @@ fn an_agent_runs_beside_consul_and_then_takes_its_ports() {
          dns_config { service_ttl { \"*\" = \"9s\" } }",
     );
     consul.write("db.hcl", "service { name = \"db\" check { args = [\"true\"] interval = \"100ms\" } }");
-    let (mut web, token) = (Machine::new(""), fleet.agent_token.as_str());
+    let with_keys = fleet.token(&["--agent", "--consul-keys"]);
+    let (mut web, token) = (Machine::new(""), with_keys.as_str());
     let own_dns = SocketAddr::new(web.rpc.ip(), web.rpc.port() + 6);
     let running_consul = TcpListener::bind(consul.http).unwrap();
     assert_eq!(consul.join(&fleet, &web, &["--side-by-side", token]).json()["name"], "web-7");
@@ -89,7 +97,7 @@ fn an_agent_runs_beside_consul_and_then_takes_its_ports() {
     assert!(consul.join(&fleet, &web, &[]).failed(1).contains(&format!("{} is taken; stop Consul", consul.http)));
 
     drop(running_consul);
-    let moved = consul.join(&fleet, &web, &[]).json();
+    let moved = printed(&consul.join(&fleet, &web, &[]));
     assert_eq!([&moved["changed"], &moved["restart"]], [true, true]);
     assert_eq!([&moved["consul"], &moved["dns"]], [&json!(consul.http), &json!(consul.dns)]);
     web.kill();
@@ -132,7 +140,7 @@ fn a_refusal_names_its_remedy_and_leaves_the_token_and_the_machine_alone() {
     refused(1, "or add --side-by-side");
     drop(taken);
     for (name, text, remedy) in [
-        ("z.hcl", "client_addr = \"{{ hunter2 }}\"", "z.hcl:1: client_addr: no template is evaluated; write the IP"),
+        ("z.hcl", "client_addr = \"{{ hunter2 }}\"", "z.hcl:1: client_addr: the template uses a function"),
         ("z.hcl", "node_name = \"a b\"", "node_name: name takes no such value"),
         ("z.json", "{\"node_name\": ", "correct the file"),
         ("z.toml", "port = 1", "z.toml:1: name: "),
@@ -162,7 +170,7 @@ fn a_refusal_names_its_remedy_and_leaves_the_token_and_the_machine_alone() {
     fs::create_dir(&services).and_then(|()| fs::write(services.join("ssh.toml"), ssh)).unwrap();
     refused(1, "would no longer publish the services in");
     consul.write("ssh.toml", ssh);
-    assert_eq!(consul.join(&fleet, &web, &[&token]).json()["changed"], true);
+    assert_eq!(printed(&consul.join(&fleet, &web, &[&token]))["changed"], true);
     consul.write("z.hcl", "node_name = \"renamed\"");
     refused(1, "Consul's node_name is renamed; keep the former with --name");
 }
@@ -267,7 +275,7 @@ fn programs_keep_their_registrations_and_tokens_and_others_get_the_default_token
     }
     let config = fs::read_to_string(web.config()).unwrap();
     assert!([&programs, &default].iter().all(|secret| !format!("{ran:?}{config}").contains(*secret)));
-    assert_eq!(ran.json()["restart"], true);
+    assert_eq!(printed(&ran)["restart"], true);
     for name in ["consul-token", "dns-token", "from-consul.json"] {
         assert_eq!(fs::metadata(web.dir().join("agent").join(name)).unwrap().mode() & 0o777, 0o600);
     }
@@ -336,5 +344,5 @@ fn without_acls_an_option_gives_local_programs_keys_but_no_variables_also_over_h
     consul.write("z.hcl", "acl { enabled = true }");
     let ran = consul.join(&fleet, &web, &[]);
     assert!(ran.err.contains("an earlier version has lent"), "{ran:?}");
-    assert_eq!(ran.json()["changed"], false);
+    assert_eq!(printed(&ran)["changed"], false);
 }

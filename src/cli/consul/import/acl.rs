@@ -156,8 +156,8 @@ impl Table {
         changed.any(|(object, stored)| object.expires() && stored.index > index)
     }
 
-    /// Whether a management token's secret is that of one of holdfast's own, as when both programs were started from one
-    /// configuration. The servers skip such a token.
+    /// Whether a management token's secret is that of one of holdfast's own, as when both programs were started from
+    /// one configuration. The servers skip such a token.
     fn has_as_own(&self, run: &Run<'_>, object: &Object) -> Result<bool, Failure> {
         let Object::Token(token) = object else { return Ok(false) };
         if self.objects.contains_key(&object.name()) || token.policies.iter().all(|it| it.id != MANAGEMENT_POLICY_ID) {

@@ -1,4 +1,4 @@
-//! `holdfast consul import`: makes holdfast's keys, Consul tokens and external nodes equal to those of a running Consul.
+//! `holdfast consul import`: makes holdfast's keys, Consul tokens and external nodes equal to a running Consul's.
 //!
 //! A run reads both clusters and compares them (`compare.rs`) before it writes anything. The record in the cluster
 //! (`record.rs`) tells whether holdfast has only what earlier runs have put there.

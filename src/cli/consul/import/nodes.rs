@@ -90,8 +90,8 @@ impl Objects {
     }
 }
 
-/// Returns the fields that count in a comparison, in the form in which the servers store them. They give an ID to a node
-/// that has none, and the output of a check changes all the time.
+/// Returns the fields that count in a comparison, in the form in which the servers store them. They give an ID to a
+/// node that has none, and the output of a check changes all the time.
 fn canonical((new, definitions): &Contents, node_address: &str) -> Value {
     let address = |own: &str| {
         let address = if own.is_empty() { node_address } else { own };

@@ -14,11 +14,12 @@ use super::http::Consul;
 use super::report::Report;
 use super::{Run, items, text};
 
-const SESSIONS: &str = "Sessions and their locks do not move. Programs that write keys or hold locks must move together, \
-                        or there would be two leaders: stop them all, import once more, and then switch their machines.";
+const SESSIONS: &str = "Sessions and their locks do not move. Programs that write keys or hold locks must move \
+                        together, or there would be two leaders: stop them all, import once more, and then switch \
+                        their machines.";
 const DATACENTERS: &str = "Each datacenter needs a holdfast cluster and an import of its own.";
-const NO_ACLS: &str = "The holdfast servers have no ACLs, so no token protects the keys. Set acl.enabled on all of them, \
-                       and import again.";
+const NO_ACLS: &str = "The holdfast servers have no ACLs, so no token protects the keys. Set acl.enabled on all of \
+                       them, and import again.";
 const UNREPLICATED: &str = "This datacenter does not replicate tokens, so it lists only its local ones. Set \
                             acl.enable_token_replication in Consul, and import again.";
 
@@ -167,8 +168,8 @@ pub(super) fn advise(source: &Source, target: &Target, report: &mut Report) {
     let (theirs, ours) = (&source.datacenter, &target.datacenter);
     if theirs != ours {
         report.advice.push(format!(
-            "Consul's datacenter is {theirs:?}, and the servers' is {ours:?}. Set datacenter = {theirs:?} on all servers \
-             and agents. Otherwise, requests and DNS names with that datacenter fail."
+            "Consul's datacenter is {theirs:?}, and the servers' is {ours:?}. Set datacenter = {theirs:?} on all \
+             servers and agents. Otherwise, requests and DNS names with that datacenter fail."
         ));
     }
     let advice = match (source.has_acls, target.has_acls, source.allows_by_default) {
@@ -178,8 +179,8 @@ pub(super) fn advise(source: &Source, target: &Target, report: &mut Report) {
              agents' token with \"holdfast join-token --agent --consul-keys\"."
         }
         (true, true, Some(true)) if !target.allows_by_default => {
-            "Consul's default policy is allow. Set consul.default_policy = \"allow\" on all servers. Otherwise, callers \
-             lose whatever no rule grants them."
+            "Consul's default policy is allow. Set consul.default_policy = \"allow\" on all servers. Otherwise, \
+             callers lose whatever no rule grants them."
         }
         (true, true, Some(false)) if target.allows_by_default => {
             "Consul's default policy is deny. Set consul.default_policy = \"deny\" on all servers. Otherwise, callers \

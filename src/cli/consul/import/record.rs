@@ -183,7 +183,8 @@ mod tests {
     use super::super::compare::{Kind, Name};
     use super::*;
 
-    const FORMAT_1: &str = r#"{"format":"1","datacenter":"dc1","acl":"0","acl_index":"7","keys":"a 2076190cc3f3377500b87144cf87ddf6","nodes":""}"#;
+    const FORMAT_1: &str = r#"{"format":"1","datacenter":"dc1","acl":"0","acl_index":"7",
+        "keys":"a 2076190cc3f3377500b87144cf87ddf6","nodes":""}"#;
 
     #[test]
     fn a_record_of_format_1_is_read_and_written_alike() {

@@ -247,6 +247,8 @@ const MAY_COMPARE_PHRASES: &[(&str, &str)] = &[
     ("edge/storage/log_store.rs", "Failed to lock file"),
     ("edge/workers/logging.rs", "Truncating log file"),
     ("edge/workers/resolver.rs", ""),
+    // Consul has one status for a missing token and for a refusal.
+    ("cli/consul/import/", "refusal.text"),
     // The decoder's public error type names its cause by a constant, which quotes no input.
     ("", ".what == "),
     // These phrases are not errors.

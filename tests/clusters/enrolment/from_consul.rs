@@ -308,6 +308,11 @@ fn programs_keep_their_registrations_and_tokens_and_others_get_the_default_token
     web.start();
     assert_eq!(status(&anybody, "GET", "agent/service/api-1"), 404);
     assert_eq!(fs::read_dir(data.path().join("services")).unwrap().count(), 5);
+
+    let file = web.dir().join("agent/consul-token");
+    fs::write(&file, &programs).unwrap();
+    consul.join(&fleet, &web, &[]).json();
+    assert!(fs::read_to_string(&file).unwrap() == programs, "a join has undone the edit of a token file");
 }
 
 #[test]

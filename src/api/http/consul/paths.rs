@@ -53,7 +53,9 @@ pub(super) fn feature_of(path: &str) -> Option<&'static str> {
         ("query", _) => "prepared queries",
         ("event", _) => "events and exec",
         ("acl", _) => "legacy ACLs, auth methods, binding rules, templates and replication",
-        ("agent", "token") => "Consul's ACLs: use holdfast acl",
+        ("agent", "token") => {
+            "an agent's tokens: edit the file of consul.token_file or dns.token_file, and send SIGHUP"
+        }
         ("snapshot", _) => "Consul's snapshots: use holdfast operator snapshot",
         ("agent", "force-leave") => "force-leave",
         ("agent", "join" | "leave") | ("operator", "keyring") => "gossip",

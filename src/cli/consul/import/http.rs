@@ -88,7 +88,8 @@ impl Consul {
 
     /// Returns the failure for a refusal that ends the run.
     pub(super) fn refused(&self, path: &str, Refusal { status, text }: &Refusal) -> Failure {
-        self.failure(path, &format!("status {status}: {text}"))
+        let remedy = if *status == 403 { "; the import needs a management token in CONSUL_HTTP_TOKEN" } else { "" };
+        self.failure(path, &format!("status {status}: {text}{remedy}"))
     }
 
     fn failure(&self, path: &str, why: &str) -> Failure {

@@ -38,7 +38,7 @@ const TRIAL_NAME: &str = "holdfast-join";
 const IMPORT: &str = "\"holdfast consul import\" copies Consul's tokens";
 const NO_KEYS: &str = "Consul had no ACLs, but here programs without a token cannot use keys or sessions, and a list of \
                        keys looks empty to them; if they need to, join with --reset and a token from \"holdfast \
-                       join-token --agent --consul-keys\"";
+                       join-token --agent --consul-keys\", after which they must register their services again";
 const MOVED_EARLIER: &str = "Consul had ACLs, but an earlier version has lent the agent's token to this machine's programs, \
                              so they register services without one; join with --reset and a token to end that";
 
@@ -56,6 +56,20 @@ pub(super) struct Inheritance {
 
 fn token_files(machine: &Machine) -> [PathBuf; 2] {
     TOKEN_FILES.map(|name| machine.data_dir.join(name))
+}
+
+/// Returns the tokens that were once set through Consul's API, as their files have them now. Nothing but the file can
+/// replace such a token.
+fn as_edited(taken: &LocalTokens, machine: &Machine) -> Result<LocalTokens, Failure> {
+    let mut tokens = taken.clone();
+    for (secret, file) in [&mut tokens.default, &mut tokens.dns].into_iter().zip(token_files(machine)) {
+        if !secret.is_empty()
+            && let Some(text) = read_text(&file)?.filter(|text| !text.trim().is_empty())
+        {
+            text.trim().clone_into(secret);
+        }
+    }
+    Ok(tokens)
 }
 
 fn warn(text: &str) {
@@ -117,7 +131,12 @@ impl Inheritance {
         });
         let takes = !record.has_taken && !from.args.side_by_side;
         let taken = if takes { read_data(from, &plan.name, warnings)? } else { None };
-        let tokens = acls.map(|acls| acls.tokens.in_force(&taken.as_ref().unwrap_or(&record).tokens));
+        let of_api = match &taken {
+            Some(taken) => taken.tokens.clone(),
+            None => machine.as_user(|| as_edited(&record.tokens, machine))?,
+        };
+        let tokens = acls.map(|acls| acls.tokens.in_force(&of_api));
+
         Ok(Inheritance { record: Some(record), taken, tokens, has_acls, denies })
     }
 

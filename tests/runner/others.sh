@@ -18,7 +18,7 @@ pages() {
     if has shellcheck; then
         check quietly "$part_limit" shellcheck -x tests/{run,runner/*.sh,seeds,build,released/build,smoke.sh} .ci/{run,deny,lint} tests/{data_dirs,released/enrolment}/make \
             packaging/{build,configure,relay-access,resolver,tool,image/*,deb/p*,rpm/p*} \
-            tests/bench/{cluster_failover,cluster_fleet} tests/consul/{cluster.sh,move,nomad,programs,resolvers} \
+            tests/bench/{cluster_failover,cluster_fleet} tests/consul/{cluster.sh,move,moving/*.sh,nomad,programs,resolvers} \
             tests/package/{make,run,pages,services,resolver,secrets.sh,migrate,tour,recipes,reproducible,fresh} \
             tests/package/{image,podman.sh,containers/run}
     else skip 'missing: shellcheck: THE SCRIPTS WERE NOT CHECKED'; fi

@@ -59,7 +59,6 @@ create_tokens() {
 
 start_consul() {
     local name
-    [ "$scenario" = open ] || configure_acls
     on mv0 systemctl enable --now consul && await 60 has mv0 '' status/leader '. != ""' || return 1
     [ "$scenario" = open ] || create_tokens || return 1
     # A Consul in use has an index far above that of a new cluster.

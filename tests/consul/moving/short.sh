@@ -17,6 +17,7 @@ programs_work() {
     for name; do step "Vault has the secret \"$name\"" await 30 vault_has "$name"; done
 }
 
+[ "$scenario" = open ] || configure_acls
 step "Consul starts" start_consul || finish
 [ -z "$management" ] || exported=(CONSUL_HTTP_TOKEN="$management")
 step "Vault starts" start_vault || finish
@@ -46,7 +47,8 @@ step "Vault stores a secret after the first import" vault kv put kv/between valu
 say "the short way"
 run_page 'THE SHORT WAY'
 same "all of it was typed" 22 "$typed"
-silent "no join has warned" grep -i warning "$roots"/mv?/root/switched
+same "the only warning is about the remote callers of mv2" 1 "$(cat "$roots"/mv?/root/switched | grep -c warning)"
+step "and names the remedy" grep 'warning.*--local-networks' "$roots/mv2/root/switched"
 step "Consul's server stops" on mv0 systemctl stop consul
 for name in "${fleet[@]}"; do step "the probe on $name finds all instances again" await 60 probe_finds_all "$name"; done
 step "Vault is unsealed, and active in DNS" unseal || finish

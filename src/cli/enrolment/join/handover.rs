@@ -60,7 +60,7 @@ fn token_files(machine: &Machine) -> [PathBuf; 2] {
 
 /// Returns the tokens that were once set through Consul's API, as their files have them now. Nothing but the file can
 /// replace such a token.
-fn as_edited(taken: &LocalTokens, machine: &Machine) -> Result<LocalTokens, Failure> {
+fn as_edited(taken: &LocalTokens, machine: &Machine) -> Result<LocalTokens, String> {
     let mut tokens = taken.clone();
     for (secret, file) in [&mut tokens.default, &mut tokens.dns].into_iter().zip(token_files(machine)) {
         if !secret.is_empty()

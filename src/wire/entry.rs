@@ -575,8 +575,8 @@ commands! {
     },
     /// Applies a command, unless the objects that it affects have changed since the caller's permissions were checked.
     95 "GuardedRequestType" Guarded(body: guarded::Guarded),
-    /// Stores and deletes Consul's policies, roles and tokens, all or none (Holdfast.ConsulACLWrite). Such tokens are
-    /// also removed by [`Command::AclDeleteTokens`] and [`Command::AclExpireTokens`].
+    /// Stores and deletes Consul's policies, roles and tokens, all or none (Holdfast.ConsulACLWrite). No other
+    /// command removes such a token.
     96 "ConsulACLRequestType" ConsulAclWrite {
         /// The changes. Indexes are set from the entry, and a token without a secret keeps the one that it has.
         changes: Box<consul_acl::ConsulAclChanges> as boxed,

@@ -85,12 +85,16 @@ pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     if !missing.is_empty() {
         return Err(coded(400, format_args!("Cannot delete nonexistent tokens: {}", missing.join(", "))));
     }
+    let of_consul = state.deletion_of_consul_tokens(&args.accessor_ids);
+    if of_consul.is_some() && !args.accessor_ids.iter().all(|id| state.is_consul_token(id)) {
+        return Err(coded(400, "cannot delete Consul's tokens and holdfast's own in one call"));
+    }
     let mut kinds = args.accessor_ids.iter().filter_map(|id| state.token(id)).map(|token| token.body.global);
     let first = kinds.next();
     if kinds.any(|global| Some(global) != first) {
         return Err(coded(400, "cannot delete mixed global and non-global tokens"));
     }
-    let command = Command::AclDeleteTokens { accessor_ids: args.accessor_ids };
+    let command = of_consul.unwrap_or(Command::AclDeleteTokens { accessor_ids: args.accessor_ids });
     Ok(Outcome::Propose { command, finish: Finish::WriteMeta })
 }
 

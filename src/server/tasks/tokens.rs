@@ -72,7 +72,11 @@ impl TokenExpiry {
         actions.push_back(TaskAction::RecheckPermissions);
         self.in_flight = Some(first);
         let accessor_ids = at.state.tokens_expired(date, NAMES_AN_ENTRY);
-        actions.push_back(TaskAction::Propose(Command::AclExpireTokens { accessor_ids }, WritePurpose::TokensExpired));
+        // An entry has tokens of one table, and the next round takes the rest.
+        let is_consuls = accessor_ids.first().is_some_and(|first| at.state.is_consul_token(first));
+        let of_consul = at.state.deletion_of_consul_tokens(&accessor_ids).filter(|_| is_consuls);
+        let command = of_consul.unwrap_or(Command::AclExpireTokens { accessor_ids });
+        actions.push_back(TaskAction::Propose(command, WritePurpose::TokensExpired));
         None
     }
 

@@ -109,6 +109,27 @@ fn deletions_of_tokens_back_off_while_log_time_lags() {
 }
 
 #[test]
+fn expired_tokens_of_both_tables_are_deleted() {
+    use crate::wire::entry::consul_acl::{ConsulAclChanges, ConsulToken};
+
+    let mut rig = rig();
+    park_until_expiry(&mut rig, 10);
+    let due = rig.current_state.load().next_token_expiry().unwrap();
+    let token = |(name, expires_unix_nanos): (&str, i64)| ConsulToken {
+        accessor_id: name.to_owned(),
+        secret_id: format!("secret of {name}"),
+        expires_unix_nanos,
+        ..ConsulToken::default()
+    };
+    let tokens = [("early", due - 1), ("late", due + 1), ("lasting", 0)].map(token).into();
+    let changes = Box::new(ConsulAclChanges { tokens, ..ConsulAclChanges::default() });
+    rig.apply_and_notify(Command::ConsulAclWrite { changes, must_exist: None });
+    rig.wait(std::time::Duration::from_secs(60));
+    let state = rig.current_state.load();
+    assert_eq!((state.next_token_expiry(), state.consul_acl().views_from("").count()), (None, 1));
+}
+
+#[test]
 fn node_connection_is_unbound_when_another_machine_takes_the_id() {
     let mut rig = Rig::new();
     let id = node_id(1);

@@ -20,6 +20,8 @@ use crate::state::table::{EntryPosition, Table};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, State, refused};
 use crate::wire::body::acl::{AclPolicy, AclRole, AclToken};
+use crate::wire::entry::Command;
+use crate::wire::entry::consul_acl::ConsulAclChanges;
 
 /// Tokens, policies, roles, and the index of the last bootstrap.
 #[derive(Clone, Debug)]
@@ -224,12 +226,8 @@ impl AclTables {
         accessor_ids: &[String],
         doomed: impl Fn(&Token) -> bool,
     ) -> Applied {
-        let (mut events, mut has_removed_consuls) = (Vec::new(), false);
+        let mut events = Vec::new();
         for accessor_id in accessor_ids {
-            if self.consul.view(accessor_id).is_some_and(|token| doomed(token)) {
-                self.remove_consul_token(at.index, accessor_id);
-                has_removed_consuls = true;
-            }
             if !self.tokens.row(accessor_id).is_some_and(|token| doomed(token)) {
                 continue;
             }
@@ -237,7 +235,7 @@ impl AclTables {
                 events.push(Event::of_token(events::ACL_TOKEN_DELETED, &token));
             }
         }
-        if has_removed_consuls { changed(events) } else { changed_if_any(events) }
+        changed_if_any(events)
     }
 
     pub(in crate::state) fn upsert_policies(&mut self, at: EntryPosition, policies: &[AclPolicy]) -> Applied {
@@ -321,6 +319,18 @@ impl State {
     /// without policies.
     pub fn token(&self, accessor_id: &str) -> Option<&Arc<Token>> {
         self.acl.tokens.row(accessor_id).or_else(|| self.acl.consul.view(accessor_id))
+    }
+
+    /// Returns the command that deletes those of these tokens that are Consul's, if there are any.
+    pub(crate) fn deletion_of_consul_tokens(&self, accessor_ids: &[String]) -> Option<Command> {
+        let deleted_tokens: Vec<String> = accessor_ids.iter().filter(|id| self.is_consul_token(id)).cloned().collect();
+        let changes = Box::new(ConsulAclChanges { deleted_tokens, ..ConsulAclChanges::default() });
+        (!changes.deleted_tokens.is_empty()).then_some(Command::ConsulAclWrite { changes, must_exist: None })
+    }
+
+    /// Whether the token with this accessor is one of Consul's.
+    pub(crate) fn is_consul_token(&self, accessor_id: &str) -> bool {
+        self.acl.consul.view(accessor_id).is_some()
     }
 
     /// Returns the token with this secret, even if it has expired. Looks it up by hash and compares in constant time.

@@ -1126,7 +1126,7 @@ fn guard(command: &Command, permitted: &[&str]) -> Command {
     Command::Guarded(guarded)
 }
 
-/// Stores Consul's policies, roles and tokens, has writes refused, removes tokens in each way, and restores them.
+/// Stores Consul's policies, roles and tokens, has writes refused, removes them, and restores them.
 fn consul_acls(log: &mut Log) {
     let write = |must_exist: Option<bool>, fill: &dyn Fn(&mut ConsulAclChanges)| {
         let mut changes = Box::<ConsulAclChanges>::default();
@@ -1167,8 +1167,6 @@ fn consul_acls(log: &mut Log) {
     log.push(write(Some(false), &|changes| changes.tokens = vec![token("c1", "four", 0)]));
     log.push(write(None, &|changes| changes.tokens = vec![token("c4", "one", 0)]));
     log.push(write(None, &|changes| changes.policies = vec![policy("q")]));
-    log.push(Command::AclExpireTokens { accessor_ids: names(&["c2", "c3"]) });
-    log.push(Command::AclDeleteTokens { accessor_ids: names(&["c3"]) });
     log.push(write(None, &|changes| {
         (changes.deleted_policies, changes.deleted_roles) = (names(&["p"]), names(&["r"]));
         changes.deleted_tokens = names(&["c1"]);

@@ -199,7 +199,13 @@ fn a_token_may_expire_after_years_and_is_then_removed() {
     assert!(world.may_set(TEXT, "app/a"));
     world.ctx.wall = WallTime::from_unix_nanos(NOW + years);
     assert!(!world.may_set(TEXT, "app/a") && world.consul_acls().tokens.len() == 1);
-    world.write_after(years, Command::AclExpireTokens { accessor_ids: world.state.tokens_expired(NOW + years, 9) });
+    let expired = world.state.tokens_expired(NOW + years, 9);
+    // Released commands leave Consul's tokens alone.
+    world.write_after(years, Command::AclExpireTokens { accessor_ids: expired.clone() });
+    world.write_after(years, Command::AclDeleteTokens { accessor_ids: expired.clone() });
+    assert!(Owner::Token(ACCESSOR).exists(&world.state));
+    world.state.check_secret_copies();
+    world.write_after(years, world.state.deletion_of_consul_tokens(&expired).unwrap());
     assert!(!Owner::Token(ACCESSOR).exists(&world.state) && world.state.next_token_expiry().is_none());
     world.state.check_secret_copies();
 }
@@ -240,6 +246,8 @@ fn holdfasts_own_methods_list_and_delete_consuls_tokens_but_do_not_change_them()
     assert_eq!(listed.iter().map(|token| &*token.accessor_id).collect::<Vec<_>>(), [ROOT_ACCESSOR, ACCESSOR]);
     let update = acl_world::list(&[texts(&[("AccessorID", ACCESSOR), ("Type", "management")])]);
     assert!(world.call_as(ROOT, "ACL.UpsertTokens", &[("Tokens", update)]).error().contains("one of Consul's"));
+    let both = [("AccessorIDs", list_of(&[ROOT_ACCESSOR, ACCESSOR]))];
+    assert!(world.call_as(ROOT, "ACL.DeleteTokens", &both).error().contains("in one call"));
     let deletion = world.call_as(ROOT, "ACL.DeleteTokens", &[("AccessorIDs", list_of(&[ACCESSOR]))]);
     assert!(matches!(deletion, CallResult::Body(_)) && !world.may_set(TEXT, "app/a"));
     world.state.check_secret_copies();

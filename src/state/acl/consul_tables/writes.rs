@@ -139,7 +139,7 @@ impl AclTables {
         }
     }
 
-    pub(in crate::state::acl) fn remove_consul_token(&mut self, index: Index, accessor_id: &str) {
+    fn remove_consul_token(&mut self, index: Index, accessor_id: &str) {
         if self.consul.view(accessor_id).is_some() {
             self.consul.remove_token(index, accessor_id);
             self.one_time.remove(index, accessor_id);

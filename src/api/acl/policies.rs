@@ -54,7 +54,7 @@ pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) ->
         return Err(coded(400, NONE_GIVEN));
     }
     for (nth, policy) in args.policies.iter().enumerate() {
-        let faults = faults(policy, &ctx.server.consul_namespace);
+        let faults = faults(policy, ctx);
         if !faults.is_empty() {
             return Err(coded(400, format_args!("policy {nth} invalid: {}", errors(&faults))));
         }
@@ -66,15 +66,22 @@ pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) ->
 const IN_CONSULS_LANGUAGE: &str = "they are in Consul's language, which only Consul's /v1/acl/policy takes";
 
 /// Returns all validation errors of a policy, in the order in which Nomad checks.
-fn faults(policy: &AclPolicy, consul_namespace: &str) -> Vec<String> {
+fn faults(policy: &AclPolicy, ctx: &Ctx) -> Vec<String> {
     let mut faults = Vec::new();
     if !is_name(&policy.name) {
         faults.push(format!("invalid name '{}'", policy.name.chars().take(2 * MAX_NAME_BYTES).collect::<String>()));
     }
-    if let Err(why) = Rules::parse(&policy.rules) {
-        let why = consul::equivalent(&policy.rules, consul_namespace)
-            .map_or(why, |rules| format!("{IN_CONSULS_LANGUAGE}; the equivalent is:\n{rules}"));
-        faults.push(format!("failed to parse rules: {why}"));
+    match Rules::parse(&policy.rules) {
+        // An older server would ignore the block, and with it the policy's service blocks.
+        Ok(rules) if rules.has_keys_block() && !ctx.supports_consul_acls => {
+            faults.push("a keys block needs this version on all servers".to_owned());
+        }
+        Ok(_) => {}
+        Err(why) => {
+            let why = consul::equivalent(&policy.rules, &ctx.server.consul_namespace)
+                .map_or(why, |rules| format!("{IN_CONSULS_LANGUAGE}; the equivalent is:\n{rules}"));
+            faults.push(format!("failed to parse rules: {why}"));
+        }
     }
     faults.extend(description_error(&policy.description));
     faults.extend(job_faults(&policy.job_acl));

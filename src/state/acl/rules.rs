@@ -111,6 +111,10 @@ impl Rules {
         self.refused.as_deref()
     }
 
+    pub(crate) fn has_keys_block(&self) -> bool {
+        self.namespaces.iter().any(|rule| rule.keys.is_some())
+    }
+
     fn read(text: &str, keys: KeyMatching) -> Parsed<Rules> {
         if text.is_empty() {
             return Ok(Rules::default());

@@ -96,6 +96,7 @@ pub(crate) struct ConsulRules {
     named: [NameRules; 4],
     operator: Option<Level>,
     ignored: Vec<String>,
+    restricts: bool,
 }
 
 impl ConsulRules {
@@ -128,6 +129,12 @@ impl ConsulRules {
     /// Returns the rules that grant nothing here, in the order of the text, such as `acl = "write"`.
     pub(crate) fn ignored(&self) -> Vec<String> {
         self.ignored.clone()
+    }
+
+    /// Whether a rule takes something away from a token that also has the built-in management policy: one that denies,
+    /// or that allows only reading and is more specific than the empty prefix.
+    pub(crate) fn restricts_management(&self) -> bool {
+        self.restricts
     }
 
     fn add(&mut self, resource: Resource, name: &str, is_prefix: bool, level: Level) {

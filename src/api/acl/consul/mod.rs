@@ -10,7 +10,7 @@ use crate::state::weight::Weight;
 use crate::wire::body::acl::AclToken;
 use crate::wire::body::consul_acl::{
     ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, ConsulAclReadRequest, ConsulAclResponse, ConsulLink, ConsulRole, ConsulToken,
-    MANAGEMENT_POLICY_ID, MANAGEMENT_POLICY_NAME, kind,
+    MANAGEMENT_POLICY_ID, MANAGEMENT_POLICY_NAME, MAX_CHANGES, kind,
 };
 use crate::wire::body::node::go_time_unix_nanos;
 use crate::wire::body::query::{GenericRequest, QueryMeta};
@@ -37,6 +37,9 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     manager(&args.query.auth_token, state, ctx)?;
     if !["", kind::POLICY, kind::ROLE, kind::TOKEN].contains(&args.kind.as_str()) {
         return Err(coded(400, "Kind must be policy, role, token or empty"));
+    }
+    if args.ids.len() > MAX_CHANGES {
+        return Err(coded(400, format_args!("a read takes at most {MAX_CHANGES} IDs")));
     }
     blocking(request, ctx, &args.query, state.consul_acl().index(), watch_keys, |meta| {
         Ok(body(&ConsulAclResponse { meta, ..selected(&args, state, ctx)? }))
@@ -132,6 +135,7 @@ fn rows<T>(
 ) -> Vec<T> {
     match (args.id.as_str(), args.name.as_str()) {
         _ if !args.kind.is_empty() && args.kind != kind => Vec::new(),
+        _ if !args.ids.is_empty() => args.ids.iter().filter_map(|id| by_id(id)).collect(),
         ("", "") => all.collect(),
         ("", name) => by_name(name).into_iter().collect(),
         (id, _) => by_id(id).into_iter().collect(),

@@ -163,6 +163,61 @@ fn the_built_in_policy_makes_a_manager_of_any_token_but_the_anonymous_one() {
 }
 
 #[test]
+fn a_policy_that_restricts_the_built_in_one_leaves_no_manager() {
+    let mut world = world_with_token();
+    world.copy(role(&[]));
+    let (policies, roles) = (links(&[MANAGEMENT_POLICY_ID]), links(&[ROLE]));
+    world.copy(of_token(ConsulToken { policies, roles, ..token() }));
+    let denies = "key_prefix \"db/\" { policy = \"deny\" }";
+    world.copy(of_policy(policy(denies)));
+    assert!(world.is_manager(TEXT));
+    world.copy(role(&[POLICY]));
+    assert!(!world.is_manager(TEXT));
+    for (rules, is_manager, writes) in [
+        (APP, true, true),
+        (denies, false, false),
+        ("key_prefix \"\" { policy = \"read\" }\nacl = \"read\"", true, true),
+        ("key \"db/a\" { policy = \"read\" }", false, false),
+        ("acl = \"deny\"", false, true),
+    ] {
+        world.copy(of_policy(policy(rules)));
+        assert_eq!((world.is_manager(TEXT), world.may_set(TEXT, "db/a")), (is_manager, writes), "{rules}");
+        world.reload_kv();
+        assert!(world.is_manager(TEXT) == is_manager && world.may_set(TEXT, "other"), "{rules}");
+    }
+    world.copy(of_policy(ConsulPolicy { datacenters: vec!["eu".into()], ..policy(denies) }));
+    for (datacenter, is_manager) in [("us", true), ("eu", false)] {
+        world.copy(ConsulAclChanges { datacenter: datacenter.into(), ..Default::default() });
+        assert_eq!(world.is_manager(TEXT), is_manager);
+    }
+    world.copy(ConsulAclChanges { deleted_policies: vec![POLICY.into()], ..Default::default() });
+    assert!(world.is_manager(TEXT));
+}
+
+#[test]
+fn a_read_selects_several_objects_by_their_ids() {
+    let mut world = world_with_token();
+    let mut read = |ids: &[&str]| world.call_as(ROOT, "Holdfast.ConsulACLRead", &[("IDs", list_of(ids))]);
+    let found = read(&[ACCESSOR, POLICY, ROLE]).body::<ConsulAclResponse>();
+    assert_eq!((found.policies.len(), found.roles.len(), found.tokens.len()), (1, 0, 1));
+    assert!(read(&[ROLE; MAX_CHANGES + 1]).error().contains("at most"));
+}
+
+#[test]
+fn a_keys_block_is_refused_until_all_servers_know_it() {
+    let mut world = acl_world();
+    let rules = "namespace \"default\" {\n keys {\n path \"a\" { capabilities = [\"read\"] }\n }\n}";
+    for (method, name) in [("ACL.UpsertPolicies", "one"), ("Holdfast.PolicyCas", "two")] {
+        let policies = acl_world::list(&[texts(&[("Name", name), ("Rules", rules)])]);
+        let arguments = [("Policies", policies), ("CheckIndex", number(0))];
+        world.ctx.supports_consul_acls = false;
+        assert!(world.call_as(ROOT, method, &arguments).error().contains("on all servers"));
+        world.ctx.supports_consul_acls = true;
+        assert!(matches!(world.call_as(ROOT, method, &arguments), CallResult::Body(_)));
+    }
+}
+
+#[test]
 fn a_secret_is_stored_only_encrypted_and_belongs_to_one_holder() {
     let mut world = world_with_token();
     let saved: Vec<u8> = snapshot::write(&world.state).flatten().collect();

@@ -47,7 +47,9 @@ impl ConsulRules {
                     other => self.ignore(|| format!("{} in {rule}", clipped(other))),
                 }
             }
-            match (resource, level_of(policy, resource == Some(Resource::Key), &rule)?) {
+            let level = level_of(policy, resource == Some(Resource::Key), &rule)?;
+            self.restricts |= level == Level::Deny || (level == Level::Read && !(is_prefix && name.is_empty()));
+            match (resource, level) {
                 (Some(resource), level) => self.add(resource, name, is_prefix, level),
                 (None, Level::Deny) => {}
                 // `agent/self` and `agent/metrics` need no token.
@@ -62,6 +64,7 @@ impl ConsulRules {
     fn read_word(&mut self, kind: &str, item: &Item) -> Parsed<()> {
         let word = word_of(item).ok_or_else(|| format!(r#"write {kind} = "read""#))?;
         let level = (!word.is_empty()).then(|| level_of(word, false, kind)).transpose()?;
+        self.restricts |= level == Some(Level::Deny);
         let is_served = |level: &Level| *level == Level::Deny || (kind == "operator" && *level == Level::Read);
         if kind == "operator" {
             self.operator = level.filter(is_served);

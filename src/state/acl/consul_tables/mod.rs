@@ -4,7 +4,8 @@
 //! holdfast with the same accessor, secret and expiration time, by which all code that is not about Consul knows it.
 //!
 //! **Invariants:** the indexes match the tables. A view is a management token exactly if its token links the built-in
-//! policy, directly or by a role. The anonymous token has no secret, and its view is never handed out.
+//! policy, directly or by a role, and none that restricts it. The anonymous token has no secret, and its view is never
+//! handed out.
 
 pub(in crate::state) mod rows;
 mod writes;
@@ -26,8 +27,8 @@ use crate::wire::body::consul_acl::{
     MANAGEMENT_POLICY_ID, MANAGEMENT_POLICY_NAME,
 };
 
-/// The rules of the built-in policy. Only the anonymous token is judged by them, since it never becomes a management
-/// token.
+/// The rules of the built-in policy. They judge the tokens that link it without being management tokens: the anonymous
+/// token, and those that another policy restricts.
 const MANAGEMENT_RULES: &str = r#"acl = "write"
 agent_prefix "" { policy = "write" }
 event_prefix "" { policy = "write" }

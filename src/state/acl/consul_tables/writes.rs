@@ -23,6 +23,7 @@ use super::{ConsulTables, Names, PolicyRow, RoleRow, TokenRow, identity_rules};
 const NAME_CHARS_MAX: usize = 128;
 
 impl ConsulTables {
+    /// Adds or replaces a policy. The views of its tokens may then be out of date.
     pub(super) fn put_policy(&mut self, index: Index, body: ConsulPolicy) {
         self.remove_policy(index, &body.id);
         self.policy_names.0.insert(Names::key(&body.name, &body.id));
@@ -70,7 +71,8 @@ impl ConsulTables {
     }
 
     pub(super) fn view_of(&self, token: &ConsulToken) -> Token {
-        let is_management = self.policy_ids(token).contains(MANAGEMENT_POLICY_ID);
+        let ids = self.policy_ids(token);
+        let is_management = ids.contains(MANAGEMENT_POLICY_ID) && !ids.iter().any(|id| self.restricts(id));
         let expires_unix_nanos = Some(token.expires_unix_nanos).filter(|at| *at != 0);
         let body = AclToken {
             accessor_id: token.accessor_id.clone(),
@@ -86,7 +88,7 @@ impl ConsulTables {
         Token { body, expires_unix_nanos }
     }
 
-    /// Brings all views up to date with their tokens and roles.
+    /// Brings all views up to date with their tokens, roles and policies.
     pub(super) fn refresh_views(&mut self) {
         let tables = self.clone();
         self.tokens.rewrite(|_, token| {
@@ -105,9 +107,21 @@ impl ConsulTables {
         self.refresh_views();
     }
 
-    /// Returns whether a role makes its tokens management tokens.
-    fn is_management_role(&self, id: &str) -> bool {
-        self.role(id).is_some_and(|role| role.body.policies.iter().any(|link| link.id == MANAGEMENT_POLICY_ID))
+    /// Whether a policy keeps its tokens from being management tokens. Views are the same on all servers, so a limit to
+    /// datacenters counts only once an import has named the datacenter.
+    fn restricts(&self, policy_id: &str) -> bool {
+        self.policy(policy_id).is_some_and(|PolicyRow { body, rules }| {
+            let applies = self.datacenter.is_empty()
+                || body.datacenters.is_empty()
+                || body.datacenters.contains(&self.datacenter);
+            applies && rules.as_ref().is_none_or(|rules| rules.restricts_management())
+        })
+    }
+
+    /// Returns whether a role has the built-in policy, and whether it has one that restricts.
+    fn effect_on_views(&self, role_id: &str) -> (bool, bool) {
+        let ids = || self.role(role_id).into_iter().flat_map(|role| &role.body.policies).map(|link| link.id.as_str());
+        (ids().any(|id| id == MANAGEMENT_POLICY_ID), ids().any(|id| self.restricts(id)))
     }
 
     /// Names the datacenter by which limits are judged. That may change the permissions of every token.
@@ -194,7 +208,10 @@ impl AclTables {
             tables.put_token(index, token);
         }
         let mut role_ids = changes.deleted_roles.iter().chain(changes.roles.iter().map(|role| &role.id));
-        if role_ids.any(|id| before.is_management_role(id) != tables.is_management_role(id)) {
+        let mut policy_ids = changes.deleted_policies.iter().chain(changes.policies.iter().map(|policy| &policy.id));
+        if role_ids.any(|id| before.effect_on_views(id) != tables.effect_on_views(id))
+            || policy_ids.any(|id| before.restricts(id) != tables.restricts(id))
+        {
             tables.refresh_views();
         }
         if !changes.datacenter.is_empty() && changes.datacenter != tables.datacenter {

@@ -62,6 +62,8 @@ wire_structs! {
         kind: String = "Kind",
         /// Unless empty, selects the object with this ID or accessor.
         id: String = "ID",
+        /// Unless empty, selects the objects with these IDs or accessors, in this order. At most [`MAX_CHANGES`].
+        ids: Vec<String> = "IDs",
         /// Unless empty, selects the policy or role with this name.
         name: String = "Name",
         /// Unless empty, selects the roles and tokens that link the policy with this ID.

@@ -65,6 +65,7 @@ impl Mock {
         });
         mock.set("agent/self", json!({ "Config": { "Version": "1.22.0", "Datacenter": "dc1" } }));
         mock.answer("acl/token/self", 401, "ACL support disabled");
+        mock.servers(&["s1", "s2"]);
         for path in ["agent/members", "catalog/nodes", "catalog/datacenters", "session/list"] {
             mock.set(path, json!([]));
         }
@@ -77,6 +78,11 @@ impl Mock {
 
     fn set(&self, path: &str, body: Value) {
         self.answer(path, 200, &body.to_string());
+    }
+
+    fn servers(&self, ids: &[&str]) {
+        let servers: Value = ids.iter().map(|id| json!({ "ID": id })).collect();
+        self.set("operator/raft/configuration", json!({ "Servers": servers }));
     }
 
     fn keys(&self, pairs: &[(&str, &str)]) {
@@ -227,6 +233,28 @@ fn a_wrong_or_broken_source_deletes_nothing() {
 }
 
 #[test]
+fn another_cluster_or_one_that_has_lost_its_keys_needs_force() {
+    let (mock, server, here) = start();
+    mock.keys(&[("a", "1")]);
+    for servers in [["s1", "s2"], ["s2", "s3"], ["s3", "s4"]] {
+        mock.servers(&servers);
+        mock.import(&server, &[]).ok();
+    }
+    mock.answer("kv/", 404, "");
+    assert!(mock.import(&server, &[]).failed(1).contains("no longer has any of holdfast's keys"));
+    mock.keys(&[("b", "1")]);
+    mock.servers(&["s1"]);
+    assert!(mock.import(&server, &[]).failed(1).contains("another Consul cluster"));
+    assert_eq!(here.get("kv/?keys").json(), json!(["a"]));
+    warned(mock.import(&server, &["--force"]));
+
+    // A key that is not copied still shows that Consul has its data.
+    mock.set("kv/", json!([{ "Key": "b", "Flags": 0, "Session": "s" }]));
+    mock.import(&server, &[]).ok();
+    assert_eq!(value(&here, "b"), None);
+}
+
+#[test]
 fn external_nodes_are_copied_with_their_services_and_checks() {
     let (mock, server, here) = start();
     mock.set("catalog/nodes", json!([{ "Node": "RDS" }, { "Node": "web1" }]));
@@ -352,6 +380,47 @@ fn tokens_keep_their_secrets_and_permissions() {
         assert!(import(&[]).failed(1).contains(made["AccessorID"].as_str().unwrap()));
         assert_eq!(counts(&warned(import(&["--force", "--json"])).parse().unwrap(), "tokens"), [0, 0, 1, 2]);
     }
+}
+
+#[test]
+fn no_token_is_allowed_more_than_in_consul_in_silence() {
+    let (mock, server) = (Mock::start(None), Daemon::start(&format!("{LISTEN}[acl]\nenabled = true\n")));
+    let own = server.http("PUT /v1/acl/bootstrap").json()["SecretID"].as_str().unwrap().to_owned();
+    let admin = Consul::of(&server).with_token(&own).ready();
+    let import = |options: &[&str]| run(mock.command(&server, options).env("HOLDFAST_TOKEN", &own));
+    let reads = |nth, key: &str| admin.with_token(&uuid('5', nth)).get(&format!("kv/{key}")).status != 403;
+    let management = json!({ "ID": MANAGEMENT, "Name": "global-management" });
+    let denies =
+        |nth| json!({ "ID": uuid('b', nth), "Name": "denies", "Rules": r#"key_prefix "db/" { policy = "deny" }"# });
+    let manager = |nth, description: &str| token(nth, json!({ "Policies": [management], "Description": description }));
+    let restricted = |nth| token(1, json!({ "Policies": [management, denies(nth)] }));
+    set_policies(&mock, &[management.clone(), denies(1)]);
+    set_tokens(&mock, &[manager(0, ""), restricted(1), manager(2, "")]);
+    mock.set("acl/roles", json!([]));
+    mock.set("acl/token/self", manager(0, ""));
+
+    let config = json!({ "Version": "1.22.0", "Datacenter": "dc1" });
+    mock.set("agent/self", json!({ "Config": config, "DebugConfig": { "ACLEnableKeyListPolicy": true } }));
+    assert!(import(&[]).failed(1).contains("can also list them") && !reads(0, "a"));
+    assert!(warned(import(&["--force"])).contains("can also list them"));
+    mock.set("agent/self", json!({ "Config": config }));
+    let report = import(&["--json"]).json();
+    assert_eq!(report["management_tokens"], json!([uuid('a', 0), uuid('a', 2)]));
+    assert!(report["omitted"].to_string().contains(&uuid('a', 1)), "{report}");
+    assert!(reads(1, "a") && !reads(1, "db/a") && reads(2, "db/a"));
+
+    // The run stops at a role, after the name of the policy has gone to another one.
+    set_policies(&mock, &[management.clone(), denies(2)]);
+    set_tokens(&mock, &[manager(0, ""), restricted(2), manager(2, &"x".repeat(5_000))]);
+    mock.set("acl/roles", json!([{ "ID": uuid('b', 4), "Name": "not valid" }]));
+    assert!(import(&[]).failed(1).contains("refuses the role") && !reads(1, "db/a"));
+    mock.set("acl/roles", json!([]));
+    assert_eq!(counts(&import(&["--json"]).json(), "tokens"), [0, 1, 1, 1]);
+    assert!(reads(1, "a") && !reads(1, "db/a") && !reads(2, "a"));
+    assert_eq!(admin.get("acl/policies").json().as_array().unwrap().len(), 2);
+
+    mock.answer("acl/token/self", 401, "ACL support disabled");
+    assert!(import(&[]).failed(1).contains("no longer has any") && reads(0, "a"));
 }
 
 #[test]

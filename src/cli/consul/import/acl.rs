@@ -1,7 +1,8 @@
 //! Compares and copies Consul's policies, roles and tokens.
 //!
 //! A token vanishes when it expires, so the sum leaves out the tokens that do. Their indexes show whether somebody else
-//! has written them. The table has no check-and-set, so it is read again just before anything is replaced or deleted.
+//! has written them. The table has no check-and-set, so an object is read again just before it is replaced or
+//! deleted, and the whole table at the end.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,11 +17,11 @@ use crate::wire::body::consul_acl::{
 };
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 
-use super::compare::{Change, Comparison, Kind, Name, Plan, Stored, sum_of};
+use super::compare::{Change, Comparison, Kind, Name, Plan, Stored};
 use super::record::{Journal, Part};
 use super::report::Report;
 use super::survey::{Source, Target};
-use super::{Run, acl_source, changed_meanwhile, rejection};
+use super::{Run, acl_order, acl_source, changed_meanwhile, rejection};
 
 const MANAGEMENT_POLICY_NAME: &str = "global-management";
 /// Size of the rules from which a write takes no further policy, in bytes.
@@ -45,7 +46,7 @@ impl Object {
         }
     }
 
-    fn digest(&self) -> u128 {
+    pub(super) fn digest(&self) -> u128 {
         let ids = |links: &[ConsulLink]| json!(links.iter().map(|link| &link.id).collect::<BTreeSet<_>>());
         let identities = |services: &[ConsulServiceIdentity], nodes: &[ConsulNodeIdentity]| -> Value {
             let services: BTreeSet<_> = services.iter().map(|it| (&it.service_name, &it.datacenters)).collect();
@@ -84,15 +85,22 @@ impl Object {
         }
     }
 
-    /// Removes the links to an object. Returns whether there were any.
-    fn unlink(&mut self, name: &Name) -> bool {
-        let links = match (self, name.kind) {
-            (Object::Role(it), Kind::Policy) => &mut it.policies,
-            (Object::Token(it), Kind::Policy) => &mut it.policies,
-            (Object::Token(it), Kind::Role) => &mut it.roles,
-            _ => return false,
+    /// Returns the object without its links to these IDs of policies and roles, if it has such links.
+    fn unlinked(&self, policies: &BTreeSet<&str>, roles: &BTreeSet<&str>) -> Option<Object> {
+        let has = |links: &[ConsulLink], ids: &BTreeSet<&str>| links.iter().any(|link| ids.contains(&*link.id));
+        let without = |links: &[ConsulLink], ids: &BTreeSet<&str>| -> Vec<ConsulLink> {
+            links.iter().filter(|link| !ids.contains(&*link.id)).cloned().collect()
         };
-        links.extract_if(.., |link| link.id == name.id).count() > 0
+        match self {
+            Object::Role(it) if has(&it.policies, policies) => {
+                Some(Object::Role(ConsulRole { policies: without(&it.policies, policies), ..it.clone() }))
+            }
+            Object::Token(it) if has(&it.policies, policies) || has(&it.roles, roles) => {
+                let (policies, roles) = (without(&it.policies, policies), without(&it.roles, roles));
+                Some(Object::Token(ConsulToken { policies, roles, ..it.clone() }))
+            }
+            _ => None,
+        }
     }
 }
 
@@ -100,13 +108,17 @@ impl Object {
 #[derive(Clone, Default)]
 pub(super) struct Table {
     objects: imbl::OrdMap<Name, (Object, Stored)>,
+    /// The sum of the objects that do not expire.
+    sum: u128,
     /// Consul's datacenter. Each write names it, so that limits to datacenters mean what they did in Consul.
     datacenter: String,
 }
 
 impl Table {
-    fn read(run: &Run<'_>) -> Result<Table, Failure> {
-        let request = ConsulAclReadRequest { secrets: true, query: run.context.fresh_query(), ..Default::default() };
+    /// Reads the objects with these IDs, or all if there are none.
+    fn read(run: &Run<'_>, ids: Vec<String>) -> Result<Table, Failure> {
+        let query = run.context.fresh_query();
+        let request = ConsulAclReadRequest { ids, secrets: true, query, ..Default::default() };
         let reply: ConsulAclResponse = run.client.call("Holdfast.ConsulACLRead", &request)?;
         let mut table = Table::default();
         reply.policies.into_iter().for_each(|it| table.put(it.modify_index, Object::Policy(it)));
@@ -117,34 +129,56 @@ impl Table {
 
     fn put(&mut self, index: u64, object: Object) {
         let (name, stored) = (object.name(), Stored { digest: object.digest(), index });
-        let _ =
-            if object.is_pristine() { self.objects.remove(&name) } else { self.objects.insert(name, (object, stored)) };
+        self.remove(&name);
+        if !object.is_pristine() {
+            self.sum = self.sum.wrapping_add(if object.expires() { 0 } else { stored.digest });
+            self.objects.insert(name, (object, stored));
+        }
     }
 
-    fn apply(&mut self, change: &Change<Object>) {
-        if let Some((_, object)) = &change.new {
-            return self.put(0, object.clone());
+    fn remove(&mut self, name: &Name) {
+        if let Some((_, stored)) = self.objects.remove(name).filter(|(object, _)| !object.expires()) {
+            self.sum = self.sum.wrapping_sub(stored.digest);
         }
-        self.objects.remove(&change.name);
-        if change.name.kind != Kind::Token && change.name.id != MANAGEMENT_POLICY_ID {
-            let objects = self.objects.values().filter(|(object, _)| !matches!(object, Object::Policy(_)));
-            let copies = objects.map(|(object, _)| object.clone());
-            let unlinked: Vec<Object> = copies.filter_map(|mut it| it.unlink(&change.name).then_some(it)).collect();
+    }
+
+    fn apply(&mut self, batch: &[Change<Object>]) {
+        for change in batch {
+            match &change.new {
+                Some((_, object)) => self.put(0, object.clone()),
+                None => self.remove(&change.name),
+            }
+        }
+        let [mut policies, roles] = [Kind::Policy, Kind::Role].map(|kind| {
+            let deletions = batch.iter().filter(|change| change.new.is_none() && change.name.kind == kind);
+            deletions.map(|change| change.name.id.as_str()).collect::<BTreeSet<_>>()
+        });
+        policies.remove(MANAGEMENT_POLICY_ID);
+        if !policies.is_empty() || !roles.is_empty() {
+            let unlinked: Vec<_> = self.objects.values().filter_map(|(it, _)| it.unlinked(&policies, &roles)).collect();
             unlinked.into_iter().for_each(|object| self.put(0, object));
         }
     }
 
-    fn sum(&self) -> u128 {
-        sum_of(self.objects.values().filter(|(object, _)| !object.expires()).map(|(_, stored)| stored.digest))
+    /// Reads the objects of a batch again, and fails unless they are as expected.
+    fn verify_batch(&self, run: &Run<'_>, batch: &[Change<Object>]) -> Result<(), Failure> {
+        let now = Table::read(run, batch.iter().map(|change| change.name.id.clone()).collect())?;
+        let is_expected =
+            |change: &Change<Object>| match (self.objects.get(&change.name), now.objects.get(&change.name)) {
+                (Some((_, own)), Some((_, it))) => own.digest == it.digest,
+                (Some((object, _)), None) => object.expires(),
+                (None, found) => found.is_none(),
+            };
+        if batch.iter().all(is_expected) { Ok(()) } else { Err(changed_meanwhile(Part::Acl)) }
     }
 
     /// Reads the table again, and fails unless it is as expected. Returns the highest index of its objects.
     fn verify(&self, run: &Run<'_>) -> Result<u64, Failure> {
-        let now = Table::read(run)?;
+        let now = Table::read(run, Vec::new())?;
         let is_known = |(name, (_, it)): (&Name, &(Object, Stored))| {
             self.objects.get(name).is_some_and(|own| own.1.digest == it.digest)
         };
-        if now.sum() != self.sum() || !now.objects.iter().all(is_known) {
+        if now.sum != self.sum || !now.objects.iter().all(is_known) {
             return Err(changed_meanwhile(Part::Acl));
         }
         Ok(now.objects.values().map(|(_, stored)| stored.index).max().unwrap_or(0))
@@ -188,7 +222,7 @@ pub(super) fn plan(
     target: &Target,
     report: &mut Report,
 ) -> Result<(Table, Plan<Object>), Failure> {
-    let table = if target.has_acls { Table::read(run)? } else { Table::default() };
+    let table = if target.has_acls { Table::read(run, Vec::new())? } else { Table::default() };
     let table = Table { datacenter: source.datacenter.clone(), ..table };
     let mut comparison =
         Comparison::new(table.objects.iter().map(|(name, (_, stored))| (name.clone(), *stored)).collect());
@@ -202,10 +236,7 @@ pub(super) fn plan(
             }
         }
     }
-    let mut plan = Plan { sum: table.sum(), ..comparison.finish() };
-    // A token must not outlive a policy that denies it something.
-    let deletions = plan.changes.partition_point(|change| change.new.is_none());
-    plan.changes[..deletions].reverse();
+    let plan = Plan { sum: table.sum, ..comparison.finish() };
     Ok((table, plan))
 }
 
@@ -217,28 +248,30 @@ pub(super) fn copy(
     journal: &mut Journal,
     report: &mut Report,
 ) -> Result<(), Failure> {
-    run.progress.begin_objects("Copying policies, roles and tokens", plan.changes.len());
-    let mut rest = plan.changes.as_slice();
+    let steps = acl_order::steps(plan.changes, |name| table.objects.get(name).map(|(object, _)| object));
+    run.progress.begin_objects("Copying policies, roles and tokens", steps.len());
+    let mut rest = steps.as_slice();
     while !rest.is_empty() {
-        let mut bytes = 0;
+        let (mut bytes, mut names) = (0, BTreeSet::new());
         let fits = |change: &&Change<Object>| {
             let had_room = bytes < BATCH_BYTES;
             bytes += if let Some((_, Object::Policy(it))) = &change.new { it.rules.len() } else { 0 };
-            had_room
+            // The servers apply a write's deletions first, so it must not have two steps for one object.
+            had_room && names.insert(change.name.clone())
         };
         let batch;
         (batch, rest) = rest.split_at(rest.iter().take(MAX_CHANGES).take_while(fits).count());
         if batch.iter().any(|change| change.old.is_some()) {
-            table.verify(run)?;
+            table.verify_batch(run, batch)?;
         }
         write(run, &mut table, batch, journal, report)?;
         run.progress.add(batch.len());
     }
-    let index = match plan.changes.is_empty() {
+    let index = match steps.is_empty() {
         true => table.objects.values().map(|(_, stored)| stored.index).max().unwrap_or(0),
         false => table.verify(run)?,
     };
-    journal.finish_acl(table.sum(), index)
+    journal.finish_acl(table.sum, index)
 }
 
 /// Applies some changes together. If the servers refuse them, it halves them until it has found the reason.
@@ -250,8 +283,8 @@ fn write(
     report: &mut Report,
 ) -> Result<(), Failure> {
     let mut after = table.clone();
-    batch.iter().for_each(|change| after.apply(change));
-    journal.announce(Part::Acl, table.sum(), after.sum())?;
+    after.apply(batch);
+    journal.announce(Part::Acl, table.sum, after.sum)?;
     let changes = ConsulAclChanges { datacenter: table.datacenter.clone(), ..changes_of(batch) };
     let request = ConsulAclWriteRequest { mode: mode::COPY.to_owned(), changes, write: run.context.write() };
     let Err(error) = run.client.call::<_, ConsulAclResponse>("Holdfast.ConsulACLWrite", &request) else {
@@ -260,12 +293,18 @@ fn write(
     };
     let why = rejection(error)?;
     match batch {
-        [change] if change.name.kind == Kind::Token => {
+        [change] if change.name.kind == Kind::Token && change.name.id != ANONYMOUS_ACCESSOR => {
             report.omit(REFUSED, format_args!("{}: {why}", change.name));
             report.uncount(change);
-            Ok(())
+            if change.old.is_none() || change.new.is_none() {
+                return Ok(());
+            }
+            // The earlier copy may have permissions that Consul has withdrawn.
+            let deletion = Change { name: change.name.clone(), old: change.old, new: None };
+            report.count_one(&deletion);
+            write(run, table, &[deletion], journal, report)
         }
-        // A token without one of its policies may be allowed more than in Consul.
+        // A token without one of its policies may be allowed more than in Consul. The anonymous one cannot be deleted.
         [change] => Err(Failure::Other(format!("holdfast refuses the {}: {why}; change it in Consul", change.name))),
         _ => batch.chunks(batch.len().div_ceil(2)).try_for_each(|half| write(run, table, half, journal, report)),
     }
@@ -296,4 +335,36 @@ fn changes_of(batch: &[Change<Object>]) -> ConsulAclChanges {
         }
     }
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_batch_of_deletions_removes_their_links_and_keeps_the_sum() {
+        let links = |ids: &[&str]| ids.iter().map(|id| ConsulLink { id: (*id).into(), name: String::new() }).collect();
+        let table = |policies: &[&str], roles: &[&str]| {
+            let mut table = Table::default();
+            for id in policies {
+                table.put(1, Object::Policy(ConsulPolicy { id: (*id).into(), ..Default::default() }));
+            }
+            for id in roles {
+                table
+                    .put(1, Object::Role(ConsulRole { id: (*id).into(), policies: links(policies), ..<_>::default() }));
+            }
+            for (id, expires_unix_nanos) in [("t", 0), ("u", 1)] {
+                let (accessor_id, policies, roles) = (id.to_owned(), links(policies), links(roles));
+                let token = ConsulToken { accessor_id, policies, roles, expires_unix_nanos, ..Default::default() };
+                table.put(1, Object::Token(token));
+            }
+            table
+        };
+        let (mut changed, wanted) = (table(&["a", "b", "c"], &["r", "s"]), table(&["c"], &["s"]));
+        assert_ne!(changed.sum, wanted.sum);
+        let deleted = [(Kind::Role, "r"), (Kind::Policy, "a"), (Kind::Policy, "b")];
+        changed.apply(&deleted.map(|(kind, id)| Change { name: Name::of(kind, id), old: None, new: None }));
+        let digests = |table: &Table| table.objects.values().map(|(_, stored)| stored.digest).collect::<Vec<_>>();
+        assert_eq!((changed.sum, digests(&changed)), (wanted.sum, digests(&wanted)));
+    }
 }

@@ -9,7 +9,8 @@ use crate::api::http::go_time_of;
 use crate::cli::Failure;
 use crate::state::acl::consul::ConsulRules;
 use crate::wire::body::consul_acl::{
-    ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity, ConsulToken, MANAGEMENT_POLICY_ID,
+    ANONYMOUS_ACCESSOR, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity, ConsulToken,
+    MANAGEMENT_POLICY_ID,
 };
 use crate::wire::body::node::go_time_unix_nanos;
 
@@ -26,6 +27,8 @@ const LEGACY: &str = "The token has rules of Consul's legacy API. Give it a poli
 const IGNORED: &str = "The policy is copied, but these of its rules grant nothing in holdfast.";
 const ELSEWHERE: &str = "This is copied, but is for other datacenters, and grants nothing here.";
 const TEMPLATED: &str = "This is copied without its templated policy. Give it an ordinary policy, and import again.";
+const RESTRICTED: &str = "The token is copied, but is no management token, because another of its policies restricts \
+                          global-management. It keeps its access to keys, sessions, services and nodes.";
 
 /// Returns one object, or `None` if it has been deleted or has expired since it was listed.
 pub(super) fn read_one(consul: &Consul, kind: &str, id: &str) -> Result<Option<Value>, Failure> {
@@ -97,6 +100,8 @@ struct Reader<'a> {
     /// The policies and roles that have been read, each with whether it is copied.
     is_copied: BTreeMap<Name, bool>,
     management_roles: BTreeSet<String>,
+    /// The policies and roles that keep a token from being a management token.
+    restricting: BTreeSet<Name>,
 }
 
 impl<'a> Reader<'a> {
@@ -107,6 +112,7 @@ impl<'a> Reader<'a> {
             objects: Vec::new(),
             is_copied: BTreeMap::new(),
             management_roles: BTreeSet::new(),
+            restricting: BTreeSet::new(),
         }
     }
 
@@ -124,6 +130,7 @@ impl<'a> Reader<'a> {
             Err(why) => return self.report.omit(UNREADABLE, format_args!("{label}: {why}")),
             Ok(_) if self.is_elsewhere(&datacenters) => self.report.omit(ELSEWHERE, label),
             Ok(parsed) => {
+                self.restricting.extend(parsed.restricts_management().then(|| Name::of(Kind::Policy, &id)));
                 let ignored = parsed.ignored();
                 if !ignored.is_empty() {
                     self.report.omit(IGNORED, format_args!("{label}: {}", ignored.join(", ")));
@@ -140,6 +147,10 @@ impl<'a> Reader<'a> {
             Some(is_copied.then(|| ConsulLink { id: id.to_owned(), name: String::new() }))
         };
         items(list).iter().filter_map(|it| link(text(it, "ID"))).collect()
+    }
+
+    fn restricts(&self, kind: Kind, links: &[ConsulLink]) -> bool {
+        links.iter().any(|link| self.restricting.contains(&Name::of(kind, &link.id)))
     }
 
     /// Returns the identities of a role or token, including the templated policies that stand for one.
@@ -179,6 +190,9 @@ impl<'a> Reader<'a> {
         self.is_copied.insert(Name::of(Kind::Role, &id), policies.is_some());
         let Some(policies) = policies else { return self.report.omit(DEPENDENT, label) };
         self.management_roles.extend(policies.iter().any(|it| it.id == MANAGEMENT_POLICY_ID).then(|| id.clone()));
+        if self.restricts(Kind::Policy, &policies) {
+            self.restricting.insert(Name::of(Kind::Role, &id));
+        }
         let (service_identities, node_identities) = self.identities(json, &label);
         let role =
             ConsulRole { id, name, description, policies, service_identities, node_identities, ..<_>::default() };
@@ -194,11 +208,16 @@ impl<'a> Reader<'a> {
         match (self.links(Kind::Policy, &json["Policies"]), self.links(Kind::Role, &json["Roles"])) {
             _ if (1..=now_unix_nanos).contains(&expires_unix_nanos) => {}
             (Some(policies), Some(roles)) => {
-                let is_management = policies.iter().any(|it| it.id == MANAGEMENT_POLICY_ID)
+                let has_built_in = policies.iter().any(|it| it.id == MANAGEMENT_POLICY_ID)
                     || roles.iter().any(|it| self.management_roles.contains(&it.id));
+                let is_restricted = self.restricts(Kind::Policy, &policies) || self.restricts(Kind::Role, &roles);
+                let is_management = has_built_in && !is_restricted && accessor != ANONYMOUS_ACCESSOR;
                 if !is_management && (json["Legacy"] == true || !text(json, "Rules").is_empty()) {
                     self.report.omit(LEGACY, label);
                     return Ok(());
+                }
+                if has_built_in && is_restricted {
+                    self.report.omit(RESTRICTED, &label);
                 }
                 self.report.management.extend(is_management.then(|| accessor.to_owned()));
                 let (service_identities, node_identities) = self.identities(json, &label);

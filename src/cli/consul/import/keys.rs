@@ -43,8 +43,9 @@ struct Entry {
     session: Option<String>,
 }
 
-/// Reads all keys of both clusters. One request reads Consul's, so they are those of one moment.
-pub(super) fn plan(run: &Run<'_>, target: &Target, report: &mut Report) -> Result<Plan<Contents>, Failure> {
+/// Reads all keys of both clusters. One request reads Consul's, so they are those of one moment. Also returns whether
+/// Consul has no key at all.
+pub(super) fn plan(run: &Run<'_>, target: &Target, report: &mut Report) -> Result<(Plan<Contents>, bool), Failure> {
     const PATH: &str = "kv/?recurse";
     let (stored, held) = read_stored(run)?;
     let (mut comparison, mut value_bytes, mut name_bytes) = (Comparison::new(stored), 0, 0);
@@ -79,7 +80,7 @@ pub(super) fn plan(run: &Run<'_>, target: &Target, report: &mut Report) -> Resul
     for change in plan.changes.extract_if(.., |change| held.contains(&change.name.id)) {
         report.omit(HELD_HERE, &change.name);
     }
-    Ok(plan)
+    Ok((plan, name_bytes == 0))
 }
 
 /// Returns the reason why a key is not copied, if there is one.

@@ -4,6 +4,7 @@
 //! (`record.rs`) tells whether holdfast has only what earlier runs have put there.
 
 mod acl;
+mod acl_order;
 mod acl_source;
 mod compare;
 mod environment;
@@ -76,13 +77,19 @@ fn pass(
     let (table, acl) = acl::plan(run, source, target, report)?;
     let nodes = nodes::plan(run, report)?;
     // The keys change most often, so they are read last.
-    let keys = keys::plan(run, target, report)?;
+    let (keys, has_no_keys) = keys::plan(run, target, report)?;
     report.count(&acl);
     report.count(&nodes);
     report.count(&keys);
     let is_foreign = table.has_foreign_token(&acl, journal.acl_index());
-    let found = [Found { is_foreign, ..Found::of(&acl) }, Found::of(&keys), Found::of(&nodes)];
-    if let Some(why) = journal.begin(&source.datacenter, found) {
+    let found = [
+        Found { is_foreign, is_absent: !source.has_acls, ..Found::of(&acl) },
+        Found { is_absent: has_no_keys, ..Found::of(&keys) },
+        Found::of(&nodes),
+    ];
+    // One option overrides all reasons, so a refusal names them all.
+    let reasons = journal.begin(source, found).into_iter().chain(report.objection.map(str::to_owned));
+    if let Some(why) = reasons.reduce(|one, other| format!("{one}; {other}")) {
         let lost = report.losses();
         let effect = match lost.len() {
             0 => "adds what Consul has and holdfast lacks".to_owned(),

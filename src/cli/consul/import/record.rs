@@ -14,6 +14,7 @@ use crate::client::{Client, Scope, Variables, Written};
 
 use super::Run;
 use super::compare::Plan;
+use super::survey::Source;
 
 const PATH: &str = "holdfast/consul-import";
 const NAMESPACE: &str = "default";
@@ -48,11 +49,13 @@ pub(super) struct Found {
     pub(super) destroys: bool,
     /// Whether there is a write of somebody else that the sum does not cover.
     pub(super) is_foreign: bool,
+    /// Whether Consul has nothing of this part, as after the loss of its data.
+    pub(super) is_absent: bool,
 }
 
 impl Found {
     pub(super) fn of<T>(plan: &Plan<T>) -> Found {
-        Found { sum: plan.sum, destroys: plan.changes.iter().any(|change| change.old.is_some()), is_foreign: false }
+        Found { sum: plan.sum, destroys: plan.changes.iter().any(|change| change.old.is_some()), ..Found::default() }
     }
 }
 
@@ -60,6 +63,8 @@ impl Found {
 struct Record {
     /// The datacenter that was imported.
     datacenter: String,
+    /// The raft IDs of its servers at the last run.
+    servers: Vec<String>,
     /// For each part, the sums that it may have.
     sums: [Vec<u128>; 3],
     /// The highest index of a token that an import has left.
@@ -74,6 +79,7 @@ impl Record {
         };
         Some(Record {
             datacenter: items.get("datacenter")?.clone(),
+            servers: items.get("servers")?.split_whitespace().map(str::to_owned).collect(),
             sums: [sums(Part::Acl)?, sums(Part::Keys)?, sums(Part::Nodes)?],
             acl_index: items.get("acl_index")?.parse().ok()?,
         })
@@ -83,31 +89,56 @@ impl Record {
         let text = |sums: &[u128]| sums.iter().map(|sum| format!("{sum:x}")).collect::<Vec<_>>().join(" ");
         let sums = Part::ALL.map(|part| (part.item(), text(&self.sums[part as usize])));
         let (datacenter, index) = (self.datacenter.clone(), self.acl_index.to_string());
-        let others = [("format", FORMAT.to_owned()), ("datacenter", datacenter), ("acl_index", index)];
+        let servers = self.servers.join(" ");
+        let others =
+            [("format", FORMAT.to_owned()), ("datacenter", datacenter), ("servers", servers), ("acl_index", index)];
         sums.into_iter().chain(others).map(|(name, value)| (name.to_owned(), value)).collect()
     }
 
     /// Returns the record with which a run begins, and the reason why it must be forced, if there is one.
-    fn begin(last: Option<&Record>, datacenter: &str, found: [Found; 3]) -> (Record, Option<String>) {
-        let other = last.map(|last| last.datacenter.as_str()).filter(|last| *last != datacenter);
-        let is_foreign = |part: &Part| match (last, found[*part as usize]) {
+    fn begin(
+        last: Option<&Record>,
+        datacenter: &str,
+        servers: &[String],
+        found: [Found; 3],
+    ) -> (Record, Option<String>) {
+        let other = last.and_then(|last| last.other_source(datacenter, servers));
+        let is_foreign = |part: Part| match (last, found[part as usize]) {
             (None, found) => found.destroys,
-            (Some(last), found) => {
-                other.is_some() || found.is_foreign || !last.sums[*part as usize].contains(&found.sum)
-            }
+            (Some(last), found) => found.is_foreign || !last.sums[part as usize].contains(&found.sum),
         };
-        let foreign = Part::ALL.into_iter().filter(is_foreign).map(Part::words).collect::<Vec<_>>().join(" and its ");
-        let why = (!foreign.is_empty()).then(|| match (last, other) {
-            (_, Some(other)) => {
-                format!("the last import was from the datacenter {other:?}, and this is {datacenter:?}")
-            }
-            (Some(_), _) => format!("somebody else has changed holdfast's {foreign} since the last complete import"),
-            (None, _) => {
+        let is_lost = |part: Part| last.is_some() && found[part as usize].is_absent && found[part as usize].destroys;
+        let words = |is_meant: &dyn Fn(Part) -> bool| {
+            let words: Vec<_> = Part::ALL.into_iter().filter(|part| is_meant(*part)).map(Part::words).collect();
+            (!words.is_empty()).then(|| words.join(" and its "))
+        };
+        let foreign = words(&is_foreign).map(|foreign| match last {
+            Some(_) => format!("somebody else has changed holdfast's {foreign} since the last complete import"),
+            None => {
                 format!("this is the first import, and holdfast's {foreign} include some that differ from Consul's")
             }
         });
-        let sums = Part::ALL.map(|part| if is_foreign(&part) { Vec::new() } else { vec![found[part as usize].sum] });
-        (Record { datacenter: datacenter.to_owned(), sums, acl_index: last.map_or(0, |last| last.acl_index) }, why)
+        let lost = words(&is_lost).map(|lost| format!("Consul no longer has any of holdfast's {lost}"));
+        let sums = Part::ALL.map(|part| match other.is_some() || is_foreign(part) || is_lost(part) {
+            true => Vec::new(),
+            false => vec![found[part as usize].sum],
+        });
+        let why = [other, foreign, lost].into_iter().flatten().reduce(|one, next| format!("{one}; {next}"));
+        let acl_index = last.map_or(0, |last| last.acl_index);
+        (Record { datacenter: datacenter.to_owned(), servers: servers.to_vec(), sums, acl_index }, why)
+    }
+
+    /// Returns how a source differs from the recorded one, if it does. Servers are replaced one by one, so one in
+    /// common is enough.
+    fn other_source(&self, datacenter: &str, servers: &[String]) -> Option<String> {
+        if self.datacenter != datacenter {
+            return Some(format!(
+                "the last import was from the datacenter {:?}, and this is {datacenter:?}",
+                self.datacenter
+            ));
+        }
+        let why = "the last import was from another Consul cluster, which has no server in common with this one";
+        servers.iter().all(|id| !self.servers.contains(id)).then(|| why.to_owned())
     }
 }
 
@@ -139,9 +170,9 @@ impl Journal {
     }
 
     /// Returns the reason why the run must be forced, if there is one. Writes nothing.
-    pub(super) fn begin(&mut self, datacenter: &str, found: [Found; 3]) -> Option<String> {
+    pub(super) fn begin(&mut self, source: &Source, found: [Found; 3]) -> Option<String> {
         let why;
-        (self.next, why) = Record::begin(self.stored.as_ref(), datacenter, found);
+        (self.next, why) = Record::begin(self.stored.as_ref(), &source.datacenter, &source.servers, found);
         why
     }
 
@@ -183,7 +214,7 @@ mod tests {
     use super::super::compare::{Kind, Name};
     use super::*;
 
-    const FORMAT_1: &str = r#"{"format":"1","datacenter":"dc1","acl":"0","acl_index":"7",
+    const FORMAT_1: &str = r#"{"format":"1","datacenter":"dc1","servers":"s1 s2","acl":"0","acl_index":"7",
         "keys":"a 2076190cc3f3377500b87144cf87ddf6","nodes":""}"#;
 
     #[test]
@@ -197,8 +228,10 @@ mod tests {
 
     #[test]
     fn a_run_needs_force_unless_the_state_is_an_imports_own() {
-        let keys = |sum, destroys| [Found::default(), Found { sum, destroys, is_foreign: false }, Found::default()];
-        let interrupted = Record { datacenter: "dc1".to_owned(), sums: [vec![0], vec![1, 2], vec![0]], acl_index: 0 };
+        let keys = |sum, destroys| [Found::default(), Found { sum, destroys, ..Found::default() }, Found::default()];
+        let (servers, sums) = (vec!["s1".to_owned()], [vec![0], vec![1, 2], vec![0]]);
+        let interrupted = Record { datacenter: "dc1".to_owned(), servers: servers.clone(), sums, acl_index: 0 };
+        let emptied = |destroys| keys(2, destroys).map(|found| Found { is_absent: true, ..found });
         for (last, datacenter, found, needs_force) in [
             (None, "dc1", keys(5, false), false),
             (None, "dc1", keys(5, true), true),
@@ -206,11 +239,13 @@ mod tests {
             (Some(&interrupted), "dc1", keys(2, true), false),
             (Some(&interrupted), "dc1", keys(3, false), true),
             (Some(&interrupted), "dc2", keys(2, true), true),
+            (Some(&interrupted), "dc1", emptied(true), true),
+            (Some(&interrupted), "dc1", emptied(false), false),
         ] {
-            let (begun, why) = Record::begin(last, datacenter, found);
+            let (begun, why) = Record::begin(last, datacenter, &servers, found);
             assert_eq!(why.is_some(), needs_force, "{last:?} {datacenter} {found:?}");
             assert_eq!(
-                Record::begin(Some(&begun), datacenter, found).1.is_some(),
+                Record::begin(Some(&begun), datacenter, &servers, found).1.is_some(),
                 needs_force,
                 "after an interruption"
             );

@@ -31,6 +31,8 @@ pub(super) struct Report {
     pub(super) management: Vec<String>,
     /// The settings that the move needs.
     pub(super) advice: Vec<String>,
+    /// A reason why the run must be forced, whatever holdfast has.
+    pub(super) objection: Option<&'static str>,
     /// In a dry run, the reason why a real one would be refused.
     pub(super) refusal: Option<String>,
 }
@@ -61,6 +63,7 @@ impl Report {
             omissions: Vec::new(),
             management: Vec::new(),
             advice: Vec::new(),
+            objection: None,
             refusal: None,
         }
     }
@@ -75,11 +78,13 @@ impl Report {
 
     pub(super) fn count<T>(&mut self, plan: &Plan<T>) {
         self.counts.iter_mut().zip(plan.unchanged).for_each(|(row, unchanged)| row[UNCHANGED] += unchanged);
-        for change in &plan.changes {
-            self.counts[change.name.kind as usize][column_of(change)] += 1;
-            let list = if change.new.is_some() { &mut self.replaced } else { &mut self.deleted };
-            list.extend(change.old.map(|_| change.name.clone()));
-        }
+        plan.changes.iter().for_each(|change| self.count_one(change));
+    }
+
+    pub(super) fn count_one<T>(&mut self, change: &Change<T>) {
+        self.counts[change.name.kind as usize][column_of(change)] += 1;
+        let list = if change.new.is_some() { &mut self.replaced } else { &mut self.deleted };
+        list.extend(change.old.map(|_| change.name.clone()));
     }
 
     /// Takes back a change that the servers have refused.

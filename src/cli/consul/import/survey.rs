@@ -22,6 +22,8 @@ const NO_ACLS: &str = "The holdfast servers have no ACLs, so no token protects t
                        them, and import again.";
 const UNREPLICATED: &str = "This datacenter does not replicate tokens, so it lists only its local ones. Set \
                             acl.enable_token_replication in Consul, and import again.";
+const KEY_LISTS: &str = "Consul has acl.enable_key_list_policy, which holdfast lacks, so tokens that may read keys can \
+                         also list them here";
 
 /// The lists of features that holdfast lacks: the path, the name of an item, the field that identifies it, the meaning.
 const FEATURES: [[&str; 4]; 6] = [
@@ -48,10 +50,14 @@ const FEATURES: [[&str; 4]; 6] = [
 pub(super) struct Source {
     pub(super) version: String,
     pub(super) datacenter: String,
+    /// The raft IDs of the servers, which tell the cluster from another one with the same datacenter.
+    pub(super) servers: Vec<String>,
     pub(super) has_acls: bool,
     /// Whether the default policy is `allow`, if the agent tells.
     allows_by_default: Option<bool>,
     lacks_global_tokens: bool,
+    /// Whether listing keys needs more than the permission to read them.
+    guards_key_lists: bool,
 }
 
 impl Source {
@@ -80,11 +86,25 @@ impl Source {
         Ok(Source {
             version,
             datacenter,
+            servers: servers(consul)?,
             has_acls,
             allows_by_default: policy.map(|it| it == "allow"),
             lacks_global_tokens,
+            guards_key_lists: has_acls && debug["ACLEnableKeyListPolicy"] == true,
         })
     }
+}
+
+fn servers(consul: &Consul) -> Result<Vec<String>, Failure> {
+    const PATH: &str = "operator/raft/configuration";
+    let raft = consul.get(PATH)?;
+    let ids = items(&raft["Servers"]).iter().flat_map(|server| text(server, "ID").split_whitespace());
+    let mut ids: Vec<String> = ids.map(str::to_owned).collect();
+    if ids.is_empty() {
+        return Err(Failure::Other(format!("Consul at {} names no server in /v1/{PATH}", consul.address)));
+    }
+    ids.sort();
+    Ok(ids)
 }
 
 fn not_management(why: &str) -> Failure {
@@ -165,6 +185,10 @@ impl Target {
 
 /// Reports the settings that the move needs.
 pub(super) fn advise(source: &Source, target: &Target, report: &mut Report) {
+    if source.guards_key_lists {
+        report.objection = Some(KEY_LISTS);
+        report.advice.push(format!("{KEY_LISTS}."));
+    }
     let (theirs, ours) = (&source.datacenter, &target.datacenter);
     if theirs != ours {
         report.advice.push(format!(

@@ -163,6 +163,61 @@ fn the_built_in_policy_makes_a_manager_of_any_token_but_the_anonymous_one() {
 }
 
 #[test]
+fn a_policy_that_restricts_the_built_in_one_leaves_no_manager() {
+    let mut world = world_with_token();
+    world.copy(role(&[]));
+    let (policies, roles) = (links(&[MANAGEMENT_POLICY_ID]), links(&[ROLE]));
+    world.copy(of_token(ConsulToken { policies, roles, ..token() }));
+    let denies = "key_prefix \"db/\" { policy = \"deny\" }";
+    world.copy(of_policy(policy(denies)));
+    assert!(world.is_manager(TEXT));
+    world.copy(role(&[POLICY]));
+    assert!(!world.is_manager(TEXT));
+    for (rules, is_manager, writes) in [
+        (APP, true, true),
+        (denies, false, false),
+        ("key_prefix \"\" { policy = \"read\" }\nacl = \"read\"", true, true),
+        ("key \"db/a\" { policy = \"read\" }", false, false),
+        ("acl = \"deny\"", false, true),
+    ] {
+        world.copy(of_policy(policy(rules)));
+        assert_eq!((world.is_manager(TEXT), world.may_set(TEXT, "db/a")), (is_manager, writes), "{rules}");
+        world.reload_kv();
+        assert!(world.is_manager(TEXT) == is_manager && world.may_set(TEXT, "other"), "{rules}");
+    }
+    world.copy(of_policy(ConsulPolicy { datacenters: vec!["eu".into()], ..policy(denies) }));
+    for (datacenter, is_manager) in [("us", true), ("eu", false)] {
+        world.copy(ConsulAclChanges { datacenter: datacenter.into(), ..Default::default() });
+        assert_eq!(world.is_manager(TEXT), is_manager);
+    }
+    world.copy(ConsulAclChanges { deleted_policies: vec![POLICY.into()], ..Default::default() });
+    assert!(world.is_manager(TEXT));
+}
+
+#[test]
+fn a_read_selects_several_objects_by_their_ids() {
+    let mut world = world_with_token();
+    let mut read = |ids: &[&str]| world.call_as(ROOT, "Holdfast.ConsulACLRead", &[("IDs", list_of(ids))]);
+    let found = read(&[ACCESSOR, POLICY, ROLE]).body::<ConsulAclResponse>();
+    assert_eq!((found.policies.len(), found.roles.len(), found.tokens.len()), (1, 0, 1));
+    assert!(read(&[ROLE; MAX_CHANGES + 1]).error().contains("at most"));
+}
+
+#[test]
+fn a_keys_block_is_refused_until_all_servers_know_it() {
+    let mut world = acl_world();
+    let rules = "namespace \"default\" {\n keys {\n path \"a\" { capabilities = [\"read\"] }\n }\n}";
+    for (method, name) in [("ACL.UpsertPolicies", "one"), ("Holdfast.PolicyCas", "two")] {
+        let policies = acl_world::list(&[texts(&[("Name", name), ("Rules", rules)])]);
+        let arguments = [("Policies", policies), ("CheckIndex", number(0))];
+        world.ctx.supports_consul_acls = false;
+        assert!(world.call_as(ROOT, method, &arguments).error().contains("on all servers"));
+        world.ctx.supports_consul_acls = true;
+        assert!(matches!(world.call_as(ROOT, method, &arguments), CallResult::Body(_)));
+    }
+}
+
+#[test]
 fn a_secret_is_stored_only_encrypted_and_belongs_to_one_holder() {
     let mut world = world_with_token();
     let saved: Vec<u8> = snapshot::write(&world.state).flatten().collect();
@@ -199,7 +254,13 @@ fn a_token_may_expire_after_years_and_is_then_removed() {
     assert!(world.may_set(TEXT, "app/a"));
     world.ctx.wall = WallTime::from_unix_nanos(NOW + years);
     assert!(!world.may_set(TEXT, "app/a") && world.consul_acls().tokens.len() == 1);
-    world.write_after(years, Command::AclExpireTokens { accessor_ids: world.state.tokens_expired(NOW + years, 9) });
+    let expired = world.state.tokens_expired(NOW + years, 9);
+    // Released commands leave Consul's tokens alone.
+    world.write_after(years, Command::AclExpireTokens { accessor_ids: expired.clone() });
+    world.write_after(years, Command::AclDeleteTokens { accessor_ids: expired.clone() });
+    assert!(Owner::Token(ACCESSOR).exists(&world.state));
+    world.state.check_secret_copies();
+    world.write_after(years, world.state.deletion_of_consul_tokens(&expired).unwrap());
     assert!(!Owner::Token(ACCESSOR).exists(&world.state) && world.state.next_token_expiry().is_none());
     world.state.check_secret_copies();
 }
@@ -240,6 +301,8 @@ fn holdfasts_own_methods_list_and_delete_consuls_tokens_but_do_not_change_them()
     assert_eq!(listed.iter().map(|token| &*token.accessor_id).collect::<Vec<_>>(), [ROOT_ACCESSOR, ACCESSOR]);
     let update = acl_world::list(&[texts(&[("AccessorID", ACCESSOR), ("Type", "management")])]);
     assert!(world.call_as(ROOT, "ACL.UpsertTokens", &[("Tokens", update)]).error().contains("one of Consul's"));
+    let both = [("AccessorIDs", list_of(&[ROOT_ACCESSOR, ACCESSOR]))];
+    assert!(world.call_as(ROOT, "ACL.DeleteTokens", &both).error().contains("in one call"));
     let deletion = world.call_as(ROOT, "ACL.DeleteTokens", &[("AccessorIDs", list_of(&[ACCESSOR]))]);
     assert!(matches!(deletion, CallResult::Body(_)) && !world.may_set(TEXT, "app/a"));
     world.state.check_secret_copies();

@@ -56,6 +56,10 @@ impl Config {
         });
         // More fields in the macro would exceed the compiler's limit on recursion.
         json["ConsulAddresses"] = self.consul_addresses().iter().map(ToString::to_string).collect();
+                json["ConsulHTTPSAddresses"] = self.listen_consul_https.iter().map(ToString::to_string).collect();
+        json["ConsulCertFile"] = json!(path_text(&self.consul_tls.cert_file));
+        json["ConsulKeyFile"] = json!(path_text(&self.consul_tls.key_file));
+        json["ConsulClientCAFile"] = json!(path_text(&self.consul_tls.client_ca_file));
         json["JoinAddress"] = self.listen_join.map(|address| address.to_string()).into();
         json["Admit"] = format!("{:?}", self.like_consul.admit).to_lowercase().into();
         json["CountAny"] = self.like_consul.counts_any.into();

@@ -495,7 +495,7 @@ fn invalid_value_error_names_the_expected_form() {
             "advertise.http: \"[::]:1\" is not an address: nobody can dial it, write for example \"10.0.0.1:4647\"",
         ),
         ("cluster.bootstrap_expect = 8", "cluster.bootstrap_expect: must be from 0 to 7; found: 8"),
-        ("cluster.bootstrap_expect = 0", "cluster.bootstrap_expect: must be from 0 to 7; found: 0"),
+        ("cluster.bootstrap_expect = -1", "cluster.bootstrap_expect: must be from 0 to 7; found: -1"),
         ("cluster.election_timeout = \"99ms\"", "cluster.election_timeout: must be from 100ms to 1m; found: 99ms"),
         ("cluster.election_timeout = \"61s\"", "cluster.election_timeout: must be from 100ms to 1m; found: 61s"),
         ("cluster.bootstrap_expect = 3.0", "cluster.bootstrap_expect: must be a whole number; found a float"),

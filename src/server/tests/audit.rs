@@ -189,7 +189,7 @@ fn no_form_of_a_request_hides_its_caller() {
 #[test]
 fn each_caller_of_a_shared_blocking_read_is_recorded_with_its_own_address() {
     let (mut rig, auth_token) = audited();
-    let (region, min_query_index, max_query_time) = ("global".to_owned(), 1_000, 1_000_000_000);
+    let (region, min_query_index, max_query_time) = ("global".to_owned(), 1, 1_000_000_000);
     let query = QueryOptions { region, auth_token, min_query_index, max_query_time, ..QueryOptions::default() };
     let head = RequestHead { seq: 1, service_method: "Holdfast.KVList".to_owned() }.to_bytes();
     let bytes = [vec![1], head, KvListRequest { query, ..KvListRequest::default() }.to_bytes()].concat();

@@ -46,7 +46,6 @@ const FEATURES: [[&str; 4]; 6] = [
 ];
 
 /// The Consul cluster, as its agent describes it.
-
 pub(super) struct Source {
     pub(super) version: String,
     pub(super) datacenter: String,
@@ -147,7 +146,6 @@ fn require_no_acls(consul: &Consul) -> Result<(), Failure> {
 }
 
 /// The settings of the holdfast server that answers.
-
 pub(super) struct Target {
     pub(super) has_acls: bool,
     pub(super) value_bytes_max: usize,

@@ -87,6 +87,9 @@ fn the_default_policy_covers_only_consuls_routes_and_the_page_is_lent_no_token()
     assert_eq!(["var/a", "nodes", "services"].map(|path| of_page(&consul, path)), [403; 3]);
     assert_eq!(status(&consul, "PUT", "/ui/api/v1/acl/bootstrap", &[], ""), 400);
     until_healthy(&consul);
+    let (join, client_dir) = (format!("-retry-join={}", agent.rpc), tempfile::tempdir().unwrap());
+    let client = self::start(own_address(), client_dir.path(), &[&join, &acl("default_policy = \"deny\"")]);
+    assert_eq!(Consul::of(&client).ready().request("PUT", "agent/service/register", &web).status, 403);
     agent.stop();
 
     let mut agent = start("default_policy = \"deny\"");
@@ -113,6 +116,9 @@ fn servers_that_expect_nothing_found_a_cluster_that_returns_at_new_addresses() {
         let other = |nth: usize| start(own_address(), dirs[nth].path(), &["-server", KEY, &join]);
         (join.clone(), [start(first, dirs[0].path(), &["-server", KEY, "-bootstrap-expect", "3"]), other(1), other(2)])
     };
+    let alone = start(own_address(), dirs[4].path(), &["-server", "-bootstrap-expect=3"]);
+    assert_eq!(Consul::of(&alone).get("status/leader").text().trim(), "\"\"");
+    drop(alone);
     let (join, mut servers) = start_three();
     let client = start(own_address(), dirs[3].path(), &[&join]);
     assert!(Consul::of(&client).ready().put("a", "kept"));
@@ -126,7 +132,25 @@ fn servers_that_expect_nothing_found_a_cluster_that_returns_at_new_addresses() {
     }
 
     let (_, servers) = start_three();
-    assert_eq!(Consul::of(&servers[2]).ready().get("kv/a?raw").text(), "kept");
+    let consul = Consul::of(&servers[2]).ready();
+    assert_eq!(consul.get("kv/a?raw").text(), "kept");
+    // Each process has another name now, and its node has followed.
+    for server in &servers {
+        let path = format!("health/node/n{}", server.rpc.port());
+        let web = json!({ "Name": "web", "Check": { "TTL": "1h", "CheckID": "of-web" } }).to_string();
+        assert_eq!(Consul::of(server).request("PUT", "agent/service/register", web).status, 200);
+        eventually("the node's service", || consul.get(&path).text().contains("of-web").then_some(()));
+    }
+}
+
+#[test]
+fn an_agent_stays_with_its_own_server() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let other = start(own_address(), dirs[0].path(), &["-dev"]);
+    assert!(Consul::of(&other).ready().put("a", "other"));
+    let own = start(own_address(), dirs[1].path(), &["-dev", &format!("-retry-join={}", other.rpc)]);
+    assert!(!own.log.until("role=relay").contains(&other.rpc.to_string()));
+    assert_eq!(Consul::of(&own).ready().get("kv/a").status, 404);
 }
 
 #[test]

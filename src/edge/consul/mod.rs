@@ -10,6 +10,7 @@ pub(in crate::edge) mod agent;
 pub(crate) mod data_dir;
 pub(in crate::edge) mod flags;
 mod reader;
+pub(in crate::edge) mod server_dir;
 mod template;
 #[cfg(test)]
 mod tests;

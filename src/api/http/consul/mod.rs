@@ -29,6 +29,7 @@ use crate::wire::entry::kv::KvVerb;
 use crate::wire::http::HttpRequest;
 use crate::wire::msgpack::{Bytes, Msg, SparseMap, owned};
 
+pub(crate) use self::catalog::read_registration;
 pub(crate) use self::file::{FileContext, owners_of_lone_checks, read_file};
 pub(crate) use self::identity::{ConsulAgent, ConsulNode};
 pub(super) use self::paths::at_wrong_port;
@@ -76,7 +77,10 @@ pub(super) fn plan(request: &HttpRequest, info: &HttpInfo, reads_body: bool) -> 
         ("catalog" | "health", rest) => ask.checked()?.catalog(group, rest),
         ("status", "leader" | "peers") => {
             ask.check_datacenter()?;
-            super::planned(request, info, false, reads_body)
+            // The health checks of containers call these routes before there is a leader, and Consul answers at once.
+            let is_stale = info.agent.is_open && request.query.is_empty();
+            let stale = is_stale.then(|| HttpRequest { query: "stale".to_owned(), ..request.clone() });
+            super::planned(stale.as_ref().unwrap_or(request), info, false, reads_body)
         }
         _ => Err(ask.not_served()),
     }

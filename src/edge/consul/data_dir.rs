@@ -2,20 +2,25 @@
 //!
 //! Consul 1.7.3 and 1.22 keep one JSON file for each service in `services`, for each check in `checks`, and for the last
 //! result of each TTL check in `checks/state`. No message repeats a file's contents, which have tokens.
+//!
+//! Consul's user owns the directory, and must not lead root to another file or to a pipe. Everything below it is
+//! therefore opened relative to its folder's descriptor, without following a link, and is examined only once it is open.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io::ErrorKind;
-use std::path::Path;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
 
+use rustix::fs::{Dir, Mode, OFlags, open, openat};
+use rustix::io::Errno;
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::access::{LocalTokens, is_storable};
 use crate::agent::changes::{Handover, TtlResult};
 use crate::api::http::{StoredCheck, stored_check, stored_service};
-use crate::edge::node::services_dir;
-use crate::edge::storage::files::{read_start, unusable};
+use crate::edge::storage::files::unusable;
 use crate::wire::body::registration::Registration;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -23,6 +28,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 const FILES_MAX: usize = 16_384;
 /// A file that every Consul agent keeps open while it runs.
 const OPEN_FILE: &str = "serf/local.snapshot";
+const TOKENS_FILE: &str = "acl-tokens.json";
 
 /// The contents of the directory.
 #[derive(Default)]
@@ -59,11 +65,14 @@ impl ConsulData {
     /// Reads the directory. `has_tokens` says whether Consul would load the tokens that were set through its API.
     ///
     /// # Errors
-    /// A file cannot be read, or that of the tokens is damaged. Another damaged file is only a loss.
+    /// A file cannot be read, a folder is a link, or the file of the tokens is damaged. Another damaged file is only a
+    /// loss.
     pub(crate) fn read(dir: &Path, has_tokens: bool) -> Result<ConsulData, String> {
-        let mut data = ConsulData::default();
+        let (mut data, top) = (ConsulData::default(), Folder::open(dir)?);
+        let (services, checks) = (top.folder("services")?, top.folder("checks")?);
+        let states = checks.as_ref().map(|checks| checks.folder("state")).transpose()?.flatten();
         let (mut by_id, mut lost) = (BTreeMap::new(), Vec::new());
-        for file in data.files(&dir.join("services"))? {
+        for file in data.files(services)? {
             let id = file["Service"]["ID"].as_str().unwrap_or_default();
             match stored_service(&file) {
                 Ok(service) => _ = by_id.insert(service.id.clone(), service),
@@ -74,7 +83,7 @@ impl ConsulData {
             }
         }
         let mut additions = Vec::new();
-        for file in data.files(&dir.join("checks"))? {
+        for file in data.files(checks)? {
             let [id, owner] = ["CheckID", "ServiceID"].map(|name| file["Check"][name].as_str().unwrap_or_default());
             let token = file["Token"].as_str().unwrap_or_default().to_owned();
             let mut addition = Registration { id: owner.to_owned(), token, ..Registration::default() };
@@ -96,12 +105,11 @@ impl ConsulData {
         }
         by_id.values_mut().for_each(|service| service.checks.sort_by(|one, other| one.id.cmp(&other.id)));
         data.handover.services = by_id.into_values().chain(additions).collect();
-        let states =
-            data.files(&dir.join("checks/state"))?.into_iter().filter_map(|it| CheckState::deserialize(it).ok());
+        let states = data.files(states)?.into_iter().filter_map(|it| CheckState::deserialize(it).ok());
         let result = |CheckState { id, status, output, expires }| TtlResult { id, status, output, expires };
         data.handover.ttls = states.map(result).collect();
-        let path = dir.join("acl-tokens.json");
-        if has_tokens && let Some(bytes) = read_file(&path)? {
+        let path = dir.join(TOKENS_FILE);
+        if has_tokens && let Some(bytes) = top.read(TOKENS_FILE)? {
             let tokens = serde_json::from_slice(&bytes).ok();
             let tokens = tokens.filter(|it: &LocalTokens| is_storable(&it.default) && is_storable(&it.dns));
             let damaged =
@@ -112,32 +120,74 @@ impl ConsulData {
     }
 
     /// Returns the JSON of each file in a folder, which need not exist.
-    fn files(&mut self, folder: &Path) -> Result<Vec<Value>, String> {
-        let mut paths = match services_dir::list(folder) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            listed => listed.map_err(|error| unusable("listing", folder, &error))?,
-        };
-        // The names are hashes, and that of a file which was never finished has an ending.
-        paths.retain(|path| path.file_name().is_some_and(|it| it.as_encoded_bytes().iter().all(u8::is_ascii_hexdigit)));
-        if paths.len() > FILES_MAX {
-            return Err(format!("{} has over {FILES_MAX} files; deregister what is no longer used", folder.display()));
+    fn files(&mut self, folder: Option<Folder>) -> Result<Vec<Value>, String> {
+        let Some(folder) = folder else { return Ok(Vec::new()) };
+        let (names, path) = (folder.names().map_err(|error| unusable("listing", &folder.path, &error))?, &folder.path);
+        if names.len() > FILES_MAX {
+            return Err(format!("{} has over {FILES_MAX} files; deregister what is no longer used", path.display()));
         }
         let mut all = Vec::new();
-        for path in paths {
-            match read_file(&path)?.and_then(|bytes| serde_json::from_slice(&bytes).ok()) {
+        for name in names {
+            match folder.read(&name)?.and_then(|bytes| serde_json::from_slice(&bytes).ok()) {
                 Some(value @ Value::Object(_)) => all.push(value),
-                _ => self.losses.push(format!("{} is damaged, so its contents are lost", path.display())),
+                _ => self.losses.push(format!("{} is damaged, so its contents are lost", path.join(name).display())),
             }
         }
         Ok(all)
     }
 }
 
-/// Returns `None` for anything but a regular file. Consul's user must not lead root to another file, or to a pipe.
-fn read_file(path: &Path) -> Result<Option<Vec<u8>>, String> {
-    match fs::symlink_metadata(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Ok(meta) if !meta.is_file() => Ok(None),
-        _ => read_start(path, FILE_BYTES_MAX).map(Some).map_err(|error| unusable("reading", path, &error)),
+/// An open folder. Its path serves only for messages.
+struct Folder {
+    fd: OwnedFd,
+    path: PathBuf,
+}
+
+impl Folder {
+    fn open(path: &Path) -> Result<Folder, String> {
+        let fd = open(path, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
+        Ok(Folder { fd: fd.map_err(|error| unusable("opening", path, &error.into()))?, path: path.to_owned() })
+    }
+
+    fn entry(&self, name: &str, flags: OFlags) -> Result<OwnedFd, Errno> {
+        let safely = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+        openat(&self.fd, name, safely | flags, Mode::empty())
+    }
+
+    /// Returns a folder in this one, if it exists.
+    fn folder(&self, name: &str) -> Result<Option<Folder>, String> {
+        let path = self.path.join(name);
+        match self.entry(name, OFlags::DIRECTORY) {
+            Ok(fd) => Ok(Some(Folder { fd, path })),
+            Err(Errno::NOENT) => Ok(None),
+            Err(Errno::LOOP | Errno::NOTDIR) => {
+                Err(format!("{} is no directory, and links are not followed; put the directory there", path.display()))
+            }
+            Err(error) => Err(unusable("opening", &path, &error.into())),
+        }
+    }
+
+    /// Returns the sorted names of Consul's files, and stops at the first above [`FILES_MAX`].
+    fn names(&self) -> io::Result<Vec<String>> {
+        let all = Dir::read_from(&self.fd)?.map(|entry| entry.map(|it| it.file_name().to_string_lossy().into_owned()));
+        // The names are hashes, and that of a file which was never finished has an ending.
+        let hashes = all.filter(|name| name.as_ref().map_or(true, |it| it.bytes().all(|it| it.is_ascii_hexdigit())));
+        let mut names = hashes.take(FILES_MAX + 1).collect::<Result<Vec<_>, _>>()?;
+        names.sort();
+        Ok(names)
+    }
+
+    /// Returns the start of a file, if it exists. Anything but a regular file counts as empty, and thus as damaged.
+    fn read(&self, name: &str) -> Result<Option<Vec<u8>>, String> {
+        let (mut bytes, failed) = (Vec::new(), |error| unusable("reading", &self.path.join(name), &error));
+        match self.entry(name, OFlags::empty()).map(File::from) {
+            Ok(file) if file.metadata().map_err(failed)?.is_file() => {
+                file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(failed)?;
+            }
+            Ok(_) | Err(Errno::LOOP | Errno::NXIO) => {}
+            Err(Errno::NOENT) => return Ok(None),
+            Err(error) => return Err(failed(error.into())),
+        }
+        Ok(Some(bytes))
     }
 }

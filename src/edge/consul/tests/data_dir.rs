@@ -1,7 +1,10 @@
 //! Tests with a data directory that Consul 1.7.3 has written.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+
+use rustix::fs::{CWD, FileType, Mode, mknodat};
 
 use crate::agent::files;
 use crate::agent::io::Registrations;
@@ -82,4 +85,23 @@ fn format_1_of_the_record_is_read() {
     assert_eq!((record.has_taken, &*record.tokens.default), (true, "d"));
     assert_eq!((&*pending.services[0].token, pending.ttls[0].expires), ("s", 9));
     assert!(read(&text.replacen('1', "2", 1)).is_err_and(|why| why.contains("from a newer version")));
+}
+
+#[test]
+fn no_link_is_followed_and_no_pipe_is_read() {
+    let [dir, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (dir, target) = (dir.path(), other.path().join("ab"));
+    fs::write(&target, r#"{"default": "d", "Service": {"ID": "a", "Service": "a"}}"#).unwrap();
+    for name in ["services", "checks", "checks/state"] {
+        symlink(other.path(), dir.join(name)).unwrap();
+        assert!(ConsulData::read(dir, true).is_err_and(|why| why.contains(&format!("{name} is no directory"))));
+        fs::remove_file(dir.join(name)).and_then(|()| fs::create_dir(dir.join(name))).unwrap();
+    }
+    symlink(&target, dir.join("services/ab")).unwrap();
+    mknodat(CWD, dir.join("services/cd"), FileType::Fifo, Mode::RUSR, 0).unwrap();
+    let data = ConsulData::read(dir, true).unwrap();
+    assert!(data.handover.services.is_empty());
+    assert_eq!(data.losses.iter().filter(|loss| loss.contains("is damaged")).count(), 2);
+    symlink(&target, dir.join("acl-tokens.json")).unwrap();
+    assert!(ConsulData::read(dir, true).is_err_and(|why| why.contains("acl-tokens.json is damaged")));
 }

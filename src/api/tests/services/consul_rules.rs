@@ -13,3 +13,18 @@ fn a_consul_token_publishes_only_in_consuls_namespace_and_reads_no_other_route()
     assert_eq!(world.call_as(&token, GET, &[("ServiceName", text("web"))]).error(), DENIED);
     assert_eq!(world.call_as(&token, "Node.List", &[]).error(), DENIED);
 }
+
+#[test]
+fn the_default_token_is_not_lent_to_the_routes_for_policies_roles_and_tokens() {
+    let (mut world, mut info) = (World::with_acls(), agentless::consul_port());
+    info.consul_token.0 = ROOT.to_owned();
+    world.consul_token_with(1, "");
+    let (read, body) = (format!("GET acl/token/{}", accessor(1)), serde_json::json!({}));
+    for line in ["PUT acl/token", &read, "GET acl/tokens", "GET acl/policies", "GET acl/roles"] {
+        let (status, text) = world.ask_consul_port(&info, line, &body);
+        assert!(status == 403 && text.contains("send a management token"), "{line}: {status} {text}");
+    }
+    assert_eq!(world.ask_consul_port(&info, &format!("{read}?token={ROOT}"), &body).0, 200);
+    let (status, own) = world.ask_consul_port(&info, "GET acl/token/self", &body);
+    assert!(status == 200 && !own.contains(ROOT), "{own}");
+}

@@ -14,13 +14,15 @@ use crate::wire::body::consul_acl::{
     ConsulRole, ConsulServiceIdentity, ConsulToken, kind, mode,
 };
 use crate::wire::body::node::go_time_unix_nanos;
-use crate::wire::body::query::GenericRequest;
+use crate::wire::body::query::{GenericRequest, WriteRequest};
 
 use super::registration::{Object, Parsed, parse};
 use super::{ConsulRendering, ConsulRequest, token_in};
 
 /// Parameters that would change a reply, and belong to features that are not served.
 const UNSERVED_PARAMETERS: [&str; 3] = ["authmethod", "servicename", "expanded"];
+const NOT_LENT: &str = "Permission denied: the agent's default token does not apply to policies, roles and tokens; send a \
+                        management token in X-Consul-Token, or set CONSUL_HTTP_TOKEN";
 
 impl ConsulRequest<'_> {
     /// Plans a request for a path below `/v1/acl/`.
@@ -28,14 +30,20 @@ impl ConsulRequest<'_> {
         if let Some(name) = UNSERVED_PARAMETERS.iter().find(|name| self.query.non_empty(name).is_some()) {
             return Err(refusal(400, &format!("the parameter {name} is not served")));
         }
+        let is_lent = token_in(self.request, &self.query) != self.token();
         match path.split_once('/').unwrap_or((path, "")) {
             ("bootstrap", "") => self.bootstrap(),
+            // A secret that these routes create or show would work beyond Consul's routes, where no token is lent.
+            ("policies" | "roles" | "tokens" | kind::POLICY | kind::ROLE | kind::TOKEN, _)
+                if is_lent && path != "token/self" =>
+            {
+                Err(refusal(403, NOT_LENT))
+            }
             ("policies", "") => self.list_acls(kind::POLICY),
             ("roles", "") => self.list_acls(kind::ROLE),
             ("tokens", "") => self.list_acls(kind::TOKEN),
             (kind::TOKEN, "self") => {
                 self.only("GET")?;
-                let is_lent = token_in(self.request, &self.query) != self.token();
                 let rendering = if is_lent { ConsulRendering::AclLentToken } else { ConsulRendering::AclToken };
                 self.call("Holdfast.ConsulACLSelf", &GenericRequest { query: self.read()? }, rendering)
             }
@@ -47,7 +55,8 @@ impl ConsulRequest<'_> {
     fn bootstrap(&self) -> PlanResult {
         self.only("PUT")?;
         let call = |bootstrap_secret| {
-            let arguments = AclBootstrapRequest { bootstrap_secret, write: self.write() };
+            let write = WriteRequest { auth_token: token_in(self.request, &self.query), ..self.write() };
+            let arguments = AclBootstrapRequest { bootstrap_secret, write };
             self.call("ACL.Bootstrap", &arguments, ConsulRendering::AclBootstrap)
         };
         match self.body(|| call(String::new()))? {

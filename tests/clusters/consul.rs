@@ -181,7 +181,7 @@ fn a_query_with_an_index_of_consuls_is_answered_at_once_and_the_next_one_waits()
     // A relay shares the replies to equal queries once one has been this large.
     assert!(consul.put("large", "x".repeat(32 << 10)));
     let paths = ["kv/large?", "kv/none?", "kv/?recurse&", "session/list?", "catalog/services?", "health/service/web?"];
-    for path in paths {
+    let check = |path: &str| {
         // The relay draws a server for each stale read.
         for mode in ["", "consistent&", "stale&", "stale&", "stale&", "stale&"] {
             let (current, path) = (index_of(&consul.get(path)), format!("{path}{mode}"));
@@ -189,7 +189,12 @@ fn a_query_with_an_index_of_consuls_is_answered_at_once_and_the_next_one_waits()
             let indexes = thread::scope(|scope| [(); 3].map(|()| scope.spawn(ask)).map(|it| it.join().unwrap()));
             assert!(indexes.iter().all(|index| (current..987_654_321).contains(index)), "{path}: {indexes:?}");
         }
-    }
+    };
+    // Each repeat of the index waits for a second, so the paths are asked together.
+    thread::scope(|scope| _ = paths.map(|path| scope.spawn(move || check(path))));
+    let began = Instant::now();
+    (0..3).for_each(|_| assert!(index_of(&consul.get("kv/large?index=876543210&wait=10m")) < 876_543_210));
+    assert!(began.elapsed() >= Duration::from_secs(2), "{:?}", began.elapsed());
     for round in 0..6 {
         // A follower may not have this write yet, and must wait all the same.
         assert!(consul.put("k", round.to_string()));

@@ -65,7 +65,7 @@ impl Server {
             Notice::Lease(until) => self.on_lease(now, until),
             Notice::ReadReady { id, ok } if self.writes.is_own(id) => self.on_stream_read_ready(now, id, ok),
             Notice::ReadReady { id, ok } => {
-                let next = holding::on_read_ready(context!(self, now), id, ok);
+                let next = holding::on_read_ready(context!(self, now), &mut self.parking.ahead, id, ok);
                 self.calls.resume(id, next);
             }
             Notice::Installed { index } => {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 
+use super::ahead::{AheadIndexes, REPEAT_WAIT};
 use crate::api::{Access, Ctx};
 use crate::base::id::CallId;
 use crate::base::metric::Id;
@@ -84,7 +85,12 @@ pub(in crate::server) fn catch_up(cx: &mut ServerContext<'_>, id: CallId) -> Nex
 }
 
 /// Continues a call after its read index: runs it if the replica has caught up (`ok`), and otherwise holds it.
-pub(in crate::server) fn on_read_ready(cx: &mut ServerContext<'_>, id: CallId, ok: bool) -> Next {
+pub(in crate::server) fn on_read_ready(
+    cx: &mut ServerContext<'_>,
+    ahead: &mut AheadIndexes,
+    id: CallId,
+    ok: bool,
+) -> Next {
     let Some(active) = cx.calls.active(id) else { return Next::Wait };
     if !matches!(active.step(), Step::CatchingUp { .. }) {
         return Next::Wait;
@@ -95,6 +101,11 @@ pub(in crate::server) fn on_read_ready(cx: &mut ServerContext<'_>, id: CallId, o
     active.retries.start_anew();
     active.caught_up = true;
     // No change would reach such an index, so the caller has it from Consul.
-    active.last_run |= is_ahead(active, cx.current_state, cx.ctx);
+    if !active.last_run && is_ahead(active, cx.current_state, cx.ctx) {
+        let asked = u64::try_from(active.fields.max_query_time).ok().filter(|nanos| *nanos > 0);
+        let until = cx.now + asked.map_or(REPEAT_WAIT, Duration::from_nanos).min(REPEAT_WAIT);
+        active.until = Some(active.until.map_or(until, |earlier| earlier.min(until)));
+        active.last_run = !ahead.is_repeat(cx.now, active.fields.min_query_index);
+    }
     Next::Run
 }

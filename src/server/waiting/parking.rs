@@ -13,6 +13,7 @@ use crate::state::watch::{Touched, WatchKey};
 use crate::wire::body::query::route_fields;
 use crate::wire::class::{ErrorKind, NO_LEADER};
 
+use super::ahead::AheadIndexes;
 use super::holding::JITTER_FRACTION;
 use crate::server::context::{Next, ServerContext};
 use crate::server::outputs::Outputs;
@@ -38,6 +39,7 @@ const MOVED_A_STEP: usize = 256;
 #[derive(Default)]
 pub(in crate::server) struct Parking {
     pub(in crate::server) parked: Parked,
+    pub(in crate::server) ahead: AheadIndexes,
     woken: VecDeque<Key>,
     fanouts: VecDeque<Fanout>,
     /// Size of the replies in `fanouts`.

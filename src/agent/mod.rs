@@ -16,6 +16,6 @@ mod publisher;
 pub(crate) mod requests;
 pub(crate) mod step;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod token;
 pub(crate) mod token_trial;

@@ -39,7 +39,7 @@ fn seconds(count: u64) -> Duration {
 
 const PASSED: (CheckStatus, &str) = (CheckStatus::Passing, "");
 
-pub(super) fn setup() -> NodeSetup {
+pub(crate) fn setup() -> NodeSetup {
     let check = Check {
         probe: Probe::Tcp("127.0.0.1:80".into()),
         interval: seconds(5),

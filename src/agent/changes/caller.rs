@@ -173,6 +173,7 @@ impl ProgramCall {
             takes_no_port: true,
             is_drained: own.is_drained,
             obstacle: None,
+            ..ServiceRights::default()
         })
     }
 }

@@ -130,6 +130,8 @@ pub struct HttpInfo {
     pub(crate) is_in_local_network: bool,
     /// Whether the request came to `listen.consul_https` over loopback or from `consul.local_networks`.
     pub(crate) is_local_with_tls: bool,
+    /// Whether the request has come over loopback with TLS.
+    pub(crate) is_loopback_with_tls: bool,
     /// Whether the web UI is enabled.
     pub ui: bool,
     /// Whether this process is a relay in front of Nomad servers.

@@ -68,11 +68,12 @@ impl Reloads {
 
     /// Starts to read the files of `node.services_dir` for Consul's `agent/reload`, and leaves the call waiting. The
     /// caller needs no token, because it cannot choose what the files say.
-    pub(in crate::server) fn reload_services(&mut self, cx: &mut ServerContext<'_>, id: CallId, is_from_here: bool) {
+    pub(in crate::server) fn reload_services(&mut self, cx: &mut ServerContext<'_>, id: CallId, is_allowed: bool) {
         let now = cx.now;
-        if !is_from_here {
-            let text = with_status(403, "Permission denied: the files of services are reloaded only over loopback");
-            return cx.calls.fail(id, text);
+        if !is_allowed {
+            let text = "Permission denied: the files of services are reloaded only over loopback, or with a token \
+                        that may write the agent";
+            return cx.calls.fail(id, with_status(403, text));
         }
         self.next_for_services.retain(|other| is_waiting(cx.calls, *other));
         cx.calls.enter(id, Step::Reloading { deadline: now + RELOAD_WAIT });

@@ -312,6 +312,8 @@ impl Connections {
             info.via == ConnOrigin::Accepted(Listener::ConsulHttps)
                 && (info.is_in_local_network || info.peer.ip().to_canonical().is_loopback())
         });
+        http.is_loopback_with_tls =
+            http.is_local_with_tls && info.is_some_and(|info| info.peer.ip().to_canonical().is_loopback());
         // With TLS, the certificate already tells a browser which server it has reached.
         let plain = found.filter(|(conn, _)| !conn.is_tls());
         (http.is_loopback, http.is_in_local_network) = plain.map_or((false, false), |(_, info)| {

@@ -44,6 +44,7 @@ impl HttpState {
                 is_loopback: false,
                 is_in_local_network: false,
                 is_local_with_tls: false,
+                is_loopback_with_tls: false,
                 ui,
                 fronts_nomad: false,
                 is_consul: false,

@@ -49,7 +49,7 @@ use crate::wire::body::kv::merged::KV_BATCH;
 use crate::wire::class::server::NOT_REPEATED;
 use crate::wire::class::{ErrorCode, ErrorKind};
 use crate::wire::entry::Command;
-use crate::wire::http::HttpRequest;
+use crate::wire::http::{HttpReply, HttpRequest};
 use crate::wire::raft::disk::Shortage;
 
 impl Server {
@@ -140,12 +140,10 @@ impl Server {
         match self.stream_context(now).1.on_http(conn, request, lacks_body, &state) {
             None => {}
             Some(HttpWork::Metrics { prometheus, pretty, gzip }) => {
-                self.refresh_gauges();
+                let reply = self.scrape(now, prometheus, pretty);
                 let mut stream_cx = self.stream_context(now).1;
-                let reply = stream_cx.http_metrics(prometheus, pretty);
                 stream_cx.count_without_call(conn, 0, &reply);
                 stream_cx.http_send(conn, reply, gzip);
-                self.outputs.metrics.set(Id::LongestTurn, 0.0);
             }
             Some(HttpWork::Body) => self.demand_body(now, conn),
             Some(HttpWork::Call { method, body, view, unparsed }) => {
@@ -168,6 +166,14 @@ impl Server {
             }
             Some(HttpWork::Stream(call)) => self.with_streams(now, |streams, cx| streams.begin_http(cx, conn, call)),
         }
+    }
+
+    /// Renders the metrics, and starts anew those that cover the time since the last scrape.
+    fn scrape(&mut self, now: Instant, prometheus: bool, pretty: bool) -> HttpReply {
+        self.refresh_gauges();
+        let reply = self.stream_context(now).1.http_metrics(prometheus, pretty);
+        self.outputs.metrics.set(Id::LongestTurn, 0.0);
+        reply
     }
 
     /// Takes the steps of a call until it waits or has ended.

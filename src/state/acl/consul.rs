@@ -13,13 +13,14 @@ use std::sync::Arc;
 
 pub(crate) use self::translation::equivalent;
 
-/// A kind of resource whose rules have names. Those for sessions name a node.
+/// A kind of resource whose rules have names. Those for sessions and agents name a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Resource {
     Key,
     Session,
     Service,
     Node,
+    Agent,
 }
 
 /// The access that a call needs.
@@ -93,7 +94,7 @@ impl NameRules {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ConsulRules {
     /// The rules by [`Resource`].
-    named: [NameRules; 4],
+    named: [NameRules; 5],
     operator: Option<Level>,
     ignored: Vec<String>,
 }
@@ -125,7 +126,7 @@ impl ConsulRules {
         rules
     }
 
-    /// Returns the rules that grant nothing here, in the order of the text, such as `acl = "write"`.
+    /// Returns the rules that do not have their effect here, in the order of the text, such as `acl = "write"`.
     pub(crate) fn ignored(&self) -> Vec<String> {
         self.ignored.clone()
     }

@@ -27,6 +27,8 @@ pub(crate) mod action {
     pub(crate) const SET_CHECK: &str = "set-check";
     /// Reads the files of `node.services_dir` again.
     pub(crate) const RELOAD: &str = "reload";
+    /// Asks whether the caller may read the metrics of the process.
+    pub(crate) const READ_METRICS: &str = "read-metrics";
     pub(crate) const LIST_SERVICES: &str = "list-services";
     pub(crate) const LIST_CHECKS: &str = "list-checks";
     pub(crate) const READ_SERVICE: &str = "read-service";
@@ -111,11 +113,12 @@ wire_structs! {
         renewed_at: i64 = "RenewedAt",
     }
 
-    /// Arguments of Holdfast.AgentService. A server reads only `names`, `node_id` and `query`.
+    /// Arguments of Holdfast.AgentService. A server reads only `id`, `names`, `node_id` and `query`.
     pub struct AgentServiceRequest {
         /// One of [`action`].
         action: String = "Op",
         /// The ID of the instance, which is empty for the node; or that of the check to set or remove; or the name to read.
+        /// For a reload and for the metrics, the name of the agent.
         id: String = "ID",
         /// The instance to register, or only the check to add.
         registration: Registration = "Registration",
@@ -148,6 +151,13 @@ wire_structs! {
         /// Whether the caller may read the node's own checks, and change them.
         reads_node: bool = "ReadsNode",
         writes_node: bool = "WritesNode",
+        /// Whether the caller may read the metrics of the agent that the request's `id` names, and reload it.
+        reads_agent: bool = "ReadsAgent",
+        writes_agent: bool = "WritesAgent",
+        /// Whether ACLs are on and `consul.default_policy` is allow.
+        allows_by_default: bool = "AllowsByDefault",
+        /// Whether the cluster stores any of Consul's tokens but the anonymous one.
+        has_consul_tokens: bool = "HasConsulTokens",
         /// Whether the token is one of Consul's, which has no further rights for being the agent's own.
         is_consul_token: bool = "ConsulToken",
         /// Whether the servers store a service without a port, and whatever else version 0.1.1 refuses.

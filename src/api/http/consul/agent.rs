@@ -51,7 +51,7 @@ impl ConsulRequest<'_> {
                 let (id, check) = registration::parse(body, check::lone)?;
                 (call.id, call.registration.checks) = (id, vec![check]);
             }
-            action::RELOAD => {}
+            action::RELOAD => self.info.agent.node_name().clone_into(&mut call.id),
             _ if id.is_empty() && kind != "maintenance" => return Err(refusal(400, &format!("Missing {kind} ID"))),
             action::MAINTAIN if self.query.non_empty("enable").is_none() => {
                 return Err(refusal(400, "Missing value for enable"));
@@ -118,7 +118,7 @@ impl ConsulRequest<'_> {
         }
     }
 
-    fn agent_request(&self, action: &str, id: &str) -> AgentServiceRequest {
+    pub(super) fn agent_request(&self, action: &str, id: &str) -> AgentServiceRequest {
         let (region, auth_token) = (self.info.region.to_string(), self.token());
         let is_token_lent = !auth_token.is_empty() && token_in(self.request, &self.query).is_empty();
         let query = QueryOptions { region, auth_token, allow_stale: true, ..QueryOptions::default() };

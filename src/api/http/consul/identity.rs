@@ -12,8 +12,9 @@ use crate::api::http::routes::PlanResult;
 use crate::api::kv::session::MIN_TTL;
 use crate::api::outcome::Redacted;
 use crate::api::service::catalog::member::{CONSUL_REVISION, CONSUL_VERSION, Member};
+use crate::wire::body::registration::{AGENT_SERVICE, action};
 
-use super::ConsulRequest;
+use super::{ConsulRendering, ConsulRequest};
 
 /// The process that a Consul listener belongs to.
 #[derive(Clone, Debug, Default)]
@@ -60,13 +61,22 @@ impl ConsulAgent {
 
 impl ConsulRequest<'_> {
     /// Answers `agent/metrics` as `/v1/metrics`. Consul also takes the media types that Prometheus asks for as a format.
+    ///
+    /// A caller that is not on loopback gets them only after a call has shown its permission.
     pub(super) fn metrics(&self) -> PlanResult {
         self.only("GET")?;
         let accepted = self.request.header("accept").unwrap_or_default().replace(' ', "");
         let is_scraper =
             ["application/openmetrics-text", "text/plain;version=0.0.4"].iter().any(|it| accepted.contains(it));
         let prometheus = is_scraper || self.query.get("format") == Some("prometheus");
-        Ok(Plan::Metrics { prometheus, pretty: self.query.has("pretty") })
+        let info = self.info;
+        // A relay may not know yet whether its servers have ACLs.
+        let lacks_acls = info.agent.server_id.is_some() && !info.visitors.acl_enabled;
+        if info.is_loopback || info.is_loopback_with_tls || lacks_acls || info.fronts_nomad {
+            return Ok(Plan::Metrics { prometheus, pretty: self.query.has("pretty") });
+        }
+        let question = self.agent_request(action::READ_METRICS, info.agent.node_name());
+        self.call(AGENT_SERVICE, &question, ConsulRendering::Metrics { prometheus })
     }
 
     /// Answers `agent/self`, which needs no token. `consul lock` reads the name, Patroni the least TTL, and Vault

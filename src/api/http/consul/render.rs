@@ -73,6 +73,11 @@ pub enum ConsulRendering {
     AclList,
     /// The token that a bootstrap has created.
     AclBootstrap,
+    /// A refusal. The server sends its metrics instead if the reply permits that.
+    Metrics {
+        /// Whether to use Prometheus' text format.
+        prometheus: bool,
+    },
 }
 
 /// Renders the reply of a successful call.
@@ -146,6 +151,9 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
             with_meta(super::acl::render::objects(kind, &response, pretty), &response.meta)
         }
         ConsulRendering::AclBootstrap => json(200, super::acl::render::bootstrap(&Msg::from_bytes(body)?)),
+        ConsulRendering::Metrics { .. } => {
+            text_reply(403, "Permission denied: except over loopback, the metrics need a token that may read the agent")
+        }
         ConsulRendering::True => json(200, "true".to_owned()),
     })
 }

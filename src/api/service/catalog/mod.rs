@@ -50,7 +50,7 @@ pub(in crate::api) fn node_named<'a>(name: &str, state: &'a State, ctx: &'a Ctx)
 
 /// Holdfast.AgentService at a server: tells an agent what its caller may do.
 pub(in crate::api) fn rights(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let AgentServiceRequest { names, node_id, query, denies_by_default, .. } = arguments(request)?;
+    let AgentServiceRequest { id, names, node_id, query, denies_by_default, .. } = arguments(request)?;
     let stricter = (denies_by_default && ctx.server.consul_allows)
         .then(|| Ctx { server: ServerInfo { consul_allows: false, ..(*ctx.server).clone() }.into(), ..ctx.clone() });
     let ctx = stricter.as_ref().unwrap_or(ctx);
@@ -73,6 +73,10 @@ pub(in crate::api) fn rights(request: &Request<'_>, state: &State, ctx: &Ctx) ->
         writable: allowed(Acl::writes_consul_service),
         reads_node: node.map_or(access.acl.node_read(), |node| access.acl.reads_consul_node(&node.name)),
         writes_node: node.map_or(access.acl.node_write(), |node| access.acl.writes_consul_node(&node.name)),
+        reads_agent: access.acl.reads_consul_agent(&id),
+        writes_agent: access.acl.writes_consul_agent(&id),
+        allows_by_default: ctx.server.acl_enabled && ctx.server.consul_allows,
+        has_consul_tokens: state.consul_acl().views_from("").next().is_some(),
         is_consul_token: access.has_consul_token(state),
         takes_no_port: ctx.supports_checks,
         is_drained: node.is_some_and(|node| state.is_drained(node)),

@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use crate::api::http::{ConsulRendering, Rendering};
 use crate::api::outcome::ReplyResult;
 use crate::base::id::CallId;
 use crate::base::time::Instant;
@@ -12,7 +13,9 @@ use crate::server::calls::{accounting, audit, reply};
 use crate::server::context::{Next, context};
 use crate::server::tables::calls::{Call, Origin, Phase};
 use crate::server::tables::parked::Query;
+use crate::wire::body::registration::ServiceRights;
 use crate::wire::class::ErrorCode;
+use crate::wire::msgpack::Msg;
 
 /// The result with which a call ends.
 type Answer<'a> = (&'a ReplyResult, ErrorCode);
@@ -87,6 +90,13 @@ impl Server {
             Origin::Rpc { .. } => reply::deliver(context!(self, now), call, parked, answer, shared.as_ref()),
             Origin::Http { conn, view } => {
                 reply::deliver(context!(self, now), call, parked, answer, None);
+                if let Rendering::Consul(ConsulRendering::Metrics { prometheus }) = view.kind
+                    && let ReplyResult::Body(body) = result
+                    && ServiceRights::from_bytes(body).is_ok_and(|rights| rights.reads_agent)
+                {
+                    let metrics = self.scrape(now, prometheus, view.pretty);
+                    return self.stream_context(now).1.http_send(conn, metrics, view.gzip);
+                }
                 if let Some(shared) = shared {
                     return self.respond_shared(now, conn, shared);
                 }

@@ -15,6 +15,7 @@ use crate::wire::body::catalog::CatalogResponse;
 use crate::wire::body::registration::{AgentServiceRequest, ServiceRights, action};
 use crate::wire::class::{Class, ErrorCode, OUTCOME_UNKNOWN};
 use crate::wire::msgpack::{Bytes, Msg};
+use crate::wire::patch::text_at;
 
 impl Server {
     /// Passes a new call to the node agent, which its method names as the handler.
@@ -32,7 +33,18 @@ impl Server {
         let peer = Peer { is_local: is_loopback || is_in_local_network, is_loopback, is_open, has_acls };
         match AgentServiceRequest::from_bytes(&active.query.body) {
             Ok(request) if request.action == action::RELOAD => {
-                return self.reloads.reload_services(context!(self, now), id, is_loopback || is_own);
+                let has_token = !request.query.auth_token.is_empty() && !request.is_token_lent;
+                if is_loopback || is_own || !has_token {
+                    return self.reloads.reload_services(context!(self, now), id, is_loopback || is_own);
+                }
+                return self.on_agent_step(now, id, CallStep::Ask(Box::new(request)));
+            }
+            Ok(request) if request.action == action::READ_METRICS && relay.server_rules.lacks_acls() => {
+                let rights = ServiceRights { reads_agent: true, ..ServiceRights::default() };
+                return self.calls.resume(id, Next::Answer(Reply::of(ReplyResult::Body(rights.to_shared()))));
+            }
+            Ok(request) if request.action == action::READ_METRICS => {
+                return self.on_agent_step(now, id, CallStep::Ask(Box::new(request)));
             }
             Ok(request) => relay.agent.changes.on_call(now, id, request, peer),
             Err(error) => self.calls.fail(id, error.to_string()),
@@ -51,10 +63,20 @@ impl Server {
         let Some((active, relay)) = self.calls.active(id).zip(self.relay.as_mut()) else { return };
         // The server that has answered has counted the call.
         active.answered_remotely = matches!(&question.phase, Phase::Active(asked) if asked.answered_remotely);
+        let asked = text_at(&active.query.body, &["Op"]).unwrap_or_default();
+        let (is_reload, is_scrape) = (asked == action::RELOAD, asked == action::READ_METRICS);
         let body = match result {
+            ReplyResult::Body(body) if is_reload => {
+                let is_allowed = ServiceRights::from_bytes(body).is_ok_and(|it| it.has_acls && it.writes_agent);
+                return self.reloads.reload_services(context!(self, now), id, is_allowed);
+            }
+            ReplyResult::Body(body) if is_scrape => {
+                return self.calls.resume(id, Next::Answer(Reply::of(ReplyResult::Body(body.clone()))));
+            }
             ReplyResult::Body(body) => body,
             ReplyResult::Error(text) | ReplyResult::BadArguments(text) => {
-                if !relay.agent.changes.needs_rights(now, id, code.class == Class::Refused && code.kind.is_denial()) {
+                let is_denied = code.class == Class::Refused && code.kind.is_denial();
+                if !is_reload && !is_scrape && !relay.agent.changes.needs_rights(now, id, is_denied) {
                     return self.with_agent(now, |agent, cx, links| agent.advance_changes(cx, links));
                 }
                 relay.agent.changes.forget(id);

@@ -10,6 +10,7 @@ use crate::wire::body::acl::{AclToken, AuthenticatedIdentity, WhoAmIResponse};
 use crate::wire::body::catalog::{CATALOG, Endpoints};
 use crate::wire::body::node::go_time;
 use crate::wire::body::query::QueryMeta;
+use crate::wire::body::registration::{AGENT_SERVICE, ServiceRights};
 use crate::wire::body::service::ServiceByNameResponse;
 use crate::wire::msgpack::{Encoder, Fields};
 
@@ -24,7 +25,7 @@ pub(super) struct Catalog {
     indexes: [u64; 3],
     is_leaderless: bool,
     /// The token or namespace that is refused.
-    refused: Option<&'static str>,
+    pub(super) refused: Option<&'static str>,
     reads: Cell<usize>,
     /// The index of the leader's next reply, which has been on its way since then.
     delayed_index: Cell<Option<u64>>,
@@ -40,6 +41,13 @@ impl Catalog {
         }
         if self.refused.is_some_and(|name| name == query.auth_token || name == query.namespace) {
             return Some(Err("Permission denied"));
+        }
+        if call.method == AGENT_SERVICE {
+            let writes_agent = query.auth_token == "writer";
+            let reads_agent = writes_agent || query.auth_token == "reader";
+            return Some(Ok(
+                ServiceRights { has_acls: true, reads_agent, writes_agent, ..Default::default() }.to_bytes()
+            ));
         }
         if call.method == "ACL.WhoAmI" {
             let expiration_time = (query.auth_token == "brief").then(|| go_time(START + 60_000_000_000));

@@ -1,5 +1,6 @@
 //! Tests of a relay that moves event streams and blocking queries to servers that work, close, stall or lag.
 
+mod agent_rules;
 mod fakes;
 mod lookups;
 mod startup;

@@ -30,7 +30,8 @@ impl ConsulRules {
             "session" => Some(Resource::Session),
             "service" => Some(Resource::Service),
             "node" => Some(Resource::Node),
-            "agent" | "event" | "query" => None,
+            "agent" => Some(Resource::Agent),
+            "event" | "query" => None,
             "acl" | "keyring" | "mesh" | "operator" | "peering" if !is_prefix => return self.read_word(&kind, item),
             _ => {
                 self.ignore(|| item.keys.iter().take(2).map(|key| clipped(key)).collect::<Vec<_>>().join(" "));
@@ -48,10 +49,12 @@ impl ConsulRules {
                 }
             }
             match (resource, level_of(policy, resource == Some(Resource::Key), &rule)?) {
+                (Some(Resource::Agent), Level::Deny) => {
+                    self.add(Resource::Agent, name, is_prefix, Level::Deny);
+                    self.ignore(|| format!("{rule} {{ policy = {policy:?} }} for agent/self and over loopback"));
+                }
                 (Some(resource), level) => self.add(resource, name, is_prefix, level),
                 (None, Level::Deny) => {}
-                // `agent/self` and `agent/metrics` need no token.
-                (None, Level::Read) if stem == "agent" => {}
                 (None, _) => self.ignore(|| format!("{rule} {{ policy = {policy:?} }}")),
             }
         }

@@ -194,3 +194,13 @@ fn a_keys_block_covers_no_variable() {
     let stored = Rules::parse_stored(&keys.replace("keys {", "typo = 1 keys {"));
     assert!(!Acl { management: false, policies: vec![Arc::new(stored)] }.has_key_rules(NS));
 }
+
+#[test]
+fn agent_rules_decide_by_name_and_a_denial_is_reported_for_the_calls_that_stay_open() {
+    let text = r#"agent_prefix "w" { policy = "read" } agent "w1" { policy = "write" } agent "w2" { policy = "deny" }"#;
+    let acl = acl(&[text]);
+    let found = ["w1", "w2", "w3", "db"].map(|name| (acl.reads_consul_agent(name), acl.writes_consul_agent(name)));
+    assert_eq!(found, [(true, true), (false, false), (true, false), (false, false)]);
+    let ignored = ConsulRules::parse(text).unwrap().ignored();
+    assert_eq!(ignored, [r#"agent "w2" { policy = "deny" } for agent/self and over loopback"#]);
+}

@@ -102,6 +102,16 @@ impl Acl {
         self.node_write() || self.consul_allows_on(Resource::Node, name, Need::Write, |policy| policy.node)
     }
 
+    /// Whether the metrics of the agent with this name may be read from another machine.
+    pub(crate) fn reads_consul_agent(&self, name: &str) -> bool {
+        self.agent_read() || self.consul_allows_on(Resource::Agent, name, Need::Read, |policy| policy.agent)
+    }
+
+    /// Whether the agent with this name may be told from another machine to read its services again.
+    pub(crate) fn writes_consul_agent(&self, name: &str) -> bool {
+        self.agent_write() || self.consul_allows_on(Resource::Agent, name, Need::Write, |policy| policy.agent)
+    }
+
     /// Whether Consul's policies allow removing every instance from a node, whatever the rules for services say.
     pub(crate) fn clears_consul_node(&self, name: &str) -> bool {
         self.consul_allows(|it| it.decide(Resource::Node, name, Need::Write), || self.has_own_policies())

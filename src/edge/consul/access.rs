@@ -36,8 +36,10 @@ pub(super) fn is_storable(secret: &str) -> bool {
 /// The settings of an agent with ACLs.
 pub(crate) struct Acls {
     pub(crate) tokens: LocalTokens,
-    /// Whether the default policy is known to be `deny`. A client's files need not have it.
-    pub(crate) denies: bool,
+    /// Whether the default policy is `deny`, if the files tell. A client's need not.
+    pub(crate) denies: Option<bool>,
+    /// Whether the files do not turn ACLs on, and only have settings that are of no use without them.
+    pub(crate) is_inferred: bool,
     /// Whether Consul loads the tokens that were set through its API.
     pub(crate) persists_tokens: bool,
 }
@@ -45,7 +47,8 @@ pub(crate) struct Acls {
 impl Reader {
     pub(super) fn acls(&mut self) -> Option<Acls> {
         let is_enabled = self.get("acl.enabled").map(|given| parse_flag(&given.text) == Some(true));
-        if !is_enabled.unwrap_or(self.get("acl_datacenter").is_some()) {
+        let is_inferred = !is_enabled.unwrap_or(self.get("acl_datacenter").is_some());
+        if is_inferred && !self.hints_at_acls() {
             return None;
         }
         let mut token = |paths: &[&str]| {
@@ -59,9 +62,39 @@ impl Reader {
         let [default, dns] = [token(&["acl.tokens.default", "acl_token"]), token(&["acl.tokens.dns"])];
         Some(Acls {
             tokens: LocalTokens { default: default.unwrap_or_default(), dns: dns.unwrap_or_default() },
-            denies: self.first(&["acl.default_policy", "acl_default_policy"]).is_some_and(|it| it.text == "deny"),
+            denies: self.first(&["acl.default_policy", "acl_default_policy"]).map(|it| it.text == "deny"),
+            is_inferred,
             persists_tokens: self.flag("acl.enable_token_persistence").is_some(),
         })
+    }
+
+    /// Whether ACLs may be on elsewhere: on the command line, on the servers only, or through `auto_config`.
+    fn hints_at_acls(&self) -> bool {
+        let has_below = |start| self.below(start).iter().any(|(_, given)| !given.text.is_empty());
+        let is_auto_off = self.get("auto_config.enabled").is_some_and(|given| parse_flag(&given.text) == Some(false));
+        has_below("acl.tokens.")
+            || self.first(&["acl_token", "acl_agent_token"]).is_some()
+            || (has_below("auto_config.") && !is_auto_off)
+    }
+
+    /// Notes the protections that end with a join. `holdfastd agent` does not start with them, as its verdicts say.
+    pub(super) fn lose_protections(&mut self) {
+        if self.reads_all {
+            return;
+        }
+        let blocked = "this protection is lost: no route can be blocked; use ACLs or a firewall";
+        let writers = "this protection is lost: writes are not limited by address; use ACLs or a firewall";
+        let lists = "this protection is lost: a token that may read keys may also list them";
+        for (given, why) in [
+            (self.get("http_config.block_endpoints"), blocked),
+            (self.get("http_config.allow_write_http_from"), writers),
+            (self.flag("acl.enable_key_list_policy"), lists),
+            (self.flag("acl_enable_key_list_policy"), lists),
+        ] {
+            if let Some(given) = given {
+                self.lose(&given, why, false);
+            }
+        }
     }
 
     /// Returns the setting of TLS with this name that applies to HTTPS.

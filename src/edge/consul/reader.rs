@@ -17,7 +17,7 @@ pub(super) const VALUES_MAX: usize = 4096;
 /// Maximum length of the path of a setting, which each of its values repeats.
 pub(super) const PATH_BYTES_MAX: usize = 1024;
 /// The settings whose values matter to a join.
-const READ: [&str; 28] = [
+const READ: [&str; 32] = [
     "connect",
     "node_name",
     "node_meta",
@@ -39,6 +39,10 @@ const READ: [&str; 28] = [
     "acl_datacenter",
     "acl_default_policy",
     "acl_token",
+    "acl_agent_token",
+    "acl_enable_key_list_policy",
+    "auto_config",
+    "http_config",
     "tls",
     "cert_file",
     "key_file",

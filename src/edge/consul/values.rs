@@ -47,7 +47,7 @@ pub(crate) struct ConsulSettings {
     /// The addresses of the API over TLS, and its files; neither if the port is off or cannot be served.
     pub(crate) https: Vec<SocketAddr>,
     pub(crate) tls: ConsulTls,
-    /// `None` unless the files turn ACLs on.
+    /// `None` unless the files turn ACLs on, or have tokens or `auto_config`.
     pub(crate) acls: Option<Acls>,
     pub(crate) data_dir: Option<PathBuf>,
     pub(crate) allows_commands: bool,
@@ -117,6 +117,7 @@ impl Reader {
         if let Some(given) = self.get("dns_config.recursor_strategy").filter(|given| given.text != "sequential") {
             self.lose(&given, "recursors are asked in their order", false);
         }
+        self.lose_protections();
         let address_path = if self.get("advertise_addr").is_some() { "advertise_addr" } else { "bind_addr" };
         let domain = self.text_for("domain", "dns.domain").and_then(|domain| parse_domain(&domain).ok());
         let (https, tls) = self.https().unwrap_or_default();

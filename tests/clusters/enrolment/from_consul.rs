@@ -346,3 +346,26 @@ fn without_acls_an_option_gives_local_programs_keys_but_no_variables_also_over_h
     assert!(ran.err.contains("an earlier version has lent"), "{ran:?}");
     assert_eq!(printed(&ran)["changed"], false);
 }
+
+#[test]
+fn the_join_warns_if_callers_without_a_token_gain_rights() {
+    let (fleet, mut hf1) = Fleet::init(&[]);
+    let helper = fleet.join("helper", &fleet.token(&["--agent"]));
+    let root = fleet.json(&["acl", "token", "create", "--management"]);
+    let made = helper.consul().with_token(root["secret"].as_str().unwrap()).request("PUT", "acl/token", "{}").json();
+    let tokens = format!("tokens {{ default = {} }}", made["SecretID"]);
+    let denying = format!("acl {{ enabled = true default_policy = \"deny\" {tokens} }}");
+    let warnings = |name: &str, settings: &str| {
+        let more = ["--name", name, "--side-by-side", &fleet.token(&["--agent"])];
+        let ran = ConsulDir::new(settings).join(&fleet, &Machine::new(""), &more);
+        assert_eq!(ran.status, Some(0), "{ran:?}");
+        ["holds tokens of Consul's", "is taken to have had ACLs", "denied by default"].map(|it| ran.err.contains(it))
+    };
+    assert_eq!(warnings("a", ""), [true, false, false]);
+    assert_eq!(warnings("b", &denying), [false; 3]);
+    hf1.restart_with(&["consul.default_policy=allow"]);
+    fleet.until_voters(1);
+    assert_eq!(warnings("c", &denying), [false, false, true]);
+    assert_eq!(warnings("d", &format!("acl {{ {tokens} }}")), [false, true, true]);
+    assert_eq!(warnings("e", &denying.replace("deny", "allow")), [false; 3]);
+}

@@ -39,6 +39,11 @@ const IMPORT: &str = "\"holdfast consul import\" copies Consul's tokens";
 const NO_KEYS: &str = "Consul had no ACLs, but here programs without a token cannot use keys or sessions, and a list of \
                        keys looks empty to them; if they need to, join with --reset and a token from \"holdfast \
                        join-token --agent --consul-keys\"";
+const INFERRED_ACLS: &str = "Consul's files do not turn ACLs on, but have tokens or auto_config, so Consul is taken to \
+                             have had ACLs; if it had none, remove those settings, and join with --reset and a token";
+const HIDDEN_ACLS: &str = "Consul's files show no ACLs, so programs without a token get the agent's and can register \
+                           services, but this cluster holds tokens of Consul's; if Consul had ACLs, write \
+                           acl { enabled = true } into one of its files, and join again";
 const MOVED_EARLIER: &str = "Consul had ACLs, but an earlier version has lent the agent's token to this machine's programs, \
                              so they register services without one; join with --reset and a token to end that";
 
@@ -51,7 +56,8 @@ pub(super) struct Inheritance {
     /// The tokens of callers that send none; `None` leaves them as they are.
     tokens: Option<LocalTokens>,
     has_acls: bool,
-    denies: bool,
+    /// Whether Consul denied by default, if its files tell.
+    denies: Option<bool>,
 }
 
 fn token_files(machine: &Machine) -> [PathBuf; 2] {
@@ -101,7 +107,7 @@ impl Inheritance {
         warnings: &mut Vec<String>,
     ) -> Result<Inheritance, Failure> {
         let (acls, present) = (from.consul.acls.as_ref(), &plan.agent);
-        let (has_acls, denies) = (acls.is_some(), acls.is_some_and(|acls| acls.denies));
+        let (has_acls, denies) = (acls.is_some(), acls.and_then(|acls| acls.denies));
         let stored = machine.as_user(|| Record::read(&machine.data_dir))?;
         // Version 0.1.2 wrote no record. If it has taken Consul's ports, Consul's data is out of date.
         let has_moved = present.services_dir.as_ref() == Some(&from.dir)
@@ -110,6 +116,7 @@ impl Inheritance {
             warnings.extend((has_acls && present.lent[0] == Lent::Agents).then(|| MOVED_EARLIER.to_owned()));
             return Ok(Inheritance { record: None, taken: None, tokens: None, has_acls, denies });
         }
+        warnings.extend(acls.filter(|acls| acls.is_inferred).map(|_| INFERRED_ACLS.to_owned()));
         let record = stored.unwrap_or_else(|| {
             let mut new = Record::default();
             new.has_taken = has_moved;
@@ -182,6 +189,9 @@ impl Inheritance {
                 if cluster.ask::<Raw>("Holdfast.KVRead", &request)?.is_none() {
                     warn(NO_KEYS);
                 }
+                if cluster.rights(&own, Vec::new())?.is_some_and(|rights| rights.has_consul_tokens) {
+                    warn(HIDDEN_ACLS);
+                }
             }
         }
         Ok(needs_restart)
@@ -217,22 +227,28 @@ impl Inheritance {
 
     /// Warns if the cluster gives callers without a token nothing, or more than Consul did.
     fn check_tokens(&self, tokens: &LocalTokens, cluster: &Cluster<'_>) -> Result<(), Failure> {
+        let mut is_wider = false;
         for (token, callers) in [(&tokens.default, "programs without a token"), (&tokens.dns, "DNS queries")] {
-            match cluster.rights(token, vec![TRIAL_NAME.to_owned()])? {
+            let rights = cluster.rights(token, vec![TRIAL_NAME.to_owned()])?;
+            // Every token gains from the default policy, and the anonymous one also from holdfast's own policy.
+            is_wider |=
+                rights.as_ref().is_some_and(|it| it.allows_by_default || (token.is_empty() && !it.writable.is_empty()));
+            match rights {
                 None => warn(&format!("{callers} are refused, because this cluster lacks their token; {IMPORT}")),
                 Some(rights) if token.is_empty() && rights.readable.is_empty() && !rights.reads_node => {
                     warn(&format!(
                         "{callers} get the anonymous token, which may read little or nothing here; {IMPORT}"
                     ));
                 }
-                Some(rights) if token.is_empty() && self.denies && !rights.writable.is_empty() => {
-                    let text = "Consul denied by default, but this cluster lets callers without a token register services; \
-                                check the anonymous token, and consul.default_policy on the servers";
-                    warn(text);
-                    break;
-                }
                 Some(_) => {}
             }
+        }
+        if is_wider && self.denies != Some(false) {
+            let denied = if self.denies.is_some() { "denied" } else { "may have denied" };
+            warn(&format!(
+                "Consul {denied} by default, but this cluster may let callers without a token register services or \
+                 write keys; check consul.default_policy on the servers, and the anonymous token"
+            ));
         }
         Ok(())
     }

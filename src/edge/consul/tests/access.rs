@@ -38,13 +38,41 @@ fn a_demand_for_certificates_is_honoured_or_stops_the_join() {
 
 #[test]
 fn dns_falls_back_on_the_default_token_and_the_api_wins() {
-    assert!(read("acl { enabled = false tokens { default = \"d\" } }").acls.is_none());
     let older = read("acl_datacenter = \"dc1\"\nacl_default_policy = \"deny\"\nacl_token = \"d\"").acls.unwrap();
     let newer = read("acl { enabled = true tokens { default = \"d\" dns = \"n\" } }").acls.unwrap();
-    assert!(older.denies && !newer.denies);
+    assert_eq!((older.denies, newer.denies), (Some(true), None));
     for (acls, of_api, expected) in [(&older, "", ["d", "d"]), (&older, "a", ["a", "a"]), (&newer, "a", ["a", "n"])] {
         let found = acls.tokens.in_force(&LocalTokens { default: of_api.to_owned(), dns: String::new() });
         assert_eq!([found.default, found.dns], expected);
     }
     assert!(read("acl { enabled = true tokens { default = \"a b\" } }").losses[0].is_fatal);
+}
+
+#[test]
+fn tokens_or_auto_config_stand_for_acls() {
+    for (text, is_inferred) in [
+        ("", None),
+        (r#"acl { enabled = false tokens { default = "" } }"#, None),
+        (r#"auto_config { enabled = false intro_token_file = "/t" }"#, None),
+        ("acl { enabled = true }", Some(false)),
+        ("auto_config { enabled = true }", Some(true)),
+        (r#"acl { tokens { agent = "a" } }"#, Some(true)),
+        (r#"acl { enabled = false tokens { default = "d" } }"#, Some(true)),
+        (r#"acl_agent_token = "a""#, Some(true)),
+    ] {
+        assert_eq!(read(text).acls.map(|acls| acls.is_inferred), is_inferred, "{text}");
+    }
+}
+
+#[test]
+fn lost_protections_are_reported_and_do_not_stop_the_join() {
+    let lost = read(
+        r#"http_config { block_endpoints = ["/v1/kv"] allow_write_http_from = ["127.0.0.0/8"] }
+        acl { enable_key_list_policy = true }"#,
+    );
+    assert_eq!(
+        Vec::from_iter(lost.losses.iter().filter(|loss| !loss.is_fatal).map(|loss| &*loss.note.subject)),
+        ["http_config.block_endpoints", "http_config.allow_write_http_from", "acl.enable_key_list_policy"]
+    );
+    assert!(read("http_config { block_endpoints = [] }\nacl { enable_key_list_policy = false }").losses.is_empty());
 }

@@ -278,8 +278,9 @@ pub(crate) fn is_valid_token(auth_token: &str, state: &State, now: WallTime) -> 
 /// Whether `auth_token` looks like a secret, but belongs to no token or node. It may have been created after `state`.
 pub(crate) fn is_unknown_token(auth_token: &str, state: &State, ctx: &Ctx) -> bool {
     // Verifying a node's identity would be costly.
-    !auth_token.is_empty()
-        && !(auth_token.starts_with(SIGNED_START) && auth_token.split('.').count() == 3)
+    let is_signed = auth_token.starts_with(SIGNED_START) && auth_token.split('.').count() == 3;
+    !is_signed
+        && !auth_token.is_empty()
         && auth_token != ANONYMOUS_SECRET
         && identify(auth_token, state, ctx).is_err_and(|error| error != AuthError::Expired)
 }

@@ -71,6 +71,8 @@ pub(super) struct Publisher {
     has_new_conditions: bool,
     /// Whether the last publication had a check, a condition or an optional field.
     has_sent_checks: bool,
+    /// Whether the last publication had a token other than the agent's. Only a publication shows that it is revoked.
+    has_sent_tokens: bool,
     /// Whether the stored instances may lack their checks because an older server or agent has written them.
     pub(super) is_summarized: bool,
     /// Whether the servers had no room for a part of the last publication's checks.
@@ -189,6 +191,7 @@ impl Publisher {
             }
             lists.push(records);
         }
+        self.has_sent_tokens = registered.iter().any(|one| !one.token.is_empty() && one.token != tokens.0);
         let has_extras = registered.iter().any(|one| one.extras.is_some());
         self.has_sent_checks = has_extras || !node.is_empty() || lists.iter().any(|list| !list.is_empty());
         let published = PublishedChecks { instances: lists, node, is_stale: self.is_health_stale };
@@ -286,7 +289,7 @@ impl Publisher {
         self.backoff.reset();
         let repeat = self.repeats.as_mut().map(|repeats| repeats.next_nominal(REPEATS));
         self.repeats.take_if(|_| repeat == Some(*REPEATS.end()));
-        let retry = (!has_checks).then_some(*REFUSED.end());
+        let retry = (!has_checks || self.has_sent_tokens).then_some(*REFUSED.end());
         self.due = repeat.into_iter().chain(retry).min().map(|time| step.within(time));
     }
 

@@ -17,6 +17,7 @@ use crate::agent::io::{NodeOutput, NodeSetup};
 use crate::base::rng::Rng;
 use crate::base::secret::Token;
 use crate::base::service::{Check, CheckStatus, Probe, REASON_BYTES_MAX, Service};
+use crate::base::service::{Definition, Program, Source};
 use crate::base::time::{Instant, WallTime};
 use crate::conn::Refusal;
 use crate::wire::body::node_agent::{
@@ -239,6 +240,23 @@ fn an_idle_agent_sends_heartbeats_and_repeats_itself_every_few_minutes() {
     assert!((330..=360).contains(&rig.heartbeats().len()), "{}", rig.heartbeats().len());
     assert!((9..=21).contains(&rig.published().len()), "{}", rig.published().len());
     assert_eq!(rig.log, [""; 0]);
+}
+
+#[test]
+fn the_revocation_of_a_token_of_an_instance_is_noticed_within_half_a_minute() {
+    let program = Program { id: "api".into(), token: Token("own".into()), ..Program::default() };
+    let instance = Definition { source: Source::ConsulFile(program), name: "api".into(), ..Definition::default() };
+    let mut rig = Rig::new(NodeSetup { services: Vec::new(), instances: vec![Arc::new(instance)], ..setup() });
+    rig.run(seconds(100));
+    for _ in 0..20 {
+        rig.calls.clear();
+        rig.run(seconds(30));
+        assert!(rig.calls.iter().any(|(method, _)| *method == PUBLISH));
+    }
+    let refused = vec![RefusedService::default()];
+    rig.answers.insert(PUBLISH, Some(Ok(ServicePublishResponse { refused, ..Default::default() }.to_bytes())));
+    rig.run(seconds(30));
+    assert!(rig.agent.is_refused("api"));
 }
 
 #[test]

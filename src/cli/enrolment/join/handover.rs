@@ -47,7 +47,7 @@ const HIDDEN_ACLS: &str = "Consul's files show no ACLs, so programs without a to
 const MOVED_EARLIER: &str = "Consul had ACLs, but an earlier version has lent the agent's token to this machine's programs, \
                              so they register services without one; join with --reset and a token to end that";
 
-/// What this machine's programs had in Consul.
+/// The registrations and tokens that this machine's programs had in Consul.
 pub(super) struct Inheritance {
     /// The record as it is stored, or is to be before the configuration; `None` for a machine that needs none.
     record: Option<Record>,

@@ -131,7 +131,7 @@ pub(super) fn addresses(listeners: &[(Listener, ListenSocket)]) -> Result<String
 }
 
 /// Returns the addresses of a listener's sockets. A pair for UDP and TCP counts once.
-fn addresses_of(listeners: &[(Listener, ListenSocket)], wanted: Listener) -> Vec<SocketAddr> {
+pub(super) fn addresses_of(listeners: &[(Listener, ListenSocket)], wanted: Listener) -> Vec<SocketAddr> {
     let sockets = listeners.iter().filter(|(listener, _)| *listener == wanted);
     let mut addresses: Vec<SocketAddr> = sockets.filter_map(|(_, socket)| systemd::address_of(socket).ok()).collect();
     addresses.dedup();

@@ -1,6 +1,7 @@
 //! Assembles the daemon from its settings, threads and event loop, runs it, and shuts it down cleanly.
 
 mod config_json;
+mod dev_summary;
 
 mod engine;
 mod listeners;
@@ -90,7 +91,10 @@ const LAST_ENTRIES_WAIT: Duration = Duration::from_secs(10);
 /// Runs a server until it is asked to stop. Returns the exit status.
 pub fn run(source: &ConfigSource, signals: Signals) -> u8 {
     let source = &ConfigReader::from(source.clone());
-    run_with(source, |loaded, logs| serve(source, loaded, signals, logs, drop))
+    run_with(source, |loaded, logs| {
+        dev_summary::begin(&loaded.config, &logs);
+        serve(source, loaded, signals, logs, drop)
+    })
 }
 
 /// Reads the configuration, starts the log and calls `serve`. Returns the exit status.
@@ -236,6 +240,7 @@ fn serve(
         settings.version
     );
     info!(target: LOG_TARGET, "listening: {addresses}");
+    dev_summary::add(config, &settings, &listeners, &logs);
     for warning in config.warnings() {
         warn!(target: LOG_TARGET, "{warning}");
     }

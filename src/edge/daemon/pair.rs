@@ -19,7 +19,7 @@ use crate::edge::sys::signals::Signals;
 use crate::edge::workers::logging::Logs;
 use crate::edge::workers::reload::{ConfigReader, ConfigSource, LoadedConfig};
 
-use super::{BAD_CONFIGURATION, LOG_TARGET, LOST, Listening, STOPPED, relay, report, run_with, serve};
+use super::{BAD_CONFIGURATION, LOG_TARGET, LOST, Listening, STOPPED, dev_summary, relay, report, run_with, serve};
 
 /// The beginnings of the keys that only the agent gets, and of those that both halves get.
 const AGENT_KEYS: &str = "listen.consul listen.dns listen.unix consul.local_networks consul.token_file consul.ui dns. \
@@ -62,7 +62,7 @@ type ReadAll = Arc<dyn Fn() -> Result<Translation, Vec<String>> + Send + Sync>;
 /// Runs a server and a node agent until they are asked to stop. Returns the exit status.
 pub fn run_with_agent(source: &ConfigSource, signals: Signals) -> u8 {
     let all = Translation { overrides: source.overrides.clone(), is_server: true, ..Translation::default() };
-    run(&all.clone(), Arc::new(move || Ok(all.clone())), source.host_name.clone(), signals)
+    run(&all.clone(), Arc::new(move || Ok(all.clone())), source.host_name.clone(), signals, dev_summary::begin)
 }
 
 /// Implements `holdfastd agent`, which these arguments follow. Returns the exit status.
@@ -78,7 +78,8 @@ pub fn run_as_consul(arguments: &[OsString], signals: Signals) -> u8 {
     // Unlike holdfast, Consul keeps the domain in the name of its node.
     let host_name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     match read {
-        Ok(Some((all, read_all))) => run(&all, read_all, host_name, signals),
+        // The addresses of a summary would be wrong outside a container.
+        Ok(Some((all, read_all))) => run(&all, read_all, host_name, signals, |_, _| ()),
         Ok(None) => {
             print!("{HELP}");
             STOPPED
@@ -90,7 +91,14 @@ pub fn run_as_consul(arguments: &[OsString], signals: Signals) -> u8 {
     }
 }
 
-fn run(all: &Translation, read_all: ReadAll, host_name: String, signals: Signals) -> u8 {
+/// Runs the agent, with a server if there is to be one. `prepare_log` is called before that server starts.
+fn run(
+    all: &Translation,
+    read_all: ReadAll,
+    host_name: String,
+    signals: Signals,
+    prepare_log: fn(&Config, &Logs),
+) -> u8 {
     let warn = || all.warnings.iter().for_each(|text| log::warn!(target: LOG_TARGET, "{text}"));
     if !all.is_server {
         let reader = ConfigReader::new(move |before| agent_config(read_all()?, &host_name, before));
@@ -111,6 +119,7 @@ fn run(all: &Translation, read_all: ReadAll, host_name: String, signals: Signals
         if let Some(dir) = all.data_dir.as_deref().filter(|_| !all.secrets.cluster.0.is_empty()) {
             remember_gossip_key(dir)?;
         }
+        prepare_log(&loaded.config, &logs);
         serve_both(&reader, loaded, read_all, signals, logs)
     })
 }

@@ -14,8 +14,8 @@ use crate::server::io::Settings;
 use crate::state::State;
 
 use super::listeners::{addresses, open_listeners};
-use super::run_loop;
 use super::settings::settings as common_settings;
+use super::{dev_summary, run_loop};
 use crate::edge::consensus::channel::ConsensusChannel;
 use crate::edge::consensus::proposals::Proposals;
 use crate::edge::event_loop::upgrade::{self, Succession};
@@ -93,6 +93,7 @@ pub(super) fn serve(
         settings.relay_servers()
     );
     info!(target: LOG_TARGET, "listening: {addresses}");
+    dev_summary::add(config, &settings, &listeners, &logs);
     config.warnings().iter().chain(&loaded.tls.warnings).for_each(|warning| warn!(target: LOG_TARGET, "{warning}"));
     for fault in &loaded.tls.faults {
         error!(target: LOG_TARGET, "others will refuse this relay's certificate, replace it and reload: {fault}");

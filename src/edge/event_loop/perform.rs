@@ -198,6 +198,9 @@ impl<M: Machine> EventLoop<M> {
         self.notify_waiting();
         self.take_over();
         log::info!(target: LOG_TARGET, "ready");
+        if let Some(logs) = &self.services.logs {
+            logs.ready();
+        }
     }
 
     /// Starts a pending reload, even before the server is ready: it may be waiting for a new certificate.

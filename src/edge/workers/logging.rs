@@ -21,6 +21,7 @@ use log::{Level, LevelFilter, Log, Metadata, Record};
 use crate::base::time::{WallTime, format_rfc3339};
 use crate::server::io::LogLine;
 
+use super::dev_start::DevStart;
 use super::inbox::LoopWaker;
 use crate::edge::sys::clock;
 use crate::edge::sys::receive::next_message;
@@ -73,6 +74,7 @@ struct Inner {
     /// A `LevelFilter` as a number.
     tap_level: AtomicUsize,
     tap: OnceLock<Tap>,
+    dev_start: OnceLock<DevStart>,
 }
 
 /// The log of this process. Clones are the same log.
@@ -121,7 +123,7 @@ impl Logs {
         thread::Builder::new().name("log-writer".to_owned()).spawn(move || write_lines(&lines, to, style, &counter))?;
         let operator = ArcSwap::from_pointee(build(filter, style, &queue, &lost));
         let (tap_level, tap) = (AtomicUsize::new(LevelFilter::Off as usize), OnceLock::new());
-        Ok(Logs { inner: Arc::new(Inner { operator, queue, style, lost, tap_level, tap }) })
+        Ok(Logs { inner: Arc::new(Inner { operator, queue, style, lost, tap_level, tap, dev_start: OnceLock::new() }) })
     }
 
     /// Installs this as the global logger. Returns `false` if one is already installed.
@@ -136,6 +138,22 @@ impl Logs {
         let inner = &self.inner;
         inner.operator.store(Arc::new(build(filter, inner.style, &inner.queue, &inner.lost)));
         self.set_level();
+    }
+
+    /// Leaves out the routine lines from now on, and prints a summary once the process is ready. Monitors miss nothing.
+    pub(in crate::edge) fn shorten(&self, start: DevStart) {
+        let _ = self.inner.dev_start.set(start);
+    }
+
+    pub(in crate::edge) fn dev_start(&self) -> Option<&DevStart> {
+        self.inner.dev_start.get()
+    }
+
+    /// Records that an event loop is ready, which may complete the summary of [`Logs::shorten`].
+    pub(in crate::edge) fn ready(&self) {
+        if let Some(summary) = self.dev_start().and_then(DevStart::ready) {
+            let _ = self.inner.queue.try_send(Queued::Line(summary.into_bytes()));
+        }
     }
 
     /// Returns the receiver of log lines for monitors. Lines are sent once [`Logs::monitor`] sets a level. Call it only
@@ -192,7 +210,9 @@ impl Log for Logs {
         if is_false_alarm(record) {
             return;
         }
-        self.inner.operator.load().log(record);
+        if self.dev_start().is_none() || !DevStart::omits(record) {
+            self.inner.operator.load().log(record);
+        }
         let Some(tap) = self.inner.tap.get() else { return };
         if self.tapped(record.metadata()) {
             let location = record.file().map(|file| format!("{file}:{}", record.line().unwrap_or(0)));

@@ -2,6 +2,7 @@
 
 pub(super) mod audit;
 pub(crate) mod backup_folder;
+pub(super) mod dev_start;
 mod fair_queue;
 pub(crate) mod file_worker;
 pub(crate) mod handler_pool;

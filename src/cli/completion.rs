@@ -135,6 +135,7 @@ fn context(line: &[String]) -> Result<Context, Failure> {
         interactive: None,
         has_profile: false,
         enrolment_dir: None,
+        address_origin: String::new(),
         is_terminal: false,
         shows_progress: false,
     };

@@ -15,11 +15,13 @@ mod doctor;
 mod enrolment;
 mod follow;
 mod given_secrets;
+mod help;
 mod kv;
 mod long_commands;
 mod namespace;
 mod node;
 mod operator;
+mod other_store;
 mod policy_file;
 mod private_file;
 mod progress;
@@ -41,6 +43,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 
@@ -59,6 +62,9 @@ pub use crate::console::Exit;
 pub(crate) use crate::console::{Context, Failure, output, web};
 use crate::edge::daemon;
 use crate::edge::workers::reload::ConfigSource;
+
+/// The origin of the address if nothing names one.
+const DEFAULT_ORIGIN: &str = "the built-in default";
 
 /// Runs a command line, the program's name first.
 pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &mut dyn Write) -> Exit {
@@ -91,7 +97,13 @@ pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &
 
 /// Parses a command line. Also returns its arguments as they were typed.
 fn parse(line: &[OsString]) -> Result<(Cli, ArgMatches), clap::Error> {
-    let matches = Cli::command().try_get_matches_from(kv::flags::translate(line)?)?;
+    let line = kv::flags::translate(line)?;
+    let matches = Cli::command().try_get_matches_from(&line).or_else(|error| match error.kind() {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            help::grouped().try_get_matches_from(&line)
+        }
+        _ => Err(error),
+    })?;
     let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut Cli::command()))?;
     Ok((cli, matches))
 }
@@ -142,6 +154,7 @@ fn execute(
         interactive: None,
         has_profile: false,
         enrolment_dir: None,
+        address_origin: given_address(&cli.global).1.to_owned(),
         // `tls` may be about to create the files that the environment names.
         settings: match cli.command {
             Command::Tls(_) | Command::Consul(ConsulCommand::Check { .. }) => Settings::new(args::DEFAULT_ADDRESS),
@@ -159,21 +172,11 @@ fn execute(
     {
         return Ok(exit);
     }
-    let mut unreached = None;
     let calls_server = region::calls_server(&cli.command);
-    let is_for_agent = concerns_agent(&cli.command) && !choice.names_server();
-    let apply = if is_for_agent { profile_use::apply } else { profile_use::apply_or_machine };
-    let has_profile = calls_server && apply(&cli.global, names_region, &mut context)?;
-    if names_region {
-        region::check_named(&context, &cli.command)?;
-    } else if calls_server && !has_profile {
-        // `var lock` may wait for the servers, and then asks again.
-        let asks_again = matches!(&cli.command, Command::Var(args::VarCommand::Lock(lock)) if lock.command.is_none());
-        match region::use_servers(&cli.global, &mut context) {
-            Err(Failure::Call(_)) if asks_again => context.region.clear(),
-            result => unreached = result?.filter(|_| !asks_again),
-        }
-    }
+    let unreached = connect(&cli, names_region, choice, &mut context).inspect_err(|failure| {
+        *detail = is_unanswered(failure, false).then(|| about_address(&cli.global, &context));
+    })?;
+    let lacks_profile = calls_server && !context.has_profile;
     let is_bench = matches!(cli.command, Command::Bench(_));
     context.interactive = (!is_bench).then(|| Arc::new(Interactive::new(&context.region)));
     let selected = target::select(&mut context, &mut cli.command, choice);
@@ -212,17 +215,57 @@ fn execute(
     outcome.map_err(|failure| {
         // Without a region, a call fails for reasons that would hide the first one, and no write is applied.
         let failure = unreached.filter(|_| matches!(failure, Failure::Call(_))).unwrap_or(failure);
-        diagnose(&context, failure, calls_server && !has_profile, detail)
+        let failure = diagnosis::unified(&context, failure);
+        // A command such as `join` makes its calls at other addresses than the context's.
+        let uses_address = calls_server || context.address_origin != given_address(&cli.global).1;
+        *detail = diagnosis::detail(&context, &failure).or_else(|| {
+            (uses_address && is_unanswered(&failure, is_bench)).then(|| about_address(&cli.global, &context))
+        });
+        let is_unreached = lacks_profile && failure.exit() == Exit::Unreachable;
+        is_unreached.then(|| profile_use::why_closed(&context, &failure)).flatten().unwrap_or(failure)
     })
 }
 
-/// Returns a failure in its clearest form, and puts what else is known about its cause into `detail`.
-fn diagnose(context: &Context, failure: Failure, lacks_profile: bool, detail: &mut Option<String>) -> Failure {
-    let failure = diagnosis::unified(context, failure);
-    let is_unreached = lacks_profile && failure.exit() == Exit::Unreachable;
-    let why_unused = || profile_use::why_unused().or_else(choice::why_closed);
-    *detail = diagnosis::detail(context, &failure).or_else(|| is_unreached.then(why_unused).flatten());
-    is_unreached.then(|| profile_use::why_closed(context, &failure)).flatten().unwrap_or(failure)
+/// Gives `context` the servers, the credentials and the region of a command. Returns the failure that has left the
+/// region unknown, if the command is to run all the same.
+fn connect(
+    cli: &Cli,
+    names_region: bool,
+    choice: &target::Choice,
+    context: &mut Context,
+) -> Result<Option<Failure>, Failure> {
+    let calls_server = region::calls_server(&cli.command);
+    let is_for_agent = concerns_agent(&cli.command) && !choice.names_server();
+    let apply = if is_for_agent { profile_use::apply } else { profile_use::apply_or_machine };
+    let has_profile = calls_server && apply(&cli.global, names_region, context)?;
+    if names_region {
+        region::check_named(context, &cli.command)?;
+    } else if calls_server && !has_profile {
+        // `var lock` may wait for the servers, and then asks again.
+        let asks_again = matches!(&cli.command, Command::Var(args::VarCommand::Lock(lock)) if lock.command.is_none());
+        match region::use_servers(&cli.global, context) {
+            Err(Failure::Call(_)) if asks_again => context.region.clear(),
+            result => return Ok(result?.filter(|_| !asks_again)),
+        }
+    }
+    Ok(None)
+}
+
+/// Whether a failure means that no server has answered at the command's address. A benchmark has its own connections,
+/// whose failures are not those of a call.
+fn is_unanswered(failure: &Failure, is_bench: bool) -> bool {
+    failure.exit() == Exit::Unreachable && (is_bench || matches!(failure, Failure::Call(_)))
+}
+
+/// Says where the address is from, and why no profile has given it.
+fn about_address(global: &Global, context: &Context) -> String {
+    let advice = || format!("to call another, give --address or {}, or use a profile", args::ADDRESS_VARIABLE);
+    let remark = || {
+        let why_unused = profile_use::why_unused(global).or_else(choice::why_closed);
+        why_unused.or_else(|| (context.address_origin == DEFAULT_ORIGIN).then(advice))
+    };
+    context.about_address()
+        + &(!context.has_profile).then(remark).flatten().map_or(String::new(), |why| format!("; {why}"))
 }
 
 /// Refuses a command that must write the profile, if the profile has no file.
@@ -253,15 +296,21 @@ fn environment(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
+/// Returns the address that applies without a profile, and its origin.
+fn given_address(global: &Global) -> (String, &'static str) {
+    let of_variable = || Some((environment(args::ADDRESS_VARIABLE)?, args::ADDRESS_VARIABLE));
+    let given = global.address.clone().map(|address| (address, "--address")).or_else(of_variable);
+    given.unwrap_or_else(|| (args::DEFAULT_ADDRESS.to_owned(), DEFAULT_ORIGIN))
+}
+
 /// Builds the client settings from the flags, the environment and the defaults.
 fn settings(global: &Global) -> Result<Settings, Failure> {
-    let address = global.address.clone().or_else(|| environment(args::ADDRESS_VARIABLE));
-    let address = address.unwrap_or_else(|| args::DEFAULT_ADDRESS.to_owned());
+    let (address, origin) = given_address(global);
     if address.split(',').all(|address| address.trim().is_empty()) {
-        return Err(Failure::Usage("--address names no server".to_owned()));
+        return Err(Failure::Usage(format!("{origin} names no server")));
     }
     for one in address.split(',').map(str::trim).filter(|one| !one.is_empty() && socket_path(one).is_none()) {
-        split_address(one).map_err(|why| Failure::Usage(format!("--address: {}", not_an_address(one, &why))))?;
+        split_address(one).map_err(|why| Failure::Usage(format!("{origin}: {}", not_an_address(one, &why))))?;
     }
     let file = |flag: &Option<PathBuf>, name| flag.clone().or_else(|| environment(name).map(PathBuf::from));
     let ca_file = file(&global.ca_file, args::CA_VARIABLE);

@@ -133,7 +133,7 @@ fn hint_for_call(error: &client::Error) -> Option<&'static str> {
             Some(HandshakeFault::ServerName) => "see --region and --tls-server-name",
             Some(HandshakeFault::ServerCertificate) => "see --ca-file and HOLDFAST_CA_FILE",
             Some(HandshakeFault::ClientCertificate) => CERTIFICATE,
-            None => "is it up, and is the address right? It is from --address, HOLDFAST_RPC_ADDR or else the profile",
+            None => "is it up, and is the address right?",
         },
         client::Error::NotSent(cause) if HandshakeFault::of(cause) == Some(HandshakeFault::ClientCertificate) => {
             CERTIFICATE
@@ -192,6 +192,8 @@ impl From<io::Error> for Failure {
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) settings: Settings,
+    /// Where the address in the settings is from, as words that follow "from".
+    pub(crate) address_origin: String,
     pub(crate) region: String,
     pub(crate) token: String,
     pub(crate) json: bool,
@@ -213,6 +215,13 @@ impl Context {
     /// Creates a client, which is not connected yet.
     pub(crate) fn client(&self) -> Client {
         Client::of_command(self.settings.clone(), self.interactive.clone())
+    }
+
+    /// Returns the sentence that says where the address is from, for a command that no server has answered.
+    pub(crate) fn about_address(&self) -> String {
+        let addresses = self.settings.addresses();
+        let (noun, verb) = if addresses.len() == 1 { ("address", "is") } else { ("addresses", "are") };
+        format!("the {noun} {} {verb} from {}", addresses.join(", "), self.address_origin)
     }
 
     /// Returns the options for a read that any server may answer.

@@ -82,7 +82,7 @@ fn conflict_exits_with_status_one_and_a_remedy() {
     daemon.holdfast(&["var", "put", "p", "k=1"]).ok();
     let index = index_of(&daemon, "p");
     let output = daemon.holdfast(&["var", "put", "p", "k=2"]).failed(1);
-    assert!(output.contains(&format!("with index {index}; see --check-index and --force")), "{output}");
+    assert!(output.contains(&format!("it exists, with index {index}")), "{output}");
     daemon.holdfast(&["var", "put", "--check-index", &index, "p", "k=2"]).ok();
     let output = daemon.holdfast(&["var", "put", "--check-index", &index, "p", "k=3"]).failed(1);
     assert!(output.contains(&format!("not {index}: read it again")), "{output}");

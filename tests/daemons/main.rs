@@ -38,6 +38,7 @@ mod data_dir_format;
 mod data_folder;
 mod discovery;
 mod first_byte;
+mod first_minute;
 mod hostile_port;
 mod http;
 mod kept_streams;

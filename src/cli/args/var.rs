@@ -12,7 +12,7 @@ use crate::cli::args::{AccessArgs, EditArgs, ExecArgs, ExportArgs, ImportArgs, W
 /// The subcommands of `holdfast var`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum VarCommand {
-    /// Write a variable; overwrite an existing one only with --force or --check-index
+    /// Write a whole variable; replace an existing one only with --force or --check-index
     #[command(after_help = "\
 Examples:
   holdfast var put app/db user=web password=@/run/secrets/db
@@ -152,7 +152,7 @@ pub struct PutArgs {
     /// Namespace of the variable [default: the one in the file, or "default"]
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub namespace: String,
-    /// Write the variable whether or not it exists
+    /// Write the variable even if it exists, which removes the items that are not named; "var set" keeps them
     #[arg(long, conflicts_with = "check_index")]
     pub force: bool,
     /// Write the variable only if this is its ModifyIndex

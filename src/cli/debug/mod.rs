@@ -21,6 +21,7 @@ use crate::cli::server::{rpc_address, tag};
 use crate::cli::target::table::{Route, Table};
 use crate::cli::{Context, Exit, Failure};
 use crate::client::{self, Client, Settings};
+use crate::console::log_line;
 use crate::edge::sys::clock;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::status::{Member, ServerMembersResponse};
@@ -97,6 +98,9 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DebugArgs) -> R
         if missing > 0 {
             writeln!(out, "{missing} parts are missing; index.json in the archive says why")?;
         }
+    }
+    if !is_reached && !context.json {
+        log_line(&output::clean(&format!("no server has answered; {}", context.about_address())));
     }
     Ok(if targets.is_empty() { Exit::Unreachable } else { Exit::Done })
 }

@@ -71,6 +71,7 @@ impl Found {
         let present = move || tls(&machine.credentials().ok()??).ok();
         context.settings.tls = Some(first.clone().renewed_by(move || present().unwrap_or_else(|| first.clone())));
         context.settings.address.clone_from(&self.address);
+        "the configuration of this machine's server".clone_into(&mut context.address_origin);
         context.region.clone_from(&self.server.record.region);
         (context.has_profile, context.enrolment_dir) = (false, None);
         Ok(())

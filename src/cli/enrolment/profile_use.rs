@@ -6,7 +6,9 @@ mod in_use;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
-use crate::cli::args::{ADDRESS_VARIABLE, CA_VARIABLE, CERT_VARIABLE, Global, KEY_VARIABLE, SERVER_NAME_VARIABLE};
+use crate::cli::args::{
+    ADDRESS_VARIABLE, CA_VARIABLE, CERT_VARIABLE, Global, KEY_VARIABLE, SERVER_NAME_VARIABLE, TOKEN_VARIABLE,
+};
 use crate::cli::{Context, Failure, environment};
 use crate::client::TlsSettings;
 use crate::edge::enrolment::call::{Anchor, EnrolmentClient};
@@ -60,10 +62,21 @@ pub(in crate::cli) fn is_left_to_machine(global: &Global, context: &Context) -> 
 
 /// Whether an option or a variable for the address or for TLS disables all profiles.
 fn is_disabled(global: &Global) -> bool {
-    let has_flag = global.address.is_some() || global.tls_server_name.is_some();
-    let has_file = [&global.ca_file, &global.cert_file, &global.key_file].into_iter().any(Option::is_some);
-    let variables = [ADDRESS_VARIABLE, CA_VARIABLE, CERT_VARIABLE, KEY_VARIABLE, SERVER_NAME_VARIABLE];
-    has_flag || has_file || variables.into_iter().any(|name| environment(name).is_some())
+    disabled_by(global).is_some()
+}
+
+/// Returns the name of the first option or variable that disables all profiles.
+fn disabled_by(global: &Global) -> Option<&'static str> {
+    let sources = [
+        (global.address.is_some(), "--address", ADDRESS_VARIABLE),
+        (global.ca_file.is_some(), "--ca-file", CA_VARIABLE),
+        (global.cert_file.is_some(), "--cert-file", CERT_VARIABLE),
+        (global.key_file.is_some(), "--key-file", KEY_VARIABLE),
+        (global.tls_server_name.is_some(), "--tls-server-name", SERVER_NAME_VARIABLE),
+    ];
+    let given =
+        |(has_flag, flag, variable)| if has_flag { Some(flag) } else { environment(variable).map(|_| variable) };
+    sources.into_iter().find_map(given)
 }
 
 fn apply_from(
@@ -127,9 +140,21 @@ pub(in crate::cli) fn token_for(enrolment_dir: &Path) -> Option<String> {
 }
 
 /// Returns a remark for a command that has reached no server without the profile, if there is one.
-pub(in crate::cli) fn why_unused() -> Option<String> {
-    let remark = "your profile was not used, because an address or TLS option or variable disables it";
-    chosen()?.file().is_none_or(Path::exists).then(|| remark.to_owned())
+pub(in crate::cli) fn why_unused(global: &Global) -> Option<String> {
+    let (whose, cause) = if has_own() {
+        ("your", disabled_by(global)?)
+    } else {
+        choice::readable().ok()??;
+        let token = || global.token_file.as_ref().map(|_| "--token-file");
+        let variable = || environment(TOKEN_VARIABLE).map(|_| TOKEN_VARIABLE);
+        ("this machine's", disabled_by(global).or_else(token).or_else(variable)?)
+    };
+    Some(format!("{whose} profile was not used, because {cause} disables it"))
+}
+
+/// Whether the caller has a profile, used or not.
+fn has_own() -> bool {
+    chosen().is_some_and(|source| source.file().is_none_or(Path::exists))
 }
 
 /// Explains why a server has closed a connection without TLS, if it belongs to a cluster from `init`.
@@ -146,7 +171,7 @@ pub(in crate::cli) fn why_closed(context: &Context, failure: &Failure) -> Option
         .err()
         .filter(|error| error.kind == RenewalErrorKind::Untrusted)?;
     let text = format!("the server at {} takes only callers with a certificate", context.settings.address);
-    Some(Failure::Lost(if why_unused().is_some() {
+    Some(Failure::Lost(if has_own() {
         text
     } else {
         format!(
@@ -167,7 +192,7 @@ fn connect(profile: ProfileInUse, context: &mut Context) -> Result<(), Failure> 
     let Access { addresses, region, token, tls, .. } = profile.access();
     (context.settings.address, context.settings.tls) = (addresses.join(","), Some(tls));
     (context.region, context.token, context.has_profile) = (region, token, true);
-    context.enrolment_dir = profile.enrolment_dir();
+    (context.enrolment_dir, context.address_origin) = (profile.enrolment_dir(), profile.origin());
     *IN_USE.lock().unwrap_or_else(PoisonError::into_inner) = Some(profile);
     Ok(())
 }

@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
+use crate::cli::other_store::{Other, appended};
 use crate::cli::{Context, Exit, Failure, output};
 use crate::client::Error;
 use crate::wire::body::kv::{KvEntry, KvListRequest, KvReadRequest, KvReadResponse};
@@ -42,7 +43,12 @@ pub(super) fn peek(context: &Context, key: &str) -> Result<Option<KvEntry>, Erro
 }
 
 /// Returns up to `count` names under a prefix that the token may list, starting at `from`.
-pub(super) fn names(context: &Context, prefix: &str, from: &str, count: usize) -> Result<KvReadResponse, Error> {
+pub(in crate::cli) fn names(
+    context: &Context,
+    prefix: &str,
+    from: &str,
+    count: usize,
+) -> Result<KvReadResponse, Error> {
     let (prefix, next_token) = (prefix.to_owned(), from.to_owned());
     let per_page = i32::try_from(count).unwrap_or(PAGE_KEYS);
     let query = QueryOptions { prefix, next_token, per_page, ..context.fresh_query() };
@@ -77,7 +83,11 @@ pub(super) fn resolve_prefix(context: &Context, typed: &str) -> Result<String, E
 }
 
 /// Returns the message for a missing key. With `advises`, it has a hint if the key is a folder or begins with a slash.
-pub(super) fn missing(context: &Context, key: &str, advises: bool) -> String {
+/// If a variable has that path, the message recommends the subcommand `verb` of `var` instead.
+pub(super) fn missing(context: &Context, key: &str, advises: bool, verb: &str) -> String {
+    if let Some(hint) = Other::Variables.with_name(context, key, verb) {
+        return format!("there is no key {key:?}; {hint}");
+    }
     let is_folder = || has_keys(context, &format!("{}/", key.trim_end_matches(['/', '*']))).unwrap_or(false);
     let hint = match advises {
         true if is_folder() => "; for the keys under a prefix, use --recursive",
@@ -92,7 +102,8 @@ pub(super) fn get(context: &Context, out: &mut dyn Write, typed: &str, format: F
     if key.contains("//") && is_interactive(context) && peek(context, &key)?.is_none() {
         key = key.split_inclusive('/').filter(|part| *part != "/").collect();
     }
-    let entry = read(context, &key)?.ok_or_else(|| Failure::Other(missing(context, &key, shows_hints(context))))?;
+    let entry =
+        read(context, &key)?.ok_or_else(|| Failure::Other(missing(context, &key, shows_hints(context), "get")))?;
     if context.json {
         output::json(out, &to_json(&entry))?;
     } else if format.detailed {
@@ -137,14 +148,17 @@ pub(super) fn get_tree(context: &Context, out: &mut dyn Write, prefix: &str, for
     if let Some(key) = unreadable {
         warn(&format!("keys that the token may list but not read are left out, such as {key:?}"));
     } else if is_empty && format.is_saved {
-        warn(&none_under(prefix));
+        warn(&none_under(context, prefix));
+    } else if is_empty {
+        Other::Variables.mention_after_empty_list(context, prefix);
     }
     Ok(Exit::Done)
 }
 
 /// Returns the message for a prefix under which nothing was found.
-pub(super) fn none_under(prefix: &str) -> String {
-    format!("no key that the token may list begins with {prefix:?}{}", slash_advice(prefix))
+pub(super) fn none_under(context: &Context, prefix: &str) -> String {
+    let variables = appended(Other::Variables.with_prefix(context, prefix));
+    format!("no key that the token may list begins with {prefix:?}{}{variables}", slash_advice(prefix))
 }
 
 fn value_text(entry: &KvEntry, format: Format) -> String {
@@ -204,8 +218,9 @@ pub(in crate::cli) fn pages(
 
 pub(super) fn list(context: &Context, out: &mut dyn Write, prefix: &str, separator: &str) -> Result<Exit, Failure> {
     let separator = separator.to_owned();
-    let mut names = Vec::new();
+    let (mut names, mut is_empty) = (Vec::new(), true);
     pages(context, KvListRequest { keys_only: true, separator, ..KvListRequest::default() }, prefix, |page| {
+        is_empty &= page.keys.is_empty();
         for key in &page.keys {
             if context.json {
                 names.push(Value::from(&**key));
@@ -217,6 +232,9 @@ pub(super) fn list(context: &Context, out: &mut dyn Write, prefix: &str, separat
     })?;
     if context.json {
         output::json(out, &Value::from(names))?;
+    }
+    if is_empty {
+        Other::Variables.mention_after_empty_list(context, prefix);
     }
     Ok(Exit::Done)
 }

@@ -61,7 +61,7 @@ pub(super) fn export(
     })?;
     drop(progress);
     write(if count == 0 { b"[]\n" } else { b"\n]\n" })?;
-    let nothing = format!("nothing was exported: {}", none_under(prefix));
+    let nothing = format!("nothing was exported: {}", none_under(context, prefix));
     match (file, count) {
         // A wrong prefix or token must not replace a backup with an empty one.
         (Some(_), 0) => return Err(Failure::Other(nothing)),

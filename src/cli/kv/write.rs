@@ -120,7 +120,7 @@ pub(super) fn delete(
         // A deletion at index 0 succeeds only if the key is missing, and needs no permission to list.
         let reply = attempt(context, operation(KvVerb::DeleteCas, key, None))?;
         if reply.applied {
-            warn(&missing(context, key, true));
+            warn(&missing(context, key, true, "purge"));
             return context.print(out, &json!({ "name": key, "index": reply.meta.index }), "Nothing was deleted");
         }
     }
@@ -138,7 +138,7 @@ pub(super) fn delete_tree(context: &Context, out: &mut dyn Write, typed: &str, a
     let is_empty = first_listed(context, &prefix)?.is_none();
     let index = apply(context, operation(KvVerb::DeleteTree, &prefix, None))?;
     if is_empty {
-        warn(&none_under(&prefix));
+        warn(&none_under(context, &prefix));
     }
     context.done(out, if is_empty { "Saw no keys under" } else { "Deleted the keys under" }, &prefix, index)
 }

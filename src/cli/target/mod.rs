@@ -120,6 +120,9 @@ fn remark(context: &Context, is_named: bool, role: &str, name: &str, address: &s
 /// Returns a context whose calls all go to one process at one address.
 fn bound(context: &Context, process: Process, address: &str) -> Context {
     let mut bound = context.clone();
+    if !context.settings.addresses().contains(&address) {
+        bound.address_origin = format!("the cluster's list of servers, for {}", process.name);
+    }
     address.clone_into(&mut bound.settings.address);
     bound.interactive = Some(Arc::new(Interactive::new(&context.region).bound_to(process)));
     bound

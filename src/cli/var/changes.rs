@@ -13,8 +13,9 @@ use crate::base::rng::Rng;
 use crate::base::suggest::shell_word;
 use crate::base::time::format_duration;
 use crate::cli::connection::Connection;
+use crate::cli::other_store::Other;
 use crate::cli::var::child::{Mailbox, say};
-use crate::cli::{Context, Failure};
+use crate::cli::{Context, Failure, output};
 use crate::client::pauses::Pauses;
 use crate::wire::class::without_hops;
 
@@ -35,7 +36,8 @@ pub(super) type Reading = (usize, Result<Items, Failure>);
 /// # Errors
 /// Fails if the call fails or the variable does not exist.
 pub(super) fn read(context: &Context, namespace: &str, path: &str) -> Result<Items, Failure> {
-    let var = super::read(context, &context.client(), namespace, path)?.ok_or_else(|| missing(namespace, path))?;
+    let var = super::read(context, &context.client(), namespace, path)?;
+    let var = var.ok_or_else(|| not_found(context, namespace, path))?;
     Ok(var.items.unwrap_or_default())
 }
 
@@ -53,14 +55,25 @@ pub(super) fn missing(namespace: &str, path: &str) -> Failure {
     Failure::Other(format!("there is no variable {path:?}; {}", see_list(namespace)))
 }
 
+/// Like [`missing`], but makes a call to find out whether the user may have meant one of Consul's keys.
+pub(super) fn not_found(context: &Context, namespace: &str, path: &str) -> Failure {
+    match Other::Keys.with_name(context, path, "get") {
+        Some(hint) => Failure::Other(format!("there is no variable {path:?}; {hint}")),
+        None => missing(namespace, path),
+    }
+}
+
 /// Returns the pointer to the command that lists a namespace.
 pub(super) fn see_list(namespace: &str) -> String {
-    let option = if ["", "default"].contains(&namespace) {
-        String::new()
-    } else {
-        format!(" --namespace {}", shell_word(namespace))
-    };
-    format!("see \"holdfast var list{option}\"")
+    format!("see {}", command("list", namespace, ""))
+}
+
+/// Returns a `var` command in quotes, for a message. `path` may be empty.
+pub(super) fn command(verb: &str, namespace: &str, path: &str) -> String {
+    let mut words = vec!["holdfast var".to_owned(), verb.to_owned()];
+    words.extend((!["", "default"].contains(&namespace)).then(|| format!("--namespace {}", shell_word(namespace))));
+    words.extend((!path.is_empty()).then(|| shell_word(path)));
+    format!("\"{}\"", output::clean(&words.join(" ")))
 }
 
 /// Starts a thread that reports the result of every query for `path`, changed or not, until the supervisor is gone.

@@ -3,6 +3,7 @@
 mod changes;
 pub(super) mod child;
 mod dotenv;
+mod dropped;
 mod edit;
 mod environment;
 mod exec;
@@ -13,6 +14,7 @@ mod path;
 mod purge;
 mod spec;
 mod tree;
+mod txn;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -21,10 +23,10 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::api::http::read_ops;
 use crate::base::time::format_rfc3339;
 use crate::cli::args::{AccessArgs, Global, PutArgs, VarCommand};
 use crate::cli::namespace;
+use crate::cli::other_store::Other;
 use crate::cli::output;
 use crate::cli::private_file::access;
 use crate::cli::var::spec::Spec;
@@ -34,13 +36,12 @@ use crate::config::VARIABLE_BYTES_MAX as BYTES_MAX;
 use crate::console::log_line;
 use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
 use crate::wire::body::var::{
-    TxnRequest, TxnResponse, Variable, VariableLock, VariableMetadata, VariablesApplyRequest, VariablesApplyResponse,
-    VariablesListResponse, VariablesReadRequest, VariablesReadResponse,
+    Variable, VariableLock, VariableMetadata, VariablesApplyRequest, VariablesApplyResponse, VariablesListResponse,
+    VariablesReadRequest, VariablesReadResponse,
 };
-use crate::wire::entry::var::VarOpKind;
 
 /// The namespace when none is named.
-const DEFAULT_NAMESPACE: &str = "default";
+pub(super) const DEFAULT_NAMESPACE: &str = "default";
 /// Page size for listings.
 const PAGE_ITEMS: i32 = 1000;
 
@@ -70,7 +71,7 @@ pub(crate) fn run(
         }
         VarCommand::Export(args) => tree::export::run(context, out, args),
         VarCommand::Import(args) => tree::import::run(context, out, args),
-        VarCommand::Txn { namespace, file } => txn(context, out, namespace, file),
+        VarCommand::Txn { namespace, file } => txn::run(context, out, namespace, file),
         VarCommand::Lock(args) => lock::run(context, global, out, args),
         VarCommand::Exec(args) => exec::run(context, global, args),
         VarCommand::Watch(args) => watch::run(context, global, args),
@@ -108,9 +109,14 @@ fn apply(
 
 /// Prints the confirmation of a write, with its index and its namespace.
 fn done(context: &Context, out: &mut dyn Write, what: &str, var: (&str, &str), index: u64) -> Result<Exit, Failure> {
-    let (namespace, path) = var;
+    let (value, text) = confirmation(what, var, index);
+    context.print(out, &value, &text)
+}
+
+/// Returns the confirmation of a write as JSON and as text.
+fn confirmation(what: &str, (namespace, path): (&str, &str), index: u64) -> (Value, String) {
     let text = format!("{what} {}, index {index}, in namespace {}", output::clean(path), output::clean(namespace));
-    context.print(out, &json!({ "name": path, "namespace": namespace, "index": index }), &text)
+    (json!({ "name": path, "namespace": namespace, "index": index }), text)
 }
 
 fn put(context: &Context, out: &mut dyn Write, args: &PutArgs) -> Result<Exit, Failure> {
@@ -122,16 +128,24 @@ fn put(context: &Context, out: &mut dyn Write, args: &PutArgs) -> Result<Exit, F
         path: path.clone(),
         lock,
         modify_index: check_index.unwrap_or(0),
-        items: Some(items),
+        items: Some(items.clone()),
         ..Variable::default()
     };
-    let reply = apply(context, &context.client(), if args.force { "set" } else { "cas" }, var, args.fence)?;
+    let client = context.client();
+    let may_replace = args.force || var.modify_index > 0;
+    let removed = if may_replace { dropped::by_write(context, &client, &var)? } else { Vec::new() };
+    let reply = apply(context, &client, if args.force { "set" } else { "cas" }, var, args.fence)?;
     if reply.result != "ok" {
-        let why = conflict(args, check_index, &reply);
+        let why = conflict(args, check_index, &reply, &items);
         return Err(Failure::Other(format!("{path} was not written: {why} (namespace {namespace})")));
     }
     namespace::warn_if_unknown(context, &namespace);
-    done(context, out, "Wrote", (&namespace, &path), reply.meta.index)
+    let (mut value, mut text) = confirmation("Wrote", (&namespace, &path), reply.meta.index);
+    if let Some(items) = dropped::phrase(&removed) {
+        value["removed_items"] = removed.into();
+        text += &format!("\nThis removed {items}; \"holdfast var set\" keeps the items that you do not name");
+    }
+    context.print(out, &value, &text)
 }
 
 /// The variable to write, and the index to check.
@@ -262,7 +276,12 @@ fn held_lock(lock_file: Option<&Path>, namespace: &str, path: &str) -> Result<Op
 
 /// Explains why a write was refused. A conflict that includes the variable is due to its index or its fence. A conflict
 /// without one is due to a lock, or the variable does not exist.
-fn conflict(args: &PutArgs, check_index: Option<u64>, reply: &VariablesApplyResponse) -> String {
+fn conflict(
+    args: &PutArgs,
+    check_index: Option<u64>,
+    reply: &VariablesApplyResponse,
+    items: &BTreeMap<String, String>,
+) -> String {
     let there = reply.conflict.as_ref().map_or(0, |there| there.modify_index);
     match (there, check_index) {
         (0, Some(index)) if index > 0 && args.fence == 0 => {
@@ -276,7 +295,16 @@ fn conflict(args: &PutArgs, check_index: Option<u64>, reply: &VariablesApplyResp
         (_, None) if args.force => {
             format!("the server has seen a higher fence than {}: another client has had the lock since", args.fence)
         }
-        (there, None) => format!("it exists, with index {there}; see --check-index and --force"),
+        (there, None) => {
+            // The reply has the stored items only for a token that may read them.
+            let removed = reply.conflict.as_ref().map(|stored| dropped::between(stored, items)).unwrap_or_default();
+            let loss = dropped::phrase(&removed).map(|items| format!(", and this would remove {items}"));
+            format!(
+                "it exists, with index {there}{}; to change some items and keep the others, use \"holdfast var set\"; \
+                 to replace all items, see --check-index and --force",
+                loss.unwrap_or_default()
+            )
+        }
         (there, Some(index)) if there == index => {
             format!("the server has seen a higher fence than {}: another client has had the lock since", args.fence)
         }
@@ -301,7 +329,7 @@ fn get(
     let stored = read(context, &context.client(), namespace, path)?;
     let var = stored.ok_or_else(|| {
         namespace::warn_if_unknown(context, namespace);
-        changes::missing(namespace, path)
+        changes::not_found(context, namespace, path)
     })?;
     let mut text = Vec::new();
     match item {
@@ -364,6 +392,9 @@ fn list(context: &Context, out: &mut dyn Write, namespace: &str, filter: &str, p
     if all.is_empty() {
         crate::cli::diagnosis::warn_if_anonymous(context);
         namespace::warn_if_unknown(context, namespace);
+        if filter.is_empty() {
+            Other::Keys.mention_after_empty_list(context, prefix);
+        }
     }
     let to_json = |var: &VariableMetadata| {
         json!({
@@ -393,49 +424,5 @@ fn all_below(context: &Context, namespace: &str, filter: &str, prefix: &str) -> 
             return Err(Failure::Other("the server keeps returning the same page".to_owned()));
         }
         request.query.next_token = reply.meta.next_token;
-    }
-}
-
-fn txn(context: &Context, out: &mut dyn Write, namespace: &str, file: &Path) -> Result<Exit, Failure> {
-    let text = read_input(file)?;
-    let wrong = |what: String| Failure::in_file(file, what);
-    if text.trim().is_empty() {
-        return Err(wrong(spec::EMPTY.to_owned()));
-    }
-    let mut ops = read_ops(text.as_bytes()).map_err(wrong)?;
-    for (nth, op) in ops.iter_mut().enumerate() {
-        let word = op.op.trim().to_ascii_lowercase();
-        if VarOpKind::from_word(&word).is_none() {
-            let words = VarOpKind::ALL.map(|(_, word)| word).join(", ");
-            return Err(wrong(format!("write {}: {:?} is not an operation: write one of {words}", nth + 1, op.op)));
-        }
-        op.op = word;
-    }
-    for var in ops.iter_mut().filter_map(|op| op.var.as_mut()) {
-        if var.namespace.is_empty() {
-            namespace.clone_into(&mut var.namespace);
-        }
-        // The input may contain a whole lock, as read with its variable. A write needs only the lock's ID.
-        var.lock = var.lock.take().map(|lock| VariableLock { id: lock.id, ..VariableLock::default() });
-    }
-    let paths: Vec<String> = ops.iter().filter_map(|op| op.var.as_ref().map(|var| var.path.clone())).collect();
-    let request = TxnRequest { ops, write: write(context, namespace) };
-    let reply: TxnResponse = context.client().call("Holdfast.VariablesTxn", &request)?;
-    let results: Vec<(&String, &str)> = paths.iter().zip(reply.results.iter().map(|one| one.result.as_str())).collect();
-    if context.json {
-        let row = |(path, result): &(&String, &str)| json!({"path": path, "result": result});
-        let rows: Vec<Value> = results.iter().map(row).collect();
-        output::json(out, &json!({"result": reply.result, "index": reply.meta.index, "results": rows}))?;
-    } else {
-        let rows: Vec<_> =
-            results.iter().map(|(path, result)| vec![output::clean(path), (*result).to_owned()]).collect();
-        output::table(out, &rows)?;
-    }
-    if reply.result == "ok" {
-        Ok(Exit::Done)
-    } else {
-        Err(Failure::Other(
-            "nothing was written: another write came first, or a lock is held; read them again".to_owned(),
-        ))
     }
 }

@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal, Write};
 
 use serde_json::json;
 
+use crate::cli::other_store::{Other, appended};
 use crate::cli::progress::Progress;
 use crate::cli::var::tree::calls::Calls;
 use crate::cli::var::tree::report::Report;
@@ -60,7 +61,8 @@ pub(super) fn one(
     let below = QueryOptions { prefix: format!("{path}/"), per_page: 1, ..query(context, namespace) };
     let below = client.call::<_, VariablesListResponse>("Variables.List", &GenericRequest { query: below });
     let is_tree = typed.ends_with(['/', '*']) || below.is_ok_and(|below| !below.data.is_empty());
-    let hint = if is_tree { "; to remove the variables below a path, use --recursive" } else { "" };
+    let of_tree = is_tree.then(|| "to remove the variables below a path, use --recursive".to_owned());
+    let hint = appended(Other::Keys.with_name(context, path, "delete").or(of_tree));
     writeln!(
         out,
         "Nothing was removed: there is no variable {path:?} in namespace {}{hint}",
@@ -129,7 +131,10 @@ pub(super) fn recursive(
         Ok(())
     })?;
     let summary = match total {
-        0 => format!("Nothing was removed: there is no variable {place} that the token may list"),
+        0 => {
+            let keys = appended(Other::Keys.with_prefix(context, typed));
+            format!("Nothing was removed: there is no variable {place} that the token may list{keys}")
+        }
         _ => format!("Removed {} {place}", variables(removed)),
     };
     report.end(&summary, &[("removed", removed), ("kept", kept)])?;

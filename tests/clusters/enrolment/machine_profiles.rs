@@ -271,3 +271,26 @@ fn the_command_of_another_user_gets_the_items_and_no_credentials() {
     let users: Vec<String> = watching.out.lines().into_iter().filter(|line| line.starts_with("AT_EUID")).collect();
     assert!(!users.is_empty() && users.iter().all(|line| !line.ends_with(" 0")), "{users:?}");
 }
+
+#[test]
+fn a_command_that_no_server_answers_names_the_profile_that_has_the_address() {
+    let (fleet, mut hf1, token) = with_secret();
+    let web = Machine::new("web");
+    join(&web, &[&token]);
+    hf1.kill();
+    let says = |command: &mut Command, end: &str| {
+        let text = Ran::of(command.args(READ).output().unwrap()).failed(3);
+        assert!(text.ends_with(&format!("the address {} is from {end}\n", hf1.rpc)), "{text}");
+    };
+    let named = format!("the profile {}, which HOLDFAST_PROFILE names", fleet.profile.display());
+    says(&mut fleet.cli(), &named);
+    assert!(fleet.holdfast(&["profile", "renew"]).failed(3).contains(&named));
+    let content = fs::read_to_string(&fleet.profile).unwrap();
+    says(fleet.cli().env("HOLDFAST_PROFILE", content), "the profile in HOLDFAST_PROFILE");
+    says(&mut owner(&web), &format!("this machine's profile {}", profile(&web).display()));
+    let unused = "HOLDFAST_RPC_ADDR; this machine's profile was not used, because HOLDFAST_RPC_ADDR disables it";
+    says(owner(&web).env("HOLDFAST_RPC_ADDR", hf1.rpc.to_string()), unused);
+    let own = web.dir().join("home/holdfast/profile.json");
+    fs::copy(&fleet.profile, &own).unwrap();
+    says(&mut owner(&web), &format!("your profile {}", own.display()));
+}

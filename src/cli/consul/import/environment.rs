@@ -55,6 +55,7 @@ pub(super) fn consul(lookup: impl Fn(&str) -> Option<String>) -> Result<Consul, 
         prefix: url.target.split('?').next().unwrap_or_default().trim_end_matches('/').to_owned(),
         authority: url.authority,
         auth: auth.unwrap_or_default(),
+        origin: lookup("CONSUL_HTTP_ADDR").map_or("the built-in default", |_| "CONSUL_HTTP_ADDR"),
         address,
         token,
     })

@@ -32,6 +32,8 @@ const ERROR_CHARS_SHOWN: usize = 200;
 pub(super) struct Consul {
     /// `host:port`, or the path of a socket.
     pub(super) address: String,
+    /// Where the address is from, as words that follow "from".
+    pub(super) origin: &'static str,
     /// The value of the Host header.
     pub(super) authority: String,
     /// The path before `/v1`.
@@ -98,7 +100,8 @@ impl Consul {
 
     fn unreached(&self, path: &str, error: &io::Error) -> Failure {
         let why = output::clean(&describe_error(error));
-        let hint = "see CONSUL_HTTP_ADDR and the TLS variables in holdfast(1)";
+        let hint =
+            format!("the address is from {}; see CONSUL_HTTP_ADDR and the TLS variables in holdfast(1)", self.origin);
         Failure::Lost(format!("Consul at {}: /v1/{path}: {why}; {hint}", self.address))
     }
 

@@ -12,6 +12,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use crate::base::suggest::shell_path;
 use crate::base::{encoding, secret};
+use crate::cli::enrolment::machine_profile::AccessDir;
 use crate::cli::{Failure, environment};
 
 use super::{FILE, Profile, VARIABLE};
@@ -71,6 +72,18 @@ impl Source {
         })?;
         profile.credentials.record.check_format(Path::new(VARIABLE)).map_err(Failure::Usage)?;
         Ok(Some(profile))
+    }
+
+    /// Names the profile as the origin of addresses, with the reason why it was chosen.
+    pub(in crate::cli::enrolment) fn origin(&self) -> String {
+        match self {
+            Source::Content(_) => format!("the profile in {VARIABLE}"),
+            _ if Source::of_variable().as_ref() == Some(self) => format!("the profile {self}, which {VARIABLE} names"),
+            Source::File(path) if *path == AccessDir::of_caller().profile_file() => {
+                format!("this machine's profile {self}")
+            }
+            Source::File(_) => format!("your profile {self}"),
+        }
     }
 
     /// Returns the error for a profile that cannot be used.

@@ -151,6 +151,10 @@ impl ProfileInUse {
         self.held().profile.enrolment_dir.clone()
     }
 
+    pub(super) fn origin(&self) -> String {
+        self.held().source.origin()
+    }
+
     pub(super) fn forget(&self, address: &str) {
         let mut held = self.held();
         held.profile.forget(address);
@@ -175,7 +179,10 @@ impl ProfileInUse {
         let before = self.held().clone();
         before.own_file().ok_or_else(|| before.source.fault("only the owner of a profile's file can renew it"))?;
         self.renew().map_err(|error| {
-            self.revocation().unwrap_or_else(|| Failure::Lost(explained(&error, before.remedy()).to_string()))
+            self.revocation().unwrap_or_else(|| match explained(&error, before.remedy()) {
+                Failure::Lost(text) => Failure::Lost(format!("{text}; the addresses are from {}", self.origin())),
+                failure => Failure::Lost(failure.to_string()),
+            })
         })?;
         let listing = self.list().map_err(|error| Failure::Lost(error.to_string()))?;
         self.take(&listing);

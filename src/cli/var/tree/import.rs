@@ -11,6 +11,7 @@ use std::path::Path;
 
 use crate::cli::args::ImportArgs;
 use crate::cli::progress::Progress;
+use crate::cli::var::dropped;
 use crate::cli::var::tree::calls::{Calls, overlapped};
 use crate::cli::var::tree::format::{NamespaceRecord, Reader, Record, VariableRecord};
 use crate::cli::var::tree::report::Report;
@@ -183,13 +184,16 @@ impl Import<'_> {
     fn variables(&mut self, records: &[VariableRecord]) -> Result<(), Failure> {
         let (calls, force) = (&self.calls, self.args.force);
         let mut plans = overlapped(records, |record| {
-            Ok(match calls.read(&record.namespace, &record.path)? {
+            let stored = calls.read(&record.namespace, &record.path)?;
+            let removed = stored.as_ref().map(|stored| dropped::between(stored, &record.items)).unwrap_or_default();
+            let (outcome, index) = match stored {
                 None => (Outcome::Created, 0),
                 Some(var) if var.items.as_ref() == Some(&record.items) => (Outcome::Unchanged, 0),
                 Some(var) if var.lock.is_some() => (Outcome::Locked, 0),
                 Some(var) if force => (Outcome::Replaced, var.modify_index),
                 Some(_) => (Outcome::Differs, 0),
-            })
+            };
+            Ok((outcome, index, removed))
         })?;
         if !self.args.dry_run {
             let is_write = |outcome| matches!(outcome, Outcome::Created | Outcome::Replaced);
@@ -205,7 +209,7 @@ impl Import<'_> {
                 }
             }
         }
-        for (record, (outcome, _)) in records.iter().zip(plans) {
+        for (record, (outcome, _, removed)) in records.iter().zip(plans) {
             self.counts[outcome as usize] += 1;
             let state = match outcome {
                 Outcome::Created if self.args.dry_run => "create",
@@ -214,7 +218,7 @@ impl Import<'_> {
                 Outcome::Differs => "differs",
                 Outcome::Locked => "locked",
             };
-            self.report.line(state, &record.namespace, &record.path);
+            self.report.line_with_loss(state, &record.namespace, &record.path, &removed);
         }
         self.report.progress.add(records.len());
         Ok(())

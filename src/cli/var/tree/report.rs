@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use serde_json::json;
 
 use crate::cli::progress::Progress;
+use crate::cli::var::dropped;
 use crate::cli::{Context, Failure, output};
 
 /// Prints as the command goes, so that memory does not grow. With `--json`, the output is one object.
@@ -27,12 +28,22 @@ impl<'a> Report<'a> {
 
     /// Names a variable, or a namespace if `path` is empty, with one word for its state.
     pub(in crate::cli::var) fn line(&mut self, state: &str, namespace: &str, path: &str) {
+        self.line_with_loss(state, namespace, path, &[]);
+    }
+
+    /// Like [`Report::line`], with the names of the items that a replacement removes.
+    pub(in crate::cli::var) fn line_with_loss(&mut self, state: &str, namespace: &str, path: &str, removed: &[String]) {
         let text = if self.json {
             let before = if self.has_lines { "," } else { JSON_START };
-            format!("{before}\n    {}", json!({ "state": state, "namespace": namespace, "path": path }))
+            let mut row = json!({ "state": state, "namespace": namespace, "path": path });
+            if !removed.is_empty() {
+                row["removed_items"] = removed.into();
+            }
+            format!("{before}\n    {row}")
         } else {
             let path = if path.is_empty() { "(namespace)" } else { path };
-            format!("{state:<8} {} {}\n", output::clean(namespace), output::clean(path))
+            let loss = dropped::phrase(removed).map(|items| format!(" (the file lacks {items})")).unwrap_or_default();
+            format!("{state:<8} {} {}{loss}\n", output::clean(namespace), output::clean(path))
         };
         self.has_lines = true;
         if self.written.is_ok() {

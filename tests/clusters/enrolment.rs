@@ -14,6 +14,7 @@ mod rebuilds;
 mod releases;
 mod repairs;
 mod revocations;
+mod undo;
 
 use std::fs;
 use std::net::SocketAddr;

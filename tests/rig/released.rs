@@ -31,6 +31,11 @@ pub fn before_machine_permissions() -> PathBuf {
     build("4222412")
 }
 
+/// Returns a release that keeps no history of variables.
+pub fn before_history() -> PathBuf {
+    build("4222412")
+}
+
 fn build(commit: &str) -> PathBuf {
     let features = if cfg!(feature = "postgres") { "--features postgres" } else { "" };
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/build");

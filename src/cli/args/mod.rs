@@ -24,6 +24,7 @@ mod session;
 mod tls;
 mod var;
 mod var_data;
+mod var_history;
 
 pub use crate::bench::args::{
     BenchCommand, CheckLoad, CheckMode, Common, Open, Query, Shape, Span, Variables, Waiting, Workers,
@@ -51,6 +52,7 @@ pub use self::session::SessionCommand;
 pub use self::tls::{CaArgs, CertArgs, CrlArgs, Signer, TlsCommand};
 pub use self::var::{LockArgs, LockCommand, PutArgs, VarCommand};
 pub use self::var_data::{EditArgs, ExportArgs, ImportArgs};
+pub use self::var_history::{HistoryArgs, UndoArgs};
 
 /// Address that is called when neither a flag nor the environment names one.
 pub const DEFAULT_ADDRESS: &str = "127.0.0.1:4647";
@@ -102,6 +104,7 @@ Otherwise var lock and var exec exit with their command's status. See holdfast(1
 Examples:
   holdfast status
   holdfast var put app/db user=web password=@/run/secrets/db
+  holdfast var history app/db
   holdfast var lock --once-per 24h jobs/nightly -- /usr/local/bin/nightly"
 )]
 pub struct Cli {
@@ -167,7 +170,7 @@ pub enum Command {
     /// Show services and the health of their instances
     #[command(subcommand)]
     Service(ServiceCommand),
-    /// Read, write and lock variables
+    /// Read, write and lock variables; see who changed one, and undo it
     #[command(subcommand)]
     Var(VarCommand),
     /// Read, write, export and import Consul's keys

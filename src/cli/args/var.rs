@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::base::time;
-use crate::cli::args::{AccessArgs, EditArgs, ExecArgs, ExportArgs, ImportArgs, WatchArgs};
+use crate::cli::args::{AccessArgs, EditArgs, ExecArgs, ExportArgs, HistoryArgs, ImportArgs, UndoArgs, WatchArgs};
 
 /// The subcommands of `holdfast var`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
@@ -55,6 +55,9 @@ Examples:
         /// Namespace of the variable
         #[arg(long, value_name = "NAME", default_value = "default")]
         namespace: String,
+        /// Show this version, which "var history" lists, instead of the current one
+        #[arg(long, value_name = "N")]
+        version: Option<u64>,
         /// Print only the value of this item
         #[arg(long, value_name = "KEY")]
         item: Option<String>,
@@ -74,6 +77,10 @@ Examples:
         #[arg(value_name = "PATH")]
         path: String,
     },
+    /// Show who changed a variable and when, list removed variables, or erase earlier versions
+    History(HistoryArgs),
+    /// Undo the last change or the removal of a variable, or go back to an earlier version
+    Undo(UndoArgs),
     /// List variables without their items
     #[command(after_help = "Example: holdfast var list --namespace \"*\" app/")]
     #[command(visible_alias = "ls")]
@@ -91,7 +98,7 @@ Examples:
         #[arg(value_name = "PREFIX", default_value = "", hide_default_value = true)]
         prefix: String,
     },
-    /// Remove a variable, or a tree of variables
+    /// Remove a variable, or a tree of variables; earlier versions are kept until "var history --erase"
     #[command(after_help = "Example: holdfast var purge --check-index 42 app/db")]
     #[command(visible_aliases = ["rm", "delete"])]
     Purge {

@@ -7,6 +7,8 @@ mod dropped;
 mod edit;
 mod environment;
 mod exec;
+mod get;
+mod history;
 mod hold;
 mod lock;
 mod once;
@@ -24,11 +26,10 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use crate::base::time::format_rfc3339;
-use crate::cli::args::{AccessArgs, Global, PutArgs, VarCommand};
+use crate::cli::args::{Global, PutArgs, VarCommand};
 use crate::cli::namespace;
 use crate::cli::other_store::Other;
 use crate::cli::output;
-use crate::cli::private_file::access;
 use crate::cli::var::spec::Spec;
 use crate::cli::{Context, Exit, Failure, input_name, read_input, read_value};
 use crate::client::{Client, Error};
@@ -59,9 +60,12 @@ pub(crate) fn run(
         VarCommand::Put(args) => put(context, out, args),
         VarCommand::Set { target, env, items } => edit::set(context, out, target, *env, items),
         VarCommand::Unset { target, keys } => edit::unset(context, out, target, keys),
-        VarCommand::Get { namespace, item, env, out: file, access, path, .. } => {
-            get(context, out, namespace, path, item.as_deref(), *env, file.as_deref().map(|file| (file, access)))
+        VarCommand::Get { namespace, item, env, out: file, access, path, version, .. } => {
+            let file = file.as_deref().map(|file| (file, access));
+            get::run(context, out, (namespace, path), *version, get::Form { item: item.as_deref(), as_env: *env, file })
         }
+        VarCommand::History(args) => history::run(context, out, args),
+        VarCommand::Undo(args) => history::undo::run(context, out, args),
         VarCommand::List { namespace, filter, prefix, .. } => list(context, out, namespace, filter, prefix),
         VarCommand::Purge { namespace, recursive: true, yes, path, .. } => {
             purge::recursive(context, out, namespace, path, *yes)
@@ -144,6 +148,9 @@ fn put(context: &Context, out: &mut dyn Write, args: &PutArgs) -> Result<Exit, F
     if let Some(items) = dropped::phrase(&removed) {
         value["removed_items"] = removed.into();
         text += &format!("\nThis removed {items}; \"holdfast var set\" keeps the items that you do not name");
+        if history::remarks::can_undo(context, &client, (&namespace, &path)) {
+            text += &format!("\nTo revert this write, run {}", changes::command("undo", &namespace, &path));
+        }
     }
     context.print(out, &value, &text)
 }
@@ -312,74 +319,9 @@ fn conflict(
     }
 }
 
-/// Runs `var get`. `file` is that of `--out`, with the access to it.
-fn get(
-    context: &Context,
-    out: &mut dyn Write,
-    namespace: &str,
-    path: &str,
-    item: Option<&str>,
-    as_env: bool,
-    file: Option<(&Path, &AccessArgs)>,
-) -> Result<Exit, Failure> {
-    if as_env && context.json {
-        return Err(Failure::Usage("use either --env or --json, not both".to_owned()));
-    }
-    let path = &path::resolve(context, namespace, path);
-    let stored = read(context, &context.client(), namespace, path)?;
-    let var = stored.ok_or_else(|| {
-        namespace::warn_if_unknown(context, namespace);
-        changes::not_found(context, namespace, path)
-    })?;
-    let mut text = Vec::new();
-    match item {
-        Some(item) => {
-            let value = var.items.as_ref().and_then(|items| items.get(item));
-            let value = value.ok_or_else(|| Failure::Other(format!("{path} has no item {item:?}")))?;
-            // Print the exact value, and add a newline only on a terminal.
-            text.extend_from_slice(value.as_bytes());
-            if file.is_none() && context.is_terminal {
-                text.push(b'\n');
-            }
-        }
-        None if as_env => {
-            let (lines, warnings) = dotenv::export(&var.items.unwrap_or_default(), path)?;
-            warnings.iter().for_each(|warning| log_line(warning));
-            text = lines.into_bytes();
-        }
-        None if context.json => output::json(&mut text, &to_json(&var))?,
-        None => print(&mut text, &var)?,
-    }
-    match file {
-        None => out.write_all(&text)?,
-        Some((file, args)) => access::write(file, args, &text)?.iter().for_each(|warning| log_line(warning)),
-    }
-    Ok(Exit::Done)
-}
-
-fn print(out: &mut dyn Write, var: &Variable) -> Result<(), Failure> {
-    output::pairs(
-        out,
-        &[
-            ("Namespace", output::clean(&var.namespace)),
-            ("Path", output::clean(&var.path)),
-            ("Created", format!("{} (index {})", time(var.create_time), var.create_index)),
-            ("Modified", format!("{} (index {})", time(var.modify_time), var.modify_index)),
-        ],
-    )?;
-    Ok(output::map(out, "Items", var.items.as_ref())?)
-}
-
 /// Formats nanoseconds since the Unix epoch in whole seconds, or as `-` for 0.
 pub(crate) fn time(unix_nanos: i64) -> String {
     if unix_nanos == 0 { "-".to_owned() } else { format_rfc3339(unix_nanos.div_euclid(1_000_000_000), 0) }
-}
-
-fn to_json(var: &Variable) -> Value {
-    json!({
-        "namespace": var.namespace, "path": var.path, "items": var.items, "create_index": var.create_index,
-        "create_time": time(var.create_time), "modify_index": var.modify_index, "modify_time": time(var.modify_time),
-    })
 }
 
 fn list(context: &Context, out: &mut dyn Write, namespace: &str, filter: &str, prefix: &str) -> Result<Exit, Failure> {

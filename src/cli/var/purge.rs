@@ -2,14 +2,16 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use serde_json::json;
+use serde_json::Value;
 
 use crate::cli::other_store::{Other, appended};
 use crate::cli::progress::Progress;
+use crate::cli::var::changes::command;
+use crate::cli::var::history::remarks::{after_removal, are_versions_kept};
 use crate::cli::var::tree::calls::Calls;
 use crate::cli::var::tree::report::Report;
 use crate::cli::var::tree::{ALL_NAMESPACES, Tree, variables};
-use crate::cli::var::{apply, done, path, query, read};
+use crate::cli::var::{apply, confirmation, path, query, read};
 use crate::cli::{Context, Exit, Failure, output};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::var::{TxnOp, Variable, VariableMetadata, VariablesApplyResponse, VariablesListResponse};
@@ -50,13 +52,14 @@ pub(super) fn one(
     if reply.result != "ok" {
         return Err(Failure::Other(format!("{path} was not removed: {}", delete_conflict(&reply, check_index))));
     }
-    if context.json {
-        let value = json!({ "name": path, "namespace": namespace, "index": reply.meta.index, "removed": existed });
-        output::json(out, &value)?;
-        return Ok(Exit::Done);
-    }
-    if existed {
-        return done(context, out, "Removed", (namespace, path), reply.meta.index);
+    let are_kept = are_versions_kept(context, &client, (namespace, path));
+    let (undo, erase) = (command("undo", namespace, path), command("history --erase", namespace, path));
+    let remedies = format!("{undo} brings the variable back, and {erase} erases them");
+    let history = after_removal(if existed { are_kept } else { are_kept.or(Some(false)) }, &remedies);
+    if existed || context.json {
+        let (mut value, text) = confirmation("Removed", (namespace, path), reply.meta.index);
+        (value["removed"], value["versions_kept"]) = (existed.into(), are_kept.into());
+        return context.print(out, &value, &(text + &history));
     }
     let below = QueryOptions { prefix: format!("{path}/"), per_page: 1, ..query(context, namespace) };
     let below = client.call::<_, VariablesListResponse>("Variables.List", &GenericRequest { query: below });
@@ -65,7 +68,7 @@ pub(super) fn one(
     let hint = appended(Other::Keys.with_name(context, path, "delete").or(of_tree));
     writeln!(
         out,
-        "Nothing was removed: there is no variable {path:?} in namespace {}{hint}",
+        "Nothing was removed: there is no variable {path:?} in namespace {}{hint}{history}",
         output::clean(namespace)
     )?;
     Ok(Exit::Done)
@@ -109,12 +112,12 @@ pub(super) fn recursive(
     if total == 0 {
         crate::cli::diagnosis::warn_if_anonymous(context);
     } else if !yes {
-        confirm(&format!("{} {place}", variables(total)))?;
+        confirm("Remove", &format!("{} {place}", variables(total)), "removed")?;
     }
     let progress = Progress::new(context, "Removing");
     progress.begin_variables("Removing", Some(total));
     let mut report = Report::new(context, out, progress);
-    let (mut removed, mut kept) = (0, 0);
+    let (mut removed, mut kept, mut last_removed) = (0, 0, None);
     calls.each_page(namespace, &tree, |page| {
         // The question was not about variables that were created after the count.
         let (counted, later): (Vec<&VariableMetadata>, Vec<_>) =
@@ -127,17 +130,29 @@ pub(super) fn recursive(
             kept += 1;
         }
         removed += conflicts.iter().filter(|conflict| conflict.is_none()).count() as u64;
+        let gone = counted.iter().zip(&conflicts).rfind(|(_, conflict)| conflict.is_none());
+        last_removed = gone.map(|(var, _)| var.path.clone()).or(last_removed.take());
         report.progress.add(counted.len());
         Ok(())
     })?;
+    let are_kept =
+        last_removed.map_or(Some(false), |path| are_versions_kept(context, &context.client(), (namespace, &path)));
+    let remedies = format!(
+        "{} lists the variables, and {} erases the versions",
+        command("history --deleted", namespace, typed),
+        command("history --erase --recursive", namespace, typed)
+    );
     let summary = match total {
         0 => {
             let keys = appended(Other::Keys.with_prefix(context, typed));
             format!("Nothing was removed: there is no variable {place} that the token may list{keys}")
         }
-        _ => format!("Removed {} {place}", variables(removed)),
+        _ => format!("Removed {} {place}{}", variables(removed), after_removal(are_kept, &remedies)),
     };
-    report.end(&summary, &[("removed", removed), ("kept", kept)])?;
+    report.end(
+        &summary,
+        &[("removed", Value::from(removed)), ("kept", kept.into()), ("versions_kept", are_kept.into())],
+    )?;
     if kept > 0 {
         return Err(Failure::Other(format!("kept {}: locked, or created after the count", variables(kept))));
     }
@@ -149,16 +164,17 @@ fn deletion(var: &VariableMetadata) -> TxnOp {
     TxnOp { op: "delete".to_owned(), var: Some(var), fence: 0 }
 }
 
-/// Asks on the terminal whether to remove `what`.
-fn confirm(what: &str) -> Result<(), Failure> {
+/// Asks on the terminal whether to `verb` `what`. `participle` is that of the verb, for a refusal.
+pub(super) fn confirm(verb: &str, what: &str, participle: &str) -> Result<(), Failure> {
     if !io::stdin().is_terminal() {
-        return Err(Failure::Usage(format!("this would remove {what}: add --yes, or run it on a terminal")));
+        let verb = verb.to_lowercase();
+        return Err(Failure::Usage(format!("this would {verb} {what}: add --yes, or run it on a terminal")));
     }
-    write!(io::stderr(), "Remove {what}? [y/N] ")?;
+    write!(io::stderr(), "{verb} {what}? [y/N] ")?;
     let mut answer = String::new();
     let is_read = io::stdin().read_line(&mut answer).is_ok();
     match answer.trim().to_ascii_lowercase().as_str() {
         "y" | "yes" if is_read => Ok(()),
-        _ => Err(Failure::Other("nothing was removed".to_owned())),
+        _ => Err(Failure::Other(format!("nothing was {participle}"))),
     }
 }

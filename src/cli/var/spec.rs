@@ -19,8 +19,8 @@ pub(crate) struct Spec {
 }
 
 /// The known keys of a variable, in lower case and without underscores. The server sets the last four.
-const KEYS: [&str; 8] =
-    ["namespace", "path", "items", "modifyindex", "createindex", "createtime", "modifytime", "lock"];
+const KEYS: [&str; 9] =
+    ["namespace", "path", "items", "modifyindex", "createindex", "createtime", "modifytime", "lock", "writtenby"];
 
 /// Error text for input without content, which is usually the output of a command that failed.
 pub(super) const EMPTY: &str = "the input is empty, so nothing was written";

@@ -43,6 +43,11 @@ impl Tree {
         self.prefix.is_empty() || self.prefix.ends_with('/')
     }
 
+    /// Returns the path of the variable at the top, if the tree has one, and the prefix of all paths below it.
+    pub(super) fn parts(&self) -> (Option<&str>, String) {
+        if self.is_folder() { (None, self.prefix.clone()) } else { (Some(&self.prefix), format!("{}/", self.prefix)) }
+    }
+
     fn contains(&self, path: &str) -> bool {
         path.strip_prefix(&self.prefix)
             .is_some_and(|rest| rest.is_empty() || !self.is_exact && (self.is_folder() || rest.starts_with('/')))

@@ -1,5 +1,6 @@
 //! The output of a command that changes many variables: a line for each one worth naming, then a summary.
 
+use std::fmt::Display;
 use std::io::{self, Write};
 
 use serde_json::json;
@@ -52,7 +53,7 @@ impl<'a> Report<'a> {
     }
 
     /// Prints the summary, or with `--json` the counts. A reader that has closed the output is no error.
-    pub(in crate::cli::var) fn end(self, summary: &str, counts: &[(&str, u64)]) -> Result<(), Failure> {
+    pub(in crate::cli::var) fn end(self, summary: &str, counts: &[(&str, impl Display)]) -> Result<(), Failure> {
         drop(self.progress);
         let text = if self.json {
             let counts: Vec<String> = counts.iter().map(|(name, count)| format!("  \"{name}\": {count}")).collect();

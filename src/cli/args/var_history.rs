@@ -1,0 +1,59 @@
+//! The flags of `holdfast var history` and `undo`.
+
+use clap::Args;
+
+use crate::cli::args::EditArgs;
+
+/// Arguments of `holdfast var history`.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+#[command(after_help = "\
+The servers keep a variable's last versions, by default 10 for 30 days, also
+after its removal. Only a token with the capability \"history\" sees which
+items have changed.
+
+Examples:
+  holdfast var history app/db
+  holdfast var get --version 388 app/db
+  holdfast var undo app/db
+  holdfast var history --deleted app/
+  holdfast var history --erase app/db")]
+#[non_exhaustive]
+pub struct HistoryArgs {
+    /// Namespace of the variable; "*" for all namespaces with --deleted or --recursive
+    #[arg(long, value_name = "NAME", default_value = "default")]
+    pub namespace: String,
+    /// List the removed variables that can be brought back; PATH is an optional prefix
+    #[arg(long, conflicts_with = "erase")]
+    pub deleted: bool,
+    /// Erase the earlier versions for good; they remain in the servers' log and in earlier snapshots
+    #[arg(long)]
+    pub erase: bool,
+    /// Erase those of all variables below the path too, after confirmation; "/" is the whole namespace
+    #[arg(long, requires = "erase", conflicts_with = "deleted")]
+    pub recursive: bool,
+    /// Do not ask for confirmation
+    #[arg(long, requires = "erase", conflicts_with = "deleted")]
+    pub yes: bool,
+    /// Path of the variable
+    #[arg(value_name = "PATH", required_unless_present = "deleted")]
+    pub path: Option<String>,
+}
+
+/// Arguments of `holdfast var undo`.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+#[command(after_help = "\
+The earlier version is written as a new one, so a second undo reverts the
+first. To go further back, choose a version from \"holdfast var history\".
+
+Examples:
+  holdfast var undo app/db
+  holdfast var undo --version 388 app/db")]
+#[non_exhaustive]
+pub struct UndoArgs {
+    /// Go back to this version [default: the one before the last write or removal]
+    #[arg(long, value_name = "N")]
+    pub version: Option<u64>,
+    /// The variable, and the conditions of the write.
+    #[command(flatten)]
+    pub target: EditArgs,
+}

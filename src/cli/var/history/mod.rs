@@ -1,0 +1,200 @@
+//! The history of variables: `holdfast var history`, [`undo`], and the [`remarks`] on it that other commands make.
+
+mod erase;
+pub(super) mod remarks;
+pub(super) mod undo;
+mod words;
+
+use std::io::Write;
+
+use serde_json::{Value, json};
+
+use crate::cli::args::HistoryArgs;
+use crate::cli::var::changes::command;
+use crate::cli::var::tree::ALL_NAMESPACES;
+use crate::cli::var::{PAGE_ITEMS, path, query, time};
+use crate::cli::{Context, Exit, Failure, diagnosis, namespace, output};
+use crate::client::{Client, Error};
+use crate::console::log_line;
+use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::var::{Variable, VariablesReadResponse};
+use crate::wire::body::var_history::{
+    DeletedListResponse, DeletedVariable, HistoryRequest, HistoryResponse, VariableHistory, VariableVersion,
+    VersionRequest,
+};
+use crate::wire::class::ErrorKind;
+
+use self::words::{ago, who};
+
+/// Runs `var history`.
+pub(super) fn run(context: &Context, out: &mut dyn Write, args: &HistoryArgs) -> Result<Exit, Failure> {
+    let (namespace, typed) = (&args.namespace, args.path.as_deref().unwrap_or_default());
+    if args.deleted {
+        list_deleted(context, out, namespace, typed)
+    } else if args.recursive {
+        erase::tree(context, out, namespace, typed, args.yes)
+    } else if args.erase {
+        erase::one(context, out, namespace, &one_path(context, namespace, typed)?)
+    } else {
+        show(context, out, namespace, &one_path(context, namespace, typed)?)
+    }
+}
+
+/// Returns the path of the one variable that a command concerns.
+fn one_path(context: &Context, namespace: &str, typed: &str) -> Result<String, Failure> {
+    if namespace == ALL_NAMESPACES {
+        return Err(Failure::Usage("a variable is in one namespace: name it with --namespace".to_owned()));
+    }
+    if typed.trim().is_empty() {
+        return Err(Failure::Usage("the path is empty".to_owned()));
+    }
+    Ok(path::resolve(context, namespace, typed))
+}
+
+/// Reads a variable's history. A brief one has no names of items, so the server decrypts nothing for it.
+fn fetch(
+    context: &Context,
+    client: &Client,
+    (namespace, path): (&str, &str),
+    brief: bool,
+) -> Result<VariableHistory, Error> {
+    let request = HistoryRequest { path: path.to_owned(), brief, query: query(context, namespace) };
+    Ok(client.call::<_, HistoryResponse>("Holdfast.VariableHistory", &request)?.history)
+}
+
+/// Converts the error of one of the history's methods, which an older server does not have.
+fn explained(error: Error) -> Failure {
+    if error.kind() != ErrorKind::UnknownMethod {
+        return error.into();
+    }
+    Failure::Other(
+        "this cluster keeps no history of variables: that begins once all servers are newer than holdfast 0.1.2"
+            .to_owned(),
+    )
+}
+
+/// Reads one version with its items.
+///
+/// # Errors
+/// Also fails if the version is not kept, or is a removal.
+pub(super) fn read_version(
+    context: &Context,
+    client: &Client,
+    (namespace, path): (&str, &str),
+    version: u64,
+) -> Result<Variable, Failure> {
+    let request = VersionRequest { path: path.to_owned(), version, query: query(context, namespace) };
+    let reply: VariablesReadResponse = client.call("Holdfast.VariableVersion", &request).map_err(explained)?;
+    let Some(var) = reply.data else {
+        return Err(no_version(&fetch(context, client, (namespace, path), true)?, version));
+    };
+    Ok(var)
+}
+
+/// Returns the error for a version that has no items to read.
+fn no_version(history: &VariableHistory, version: u64) -> Failure {
+    let is_removal = history.versions.iter().any(|one| one.version == version && words::is_removal(one));
+    let (path, see) = (&history.path, command("history", &history.namespace, &history.path));
+    Failure::Other(if is_removal {
+        format!("version {version} of {path:?} is its removal, and has no items; see {see}")
+    } else if history.off.is_empty() {
+        format!("no version {version} of {path:?} is kept; see {see}")
+    } else {
+        format!("no version {version} of {path:?} is kept; {}", output::clean(&history.off))
+    })
+}
+
+/// Returns the error for a path of which the servers know no version.
+fn no_history(context: &Context, history: &VariableHistory) -> Failure {
+    let VariableHistory { namespace, path, off, .. } = history;
+    namespace::warn_if_unknown(context, namespace);
+    let keys = || crate::cli::other_store::Other::Keys.with_name(context, path, "get");
+    Failure::Other(if history.modify_index > 0 {
+        format!("{path:?} has no items, and no earlier version is kept")
+    } else if keys().is_some() {
+        format!("there is no variable {path:?}; one of Consul's keys has that name, but keys have no history")
+    } else if off.is_empty() {
+        let see = command("history --deleted", namespace, "");
+        format!("there is no variable {path:?}, and no version of one is kept; see {see}")
+    } else {
+        format!("there is no variable {path:?}, and no version of one is kept; {}", output::clean(off))
+    })
+}
+
+fn show(context: &Context, out: &mut dyn Write, namespace: &str, path: &str) -> Result<Exit, Failure> {
+    let history = fetch(context, &context.client(), (namespace, path), false).map_err(explained)?;
+    if history.versions.is_empty() {
+        return Err(no_history(context, &history));
+    }
+    if context.json {
+        output::json(out, &to_json(&history))?;
+        return Ok(Exit::Done);
+    }
+    output::list(out, &history.versions, ["Version", "When", "Who", "Change"], |one| {
+        [one.version.to_string(), ago(one.time), who(&one.author), words::change(one)]
+    })?;
+    out.flush()?;
+    if !history.off.is_empty() {
+        log_line(&format!("warning: {}", output::clean(&history.off)));
+    }
+    if !history.may_read {
+        log_line("the changed items are not named, because the token lacks the capability \"history\" on this path");
+    } else if context.shows_progress && history.versions.len() > 1 {
+        log_line(&format!("to revert the last change, run {}", command("undo", namespace, path)));
+    }
+    Ok(Exit::Done)
+}
+
+fn to_json(history: &VariableHistory) -> Value {
+    let version = |one: &Version| {
+        let names = |names: &[String]| if one.compared { Value::from(names) } else { Value::Null };
+        json!({
+            "version": one.version, "time": time(one.time), "who": known(&one.author), "change": one.change,
+            "current": one.current, "added_items": names(&one.added), "changed_items": names(&one.changed),
+            "removed_items": names(&one.removed), "more_items": one.more_names,
+        })
+    };
+    json!({
+        "namespace": history.namespace, "path": history.path, "modify_index": history.modify_index,
+        "off": known(&history.off), "versions": history.versions.iter().map(version).collect::<Vec<_>>(),
+    })
+}
+
+fn known(text: &str) -> Option<&str> {
+    Some(text).filter(|text| !text.is_empty())
+}
+
+fn list_deleted(context: &Context, out: &mut dyn Write, namespace: &str, prefix: &str) -> Result<Exit, Failure> {
+    let (client, mut all) = (context.client(), Vec::new());
+    let prefix = prefix.trim().trim_start_matches('/').to_owned();
+    let query = QueryOptions { prefix, per_page: PAGE_ITEMS, ..query(context, namespace) };
+    let mut request = GenericRequest { query };
+    loop {
+        let page: DeletedListResponse = client.call("Holdfast.VariablesDeleted", &request).map_err(explained)?;
+        all.extend(page.deleted);
+        if page.meta.next_token.is_empty() {
+            break;
+        }
+        if page.meta.next_token == request.query.next_token {
+            return Err(Failure::Other("the server keeps returning the same page".to_owned()));
+        }
+        request.query.next_token = page.meta.next_token;
+    }
+    if all.is_empty() {
+        diagnosis::warn_if_anonymous(context);
+        namespace::warn_if_unknown(context, namespace);
+        if context.shows_progress && !context.json {
+            log_line("only paths on which the token has the capability \"history\" are listed");
+        }
+    }
+    let to_json = |one: &DeletedVariable| {
+        json!({
+            "namespace": one.namespace, "path": one.path, "version": one.version, "time": time(one.time),
+            "who": known(&one.author),
+        })
+    };
+    context.print_list(out, &all, to_json, ["Namespace", "Path", "Version", "When", "Who"], |one| {
+        let (namespace, path) = (output::clean(&one.namespace), output::clean(&one.path));
+        [namespace, path, one.version.to_string(), ago(one.time), who(&one.author)]
+    })
+}

@@ -131,6 +131,8 @@ pub struct Subject {
     pub node_id: Option<String>,
     /// Name of the machine, if the token is that of a machine's profile.
     pub(crate) machine: String,
+    /// The caller's name, as the history of variables shows it.
+    pub(crate) who: String,
     /// The namespace, where the method has one.
     pub namespace: String,
     /// The operation on a variable (`Op`), on Consul's keys (`Verb`) or on a node's drain or eligibility; empty for other methods.
@@ -257,6 +259,7 @@ impl Extract {
     pub(crate) fn into_subject(self, method: &str, state: &State, ctx: &Ctx, caller: &Caller) -> Subject {
         let Extract { mut subject, token, .. } = self;
         (subject.accessor, subject.node_id) = who(method, &token, state, ctx, caller);
+        subject.who = super::auth::name::name_of_accessor(&subject.accessor, state);
         subject.machine = state.machine_of_token(&subject.accessor).unwrap_or_default().to_owned();
         if method.starts_with("Holdfast.KV") || method == "Holdfast.Catalog" {
             subject.namespace.clone_from(&ctx.server.consul_namespace);

@@ -20,6 +20,11 @@ pub(crate) fn state_bytes(state: &State) -> usize {
     usize::try_from(state.bytes_about() + overhead).unwrap_or(usize::MAX)
 }
 
+/// Returns the part of [`state_bytes`] whose growth can be refused: all but the history of variables.
+pub(crate) fn data_bytes(state: &State) -> usize {
+    state_bytes(state).saturating_sub(usize::try_from(state.history_bytes()).unwrap_or(usize::MAX))
+}
+
 /// Returns the part of [`state_bytes`] that agents can write without a token: nodes, instances and checks.
 pub(crate) fn agent_bytes(state: &State) -> usize {
     let instance_bytes = |usage: ServiceUsage| usage.instances * ROW_OVERHEAD_BYTES as usize + usage.tag_bytes;

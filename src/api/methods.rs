@@ -319,6 +319,14 @@ methods! {
     "Holdfast.ServiceSummaries" Heavy => service::read::summaries,
         "namespace:read-job" (nomad "no such call"), NAMESPACED;
     "Holdfast.Top" Light regional => operator::top::clients, "operator:read" (nomad "no such call"), COMMON;
+    "Holdfast.VariableHistory" Heavy small(cost::never) => var::history::list,
+        "variables:read" (nomad "no such call"), NAMESPACED;
+    "Holdfast.VariableHistoryErase" Light => var::history::erase,
+        "variables:history, and destroy" (nomad "no such call"), NAMESPACED;
+    "Holdfast.VariableVersion" Light => var::history::read,
+        "variables:history" (nomad "no such call"), NAMESPACED.records(Always);
+    "Holdfast.VariablesDeleted" Heavy small(cost::never) => var::history::list_deleted,
+        "filtered" (nomad "no such call"), NAMESPACED;
     "Holdfast.VariablesTxn" Heavy batched => var::write::txn, "variables:write" (nomad "no such call"),
         Audit::with(&[VarOps]).in_namespace();
     "HostVolume.List" Light => stubs::list, "filtered" (nomad "namespace:host-volume-read"), COMMON;

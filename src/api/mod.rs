@@ -343,6 +343,8 @@ pub struct Ctx {
     pub supports_guards: bool,
     /// Whether every member knows Consul's tokens, and with them the block `keys` of policies.
     pub supports_consul_acls: bool,
+    /// Whether every member knows the history of variables.
+    pub supports_history: bool,
     /// The previous signing key.
     pub older_signer: Option<Arc<auth::identity::Signer>>,
     /// Encrypts and decrypts the items of variables, once there is a key.
@@ -411,6 +413,7 @@ impl Ctx {
             supports_batches: false,
             supports_guards: false,
             supports_consul_acls: false,
+            supports_history: false,
             older_signer: None,
             sealer: None,
             acl_bootstrap_reset: None,

@@ -349,6 +349,8 @@ pub struct VarFinish {
     pub generates_lock_id: bool,
     /// The fence that was demanded; 0 for none.
     pub fence: u64,
+    /// The caller's name, for the variable's history.
+    pub author: Arc<str>,
     /// Maximum time for which a lock-acquire queues; zero means that it is refused if the lock is held.
     pub wait: Duration,
 }

@@ -16,6 +16,8 @@ const RESERVED_UNITS: usize = EVENTS.0 + LOOKUPS.0 + DNS.0 + PROPOSALS.0 + PROCE
 pub(crate) const DATA: Cap = Cap(48);
 /// The stored results of sessions, which are part of [`DATA`]. Beyond this cap, each session has an equal share of it.
 pub(crate) const RESULTS: Cap = Cap(8);
+/// The history of variables, which uses a part of [`DATA`] while the data does not need it.
+pub(crate) const HISTORY: Cap = Cap(3);
 pub(crate) const CONNECTIONS: Cap = Cap(32);
 /// The buffer of past events.
 pub(crate) const EVENTS: Cap = Cap(4);

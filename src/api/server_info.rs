@@ -57,6 +57,8 @@ pub struct ServerInfo {
     pub is_enrolled: bool,
     /// Maximum size of a variable's item names and values, combined, in bytes.
     pub variables_max_bytes: usize,
+    /// Whether the settings turn the history of variables on.
+    pub keeps_history: bool,
     /// The shortest TTL of a lock.
     pub locks_min_ttl: Duration,
     /// The longest lifetime of a new token that expires.

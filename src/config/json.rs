@@ -68,6 +68,8 @@ impl Config {
         json["ConsulUI"] = self.like_consul.has_ui.into();
         json["ConsulStartEmpty"] = self.like_consul.may_start_empty.into();
         json["InitialTokenFile"] = json!(path_text(&self.initial_token_file));
+        json["VariablesHistoryVersions"] = self.history_versions.into();
+        json["VariablesHistoryTime"] = format_duration(self.history_time).into();
         json["AuditEnforce"] = self.enforces_audit.into();
         json["ConsulLocalNetworks"] = self.local_networks.iter().map(ToString::to_string).collect();
         json["DNSAddresses"] = self.dns_addresses().iter().map(ToString::to_string).collect();

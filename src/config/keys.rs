@@ -211,6 +211,13 @@ pub const KEYS: &[Key] = &[
         "How long a connection to another server is kept without a call",
     ),
     key("variables.max_size", Kind::Size(KIB, VARIABLE_BYTES_MAX as u64), "\"64KiB\"", "The size of one variable"),
+    key("variables.history_versions", Kind::Count(0, 100), "10", "How many versions of a variable are kept"),
+    key(
+        "variables.history_time",
+        Kind::Span(Duration::ZERO, secs(8760 * 3600)),
+        "\"720h\"",
+        "How long a version is kept after it was replaced",
+    ),
     key("locks.min_ttl", Kind::Span(secs(2), DAY), "\"10s\"", "The shortest TTL of a lock"),
     key(
         "consul.namespace",

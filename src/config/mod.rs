@@ -159,6 +159,10 @@ pub struct Config {
     pub pool_idle_timeout: Duration,
     /// `variables.max_size`, bytes.
     pub variables_max_size_bytes: usize,
+    /// `variables.history_versions`; 0 turns the history off.
+    pub history_versions: u64,
+    /// `variables.history_time`; zero turns the history off.
+    pub history_time: Duration,
     /// `locks.min_ttl`
     pub locks_min_ttl: Duration,
     /// `consul.namespace`
@@ -485,6 +489,8 @@ fn assemble(file: &str, values: &Values, overrides: &Overrides, host_name: &str)
         drain_timeout: values.span("rpc.drain_timeout"),
         pool_idle_timeout: values.span("rpc.pool_idle_timeout"),
         variables_max_size_bytes: values.size("variables.max_size"),
+        history_versions: values.number("variables.history_versions"),
+        history_time: values.span("variables.history_time"),
         locks_min_ttl: values.span("locks.min_ttl"),
         consul_namespace: values.text("consul.namespace").unwrap_or_default(),
         consul_max_value_bytes: values.size("consul.max_value_size"),

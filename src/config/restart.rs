@@ -26,6 +26,7 @@ impl Config {
             "rpc.handler_threads" handler_threads, "rpc.max_message" max_message_bytes,
             "rpc.drain_timeout" drain_timeout, "rpc.pool_idle_timeout" pool_idle_timeout,
             "variables.max_size" variables_max_size_bytes, "locks.min_ttl" locks_min_ttl,
+            "variables.history_versions" history_versions, "variables.history_time" history_time,
             "events.buffer" events_buffer_bytes,
             "limits.variables_per_namespace" variables_per_namespace,
             "limits.variable_bytes_per_namespace" variable_bytes_per_namespace,

@@ -17,8 +17,9 @@ impl World {
         let state = cx.truth.replay_to(cx.truth.last());
         let keys = state.signing_keys();
         let position = |key_id: &str| keys.iter().position(|key| key.key_id == key_id);
-        let used: BTreeSet<&str> =
-            state.vars_from("", "").filter_map(|var| Some(&*var.sealed.as_ref()?.key_id)).collect();
+        let versions = state.histories_from("", "").flat_map(|row| &row.versions).filter_map(|one| one.stored_items());
+        let items = state.vars_from("", "").filter_map(|var| var.sealed.as_ref()).chain(versions);
+        let used: BTreeSet<&str> = items.map(|items| &*items.key_id).collect();
         let removed = |index| match cx.truth.entry(index)?.command {
             Command::RootKeyDelete { key_id } => Some(key_id),
             _ => None,

@@ -463,6 +463,9 @@ impl Options {
             min_free_bytes: self.floor_bytes(),
             memory_bytes: self.memory_bytes(host).unwrap_or(base.memory_bytes),
             variables_max_bytes: if has_large_values { 1024 * 1024 } else { base.variables_max_bytes },
+            // The servers must keep the same history although their settings differ.
+            history_versions: [10, 3, 10, 2, 0, 10, 4][(self.seed % 7 + host as u64) as usize % 7],
+            history_time: if self.seed.wrapping_add(host as u64) % 3 == 0 { SHORT_HISTORY } else { base.history_time },
             hold_timeout: HOLD_TIMEOUT,
             heartbeat_min_ttl: MIN_TTL,
             heartbeat_grace: GRACE,
@@ -490,6 +493,8 @@ const RELAY: Relay = Relay {
     node: None,
 };
 
+/// A time for which versions are kept that ends within a simulation.
+const SHORT_HISTORY: Duration = Duration::from_secs(8);
 /// The region of all simulated servers.
 pub const REGION: &str = "global";
 /// Time without contact with the leader after which an election starts.

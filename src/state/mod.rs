@@ -68,6 +68,7 @@ use self::session::results::StoredResult;
 use self::session::{SequenceStatus, Sessions};
 use self::table::EntryPosition;
 use self::var::VarOutcome;
+use self::var::history::History;
 use self::var::table::Vars;
 use self::watch::{Touched, WatchKey};
 
@@ -83,6 +84,7 @@ pub struct State {
     signing_keys: SigningKeys,
     retired_keys: RetiredKeys,
     vars: Vars,
+    history: History,
     acl: AclTables,
     namespaces: Namespaces,
     node_pools: NodePools,
@@ -291,6 +293,10 @@ impl State {
 
             Command::VarApply(body) => self.vars.write_all(at, &body.ops),
             Command::VarReseal { items } => self.vars.reencrypt(items),
+            Command::Versioned(versioned) => self.apply_versioned(at, versioned),
+            Command::HistoryExpire { bytes_max, expired } => self.history.expire(at, *bytes_max, *expired),
+            Command::HistoryErase { namespace, path, is_prefix } => self.history.erase(at, namespace, path, *is_prefix),
+            Command::HistoryReseal { items } => self.history.reencrypt(items),
             Command::LockRenew(name) => self.vars.renew(at, name),
             Command::LocksExpire { locks } => self.vars.expire(at, locks),
             Command::LocksGrace { grace } => self.vars.grace(at, *grace),
@@ -460,7 +466,7 @@ impl State {
         const ROW_BYTES: u64 = 128;
         let variables: u64 = self.used().map(|(_, used)| used.bytes).sum::<u64>() + self.kv_usage().bytes;
         let copies = self.secret_copies.len() as u64 * 2 * ROW_BYTES;
-        let unlisted = self.session_answer_bytes() as u64 + self.restore.staged_bytes() + copies;
+        let unlisted = self.session_answer_bytes() as u64 + self.restore.staged_bytes() + copies + self.history_bytes();
         let tags: u64 = self.service_namespaces().map(|(_, usage)| usage.tag_bytes as u64).sum();
         variables + tags + unlisted + self.row_count() as u64 * ROW_BYTES + (self.weight() + self.check_bytes()) as u64
     }

@@ -129,6 +129,8 @@ impl State {
         }
         for name in &names {
             self.namespaces.table.remove(at.index, name);
+            // A later namespace of this name may have other users.
+            self.history.erase(at, name, "", true);
         }
         if names.is_empty() { Applied::default() } else { Applied::touching(WatchKey::namespaces()) }
     }

@@ -103,6 +103,7 @@ pub(super) mod tag {
     pub(in crate::state) const ENROLMENT_DETAILS: u64 = 29;
     pub(in crate::state) const KV_BATCHES: u64 = 30;
     pub(in crate::state) const CONSUL_ACL: u64 = 31;
+    pub(in crate::state) const VAR_HISTORY: u64 = 32;
 
     // These two appear only in digests: see `Section::has_fixed_fields`.
     pub(in crate::state) const NODES: u64 = 254;

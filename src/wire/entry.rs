@@ -21,6 +21,7 @@ pub mod consul_acl;
 pub mod enrolment;
 mod extras;
 pub mod guarded;
+pub mod history;
 pub mod key;
 pub mod kv;
 pub mod liveness;
@@ -583,15 +584,48 @@ commands! {
         /// Whether the stored objects must exist already, or must not; `None` if either will do.
         must_exist: Option<bool>,
     },
+    /// Like the [`Command::VarApply`] that it carries, and records the writes in the history of their variables.
+    97 "VarApplyStateRequestType" Versioned(body: history::Versioned),
+    /// Removes a batch of the oldest versions of variables. Proposed by the leader.
+    98 "VarApplyStateRequestType" HistoryExpire {
+        /// Versions go until the history takes no more memory than this, in bytes.
+        bytes_max: u64,
+        /// Versions also go if they were replaced at this date or before, in nanoseconds since the Unix epoch.
+        expired: i64,
+    },
+    /// Removes all versions of variables (Holdfast.VariableHistoryErase).
+    99 "VarApplyStateRequestType" HistoryErase {
+        /// The variables' namespace, or `*` for all.
+        namespace: String,
+        /// The path of a variable, or a prefix of paths.
+        path: String,
+        /// Whether `path` is a prefix.
+        is_prefix: bool,
+    },
+    /// Replaces the items of earlier versions with the same items encrypted under another key.
+    100 "VarApplyStateRequestType" HistoryReseal {
+        /// The re-encrypted items, each with its version's number as its ModifyIndex.
+        items: Vec<ReencryptedVar>,
+    },
 }
 
 impl Command {
-    /// Returns the command that a [`Command::WithSecrets`] or a [`Command::Guarded`] carries, or else this one.
+    /// Returns the command that this one wraps, or else this one.
     pub(crate) fn inner(&self) -> &Command {
         match self {
             Command::WithSecrets(with) => with.command.inner(),
             Command::Guarded(guarded) => &guarded.command,
+            Command::Versioned(versioned) => &versioned.command,
             _ => self,
+        }
+    }
+
+    /// Returns the write that a [`Command::Versioned`] carries, or else this command.
+    #[cfg(feature = "core")]
+    pub(crate) fn unversioned_mut(&mut self) -> &mut Command {
+        match self {
+            Command::Versioned(versioned) => &mut versioned.command,
+            command => command,
         }
     }
 

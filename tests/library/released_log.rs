@@ -37,6 +37,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-94", 94),
     ("8e1abdd", 95),
     ("command-96", 96),
+    ("command-100", 100),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

@@ -76,6 +76,9 @@ fn faults(policy: &AclPolicy, ctx: &Ctx) -> Vec<String> {
         Ok(rules) if rules.has_keys_block() && !ctx.supports_consul_acls => {
             faults.push("a keys block needs this version on all servers".to_owned());
         }
+        Ok(rules) if rules.grants_history() && !ctx.supports_history => {
+            faults.push("the capability history needs this version on all servers".to_owned());
+        }
         Ok(_) => {}
         Err(why) => {
             let why = consul::equivalent(&policy.rules, &ctx.server.consul_namespace)

@@ -55,6 +55,9 @@ impl WrittenObjects {
             }
             Command::LockRenew(lock) => named([&lock.path]).within(&lock.namespace),
             Command::LockBreak { namespace, path } => named([path]).within(namespace),
+            Command::HistoryErase { namespace, path, is_prefix } => {
+                named([path]).within(namespace).by(if *is_prefix { "prefix" } else { "" })
+            }
             Command::AclUpsertTokens { tokens } => {
                 named(tokens.iter().map(|token| {
                     id_or_name(state.token(&token.accessor_id).is_some(), &token.accessor_id, &token.name)

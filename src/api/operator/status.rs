@@ -24,7 +24,7 @@ use crate::wire::patch::text_at;
 use super::raft::{full_name, members as members_of};
 use crate::api::answer::{HandlerResult, arguments, body, query_meta};
 use crate::api::auth::access::access;
-use crate::api::memory::{smallest_limit, state_bytes};
+use crate::api::memory::{data_bytes, smallest_limit};
 use crate::api::outcome::{Outcome, Park, Reply};
 use crate::api::portions;
 use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
@@ -139,7 +139,7 @@ pub(in crate::api) fn raft_stats(request: &Request<'_>, state: &State, ctx: &Ctx
 /// Returns the size of the data, and its room at the member that has least memory.
 pub(crate) fn data_fill(state: &State, ctx: &Ctx) -> DataFill {
     let (limit, server) = smallest_limit(ctx);
-    let [bytes, room_bytes, limit_bytes] = [state_bytes(state), portions::DATA.of(limit), limit].map(|it| it as u64);
+    let [bytes, room_bytes, limit_bytes] = [data_bytes(state), portions::DATA.of(limit), limit].map(|it| it as u64);
     DataFill { bytes, room_bytes, limit_bytes, server: server.to_owned() }
 }
 

@@ -31,7 +31,7 @@ use crate::api::outcome::{Finish, Outcome, Redacted};
 use crate::api::{Ctx, Request};
 
 /// Error texts for missing arguments.
-const MISSING_PATH: &str = "missing path";
+pub(super) const MISSING_PATH: &str = "missing path";
 const MISSING_LOCK_ID: &str = "missing lock ID";
 
 /// Variables.RenewLock.

@@ -2,6 +2,7 @@
 
 pub(super) mod check;
 pub(crate) mod encryption;
+pub(super) mod history;
 pub(super) mod lock;
 pub(super) mod read;
 pub(crate) mod write;

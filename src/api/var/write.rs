@@ -109,6 +109,7 @@ fn prepare(
         lock_id: var.lock.as_ref().map_or_else(String::new, |lock| lock.id.clone()),
         generates_lock_id,
         fence: requested.fence,
+        author: access.name().into(),
         wait: if kind == VarOpKind::LockAcquire { wait } else { Duration::ZERO },
     };
     // A delete never carries a lock: whoever holds it gives it back first.

@@ -100,6 +100,8 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         drain_timeout: secs(10),
         pool_idle_timeout: secs(120),
         variables_max_size_bytes: 64 << 10,
+        history_versions: 10,
+        history_time: secs(720 * 3600),
         locks_min_ttl: secs(10),
         consul_namespace: "default".to_owned(),
         consul_max_value_bytes: 512 * 1024,
@@ -199,6 +201,8 @@ fn every_key_of_this_build_reaches_its_setting() {
         pool_idle_timeout = "30s"
         [variables]
         max_size = "512KiB"
+        history_versions = 3
+        history_time = "1h"
         [locks]
         min_ttl = "2s"
         [dns]
@@ -292,6 +296,8 @@ fn every_key_of_this_build_reaches_its_setting() {
         drain_timeout: Duration::from_millis(1500),
         pool_idle_timeout: secs(30),
         variables_max_size_bytes: 512 << 10,
+        history_versions: 3,
+        history_time: secs(3600),
         locks_min_ttl: secs(2),
         consul_namespace: "db".to_owned(),
         consul_max_value_bytes: 513 * 1024,

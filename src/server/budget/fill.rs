@@ -3,7 +3,7 @@
 //! The first thing to fail is the restore of a fresh snapshot, well before writes are refused (`state.rs`). The notice
 //! therefore follows the memory that such a restore needs.
 
-use crate::api::memory::{is_smallest_down, smallest_limit, state_bytes};
+use crate::api::memory::{data_bytes, is_smallest_down, smallest_limit};
 use crate::api::{Ctx, portions};
 use crate::base::health::{Condition, Severity};
 use crate::server::tasks::restore::room::{OWN_COPIES, limit_for, own_restore_bytes, usable_bytes};
@@ -38,7 +38,7 @@ impl FillNotice {
 fn notice(state: &State, ctx: &Ctx) -> Condition {
     let (limit, server) = smallest_limit(ctx);
     let percent_of_room = |bytes: u64| bytes * 100 / portions::DATA.of(limit).max(1) as u64;
-    let [percent, refused_percent] = [state_bytes(state) as u64, usable_bytes(limit) / OWN_COPIES].map(percent_of_room);
+    let [percent, refused_percent] = [data_bytes(state) as u64, usable_bytes(limit) / OWN_COPIES].map(percent_of_room);
     let (effect, or_delete) = if percent >= refused_percent * ENDS_PERCENT / 100 {
         let effect = format!("from {refused_percent} % a restore may be refused, and at 100 % the data cannot grow");
         (effect, ", or delete variables, keys or nodes")
@@ -114,7 +114,7 @@ mod tests {
         let (mut rig, mut notice) = (filled(10, 60_000), FillNotice::default());
         let mut check = |rig: &Rig, percent: u64| {
             let state = rig.current_state.load_full();
-            let memory_bytes = portions::DATA.limit_for(state_bytes(&state) as u64 * 100 / percent);
+            let memory_bytes = portions::DATA.limit_for(data_bytes(&state) as u64 * 100 / percent);
             let (name, status) = ("small".to_owned(), ServerStatus::Failed);
             let other = ServerEntry { name, status, is_member: true, memory_bytes, ..ServerEntry::default() };
             notice.check(&state, &Ctx { servers: Arc::from([other]), ..World::new().ctx })

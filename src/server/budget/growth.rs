@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::api::Ctx;
 use crate::api::auth::stored::for_log;
-use crate::api::memory::state_bytes;
+use crate::api::memory::data_bytes;
 use crate::api::reserve::{Claim, Writer};
 use crate::forward::patch::text_at;
 use crate::state::State;
@@ -135,7 +135,7 @@ impl Write<'_> {
         let mut claims: Vec<Claim> = rows.into_iter().map(claim).collect();
         // The writes of a batch have different callers, so none pays for another.
         let is_atomic = !matches!(self.command, Command::KvBatch { .. });
-        let is_offset = operations > 1 && is_atomic && !is_wary && state_bytes(&after) <= state_bytes(state);
+        let is_offset = operations > 1 && is_atomic && !is_wary && data_bytes(&after) <= data_bytes(state);
         claims.retain(|claim| !is_offset && claim.growth() > 0);
         Growth { writer, claims }
     }

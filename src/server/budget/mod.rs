@@ -9,6 +9,7 @@
 mod fill;
 pub(super) mod grant;
 pub(super) mod growth;
+pub(super) mod history;
 pub(super) mod pool;
 pub(super) mod replies;
 pub(super) mod state;

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use crate::api::memory::{agent_bytes, is_smallest_down, smallest_limit, state_bytes};
+use crate::api::memory::{agent_bytes, data_bytes, is_smallest_down, smallest_limit};
 use crate::api::reserve::{Claim, InstanceReserve, Lack, Part, Writer};
 use crate::api::{Ctx, portions};
 use crate::base::health::Condition;
@@ -37,6 +37,8 @@ const SETTLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The memory that the state takes.
 #[derive(Default)]
 pub(in crate::server) struct StateMemory {
+    /// The size of the data when it was last measured.
+    pub(in crate::server) data_bytes: usize,
     /// The reason why the data may not grow.
     all: Option<String>,
     /// With ACLs, the same for the data that needs no token. It may take two thirds of what the rest leaves, so that
@@ -92,7 +94,8 @@ impl StateMemory {
                  {server}{note}, and must shrink to {resumes_at:.1} MiB"
             )
         };
-        let (bytes, most) = (state_bytes(state), portions::DATA.of(limit));
+        let (bytes, most) = (data_bytes(state), portions::DATA.of(limit));
+        self.data_bytes = bytes;
         measure(&mut self.all, bytes, most, |to| cause("the data", bytes, "3/8", to));
         let own = if ctx.server.acl_enabled { agent_bytes(state) } else { 0 };
         let share = most.saturating_sub(bytes.saturating_sub(own)) / 3 * 2;
@@ -207,7 +210,7 @@ impl StateMemory {
         let cause = self.all.as_ref().or(self.of_agents.as_ref().filter(|_| is_of_agent));
         let Some(cause) = cause.filter(|_| write.may_grow(state)) else { return Ok(()) };
         let parts = [&self.locks, &self.nodes, &self.administration].into_iter().flatten();
-        let is_wary = state_bytes(state) > self.tolerated_bytes + parts.map(|part| part.used_bytes).sum::<usize>();
+        let is_wary = data_bytes(state) > self.tolerated_bytes + parts.map(|part| part.used_bytes).sum::<usize>();
         if is_wary && write.has_large_result() {
             return Err(refusal(cause));
         }

@@ -131,6 +131,7 @@ impl<'a> AuditRecord<'a> {
             text(&mut line, "relay_name", &relay.name);
         }
         text(&mut line, "accessor", &subject.accessor);
+        text(&mut line, "who", &subject.who);
         text(&mut line, "machine", &subject.machine);
         text(&mut line, "node_id", subject.node_id.as_deref().unwrap_or_default());
         text(&mut line, "namespace", &subject.namespace);

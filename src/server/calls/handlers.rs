@@ -46,6 +46,7 @@ pub(in crate::server) fn initial_ctx(settings: &Settings, wall: WallTime) -> Ctx
         consul_allows: settings.like_consul.allows_by_default,
         is_enrolled: settings.enrolment.is_some(),
         variables_max_bytes: settings.variables_max_bytes,
+        keeps_history: settings.history_versions > 0 && !settings.history_time.is_zero(),
         locks_min_ttl: settings.locks_min_ttl,
         max_token_ttl: settings.max_token_ttl,
         consul_namespace: settings.consul_namespace.clone(),

@@ -81,6 +81,7 @@ impl Server {
         self.ctx.supports_batches = supports(CommandTag::KvBatch);
         self.ctx.supports_guards = supports(CommandTag::Guarded);
         self.ctx.supports_consul_acls = supports(CommandTag::ConsulAclWrite);
+        self.ctx.supports_history = supports(CommandTag::HistoryReseal);
         self.note_standing(now);
         let address = self.peers.leader_rpc_addr(context!(self, now));
         if *self.ctx.leader_rpc_addr != *address {

@@ -14,6 +14,7 @@ mod dns;
 mod enrolment;
 mod gauges;
 mod health;
+mod history;
 mod jobs;
 mod large_replies;
 mod lookups;
@@ -172,9 +173,9 @@ impl Server {
     }
 
     /// Returns each state machine's deadline by name, which helps to find one that keeps asking for a timeout.
-    pub(super) fn timers(&self) -> [(&'static str, Option<Instant>); 26] {
+    pub(super) fn timers(&self) -> [(&'static str, Option<Instant>); 27] {
         let goes_on = self.streams.has_pending_notifications().then_some(Instant::ZERO);
-        let [heartbeats, ends, sessions, reencryption, backups, purge] = self.tasks.deadlines();
+        let [heartbeats, ends, sessions, versions, reencryption, backups, purge] = self.tasks.deadlines();
         let [links, servers, members, other_keys, snapshots] = self.peers.deadlines();
         let renewal = self.enrolled.as_ref().and_then(|enrolled| enrolled.renewer.next());
         let [draining, handing_over] = self.shutdown.deadlines();
@@ -189,6 +190,7 @@ impl Server {
             heartbeats,
             ends,
             sessions,
+            versions,
             reencryption,
             backups,
             ("keys", self.keys.next()),

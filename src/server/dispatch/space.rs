@@ -113,6 +113,7 @@ impl Server {
         self.peers.propose_prerequisites(&mut self.writes, &state, &command, &finish);
         let command = self.peers.newest_form(&state, command);
         self.lock_queue.note_write(id, &command);
+        let command = self.with_history(&state, command, &finish);
         proposing::propose(context!(self, now), id, command, finish);
         Next::Wait
     }

@@ -53,6 +53,7 @@ impl Server {
             watches_agents,
             supports_unconfirmed: watches_agents && supports(CommandTag::LivenessSetUnconfirmed),
             has_acl: self.settings.acl_enabled,
+            retention: self.retention(&state),
             may_reencrypt: self.ctx.is_leader && active_key == newest_key,
             conversion: (self.leader.known.is_self && !state.stores_digests())
                 .then(|| self.peers.check_all_support(&state, CommandTag::WithSecrets as u64)),

@@ -191,6 +191,10 @@ pub struct Settings {
     pub acl_enabled: bool,
     /// Maximum total size of one variable's names and values, in bytes.
     pub variables_max_bytes: usize,
+    /// `variables.history_versions`.
+    pub history_versions: u64,
+    /// `variables.history_time`.
+    pub history_time: Duration,
     /// The shortest TTL of a lock.
     pub locks_min_ttl: Duration,
     /// The longest lifetime of a new token that expires.
@@ -283,6 +287,8 @@ impl Settings {
             entropy,
             acl_enabled: config.acl_enabled,
             variables_max_bytes: config.variables_max_size_bytes,
+            history_versions: config.history_versions,
+            history_time: config.history_time,
             locks_min_ttl: config.locks_min_ttl,
             max_token_ttl: config.max_token_ttl,
             consul_namespace: config.consul_namespace.clone(),

@@ -1,5 +1,5 @@
 //! The leader's background tasks: unlisting silent nodes, marking them down and purging them, expiring locks, tokens,
-//! sessions and enrolments, re-encrypting variables under the newest key, and scheduling backups.
+//! sessions, enrolments and versions, re-encrypting variables under the newest key, and scheduling backups.
 //!
 //! Each task is a state machine that reads a [`TaskContext`] and emits actions. The result of a proposed write comes back
 //! with the write's purpose. No task knows the server, calls or connections.
@@ -10,6 +10,7 @@ mod departures;
 pub(crate) mod expiry;
 pub(crate) mod heartbeat;
 mod heartbeat_expiry;
+pub(super) mod history;
 pub(super) mod liveness;
 mod orphans;
 mod purge;
@@ -38,6 +39,7 @@ use self::departures::DepartureWatch;
 use self::expiry::LockExpiry;
 use self::heartbeat::HeartbeatSettings;
 use self::heartbeat_expiry::HeartbeatExpiry;
+use self::history::{HistoryExpiry, Retention};
 use self::liveness::LivenessWatch;
 use self::orphans::OrphanedSessions;
 use self::purge::NodePurge;
@@ -63,6 +65,8 @@ pub(super) struct TaskContext<'a> {
     pub(super) supports_unconfirmed: bool,
     /// Whether ACLs are enabled.
     pub(super) has_acl: bool,
+    /// The limits of the history of variables, if there are versions and this server may remove them.
+    pub(super) retention: Option<Retention>,
     /// Whether this server serves as the leader and encrypts with the newest key.
     pub(super) may_reencrypt: bool,
     /// On a leader whose state has secrets in place of digests: whether every member supports their conversion.
@@ -134,6 +138,8 @@ pub(super) enum WritePurpose {
     KvSessionsExpired(Vec<(Arc<KvSession>, usize)>),
     /// Expires tokens.
     TokensExpired,
+    /// Removes old versions of variables.
+    HistoryExpired,
     /// Expires these sessions.
     SessionsExpired(Vec<u64>),
     /// Closes a session whose owner is gone.
@@ -154,6 +160,7 @@ pub(super) struct LeaderTasks {
     pub(super) heartbeat_expiry: HeartbeatExpiry,
     pub(super) expiry: LockExpiry,
     tokens: TokenExpiry,
+    history: HistoryExpiry,
     pub(super) sessions: SessionExpiry,
     owners: OrphanedSessions,
     purge: NodePurge,
@@ -176,6 +183,7 @@ impl LeaderTasks {
             heartbeat_expiry: HeartbeatExpiry::new(times),
             expiry: LockExpiry::default(),
             tokens: TokenExpiry::default(),
+            history: HistoryExpiry::default(),
             sessions: SessionExpiry::default(),
             owners: OrphanedSessions::default(),
             purge: NodePurge::new(purge_after),
@@ -192,6 +200,7 @@ impl LeaderTasks {
         let actions = &mut self.actions;
         self.purge.check(at, at.state.has_mass_silence(), actions);
         self.departures.check(at, actions);
+        self.history.check(at, actions);
         match input {
             Input::Begins | Input::Applied => {
                 if matches!(input, Input::Begins) {
@@ -230,6 +239,7 @@ impl LeaderTasks {
                 WritePurpose::LocksExpired(locks) => self.expiry.on_locks(at, &locks, resolution, actions),
                 WritePurpose::KvSessionsExpired(due) => self.expiry.on_kv_sessions(at, &due, resolution, actions),
                 WritePurpose::TokensExpired => self.tokens.on_settled(at, actions),
+                WritePurpose::HistoryExpired => self.history.on_settled(at, actions),
                 WritePurpose::SessionsExpired(ids) => self.sessions.on_settled(at, &ids, resolution, actions),
                 WritePurpose::SessionClosed => self.owners.on_closed(at, actions),
                 WritePurpose::Reencrypt => self.reencryption.on_settled(at.now, resolution, actions),
@@ -265,11 +275,12 @@ impl LeaderTasks {
     }
 
     /// Returns, for each task by name, the time at which it needs [`Input::Due`].
-    pub(super) fn deadlines(&self) -> [(&'static str, Option<Instant>); 6] {
+    pub(super) fn deadlines(&self) -> [(&'static str, Option<Instant>); 7] {
         [
             ("heartbeats", self.heartbeat_expiry.next().into_iter().chain(self.liveness.next()).min()),
             ("locks and tokens", self.expiry.next().into_iter().chain(self.tokens.next()).min()),
             ("sessions", self.sessions.next()),
+            ("versions of variables", self.history.next()),
             ("variables under a new key", self.reencryption.next()),
             ("backups", self.backups.next()),
             ("nodes to purge", self.purge.next().into_iter().chain(self.departures.next()).min()),

@@ -5,13 +5,12 @@
 mod kv;
 mod secrets;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use log::Level;
 
 use crate::api::Ctx;
-use crate::api::var::encryption::DecryptError;
+use crate::api::var::encryption::{DecryptError, VariableCipher};
 use crate::base::backoff::Backoff;
 use crate::base::health::Condition;
 use crate::base::id::Index;
@@ -22,7 +21,7 @@ use crate::state::secret::copies::UNENCRYPTED;
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::ReencryptedKey;
 use crate::wire::entry::secret::SecretCopy;
-use crate::wire::entry::var::ReencryptedVar;
+use crate::wire::entry::var::{EncryptedItems, ReencryptedVar};
 
 use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
 
@@ -73,6 +72,8 @@ enum Step {
 pub struct ReencryptedBatch {
     /// The re-encrypted variables, for [`Command::VarReseal`].
     pub items: Vec<ReencryptedVar>,
+    /// The re-encrypted versions of variables, for [`Command::HistoryReseal`]. They come last.
+    pub versions: Vec<ReencryptedVar>,
     /// The re-encrypted values of Consul's keys, for [`Command::KvReseal`]. Empty if there are `items`.
     pub keys: Vec<ReencryptedKey>,
     /// The re-encrypted copies of secrets, for [`Command::SecretsReseal`]. If there are any, the batch has nothing else.
@@ -86,7 +87,11 @@ pub struct ReencryptedBatch {
 impl ReencryptedBatch {
     /// Returns whether the job found no work.
     pub(super) fn is_empty(&self) -> bool {
-        self.items.is_empty() && self.keys.is_empty() && self.secrets.is_empty() && self.damaged == 0
+        self.items.is_empty()
+            && self.keys.is_empty()
+            && self.secrets.is_empty()
+            && self.versions.is_empty()
+            && self.damaged == 0
     }
 }
 
@@ -109,20 +114,42 @@ pub(in crate::server) fn reencrypt(most: usize, state: &State, ctx: &Ctx) -> Ree
     if !batch.secrets.is_empty() {
         return batch;
     }
-    let mut bytes = 0;
-    for (nth, var) in (0u64..).zip(state.vars_under_keys(&key_ids, most)) {
-        let Some(old) = &var.sealed else { continue };
-        if batch.items.len() == BATCH_VARS || bytes > 0 && bytes + old.bytes.0.len() > BATCH_BYTES {
+    let vars = state.vars_under_keys(&key_ids, most);
+    let vars =
+        vars.iter().filter_map(|var| Some(((&*var.namespace, &*var.path), var.modify_index, var.sealed.as_ref()?)));
+    batch.items = reencrypt_items(vars, cipher, ctx.seed, &mut batch);
+    if batch.items.is_empty() {
+        kv::reencrypt(most, &key_ids, state, cipher, &mut batch);
+    }
+    if batch.items.is_empty() && batch.keys.is_empty() {
+        let versions = state.versions_under_keys(&key_ids).take(most);
+        let versions =
+            versions.filter_map(|(row, version)| Some((row.name(), version.number, version.stored_items()?)));
+        batch.versions = reencrypt_items(versions, cipher, ctx.seed, &mut batch);
+    }
+    batch
+}
+
+/// Re-encrypts as many items as fit into one entry, and counts the damaged ones in `batch`. Each comes with its
+/// variable's namespace and path, and with its index.
+fn reencrypt_items<'a>(
+    all: impl Iterator<Item = ((&'a str, &'a str), u64, &'a EncryptedItems)>,
+    cipher: &VariableCipher,
+    seed: u64,
+    batch: &mut ReencryptedBatch,
+) -> Vec<ReencryptedVar> {
+    let (mut items, mut bytes) = (Vec::new(), 0);
+    for (nth, ((namespace, path), modify_index, old)) in (0u64..).zip(all) {
+        if items.len() == BATCH_VARS || bytes > 0 && bytes + old.bytes.0.len() > BATCH_BYTES {
             break;
         }
         let again = cipher
-            .open(&var.namespace, &var.path, old)
-            .and_then(|plain| cipher.seal(&var.namespace, &var.path, ctx.seed.wrapping_add(nth), &plain));
+            .open(namespace, path, old)
+            .and_then(|plain| cipher.seal(namespace, path, seed.wrapping_add(nth), &plain));
         match again {
             Ok(sealed) => {
                 bytes += sealed.bytes.0.len();
-                let (namespace, path) = (Arc::clone(&var.namespace), Arc::clone(&var.path));
-                batch.items.push(ReencryptedVar { namespace, path, modify_index: var.modify_index, sealed });
+                items.push(ReencryptedVar { namespace: namespace.into(), path: path.into(), modify_index, sealed });
             }
             Err(error) => {
                 batch.damaged += 1;
@@ -130,10 +157,7 @@ pub(in crate::server) fn reencrypt(most: usize, state: &State, ctx: &Ctx) -> Ree
             }
         }
     }
-    if batch.items.is_empty() {
-        kv::reencrypt(most, &key_ids, state, cipher, &mut batch);
-    }
-    batch
+    items
 }
 
 impl Reencryption {
@@ -176,7 +200,7 @@ impl Reencryption {
             (true, 0) => (
                 "re-encryption cannot finish because some variables cannot be decrypted",
                 "see the log; put missing key files back and reload, or write those variables again or delete \
-                 them; for a lost key, follow the remedy of missing_keys",
+                 them, and erase their history; for a lost key, follow the remedy of missing_keys",
             ),
             _ => (
                 "re-encryption is paused because its work is refused",
@@ -220,11 +244,12 @@ impl Reencryption {
         }
         let before = self.damaged;
         self.damaged = before.max(batch.damaged).min(DAMAGED_MAX);
-        let ReencryptedBatch { items, keys, secrets, damaged, why } = batch;
+        let ReencryptedBatch { items, versions, keys, secrets, damaged, why } = batch;
         let commands = [
             (!secrets.is_empty()).then_some(Command::SecretsReseal { copies: secrets }),
             (!items.is_empty()).then_some(Command::VarReseal { items }),
             (!keys.is_empty()).then_some(Command::KvReseal { items: keys }),
+            (!versions.is_empty()).then_some(Command::HistoryReseal { items: versions }),
         ];
         if let Some(command) = commands.into_iter().flatten().next() {
             self.step = Step::Proposing;
@@ -287,7 +312,6 @@ impl Reencryption {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::entry::var::EncryptedItems;
 
     fn runs(actions: &mut TaskActions) -> Vec<(u64, usize)> {
         let wanted = |action| if let TaskAction::Reencrypt { run, most } = action { Some((run, most)) } else { None };

@@ -8,6 +8,7 @@ mod events;
 mod fences;
 mod full_memory;
 mod health;
+mod history;
 mod http;
 mod keys;
 mod large_bodies;

@@ -6,6 +6,7 @@ mod events;
 pub(super) mod fences;
 mod health;
 mod heartbeats;
+mod history;
 mod kv;
 mod linear;
 mod locks;
@@ -93,6 +94,7 @@ pub fn all(history: &History, oracle: &Oracle, end: Instant) -> Vec<String> {
     heartbeats::check(&case, &mut violations);
     let replay = rules::Replay::of(&steps);
     vars::check(&case, &replay, &mut violations);
+    history::check(oracle, &steps, &mut violations);
     locks::check(&case, &replay, &mut violations);
     stale::check(&case, &replay, &mut violations);
     sessions::check(&case, &replay, &mut violations);

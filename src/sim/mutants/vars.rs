@@ -52,7 +52,7 @@ impl VarMutants {
                 Command::WithSecrets(with) => &mut *with.command,
                 command => command,
             };
-            match command {
+            match command.unversioned_mut() {
                 Command::VarApply(body) => {
                     if body.ops.len() > 1 && cx.fault(Mutant::HalfTransaction, 50) {
                         self.halved.insert(proposal.id, body.ops.len());

@@ -1,6 +1,6 @@
 //! Policy levels and capabilities of the policy language, and the capabilities that each implies.
 //!
-//! `lock-read` is an extension (R8.10); all others are Nomad's. Source: Nomad `acl/policy.go`.
+//! `lock-read` (R8.10) and `history` are extensions; all others are Nomad's. Source: Nomad `acl/policy.go`.
 
 /// Denies everything, overriding all other capabilities.
 pub(super) const DENY: &str = "deny";
@@ -12,7 +12,7 @@ pub(super) const POLICIES: &[&str] = &[DENY, "read", "write", "scale"];
 pub(super) const PLUGIN_POLICIES: &[&str] = &[DENY, "read", "list", "write"];
 
 /// Capabilities on a variable.
-pub(super) const VARIABLE_CAPABILITIES: &[&str] = &["read", "list", "write", "destroy", "lock-read", DENY];
+pub(super) const VARIABLE_CAPABILITIES: &[&str] = &["read", "list", "write", "destroy", "lock-read", "history", DENY];
 
 /// Capabilities on a node pool.
 pub(super) const NODE_POOL_CAPABILITIES: &[&str] = &["delete", "read", "write", DENY];

@@ -33,6 +33,8 @@ pub enum VarCapability {
     Destroy,
     /// Seeing who holds the lock and until when (an extension, R8.10). Implied by read.
     LockRead,
+    /// Reading earlier versions (an extension). Implies read.
+    History,
 }
 
 /// A capability of the `operator` block.
@@ -73,6 +75,7 @@ const DESTROY: Bits = 1 << 3;
 const LOCK_READ: Bits = 1 << 4;
 /// Any capability of a namespace.
 const SEES: Bits = 1 << 5;
+const HISTORY: Bits = 1 << 6;
 const DENY: Bits = 1 << 7;
 
 impl VarCapability {
@@ -83,6 +86,7 @@ impl VarCapability {
             VarCapability::Write => WRITE,
             VarCapability::Destroy => DESTROY,
             VarCapability::LockRead => LOCK_READ,
+            VarCapability::History => HISTORY,
         }
     }
 }
@@ -138,6 +142,7 @@ fn variable_bits(word: &str) -> Bits {
         "write" => WRITE,
         "destroy" => DESTROY,
         "lock-read" => LOCK_READ,
+        "history" => HISTORY | READ | LIST | LOCK_READ,
         capabilities::DENY => DENY,
         _ => 0,
     }

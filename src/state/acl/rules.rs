@@ -115,6 +115,11 @@ impl Rules {
         self.namespaces.iter().any(|rule| rule.keys.is_some())
     }
 
+    pub(crate) fn grants_history(&self) -> bool {
+        let paths = self.namespaces.iter().flat_map(|rule| rule.variables.iter().flatten());
+        paths.flat_map(|path| &path.capabilities).any(|capability| capability == "history")
+    }
+
     fn read(text: &str, keys: KeyMatching) -> Parsed<Rules> {
         if text.is_empty() {
             return Ok(Rules::default());

@@ -40,7 +40,7 @@ pub(crate) fn with_digests(
         }));
         *secret = digest;
     };
-    match &mut command {
+    match command.unversioned_mut() {
         Command::VarApply(apply) => {
             for op in &mut apply.ops {
                 let holder = (op.kind == VarOpKind::LockAcquire).then_some(Holder::Lock(&op.namespace, &op.path));
@@ -101,6 +101,7 @@ pub(crate) fn has_secret(command: &Command) -> bool {
     let is_secret = |text: &str| !text.is_empty() && !is_digest(text);
     match command {
         Command::VarApply(apply) => apply.ops.iter().any(|op| is_secret(&op.lock_id)),
+        Command::Versioned(versioned) => has_secret(&versioned.command),
         Command::LockRenew(name) => is_secret(&name.lock_id),
         Command::LocksExpire { locks } => locks.iter().any(|name| is_secret(&name.lock_id)),
         Command::AclBootstrap { token, .. } => is_secret(&token.secret_id),

@@ -70,6 +70,7 @@ sections! {
     enrolment::details::SECTION,
     kv::batches::SECTION => batches,
     acl::consul_tables::rows::SECTION,
+    var::history::rows::SECTION => history,
 }
 
 // Checks the list at compile time.

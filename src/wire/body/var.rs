@@ -3,6 +3,8 @@
 //! Source: Nomad `nomad/structs/variables.go`. `Fence`, `Owner`, `WaitTime` and `KeepItems` are extensions, which Nomad
 //! ignores. A reply includes them only if they are not 0, or if it differs from Nomad's anyway.
 
+pub mod history;
+
 use std::collections::BTreeMap;
 
 use crate::wire::body::query::{QueryMeta, QueryOptions, WriteMeta, WriteRequest};

@@ -34,6 +34,7 @@ use holdfast::wire::entry::enrolment::{
     Departures, EnrolledRole, Enrolment, Grant, JoinTerms, JoinTokenRecord, NewAuthority, Renewal,
 };
 use holdfast::wire::entry::guarded::Guarded;
+use holdfast::wire::entry::history::Versioned;
 use holdfast::wire::entry::key::RootKey;
 use holdfast::wire::entry::kv::{KvOp, KvSessionChecks, KvSessionSpec, KvVerb, ReencryptedKey};
 use holdfast::wire::entry::liveness::{Contact, LivenessUpdate};
@@ -171,6 +172,7 @@ pub fn entries() -> Vec<Entry> {
     batches(&mut log);
     guarded_actions(&mut log);
     consul_acls(&mut log);
+    histories(&mut log);
     log.entries
 }
 
@@ -1175,4 +1177,42 @@ fn consul_acls(log: &mut Log) {
     let sha256 = Bytes(digest(&SHA256, &saved).as_ref().into());
     log.push(Command::RestoreChunk(RestoreChunk { id: 96, offset: 0, bytes: Bytes(saved) }));
     log.push(Command::RestoreFinish { end: RestoreEnd { id: 96, sha256 }, min_index: 0 });
+}
+
+/// Makes versions of variables, removes them by number, room, age and request, re-encrypts one, and restores them.
+fn histories(log: &mut Log) {
+    let write = |ops: Vec<VarOp>, bytes: u64| {
+        let mut versioned = Versioned::default();
+        *versioned.command = Command::VarApply(VarApply { ops });
+        (versioned.terms.author, versioned.terms.limits.versions) = ("admin@hf1".into(), 3);
+        versioned.terms.limits.bytes = bytes;
+        Command::Versioned(versioned)
+    };
+    let set = |path: &str| VarOp { sealed: Some(sealed("key-history")), ..op(VarOpKind::Set, path) };
+    let erase =
+        |path: &str, is_prefix| Command::HistoryErase { namespace: "default".into(), path: path.into(), is_prefix };
+    log.write([set("h/a")]);
+    let numbers = [(); 3].map(|()| log.push(write(vec![set("h/a"), set("h/b")], 1 << 20)));
+    log.push(write(vec![set("h/c"), VarOp { check_index: 1, ..op(VarOpKind::Cas, "h/a") }], 1 << 20));
+    log.push(write(vec![op(VarOpKind::Delete, "h/b")], 1 << 20));
+    log.push(write(vec![VarOp { keep_items: true, ..acquire("h/a", "holder") }], 1 << 20));
+    log.push(write(vec![set("h/c")], 1 << 20));
+    log.push(write(vec![VarOp { sealed: None, ..acquire("h/c", "holder") }], 1 << 20));
+    let item = Resealed {
+        namespace: "default".into(),
+        path: "h/a".into(),
+        modify_index: numbers[1],
+        sealed: sealed("key-next"),
+    };
+    log.push(Command::HistoryReseal { items: vec![item] });
+    let saved = snapshot_bytes(&log.state);
+    log.push(write(vec![set("h/d")], 0));
+    log.push(Command::HistoryExpire { bytes_max: 2_000, expired: 0 });
+    log.push(erase("h/c", false));
+    log.push(Command::HistoryExpire { bytes_max: 1 << 20, expired: log.state.date_unix_nanos() });
+    log.push(erase("h/", true));
+    log.push(Command::RestoreBegin(RestoreBegin { id: 97, total_bytes: saved.len() as u64 }));
+    let sha256 = Bytes(digest(&SHA256, &saved).as_ref().into());
+    log.push(Command::RestoreChunk(RestoreChunk { id: 97, offset: 0, bytes: Bytes(saved) }));
+    log.push(Command::RestoreFinish { end: RestoreEnd { id: 97, sha256 }, min_index: 0 });
 }

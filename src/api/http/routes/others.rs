@@ -18,6 +18,8 @@ pub(in crate::api::http) static SEARCH: &[Route] = &[Route { pattern: "", plan: 
 /// Below `/v1/holdfast`.
 pub(super) static HOLDFAST: &[Route] = &[
     Route { pattern: "fences", plan: vars::fences },
+    Route { pattern: "history", plan: vars::histories },
+    Route { pattern: "history/*", plan: vars::history },
     Route { pattern: "locks", plan: |ask| ask.get("Holdfast.LockList", Rendering::List("Locks")) },
     Route { pattern: "lock/*", plan: vars::lock },
     Route { pattern: "heartbeat/:", plan: nodes::last_heartbeat },

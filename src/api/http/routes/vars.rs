@@ -2,6 +2,7 @@
 //!
 //! Source: Nomad `command/agent/variable_endpoint.go`. Rules: R8.1 (`fence`), R8.10, R8.28 (`wait`, `owner`), R8.29.
 
+use crate::wire::body::var::history::{EraseRequest, HistoryRequest, VersionRequest};
 use crate::wire::body::var::{
     FencesForgetRequest, LockBreakRequest, LockReadRequest, TxnRequest, Variable, VariableLock, VariablesApplyRequest,
     VariablesRenewLockRequest,
@@ -158,4 +159,37 @@ pub(in crate::api::http) fn lock(ask: &RouteRequest<'_>) -> PlanResult {
 pub(super) fn fences(ask: &RouteRequest<'_>) -> PlanResult {
     ask.only(&["DELETE"])?;
     ask.call("Holdfast.FencesForget", &FencesForgetRequest { write: ask.write() }, Rendering::Empty(MetaHeaders::Write))
+}
+
+/// `/v1/holdfast/history`: lists the deleted variables, or erases the history of a whole namespace.
+pub(super) fn histories(ask: &RouteRequest<'_>) -> PlanResult {
+    match ask.method() {
+        "DELETE" if ask.query.has("prefix") => Err(refusal(400, "the prefix to erase goes into the URL's path")),
+        "DELETE" => erase_history(ask, ""),
+        _ => ask.get("Holdfast.VariablesDeleted", Rendering::List("Deleted")),
+    }
+}
+
+/// `/v1/holdfast/history/:path`.
+pub(super) fn history(ask: &RouteRequest<'_>) -> PlanResult {
+    let path = ask.required_name("missing variable path")?.to_owned();
+    match (ask.method(), ask.query.guard("version", "can not parse version")?) {
+        ("GET", Some(version)) => {
+            let arguments = VersionRequest { path, version, query: ask.read()? };
+            ask.call("Holdfast.VariableVersion", &arguments, Rendering::Variable)
+        }
+        ("GET", None) => {
+            let arguments = HistoryRequest { path, brief: ask.query.flag("brief"), query: ask.read()? };
+            ask.call("Holdfast.VariableHistory", &arguments, Rendering::Item("History", "variable not found"))
+        }
+        ("DELETE", Some(_)) => Err(refusal(400, "a single version cannot be erased, only the whole history")),
+        ("DELETE", None) => erase_history(ask, &path),
+        _ => Err(refusal(405, INVALID_METHOD)),
+    }
+}
+
+fn erase_history(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
+    let recursive = ask.query.flag("recursive") && ask.query.text("recursive") != "false";
+    let arguments = EraseRequest { path: path.to_owned(), recursive, write: ask.write() };
+    ask.call("Holdfast.VariableHistoryErase", &arguments, Rendering::Empty(MetaHeaders::Write))
 }

@@ -228,6 +228,7 @@ fn unexpected_apply_results_become_errors() {
     let mut world = world();
     set(&mut world, "", "p");
     let of = VarFinish {
+        author: "".into(),
         keep_items: false,
         kind: VarOpKind::Set,
         namespace: "default".into(),

@@ -49,6 +49,7 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
         | Command::ServiceDelete(_)
         | Command::CatalogDeregister { .. }
         | Command::FencesForget { .. }
+        | Command::HistoryErase { .. }
         | Command::NodeDeregister { .. }
         | Command::NodesPurge { .. }
         | Command::NodePoolDelete { .. }

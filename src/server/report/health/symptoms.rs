@@ -466,8 +466,8 @@ fn restore_keys(cx: &ServerContext<'_>) -> String {
     };
     format!(
         "start a server that has the keys or copy their files from a backup and reload; if they are lost, \
-         {for_ca}write the variables again, replace the tokens and release the locks from their time, and remove the \
-         keys with \"holdfast operator keyring remove\", as holdfast-backup(7) shows"
+         {for_ca}write the variables again and erase their history, replace the tokens and release the locks from \
+         their time, and remove the keys with \"holdfast operator keyring remove\", as holdfast-backup(7) shows"
     )
 }
 

@@ -115,6 +115,7 @@ impl Cluster {
                 has_acl: true,
                 may_reencrypt: false,
                 conversion: None,
+                retention: None,
             };
             self.watch.check(&at, &mut actions);
             if let Some(TaskAction::Propose(command, _)) = actions.pop_front() {

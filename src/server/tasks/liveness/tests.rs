@@ -88,6 +88,7 @@ impl Fleet {
             has_acl: false,
             may_reencrypt: false,
             conversion: None,
+            retention: None,
         };
         work(&mut self.watch, &at)
     }

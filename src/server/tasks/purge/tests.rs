@@ -122,6 +122,7 @@ fn time_counts_at_a_follower_but_not_in_a_pause_or_a_stall() {
                 has_acl: false,
                 may_reencrypt: false,
                 conversion: None,
+                retention: None,
             };
             purge.check(&at, *minute < pause, &mut actions);
             !actions.is_empty()

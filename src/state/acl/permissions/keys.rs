@@ -8,7 +8,7 @@ use super::{Acl, CompiledPolicy, VarCapability, has};
 
 fn need_of(capability: VarCapability) -> Need {
     match capability {
-        VarCapability::List | VarCapability::Read | VarCapability::LockRead => Need::Read,
+        VarCapability::List | VarCapability::Read | VarCapability::LockRead | VarCapability::History => Need::Read,
         VarCapability::Write | VarCapability::Destroy => Need::Write,
     }
 }

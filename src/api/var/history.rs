@@ -1,0 +1,213 @@
+//! The methods that list, read and erase the versions of variables.
+//!
+//! An undo needs no method: a client reads a version, and writes it with a check-and-set.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::api::answer::{HandlerResult, arguments, blocking, body, coded, namespace_or_default};
+use crate::api::auth::access::access;
+use crate::api::list::page;
+use crate::api::memory::check_list;
+use crate::api::outcome::{Finish, Outcome};
+use crate::api::{Ctx, Request};
+use crate::base::id::Index;
+use crate::state::State;
+use crate::state::acl::rules::VarCapability;
+use crate::state::var::Var;
+use crate::state::var::history::{Content, VarHistory, Version};
+use crate::state::watch::WatchKey;
+use crate::wire::body::query::GenericRequest;
+use crate::wire::body::var::history::{
+    CHANGED, CREATED, DELETED, DeletedListResponse, DeletedVariable, EraseRequest, HistoryRequest, HistoryResponse,
+    VariableHistory, VariableVersion, VersionRequest,
+};
+use crate::wire::entry::Command;
+use crate::wire::msgpack::{Fields, Msg};
+
+use super::lock::MISSING_PATH;
+use super::read::{ALL_NAMESPACES, LockView, open, parse_page_token, push_var, reply};
+
+/// Maximum number of item names that a reply has for one version.
+const NAMES_MAX: usize = 64;
+
+type Items = BTreeMap<String, String>;
+
+/// Returns the versions of a variable, the oldest first. The last one is current if the variable has items.
+fn versions_of(state: &State, namespace: &str, path: &str) -> Vec<Arc<Version>> {
+    let mut versions = state.var_versions(namespace, path).to_vec();
+    if let Some(var) = state.var(namespace, path).filter(|var| var.sealed.is_some())
+        && versions.last().is_none_or(|last| last.content != Content::Current)
+    {
+        versions.push(Arc::new(Version::unrecorded(var)));
+    }
+    versions
+}
+
+/// Returns a variable as a version left it, without its lock. A deletion gives one without items.
+fn as_variable(state: &State, namespace: &str, path: &str, version: &Version) -> Var {
+    let sealed = match &version.content {
+        Content::Current => state.var(namespace, path).and_then(|var| var.sealed.clone()),
+        _ => version.stored_items().cloned(),
+    };
+    let (namespace, path) = (namespace.into(), path.into());
+    Var { namespace, path, sealed, modify_index: version.number, modify_time: version.date, ..Var::default() }
+}
+
+fn reply_index(state: &State) -> Index {
+    state.vars_index().max(state.history_index())
+}
+
+/// Holdfast.VariableHistory. The names of items are shown only with the capability `history`.
+pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: HistoryRequest = arguments(request)?;
+    let (namespace, path) = (namespace_or_default(&args.query.namespace), args.path.as_str());
+    let access = access(&args.query.auth_token, state, ctx)?;
+    access.require(access.acl.allows_variable(namespace, path, VarCapability::Read))?;
+    let may_read = access.acl.allows_variable(namespace, path, VarCapability::History);
+    let keys = || vec![WatchKey::var(namespace, path)];
+    blocking(request, ctx, &args.query, reply_index(state), keys, |meta| {
+        let items_of = |version: &Version| {
+            let plain = open(&as_variable(state, namespace, path, version), ctx).ok()?;
+            Items::from_bytes(&plain).ok()
+        };
+        let (mut versions, mut before) = (Vec::new(), None);
+        for version in versions_of(state, namespace, path) {
+            let items = if may_read && !args.brief { items_of(&version) } else { None };
+            let old = if version.is_first { Some(Items::new()) } else { before };
+            versions.push(describe(&version, old.as_ref().zip(items.as_ref())));
+            before = items;
+        }
+        versions.reverse();
+        let history = VariableHistory {
+            namespace: namespace.to_owned(),
+            path: path.to_owned(),
+            modify_index: state.var(namespace, path).map_or(0, |var| var.modify_index),
+            versions,
+            may_read,
+            off: why_off(ctx).to_owned(),
+        };
+        Ok(body(&HistoryResponse { history, meta }))
+    })
+}
+
+fn why_off(ctx: &Ctx) -> &'static str {
+    if !ctx.server.keeps_history {
+        "history is turned off by variables.history_versions or variables.history_time"
+    } else if !ctx.supports_history {
+        "history begins when all servers run this version"
+    } else {
+        ""
+    }
+}
+
+/// Describes a version, given its predecessor's items and its own if both are known.
+fn describe(version: &Version, items: Option<(&Items, &Items)>) -> VariableVersion {
+    let change = match version.content {
+        Content::Deleted => DELETED,
+        _ if version.is_first => CREATED,
+        _ => CHANGED,
+    };
+    let mut row = VariableVersion {
+        version: version.number,
+        time: version.date,
+        author: version.author.to_string(),
+        change: change.to_owned(),
+        current: version.content == Content::Current,
+        compared: items.is_some(),
+        ..VariableVersion::default()
+    };
+    let Some((old, new)) = items else { return row };
+    // Lost items come first, because they matter most.
+    let removed = old.keys().filter(|name| !new.contains_key(*name));
+    let others = new.iter().filter(|(name, value)| old.get(*name) != Some(value)).map(|(name, _)| name);
+    for (nth, name) in removed.chain(others).enumerate() {
+        match (old.contains_key(name), new.contains_key(name)) {
+            _ if nth >= NAMES_MAX => row.more_names += 1,
+            (true, true) => row.changed.push(name.clone()),
+            (true, false) => row.removed.push(name.clone()),
+            (false, _) => row.added.push(name.clone()),
+        }
+    }
+    row
+}
+
+/// Holdfast.VariableVersion.
+pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: VersionRequest = arguments(request)?;
+    let (namespace, path) = (namespace_or_default(&args.query.namespace), args.path.as_str());
+    let access = access(&args.query.auth_token, state, ctx)?;
+    access.require(access.acl.allows_variable(namespace, path, VarCapability::History))?;
+    let keys = || vec![WatchKey::var(namespace, path)];
+    blocking(request, ctx, &args.query, reply_index(state), keys, |meta| {
+        let versions = versions_of(state, namespace, path);
+        let wanted = versions.iter().find(|one| one.number == args.version && one.content != Content::Deleted);
+        let var = wanted.map(|version| as_variable(state, namespace, path, version));
+        let items = var.as_ref().map_or(Ok(Vec::new()), |var| open(var, ctx))?;
+        Ok(reply(|e| {
+            e.raw(b"\x85\xa4Data");
+            match &var {
+                Some(var) => push_var(e, var, LockView::Hidden, &items),
+                None => e.nil(),
+            }
+            meta.encode_fields(e);
+        }))
+    })
+}
+
+/// Holdfast.VariablesDeleted: the deleted variables that the caller could bring back.
+pub(in crate::api) fn list_deleted(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: GenericRequest = arguments(request)?;
+    let (query, namespace) = (&args.query, namespace_or_default(&args.query.namespace));
+    let access = access(&query.auth_token, state, ctx)?;
+    let filter = page::filter(query)?;
+    let keys = || vec![WatchKey::vars_under(namespace, &query.prefix)];
+    blocking(request, ctx, query, reply_index(state), keys, |mut meta| {
+        let (is_all, token) = (namespace == ALL_NAMESPACES, parse_page_token(&query.next_token));
+        let first = if is_all { ("", "") } else { (namespace, query.prefix.as_str()) };
+        let from = if query.reverse { first } else { first.max(token) };
+        let has_prefix = |row: &&VarHistory| row.name().1.starts_with(&query.prefix);
+        let rows = state.histories_from(from.0, from.1);
+        let rows = rows.take_while(|row| is_all || (row.name().0 == namespace && has_prefix(row))).filter(has_prefix);
+        let rows = page::in_order(query, rows.filter_map(deletion), |row| (&*row.namespace, &*row.path) > token);
+        let (deleted, next) = page::page(query, rows, |row| {
+            let is_visible = access.acl.allows_variable(&row.namespace, &row.path, VarCapability::History);
+            Ok(is_visible && page::passes(filter.as_ref(), || row.to_bytes())?)
+        })?;
+        check_list(deleted.iter().map(|row| row.path.len() + row.author.len()), state, ctx)?;
+        meta.next_token = next.map_or_else(String::new, |row| format!("{}.{}", row.namespace, row.path));
+        Ok(body(&DeletedListResponse { deleted, meta }))
+    })
+}
+
+/// Returns the deletion with which a history ends, if a version before it is still kept.
+fn deletion(row: &VarHistory) -> Option<DeletedVariable> {
+    let [_, .., last] = &row.versions[..] else { return None };
+    (last.content == Content::Deleted).then(|| DeletedVariable {
+        namespace: row.name().0.to_owned(),
+        path: row.name().1.to_owned(),
+        version: last.number,
+        time: last.date,
+        author: last.author.to_string(),
+    })
+}
+
+/// Holdfast.VariableHistoryErase. For a prefix, the caller's rules must allow it alike for every path below.
+pub(in crate::api) fn erase(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let EraseRequest { path, recursive: is_prefix, write } = arguments(request)?;
+    let namespace = namespace_or_default(&write.namespace).to_owned();
+    let access = access(&write.auth_token, state, ctx)?;
+    let allows = |capability| match is_prefix {
+        _ if namespace == ALL_NAMESPACES => access.acl.management,
+        true => access.acl.allows_variables_under(&namespace, &path, capability) == Some(true),
+        false => access.acl.allows_variable(&namespace, &path, capability),
+    };
+    access.require(allows(VarCapability::History) && allows(VarCapability::Destroy))?;
+    if !is_prefix && path.is_empty() {
+        return Err(coded(400, MISSING_PATH));
+    }
+    if !is_prefix && namespace == ALL_NAMESPACES {
+        return Err(coded(400, "only a prefix can be erased in all namespaces"));
+    }
+    Ok(Outcome::Propose { command: Command::HistoryErase { namespace, path, is_prefix }, finish: Finish::WriteMeta })
+}

@@ -1,0 +1,46 @@
+//! Applies the leader's settings for the history of variables to the writes that it proposes.
+
+use crate::api::memory::smallest_limit;
+use crate::api::outcome::Finish;
+use crate::server::Server;
+use crate::server::budget::history::room_bytes;
+use crate::server::tasks::history::Retention;
+use crate::state::State;
+use crate::wire::entry::history::{HistoryLimits, VersionTerms, Versioned};
+use crate::wire::entry::{Command, CommandTag};
+
+impl Server {
+    fn history_limits(&self, state: &State) -> HistoryLimits {
+        if !self.ctx.server.keeps_history {
+            return HistoryLimits::default();
+        }
+        let disk = self.space.own.filter(|_| !self.settings.shares_log);
+        let bytes = room_bytes(smallest_limit(&self.ctx).0, self.budget.state.data_bytes, disk, state.history_bytes());
+        HistoryLimits { versions: self.settings.history_versions, bytes }
+    }
+
+    /// Returns the limits for the task that removes versions, if this server may remove any.
+    pub(super) fn retention(&self, state: &State) -> Option<Retention> {
+        (self.ctx.is_leader && state.version_count() > 0 && self.space.takes_deletions())
+            .then(|| Retention { time: self.settings.history_time, bytes_max: self.history_limits(state).bytes })
+    }
+
+    /// Wraps a write to variables so that it makes versions, if every member supports that.
+    ///
+    /// While any version is kept, every write is wrapped whatever the settings. Otherwise the history would ascribe the
+    /// new items to the previous writer.
+    pub(super) fn with_history(&self, state: &State, command: Command, finish: &Finish) -> Command {
+        let write = match finish {
+            Finish::VarApply(write) => Some(&**write),
+            Finish::VarTxn(writes) => writes.first(),
+            _ => None,
+        };
+        let is_on = || {
+            self.ctx.server.keeps_history
+                && self.peers.check_all_support(state, CommandTag::HistoryReseal as u64).is_ok()
+        };
+        let Some(write) = write.filter(|_| state.version_count() > 0 || is_on()) else { return command };
+        let terms = VersionTerms { author: write.author.clone(), limits: self.history_limits(state) };
+        Command::Versioned(Versioned { command: Box::new(command), terms })
+    }
+}

@@ -1,0 +1,68 @@
+//! The leader task that removes the versions of variables that are too old, or for which there is no room any more.
+//!
+//! Versions age by the calendar, but not by a large step that it has just made: a removal cannot be undone when the
+//! clock is corrected.
+
+use std::time::Duration;
+
+use crate::base::time::{Instant, SteadyTime, WallTime};
+use crate::wire::entry::Command;
+
+use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
+
+/// Minimum interval between two entries, so that versions which expire in quick succession share one.
+const MIN_PAUSE: Duration = Duration::from_secs(1);
+/// Maximum interval between two checks. It bounds the effect of setting the clock, and of a room that has shrunk.
+const MAX_PAUSE: Duration = Duration::from_secs(60);
+
+/// The leader's limits that no write enforces.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::server) struct Retention {
+    /// `variables.history_time`.
+    pub(in crate::server) time: Duration,
+    pub(in crate::server) bytes_max: u64,
+}
+
+/// The schedule of the removal of versions.
+#[derive(Debug, Default)]
+pub(in crate::server) struct HistoryExpiry {
+    next: Option<Instant>,
+    /// An estimate of log time, extrapolated from the last entry.
+    time: SteadyTime,
+    is_in_flight: bool,
+    not_before: Instant,
+}
+
+impl HistoryExpiry {
+    /// Returns the time of the next check.
+    pub(super) fn next(&self) -> Option<Instant> {
+        self.next
+    }
+
+    /// Proposes a removal if one is due, and schedules the next check. Cheap otherwise.
+    pub(super) fn check(&mut self, at: &TaskContext<'_>, actions: &mut TaskActions) {
+        self.next = None;
+        let Some(Retention { time, bytes_max }) = at.retention.filter(|_| !self.is_in_flight) else { return };
+        let log_time = self.time.read(at.now, WallTime::default(), at.state.time_unix_nanos(), false);
+        let date = at.wall.unix_nanos().saturating_sub(at.state.untrusted_step(log_time));
+        let expired = date.saturating_sub(i64::try_from(time.as_nanos()).unwrap_or(i64::MAX));
+        let left_nanos = at.state.oldest_version_end().map_or(i64::MAX, |end| end.saturating_sub(expired));
+        let left_nanos = if at.state.history_bytes() > bytes_max { 0 } else { u64::try_from(left_nanos).unwrap_or(0) };
+        let due = (at.now + Duration::from_nanos(left_nanos).min(MAX_PAUSE)).max(self.not_before);
+        if due > at.now {
+            self.next = Some(due);
+            return;
+        }
+        self.is_in_flight = true;
+        actions.push_back(TaskAction::Propose(
+            Command::HistoryExpire { bytes_max, expired },
+            WritePurpose::HistoryExpired,
+        ));
+    }
+
+    /// Schedules the next removal, once the last one is resolved.
+    pub(super) fn on_settled(&mut self, at: &TaskContext<'_>, actions: &mut TaskActions) {
+        (self.is_in_flight, self.not_before, self.time) = (false, at.now + MIN_PAUSE, SteadyTime::default());
+        self.check(at, actions);
+    }
+}

@@ -1,0 +1,358 @@
+//! The history of variables: their latest versions, each with its writer.
+//!
+//! The items of the current version stay in the variable's row, and move here when a write replaces them. A version's
+//! age counts from that write, so that an old value can still be brought back. All limits come from the entries.
+//!
+//! **Invariants:** a row has at least one version, in rising order, and only the last can be current; the queue has
+//! exactly one place for each row; the totals are the sums over all versions.
+
+pub(in crate::state) mod rows;
+
+use std::sync::Arc;
+
+use imbl::OrdSet;
+use smallvec::SmallVec;
+
+use crate::base::id::Index;
+use crate::state::table::{EntryPosition, Table};
+use crate::state::var::Var;
+use crate::state::var::table::{KeyUseCounts, key_of, with_key};
+use crate::state::{Applied, State};
+use crate::wire::entry::Command;
+use crate::wire::entry::history::{HistoryLimits, VersionTerms, Versioned};
+use crate::wire::entry::var::{EncryptedItems, ReencryptedVar, VarOp, VarOpKind};
+
+// Both numbers decide which versions an entry removes, so other values need new commands.
+/// Memory of a version beyond its texts and items, with its share of the row and of the queue, in bytes.
+const VERSION_BYTES: u64 = 320;
+/// Maximum number of versions that one `HistoryExpire` removes.
+const EXPIRED_MAX: usize = 8192;
+
+/// The items of a version.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Content {
+    /// The variable has the items now.
+    Current,
+    /// Items that a later version has replaced.
+    Replaced(EncryptedItems),
+    /// A lock operation has removed all items.
+    NoItems,
+    /// The variable was deleted.
+    Deleted,
+}
+
+/// One write to a variable.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Version {
+    /// API index of the write.
+    pub(crate) number: u64,
+    /// Nanoseconds since the Unix epoch.
+    pub(crate) date: i64,
+    /// Empty if the write made no version at its time.
+    pub(crate) author: Arc<str>,
+    /// Whether the variable is known to have had no items before.
+    pub(crate) is_first: bool,
+    pub(crate) content: Content,
+}
+
+impl Version {
+    /// Returns the current version of a variable whose last write is not in the history.
+    pub(crate) fn unrecorded(var: &Var) -> Version {
+        Version {
+            number: var.modify_index,
+            date: var.modify_time,
+            author: Arc::default(),
+            is_first: var.create_index == var.modify_index,
+            content: Content::Current,
+        }
+    }
+
+    /// Returns the items that the history stores for this version.
+    pub(crate) fn stored_items(&self) -> Option<&EncryptedItems> {
+        if let Content::Replaced(items) = &self.content { Some(items) } else { None }
+    }
+
+    fn bytes(&self, key: &str) -> u64 {
+        let items = self.stored_items().map_or(0, |items| items.bytes.0.len());
+        VERSION_BYTES + (key.len() + self.author.len() + items) as u64
+    }
+}
+
+/// The versions of one variable.
+#[derive(Clone, Debug)]
+pub(crate) struct VarHistory {
+    key: Arc<str>,
+    /// The oldest first.
+    pub(crate) versions: Vec<Arc<Version>>,
+}
+
+/// A row's place in the order of removal: whether its oldest version is current, the date from which that version ages,
+/// and the row's key.
+type Place = (bool, i64, Arc<str>);
+
+impl VarHistory {
+    /// Returns the variable's namespace and path.
+    pub(crate) fn name(&self) -> (&str, &str) {
+        self.key.split_once('\0').unwrap_or_default()
+    }
+
+    fn place(&self) -> Option<Place> {
+        let oldest = self.versions.first()?;
+        let since = self.versions.get(1).unwrap_or(oldest).date;
+        Some((oldest.content == Content::Current, since, Arc::clone(&self.key)))
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+struct Totals {
+    versions: usize,
+    bytes: u64,
+    key_uses: KeyUseCounts,
+}
+
+/// A row that is being changed, and the totals that follow its changes.
+struct Edit<'a> {
+    row: &'a mut VarHistory,
+    totals: &'a mut Totals,
+}
+
+impl Edit<'_> {
+    fn insert(&mut self, position: usize, mut version: Version) {
+        if let Content::Replaced(items) = &mut version.content {
+            items.key_id = self.totals.key_uses.add(&items.key_id);
+        }
+        self.totals.versions += 1;
+        self.totals.bytes += version.bytes(&self.row.key);
+        self.row.versions.insert(position, Arc::new(version));
+    }
+
+    fn push(&mut self, version: Version) {
+        self.insert(self.row.versions.len(), version);
+    }
+
+    fn remove(&mut self, position: usize) -> Arc<Version> {
+        let version = self.row.versions.remove(position);
+        self.totals.key_uses.replace(version.stored_items(), None);
+        self.totals.versions -= 1;
+        self.totals.bytes -= version.bytes(&self.row.key);
+        version
+    }
+
+    fn set_content(&mut self, position: usize, content: Content) {
+        let version = Arc::unwrap_or_clone(self.remove(position));
+        self.insert(position, Version { content, ..version });
+    }
+
+    fn keep_newest(&mut self, count: u64) {
+        while self.row.versions.len() as u64 > count {
+            self.remove(0);
+        }
+    }
+
+    /// Keeps the items that a write has taken from `old`.
+    fn keep_replaced(&mut self, old: &Var, items: &EncryptedItems) {
+        let content = Content::Replaced(items.clone());
+        match self.row.versions.last() {
+            Some(last) if last.content == Content::Current => self.set_content(self.row.versions.len() - 1, content),
+            Some(last) if last.number >= old.modify_index => {}
+            _ => self.push(Version { content, ..Version::unrecorded(old) }),
+        }
+    }
+}
+
+/// The versions of all variables.
+#[derive(Clone, Debug, Default)]
+pub(in crate::state) struct History {
+    table: Table<VarHistory>,
+    queue: OrdSet<Place>,
+    totals: Totals,
+}
+
+impl History {
+    pub(in crate::state) fn key_uses(&self) -> &KeyUseCounts {
+        &self.totals.key_uses
+    }
+
+    /// Changes a row, which need not exist before or afterwards.
+    fn edit(&mut self, index: Index, key: &str, change: impl FnOnce(&mut Edit<'_>)) {
+        let mut created = None;
+        let row = match self.table.row_mut(key) {
+            Some(row) => Arc::make_mut(row),
+            None => created.insert(VarHistory { key: key.into(), versions: Vec::with_capacity(1) }),
+        };
+        let before = row.place();
+        change(&mut Edit { row, totals: &mut self.totals });
+        let after = row.place();
+        match created {
+            _ if after.is_none() => drop(self.table.remove(index, key)),
+            Some(row) => self.table.put(index, Arc::clone(&row.key), Arc::new(row)),
+            None => self.table.touch(index),
+        }
+        if before != after {
+            before.iter().for_each(|place| drop(self.queue.remove(place)));
+            self.queue.extend(after);
+        }
+    }
+
+    /// Records that a write has changed a variable from `old` to `new`.
+    fn record(&mut self, at: EntryPosition, op: &VarOp, [old, new]: [Option<&Var>; 2], terms: &VersionTerms) {
+        let replaced = old.and_then(|old| Some((old, old.sealed.as_ref()?)));
+        let content = match new {
+            Some(new) if new.sealed.is_some() => Content::Current,
+            Some(_) => Content::NoItems,
+            None => Content::Deleted,
+        };
+        let keeps_items = op.kind == VarOpKind::LockRelease || (op.kind == VarOpKind::LockAcquire && op.keep_items);
+        if (keeps_items && old.is_some()) || (replaced.is_none() && content != Content::Current) {
+            return;
+        }
+        let (number, date, author) = (at.index.0, at.date_unix_nanos, Arc::clone(&terms.author));
+        with_key(&op.namespace, &op.path, |key| {
+            self.edit(at.index, key, |edit| {
+                // An entry that writes a variable twice makes one version.
+                if edit.row.versions.last().is_none_or(|last| last.number < number) {
+                    replaced.into_iter().for_each(|(old, items)| edit.keep_replaced(old, items));
+                    edit.push(Version { number, date, author, is_first: replaced.is_none(), content });
+                }
+                edit.keep_newest(terms.limits.versions);
+            });
+        });
+    }
+
+    /// Returns the place of the oldest version that is not current.
+    fn oldest_past(&self) -> Option<&Place> {
+        self.queue.get_min().filter(|(is_current, ..)| !is_current)
+    }
+
+    /// Returns the key of the row whose oldest version must go, because the history exceeds `bytes_max` or that version
+    /// ended at the date `expired` or before.
+    fn next_to_go(&self, bytes_max: u64, expired: i64) -> Option<&Arc<str>> {
+        let past = self.oldest_past();
+        let place = if self.totals.bytes > bytes_max {
+            let current = self.queue.get_next(&(true, i64::MIN, Arc::default()));
+            past.into_iter().chain(current).min_by_key(|(_, since, _)| *since)
+        } else {
+            past.filter(|(_, since, _)| *since <= expired)
+        };
+        place.map(|(.., key)| key)
+    }
+
+    fn shrink(&mut self, index: Index, bytes_max: u64, expired: i64, most: usize) {
+        for _ in 0..most {
+            let Some(key) = self.next_to_go(bytes_max, expired).cloned() else { return };
+            self.edit(index, &key, |edit| drop(edit.remove(0)));
+        }
+    }
+
+    /// Applies `HistoryExpire`.
+    pub(in crate::state) fn expire(&mut self, at: EntryPosition, bytes_max: u64, expired: i64) -> Applied {
+        self.shrink(at.index, bytes_max, expired, EXPIRED_MAX);
+        Applied::default()
+    }
+
+    /// Applies `HistoryErase`.
+    pub(in crate::state) fn erase(
+        &mut self,
+        at: EntryPosition,
+        namespace: &str,
+        path: &str,
+        is_prefix: bool,
+    ) -> Applied {
+        let rows = self.table.clone();
+        let start = if namespace == "*" { String::new() } else { key_of(namespace, path) };
+        let is_erased = |other: &str| if is_prefix { other.starts_with(path) } else { other == path };
+        let mut applied = Applied::default();
+        let under = rows.rows_under(&start, &start).take(if is_prefix { usize::MAX } else { 1 });
+        for row in under.filter(|row| is_erased(row.name().1)) {
+            self.edit(at.index, &row.key, |edit| edit.keep_newest(0));
+            if !is_prefix {
+                applied.touched.vars.push((namespace.into(), path.into()));
+            }
+        }
+        applied
+    }
+
+    /// Applies `HistoryReseal`.
+    pub(in crate::state) fn reencrypt(&mut self, items: &[ReencryptedVar]) -> Applied {
+        for item in items {
+            self.edit(Index(0), &key_of(&item.namespace, &item.path), |edit| {
+                let is_meant =
+                    |version: &Arc<Version>| version.number == item.modify_index && version.stored_items().is_some();
+                if let Some(position) = edit.row.versions.iter().position(is_meant) {
+                    edit.set_content(position, Content::Replaced(item.sealed.clone()));
+                }
+            });
+        }
+        Applied::default()
+    }
+}
+
+impl State {
+    /// Applies `Versioned`.
+    pub(in crate::state) fn apply_versioned(&mut self, at: EntryPosition, versioned: &Versioned) -> Applied {
+        let Command::VarApply(apply) = &*versioned.command else { return Applied::default() };
+        let row = |state: &State, op: &VarOp| state.var(&op.namespace, &op.path).cloned();
+        let before: SmallVec<[_; 1]> = apply.ops.iter().map(|op| row(self, op)).collect();
+        let applied = self.vars.write_all(at, &apply.ops);
+        // From the first such entry on, the state says that a server must know this command.
+        if self.history.table.index() == Index(0) {
+            self.history.table.touch(at.index);
+        }
+        if !applied.result.is_refusal() {
+            // A write makes room for its own versions. The rest of a lowered limit is left to `HistoryExpire`.
+            let HistoryLimits { bytes, .. } = versioned.terms.limits;
+            let bytes_max = bytes.max(self.history.totals.bytes);
+            for (op, old) in apply.ops.iter().zip(before) {
+                let new = self.vars.row(&op.namespace, &op.path);
+                self.history.record(at, op, [old.as_deref(), new.map(Arc::as_ref)], &versioned.terms);
+            }
+            self.history.shrink(at.index, bytes_max, i64::MIN, usize::MAX);
+        }
+        applied
+    }
+
+    /// Returns the recorded versions of a variable, the oldest first.
+    pub(crate) fn var_versions(&self, namespace: &str, path: &str) -> &[Arc<Version>] {
+        with_key(namespace, path, |key| self.history.table.row(key)).map_or(&[], |row| &row.versions)
+    }
+
+    /// Returns the histories in the order of namespace and path, starting at or after the given ones.
+    pub(crate) fn histories_from<'a>(
+        &'a self,
+        namespace: &str,
+        path: &str,
+    ) -> impl Iterator<Item = &'a VarHistory> + use<'a> {
+        self.history.table.rows_from(&key_of(namespace, path)).map(Arc::as_ref)
+    }
+
+    /// Returns the versions whose items are encrypted under one of these keys, each with its history.
+    pub(crate) fn versions_under_keys<'a>(
+        &'a self,
+        key_ids: &'a [&str],
+    ) -> impl Iterator<Item = (&'a VarHistory, &'a Version)> {
+        let all = self.histories_from("", "").flat_map(|row| row.versions.iter().map(move |version| (row, &**version)));
+        let is_under = |items: &EncryptedItems| key_ids.contains(&&*items.key_id);
+        all.filter(move |(_, version)| version.stored_items().is_some_and(is_under))
+            .take(self.history.key_uses().total_under(key_ids))
+    }
+
+    /// Returns the index of the last change to the history, or 0 if it has not begun.
+    pub(crate) fn history_index(&self) -> Index {
+        self.history.table.index()
+    }
+
+    /// Returns the estimated memory of the history, in bytes.
+    pub(crate) fn history_bytes(&self) -> u64 {
+        self.history.totals.bytes
+    }
+
+    /// Returns the number of versions in the history.
+    pub(crate) fn version_count(&self) -> usize {
+        self.history.totals.versions
+    }
+
+    /// Returns the earliest date at which a version that is still kept ceased to be current.
+    pub(crate) fn oldest_version_end(&self) -> Option<i64> {
+        self.history.oldest_past().map(|(_, since, _)| *since)
+    }
+}

@@ -10,7 +10,7 @@ use crate::agent::io::{NodeSetup, Permissions};
 use crate::base::backoff::Backoff;
 use crate::base::health::Condition;
 use crate::base::secret::Token;
-use crate::base::service::{CheckStatus, Definition, Program, Source};
+use crate::base::service::{CheckStatus, Definition, Program, Source, service_of_long_id};
 use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::wire::body::health::HealthCondition;
@@ -23,7 +23,7 @@ use super::checks::{Checks, Instance};
 use super::files::FileFacts;
 use super::node::{Registration, not_registered};
 use super::publisher::Publisher;
-use super::requests::{HostInfo, HostSettings, consul_id};
+use super::requests::{HostInfo, HostSettings, consul_id, long_id};
 use super::step::{Action, Channel, Step, UNAVAILABLE};
 
 /// Time after which a lookup of the address that has not been answered is repeated.
@@ -133,6 +133,16 @@ impl Agent {
     /// Returns the ID by which Consul's API shows an instance.
     pub(crate) fn consul_id(&self, instance: &Definition) -> String {
         consul_id(instance, self.setup(), self.host.address)
+    }
+
+    /// Returns the ID that the user has given the instance with this long ID, unless `id` is a given one itself.
+    pub(crate) fn given_id(&self, id: &str) -> Option<&str> {
+        let name = service_of_long_id(id)?;
+        let mut all = self.instances().iter().map(|one| &*one.definition);
+        if all.clone().any(|one| one.registered_id() == Some(id)) {
+            return None;
+        }
+        all.find(|one| one.name == name && long_id(one, self.setup(), self.host.address) == id)?.registered_id()
     }
 
     /// Returns the instance of the configuration that has this ID.

@@ -62,12 +62,14 @@ pub(super) fn decode<T: Msg>(result: Result<&[u8], &Refusal>) -> Result<T, Refus
 
 /// Returns the ID by which Consul's API shows an instance on the node with this setup and address.
 pub(super) fn consul_id(instance: &Definition, setup: &NodeSetup, node_address: Option<IpAddr>) -> String {
-    if let Some(id) = instance.registered_id() {
-        return id.to_owned();
-    }
+    instance.registered_id().map_or_else(|| long_id(instance, setup, node_address), str::to_owned)
+}
+
+/// Returns the ID that the servers derive for an instance, which Nomad's API shows.
+pub(super) fn long_id(instance: &Definition, setup: &NodeSetup, node_address: Option<IpAddr>) -> String {
     let Definition { namespace, name, address, port, .. } = instance;
     let address = address.or(node_address).map(|address| address.to_string()).unwrap_or_default();
-    instance_id(&setup.id, namespace, name, &address, *port)
+    instance_id(&setup.id, instance.registered_id(), namespace, name, &address, *port)
 }
 
 /// The settings of the relay that describe its node. They change only with a restart.

@@ -309,6 +309,7 @@ methods! {
     "Holdfast.ServerConditions" Light vital regional => operator::health::of_servers,
         "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.Servers" Light any_region watches_servers => status::servers, "none" (nomad "no such call"), COMMON;
+    "Holdfast.ServiceHealth" Heavy => service::read::health, "namespace:read-job" (nomad "no such call"), NAMESPACED;
     "Holdfast.ServiceInstances" Heavy => service::read::instances,
         "namespace:read-job" (nomad "no such call"), NAMESPACED;
     "Holdfast.ServiceMaintenance" Light => to_node::pass_on, "node:write" (nomad "no such call"),
@@ -370,7 +371,7 @@ methods! {
     "Scaling.ListPolicies" Light => stubs::list,
         "namespace:read-job" (nomad "namespace:list-scaling-policies"), COMMON;
     "Search.PrefixSearch" Heavy => search::prefix, "filtered", COMMON;
-    "ServiceRegistration.DeleteByID" Light agentless => service::write::delete, "namespace:submit-job, or own",
+    "ServiceRegistration.DeleteByID" Light agentless => service::delete::delete, "namespace:submit-job, or own",
         NAMESPACED;
     "ServiceRegistration.GetService" Heavy small(cost::one_service) => service::read::get,
         "namespace:read-job", NAMESPACED;

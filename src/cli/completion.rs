@@ -1,6 +1,6 @@
 //! Shell completion. The shell runs the program for each word, so that names can be fetched from the servers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::io::Write;
 use std::path::PathBuf;
@@ -166,15 +166,18 @@ fn known(context: &Context, names: Names, word: &str, line: &[String]) -> Result
         }
         Names::Services => {
             let (services, _) = service::summaries(context, namespace, word)?;
-            let named: BTreeSet<&str> = services.iter().map(|one| &*one.service_name).collect();
+            let named: BTreeSet<&str> = services.iter().map(|one| &*one.summary.service_name).collect();
             named.into_iter().filter(|name| is_word(name)).map(CompletionCandidate::new).collect()
         }
         Names::ServiceInstances => {
             let name = service_of(line).unwrap_or_default();
             let instances = service::instances(context, namespace, &name)?;
-            let instances: Vec<_> = instances.into_iter().map(|one| one.instance).collect();
-            let safe = instances.iter().filter(|one| is_word(&one.registration.id));
-            safe.map(|one| described(&one.registration.id, &service::address(one))).collect()
+            let mut by_id: BTreeMap<&str, String> = BTreeMap::new();
+            for one in &instances {
+                let what = by_id.entry(service::shown_id(one)).and_modify(|what| "on several nodes".clone_into(what));
+                what.or_insert_with(|| service::address(&one.instance));
+            }
+            by_id.iter().filter(|(id, _)| is_word(id)).map(|(id, what)| described(id, what)).collect()
         }
         Names::Servers | Names::ServerIds => {
             let request = GenericRequest { query: context.query() };

@@ -97,6 +97,12 @@ pub(super) fn warn_if_anonymous(context: &Context) {
     }
 }
 
+/// Whether the caller is known to have every permission.
+pub(super) fn may_do_anything(context: &Context) -> bool {
+    let who = || call::<WhoAmIResponse>(context, "ACL.WhoAmI", context.query()).ok()?.identity?.acl_token;
+    who().is_some_and(|token| holder(&token).is_none())
+}
+
 /// Interprets the error with which `ACL.WhoAmI` rejects a token.
 fn token_fault(kind: ErrorKind) -> Option<String> {
     let fault = match kind {

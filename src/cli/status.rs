@@ -1,5 +1,5 @@
-//! `holdfast status`: shows the servers, the leader, the regions, the log position, the size of the data and the node
-//! counts, as the queried server knows them.
+//! `holdfast status`: shows the servers, the leader, the regions, the log position, the size of the data, the node
+//! counts and the health of the services, as the queried server knows them.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::base::size;
 use crate::cli::output;
 use crate::cli::server::{is_voter, leads, rpc_address, tag, version, warnings, yes_no};
-use crate::cli::{Context, Exit, Failure, diagnosis, enrolment};
+use crate::cli::{Context, Exit, Failure, diagnosis, enrolment, service};
 use crate::client;
 use crate::client::Client;
 use crate::console::log_line;
@@ -20,6 +20,9 @@ use crate::wire::body::status::{
 };
 use crate::wire::class::ErrorKind;
 use crate::wire::msgpack::Msg;
+
+/// The statuses of a node whose agent is not heard. Only Nomad has the last.
+const DOWN: [&str; 4] = ["down", "silent", "stopped", "disconnected"];
 
 /// A part of the answer, or the server's text when it refused just that part.
 type Part<T> = Result<T, String>;
@@ -34,6 +37,8 @@ struct Overview {
     /// `None` if the server does not report it.
     data: Option<DataFill>,
     nodes: Part<BTreeMap<String, usize>>,
+    /// The exit status does not depend on these, since a token for the other parts may lack the permission.
+    services: service::overview::Overview,
     warnings: Vec<String>,
 }
 
@@ -86,6 +91,7 @@ fn fetch_overview(context: &Context) -> Result<Overview, Failure> {
         data: stats.as_ref().ok().and_then(|stats| stats.data.clone()),
         raft: stats.map(|stats| stats.raft),
         warnings: warnings(&client, &request),
+        services: service::overview::Overview::fetch(context, &client),
         // This call comes last, because only the last denial is explained.
         nodes: part::<ListedNodes>(&client, "Node.List", &of_nodes)?.map(|list| count(&list)),
     })
@@ -150,6 +156,8 @@ impl Overview {
                 "limit_bytes": data.limit_bytes, "server": data.server,
             })),
             "nodes": known(&self.nodes.as_ref()),
+            "nodes_down": self.nodes.as_ref().ok().map(|all| DOWN.iter().filter_map(|word| all.get(*word)).sum::<usize>()),
+            "services": self.services.to_json(),
         })
     }
 }
@@ -223,6 +231,8 @@ fn print(out: &mut dyn Write, overview: &Overview) -> Result<(), Failure> {
             ("Nodes", nodes.map(|text| output::clean(&text)).unwrap_or_else(refused)),
         ],
     )?;
+    writeln!(out)?;
+    overview.services.print(out)?;
     writeln!(out)?;
     match &overview.members {
         Err(text) => writeln!(out, "Members  {}", refused(text))?,

@@ -47,10 +47,18 @@ impl<C: Caller> Services<C> {
     /// # Errors
     /// Returns the same errors as [`Caller::call`], and an error if the server returns the same page repeatedly.
     pub fn list(&self, prefix: &str) -> Result<Vec<ServiceSummary>, Error> {
+        self.list_as(prefix, |reply: ServiceSummariesResponse| (reply.services, reply.meta))
+    }
+
+    /// Like [`Services::list`]. `split` returns the rows of a reply.
+    pub(crate) fn list_as<R: Msg, T>(
+        &self,
+        prefix: &str,
+        split: impl Fn(R) -> (Vec<T>, QueryMeta),
+    ) -> Result<Vec<T>, Error> {
         all_pages(&QueryOptions { prefix: prefix.to_owned(), ..self.scope.query() }, |query| {
-            let reply: ServiceSummariesResponse =
-                self.caller.call("Holdfast.ServiceSummaries", &GenericRequest { query })?;
-            Ok((reply.services, reply.meta.next_token))
+            let (rows, meta) = split(self.caller.call("Holdfast.ServiceSummaries", &GenericRequest { query })?);
+            Ok((rows, meta.next_token))
         })
     }
 

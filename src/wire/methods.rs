@@ -150,6 +150,7 @@ pub(crate) const METHODS: &[MethodSpec] = &[
     write("Holdfast.SecretRotate"),
     local("Holdfast.ServerConditions"),
     local("Holdfast.Servers"),
+    read("Holdfast.ServiceHealth"),
     read("Holdfast.ServiceInstances"),
     any_server("Holdfast.ServiceMaintenance"),
     unstamped_write("Holdfast.ServicePublish"),

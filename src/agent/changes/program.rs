@@ -7,7 +7,7 @@ use crate::agent::checks::unix_millis;
 use crate::agent::machine::Agent;
 use crate::agent::step::Step;
 use crate::base::id::CallId;
-use crate::base::service::{CheckStatus, Definition, Maintenance, Usage};
+use crate::base::service::{CheckStatus, Definition, Maintenance, Usage, service_of_long_id};
 use crate::wire::body::registration::{AgentServiceRequest, ServiceRights, action};
 use crate::wire::class::with_status;
 
@@ -49,6 +49,11 @@ impl ProgramCall {
         if let Some(rights) = &self.rights {
             agent.on_drain_known(step, rights.is_drained);
         }
+        if matches!(&*self.request.action, action::DEREGISTER | action::MAINTAIN)
+            && let Some(given) = agent.given_id(&self.request.id)
+        {
+            given.clone_into(&mut self.request.id);
+        }
         match &*self.request.action {
             read if action::READS.contains(&read) => return self.read(agent),
             action::SET_CHECK => return self.set_check(step, agent),
@@ -78,6 +83,14 @@ impl ProgramCall {
         let has_configured_check = others.any(|it| is_configured_check(agent, &it.id));
         if is_configured || has_configured_check {
             return Err(with_status(400, CONFIGURED));
+        }
+        // Only the servers know whether a long ID is that of another node's instance.
+        if self.request.action == action::DEREGISTER
+            && target.is_none()
+            && service_of_long_id(&self.request.id).is_some()
+        {
+            let Some(rights) = &self.rights else { return Ok(Stage::Asking) };
+            rights.misdirected.as_ref().map_or(Ok(()), |why| Err(with_status(400, why)))?;
         }
         if !self.request.registration.extras.host.is_empty() && !self.is_resolved {
             return Ok(Stage::Resolving);

@@ -20,6 +20,7 @@ use crate::wire::entry::check::kind;
 use crate::wire::entry::kv::SERF_HEALTH;
 use crate::wire_structs;
 
+use super::delete::misdirected;
 use super::published::publishes;
 use super::write::NAMESPACE_MAX;
 
@@ -90,7 +91,7 @@ pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) 
 
 /// Holdfast.CatalogDeregister. Succeeds also if there is nothing to remove.
 pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let DeregisterRequest { removal, write } = arguments(request)?;
+    let DeregisterRequest { mut removal, write } = arguments(request)?;
     let access = consul_access(&write.auth_token, state, ctx)?;
     admit_by_name(request, &access, &removal.node, state, ctx)?;
     check_node_name(&removal.node).map_err(|why| coded(400, why))?;
@@ -100,6 +101,15 @@ pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx
     // An agent may have joined under the name of such a node, which must stay removable.
     if state.agentless_node(&removal.node).is_none() {
         require_no_agent(&removal.node, state, ctx)?;
+    }
+    // The command knows an instance only by the ID that its user has given.
+    let node_id = state.agentless_node(&removal.node).map_or("", |node| &node.id);
+    if state.instances_on(node_id).all(|it| it.consul_id() != removal.service_id) {
+        if let Some(instance) = state.instances_on(node_id).find(|it| *it.spec.name.id == removal.service_id) {
+            instance.consul_id().clone_into(&mut removal.service_id);
+        } else if let Some(why) = misdirected(&removal.service_id, node_id, &access, state, ctx) {
+            return Err(coded(400, why));
+        }
     }
     let plan = state.plan_removal(&removal);
     let clears_node = state.agentless_node(&removal.node).is_some_and(|it| access.acl.clears_consul_node(&it.name))

@@ -13,7 +13,8 @@ use crate::state::service::{Instance, Status};
 use crate::wire::body::node_agent::{CheckedInstance, ShownCheck, ShownHealth};
 use crate::wire::class::server::says_instance_is_refused;
 use crate::wire::entry::check::{CheckList, CheckRecord};
-use crate::wire::msgpack::{Encoder, Fields};
+use crate::wire::entry::service::InstanceDetails;
+use crate::wire::msgpack::{Encoder, Fields, Msg};
 
 use super::catalog::{RowOutput, push_tags, to_value};
 
@@ -188,4 +189,8 @@ pub(super) fn encode_checked(instance: &Instance, stands_in: bool, acl: &Acl, st
     e.map(CheckedInstance::COUNT);
     instance.encode_health_fields(stands_in, e);
     health.encode_fields(e);
+    let none = InstanceDetails::default();
+    let details = instance.details.as_deref().unwrap_or(&none);
+    ["State", instance.state(stands_in), "GivenID", &details.id, "Meta"].into_iter().for_each(|text| e.str(text));
+    details.meta.encode(e);
 }

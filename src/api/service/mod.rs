@@ -4,6 +4,7 @@ pub(crate) mod agentless;
 pub(crate) mod catalog;
 pub(crate) mod checks;
 mod choose;
+pub(super) mod delete;
 mod fallback;
 mod freshness;
 mod nomad_json;

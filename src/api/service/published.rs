@@ -105,8 +105,7 @@ pub(super) fn spec_of(
     let address = of_node.map_or_else(|| parse_address(&service.address), |at| Ok(at.ip()))?.to_string();
     let port = u16::try_from(service.port).map_err(|_| "the port must be from 0 to 65535")?;
     let namespace = namespace_or_default(&service.namespace);
-    let owner = details.map(|details| format!("{node_id}\0{}", details.id));
-    let id = instance_id(owner.as_deref().unwrap_or(node_id), namespace, &service.name, &address, port);
+    let id = instance_id(node_id, details.map(|details| &*details.id), namespace, &service.name, &address, port);
     Ok(InstanceSpec {
         address: address.into(),
         port,
@@ -120,11 +119,19 @@ pub(super) fn spec_of(
     })
 }
 
-/// Returns the service's name, a hyphen, and a digest in hexadecimal. `owner` is the node's ID, extended by the
-/// program's for a registered instance.
+/// Returns the service's name, a hyphen, and a digest in hexadecimal. `given_id` is the program's ID for a registered
+/// instance.
 ///
 /// IDs differ in letters and digits, because Traefik merges instances whose IDs differ only in punctuation.
-pub(crate) fn instance_id(owner: &str, namespace: &str, name: &str, address: &str, port: u16) -> String {
+pub(crate) fn instance_id(
+    node_id: &str,
+    given_id: Option<&str>,
+    namespace: &str,
+    name: &str,
+    address: &str,
+    port: u16,
+) -> String {
+    let owner = given_id.map_or_else(|| node_id.to_owned(), |given_id| format!("{node_id}\0{given_id}"));
     let sum = digest(&SHA256, format!("{owner}\0{namespace}\0{name}\0{address}\0{port}").as_bytes());
     let mut id = format!("{name}-");
     for byte in sum.as_ref().iter().take(ID_DIGEST_BYTES) {

@@ -19,8 +19,10 @@ use crate::wire::body::node_agent::NodeChecksResponse;
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::{GenericRequest, QueryMeta, QueryOptions};
 use crate::wire::body::service::{
-    NamespaceServices, ServiceByNameRequest, ServiceInstancesRequest, ServiceListResponse, ServiceStub,
-    ServiceSummariesResponse, ServiceSummary,
+    NamespaceServices, ServiceByNameRequest, ServiceInstancesRequest, ServiceListResponse, ServiceStub, ServiceSummary,
+};
+use crate::wire::body::service_health::{
+    CountedService, CountedServicesResponse, ServiceHealth, ServiceHealthResponse,
 };
 use crate::wire::json::var::{JSON_ROWS_MAX, LIST_AS_JSON};
 use crate::wire::msgpack::{Encoder, Fields, Msg, owned, shared};
@@ -265,18 +267,35 @@ pub(in crate::api) fn summaries(request: &Request<'_>, state: &State, ctx: &Ctx)
         let rows = page::in_order(&query, rows, |service| key_of(service) > first);
         let (rows, next) = page::page(&query, rows, |row| page::passes(filter.as_ref(), || summary(row).to_bytes()))?;
         meta.next_token = next.map_or_else(String::new, |next| token_of(&key_of(next)));
-        Ok(body(&ServiceSummariesResponse { services: rows.into_iter().map(summary).collect(), meta }))
+        Ok(body(&CountedServicesResponse { services: rows.into_iter().map(summary).collect(), meta }))
     })
 }
 
-fn summary(service: &Service) -> ServiceSummary {
-    ServiceSummary {
+/// Holdfast.ServiceHealth.
+pub(in crate::api) fn health(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let GenericRequest { query } = arguments(request)?;
+    let reader = Reader::new(&query, state, ctx)?;
+    reader.blocking(request, ctx, &Scope::all(reader.namespace, ""), |meta| {
+        // An empty namespace counts too, so that the flag says nothing about services that the caller may not read.
+        let is_hidden = |name: &str| !reader.access.acl.allows_jobs(name, JobCapability::ReadJob);
+        let is_partial = reader.namespace == "*" && state.namespaces_from("").any(|it| is_hidden(&it.name));
+        let mut health = ServiceHealth { is_partial, ..ServiceHealth::default() };
+        for service in reader.namespaces().into_iter().flat_map(|namespace| reader.services(namespace, "")) {
+            health.add((&service.namespace, &service.name), service.counts.healthy() as u64, service.states());
+        }
+        Ok(body(&ServiceHealthResponse { health, meta }))
+    })
+}
+
+fn summary(service: &Service) -> CountedService {
+    let summary = ServiceSummary {
         namespace: copy(&service.namespace),
         service_name: copy(&service.name),
         listed: service.counts.healthy() as u64,
         unlisted: service.counts.unhealthy() as u64,
         tags: service.tags.keys().map(|tag| copy(tag)).collect(),
-    }
+    };
+    CountedService { summary, states: service.states() }
 }
 
 /// Builds a reply with a list of instances in `field`, without copying them first.

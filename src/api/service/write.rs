@@ -1,10 +1,10 @@
-//! Handlers that publish and delete the instances of services.
+//! The handler that publishes the instances of services.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::api::answer::{HandlerResult, arguments, body, namespace_or_default};
-use crate::api::auth::access::{AuthError, Authorization, Identity, access, identify_for_consul};
+use crate::api::auth::access::{AuthError, Authorization, Identity, identify_for_consul};
 use crate::api::auth::node::{PresentedToken, prove, require_tls_name};
 use crate::api::auth::owner::Owner;
 use crate::api::node::heartbeat::{NODE_NOT_FOUND, require_proof};
@@ -15,13 +15,12 @@ use crate::api::{Ctx, RefusalScope, Request};
 use crate::base::id::{CallId, Index};
 use crate::base::service::{REGISTERED_BYTES_MAX, SERVICES_PER_NODE_MAX};
 use crate::state::State;
-use crate::state::acl::rules::JobCapability;
 use crate::state::node::Node;
-use crate::state::service::{Instance, NOT_FOUND, ServiceUsage};
+use crate::state::service::{Instance, ServiceUsage};
 use crate::state::weight::Row;
 use crate::wire::body::node_agent::{AgentPublication, AgentPublicationReply, PublishedChecks, RegisteredService};
 use crate::wire::body::query::WriteMeta;
-use crate::wire::body::service::{PublishedService, RefusedService, ServiceDeleteRequest, ServicePublishResponse};
+use crate::wire::body::service::{PublishedService, RefusedService, ServicePublishResponse};
 use crate::wire::class::server::{CHANGE_REFUSED, REGISTRANT_DENIED, TOKEN_REMEDY};
 use crate::wire::entry::Command;
 use crate::wire::entry::check::CheckList;
@@ -460,26 +459,4 @@ fn is_worth_writing(spec: &InstanceSpec, stored: &Instance) -> bool {
     let (old, new) = (&stored.spec.tags, &spec.tags);
     stored.spec.failure != spec.failure
         || old != new && old.iter().collect::<BTreeSet<_>>() != new.iter().collect::<BTreeSet<_>>()
-}
-
-/// ServiceRegistration.DeleteByID. The node restores the instance with its next publish, if it still has it.
-pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: ServiceDeleteRequest = arguments(request)?;
-    let access = access(&args.write.auth_token, state, ctx)?;
-    let namespace = namespace_or_default(&args.write.namespace);
-    let service = args.id.rsplit_once('-').map_or("", |(service, _)| service);
-    let name = InstanceName { namespace: namespace.into(), service: service.into(), id: args.id.as_str().into() };
-    let owner = state.instance(&name).and_then(|instance| state.node(&instance.node.id));
-    let is_agentless = owner.is_some_and(|node| node.is_agentless());
-    // Nomad admits every node of the owner's pool, but a node chooses its pool itself.
-    let is_own = access.node(state).is_some_and(|node| owner.is_none_or(|owner| owner.id == node.id));
-    let capabilities = [JobCapability::DeleteServiceRegistration, JobCapability::SubmitJob];
-    let has_capability = capabilities.into_iter().any(|wanted| access.acl.allows_jobs(namespace, wanted));
-    access.require(is_own || has_capability || (is_agentless && access.acl.publishes_service(namespace, service)))?;
-    owner.ok_or(NOT_FOUND)?;
-    // No agent restores such an instance.
-    if is_agentless {
-        super::agentless::admit(request, &access, ctx)?;
-    }
-    Ok(Outcome::Propose { command: Command::ServiceDelete(name), finish: Finish::WriteMeta })
 }

@@ -2,6 +2,7 @@
 
 mod definition;
 mod extras;
+mod ids;
 pub mod recursion;
 mod usage;
 pub mod zone;
@@ -16,6 +17,7 @@ pub(crate) use self::definition::{
     CheckDefinition, CheckKind, CheckStatus, Definition, Program, SavedResult, Source, in_alias_circles,
 };
 pub(crate) use self::extras::Extras;
+pub(crate) use self::ids::{names_node, service_of_long_id};
 pub(crate) use self::usage::Usage;
 use super::host::Host;
 

@@ -151,7 +151,7 @@ pub struct Global {
 /// The commands of `holdfast`.
 #[derive(Clone, Debug, PartialEq, Subcommand)]
 pub enum Command {
-    /// Show the servers, leader, regions and number of nodes that are up
+    /// Show the servers, the leader, the nodes, and the services that are down
     #[command(after_help = "Example: holdfast status --server hf2", arg = server_option(READS))]
     Status,
     /// Print the address of the server's web page, and open it in a browser

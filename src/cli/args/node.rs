@@ -71,7 +71,7 @@ pub enum NodeCommand {
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 #[non_exhaustive]
 pub enum ServiceCommand {
-    /// List services, and their unhealthy instances with the reason
+    /// List services, and their instances that are unhealthy or warn
     #[command(after_help = "Example: holdfast service list --namespace \"*\"")]
     #[command(visible_alias = "ls")]
     #[non_exhaustive]
@@ -95,13 +95,16 @@ pub enum ServiceCommand {
         service: String,
     },
     /// Remove one instance of a service; an agent that still has it publishes it again
-    #[command(after_help = "Example: holdfast service delete web \"$ID\"")]
+    #[command(after_help = "Example: holdfast service delete --node web-03 web web-1")]
     #[command(visible_aliases = ["rm", "purge"])]
     #[non_exhaustive]
     Delete {
         /// Namespace of the service
         #[arg(long, value_name = "NAME", default_value = "default")]
         namespace: String,
+        /// Name or ID of the instance's node; needed if several nodes have an instance with this ID
+        #[arg(long, value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        node: Option<String>,
         /// Name of the service
         #[arg(value_name = "SERVICE")]
         service: String,
@@ -128,7 +131,10 @@ pub enum ServiceCommand {
         /// Select only the instance with this port
         #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
         port: Option<u16>,
-        /// Name of the service
+        /// Select only the instance with this ID, as "holdfast service info" shows it
+        #[arg(long, value_name = "ID", conflicts_with = "port", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        id: Option<String>,
+        /// Name of the service, or the ID of one instance
         #[arg(value_name = "SERVICE")]
         service: String,
         /// Name of the node, its ID, or a unique prefix of the ID

@@ -137,8 +137,8 @@ fn print_health(out: &mut dyn Write, extras: &Extras) -> std::io::Result<()> {
         None => return Ok(()),
     };
     let mut all: Vec<_> = own.checks.iter().map(|check| (vec!["(node)".to_owned(), "-".to_owned()], check)).collect();
-    for CheckedInstance { health, instance } in extras.services.iter().flatten().flatten() {
-        let owner = vec![service::SERVICE.1(instance), output::clean(&service::address(instance))];
+    for one @ CheckedInstance { health, instance, .. } in extras.services.iter().flatten().flatten() {
+        let owner = vec![service::SERVICE.1(one), output::clean(&service::address(instance))];
         all.extend(health.checks.iter().filter(|check| !check.is_of_node).map(|check| (owner.clone(), check)));
     }
     checks::print_checks(out, &["Service", "Instance"], all.into_iter())?;

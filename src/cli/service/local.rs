@@ -24,7 +24,7 @@ use crate::wire::body::service::{
 use crate::wire::class::client::{IN_MAINTENANCE, says_drained};
 use crate::wire::entry::kv::SERF_HEALTH;
 
-use super::{ALL_NAMESPACES, print_info, print_list, query};
+use super::{ALL_NAMESPACES, print_info, print_list, query, state};
 
 /// The name under which Consul's API shows its only namespace.
 const NAMESPACE: &str = "default";
@@ -61,13 +61,13 @@ pub(in crate::cli) fn run(
         log_line("warning: only the namespace of the agent's Consul port is shown");
     }
     if name.is_empty() {
-        let (mut services, mut unhealthy) = (Vec::new(), Vec::new());
+        let (mut services, mut notable) = (Vec::new(), Vec::new());
         for name in known.iter().filter(|name| name.starts_with(prefix)) {
             let instances = port.instances(name)?;
             services.push(summary(name, &instances));
-            unhealthy.extend(instances.into_iter().filter(|one| one.instance.status != PASSING));
+            notable.extend(instances.into_iter().filter(|one| state(one) != PASSING));
         }
-        return print_list(context, out, namespace, (&services, true), &unhealthy).map(Some);
+        return print_list(context, out, namespace, (&services, true), notable).map(Some);
     }
     let instances = if known.contains(name) { port.instances(name)? } else { Vec::new() };
     if instances.is_empty() {
@@ -168,6 +168,9 @@ fn instance(row: &Value) -> CheckedInstance {
     let checks = items(&row["Checks"]).map(shown).filter(|check| check.id != SERF_HEALTH).collect();
     let (status, reason) = health(&row["Checks"]);
     CheckedInstance {
+        state: String::new(),
+        given_id: registration.id.clone(),
+        meta: serde_json::from_value(service["Meta"].clone()).unwrap_or_default(),
         health: ShownHealth { checks, conditions: Vec::new() },
         instance: ServiceInstance {
             node_name: text(&node["Node"]),

@@ -2,24 +2,26 @@
 //!
 //! Nomad servers know neither health nor counts, so against them the commands show what Nomad's own methods return.
 
+mod change;
 pub(super) mod local;
+pub(super) mod overview;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
 use serde_json::{Value, json};
 
+use crate::base::service::CheckStatus;
 use crate::base::time::format_rfc3339;
 use crate::cli::args::ServiceCommand;
 use crate::cli::diagnosis::warn_if_outdated;
 use crate::cli::node::resolve::{Purpose, resolve};
 use crate::cli::{Context, Exit, Failure, checks, diagnosis, namespace, output, suggestion};
 use crate::client::{Client, Error, Scope, Services};
-use crate::wire::body::node_agent::{CheckedInstance, CheckedInstancesResponse, MaintenanceRequest};
-use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions, WriteRequest};
-use crate::wire::body::service::{
-    FAILING, PASSING, ServiceDeleteRequest, ServiceInstance, ServiceListResponse, ServiceSummary,
-};
+use crate::wire::body::node_agent::{CheckedInstance, CheckedInstancesResponse, MaintenanceRequest, ShownCheck};
+use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::service::{FAILING, PASSING, ServiceInstance, ServiceListResponse, ServiceSummary};
+use crate::wire::body::service_health::{CountedService, CountedServicesResponse, MAINTENANCE, WARNING};
 use crate::wire::class::client::says_maintenance;
 use crate::wire::class::{ErrorKind, unknown_method};
 
@@ -46,8 +48,13 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &ServiceComma
         ServiceCommand::Info { namespace, service } => {
             info(context, out, namespace, service).inspect(|_| warn_if_outdated(context))
         }
-        ServiceCommand::Delete { namespace, service, instance } => delete(context, out, namespace, service, instance),
-        ServiceCommand::Maintenance { namespace, disable, reason, port, service, node, .. } => {
+        ServiceCommand::Delete { instance, .. } if instance.is_empty() => {
+            Err(Failure::Usage("ID is empty: give the ID of an instance".to_owned()))
+        }
+        ServiceCommand::Delete { namespace, service, instance, node } => {
+            change::delete(context, out, namespace, (service, instance, node.as_deref().unwrap_or_default()))
+        }
+        ServiceCommand::Maintenance { namespace, disable, reason, port, id, service, node, .. } => {
             let request = MaintenanceRequest {
                 node_id: resolve(context, out, node, Purpose::Change)?.id,
                 service_name: service.clone(),
@@ -56,7 +63,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &ServiceComma
                 reason: reason.clone().unwrap_or_default(),
                 query: query(context, namespace),
             };
-            maintenance(context, out, node, &request)
+            change::maintenance(context, out, (node, id.as_deref()), request)
         }
     };
     outcome.map_err(|failure| match failure {
@@ -92,11 +99,17 @@ pub(super) fn summaries(
     context: &Context,
     namespace: &str,
     prefix: &str,
-) -> Result<(Vec<ServiceSummary>, bool), Error> {
-    match handle(context, namespace).list(prefix) {
-        Err(error) if is_nomad(&error) => Ok((nomad_summaries(context, namespace, prefix)?, false)),
+) -> Result<(Vec<CountedService>, bool), Error> {
+    match handle(context, namespace).list_as(prefix, |reply: CountedServicesResponse| (reply.services, reply.meta)) {
+        Err(error) if is_nomad(&error) => {
+            Ok((nomad_summaries(context, namespace, prefix)?.into_iter().map(uncounted).collect(), false))
+        }
         listed => Ok((listed?, true)),
     }
+}
+
+fn uncounted(summary: ServiceSummary) -> CountedService {
+    CountedService { summary, ..CountedService::default() }
 }
 
 fn nomad_summaries(context: &Context, namespace: &str, prefix: &str) -> Result<Vec<ServiceSummary>, Error> {
@@ -121,14 +134,17 @@ fn select(context: &Context, name: &str, node: &str, query: &QueryOptions) -> Re
 
 /// Returns all instances of a service. Those from Nomad have no status.
 pub(super) fn instances(context: &Context, namespace: &str, name: &str) -> Result<Vec<CheckedInstance>, Error> {
-    let of_any_server = QueryOptions { allow_stale: true, ..query(context, namespace) };
-    match select(context, name, "", &of_any_server) {
+    instances_by(context, name, &QueryOptions { allow_stale: true, ..query(context, namespace) })
+}
+
+fn instances_by(context: &Context, name: &str, query: &QueryOptions) -> Result<Vec<CheckedInstance>, Error> {
+    match select(context, name, "", query) {
         Err(error) if is_nomad(&error) => {}
         listed => return listed,
     }
     let mut all = Vec::new();
     // Nomad finds no instances in the namespace `*`, so ask in each namespace that has the service.
-    for service in nomad_summaries(context, namespace, name)?.iter().filter(|one| one.service_name == name) {
+    for service in nomad_summaries(context, &query.namespace, name)?.iter().filter(|one| one.service_name == name) {
         let listed = handle(context, &service.namespace).instances(name)?;
         let plain = listed.into_iter().map(|registration| ServiceInstance { registration, ..Default::default() });
         all.extend(plain.map(|instance| CheckedInstance { instance, ..Default::default() }));
@@ -143,26 +159,31 @@ pub(super) fn of_node(context: &Context, node_id: &str) -> Result<Vec<CheckedIns
 
 fn list(context: &Context, out: &mut dyn Write, namespace: &str, prefix: &str) -> Result<Exit, Failure> {
     let (services, has_counts) = summaries(context, namespace, prefix)?;
-    let mut unhealthy = Vec::new();
+    let has_warnings = services.iter().any(|service| service.states.warning > 0);
+    let mut notable = Vec::new();
     if services.is_empty() {
         warn_of_empty_list(context, namespace);
-    } else if services.iter().any(|service| service.unlisted > 0) {
-        let filter = format!("Status != \"{PASSING}\"");
+    } else if has_warnings || services.iter().any(|service| service.summary.unlisted > 0) {
+        // An older server counts no warnings, and lacks the field `State`.
+        let filter = format!("{} != \"{PASSING}\"", if has_warnings { "State" } else { "Status" });
         let query = QueryOptions { prefix: prefix.to_owned(), filter, ..query(context, namespace) };
-        unhealthy = select(context, "", "", &query)?;
+        notable = select(context, "", "", &query)?;
     }
-    print_list(context, out, namespace, (&services, has_counts), &unhealthy)
+    let services: Vec<_> = services.into_iter().map(|service| service.summary).collect();
+    print_list(context, out, namespace, (&services, has_counts), notable)
 }
 
+/// Prints services, and the `notable` instances, which are unhealthy or have a warning.
 fn print_list(
     context: &Context,
     out: &mut dyn Write,
     namespace: &str,
     (services, has_counts): (&[ServiceSummary], bool),
-    unhealthy: &[CheckedInstance],
+    notable: Vec<CheckedInstance>,
 ) -> Result<Exit, Failure> {
+    let (warning, unhealthy): (Vec<_>, Vec<_>) = notable.into_iter().partition(|one| state(one) == WARNING);
     if context.json {
-        output::json(out, &list_json(services, has_counts, unhealthy))?;
+        output::json(out, &list_json(services, has_counts, [&unhealthy, &warning]))?;
         return Ok(Exit::Done);
     }
     let count = |count: u64| if has_counts { count.to_string() } else { "-".to_owned() };
@@ -175,25 +196,30 @@ fn print_list(
         rows = rows.into_iter().map(|row| row.into_iter().skip(1).collect()).collect();
     }
     output::table(out, &rows)?;
-    if !unhealthy.is_empty() {
-        writeln!(out, "\nUnhealthy instances")?;
-        print_instances(out, unhealthy, namespace == ALL_NAMESPACES, &[SERVICE, NODE])?;
+    for (title, instances) in [("Unhealthy instances", unhealthy), ("Healthy instances with a warning", warning)] {
+        if !instances.is_empty() {
+            writeln!(out, "\n{title}")?;
+            print_instances(out, &instances, namespace == ALL_NAMESPACES, &[SERVICE, NODE])?;
+        }
     }
     Ok(Exit::Done)
 }
 
-fn list_json(services: &[ServiceSummary], has_counts: bool, unhealthy: &[CheckedInstance]) -> Value {
-    let mut by_service: BTreeMap<(&str, &str), Vec<Value>> = BTreeMap::new();
-    for one in unhealthy {
-        let key = (one.instance.registration.namespace.as_str(), one.instance.registration.service_name.as_str());
-        by_service.entry(key).or_default().push(instance_json(one));
+fn list_json(services: &[ServiceSummary], has_counts: bool, unhealthy_and_warning: [&[CheckedInstance]; 2]) -> Value {
+    let mut by_service: BTreeMap<(&str, &str), [Vec<Value>; 2]> = BTreeMap::new();
+    for (nth, instances) in unhealthy_and_warning.into_iter().enumerate() {
+        for one in instances {
+            let own = &one.instance.registration;
+            by_service.entry((&own.namespace, &own.service_name)).or_default()[nth].push(instance_json(one));
+        }
     }
     let rows = services.iter().map(|one| {
-        let instances = by_service.remove(&(one.namespace.as_str(), one.service_name.as_str())).unwrap_or_default();
+        let [unhealthy, warning] =
+            by_service.remove(&(one.namespace.as_str(), one.service_name.as_str())).unwrap_or_default();
         json!({
             "namespace": one.namespace, "service": one.service_name, "tags": one.tags,
             "healthy": has_counts.then_some(one.listed), "unhealthy": has_counts.then_some(one.unlisted),
-            "unhealthy_instances": instances,
+            "unhealthy_instances": unhealthy, "warning_instances": warning,
         })
     });
     rows.collect()
@@ -230,8 +256,8 @@ fn print_info(
 /// Prints the checks of instances, and once for each of their nodes its checks and its agent's conditions.
 fn print_health(out: &mut dyn Write, instances: &[CheckedInstance]) -> io::Result<()> {
     let (mut nodes, mut all_checks, mut conditions) = (BTreeSet::new(), Vec::new(), Vec::new());
-    for CheckedInstance { health, instance } in instances {
-        let (node, is_first) = (NODE.1(instance), nodes.insert(&instance.registration.node_id));
+    for one @ CheckedInstance { health, instance, .. } in instances {
+        let (node, is_first) = (NODE.1(one), nodes.insert(&instance.registration.node_id));
         for check in health.checks.iter().filter(|check| is_first || !check.is_of_node) {
             let owner = if check.is_of_node { "(node)".to_owned() } else { output::clean(&address(instance)) };
             all_checks.push((vec![node.clone(), owner], check));
@@ -247,6 +273,7 @@ fn unknown(context: &Context, namespace: &str, name: &str) -> Failure {
     warn_of_empty_list(context, namespace);
     warn_if_outdated(context);
     let (all, _) = summaries(context, ALL_NAMESPACES, "").unwrap_or_default();
+    let all: Vec<_> = all.into_iter().map(|one| one.summary).collect();
     let is_here = |one: &&ServiceSummary| namespace == ALL_NAMESPACES || one.namespace == namespace;
     let hint = match all.iter().find(|one| one.service_name == name && !is_here(one)) {
         Some(other) => format!("did you mean --namespace {:?}?", other.namespace),
@@ -256,73 +283,24 @@ fn unknown(context: &Context, namespace: &str, name: &str) -> Failure {
     Failure::Other(format!("there is no service {name:?} in {place}; {hint}"))
 }
 
-fn delete(context: &Context, out: &mut dyn Write, namespace: &str, name: &str, id: &str) -> Result<Exit, Failure> {
-    if namespace == ALL_NAMESPACES {
-        return Err(Failure::Usage("--namespace must name the one namespace of the instance".to_owned()));
-    }
-    // The servers delete by ID alone, so check the name here. A token may be allowed to delete but not to read.
-    match instances(context, namespace, name) {
-        Ok(all) if all.is_empty() => return Err(unknown(context, namespace, name)),
-        Ok(all) if all.iter().all(|one| one.instance.registration.id != id) => {
-            let text = format!("the service {name:?} has no instance {id:?}; see \"holdfast service info\"");
-            return Err(Failure::Other(text));
-        }
-        Err(error) if error.refusal().is_none() => return Err(error.into()),
-        _ => {}
-    }
-    let write = WriteRequest { namespace: namespace.to_owned(), ..context.write() };
-    let request = ServiceDeleteRequest { id: id.to_owned(), write };
-    let reply: GenericResponse = context.client().call("ServiceRegistration.DeleteByID", &request)?;
-    context.done(out, "Removed instance", id, reply.meta.index)?;
-    if !context.json {
-        writeln!(out, "The instance returns only if an agent still has it.")?;
-    }
-    Ok(Exit::Done)
-}
-
-fn maintenance(
-    context: &Context,
-    out: &mut dyn Write,
-    node: &str,
-    request: &MaintenanceRequest,
-) -> Result<Exit, Failure> {
-    let reply: Result<GenericResponse, Error> = context.client().call("Holdfast.ServiceMaintenance", request);
-    reply.map_err(|error| match error.kind() {
-        ErrorKind::UnknownMethod => {
-            Failure::Other("the server runs a version without maintenance: upgrade all servers".to_owned())
-        }
-        ErrorKind::NoPathToNode => {
-            Failure::Other(format!("the agent of node {node:?} is not connected: start it, or drain the node"))
-        }
-        _ => error.into(),
-    })?;
-    let MaintenanceRequest { node_id, service_name, enable, .. } = request;
-    if context.json {
-        output::json(out, &json!({ "node_id": node_id, "service": service_name, "maintenance": enable }))?;
-    } else {
-        let state = if *enable { "in maintenance, and gets no traffic until --disable" } else { "out of maintenance" };
-        writeln!(out, "Service {} on node {} is {state}", output::clean(service_name), output::clean(node))?;
-    }
-    Ok(Exit::Done)
-}
-
 /// The heading of a column, and the function that returns its escaped cell.
-pub(super) type Column = (&'static str, fn(&ServiceInstance) -> String);
+pub(super) type Column = (&'static str, fn(&CheckedInstance) -> String);
 
-pub(super) const SERVICE: Column = ("Service", |one| output::clean(&one.registration.service_name));
-const NAMESPACE: Column = ("Namespace", |one| output::clean(&one.registration.namespace));
-const ID: Column = ("ID", |one| output::clean(&one.registration.id));
-const TAGS: Column = ("Tags", |one| tags_cell(&one.registration.tags));
-const NODE: Column = ("Node", |one| match one.node_name.as_str() {
-    "" => output::or_dash(&output::short_id(&one.registration.node_id)),
+pub(super) const SERVICE: Column = ("Service", |one| output::clean(&one.instance.registration.service_name));
+const NAMESPACE: Column = ("Namespace", |one| output::clean(&one.instance.registration.namespace));
+const ID: Column = ("ID", |one| output::clean(shown_id(one)));
+const TAGS: Column = ("Tags", |one| tags_cell(&one.instance.registration.tags));
+const NODE: Column = ("Node", |one| match one.instance.node_name.as_str() {
+    "" => output::or_dash(&output::short_id(&one.instance.registration.node_id)),
     name => output::clean(name),
 });
 /// The last columns of every table of instances.
 const HEALTH: [Column; 4] = [
-    ("Address", |one| output::clean(&address(one))),
-    ("Status", |one| output::or_dash(if is_in_maintenance(one) { "maintenance" } else { &one.status })),
-    ("Since", |one| since(one).unwrap_or_else(|| "-".to_owned())),
-    ("Reason", |one| output::or_dash(&one.reason)),
+    ("Address", |one| output::clean(&address(&one.instance))),
+    ("Status", |one| output::or_dash(state(one))),
+    // The servers know when an instance became healthy, but not when its warning began.
+    ("Since", |one| since(&one.instance).filter(|_| state(one) != WARNING).unwrap_or_else(|| "-".to_owned())),
+    ("Reason", |one| output::or_dash(&reason(one))),
 ];
 
 /// Prints a table of instances: their namespace if wanted, the columns `first`, then address and health.
@@ -335,24 +313,51 @@ pub(super) fn print_instances(
     let columns: Vec<Column> =
         with_namespace.then_some(NAMESPACE).into_iter().chain(first.iter().copied()).chain(HEALTH).collect();
     let mut rows: Vec<Vec<String>> = vec![columns.iter().map(|(head, _)| (*head).to_owned()).collect()];
-    rows.extend(instances.iter().map(|one| columns.iter().map(|(_, cell)| cell(&one.instance)).collect()));
+    rows.extend(instances.iter().map(|one| columns.iter().map(|(_, cell)| cell(one)).collect()));
     output::table(out, &rows)
 }
 
-pub(super) fn instance_json(CheckedInstance { instance: one, health }: &CheckedInstance) -> Value {
+pub(super) fn instance_json(
+    checked @ CheckedInstance { instance: one, health, given_id, meta, .. }: &CheckedInstance,
+) -> Value {
     let own = &one.registration;
     json!({
         "id": own.id, "namespace": own.namespace, "service": own.service_name, "address": own.address,
         "port": own.port, "tags": own.tags, "node_id": own.node_id, "node_name": one.node_name,
         "datacenter": own.datacenter, "status": (!one.status.is_empty()).then_some(&one.status),
-        "maintenance": is_in_maintenance(one),
+        "state": Some(state(checked)).filter(|state| !state.is_empty()), "maintenance": state(checked) == MAINTENANCE,
+        "given_id": (!given_id.is_empty()).then_some(given_id), "meta": meta,
         "reason": one.reason, "since": since(one), "create_index": own.create_index, "modify_index": own.modify_index,
         "checks": checks::checks_json(&health.checks), "agent_conditions": checks::conditions_json(&health.conditions),
     })
 }
 
-fn is_in_maintenance(one: &ServiceInstance) -> bool {
-    one.status == FAILING && says_maintenance(&one.reason)
+/// Returns the ID that the user has given an instance, or else its long ID.
+pub(super) fn shown_id(one: &CheckedInstance) -> &str {
+    if one.given_id.is_empty() { &one.instance.registration.id } else { &one.given_id }
+}
+
+/// Returns the state of an instance, which is derived here if the server has sent none. Empty for one from Nomad.
+fn state(one: &CheckedInstance) -> &str {
+    match one.instance.status.as_str() {
+        _ if !one.state.is_empty() => &one.state,
+        PASSING if warning_check(one).is_some() => WARNING,
+        FAILING if says_maintenance(&one.instance.reason) => MAINTENANCE,
+        status => status,
+    }
+}
+
+fn warning_check(one: &CheckedInstance) -> Option<&ShownCheck> {
+    one.health.checks.iter().find(|check| check.status == CheckStatus::Warning.as_str())
+}
+
+/// Returns the reason for the state of an instance. That of a warning is the first line of the check's output.
+fn reason(one: &CheckedInstance) -> String {
+    match warning_check(one).filter(|_| one.instance.reason.is_empty()) {
+        Some(check) if check.is_of_node => format!("node check {}", check.name),
+        Some(check) => check.output.lines().next().unwrap_or(&check.name).to_owned(),
+        None => one.instance.reason.clone(),
+    }
 }
 
 pub(super) fn address(one: &ServiceInstance) -> String {

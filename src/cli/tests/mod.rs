@@ -122,6 +122,8 @@ fn status_prints_cluster_summary_and_members() {
          Data     not reported by this server\n\
          Nodes    3: 1 down, 2 ready\n\
          \n\
+         Services  not reported by this server\n\
+         \n\
          Name           Address          Status  Voter  Leader  Region  Datacenter  Version\n\
          golden.global  127.0.0.1:24647  alive   yes    yes     global  dc1         2.0.5\n"
     );

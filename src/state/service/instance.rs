@@ -7,6 +7,8 @@ use crate::state::node::table::{DRAIN, MARKED_INELIGIBLE};
 use crate::state::node::{Node, NodeStatus};
 use crate::state::weight::Weight;
 use crate::wire::body::service::{DRAINING, FAILING, NODE_DOWN, PASSING, ServiceRegistration};
+use crate::wire::body::service_health::{MAINTENANCE, WARNING};
+use crate::wire::class::client::says_maintenance;
 use crate::wire::entry::check::{CheckList, CheckRecord};
 use crate::wire::entry::liveness::Contact;
 use crate::wire::entry::service::{InstanceDetails, InstanceSpec};
@@ -211,6 +213,27 @@ impl Instance {
     /// Whether the checks let the instance get traffic, as a warning does.
     pub(crate) fn passes_checks(&self) -> bool {
         self.worst_check() != CheckStatus::Critical
+    }
+
+    /// Whether a check of the instance or of its node warns, and none is critical.
+    pub(super) fn warns(&self) -> bool {
+        self.worst_check() == CheckStatus::Warning
+    }
+
+    /// Whether the instance or its node is in maintenance. Where the checks are not stored, the reason tells.
+    pub(super) fn is_in_maintenance(&self) -> bool {
+        let lacks_checks = self.checks.is_empty() || self.checks.is_omitted();
+        self.checks.iter().chain(self.node.checks.iter()).any(|it| it.is_maintenance() && it.is_critical())
+            || (lacks_checks && self.spec.failure.as_deref().is_some_and(says_maintenance))
+    }
+
+    /// Returns the state that people see. `stands_in` is as in [`Instance::health`].
+    pub(crate) fn state(&self, stands_in: bool) -> &'static str {
+        match self.health(stands_in).0 {
+            Status::Passing if self.warns() => WARNING,
+            Status::Failing if self.is_in_maintenance() => MAINTENANCE,
+            status => status.as_str(),
+        }
     }
 
     /// Returns the status, from the node, its drain and the checks, in this order of precedence.

@@ -8,6 +8,7 @@
 //! **Invariants:** an instance's node and namespace exist; its view of the node is current; every [`Publisher`] has
 //! exactly the keys of its node's instances, and at least one; all counts match the instances.
 
+mod breakdown;
 pub(crate) mod catalog;
 pub(super) mod checks;
 pub(super) mod details;
@@ -32,6 +33,7 @@ use crate::state::tombstones::Tombstones;
 use crate::state::weight::{SERVICE_BYTES, TAG_BYTES, UNCONFIRMED_BYTES, Weight};
 use crate::wire::entry::service::{InstanceName, InstanceSpec};
 
+use self::breakdown::Breakdown;
 use self::checks::Reports;
 use self::instance::NodeView;
 pub(crate) use self::instance::{DRAINED, Instance, Kept, Status};
@@ -95,6 +97,7 @@ pub(crate) struct Service {
     pub(crate) namespace: Arc<str>,
     pub(crate) name: Arc<str>,
     pub(crate) counts: Counts,
+    breakdown: Breakdown,
     /// Number of instances that are [`Kept::Listed`].
     kept: usize,
     /// Size of the checks of each instance and of its node, which a reply about health repeats.
@@ -168,6 +171,9 @@ impl Services {
             instance.spec.name.namespace = Arc::clone(&service.namespace);
             instance.spec.name.service = Arc::clone(&service.name);
             *service.counts.of(&instance) += 1;
+            if let Some(count) = service.breakdown.of(&instance) {
+                *count += 1;
+            }
             service.check_bytes += instance.checks.bytes() + instance.node.checks.bytes();
             service.kept += usize::from(instance.kept.listed_from().is_some());
             for tag in &mut instance.spec.tags {
@@ -206,6 +212,9 @@ impl Services {
         let name = &instance.spec.name;
         self.change_service(name, |service| {
             *service.counts.of(&instance) -= 1;
+            if let Some(count) = service.breakdown.of(&instance) {
+                *count -= 1;
+            }
             service.check_bytes -= instance.checks.bytes() + instance.node.checks.bytes();
             service.kept -= usize::from(instance.kept.listed_from().is_some());
             for tag in &instance.spec.tags {

@@ -12,7 +12,9 @@ use crate::wire_structs;
 use super::health::HealthCondition;
 use super::node_call::{NodeRegisterRequest, NodeUpdateResponse, NodeUpdateStatusRequest};
 use super::query::{QueryMeta, QueryOptions};
-use super::service::{PublishedService, ServiceInstance, ServicePublishRequest, ServicePublishResponse};
+use super::service::{
+    PublishedService, ServiceDeleteRequest, ServiceInstance, ServicePublishRequest, ServicePublishResponse,
+};
 
 /// The node attribute with the boot ID of the machine that holds the node: that of its running kernel, extended by the
 /// identity of the agent's state directory, because containers share a kernel.
@@ -101,6 +103,11 @@ wire_structs! {
     }
     /// An item in the reply of Holdfast.ServiceInstances.
     pub struct CheckedInstance {
+        /// The status, refined by `warning` and `maintenance`. Older servers send none of these three fields.
+        state: String = "State",
+        /// The ID that the user has given the instance, which is unique only on its node; empty for none.
+        given_id: String = "GivenID",
+        meta: BTreeMap<String, String> = "Meta",
         ..health: ShownHealth,
         ..instance: ServiceInstance,
     }
@@ -138,6 +145,14 @@ wire_structs! {
         /// The encoded `OwnRights` of the service token, if the servers have stored the checks or marked them as omitted.
         own_rights: Raw = "HoldfastOwnRights",
         ..reply: ServicePublishResponse,
+    }
+    /// Arguments of ServiceRegistration.DeleteByID, whose ID may also be the one that the user has given.
+    pub struct InstanceDeletion {
+        /// The service in which to look for a given ID.
+        service_name: String = "HoldfastServiceName",
+        /// The name or ID of the instance's node; empty for any.
+        node: String = "HoldfastNode",
+        ..request: ServiceDeleteRequest,
     }
     /// Arguments of Holdfast.ServiceMaintenance, which a server passes on to the node's agent.
     pub struct MaintenanceRequest {

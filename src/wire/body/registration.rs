@@ -113,7 +113,7 @@ wire_structs! {
         renewed_at: i64 = "RenewedAt",
     }
 
-    /// Arguments of Holdfast.AgentService. A server reads only `id`, `names`, `node_id` and `query`.
+    /// Arguments of Holdfast.AgentService. A server reads only `action`, `id`, `names`, `node_id` and `query`.
     pub struct AgentServiceRequest {
         /// One of [`action`].
         action: String = "Op",
@@ -166,6 +166,8 @@ wire_structs! {
         is_drained: bool = "Drained",
         /// The reason why the servers cannot store registrations, if any.
         obstacle: Option<String> = "Obstacle",
+        /// The error for a deregistration of the request's `id`, if that is the long ID of another node's instance.
+        misdirected: Option<String> = "Misdirected",
     }
 
     /// The rights of a publication's token. The agent stores them for the times when no server answers.

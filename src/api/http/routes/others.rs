@@ -35,6 +35,7 @@ pub(super) static HOLDFAST: &[Route] = &[
         plan: |ask| ask.get("Holdfast.ServerConditions", Rendering::Whole(MetaHeaders::None)),
     },
     Route { pattern: "services", plan: |ask| ask.get("Holdfast.ServiceSummaries", Rendering::List("Services")) },
+    Route { pattern: "service-health", plan: services::health },
     Route { pattern: "service-instances", plan: services::instances },
     Route { pattern: "service-maintenance/:/:", plan: services::maintenance },
     Route { pattern: "session", plan: sessions::open },

@@ -1,7 +1,8 @@
 //! Routes for services and their instances.
 
-use crate::wire::body::node_agent::MaintenanceRequest;
+use crate::wire::body::node_agent::{InstanceDeletion, MaintenanceRequest};
 use crate::wire::body::service::{ServiceDeleteRequest, ServiceInstancesRequest};
+use crate::wire::body::service_health::SERVICE_HEALTH;
 
 use super::{PlanResult, Route, RouteRequest};
 use crate::api::http::render::{MetaHeaders, Rendering};
@@ -34,10 +35,11 @@ fn list(ask: &RouteRequest<'_>) -> PlanResult {
     })
 }
 
-/// DELETE `/v1/service/:name/:id`. As in Nomad, the name is ignored.
+/// DELETE `/v1/service/:name/:id`. As in Nomad, the name is ignored for a long ID.
 fn delete(ask: &RouteRequest<'_>) -> PlanResult {
     ask.only(&["DELETE"])?;
-    let arguments = ServiceDeleteRequest { id: ask.part(1).to_owned(), write: ask.write() };
+    let request = ServiceDeleteRequest { id: ask.part(1).to_owned(), write: ask.write() };
+    let arguments = InstanceDeletion { service_name: ask.part(0).to_owned(), node: ask.query.text("node"), request };
     ask.call("ServiceRegistration.DeleteByID", &arguments, Rendering::Empty(MetaHeaders::Write))
 }
 
@@ -48,6 +50,11 @@ fn malformed(ask: &RouteRequest<'_>) -> PlanResult {
         _ => "invalid URI",
     };
     Err(refusal(400, text))
+}
+
+/// GET `/v1/holdfast/service-health`.
+pub(super) fn health(ask: &RouteRequest<'_>) -> PlanResult {
+    ask.get(SERVICE_HEALTH, Rendering::Item("Health", "the server has sent no health"))
 }
 
 /// GET `/v1/holdfast/service-instances`.

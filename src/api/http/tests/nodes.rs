@@ -87,6 +87,13 @@ pub(super) const CALLS: &[Row] = &[
         "Holdfast.ServiceMaintenance",
         r#"{"NodeID":"a","ServiceName":"web","Port":80,"Enable":true,"Reason":"r"}"#,
     ),
+    (
+        "DELETE /v1/service/web/a?node=n",
+        "",
+        "ServiceRegistration.DeleteByID",
+        r#"{"ID":"a","HoldfastServiceName":"web","HoldfastNode":"n"}"#,
+    ),
+    ("GET /v1/holdfast/service-health?namespace=*", "", "Holdfast.ServiceHealth", r#"{"Namespace":"*"}"#),
     ("GET /v1/holdfast/services?prefix=w", "", "Holdfast.ServiceSummaries", r#"{"Prefix":"w"}"#),
     (
         "GET /v1/holdfast/service-instances?name=web&node=a",

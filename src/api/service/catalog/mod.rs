@@ -18,6 +18,7 @@ use crate::api::list::filter::Filter;
 use crate::api::list::page;
 use crate::api::memory::ListLimit;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
+use crate::api::service::delete::misdirected;
 use crate::api::{Ctx, Request, ServerInfo};
 use crate::base::service::{CheckStatus, SERVICES_PER_NODE_MAX, check_tags};
 use crate::state::State;
@@ -26,7 +27,7 @@ use crate::state::node::Node;
 use crate::state::service::{Instance, Service, service_key};
 use crate::wire::body::catalog::{CatalogRequest, SERVERS_SERVICE, UNCHANGED, VERSION, view};
 use crate::wire::body::query::QueryMeta;
-use crate::wire::body::registration::{AgentServiceRequest, ServiceRights};
+use crate::wire::body::registration::{AgentServiceRequest, ServiceRights, action};
 use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::msgpack::{Encoder, Fields, shared};
 
@@ -50,7 +51,7 @@ pub(in crate::api) fn node_named<'a>(name: &str, state: &'a State, ctx: &'a Ctx)
 
 /// Holdfast.AgentService at a server: tells an agent what its caller may do.
 pub(in crate::api) fn rights(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let AgentServiceRequest { id, names, node_id, query, denies_by_default, .. } = arguments(request)?;
+    let AgentServiceRequest { action: asked, id, names, node_id, query, denies_by_default, .. } = arguments(request)?;
     let stricter = (denies_by_default && ctx.server.consul_allows)
         .then(|| Ctx { server: ServerInfo { consul_allows: false, ..(*ctx.server).clone() }.into(), ..ctx.clone() });
     let ctx = stricter.as_ref().unwrap_or(ctx);
@@ -81,6 +82,7 @@ pub(in crate::api) fn rights(request: &Request<'_>, state: &State, ctx: &Ctx) ->
         takes_no_port: ctx.supports_checks,
         is_drained: node.is_some_and(|node| state.is_drained(node)),
         obstacle,
+        misdirected: (asked == action::DEREGISTER).then(|| misdirected(&id, &node_id, &access, state, ctx)).flatten(),
     }))
 }
 

@@ -1,0 +1,112 @@
+//! The states of instances as people see them, their numbers, and Holdfast.ServiceHealth.
+//!
+//! A state refines a status: a passing instance may have a warning, and a failing one may be in maintenance.
+
+use crate::wire_structs;
+
+use super::query::QueryMeta;
+use super::service::ServiceSummary;
+
+pub(crate) const SERVICE_HEALTH: &str = "Holdfast.ServiceHealth";
+/// State of an instance that is listed although a check warns.
+pub(crate) const WARNING: &str = "warning";
+/// State of an instance that an operator or its program has taken out of use.
+pub(crate) const MAINTENANCE: &str = "maintenance";
+/// Maximum number of services that a [`ServiceHealth`] names.
+pub(crate) const NAMED_SERVICES_MAX: usize = 20;
+
+wire_structs! {
+    /// Numbers of instances. All but `warning` add up to the number of those that are not listed.
+    #[derive(Copy)]
+    pub struct StateCounts {
+        warning: u64 = "Warning",
+        failing: u64 = "Failing",
+        maintenance: u64 = "Maintenance",
+        node_down: u64 = "NodeDown",
+        draining: u64 = "Draining",
+    }
+    /// An item in the reply of Holdfast.ServiceSummaries. Older servers send only the summary.
+    pub struct CountedService {
+        ..summary: ServiceSummary,
+        ..states: StateCounts,
+    }
+    /// Reply of Holdfast.ServiceSummaries.
+    pub struct CountedServicesResponse {
+        services: Vec<CountedService> = "Services",
+        ..meta: QueryMeta,
+    }
+    /// The health of many services, in a size that does not depend on their number.
+    pub struct ServiceHealth {
+        services: u64 = "Services",
+        /// Number of listed instances.
+        listed: u64 = "Listed",
+        /// Number of services without a listed instance that have a failure.
+        unavailable: u64 = "Unavailable",
+        /// Number of services whose instances are all in maintenance or draining.
+        paused: u64 = "Paused",
+        /// The first of those services, without tags. The unavailable ones come first.
+        without_healthy: Vec<CountedService> = "WithoutHealthy",
+        /// Whether the caller may not read one of the requested namespaces.
+        is_partial: bool = "Partial",
+        ..states: StateCounts,
+    }
+    /// Reply of Holdfast.ServiceHealth, whose arguments are the query options. The namespace may be `*`.
+    pub struct ServiceHealthResponse {
+        health: ServiceHealth = "Health",
+        ..meta: QueryMeta,
+    }
+}
+
+impl StateCounts {
+    /// Whether an instance is out of use although nobody has ordered that.
+    pub(crate) fn has_failure(&self) -> bool {
+        self.failing > 0 || self.node_down > 0
+    }
+}
+
+impl ServiceHealth {
+    /// Counts a service that has so many listed instances.
+    pub(crate) fn add(&mut self, (namespace, name): (&str, &str), listed: u64, states: StateCounts) {
+        let StateCounts { warning, failing, maintenance, node_down, draining } = states;
+        for (sum, count) in [
+            (&mut self.services, 1),
+            (&mut self.listed, listed),
+            (&mut self.states.warning, warning),
+            (&mut self.states.failing, failing),
+            (&mut self.states.maintenance, maintenance),
+            (&mut self.states.node_down, node_down),
+            (&mut self.states.draining, draining),
+        ] {
+            *sum = sum.saturating_add(count);
+        }
+        if listed > 0 {
+            return;
+        }
+        let place = if states.has_failure() { self.unavailable } else { self.unavailable + self.paused };
+        *(if states.has_failure() { &mut self.unavailable } else { &mut self.paused }) += 1;
+        if place < NAMED_SERVICES_MAX as u64 {
+            let unlisted = [failing, maintenance, node_down, draining].into_iter().fold(0, u64::saturating_add);
+            let (namespace, service_name) = (namespace.to_owned(), name.to_owned());
+            let summary = ServiceSummary { namespace, service_name, listed, unlisted, tags: Vec::new() };
+            self.without_healthy.insert(place as usize, CountedService { summary, states });
+            self.without_healthy.truncate(NAMED_SERVICES_MAX);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn few_of_many_services_are_named_and_no_maintenance_hides_a_failure() {
+        let mut health = ServiceHealth::default();
+        for nth in 0..10_000 {
+            let states = StateCounts { maintenance: 2, node_down: u64::from(nth >= 9_998), ..StateCounts::default() };
+            health.add(("default", &nth.to_string()), 0, states);
+        }
+        let names: Vec<&str> = health.without_healthy.iter().map(|it| &*it.summary.service_name).collect();
+        assert_eq!((names.len(), &names[..3]), (NAMED_SERVICES_MAX, &["9998", "9999", "0"][..]));
+        assert_eq!((health.unavailable, health.paused, health.states.maintenance), (2, 9_998, 20_000));
+    }
+}

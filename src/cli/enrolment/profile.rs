@@ -3,6 +3,7 @@
 //! A profile is an enrolment with an ACL token, as one JSON file with mode 0600.
 
 mod addresses;
+mod end;
 mod read_only;
 mod source;
 
@@ -22,12 +23,13 @@ use crate::console::log_line;
 use crate::edge::enrolment::call::EnrolmentClient;
 use crate::edge::enrolment::store::{Credentials, Record, parse, read_text};
 use crate::edge::storage::files::make_private_folder;
-use crate::edge::sys::entropy;
+use crate::edge::sys::{clock, entropy};
 use crate::wire::certificate::{new_key, sponsorship};
 use crate::wire::enrolment::EnrolRequest;
 use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::msgpack::Bytes;
 
+use self::end::End;
 pub(super) use self::source::Source;
 pub(in crate::cli) use self::source::{check_is_file, is_content, withhold};
 use super::machine::Machine;
@@ -51,6 +53,10 @@ pub(super) struct Profile {
     /// Those of the addresses that came from the cluster. Empty in a profile that version 0.1.1 has written.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     advertised: Vec<String>,
+    /// Time at which the profile ends, in seconds since the Unix epoch; 0 for never. `None` if the file does not say,
+    /// as after version 0.1.2 has written it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    ends: Option<i64>,
 }
 
 /// Returns the file that commands read, unless the environment has the profile's content.
@@ -83,7 +89,7 @@ impl Profile {
     pub(super) fn new(credentials: Credentials, token: String, enrolment_dir: Option<PathBuf>) -> Profile {
         let mut advertised = credentials.record.servers.clone();
         advertised.sort();
-        Profile { credentials, token, enrolment_dir, advertised }
+        Profile { credentials, token, enrolment_dir, advertised, ends: None }
     }
 
     /// Reads a profile; `None` if the file does not exist.
@@ -133,9 +139,11 @@ impl Profile {
         let token = entropy::secret_uuid().map_err(Failure::Other)?;
         let request = credentials.id().and_then(|id| authorize(&id)).map_err(Failure::Other)?;
         let client = EnrolmentClient::trusting(like, &like.record.servers).map_err(Failure::Other)?;
+        let ends =
+            if request.ttl_secs == 0 { 0 } else { clock::wall().unix_seconds().saturating_add(request.ttl_secs) };
         let enrolled = client.enrol(&mut credentials, EnrolRequest { token_secret: token.clone(), ..request });
         enrolled.map_err(|error| explained(&error, "use a server that is a member of the cluster"))?;
-        Ok(Profile::new(credentials, token, None))
+        Ok(Profile { ends: Some(ends), ..Profile::new(credentials, token, None) })
     }
 }
 
@@ -239,14 +247,17 @@ pub(in crate::cli) fn run(context: &Context, out: &mut dyn Write, command: &Prof
     }
     let (record, id) = (&profile.credentials.record, profile.credentials.id().map_err(|why| source.fault(why))?);
     let expires = format_rfc3339(profile.credentials.validity().ends, 0);
+    let end = End::of(&profile, context);
     let value = json!({
         "file": source.file().map(Path::to_string_lossy), "id": id, "name": record.name, "region": record.region,
         "servers": record.servers, "fixed": record.has_fixed_servers, "expires": expires,
+        "ends": end.date(), "end_known": !matches!(end, End::Unknown(_)),
     });
     let file = source.file().map_or_else(|| format!("none; {VARIABLE} has the content"), shell_path);
     let servers = record.servers.join(" ") + if record.has_fixed_servers { " (fixed)" } else { "" };
     let pairs = [("File", file), ("ID", id), ("Name", record.name.clone()), ("Region", record.region.clone())];
-    let pairs = pairs.into_iter().chain([("Servers", servers), ("Certificate expires", expires)]);
+    let pairs =
+        pairs.into_iter().chain([("Servers", servers), ("Profile ends", end.text()), ("Certificate expires", expires)]);
     context.print_pairs(out, &value, &pairs.map(|(name, text)| (name, output::clean(&text))).collect::<Vec<_>>())
 }
 

@@ -141,6 +141,7 @@ impl Overview {
         let raft = self.raft.as_ref().map(|raft| {
             json!({"last_term": raft.last_term, "last_index": raft.last_index, "last_contact": raft.last_contact})
         });
+        let down = self.nodes.as_ref().ok().map(|all| DOWN.iter().filter_map(|word| all.get(*word)).sum::<usize>());
         json!({
             "address": address,
             "server": self.members.as_ref().ok().map(|members| {
@@ -156,7 +157,7 @@ impl Overview {
                 "limit_bytes": data.limit_bytes, "server": data.server,
             })),
             "nodes": known(&self.nodes.as_ref()),
-            "nodes_down": self.nodes.as_ref().ok().map(|all| DOWN.iter().filter_map(|word| all.get(*word)).sum::<usize>()),
+            "nodes_down": down,
             "services": self.services.to_json(),
         })
     }

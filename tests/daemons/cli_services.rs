@@ -171,6 +171,14 @@ fn a_narrow_token_sees_its_own_services_and_learns_what_it_lacks() {
 
     let shown = with(&token, "service ls --namespace *").ok();
     assert!(shown.contains("cart") && !shown.contains("web"), "{shown}");
+    std::fs::write(&rules, r#"node { policy = "read" }"#).unwrap();
+    with(&management, &format!("acl policy apply nodes {}", rules.display())).ok();
+    for (policies, line) in [("nodes", "none that the token may read"), ("nodes --policy shop", "1: 1 available")] {
+        let token = secret(with(&management, &format!("acl token create --policy {policies} --json")));
+        let shown = with(&token, "status").ok();
+        assert!(shown.contains(line) && shown.contains("lacks read-job"), "{shown}");
+    }
+    assert_eq!(with(&management, "status --json").json()["services"]["partial"], false);
     assert!(with(&token, "service info web").failed(1).contains("read-job"));
     assert!(with(&token, "node drain web-03").failed(1).contains("node:read"));
     let id = with(&token, "service info --namespace shop --json cart").json()[0]["id"].as_str().unwrap().to_owned();
@@ -188,6 +196,11 @@ fn lists_longer_than_a_page_are_complete() {
     let listed = run(&server, "service ls --json").json();
     let has_instance = |service: &&Value| service["unhealthy_instances"].as_array().unwrap().len() == 1;
     assert_eq!(listed.as_array().unwrap().iter().filter(has_instance).count(), 1005);
+    let shown = run(&server, "status").ok();
+    assert!(
+        shown.contains("1005 unavailable") && shown.contains("and 985 more") && shown.lines().count() < 40,
+        "{shown}"
+    );
 }
 
 fn next_ports(watch: &mut Watch<Vec<ServiceRegistration>>) -> Vec<i64> {

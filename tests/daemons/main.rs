@@ -18,6 +18,7 @@ mod checks;
 mod cli_coordination;
 mod cli_errors;
 mod cli_first_hour;
+mod cli_health;
 mod cli_holdfast;
 mod cli_items;
 mod cli_lock;

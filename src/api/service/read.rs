@@ -18,11 +18,11 @@ use crate::state::service::{Instance, Scope, Service, instance_key, service_key}
 use crate::wire::body::node_agent::NodeChecksResponse;
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::{GenericRequest, QueryMeta, QueryOptions};
+use crate::wire::body::service::health::{
+    CountedService, CountedServicesResponse, ServiceHealth, ServiceHealthResponse,
+};
 use crate::wire::body::service::{
     NamespaceServices, ServiceByNameRequest, ServiceInstancesRequest, ServiceListResponse, ServiceStub, ServiceSummary,
-};
-use crate::wire::body::service_health::{
-    CountedService, CountedServicesResponse, ServiceHealth, ServiceHealthResponse,
 };
 use crate::wire::json::var::{JSON_ROWS_MAX, LIST_AS_JSON};
 use crate::wire::msgpack::{Encoder, Fields, Msg, owned, shared};

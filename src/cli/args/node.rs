@@ -132,7 +132,8 @@ pub enum ServiceCommand {
         #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
         port: Option<u16>,
         /// Select only the instance with this ID, as "holdfast service info" shows it
-        #[arg(long, value_name = "ID", conflicts_with = "port", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        #[arg(long, value_name = "ID", conflicts_with = "port")]
+        #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
         id: Option<String>,
         /// Name of the service, or the ID of one instance
         #[arg(value_name = "SERVICE")]

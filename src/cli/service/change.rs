@@ -79,7 +79,8 @@ fn choose(
         }
         let what = if node.is_empty() { "name or ID" } else { "ID" };
         return Err(Failure::Other(format!(
-            "{nodes} nodes have an instance {id:?} of {name:?}, so nothing was removed: give the {what} of one with --node"
+            "{nodes} nodes have an instance {id:?} of {name:?}, so nothing was removed: \
+             give the {what} of one with --node"
         )));
     }
     all.into_iter().max_by_key(|one| one.instance.registration.id == id).ok_or_else(|| {

@@ -20,8 +20,8 @@ use crate::cli::{Context, Exit, Failure, checks, diagnosis, namespace, output, s
 use crate::client::{Client, Error, Scope, Services};
 use crate::wire::body::node_agent::{CheckedInstance, CheckedInstancesResponse, MaintenanceRequest, ShownCheck};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::service::health::{CountedService, CountedServicesResponse, MAINTENANCE, WARNING};
 use crate::wire::body::service::{FAILING, PASSING, ServiceInstance, ServiceListResponse, ServiceSummary};
-use crate::wire::body::service_health::{CountedService, CountedServicesResponse, MAINTENANCE, WARNING};
 use crate::wire::class::client::says_maintenance;
 use crate::wire::class::{ErrorKind, unknown_method};
 

@@ -9,11 +9,11 @@ use crate::cli::{Context, diagnosis, output};
 use crate::client::{Client, Error};
 use crate::wire::body::node_agent::CheckedInstancesResponse;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::service::health::{
+    CountedService, MAINTENANCE, SERVICE_HEALTH, ServiceHealth, ServiceHealthResponse, StateCounts, WARNING,
+};
 use crate::wire::body::service::{
     DRAINING, FAILING, NODE_DOWN, PASSING, ServiceInstancesRequest, ServiceSummariesResponse,
-};
-use crate::wire::body::service_health::{
-    CountedService, MAINTENANCE, SERVICE_HEALTH, ServiceHealth, ServiceHealthResponse, StateCounts, WARNING,
 };
 use crate::wire::class::client::display_text;
 

@@ -27,8 +27,6 @@ pub(crate) mod registration;
 pub(crate) mod relay;
 pub mod search;
 pub mod service;
-#[cfg(feature = "core")]
-pub(crate) mod service_health;
 pub mod session;
 pub mod status;
 #[cfg(feature = "core")]

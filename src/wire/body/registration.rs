@@ -113,7 +113,8 @@ wire_structs! {
         renewed_at: i64 = "RenewedAt",
     }
 
-    /// Arguments of Holdfast.AgentService. A server reads only `action`, `id`, `names`, `node_id` and `query`.
+    /// Arguments of Holdfast.AgentService. A server reads only `action`, `id`, `names`, `node_id` and
+    /// `query`.
     pub struct AgentServiceRequest {
         /// One of [`action`].
         action: String = "Op",

@@ -3,6 +3,9 @@
 //! Nomad's methods return only the instances that can take traffic. `Holdfast.ServiceInstances` returns all of them,
 //! with their health.
 
+#[cfg(feature = "core")]
+pub(crate) mod health;
+
 use crate::wire_structs;
 
 use super::query::{QueryMeta, QueryOptions, WriteMeta, WriteRequest};

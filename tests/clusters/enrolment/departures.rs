@@ -108,7 +108,17 @@ fn a_read_only_profile_sees_no_value_and_a_profile_ends_with_its_ttl() {
     for line in ["var get app/db", "kv get app/key", "var put a b=c", "node purge web", "acl token list"] {
         assert!(colleague.holdfast(&words(line)).failed(1).contains("Permission denied"), "{line}");
     }
+    // A file of version 0.1.2 does not have the end, which the servers then tell.
+    let stored = colleague.json(&["profile", "show"]);
+    let mut file: Value = serde_json::from_slice(&fs::read(&colleague.profile).unwrap()).unwrap();
+    assert!(file.as_object_mut().unwrap().remove("ends").is_some());
+    fs::write(&colleague.profile, file.to_string()).unwrap();
+    let listed = fleet.enrolments().into_iter().find(|row| row["name"] == "colleague").unwrap();
+    assert_eq!(colleague.json(&["profile", "show"])["ends"], listed["ends"]);
+    assert!(stored["ends"].is_string() && stored["ends"].as_str() <= listed["ends"].as_str(), "{stored} {listed}");
+    assert!(fleet.ok(&["profile", "show"]).contains("never"));
     hf1.log().until("profile revoked at the end of its TTL");
+    assert!(guest.ok(&["profile", "show"]).contains("it has ended"));
     assert!(guest.holdfast(&["var", "list"]).failed(1).contains("get a new profile"));
     assert_eq!(["colleague", "guest"].map(|name| status(&fleet, name).unwrap()), ["valid", "revoked"]);
 }

@@ -1,8 +1,8 @@
 //! Routes for services and their instances.
 
 use crate::wire::body::node_agent::{InstanceDeletion, MaintenanceRequest};
+use crate::wire::body::service::health::SERVICE_HEALTH;
 use crate::wire::body::service::{ServiceDeleteRequest, ServiceInstancesRequest};
-use crate::wire::body::service_health::SERVICE_HEALTH;
 
 use super::{PlanResult, Route, RouteRequest};
 use crate::api::http::render::{MetaHeaders, Rendering};

@@ -6,6 +6,7 @@ use super::*;
 use crate::state::service::Status;
 use crate::wire::body::catalog::{CATALOG, CatalogRequest, CatalogResponse, Endpoints, view};
 use crate::wire::body::query::QueryOptions;
+use crate::wire::body::service::health::{CountedService, CountedServicesResponse};
 use crate::wire::entry::liveness::{Contact, LivenessUpdate};
 use crate::wire::msgpack::Decoder;
 
@@ -130,7 +131,9 @@ fn nomad_lookup_returns_unconfirmed_instances_only_without_a_live_match() {
 fn own_list_and_counts_show_unconfirmed_instances_as_passing_only_without_a_live_match() {
     let mut world = blue_is_silent();
     let counts = |world: &mut World| {
-        let summary = world.call(SUMMARIES, &[]).body::<ServiceSummariesResponse>().services.remove(0);
+        let CountedService { summary, states } =
+            world.call(SUMMARIES, &[]).body::<CountedServicesResponse>().services.remove(0);
+        assert_eq!(states.node_down + states.failing, summary.unlisted);
         (summary.listed, summary.unlisted, [Status::Passing, Status::NodeDown].map(|it| world.state.instance_count(it)))
     };
     for (filter, shown) in [

@@ -2,10 +2,10 @@
 //!
 //! A state refines a status: a passing instance may have a warning, and a failing one may be in maintenance.
 
+use crate::wire::body::query::QueryMeta;
 use crate::wire_structs;
 
-use super::query::QueryMeta;
-use super::service::ServiceSummary;
+use super::ServiceSummary;
 
 pub(crate) const SERVICE_HEALTH: &str = "Holdfast.ServiceHealth";
 /// State of an instance that is listed although a check warns.

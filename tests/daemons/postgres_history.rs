@@ -424,7 +424,7 @@ fn servers_with_the_key_ring_and_the_secret_succeed_lost_ones() {
     eventually("a rotation", || (heir.holdfast(&["operator", "secret", "rotate"]).status == Some(0)).then_some(()));
 }
 
-// The recipe of holdfast-postgres(7). On the way back the old tables are still there.
+// "Change the engine" of holdfast-setups(7). On the way back the old tables are still there.
 #[test]
 #[ignore = "needs PostgreSQL"]
 fn the_state_moves_to_raft_and_back() {

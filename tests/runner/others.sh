@@ -81,6 +81,7 @@ containers() {
 one_machine() {
     script "$package_limit" tests/package/run "$target"/package-test/{one/*.deb,next/*.deb,one/*.rpm}
     script "$package_limit" tests/package/services "$target"/package-test/one/*.deb
+    script "$package_limit" tests/package/setups "$target"/package-test/one/*.deb
     script "$package_limit" tests/package/resolver "$target"/package-test/one/*.{deb,rpm}
 }
 

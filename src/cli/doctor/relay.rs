@@ -19,7 +19,7 @@ use super::{InspectedServer, WAIT_MAX};
 /// Whether the servers accept the token is among the conditions of the running relay.
 pub(super) fn check(server: &InspectedServer) -> Vec<Finding> {
     let Some(relay) = &server.config.relay else { return Vec::new() };
-    let warning = |text| Finding::warn("settings", text, "see holdfast-relay(7)");
+    let warning = |text| Finding::warn("settings", text, "see holdfast-setups(7)");
     // Placeholders are reported with the configuration.
     let warnings = server.config.warnings().into_iter().filter(|text| !server.config.placeholders.contains(text));
     let mut found: Vec<Finding> = warnings.map(warning).collect();

@@ -106,7 +106,7 @@ impl Fault {
             }
             Fault::OldTimeline => {
                 "stop the former primary, or point cluster.postgres.url at the new one; to go back to it on purpose, \
-                 see \"An older timeline\" in holdfast-postgres(7)"
+                 see \"When the database fails\" in holdfast-setups(7)"
             }
         }
     }

@@ -57,7 +57,7 @@ pub(super) fn check_folder(config: &Config, path: &Path, recovered: &Recovered) 
     Err(format!(
         "{} is of a server with the engine {from}, and cluster.engine is {to:?}. To take the state along, save it with \
          \"holdfast operator snapshot save\", start with an empty data directory that has only the old one's keyring, \
-         and restore it there: see holdfast-postgres(7)",
+         and restore it there: see \"Change the engine\" in holdfast-setups(7)",
         path.display()
     ))
 }

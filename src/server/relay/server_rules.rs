@@ -111,7 +111,7 @@ impl ServerRules {
             && !matches!(self.question, Question::Region | Question::Regions)
     }
 
-    /// Whether the servers are known to require tokens.
+    /// Whether the servers are known to require tokens. Until they are, the origin policy applies its stricter checks.
     pub(in crate::server) fn has_acls(&self) -> bool {
         self.acls.is_some_and(|acls| acls != Acls::Off)
     }

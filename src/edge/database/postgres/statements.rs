@@ -1,5 +1,8 @@
 //! The SQL statements for the lease, the log and the snapshots. Each statement is its own transaction.
 //!
+//! The lease is a row because an advisory lock would hold up vacuuming, vanish silently with its session, and not work
+//! through connection poolers.
+//!
 //! **Invariant:** a statement that writes the log or a snapshot first locks the lease row against changes, and finds
 //! this process and its epoch there. A takeover therefore waits for it, and no write of an old epoch can follow.
 

@@ -148,7 +148,7 @@ fn hint_for_call(error: &client::Error) -> Option<&'static str> {
             ErrorKind::AclDisabled => "see acl.enabled in holdfastd.toml(5)",
             ErrorKind::KeyInUse => {
                 "\"holdfast operator keyring rotate --full\" moves variables and secrets to a new key; for a \
-                 key that is lost, see holdfast-backup(7)"
+                 key that is lost, see holdfast-troubleshooting(7)"
             }
             ErrorKind::InvalidPath => PATH_RULE,
             ErrorKind::InvalidUuid => {

@@ -211,7 +211,7 @@ fn print(
         "\nTo rebuild a lost cluster you need two things that must be kept off these machines:\n\
          the key ring, {key_ring}, and a snapshot from after they have joined.\n\
          \"holdfast operator snapshot save\" takes one, and so does the leader daily, in {backups}.\n\
-         Together they open every secret. See holdfast-backup(7)."
+         Together they open every secret. See holdfast-cluster(7)."
     )?;
     Ok(Exit::Done)
 }

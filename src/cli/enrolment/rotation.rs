@@ -157,7 +157,8 @@ fn retire(
     }
     if present.is_in_handover {
         log_line(
-            "copy the key ring off the servers again, and see \"A lost key ring\" in holdfast-backup(7) for the rest",
+            "copy the key ring off the servers again, and see \"A lost key ring\" in holdfast-troubleshooting(7) \
+             for the rest",
         );
     }
     Ok(index)

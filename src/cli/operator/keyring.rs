@@ -32,7 +32,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KeyringComma
             // Scripts that were written without profiles expect no remark.
             if context.shows_progress || context.has_profile {
                 log_line(
-                    "copy the key ring off the servers again, since later backups need the new key; see holdfast-backup(7)",
+                    "copy the key ring off the servers again, since later backups need the new key; see holdfast-cluster(7)",
                 );
             }
             show(context, out, reply.key.as_slice())

@@ -33,7 +33,7 @@ const LAID_ASIDE: &str = "pk8.deleted";
 /// The remedy for a key's file that was copied in from a server with another wrapping key.
 const FOREIGN_FILE: &str = "add its wrapping key to cluster.wrapping_key_file and restart";
 /// The end of every log line about a change of the key files.
-const COPY_AGAIN: &str = "copy the key ring off this server again, as holdfast-backup(7) shows";
+const COPY_AGAIN: &str = "copy the key ring off this server again, as holdfast-cluster(7) shows";
 
 /// Makes and loads signing keys.
 #[derive(Clone, Debug)]

@@ -97,7 +97,7 @@ fn the_remedy_for_lost_keys_works_and_shuts_out_no_running_machine() {
     fleet.ok(&["var", "put", "--force", "db", "a=c"]);
     fleet.ok(&["kv", "put", "key", "new"]);
     let remove = ["operator", "keyring", "remove", lost.as_str().unwrap()];
-    assert!(fleet.holdfast(&remove).failed(1).contains("holdfast-backup(7)"));
+    assert!(fleet.holdfast(&remove).failed(1).contains("holdfast-troubleshooting(7)"));
     let old = fleet.enrolments();
     fleet.ok(&admin);
     for row in old {

@@ -467,7 +467,7 @@ fn restore_keys(cx: &ServerContext<'_>) -> String {
     format!(
         "start a server that has the keys or copy their files from a backup and reload; if they are lost, \
          {for_ca}write the variables again, replace the tokens and release the locks from their time, and remove the \
-         keys with \"holdfast operator keyring remove\", as holdfast-backup(7) shows"
+         keys with \"holdfast operator keyring remove\", as holdfast-troubleshooting(7) shows"
     )
 }
 

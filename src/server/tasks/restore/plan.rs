@@ -117,5 +117,5 @@ impl Plan {
 
 /// Words the warning that the new index may come from a wrong clock.
 fn doubt(why: &str) -> String {
-    format!("{why}, and the new index comes from that clock; see \"Indexes after a restore\" in holdfast-backup(7)")
+    format!("{why}, and the new index comes from that clock; see \"Indexes after a restore\" in holdfast-cluster(7)")
 }

@@ -382,12 +382,15 @@ proptest! {
 fn every_method_and_route_that_changes_something_is_recorded() {
     const READS: &str = "Get List Read Stat Health Members Peers Leader Ping Servers Conditions Connections AgentSelf \
         Host Checks WhoAmI Resolve Search Heard Holder Instances Summaries Outcome HasNodeConn Monitor Stream Logs \
-        Top Catalog ACLSelf";
+        Top Catalog ACLSelf VariablesDeleted";
     let is_read = |name: &str| {
         let (_, verb) = name.split_once('.').unwrap();
         // A server only reads for Holdfast.AgentService. The node agent records the change.
         READS.split(' ').any(|word| verb.contains(word))
-            || matches!(name, "Holdfast.Relay" | "Holdfast.KVSessionNode" | "Holdfast.AgentService")
+            || matches!(
+                name,
+                "Holdfast.Relay" | "Holdfast.KVSessionNode" | "Holdfast.AgentService" | "Holdfast.VariableHistory"
+            )
     };
     let served = methods::rows().into_iter().filter(|row| !["not served", "nobody"].contains(&row.permission));
     let missing: Vec<&str> =

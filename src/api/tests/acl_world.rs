@@ -15,7 +15,7 @@ pub(super) const DENIED: &str = "Permission denied";
 /// Rules that give everything that rules can give, but for what is named.
 pub(super) fn all_rules_but(left_out: &str) -> String {
     let namespace = "namespace \"*\" {\n policy = \"write\"\n variables {\n path \"*\" {\n \
-                     capabilities = [\"list\", \"read\", \"write\", \"destroy\"]\n }\n }\n}\n";
+                     capabilities = [\"list\", \"read\", \"write\", \"destroy\", \"history\"]\n }\n }\n}\n";
     let plain = |what: &str| format!("{what} {{\n policy = \"write\"\n}}\n");
     [
         ("namespace", namespace.to_owned()),

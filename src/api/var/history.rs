@@ -209,5 +209,8 @@ pub(in crate::api) fn erase(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
     if !is_prefix && namespace == ALL_NAMESPACES {
         return Err(coded(400, "only a prefix can be erased in all namespaces"));
     }
+    if !ctx.supports_history && state.version_count() == 0 {
+        return Err(coded(400, format_args!("there is nothing to erase: {}", why_off(ctx))));
+    }
     Ok(Outcome::Propose { command: Command::HistoryErase { namespace, path, is_prefix }, finish: Finish::WriteMeta })
 }

@@ -325,13 +325,14 @@ fn operation_kind_names_round_trip() {
 fn unknown_version_or_command_is_named_in_the_error() {
     for (bytes, pos, what) in [
         (&[0x94, 2, 0, 0xc0, 0][..], 1, "unknown entry version"),
-        (&[0x94, 1, 0, 0xc0, 99], 4, "unknown command tag"),
+        (&[0x94, 1, 0, 0xc0, 127], 4, "unknown command tag"),
         (&[0x93, 1, 0, 0xc0], 4, "the entry lacks a field"),
         (&[0x94, 1, 0, 0xc0, 5], 5, "the entry lacks a field"),
         (&[0x94, 1, 0, 0xc0, 0, 0], 5, "bytes after the entry"),
         (&[0x94, 1, 0, 0x91, 0, 0], 4, "the session lacks a field"),
         (&[0x95, 1, 0, 0xc0, 95, 0x92, 0xa0, 95], 7, "the command cannot be guarded"),
         (&[0x95, 1, 0, 0xc0, 95, 0x92, 0xa0, 62], 7, "the command cannot be guarded"),
+        (&[0x95, 1, 0, 0xc0, 97, 0x92, 0x80, 97], 7, "only writes to variables have versions"),
         (&[0xc0], 1, "an entry is a list"),
     ] {
         let error = Entry::decode(bytes).unwrap_err();

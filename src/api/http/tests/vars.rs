@@ -86,6 +86,10 @@ pub(super) const CALLS: &[Row] = &[
     ("PUT /v1/var/a?lock-renew", "{}", "Variables.RenewLock", r#"{"LockID":""}"#),
     ("GET /v1/holdfast/locks?prefix=a", "", "Holdfast.LockList", r#"{"Prefix":"a"}"#),
     ("GET /v1/holdfast/lock/a/b", "", "Holdfast.LockRead", r#"{"Path":"a/b"}"#),
+    ("GET /v1/holdfast/history/a/b?brief", "", "Holdfast.VariableHistory", r#"{"Path":"a/b","Brief":true}"#),
+    ("GET /v1/holdfast/history/a?version=7", "", "Holdfast.VariableVersion", r#"{"Path":"a","Version":7}"#),
+    ("GET /v1/holdfast/history?prefix=a", "", "Holdfast.VariablesDeleted", r#"{"Prefix":"a"}"#),
+    ("DELETE /v1/holdfast/history/a?recursive=false", "", "Holdfast.VariableHistoryErase", r#"{"Recursive":false}"#),
     ("DELETE /v1/holdfast/fences?namespace=n", "", "Holdfast.FencesForget", r#"{"Namespace":"n"}"#),
     ("DELETE /v1/holdfast/lock/a/b?namespace=n", "", "Holdfast.LockBreak", r#"{"Path":"a/b","Namespace":"n"}"#),
     (

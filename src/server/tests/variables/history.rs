@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::large_bodies::{request, response};
-use super::large_calls::{ROOT, roomy, with_acls_and};
-use super::restores::{force, leader};
-use super::rig::Rig;
-use super::stored_secrets::learn_members;
 use crate::api::portions;
 use crate::base::id::ReplicaId;
 use crate::consensus::{Membership, Notice};
 use crate::server::io::{Input, Listener, Settings};
+use crate::server::tests::large_bodies::{request, response};
+use crate::server::tests::large_calls::{ROOT, roomy, with_acls_and};
+use crate::server::tests::restores::{force, leader};
+use crate::server::tests::rig::Rig;
+use crate::server::tests::stored_secrets::learn_members;
 use crate::state::snapshot;
 
 const HOUR: Duration = Duration::from_secs(3600);

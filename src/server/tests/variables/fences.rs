@@ -1,15 +1,16 @@
 //! Tests that the leader exempts held locks before fences are forgotten.
 
-use super::rig::{Rig, write};
 use crate::consensus::{Membership, Notice};
-use crate::server::io::Input;
+use crate::server::io::{Input, Settings};
+use crate::server::tests::large_calls::with_settings;
+use crate::server::tests::rig::{settings, write};
 use crate::wire::body::var::{Variable, VariablesApplyRequest};
 use crate::wire::entry::Command;
 use crate::wire::entry::var::{VarApply, VarOp, VarOpKind};
 
 #[test]
 fn the_exemption_is_proposed_once_half_of_the_fences_are_in_use() {
-    let mut rig = Rig::new();
+    let mut rig = with_settings(Settings { history_versions: 0, ..settings() });
     let delete = |nth: u32| VarOp {
         kind: VarOpKind::Delete,
         namespace: "default".into(),

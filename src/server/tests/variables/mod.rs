@@ -1,0 +1,4 @@
+//! Tests of the entries with which a leader accompanies writes to variables.
+
+mod fences;
+mod history;

@@ -12,12 +12,15 @@ script() {
 }
 
 pages() {
-    if has mandoc; then
-        for page in man/*.[1578]; do check mandoc -T lint -W warning "$page"; done
-    else skip 'missing: mandoc: THE MAN PAGES WERE NOT CHECKED'; fi
+    if has mandoc && has lowdown; then
+        rm -rf "$target/man"
+        check packaging/manual "$target/man"
+        # An alias is only a request to read another page.
+        for page in "$target"/man/man?/*; do grep -q '^\.so ' "$page" || check mandoc -T lint -W warning "$page"; done
+    else skip 'missing: mandoc or lowdown: THE MAN PAGES WERE NOT CHECKED'; fi
     if has shellcheck; then
         check quietly "$part_limit" shellcheck -x tests/{run,runner/*.sh,seeds,build,released/build,smoke.sh} .ci/{run,deny,lint} tests/{data_dirs,released/enrolment}/make \
-            packaging/{build,configure,relay-access,resolver,tool,image/*,deb/p*,rpm/p*} \
+            packaging/{build,configure,manual,relay-access,resolver,tool,image/*,deb/p*,rpm/p*} \
             tests/bench/{cluster_failover,cluster_fleet} tests/consul/{cluster.sh,move,moving/*.sh,nomad,programs,resolvers} \
             tests/package/{make,run,pages,services,resolver,secrets.sh,migrate,tour,recipes,reproducible,fresh} \
             tests/package/{image,podman.sh,containers/run}
@@ -67,6 +70,7 @@ web_page() {
 }
 
 make_packages() {
+    has lowdown || { skip 'missing: lowdown: NO PACKAGE OR IMAGE WAS MADE'; return; }
     if has dpkg-shlibdeps; then script "$package_limit" tests/package/make
     else skip 'missing: dpkg-shlibdeps: NO PACKAGE WAS MADE OR INSTALLED'; fi
     script "$package_limit" tests/package/image
@@ -90,5 +94,5 @@ guides() {
     script "$part_limit" tests/package/migrate
     script "$part_limit" tests/package/tour
     script "$part_limit" tests/package/recipes
-    for page in holdfast-{http.7,policy.5,filter.7,secrets.7}; do script "$part_limit" tests/package/recipes "man/$page"; done
+    for page in holdfast-{http.7,policy.5,filter.7}; do script "$part_limit" tests/package/recipes "man/$page"; done
 }

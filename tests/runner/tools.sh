@@ -67,7 +67,7 @@ install_packages() {
     local tools=()
     ! wants rust || tools+=(strace:strace ip:iproute2 mount:mount mkfs.ext4:e2fsprogs unshare:util-linux setsid:util-linux
         setpriv:util-linux fstrim:util-linux script:bsdutils zsh:zsh fish:fish faketime/libfaketimeMT.so.1:libfaketime)
-    ! wants man || tools+=(mandoc:mandoc shellcheck:shellcheck promtool:prometheus)
+    ! wants man || tools+=(mandoc:mandoc lowdown:lowdown shellcheck:shellcheck promtool:prometheus)
     ! wants smoke || tools+=(nc.openbsd:netcat-openbsd nc.traditional:netcat-traditional ncat:ncat openssl:openssl)
     ! wants go || tools+=(go:golang-go)
     ! wants python patroni ui package || tools+=(python3:python3 ensurepip:python3-venv)
@@ -76,7 +76,7 @@ install_packages() {
     ! wants package || tools+=(dpkg-shlibdeps:dpkg-dev lintian:lintian rpmlint:rpmlint rpm:rpm debootstrap:debootstrap
         systemd-nspawn:systemd-container promtool:prometheus zsh:zsh fish:fish jq:jq curl:curl ip:iproute2
         dig:bind9-dnsutils podman:podman runc:runc podman/netavark:netavark podman/aardvark-dns:aardvark-dns
-        iptables:iptables docker-compose:docker-compose)
+        iptables:iptables docker-compose:docker-compose lowdown:lowdown)
     install "${tools[@]}"
 }
 

@@ -1,4 +1,4 @@
-//! The manual as a whole: its references, its terms, and its tables of permissions and HTTP paths.
+//! The manual as a whole: its terms, and its tables of permissions and HTTP paths.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -21,15 +21,15 @@ const WITHOUT_DATA: &[&str] = &[
     "System.",
 ];
 
-fn read(path: &str) -> String {
+pub fn read(path: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap()
 }
 
 /// Returns the text of every page, by its name and section as in `holdfast(1)`.
-fn pages() -> BTreeMap<String, String> {
+pub fn pages() -> BTreeMap<String, String> {
     let files = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("man")).unwrap();
     let page = |file: String| {
-        let (name, section) = file.rsplit_once('.').unwrap();
+        let (name, section) = file.trim_end_matches(".md").rsplit_once('.').unwrap();
         (format!("{name}({section})"), read(&format!("man/{file}")))
     };
     files.map(|file| page(file.unwrap().file_name().into_string().unwrap())).collect()
@@ -141,19 +141,6 @@ fn the_http_page_has_every_route_and_no_other() {
 }
 
 #[test]
-fn every_page_is_in_the_readme_and_references_lead_to_pages() {
-    let (pages, readme) = (pages(), read("README.md"));
-    let mut referenced = BTreeSet::new();
-    for (name, text) in &pages {
-        assert!(readme.contains(&format!("\n| {name} | ")), "the README lacks {name}");
-        let words: Vec<&str> = text.split_whitespace().collect();
-        let references = words.windows(3).filter(|three| three[0].ends_with("Xr") && three[1].starts_with("holdfast"));
-        referenced.extend(references.map(|three| format!("{}({})", three[1], three[2])).filter(|other| other != name));
-    }
-    assert_eq!(referenced, pages.into_keys().collect());
-}
-
-#[test]
 fn the_documents_use_one_word_for_one_thing() {
     let others = ["README.md", "CHANGELOG.md", "packaging/holdfastd.toml"].map(|path| (path.to_owned(), read(path)));
     for (name, text) in pages().into_iter().chain(others) {
@@ -164,12 +151,12 @@ fn the_documents_use_one_word_for_one_thing() {
         }
         assert!(!text.contains("secret show\n") || name == "holdfast(1)", "{name}: secret show needs its directory");
     }
-    assert!(!read("man/holdfast-backup.7").contains("archive"), "write \"snapshot\"");
+    assert!(!read("man/holdfast-cluster.7.md").contains("snapshot archive"), "write \"snapshot\"");
 }
 
 #[test]
-fn the_nomad_agent_of_the_tour_has_its_own_port_and_probes_nothing() {
-    let page = read("man/holdfast-tour.7");
+fn the_nomad_agent_of_the_guide_has_its_own_port_and_probes_nothing() {
+    let page = read("man/holdfast-setups.7.md");
     let agent = page.split("cat >client.hcl").nth(1).unwrap().split("\nEND\n").next().unwrap();
     for setting in ["http = 24646", "disable_update_check = true", "env_aws,env_gce,env_azure,env_digitalocean"] {
         assert!(agent.contains(setting), "{setting}");

@@ -10,6 +10,7 @@ mod rig;
 
 mod conn_vectors;
 mod docs;
+mod docs_links;
 mod docs_pages;
 mod fuzz;
 mod layout;

@@ -101,7 +101,7 @@ fn plain(text: &str) -> String {
         (r#"(?m)^\.(?:Dq|Sx|Qq) "?(.*?)"?$"#, "\"$1\""),
         // The quotes and line breaks of a string in Rust, and the marks of comments.
         (r#"\\"|“|”"#, "\""),
-        (r"\\?\n\s*(?://[/!]?|#)?\s*", " "),
+        (r" *\\?\n\s*(?://[/!]?|#)?\s*", " "),
         (r" +\[?(holdfast[\w.-]*\(\d\))", " $1"),
     ];
     static PATTERNS: LazyLock<[(Regex, &str); 6]> =

@@ -9,6 +9,11 @@ use regex::Regex;
 
 use crate::docs_pages::{pages, read};
 
+/// References that rely on an alias. They are in texts that holdfast writes to a machine and later compares, so a change
+/// would make an installed file look foreign or out of date.
+const INSTALLED_TEXTS: [&str; 2] =
+    ["packaging/resolver: holdfast-discovery(7)", "src/cli/enrolment/config_file.rs: holdfast-backup(7)"];
+
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
@@ -127,12 +132,11 @@ fn every_page_and_section_that_is_named_exists() {
     for path in [files("src"), files("packaging"), files("man"), markdown_files()].concat() {
         let bytes = fs::read(root().join(&path)).unwrap();
         let text = String::from_utf8_lossy(&bytes);
-        // packaging/resolver recognizes its files by this line, which therefore cannot change.
-        let text = text.replace("and removed with the package: holdfast-discovery(7).", "");
         if text.contains("holdfast") {
             broken.extend(dangling(&text, &pages).into_iter().map(|reference| format!("{path}: {reference}")));
         }
     }
+    broken.retain(|reference| !INSTALLED_TEXTS.contains(&reference.as_str()));
     assert!(broken.is_empty(), "{broken:#?}");
 }
 

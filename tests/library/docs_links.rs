@@ -45,7 +45,8 @@ fn prose(text: &str) -> impl Iterator<Item = &str> {
 /// Returns the headings of a text in Markdown or mdoc.
 fn headings(text: &str) -> Vec<&str> {
     let marks: &[&str] = if text.starts_with("# ") { &["# ", "## ", "### ", "#### "] } else { &[".Sh ", ".Ss "] };
-    prose(text).filter_map(|line| marks.iter().find_map(|mark| line.strip_prefix(mark))).collect()
+    let headings = prose(text).filter_map(|line| marks.iter().find_map(|mark| line.strip_prefix(mark)));
+    headings.map(|heading| heading.trim_start_matches("\\&")).collect()
 }
 
 /// Returns the anchor that a code host gives to a heading.

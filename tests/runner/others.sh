@@ -23,7 +23,7 @@ pages() {
             packaging/{build,configure,manual,relay-access,resolver,tool,image/*,deb/p*,rpm/p*} \
             tests/bench/{cluster_failover,cluster_fleet} tests/consul/{cluster.sh,move,moving/*.sh,nomad,programs,resolvers} \
             tests/package/{make,run,pages,services,resolver,secrets.sh,migrate,tour,recipes,reproducible,fresh} \
-            tests/package/{image,podman.sh,containers/run}
+            tests/package/{setups,image,podman.sh,containers/run}
     else skip 'missing: shellcheck: THE SCRIPTS WERE NOT CHECKED'; fi
     if has promtool; then check promtool test rules packaging/prometheus/alerts_test.yml
     else skip 'missing: promtool (Debian package prometheus): THE ALERT RULES WERE NOT TESTED'; fi

@@ -28,8 +28,9 @@ check_service_with_secret() {
 echo "$(id -un):$(id -Gn) $PASSWORD" >/run/lock/app
 exec sleep infinity
 END
-    sed -n '/^\.\\" unit: app/,/^\.Ed/{/^\./d; s/\\e/\\/; p}' man/holdfast-recipes.7 | put /etc/systemd/system/app.service
-    step "the unit of holdfast-recipes(7) starts" hf systemctl enable --now app
+    # shellcheck disable=SC2016
+    sed -n '/^<!-- unit: app /,/^```$/{/^<!--/d; /^```/d; p}' man/holdfast-variables.7.md | put /etc/systemd/system/app.service
+    step "the unit of holdfast-variables(7) starts" hf systemctl enable --now app
     step "its service has the secret" await 30 app_has first-secret
     step "a member of the group reads it" member_reads first-secret
     step "root sees the leader" grep 127.0.0.1:14647 <<<"$(hf holdfast status 2>&1)"
@@ -47,7 +48,7 @@ END
     step "the member still reads" member_reads first-secret
     hf sh -c 'rm /run/lock/app; systemctl start app'
     step "the service starts again" await 30 app_has first-secret
-    step "the secret changes" admin var put --force app/db PASSWORD=second-secret
+    step "the secret changes" admin var set app/db PASSWORD=second-secret
     step "and reaches the service" await 30 app_has second-secret
 }
 

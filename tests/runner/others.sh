@@ -90,5 +90,5 @@ guides() {
     script "$part_limit" tests/package/migrate
     script "$part_limit" tests/package/tour
     script "$part_limit" tests/package/recipes
-    for page in holdfast-{http.7,policy.5,filter.7,secrets.7}; do script "$part_limit" tests/package/recipes "man/$page"; done
+    for page in holdfast-{http.7,policy.5,filter.7}; do script "$part_limit" tests/package/recipes "man/$page"; done
 }

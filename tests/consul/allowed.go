@@ -9,7 +9,7 @@ import (
 )
 
 // allowed lists where holdfast may differ from Consul 1.7.3. Every other difference is a fault.
-// The section DIFFERENCES of holdfast-catalog(7) has the same list.
+// The section "Differences from Consul" of holdfast-from-consul(7) has the same list.
 var allowed = []struct {
 	// where matches a route, a space and a field.
 	where *regexp.Regexp

@@ -17,7 +17,7 @@ const (
 	attemptsPerRound = 24
 	// readPatience is how long a read may differ, since DNS has a cache.
 	readPatience = 2 * time.Second
-	manualPath   = "../../man/holdfast-consul.7"
+	manualPath   = "../../man/holdfast-from-consul.7.md"
 )
 
 // A side is a peer with the IDs that it has chosen.
@@ -61,7 +61,8 @@ func rights(arguments []string) error {
 		defer os.RemoveAll(scratch)
 		return isolate(scratch)
 	}
-	t := trial{manual: string(manual), counts: map[string]int{}}
+	// A quoted item may span lines.
+	t := trial{manual: strings.Join(strings.Fields(string(manual)), " "), counts: map[string]int{}}
 	t.want.peer, t.got.peer = peer{isConsul: true, port: 7100}, peer{isConsul: *isTwin, port: 7200}
 	for _, policy := range []string{"deny", "allow"} {
 		if err := errors.Join(t.want.begin(policy), t.got.begin(policy)); err != nil {

@@ -6,7 +6,9 @@ start_clients
 
 say "the three rounds"
 began=$SECONDS
-run_page PREPARING 'THREE ROUNDS' 'AFTER THE MOVE'
+run_page 'Prepare the cluster' 'If Consul has no ACLs' 'Prepare the machines'
+run_page 'Round 1: side by side' 'Round 2: the clients' 'Round 3: the ports'
+run_page 'After the move'
 same "all of it was typed" 33 "$typed"
 step "Consul's server stops" on mv0 systemctl disable --now consul
 let_clients_call
@@ -38,7 +40,8 @@ say "a server's machine, with DNS on port 53"
 tell mv0 'systemctl disable --now dnsmasq; usermod -aG consul holdfast-relay; cp -a /etc/consul.d /home/' >/dev/null 2>&1
 echo 'ports { dns = 53 }' >"$roots/mv0/etc/consul.d/dns.hcl"
 step "a directory that the unit hides is refused" refused mv0 "holdfast join --from-consul /home/consul.d $token" ProtectHome
-remedy=$(sed -n 's/^\.Dl //p' "$page" | sed '1s/$/ \&\&/' | xargs)
+remedy=$(grep -o 'systemctl stop [^`]*dns.socket' "$page")
+step "the page has the commands for port 53" test -n "$remedy"
 step "the port is refused" refused mv0 "holdfast join --from-consul /etc/consul.d $token" "\"$remedy\""
 step "$remedy" tell mv0 "$remedy"
 step "the machine joins" tell mv0 "holdfast join --from-consul /etc/consul.d $token"

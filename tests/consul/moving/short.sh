@@ -36,16 +36,16 @@ done
 before=$(untouched)
 
 say "preparing"
-run_page 'The cluster'
+run_page 'Prepare the cluster'
 step "the import reports Vault's session" grep 'session "Vault' "$roots/mv0/root/said"
 step "and asks for the datacenter" grep -F 'datacenter = "east"' "$roots/mv0/root/said"
 step "which the server gets" tell mv0 'sed -i "1i datacenter = \"east\"" /etc/holdfast/holdfastd.toml && systemctl restart holdfastd'
 step "before it leads again" await 60 tell mv0 'holdfast kv get counter'
-run_page 'If Consul has no ACLs' 'The machines'
+run_page 'If Consul has no ACLs' 'Prepare the machines'
 step "Vault stores a secret after the first import" vault kv put kv/between value=between
 
 say "the short way"
-run_page 'THE SHORT WAY'
+run_page 'The short way'
 same "all of it was typed" 22 "$typed"
 same "the only warning is about the remote callers of mv2" 1 "$(cat "$roots"/mv?/root/switched | grep -c warning)"
 step "and names the remedy" grep 'warning.*--local-networks' "$roots/mv2/root/switched"
@@ -68,7 +68,7 @@ for port in 8081 8082; do
     echo "Prometheus took $((SECONDS - began)) s"
 done
 same "no configuration has changed, and Prometheus and the worker were not restarted" "$before" "$(untouched)"
-run_page 'AFTER THE MOVE'
+run_page 'After the move'
 
 if [ -n "$management" ]; then
     same "a caller without a token reads no key" 403 "$(status_of mv2 '' kv/counter)"
@@ -90,12 +90,12 @@ step "and has an old counter" await 60 has mv0 "$management" kv/counter \
     ".[0].Value | @base64d | tonumber < $(tail -n 1 "$roots/mv1/root/counted")"
 step "which a further import does not bring back" refused mv0 'holdfast consul import' --force
 exported+=(CONSUL_HTTP_ADDR="http://${address[mv0]}:8500")
-run_page 'GOING BACK:' Keys
+run_page 'Going back' 'Copy the keys back'
 if [ -n "$management" ]; then
-    run_page Tokens
+    run_page 'Copy the tokens back'
     silent "Consul has taken every policy, role and token" grep -v '^only in Consul: token ' "$roots/mv1/root/said"
 fi
-run_page 'Switching back'
+run_page 'Switch the machines back'
 step "Consul answers again" await 60 has mv1 "$management" agent/self '.Config.Version | contains("holdfast") | not'
 step "Vault is unsealed, and active in DNS" unseal || finish
 programs_work before between after

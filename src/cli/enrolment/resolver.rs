@@ -154,7 +154,7 @@ impl Zone {
 
     fn by_hand(&self) -> String {
         let (ip, port) = (self.server.ip(), self.server.port());
-        format!("have the resolver forward the zone {} to {ip}, port {port}: see holdfast-discovery(7)", self.domain)
+        format!("have the resolver forward the zone {} to {ip}, port {port}: see holdfast-services(7)", self.domain)
     }
 
     /// Whether the C library gets a name that the agent answers without a token or a server.

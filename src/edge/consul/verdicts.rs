@@ -100,7 +100,7 @@ const SETTINGS: &[(&str, Verdict, &str)] = &[
 ];
 
 const NO_TLS: &str = "holdfastd agent verifies no certificates, and does not start without this protection; set up a \
-                      cluster with TLS by \"holdfast init\" and \"holdfast join\", as holdfast-container(7) shows";
+                      cluster with TLS by \"holdfast init\" and \"holdfast join\", as holdfast-from-consul(7) shows";
 const NO_LIST_POLICY: &str = "a token that may read keys may also list them, and holdfast does not start without this \
                               protection; remove the setting if you accept that";
 const NO_FILTER: &str = "holdfast has no such restriction, and does not start without it; remove the setting, and use \

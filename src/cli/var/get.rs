@@ -69,12 +69,12 @@ pub(super) fn run(
 }
 
 fn print(out: &mut dyn Write, var: &Variable, writer: Option<String>) -> Result<(), Failure> {
-    let mut pairs = vec![
-        ("Namespace", output::clean(&var.namespace)),
-        ("Path", output::clean(&var.path)),
-        ("Created", format!("{} (index {})", time(var.create_time), var.create_index)),
-        ("Modified", format!("{} (index {})", time(var.modify_time), var.modify_index)),
-    ];
+    let mut pairs = vec![("Namespace", output::clean(&var.namespace)), ("Path", output::clean(&var.path))];
+    // A version from the history does not record the creation.
+    if var.create_index > 0 {
+        pairs.push(("Created", format!("{} (index {})", time(var.create_time), var.create_index)));
+    }
+    pairs.push(("Modified", format!("{} (index {})", time(var.modify_time), var.modify_index)));
     pairs.extend(writer.map(|name| ("Written by", output::clean(&name))));
     output::pairs(out, &pairs)?;
     Ok(output::map(out, "Items", var.items.as_ref())?)

@@ -18,6 +18,8 @@ pub(in crate::api::http) static SEARCH: &[Route] = &[Route { pattern: "", plan: 
 /// Below `/v1/holdfast`.
 pub(super) static HOLDFAST: &[Route] = &[
     Route { pattern: "fences", plan: vars::fences },
+    Route { pattern: "history", plan: vars::histories },
+    Route { pattern: "history/*", plan: vars::history },
     Route { pattern: "locks", plan: |ask| ask.get("Holdfast.LockList", Rendering::List("Locks")) },
     Route { pattern: "lock/*", plan: vars::lock },
     Route { pattern: "heartbeat/:", plan: nodes::last_heartbeat },
@@ -35,6 +37,7 @@ pub(super) static HOLDFAST: &[Route] = &[
         plan: |ask| ask.get("Holdfast.ServerConditions", Rendering::Whole(MetaHeaders::None)),
     },
     Route { pattern: "services", plan: |ask| ask.get("Holdfast.ServiceSummaries", Rendering::List("Services")) },
+    Route { pattern: "service-health", plan: services::health },
     Route { pattern: "service-instances", plan: services::instances },
     Route { pattern: "service-maintenance/:/:", plan: services::maintenance },
     Route { pattern: "session", plan: sessions::open },

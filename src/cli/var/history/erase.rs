@@ -9,7 +9,7 @@ use crate::cli::var::{confirmation, purge, write};
 use crate::cli::{Context, Exit, Failure, namespace};
 use crate::client::Client;
 use crate::wire::body::query::GenericResponse;
-use crate::wire::body::var_history::EraseRequest;
+use crate::wire::body::var::history::EraseRequest;
 
 use super::{explained, fetch, no_history};
 

@@ -17,11 +17,11 @@ use crate::cli::{Context, Exit, Failure, diagnosis, namespace, output};
 use crate::client::{Client, Error};
 use crate::console::log_line;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire::body::var::{Variable, VariablesReadResponse};
-use crate::wire::body::var_history::{
+use crate::wire::body::var::history::{
     DeletedListResponse, DeletedVariable, HistoryRequest, HistoryResponse, VariableHistory, VariableVersion,
     VersionRequest,
 };
+use crate::wire::body::var::{Variable, VariablesReadResponse};
 use crate::wire::class::ErrorKind;
 
 use self::words::{ago, who};

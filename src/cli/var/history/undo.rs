@@ -9,7 +9,7 @@ use crate::cli::var::changes::{Items, command};
 use crate::cli::var::{DEFAULT_NAMESPACE, apply, confirmation, dropped, held_lock, read};
 use crate::cli::{Context, Exit, Failure, output};
 use crate::wire::body::var::Variable;
-use crate::wire::body::var_history::{CREATED, VariableHistory, VariableVersion};
+use crate::wire::body::var::history::{CREATED, VariableHistory, VariableVersion};
 
 use super::words::{difference, is_removal, is_repetition};
 use super::{explained, fetch, no_history, no_version, one_path, read_version};

@@ -3,7 +3,7 @@
 use crate::cli::output;
 use crate::cli::var::dropped::listed;
 use crate::edge::sys::clock;
-use crate::wire::body::var_history::{CHANGED, DELETED, VariableVersion};
+use crate::wire::body::var::history::{CHANGED, DELETED, VariableVersion};
 
 /// Returns the age of a time in nanoseconds since the Unix epoch, as in "2 min ago".
 pub(super) fn ago(unix_nanos: i64) -> String {

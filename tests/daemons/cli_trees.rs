@@ -201,7 +201,10 @@ fn purge_removes_a_tree_only_if_recursive_and_confirmed() {
     lock(&daemon, "app/held", &Value::Null);
     let ran = daemon.holdfast(&["var", "purge", "--recursive", "--yes", "--json", "app"]);
     let held = json!({"state": "locked", "namespace": "default", "path": "app/held"});
-    assert_eq!(serde_json::from_str::<Value>(&ran.out).unwrap(), json!({"details": [held], "removed": 2, "kept": 1}));
+    assert_eq!(
+        serde_json::from_str::<Value>(&ran.out).unwrap(),
+        json!({"details": [held], "removed": 2, "versions_kept": true, "kept": 1})
+    );
     ran.failed(1);
     assert_eq!(paths(&daemon), ["app/held", "apple"]);
 }

@@ -146,7 +146,7 @@ fn show(context: &Context, out: &mut dyn Write, namespace: &str, path: &str) -> 
 }
 
 fn to_json(history: &VariableHistory) -> Value {
-    let version = |one: &Version| {
+    let version = |one: &VariableVersion| {
         let names = |names: &[String]| if one.compared { Value::from(names) } else { Value::Null };
         json!({
             "version": one.version, "time": time(one.time), "who": known(&one.author), "change": one.change,

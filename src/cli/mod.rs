@@ -63,9 +63,6 @@ pub(crate) use crate::console::{Context, Failure, output, web};
 use crate::edge::daemon;
 use crate::edge::workers::reload::ConfigSource;
 
-/// The origin of the address if nothing names one.
-const DEFAULT_ORIGIN: &str = "the built-in default";
-
 /// Runs a command line, the program's name first.
 pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &mut dyn Write) -> Exit {
     let line: Vec<OsString> = line.into_iter().collect();
@@ -262,7 +259,8 @@ fn about_address(global: &Global, context: &Context) -> String {
     let advice = || format!("to call another, give --address or {}, or use a profile", args::ADDRESS_VARIABLE);
     let remark = || {
         let why_unused = profile_use::why_unused(global).or_else(choice::why_closed);
-        why_unused.or_else(|| (context.address_origin == DEFAULT_ORIGIN).then(advice))
+        let is_given = global.address.is_some() || environment(args::ADDRESS_VARIABLE).is_some();
+        why_unused.or_else(|| (!is_given && context.settings.addresses() == [args::DEFAULT_ADDRESS]).then(advice))
     };
     context.about_address()
         + &(!context.has_profile).then(remark).flatten().map_or(String::new(), |why| format!("; {why}"))
@@ -300,7 +298,7 @@ fn environment(name: &str) -> Option<String> {
 fn given_address(global: &Global) -> (String, &'static str) {
     let of_variable = || Some((environment(args::ADDRESS_VARIABLE)?, args::ADDRESS_VARIABLE));
     let given = global.address.clone().map(|address| (address, "--address")).or_else(of_variable);
-    given.unwrap_or_else(|| (args::DEFAULT_ADDRESS.to_owned(), DEFAULT_ORIGIN))
+    given.unwrap_or_else(|| (args::DEFAULT_ADDRESS.to_owned(), "the built-in default"))
 }
 
 /// Builds the client settings from the flags, the environment and the defaults.

@@ -49,6 +49,7 @@ Examples:
   holdfast var undo app/db
   holdfast var undo --version 388 app/db")]
 #[non_exhaustive]
+#[command(mut_arg("namespace", |arg| arg.help("Namespace of the variable [default: default]")))]
 pub struct UndoArgs {
     /// Go back to this version [default: the one before the last write or removal]
     #[arg(long, value_name = "N")]

@@ -170,10 +170,12 @@ fn park_fails_if_the_server_never_blocks_queries() {
 fn bench_fails_on_a_silent_or_unreachable_server() {
     let address = plain::serve(None, |_, _| plain::FakeAction::Silence);
     let (exit, _, err) = bench(&address, "raw --connections 1 --timeout 20ms --warmup 0s");
-    assert_eq!((exit, err.as_str()), (Exit::Unreachable, "holdfast: no answer in time\n"));
+    let with_origin =
+        |why: &str, address: &str| format!("holdfast: {why}\nholdfast: the address {address} is from --address\n");
+    assert_eq!((exit, err), (Exit::Unreachable, with_origin("no answer in time", &address)));
     let address = plain::serve(None, |_, _| plain::FakeAction::Close);
     let (exit, _, err) = bench(&address, "raw --connections 1 --warmup 0s");
-    assert_eq!((exit, err.as_str()), (Exit::Unreachable, "holdfast: connection lost: closed by the server\n"));
+    assert_eq!((exit, err), (Exit::Unreachable, with_origin("connection lost: closed by the server", &address)));
     let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     assert_eq!(bench(&address, "ping --warmup 0s").0, Exit::Unreachable);
     assert_eq!(bench(&address, "idle --pid 4294967295").0, Exit::Failed);

@@ -450,8 +450,8 @@ fn unknown_outcome_has_its_own_exit_status_and_class() {
     for act in [|| FakeAction::Close, || FakeAction::Refuse("leadership lost while committing log")] {
         let calls = Arc::new(std::sync::atomic::AtomicUsize::new(0));
         let counted = Arc::clone(&calls);
-        let address = serve(None, move |_, _| {
-            counted.fetch_add(1, Ordering::SeqCst);
+        let address = serve(None, move |method, _| {
+            counted.fetch_add(usize::from(method != "Variables.Read"), Ordering::SeqCst);
             act()
         });
         let put = ["var", "put", "--force", "a/b", "k=v", "--region", "global", "--address", &address];

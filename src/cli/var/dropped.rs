@@ -16,7 +16,7 @@ pub(super) fn between(stored: &Variable, new: &BTreeMap<String, String>) -> Vec<
 }
 
 /// Reads the variable that `new` is about to replace, and returns the names of the items that it will lose. There are
-/// none if the server refuses the read, since a token may write what it may not read.
+/// none if the read fails, since a token may write what it may not read.
 ///
 /// # Errors
 /// No server or no leader answers, so that the write would only wait for the same failure.
@@ -24,8 +24,9 @@ pub(super) fn by_write(context: &Context, client: &Client, new: &Variable) -> Re
     let Some(items) = &new.items else { return Ok(Vec::new()) };
     match read(context, client, &new.namespace, &new.path) {
         Ok(stored) => Ok(stored.map(|stored| between(&stored, items)).unwrap_or_default()),
-        Err(Error::Answered { class, .. }) if class != Class::NotLeader => Ok(Vec::new()),
-        Err(error) => Err(error),
+        Err(error @ (Error::Connect { .. } | Error::Deadline { .. })) => Err(error),
+        Err(error) if error.class() == Class::NotLeader => Err(error),
+        Err(_) => Ok(Vec::new()),
     }
 }
 

@@ -63,10 +63,21 @@ fn upgrade(mut cluster: Cluster, make_leader: impl FnOnce(&mut Cluster, &Load, u
     make_leader(&mut cluster, &load, first);
     assert_all_serve(&cluster, &load, 2);
 
+    let var = |cluster: &Cluster, at: usize, line: &str| {
+        cluster.daemon(at).holdfast(&["var", "--json"].into_iter().chain(line.split(' ')).collect::<Vec<_>>()).json()
+    };
+    var(&cluster, first, "put undone k=lost");
+    var(&cluster, first, "put --force undone k=kept");
+    assert_eq!(var(&cluster, first, "history undone")["versions"].as_array().unwrap().len(), 1);
+
     for (at, step) in cluster.running_but(first).into_iter().zip(3..) {
         restart(&mut cluster, &load, at, None);
         assert_all_serve(&cluster, &load, step);
     }
+    var(&cluster, first, "put --force undone k=wrong");
+    var(&cluster, first, "undo undone");
+    assert_eq!(var(&cluster, first, "get undone")["items"]["k"], "kept", "the history begins with the replaced value");
+
     let report = load.finish();
     eprintln!("{}", report.line("upgrade"));
     report.assert_sound(GAP_MAX);

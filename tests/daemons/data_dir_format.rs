@@ -103,6 +103,9 @@ fn data_directories_of_earlier_versions_are_read() {
         let daemon = daemon.killed_and_again();
         holds_everything(&daemon, &token, &version);
         assert_eq!(get(&daemon, &token, &["var", "get", "app/new"])["items"]["k"], "v");
+        daemon.holdfast_as(&token, &["var", "put", "--force", "app/in-log", "k=wrong"]).ok();
+        daemon.holdfast_as(&token, &["var", "undo", "app/in-log"]).ok();
+        holds_everything(&daemon, &token, &version);
     }
 }
 

@@ -182,6 +182,7 @@ fn execute(
     let outcome = match cli.command {
         _ if selected.is_err() => selected.map(|()| Exit::Done),
         Command::Status => status::run(&context, out),
+        Command::Ui { print } if choice.serve_port.is_some() => ui::serve(&context, &cli.global, out, choice, print),
         Command::Ui { print } => ui::run(&context, out, print),
         Command::Node(command) => node::run(&context, out, &command),
         Command::Service(command) => service::run(&context, out, &command),

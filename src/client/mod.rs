@@ -78,6 +78,8 @@ use crate::wire::msgpack::Msg;
 pub(crate) use crate::client::clock::boot_now;
 #[cfg(feature = "server")]
 pub(crate) use crate::client::transport::pool::{connect, connect_to_first};
+#[cfg(feature = "server")]
+pub(crate) use crate::client::transport::socket::Channel;
 
 use crate::client::counters::LiveCounters;
 use crate::client::keepalive::KeepAliveThread;

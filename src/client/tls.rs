@@ -97,6 +97,33 @@ impl TlsSettings {
     pub(crate) fn renewed_by(self, renewed: impl Fn() -> TlsSettings + Send + Sync + 'static) -> TlsSettings {
         TlsSettings { renewed: Some(Arc::new(renewed)), ..self }
     }
+
+    /// Returns settings that verify servers as these do at present, and never present a client certificate.
+    #[cfg(feature = "server")]
+    pub(crate) fn without_certificate(&self) -> TlsSettings {
+        let present = self.renewed.as_ref().map_or_else(|| Arc::clone(&self.config), |renewed| renewed().config);
+        let mut config = ClientConfig::clone(&present);
+        config.client_auth_cert_resolver = Arc::new(NoCertificate);
+        // A resumed session would keep the certificate of the connection that began it.
+        config.resumption = rustls::client::Resumption::disabled();
+        TlsSettings::from_config(config, self.name.clone())
+    }
+}
+
+/// Declines a server's request for a client certificate.
+#[cfg(feature = "server")]
+#[derive(Debug)]
+struct NoCertificate;
+
+#[cfg(feature = "server")]
+impl rustls::client::ResolvesClientCert for NoCertificate {
+    fn resolve(&self, _: &[&[u8]], _: &[rustls::SignatureScheme]) -> Option<Arc<rustls::sign::CertifiedKey>> {
+        None
+    }
+
+    fn has_certs(&self) -> bool {
+        false
+    }
 }
 
 /// Reads the files and creates the TLS settings.

@@ -8,6 +8,7 @@ mod https;
 mod lost_keys;
 mod machine_profiles;
 mod one_server;
+mod page;
 mod permissions;
 mod profiles;
 mod rebuilds;

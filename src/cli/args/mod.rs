@@ -22,6 +22,7 @@ mod run;
 mod server;
 mod session;
 mod tls;
+pub(super) mod ui;
 mod var;
 mod var_data;
 
@@ -155,9 +156,9 @@ pub enum Command {
     #[command(after_help = "Example: holdfast status --server hf2", arg = server_option(READS))]
     Status,
     /// Print the address of the server's web page, and open it in a browser
-    #[command(after_help = "Example: holdfast ui", arg = server_option(READS))]
+    #[command(after_help = "Example: holdfast ui --serve", arg = server_option(READS), args = ui::serve_options())]
     Ui {
-        /// Only print the address
+        /// Print the address, and open no browser
         #[arg(long)]
         print: bool,
     },

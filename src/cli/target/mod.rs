@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use clap::ArgMatches;
 
+use crate::cli::args::ui::{SERVE_ID, SERVE_PORT_ID};
 use crate::cli::args::{
     Command, MonitorArgs, OperatorCommand, RaftCommand, SERVER_ID, ServerCommand, SnapshotCommand, YES_ID,
 };
@@ -31,6 +32,8 @@ pub(super) struct Choice {
     server: Option<String>,
     /// Whether `operator drain` has `--yes`.
     yes: bool,
+    /// The port of `ui --serve`, which is 0 for a free one.
+    pub(super) serve_port: Option<u16>,
 }
 
 impl Choice {
@@ -46,6 +49,8 @@ impl Choice {
         Choice {
             server: matches.try_get_one::<String>(SERVER_ID).ok().flatten().cloned(),
             yes: matches.try_get_one::<bool>(YES_ID).ok().flatten() == Some(&true),
+            serve_port: (matches.try_get_one::<bool>(SERVE_ID).ok().flatten() == Some(&true))
+                .then(|| matches.try_get_one::<u16>(SERVE_PORT_ID).ok().flatten().copied().unwrap_or(0)),
         }
     }
 }

@@ -163,6 +163,14 @@ impl Channel {
     pub(crate) fn secure(mut socket: TimedSocket, tls: &TlsSettings, deadline: Instant) -> io::Result<Channel> {
         (socket.deadline, socket.early_close_text) = (Deadline::new(Instant::now(), deadline), Some(NO_TLS));
         socket.write_all(&[FirstByte::Tls.byte()])?;
+        Channel::handshake(socket, tls)
+    }
+
+    /// Performs the TLS handshake without a protocol byte, as an HTTP port expects it.
+    ///
+    /// # Errors
+    /// As [`Channel::secure`].
+    pub(crate) fn handshake(mut socket: TimedSocket, tls: &TlsSettings) -> io::Result<Channel> {
         let mut session = tls.connection().map_err(io::Error::other)?;
         while session.is_handshaking() {
             session.complete_io(&mut socket).map_err(explained)?;

@@ -27,11 +27,11 @@ def eventually(what, look, within=90):
 class Server:
     """A holdfastd and its HTTP API. A `member` of a cluster of three is given as its name and the addresses to join."""
 
-    def __init__(self, acl=False, addresses=('127.0.0.1:0', '127.0.0.1:0'), member=None, consul=False):
+    def __init__(self, acl=False, addresses=('127.0.0.1:0', '127.0.0.1:0'), member=None, consul=False, settings=''):
         self.folder = tempfile.mkdtemp(prefix='holdfast-ui-server-')
         config = os.path.join(self.folder, 'holdfastd.toml')
         with open(config, 'w', encoding='utf-8') as file:
-            file.write(f'[acl]\nenabled = {str(acl).lower()}\n')
+            file.write(f'[acl]\nenabled = {str(acl).lower()}\n{settings}')
             # The nodes of these tests send no heartbeats, and must not go down however long a page takes to load.
             file.write('[heartbeat]\nmin_ttl = "1h"\n')
             if consul:

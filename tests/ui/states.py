@@ -43,6 +43,8 @@ def seed(leader: Server) -> list[View]:
     link.close()
     services.publish(leader, node, [services.instance('shop', 8080)])
     leader.put('app/db', {'the-item': 'v'})
+    leader.put('app/gone', {'k': 'v'})
+    leader.api('DELETE', '/v1/var/app/gone')
     leader.api('PUT', '/v1/var/nightly?lock-acquire&owner=the-holder', {'Lock': {'TTL': '10m'}})
     session = leader.consul('PUT', '/v1/session/create', b'{"Name": "patroni", "TTL": "10m"}')['ID']
     leader.consul('PUT', f'/v1/kv/pg/leader?acquire={session}', b'pg-1')
@@ -55,6 +57,7 @@ def seed(leader: Server) -> list[View]:
         View('/ui/services/shop', ':8080', 'Refused', 'read-job'),
         View('/ui/variables', 'app/', 'Partial', 'No variables that you may see.'),
         View('/ui/variables/var/app/db', 'the-item', 'Partial', 'variables:read for app/db'),
+        View('/ui/variables/deleted', 'app/gone', 'Partial', 'No deleted variables that you may see.'),
         View('/ui/locks', 'the-holder', 'Partial', 'No locks that you may see.'),
         View('/ui/consul', 'pg/', 'Partial', 'No keys that you may see.'),
         View('/ui/consul?key=pg/leader', 'Times acquired', 'Partial', 'No sessions that you may see.'),

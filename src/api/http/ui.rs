@@ -26,9 +26,10 @@ macro_rules! files {
 static FILES: &[File] = files! {
     "index.html" "access.js" "api.js" "check.js" "conflict.js" "consul/editor.js" "consul/keys.js" "consul/value.js"
     "consul/view.js" "dom.js" "editor.js" "enrolments/listing.js" "enrolments/view.js"
-    "events.js" "icon.svg" "link.js" "list.js" "load.js" "locks.js" "main.js" "metrics.js" "node.js" "nodes.js"
-    "overview.js" "panel.js" "plot.js" "problems.js" "rights.js" "services/checks.js" "services/instances.js"
-    "services/views.js"
+    "events.js" "history/deleted.js" "history/restore.js" "history/versions.js" "icon.svg" "items.js"
+    "link.js" "list.js" "load.js" "locks.js" "main.js" "metrics.js" "node.js" "nodes.js"
+    "overview.js" "panel.js" "plot.js" "problems.js" "rights.js" "services/checks.js" "services/health.js"
+    "services/instances.js" "services/views.js"
     "session.js" "style.css" "tree.js" "variables.js" "windows.js" "words.js"
 };
 
@@ -83,7 +84,7 @@ mod tests {
 
     #[test]
     fn the_files_are_small_and_all_of_them_are_served() {
-        assert!(FILES.iter().map(|file| file.content.len()).sum::<usize>() < 200 * 1024);
+        assert!(FILES.iter().map(|file| file.content.len()).sum::<usize>() < 230 * 1024);
         let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/api/http/ui");
         let (mut there, mut left) = (Vec::new(), vec![folder.clone()]);
         while let Some(path) = left.pop() {

@@ -96,15 +96,16 @@ export async function call(method, path, options = {}) {
 	const status = statusOf(reply, text);
 	if (!reply.ok && !options.accept?.includes(status)) {
 		const leaderless = status >= 500 && /no cluster leader|not ready to serve|no leader|not the leader/i.test(text);
+		const isUnknownMethod = /can't find method/.test(text);
 		if (status >= 500) doubt();
 		// Without ACLs no token helps, and the server's text has the remedy.
 		if (status === 403 && !text.includes('without ACLs')) throw await denial(method, path, options.secret);
 		const message = status === 404 ? 'Not found. It may have been removed.'
 			: data?.Code === 'outcome_unknown' ? `The leader was lost before it answered. ${UNSURE}`
 				: leaderless ? `${LEADERLESS}${method === 'GET' ? '' : ' Nothing was changed.'}`
-					: /can't find method/.test(text) ? 'The servers run a version that lacks this. Upgrade them.'
+					: isUnknownMethod ? 'The servers run a version that lacks this. Upgrade them.'
 						: `The server answered: ${(data?.Error ?? (text || `status ${status}`)).replace(/\.?\s*$/, '.')}`;
-		throw new Refused(status, message, { data, isLeaderless: leaderless });
+		throw new Refused(status, message, { data, isLeaderless: leaderless, isUnknownMethod });
 	}
 	const header = name => reply.headers.get(`X-Nomad-${name}`);
 	return { data, status, index: Number(header('Index')) || 0, next: header('NextToken') ?? '', isStale: header('KnownLeader') === 'false' };

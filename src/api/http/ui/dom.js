@@ -48,6 +48,18 @@ export function h(tag, props, ...kids) {
 	return el;
 }
 
+/**
+ * Returns a link that leads to a namespace, by default to the one that is shown.
+ * @param {string} href
+ * @param {string | undefined} namespace
+ * @param {string} text
+ */
+export function linkTo(href, namespace, text) {
+	const link = h('a', { 'data-namespace': namespace }, text);
+	link.setAttribute('href', inNamespace(href, namespace));
+	return link;
+}
+
 /** Replaces the children, but not when nothing changed: focus, selection and the screen reader stay where they are. */
 export function fill(el, key, build) {
 	const now = JSON.stringify(key);

@@ -1,11 +1,12 @@
 // How the servers are, what is wrong, and the last minutes.
 
 import { get, isFinal, link, pause, serverNow, watch, whileShown } from './api.js';
-import { command, facts, fill, h, mark, rows, table } from './dom.js';
+import { command, facts, fill, h, linkTo, mark, rows, table } from './dom.js';
 import { metrics } from './metrics.js';
 import { Panel, stateMark } from './panel.js';
 import { plot } from './plot.js';
 import { problems } from './problems.js';
+import { serviceSentence } from './services/health.js';
 import { seesAll, session } from './session.js';
 import { count, duration, plural, size, span, time } from './words.js';
 
@@ -38,7 +39,7 @@ export function overview({ root, signal }) {
 		h('section', null, h('h2', null, relay ? 'This relay' : 'This server'), itself.el));
 
 	// A polled fact is undefined until the first answer, and null while it cannot be had.
-	const known = { reports: relay?.FrontsNomad ? null : undefined, health: undefined, seen: undefined, leader: undefined, waiters: undefined, down: undefined, isMany: false };
+	const known = { reports: relay?.FrontsNomad ? null : undefined, health: undefined, seen: undefined, leader: undefined, waiters: undefined, down: undefined, isMany: false, services: undefined };
 	/** Why a fact cannot be had. */
 	const failures = {};
 	let before = null;
@@ -55,11 +56,14 @@ export function overview({ root, signal }) {
 		const servers = health?.Servers ?? members?.map(one => ({ Name: one.Name, Address: `${one.Addr}:${one.Port}`, SerfStatus: one.Status })) ?? [];
 		// A server that may not report on the others reports on itself.
 		const reports = known.reports?.Servers ?? (link.health && !relay ? [link.health] : []);
-		const found = isSilent ? [] : problems({ ...known, own: relay && link.health, reports, members, relay, servers, reading, before, now });
+		const found = isSilent ? [] : problems({ ...known, own: relay && link.health, reports, members, relay, servers, reading, before, hasNamespaces: session.namespaces.length > 1, now });
+		// Nomad knows no health of services.
+		const services = relay?.FrontsNomad ? { Partial: false } : known.services;
 		const [level, said] = found.length ? [found[0].level, `${plural(found.length, 'problem needs', 'problems need')} attention`]
 			: link.fault ? ['bad', link.fault]
-				: [health, known.reports, known.down].includes(undefined) ? ['', 'Loading …']
-					: health?.Healthy ? ['good', 'Healthy'] : ['', 'The health of the cluster is unknown'];
+				: [health, known.reports, known.down, services].includes(undefined) ? ['', 'Loading …']
+					: !health?.Healthy ? ['', 'The health of the cluster is unknown']
+						: services && !services.Partial ? ['good', 'Healthy'] : ['', 'No problem that you can see'];
 		if (verdict.textContent !== said) verdict.textContent = said;
 		verdict.className = `verdict ${level}`;
 		const up = activity.state === 'live' ? metrics.samples.at(-1)?.up : null;
@@ -69,10 +73,11 @@ export function overview({ root, signal }) {
 			number === 1 ? 'One server, no fault tolerance.' : number && `${number} servers, of which ${health.FailureTolerance || 'none'} may fail.`,
 			health === null && link.health?.Status === 'ok' && `This ${relay ? 'relay' : 'server'} reports nothing wrong with itself.`,
 			!relay && up != null && `${plural(up, 'node')} up.`,
+			!link.fault && serviceSentence(known.services),
 			...(link.health?.Conditions ?? []).filter(one => one.Severity === 'notice').map(one => `Notice: ${one.Cause}. Remedy: ${one.Remedy}.`),
 		].filter(Boolean).join(' ');
 		rows(list, found, one => one.text, one => [
-			h('div', null, mark(one.level, one.text), ' ', one.href && h('a', { href: one.href }, 'Show them')),
+			h('div', null, mark(one.level, one.text), ' ', one.href && linkTo(one.href, one.namespace, one.namespace ? 'Show its instances' : 'Show them')),
 			h('div', { class: 'mend' }, one.hint, command(one.command)),
 		]);
 		if (servers.length && !isSilent) {
@@ -176,5 +181,9 @@ export function overview({ root, signal }) {
 			draw();
 		},
 	});
+	if (!relay?.FrontsNomad) {
+		const show = summary => { known.services = summary; draw(); };
+		watch('/v1/holdfast/service-health?namespace=*', { signal, rest: 1000, onReply: ({ data }) => show(data), onError: () => show(null) });
+	}
 	return 'Overview';
 }

@@ -1,5 +1,6 @@
 // What is wrong now, in words, with the command that mends it. Pure: facts in, sentences out.
 
+import { serviceProblems } from './services/health.js';
 import { count, plural, size, span } from './words.js';
 
 const DAY = 86400e3;
@@ -24,7 +25,7 @@ const ABOVE = [
 const faultsOf = conditions => (conditions ?? []).filter(one => one.Severity !== 'notice');
 
 /** Each is {level, text, hint, command, href}, the worst first. `servers` are as their leader sees them, `reports` as they see themselves. */
-export function problems({ relay, own, reports, health, servers, members, reading, before, down, isMany, now }) {
+export function problems({ relay, own, reports, health, servers, members, reading, before, down, isMany, services, hasNamespaces, now }) {
 	const found = [];
 	const say = (level, text, hint, command, href) => found.push({ level, text, hint, command, href });
 	// The metrics are those of the process that serves the page.
@@ -62,5 +63,6 @@ export function problems({ relay, own, reports, health, servers, members, readin
 		// Without the right to list nodes, the metrics still tell their number.
 		say('warn', `${plural(reading.nodesDown(), 'node is', 'nodes are')} down.`, 'The servers received no heartbeat in time.', 'holdfast node list');
 	}
+	if (services) found.push(...serviceProblems(services, hasNamespaces));
 	return found.sort((a, b) => (b.level === 'bad') - (a.level === 'bad'));
 }

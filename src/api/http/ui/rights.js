@@ -4,6 +4,7 @@ const RIGHTS = [
 	['GET', '/v1/var/', 'variables:read'],
 	['PUT', '/v1/var/', 'variables:write'],
 	['DELETE', '/v1/var/', 'variables:destroy'],
+	['GET', '/v1/holdfast/history', 'variables:history'],
 	['DELETE', '/v1/holdfast/lock/', 'variables:destroy'],
 	['GET', '/v1/holdfast/lock/', 'variables:lock-read'],
 	['GET', '/v1/holdfast/consul/key?', 'variables:read for this key'],
@@ -35,7 +36,7 @@ const RIGHTS = [
 export function refusal(method, path, hasToken) {
 	const [, , right] = RIGHTS.find(([verb, start]) => (!verb || verb === method) && path.startsWith(start)) ?? [];
 	const more = /^\/v1\/node\/[^/]+\/(purge|drain|eligibility)/.test(path) ? ' For a node without an agent, the token must also be allowed to publish the services.' : '';
-	const [, name] = path.match(/^\/v1\/(?:holdfast\/lock|var)\/([^?]+)/) ?? [];
+	const [, name] = path.match(/^\/v1\/(?:holdfast\/(?:lock|history)|var)\/([^?]+)/) ?? [];
 	if (right === 'management') return 'The server refused this. Only a management token may do it.';
 	return `The server refused this. ${hasToken ? 'Your token lacks' : 'Without a token you lack'} the permission ${right ?? 'for it'}${name ? ` for ${decodeURIComponent(name)}` : ''}.${more}`;
 }

@@ -1,7 +1,7 @@
 // Who uses the page: the token of this tab, its name, and the namespaces it may see.
 
 import { call, get, hasToken, isFinal, link, setToken } from './api.js';
-import { ask, field, h } from './dom.js';
+import { ask, command, field, h } from './dom.js';
 
 /**
  * `acl` is false while the servers ask nobody for a token, `isBlind` true for who would be refused everything, `relay` set at a relay.
@@ -75,8 +75,12 @@ export async function exchange() {
 /** Signs in. The page begins anew, so that nothing of one token is shown to the next. */
 export async function signIn(text = 'The token is kept for this tab only. Closing the tab forgets it.') {
 	const secret = h('input', { type: 'password', required: true, autofocus: true });
+	const sources = h('div', { class: 'sources' },
+		h('p', null, 'On a machine with a profile, this command opens the page and signs you in: ', command('holdfast ui --serve')),
+		h('p', null, 'Otherwise ask an administrator for a token, which is the Secret that ', h('code', null, 'holdfast acl token create'),
+			' prints. A cluster without profiles gets its first token from ', h('code', null, 'holdfast acl bootstrap'), '.'));
 	const done = await ask({
-		title: 'Sign in', text, action: 'Sign in', body: field('Secret ID of the token', secret),
+		title: 'Sign in', text, action: 'Sign in', body: [field('Secret ID of the token', secret), sources],
 		async send() {
 			// A server needs a leader only for a token that it does not know, since that may be new.
 			const { status } = await call('GET', '/v1/acl/token/self?stale', { secret: secret.value.trim(), accept: [403] }).catch(error => {

@@ -4,7 +4,7 @@ import { h, table } from '../dom.js';
 import { stateMark } from '../panel.js';
 
 /**
- * @typedef {{ ID: string, Name: string, Target: string, Status: string, Output: string, OfNode: boolean }} Check
+ * @typedef {{ ID: string, Name: string, Type: string, Target: string, Status: string, Output: string, OfNode: boolean }} Check
  * @typedef {{ Name: string, Severity: string, Cause: string, Remedy: string }} Condition
  */
 
@@ -15,7 +15,7 @@ import { stateMark } from '../panel.js';
  */
 
 /** @type {Record<string, string>} */
-const MARKS = { passing: 'good', warning: 'warn', notice: 'warn' };
+const MARKS = { passing: 'good', warning: 'warn', notice: 'warn', maintenance: 'planned' };
 /** The number of checks that a table shows at most. Those that do not pass come first. */
 const ROWS_MAX = 1000;
 
@@ -37,11 +37,17 @@ function titled(title, heads, cells) {
 	return { el, show };
 }
 
+/**
+ * Returns the word for a check's status. A maintenance is stored as a critical check.
+ * @param {Check} check
+ */
+const statusOf = check => (check.Type === 'maintenance' && check.Status === 'critical' ? 'maintenance' : check.Status);
+
 /** @param {string} title */
 export function checkTable(title) {
 	/** @param {Owned<Check>} row */
 	const cells = ({ owner, item }) => [
-		item.Name, owner, item.Target || '–', stateMark(MARKS[item.Status] ?? 'bad', item.Status), h('bdi', null, item.Output || '–'),
+		item.Name, owner, item.Target || '–', stateMark(MARKS[statusOf(item)] ?? 'bad', statusOf(item)), h('bdi', null, item.Output || '–'),
 	];
 	const list = titled(title, ['Check', 'Of', ['Target', 'long'], 'Status', ['Output', 'long']], cells);
 	/** @param {Owned<Check>} row */

@@ -1,21 +1,20 @@
 // Instances of services with their health: the table that the views of a service and of a node share.
 
 import { call } from '../api.js';
-import { ask, h, inNamespace, table } from '../dom.js';
+import { ask, h, linkTo, table } from '../dom.js';
 import { Panel, stateMark } from '../panel.js';
 import { session } from '../session.js';
-import { clock, time } from '../words.js';
+import { clock, sorted, time } from '../words.js';
 import { checkTable, conditionTable, owned } from './checks.js';
+import { stateOf } from './health.js';
 
 /**
  * An instance. One from Nomad servers has no node name and no health.
  * @typedef {{ ID: string, ServiceName: string, Namespace: string, NodeID: string, Address: string, Port: number,
- *   Tags: string[] | null, NodeName?: string, Status?: string, Reason?: string, Since?: number,
+ *   Tags: string[] | null, NodeName?: string, Status?: string, State?: string, Reason?: string, Since?: number,
+ *   GivenID?: string, Meta?: Record<string, string> | null,
  *   Checks?: import('./checks.js').Check[], Conditions?: import('./checks.js').Condition[] }} Instance
  */
-
-/** @type {Record<string, string>} */
-const MARKS = { passing: 'good', draining: 'warn' };
 
 /** Whether the page is served by a relay in front of Nomad, which knows neither health nor counts. */
 export const isNomad = () => Boolean(/** @type {{ FrontsNomad: boolean } | null} */ (session.relay)?.FrontsNomad);
@@ -33,15 +32,17 @@ export const ownChecks = (one, owner) => owned(`${one.Namespace}/${one.ID}`, `${
 /** @param {string[] | null} tags */
 export const tagList = tags => (tags?.length ? h('span', { class: 'tags' }, tags.map(tag => h('bdi', { class: 'tag' }, tag))) : '–');
 
+/** @param {Instance} one */
+export const idOf = one => one.GivenID || one.ID;
+
+/** @param {Instance} one */
+export const metaOf = one => sorted(one.Meta).map(([name, value]) => `${name}=${value}`);
+
 /**
  * Returns a link to a service, which may be in another namespace than the one shown.
  * @param {{ ServiceName: string, Namespace: string }} service
  */
-export function serviceLink({ ServiceName: name, Namespace: namespace }) {
-	const link = h('a', { 'data-namespace': namespace }, name);
-	link.setAttribute('href', inNamespace(`/ui/services/${encodeURIComponent(name)}`, namespace));
-	return link;
-}
+export const serviceLink = ({ ServiceName: name, Namespace: namespace }) => linkTo(`/ui/services/${encodeURIComponent(name)}`, namespace, name);
 
 /** @param {Instance} one */
 const remove = one => ask({
@@ -58,11 +59,14 @@ const remove = one => ask({
  * @param {boolean} removable
  */
 export function instanceTable(label, heading, first, removable = false) {
-	const list = table(label, [heading, ['Address', 'mono'], 'Status', ['Since', 'num'], ['Reason', 'long'], ['Tags', 'wide'], ...(removable ? [''] : [])]);
+	const list = table(label, [
+		heading, ['ID', 'mono long'], ['Address', 'mono'], 'Status', ['Since', 'num'], ['Reason', 'long'], ['Tags', 'wide'], 'Metadata',
+		...(removable ? [''] : []),
+	]);
 	/** @param {Instance} one */
 	const cells = one => [
-		first(one), addressOf(one), one.Status ? stateMark(MARKS[one.Status] ?? 'bad', one.Status) : 'unknown',
-		clock(time(one.Since)), one.Reason || '–', tagList(one.Tags),
+		first(one), h('bdi', null, idOf(one)), addressOf(one), one.Status ? stateMark(stateOf(one).kind, stateOf(one).word) : 'unknown',
+		clock(time(one.Since)), one.Reason || '–', tagList(one.Tags), tagList(metaOf(one)),
 		...(removable ? [h('button', { onclick: () => remove(one) }, 'Remove …')] : []),
 	];
 	/** @param {Instance} one */

@@ -1,21 +1,29 @@
 // The list of services, and the instances of one service.
 
-import { command, crumbs, h, table } from '../dom.js';
+import { command, crumbs, h, inNamespace, table } from '../dom.js';
 import { matching } from '../list.js';
 import { Panel, stateMark } from '../panel.js';
 import { session, spaced } from '../session.js';
 import { count, plural } from '../words.js';
 import { checkTable, conditionTable, owned } from './checks.js';
-import { addressOf, instanceTable, isNomad, ownChecks, serviceLink, tagList } from './instances.js';
+import { groupsOf, healthOf, infoCommand, stateOf } from './health.js';
+import { addressOf, idOf, instanceTable, isNomad, metaOf, ownChecks, serviceLink, tagList } from './instances.js';
 
 /**
  * @typedef {import('./instances.js').Instance} Instance
- * @typedef {{ ServiceName: string, Namespace: string, Tags: string[] | null, Listed?: number, Unlisted?: number }} Service
- * @typedef {{ root: Element, parts: string[], signal: AbortSignal }} View
+ * @typedef {import('./health.js').Service} Service
+ * @typedef {import('./health.js').Group} Group
+ * @typedef {{ root: Element, parts: string[], query: URLSearchParams, signal: AbortSignal }} View
  */
 
 /** The number of rows that a table shows at most. The search finds the others. */
 const ROWS_MAX = 500;
+
+/**
+ * The filters, by their names in the address.
+ * @type {[Group | '', string][]}
+ */
+const FILTERS = [['', 'All'], ['failing', 'Failing'], ['warning', 'Warning'], ['planned', 'Maintenance or drain']];
 
 const order = new Intl.Collator('en', { numeric: true });
 
@@ -23,25 +31,42 @@ const order = new Intl.Collator('en', { numeric: true });
 export const services = view => (view.parts[0] ? oneService(view) : allServices(view));
 
 /**
- * Adds a search field and a table to the view. Returns a function that keeps them current from a path, whose answer
- * `rowsOf` converts.
+ * Adds a search field, filters and a table to the view. Returns a function that keeps them current from a path, whose
+ * answer `rowsOf` converts.
  * @template T
  * @param {View} view
  * @param {{ el: HTMLElement, show: (rows: T[]) => void }} list
- * @param {{ noun: string, placeholder: string, empty: string, textOf: (row: T) => unknown[] }} words
+ * @param {{ noun: string, placeholder: string, empty: string, textOf: (row: T) => unknown[], isIn: (row: T, group: Group) => boolean }} words
  */
-function searchable({ root, signal }, list, { noun, placeholder, empty, textOf }) {
+function searchable({ root, query, signal }, list, { noun, placeholder, empty, textOf, isIn }) {
 	/** @type {{ row: T, text: string }[]} */
 	let all = [];
 	const field = h('input', { type: 'search', placeholder, 'aria-label': `Search ${noun}s`, oninput: draw });
+	let chosen = FILTERS.find(([group]) => group === query.get('state') && !isNomad())?.[0] ?? '';
+	const chips = FILTERS.map(([group, title]) => h('button', { class: 'chip', onclick: () => choose(group) }, title, h('span', { class: 'quiet' })));
+	const filters = !isNomad() && h('div', { class: 'chips', role: 'group', 'aria-label': 'State of the instances' }, chips);
 	const status = h('p', { class: 'found', role: 'status' });
 	const none = h('p', { class: 'empty' });
-	const panel = new Panel({ signal, what: `${noun}s`, draw }, h('div', { class: 'tools' }, field, status), list.el, none);
+	const panel = new Panel({ signal, what: `${noun}s`, draw }, h('div', { class: 'tools' }, field, filters, status), list.el, none);
 	root.append(panel.el);
+
+	/** @param {Group | ''} group */
+	function choose(group) {
+		chosen = group;
+		history.replaceState(null, '', inNamespace(`${location.pathname}${group && `?state=${group}`}`));
+		draw();
+	}
 
 	function draw() {
 		/** @type {typeof all} */
-		const found = matching(all, field.value);
+		const matched = matching(all, field.value);
+		/** @param {Group | ''} group */
+		const within = group => matched.filter(one => !group || isIn(one.row, group));
+		FILTERS.forEach(([group], at) => {
+			chips[at].ariaPressed = String(group === chosen);
+			chips[at].lastChild.textContent = ` ${count(within(group).length)}`;
+		});
+		const found = within(chosen);
 		list.show(found.slice(0, ROWS_MAX).map(one => one.row));
 		list.el.hidden = !found.length;
 		none.hidden = found.length > 0;
@@ -55,17 +80,15 @@ function searchable({ root, signal }, list, { noun, placeholder, empty, textOf }
 	}, { rest: 500 });
 }
 
-/** @param {Service} service */
-function health({ Listed: listed, Unlisted: unlisted }) {
-	if (listed === undefined) return 'unknown';
-	return !listed ? stateMark('bad', 'unavailable') : unlisted ? stateMark('warn', 'degraded') : stateMark('good', 'healthy');
-}
-
 /** @param {View} view */
 function allServices(view) {
-	const list = table('Services', ['Service', 'Status', ['Healthy', 'num'], ['Unhealthy', 'num'], ['Tags', 'wide']]);
+	const list = table('Services', ['Service', 'Status', ['Healthy', 'num'], ['Warning', 'num'], ['Failing', 'num'], ['Maintenance or drain', 'num'], ['Tags', 'wide']]);
 	/** @param {Service} one */
-	const cells = one => [serviceLink(one), health(one), ...[one.Listed, one.Unlisted].map(n => (n === undefined ? '–' : count(n))), tagList(one.Tags)];
+	function cells(one) {
+		const { warning, failing, planned } = groupsOf(one);
+		const numbers = [one.Listed, warning, failing, planned].map(number => (one.Listed === undefined ? '–' : count(number)));
+		return [serviceLink(one), one.Listed === undefined ? 'unknown' : stateMark(...healthOf(one)), ...numbers, tagList(one.Tags)];
+	}
 	/** @param {Service} one */
 	const keyOf = one => one.ServiceName;
 	/** @param {Service[]} rows */
@@ -76,6 +99,7 @@ function allServices(view) {
 		placeholder: 'Name or tag',
 		empty: `No services in the namespace ${session.namespace}. Nodes publish them: see holdfast-services(7).`,
 		textOf: one => [one.ServiceName, one.Tags],
+		isIn: (one, group) => groupsOf(one)[group] > 0,
 	});
 	/** @param {{ Namespace: string, Services: Service[] }[]} groups */
 	const fromNomad = groups => groups.flatMap(({ Namespace, Services }) => Services.map(one => ({ ...one, Namespace })))
@@ -101,17 +125,16 @@ function oneService(view) {
 	}
 	const follow = searchable(view, { el: h('div', null, list.el, conditions.el, checks.el), show }, {
 		noun: 'instance',
-		placeholder: 'Node, address, status or tag',
+		placeholder: 'Node, ID, address, status, tag or metadata',
 		empty: `The namespace ${session.namespace} has no service of this name.`,
-		textOf: one => [one.NodeName, one.NodeID, addressOf(one), one.Status, one.Reason, one.Tags],
+		textOf: one => [one.NodeName, one.NodeID, idOf(one), addressOf(one), stateOf(one).word, one.Reason, one.Tags, metaOf(one)],
+		isIn: (one, group) => stateOf(one).group === group,
 	});
-	// The name comes from the address, which a stranger may have sent: offer only a command that is safe to paste.
-	const words = session.namespace === 'default' ? [name] : [`--namespace ${session.namespace}`, name];
-	if ([name, session.namespace].every(word => /^\w[\w-]*$/.test(word))) {
-		view.root.append(h('p', { class: 'shell' }, 'From a shell: ', command(`holdfast service info ${words.join(' ')}`)));
-	}
+	// The name comes from the address, which a stranger may have sent.
+	const line = infoCommand(name, session.namespace);
+	if (line) view.root.append(h('p', { class: 'shell' }, 'From a shell: ', command(line)));
 	/** @param {Instance} one */
-	const rank = one => (one.Status === 'passing' ? 1 : 0);
+	const rank = one => ['failing', 'warning', 'planned', ''].indexOf(stateOf(one).group);
 	/** @param {Instance[]} rows */
 	const inOrder = rows => rows.sort((a, b) => rank(a) - rank(b) || order.compare(a.NodeName ?? '', b.NodeName ?? '') || a.Port - b.Port);
 	const key = encodeURIComponent(name);

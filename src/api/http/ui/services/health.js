@@ -1,0 +1,105 @@
+// The states of instances and services, and what the overview says about them.
+
+import { count, plural } from '../words.js';
+
+/**
+ * The numbers of instances. Older servers send only the first two, and Nomad servers none.
+ * @typedef {{ Listed?: number, Unlisted?: number, Warning?: number, Failing?: number, NodeDown?: number,
+ *   Maintenance?: number, Draining?: number }} Counts
+ * @typedef {Counts & { ServiceName: string, Namespace: string, Tags: string[] | null }} Service
+ * @typedef {Required<Omit<Counts, 'Unlisted'>> & { Services: number, Unavailable: number, Paused: number,
+ *   WithoutHealthy: Service[] | null, Partial: boolean }} Summary
+ * @typedef {{ level: string, text: string, hint: string, command: string, href: string, namespace?: string }} Problem
+ * @typedef {'failing' | 'warning' | 'planned'} Group
+ */
+
+/**
+ * The kind of mark and the group of an instance's state. Any other state is a failure.
+ * @type {Record<string, [string, Group | '']>}
+ */
+const STATES = { passing: ['good', ''], warning: ['warn', 'warning'], maintenance: ['planned', 'planned'], draining: ['planned', 'planned'] };
+
+/** @param {{ State?: string, Status?: string }} instance */
+export function stateOf({ State, Status }) {
+	const word = State || Status || 'unknown';
+	const [kind, group] = word === 'unknown' ? ['', ''] : STATES[word] ?? ['bad', 'failing'];
+	return { word, kind, group };
+}
+
+/**
+ * Returns the number of a service's instances in each group.
+ * @param {Counts} service
+ * @returns {Record<Group, number>}
+ */
+export function groupsOf({ Unlisted = 0, Warning = 0, Maintenance = 0, Draining = 0 }) {
+	return { failing: Unlisted - Maintenance - Draining, warning: Warning, planned: Maintenance + Draining };
+}
+
+/**
+ * Returns the kind of mark and the word for a service.
+ * @param {Counts} service
+ * @returns {[string, string]}
+ */
+export function healthOf(service) {
+	const { failing, warning } = groupsOf(service);
+	if (failing) return service.Listed ? ['warn', 'degraded'] : ['bad', 'unavailable'];
+	if (!service.Listed) return ['planned', service.Maintenance ? 'maintenance' : 'draining'];
+	return warning ? ['warn', 'warning'] : ['good', 'healthy'];
+}
+
+/**
+ * Returns the command that shows a service, or '' if its name is not safe to paste into a shell.
+ * @param {string} name
+ * @param {string} namespace
+ */
+export const infoCommand = (name, namespace) => ([name, namespace].every(word => /^\w[\w-]*$/.test(word))
+	? `holdfast service info ${namespace === 'default' ? '' : `--namespace ${namespace} `}${name}` : '');
+
+/** @param {[number | undefined, string][]} parts */
+const listed = parts => parts.filter(([number]) => number).map(([number, what]) => `${count(number)} ${what}`).join(', ');
+
+/** @param {Counts} of */
+const absent = of => listed([[of.Failing, 'failing'], [of.NodeDown, 'on a node that is down'], [of.Maintenance, 'in maintenance'], [of.Draining, 'draining']]);
+
+/**
+ * Returns the sentences about the services below the overview's heading. `summary` is null if it cannot be had.
+ * @param {Summary | null | undefined} summary
+ */
+export function serviceSentence(summary) {
+	if (!summary) return summary === null ? 'The health of the services is unknown.' : '';
+	const others = absent(summary);
+	return [
+		summary.Services && `${plural(summary.Services, 'service')}: ${plural(summary.Listed, 'instance gets', 'instances get')} traffic${others && `, ${others}`}.`,
+		summary.Partial && 'Services in namespaces where you lack the permission read-job are not counted.',
+	].filter(Boolean).join(' ');
+}
+
+/**
+ * Returns the problems of the services in all namespaces.
+ * @param {Summary} summary
+ * @param {boolean} hasNamespaces Whether there are several, while a link shows only one.
+ * @returns {Problem[]}
+ */
+export function serviceProblems(summary, hasNamespaces) {
+	const command = `holdfast service list${hasNamespaces ? " --namespace '*'" : ''}`;
+	const named = summary.WithoutHealthy ?? [];
+	/** @type {Problem[]} */
+	const found = named.map(one => ({
+		level: one.Failing || one.NodeDown ? 'bad' : 'warn',
+		text: `Service ${one.ServiceName}${one.Namespace === 'default' ? '' : ` in ${one.Namespace}`} has no healthy instance.`,
+		hint: `Instances: ${absent(one)}.`,
+		command: infoCommand(one.ServiceName, one.Namespace) || command,
+		href: `/ui/services/${encodeURIComponent(one.ServiceName)}`,
+		namespace: one.Namespace,
+	}));
+	/** @type {(level: string, number: number, one: string, many: string, hint: string, query: string) => void} */
+	const say = (level, number, one, many, hint, query) => {
+		const scope = hasNamespaces ? ' All namespaces are counted.' : '';
+		if (number > 0) found.push({ level, text: plural(number, one, many), hint: hint + scope, command, href: `/ui/services${query}` });
+	};
+	say(summary.Unavailable > named.length ? 'bad' : 'warn', summary.Unavailable + summary.Paused - named.length,
+		'more service has no healthy instance.', 'more services have no healthy instance.', 'Only the first are named here.', '');
+	say('warn', summary.Failing, 'instance is failing.', 'instances are failing.', 'A failing instance gets no traffic.', '?state=failing');
+	say('warn', summary.Warning, 'instance has a warning.', 'instances have a warning.', 'An instance with a warning still gets traffic.', '?state=warning');
+	return found;
+}

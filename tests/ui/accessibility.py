@@ -10,6 +10,13 @@ UNNAMED = '''return [...document.querySelectorAll('a, button, input, select, tex
     .map(one => one.outerHTML)'''
 
 
+def emulate(page: Browser, width: int, scheme: str) -> None:
+    """Gives the window a width and a colour scheme."""
+    page.devtools('Emulation.setDeviceMetricsOverride', width=width, height=800, deviceScaleFactor=1, mobile=False)
+    page.devtools('Emulation.setEmulatedMedia', features=[{'name': 'prefers-color-scheme', 'value': scheme}])
+    page.until('return innerWidth === arguments[0]', width)
+
+
 def check(page: Browser, name: str) -> None:
     """Checks the window wide and light, and narrow and dark. Saves pictures in the directory UI_PICTURES, if it is set.
 
@@ -19,13 +26,15 @@ def check(page: Browser, name: str) -> None:
     assert page.run('return document.querySelectorAll("h1").length') == 1, name
     # A panel that loads is dimmed.
     page.until('return !document.querySelector("[aria-busy=true]")')
-    for width, scheme in (390, 'dark'), (1280, 'light'):
-        page.devtools('Emulation.setDeviceMetricsOverride', width=width, height=800, deviceScaleFactor=1, mobile=False)
-        page.devtools('Emulation.setEmulatedMedia', features=[{'name': 'prefers-color-scheme', 'value': scheme}])
-        page.until('return innerWidth === arguments[0] && document.documentElement.scrollWidth <= innerWidth', width)
-        if directory := os.environ.get('UI_PICTURES'):
-            page.picture(os.path.join(directory, f'{name}-{scheme}.png'))
-        if os.path.isfile(os.environ.get('AXE', '')):
-            with open(os.environ['AXE'], encoding='utf-8') as file:
-                page.run(file.read() + JUDGE)
-            assert (found := page.until('return window.judged')) == '[]', f'{name}, {scheme}: {found}'
+    try:
+        for width, scheme in (1280, 'light'), (390, 'dark'):
+            emulate(page, width, scheme)
+            if directory := os.environ.get('UI_PICTURES'):
+                page.picture(os.path.join(directory, f'{name}-{scheme}.png'))
+            assert page.run('return document.documentElement.scrollWidth') <= width, f'{name} is wider than {width}'
+            if os.path.isfile(os.environ.get('AXE', '')):
+                with open(os.environ['AXE'], encoding='utf-8') as file:
+                    page.run(file.read() + JUDGE)
+                assert (found := page.until('return window.judged')) == '[]', f'{name}, {scheme}: {found}'
+    finally:
+        emulate(page, 1280, 'light')

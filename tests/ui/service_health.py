@@ -7,7 +7,7 @@ from browser import Browser
 from servers import Server, answer
 from services import MARKUP, SECRET, instance, publish, row_has, with_node
 
-VERDICT = 'return document.querySelector(".verdict").className'
+VERDICT = 'return document.querySelector(".verdict")?.className'
 PROBLEMS = 'return [...document.querySelectorAll(".problems .mark")].map(one => `${one.className}: ${one.textContent}`)'
 MARKS = 'return [...document.querySelectorAll("table .mark")].map(one => [one.classList[1], one.innerText])'
 PASSING, WARNING, CRITICAL = range(3)
@@ -42,7 +42,7 @@ def overview_of_services(page: Browser, _: Server) -> list[str]:
         page.see('1 service: 1 instance gets traffic.')
         publish_mixed(server, node)
         link = rpc.Rpc(server.rpc)
-        rpc.register(link, [{'Name': 'lost', 'SecretID': SECRET.replace('abcd', 'abce'), 'Status': 'down'}])
+        lost, = rpc.register(link, [{'Name': 'lost', 'SecretID': SECRET.replace('abcd', 'abce'), 'Status': 'down'}])
         link.close()
         page.see('5 problems need attention')
         assert page.run(VERDICT) == 'verdict bad'
@@ -58,7 +58,7 @@ def overview_of_services(page: Browser, _: Server) -> list[str]:
         page.see('1 of 3 services')
 
         # This token cannot see that payments is down.
-        server.api('PUT', f'/v1/node/{server.api("GET", "/v1/nodes?filter=Name==lost")[0]["ID"]}/purge')
+        server.api('PUT', f'/v1/node/{lost}/purge')
         publish(server, node, [instance('web', 8080), instance('payments', 1, 'refused', Namespace='shop')])
         rules = 'namespace "default" { policy = "read" }\nnode { policy = "read" }\noperator { policy = "read" }'
         server.open(page, '/ui/', server.token_with('narrow', rules)['SecretID'])

@@ -79,7 +79,7 @@ def permitted(page, server):
     page.see('Manage tokens and policies')
     verdicts = page.run('return [...document.querySelectorAll(".check-token .mark")].map(one => one.textContent)')
     assert set(verdicts) == {'permitted'}, verdicts
-    return [answer('/v1/var/', 404, 409), answer('/v1/node/', 404, 500)]
+    return [answer('/v1/var/', 404, 409), answer('/v1/holdfast/history/', 404), answer('/v1/node/', 404, 500)]
 
 
 TESTS = [permitted, at_a_follower, servers_down]

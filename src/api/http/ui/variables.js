@@ -110,7 +110,7 @@ function viewer(section, path, signal) {
 	const box = h('div');
 	const panel = new Panel({ signal }, box);
 	const versions = hasHistory() ? new Versions(path, signal, () => now && !tell && draw()) : null;
-	const reveal = h('button', { onclick: () => { revealed = !revealed; draw(); } });
+	const reveal = h('button', { onclick: () => { revealed = !revealed; draw(); } }, 'Show values');
 	const title = h('h1', null, path);
 	const head = h('div', null, crumbs('/ui/variables', 'Variables', 'narrow'), h('div', { class: 'title' }, title,
 		panel.govern(h('div', { class: 'row' }, reveal, h('button', { onclick: edit }, 'Edit'), h('button', { onclick: remove }, 'Delete …')))));

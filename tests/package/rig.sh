@@ -1,5 +1,5 @@
-# For scripts that test packages: counted steps, a Debian root, and machines booted from it. Sourced by bash.
-# shellcheck shell=bash
+# For scripts that test packages: counted steps, the commands of the manual, a Debian root, and machines booted from it. Sourced by bash.
+# shellcheck shell=bash disable=SC2154 # The script sets `cache`.
 
 passed=0 failed=0 skipped=0
 say() { printf '\n-- %s\n' "$*"; }
@@ -32,6 +32,61 @@ await() {
     done
 }
 
+# --- the commands of the manual --------------------------------------------------------------------------------------
+
+# read_page PAGE [FIRST [NEXT]]: reads a guide in Markdown or a reference in mdoc, from the heading FIRST up to the
+# heading NEXT. Each item of the page gets an entry in the arrays `page_kinds` and `page_texts`. The kinds are:
+#   heading       a heading of any level
+#   directive     a comment on a line of its own, outside code: `<!-- TEXT -->` in Markdown, `.\" TEXT` in mdoc
+#   $, NAME#      a command with that prompt. It continues after a final backslash or pipe, inside single quotes, and
+#                 from <<END or <<'END' up to the line END.
+#   output        any other line of the block, after a command
+#   end           the end of a block
+# A block is a `console` fence, or lies between `.Bd -literal` and `.Ed`. A missing heading counts as a failure, and so
+# does a prompt outside of a block or inside another command, because no script would type that command.
+# shellcheck disable=SC2034 # The scripts read the arrays.
+read_page() {
+    local prompt='^(\$|[a-z][a-z0-9]+#) (.*)' first=${2:-} next=${3:-} kind text last='' command='' faults=''
+    page_kinds=() page_texts=()
+    while IFS= read -r text; do
+        kind=${text%% *} text=${text#* }
+        if [[ $kind == heading && $text == "$first" ]]; then first=''; fi
+        [ -z "$first" ] || continue
+        if [[ $kind == heading && $text == "$next" ]]; then next=''; break; fi
+        if [ -n "$command" ]; then
+            [[ $kind == code && ! $text =~ $prompt ]] || { faults="unfinished: $command"; break; }
+            command+=$'\n'$text
+        elif [[ $kind == code && $text =~ $prompt ]]; then last=${BASH_REMATCH[1]} command=${BASH_REMATCH[2]}
+        elif [[ ${text#"${text%%[! ]*}"} =~ $prompt ]]; then faults="not in a block of commands: $text"; break
+        elif [ "$kind" = code ]; then [ -z "$last" ] || page_kinds+=(output) page_texts+=("$text")
+        elif [ "$kind" != other ]; then last='' page_kinds+=("$kind") page_texts+=("$text"); fi
+        if [ -n "$command" ] && is_complete "$command"; then page_kinds+=("$last") page_texts+=("$command") command=''; fi
+    done < <(page_lines "$1")
+    [[ -n $faults || -z $first$next ]] || faults="no heading: ${first:-$next}"
+    [ -z "$faults" ] || { bad "${1##*/} can be typed" "$faults"; return 1; }
+}
+# page_lines PAGE: prints each line behind its kind, which is heading, directive, code, end or other.
+# shellcheck disable=SC2016
+page_lines() {
+    case $1 in
+    *.md) sed -E '
+        /^```console$/,/^```$/ { /^```console$/d; s/^```$/end /; t; s/^/code /; b }
+        /^```./,/^```$/ { s/^/other /; b }
+        s/^#+ /heading /; t
+        s/^<!-- (.*) -->$/directive \1/; t
+        s/^/other /' "$1" ;;
+    *) sed -E '
+        /^\.Bd -literal/,/^\.Ed$/ { /^\.Bd /d; s/^\.Ed$/end /; t; s/\\&//g; s/\\e/\\/g; s/^/code /; b }
+        s/^\.S[hs] /heading /; t
+        s/^\.\\" /directive /; t
+        s/^/other /' "$1" ;;
+    esac
+}
+is_complete() {
+    local quotes=${1//[^\']/}
+    if [[ $1 =~ \<\<\'?END ]]; then [[ $1 == *$'\nEND' ]]; else [[ $1 != *[\\\|] ]] && ((${#quotes} % 2 == 0)); fi
+}
+
 # --- a root of Debian ------------------------------------------------------------------------------------------------
 
 in_root=systemd,systemd-sysv,iproute2,procps,netcat-openbsd,ncat,curl,openssl,man-db,jq,gzip,libpq5,bind9-dnsutils
@@ -42,6 +97,7 @@ kept_root() {
     kept=$cache/debian-root-$(echo "$in_root" | cksum | cut -d' ' -f1).tar
     if [ ! -s "$kept" ]; then
         release=$(. /etc/os-release && echo "$VERSION_CODENAME")
+        # shellcheck disable=SC2016
         mirror=$(apt-get indextargets --format '$(SITE)' "Codename: $release" 2>/dev/null | sort -u | sed -n 1p)
         rm -rf "$cache/debian-new"
         # It ends with an error beside what it made when the machine lets it do without something; what counts is dpkg.

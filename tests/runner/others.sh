@@ -11,19 +11,27 @@ script() {
     count "${sums:-0 1}"
 }
 
+# Prints every file that ends in .sh or names a shell in its first line.
+shell_scripts() {
+    find .ci packaging tests -type f -exec awk '
+        FILENAME ~ /\.sh$/ || /^#(!.*[\/ ]| shellcheck shell=)(ba)?sh( |$)/ { print FILENAME }
+        { nextfile }' {} + | sort
+}
+
 pages() {
+    local scripts
     if has mandoc && has lowdown; then
         rm -rf "$target/man"
         check packaging/manual "$target/man"
         # An alias is only a request to read another page.
         for page in "$target"/man/man?/*; do grep -q '^\.so ' "$page" || check mandoc -T lint -W warning "$page"; done
     else skip 'missing: mandoc or lowdown: THE MAN PAGES WERE NOT CHECKED'; fi
+    for page in man/*.md; do
+        grep -rqF "${page#man/}" tests/package tests/consul/move || fail "no script types the commands of $page"
+    done
     if has shellcheck; then
-        check quietly "$part_limit" shellcheck -x tests/{run,runner/*.sh,seeds,build,released/build,smoke.sh} .ci/{run,deny,lint} tests/{data_dirs,released/enrolment}/make \
-            packaging/{build,configure,manual,relay-access,resolver,tool,image/*,deb/p*,rpm/p*} \
-            tests/bench/{cluster_failover,cluster_fleet} tests/consul/{cluster.sh,move,moving/*.sh,nomad,programs,resolvers} \
-            tests/package/{make,run,pages,services,resolver,secrets.sh,migrate,tour,recipes,reproducible,fresh} \
-            tests/package/{setups,image,podman.sh,containers/run}
+        mapfile -t scripts < <(shell_scripts)
+        check quietly "$part_limit" shellcheck -x "${scripts[@]}"
     else skip 'missing: shellcheck: THE SCRIPTS WERE NOT CHECKED'; fi
     if has promtool; then check promtool test rules packaging/prometheus/alerts_test.yml
     else skip 'missing: promtool (Debian package prometheus): THE ALERT RULES WERE NOT TESTED'; fi

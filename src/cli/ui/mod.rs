@@ -1,10 +1,11 @@
 //! `holdfast ui`: prints the URL of the web page of a server or relay, and opens it in a browser.
 //!
 //! With `--serve`, the URL is that of a proxy on loopback, which verifies the servers in the browser's place. The proxy
-//! holds no credential: the browser gets its token by the one-time token in the URL, and sends it with each request.
+//! adds no credential by itself: the browser gets a stand-in for the profile's token by the one-time token in the URL.
 
 mod proxy;
 mod request;
+mod stand_in;
 mod upstream;
 
 use std::io::Write;
@@ -17,6 +18,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use self::stand_in::StandIn;
 use self::upstream::Upstream;
 use crate::cli::args::Global;
 use crate::cli::connection::Connection;
@@ -27,6 +29,7 @@ use crate::cli::web::{self, Endpoint};
 use crate::cli::{Context, Exit, Failure, target};
 use crate::client::{self, Client};
 use crate::console::log_line;
+use crate::edge::sys::entropy;
 use crate::wire::body::acl::OneTimeTokenUpsertResponse;
 use crate::wire::body::operator::WriteOnly;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
@@ -91,7 +94,9 @@ pub(super) fn serve(
     }
     upstream.check()?;
     let url = signed_in(context, connection.client(), format!("http://{local}/ui/"))?;
-    proxy::start(listener, Arc::clone(&upstream))
+    let random = (0..context.token.len().div_ceil(32)).map(|_| entropy::bytes()).collect::<Result<Vec<_>, _>>();
+    let stand_in = StandIn::new(&context.token, random.map_err(Failure::Other)?.into_iter().flatten());
+    proxy::start(listener, Arc::clone(&upstream), stand_in)
         .map_err(|error| Failure::Other(format!("cannot start a thread: {error}")))?;
     present(context, out, &url, only_print)?;
     out.flush()?;

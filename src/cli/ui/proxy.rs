@@ -10,6 +10,7 @@ use rustix::io::Errno;
 use rustix::net::RecvFlags;
 
 use super::request::{Refusal, Request};
+use super::stand_in::StandIn;
 use super::upstream::Upstream;
 use crate::cli::web::describe_error;
 use crate::client::Channel;
@@ -27,11 +28,14 @@ const LINGER_LIMIT: Duration = Duration::from_secs(1);
 const BUFFER_BYTES: usize = 32 * 1024;
 
 /// Starts the thread that accepts connections until the process ends.
-pub(super) fn start(listener: TcpListener, upstream: Arc<Upstream>) -> io::Result<()> {
-    thread::Builder::new().name("ui-accept".to_owned()).spawn(move || accept(&listener, &upstream)).map(drop)
+pub(super) fn start(listener: TcpListener, upstream: Arc<Upstream>, stand_in: StandIn) -> io::Result<()> {
+    thread::Builder::new()
+        .name("ui-accept".to_owned())
+        .spawn(move || accept(&listener, &upstream, &Arc::new(stand_in)))
+        .map(drop)
 }
 
-fn accept(listener: &TcpListener, upstream: &Arc<Upstream>) {
+fn accept(listener: &TcpListener, upstream: &Arc<Upstream>, stand_in: &Arc<StandIn>) {
     // Each connection's thread holds a clone.
     let open = Arc::new(());
     loop {
@@ -48,10 +52,10 @@ fn accept(listener: &TcpListener, upstream: &Arc<Upstream>) {
                 browser.write_all(&Refusal::new(503, "\"holdfast ui --serve\" has too many connections").to_bytes());
             continue;
         }
-        let (place, upstream) = (Arc::clone(&open), Arc::clone(upstream));
+        let (place, upstream, stand_in) = (Arc::clone(&open), Arc::clone(upstream), Arc::clone(stand_in));
         // Without a thread the connection is closed, and the page tries again.
         let _ = thread::Builder::new().name("ui-request".to_owned()).spawn(move || {
-            if let Err(refusal) = forward(&mut browser, &upstream) {
+            if let Err(refusal) = forward(&mut browser, &upstream, &stand_in) {
                 refuse(&mut browser, &refusal);
             }
             drop(place);
@@ -60,12 +64,16 @@ fn accept(listener: &TcpListener, upstream: &Arc<Upstream>) {
 }
 
 /// Forwards one request. It goes to one server only, because a write must not be repeated.
-fn forward(browser: &mut TcpStream, upstream: &Upstream) -> Result<(), Refusal> {
+fn forward(browser: &mut TcpStream, upstream: &Upstream, stand_in: &StandIn) -> Result<(), Refusal> {
     let Some(request) = receive(browser)? else { return Ok(()) };
     let (mut server, address) = upstream.connect().map_err(|text| Refusal::new(502, text))?;
     server.set_deadline(Instant::now() + TRANSFER_LIMIT);
-    let sent = server.write_all(&request.to_bytes(&address)).and_then(|()| server.flush());
-    sent.and_then(|()| pass_response(&mut server, browser)).map_err(|error| {
+    let sent = server.write_all(&request.to_bytes(&address, stand_in)).and_then(|()| server.flush());
+    let pass = |()| match request.is_exchange() {
+        true => pass_exchange(&mut server, browser, stand_in),
+        false => pass_response(&mut server, browser),
+    };
+    sent.and_then(pass).map_err(|error| {
         let cause = describe_error(&error);
         Refusal::new(502, format!("the connection to {address} was lost ({cause}); a change may have been made"))
     })
@@ -92,6 +100,17 @@ fn read_before<'a>(browser: &mut TcpStream, buffer: &'a mut [u8], deadline: Inst
             read => return buffer.get(..read.ok().filter(|count| *count > 0)?),
         }
     }
+}
+
+/// Passes on the response to the exchange of a one-time token, with the stand-in for the profile's token.
+fn pass_exchange(server: &mut Channel, browser: &mut TcpStream, stand_in: &StandIn) -> io::Result<()> {
+    let mut response = Vec::new();
+    let read = server.take(BUFFER_BYTES as u64).read_to_end(&mut response);
+    // A server may close the connection without ending TLS.
+    if response.is_empty() {
+        return Err(read.err().unwrap_or_else(|| ErrorKind::UnexpectedEof.into()));
+    }
+    browser.write_all(&stand_in.for_browser(&response))
 }
 
 /// Copies the response as it arrives, until either side ends the connection.

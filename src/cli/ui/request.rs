@@ -3,6 +3,7 @@
 //! Behind TLS a server does not check the host name, so the proxy must refuse a site that has pointed its name at
 //! loopback (DNS rebinding). Any port is accepted, because `ssh -L` may forward from another one.
 
+use super::stand_in::{EXCHANGE, StandIn};
 use crate::base::host::Host;
 use crate::wire::http::{BodyLength, RequestHead, encode_reply_head, parse_request_head};
 
@@ -70,12 +71,22 @@ impl Request {
         Ok(received.get(head_bytes..head_bytes + length).map(|body| Request { head, body: body.to_vec() }))
     }
 
+    /// Whether the request exchanges a one-time token, as the page does it.
+    pub(super) fn is_exchange(&self) -> bool {
+        self.head.target == EXCHANGE
+    }
+
     /// Returns the request for the server at `address`, which closes the connection after its response.
-    pub(super) fn to_bytes(&self, address: &str) -> Vec<u8> {
+    pub(super) fn to_bytes(&self, address: &str, stand_in: &StandIn) -> Vec<u8> {
         let RequestHead { method, target, minor_version, headers } = &self.head;
         let mut head = format!("{method} {target} HTTP/1.{minor_version}\r\nhost: {address}\r\nconnection: close\r\n");
         for (name, value) in headers.iter().filter(|(name, _)| FORWARDED.contains(&name.as_str())) {
-            head.extend([name, ": ", value, "\r\n"]);
+            match name.as_str() {
+                // The proxy must be able to read this response.
+                "accept-encoding" if self.is_exchange() => {}
+                "x-nomad-token" => head.extend([name, ": ", stand_in.for_server(value), "\r\n"]),
+                _ => head.extend([name, ": ", value, "\r\n"]),
+            }
         }
         [format!("{head}content-length: {}\r\n\r\n", self.body.len()).as_bytes(), &self.body].concat()
     }
@@ -151,6 +162,6 @@ mod tests {
         let request = Request::parse(format!("{sent}GET / HTTP/1.1\r\n\r\n").as_bytes()).unwrap().unwrap();
         let expected = "PUT /v1/var/a?cas=1 HTTP/1.1\r\nhost: hf1:4646\r\nconnection: close\r\nx-nomad-token: t\r\n\
                         content-length: 2\r\n\r\n{}";
-        assert_eq!(String::from_utf8(request.to_bytes("hf1:4646")).unwrap(), expected);
+        assert_eq!(String::from_utf8(request.to_bytes("hf1:4646", &StandIn::new("secret", 0..))).unwrap(), expected);
     }
 }

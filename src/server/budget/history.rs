@@ -8,6 +8,8 @@ use crate::wire::raft::DiskStatus;
 
 /// The room that is left in any shortage, in bytes. It holds the largest variable, or some thousand small versions.
 const ROOM_BYTES_MIN: u64 = 1 << 20;
+/// On a short disk, that room is at most one of so many parts of `cluster.min_free_space`.
+const FLOOR_PARTS: u64 = 64;
 /// The largest room, in bytes. It bounds what the history adds to each snapshot.
 const ROOM_BYTES_MAX: u64 = 256 << 20;
 
@@ -24,8 +26,9 @@ pub(in crate::server) fn room_bytes(
     // The history is in the last snapshot and in the reserve for the next. Both together get half of the spare room.
     let spare =
         |disk: DiskStatus| disk.usable_bytes().saturating_add(2 * history_bytes).saturating_sub(disk.reserve_bytes());
-    let on_disk = disk.filter(|disk| disk.floor_bytes > 0).map_or(u64::MAX, |disk| spare(disk) / 4);
-    in_memory.min(on_disk).max(ROOM_BYTES_MIN).min(share)
+    let least = |disk: DiskStatus| ROOM_BYTES_MIN.min(disk.floor_bytes / FLOOR_PARTS);
+    let on_disk = disk.filter(|disk| disk.floor_bytes > 0).map_or(u64::MAX, |disk| (spare(disk) / 4).max(least(disk)));
+    in_memory.max(ROOM_BYTES_MIN).min(on_disk).min(share)
 }
 
 #[cfg(test)]

@@ -79,6 +79,9 @@ fn only_the_holder_of_the_link_gains_a_permission() {
     }
     let secret = token.rsplit(' ').next().unwrap();
     assert_eq!(served.process.out.count(secret) + served.process.err.count(secret), 0);
+    // A tab that outlives the command sends its secret to whoever listens on the port next.
+    let other = Served::start(&fleet, &[]);
+    assert_eq!(other.request("GET", "/v1/var/app/db", &[&token], "").status, 403, "the browser has the real token");
 
     // The profile's certificate would open this server.
     hf1.restart_with(&["tls.verify_https_client=true"]);

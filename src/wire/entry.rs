@@ -593,7 +593,7 @@ commands! {
         /// Versions also go if they were replaced at this date or before, in nanoseconds since the Unix epoch.
         expired: i64,
     },
-    /// Removes all versions of variables (Holdfast.VariableHistoryErase).
+    /// Removes all but the current versions of variables (Holdfast.VariableHistoryErase).
     99 "VarApplyStateRequestType" HistoryErase {
         /// The variables' namespace, or `*` for all.
         namespace: String,

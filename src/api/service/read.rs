@@ -281,7 +281,14 @@ pub(in crate::api) fn health(request: &Request<'_>, state: &State, ctx: &Ctx) ->
         let is_partial = reader.namespace == "*" && state.namespaces_from("").any(|it| is_hidden(&it.name));
         let mut health = ServiceHealth { is_partial, ..ServiceHealth::default() };
         for service in reader.namespaces().into_iter().flat_map(|namespace| reader.services(namespace, "")) {
-            health.add((&service.namespace, &service.name), service.counts.healthy() as u64, service.states());
+            let (name, mut states) = ((&*service.namespace, &*service.name), service.states());
+            // Lookups fall back on unconfirmed instances, but nobody knows them to be healthy.
+            let stand_ins = service.counts.stand_ins() as u64;
+            if stand_ins > 0 {
+                (states.warning, states.node_down) = (0, states.node_down + stand_ins);
+            }
+            health.unconfirmed += stand_ins;
+            health.add(name, service.counts.healthy() as u64 - stand_ins, states);
         }
         Ok(body(&ServiceHealthResponse { health, meta }))
     })

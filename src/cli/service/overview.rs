@@ -171,6 +171,7 @@ impl Report {
         };
         json!({
             "total": health.services, "unavailable": health.unavailable, "paused": health.paused,
+            "unconfirmed_instances": health.unconfirmed,
             "instances": self.counts_json(health.listed, health.states),
             "without_healthy_instance": health.without_healthy.iter().map(named).collect::<Value>(),
             "partial": health.is_partial || self.is_cut, "outdated": self.is_outdated,
@@ -201,6 +202,10 @@ impl Report {
         };
         let caveats = [
             (self.health.is_partial, "services are not counted in namespaces where the token lacks read-job"),
+            (
+                self.health.unconfirmed > 0,
+                "many agents are silent, so lookups still return their unconfirmed instances",
+            ),
             (self.is_cut, "these numbers are incomplete: this older server has too many services or instances to read"),
             (self.is_outdated, "these numbers may be out of date: the server is not in contact with a leader"),
         ];

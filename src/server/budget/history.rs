@@ -1,34 +1,41 @@
-//! Decides the room for the history of variables, which must never cause the refusal of a write.
+//! Decides the room for the history of variables, which must never cause the refusal of a write or of a restore.
 //!
 //! The history does not count as data. It takes a small part of the data's memory, and gives that back when the data
-//! needs it or the disk runs short.
+//! needs it or the disks run short.
 
-use crate::api::portions;
+use crate::api::{ServerEntry, ServerStatus, portions};
+use crate::server::tasks::restore::room::{OWN_COPIES, usable_bytes};
 use crate::wire::raft::DiskStatus;
 
-/// The room that is left in any shortage, in bytes. It holds the largest variable, or some thousand small versions.
+/// The room that is left in a shortage, in bytes. It holds the largest variable, or some thousand small versions.
 const ROOM_BYTES_MIN: u64 = 1 << 20;
-/// On a short disk, that room is at most one of so many parts of `cluster.min_free_space`.
+/// That room is at most one of so many parts of the history's share of the memory, and of `cluster.min_free_space`.
+const SHARE_PARTS: u64 = 4;
 const FLOOR_PARTS: u64 = 64;
 /// The largest room, in bytes. It bounds what the history adds to each snapshot.
 const ROOM_BYTES_MAX: u64 = 256 << 20;
 
-/// Returns the room for the history, in bytes. `disk` is the reading of the disk that has the snapshots, which was taken
-/// with a history of about `history_bytes`.
-pub(in crate::server) fn room_bytes(
-    memory_bytes: usize,
-    data_bytes: usize,
-    disk: Option<DiskStatus>,
-    history_bytes: u64,
-) -> u64 {
+/// Returns the room that the memory leaves for the history, in bytes.
+pub(in crate::server) fn room_in_memory(memory_bytes: usize, data_bytes: usize) -> u64 {
     let share = (portions::HISTORY.of(memory_bytes) as u64).min(ROOM_BYTES_MAX);
-    let in_memory = portions::DATA.of(memory_bytes).saturating_sub(data_bytes) as u64;
-    // The history is in the last snapshot and in the reserve for the next. Both together get half of the spare room.
-    let spare =
-        |disk: DiskStatus| disk.usable_bytes().saturating_add(2 * history_bytes).saturating_sub(disk.reserve_bytes());
-    let least = |disk: DiskStatus| ROOM_BYTES_MIN.min(disk.floor_bytes / FLOOR_PARTS);
-    let on_disk = disk.filter(|disk| disk.floor_bytes > 0).map_or(u64::MAX, |disk| (spare(disk) / 4).max(least(disk)));
-    in_memory.max(ROOM_BYTES_MIN).min(on_disk).min(share)
+    // The first thing that a large state prevents is the restore of its own snapshot.
+    let restorable = usable_bytes(memory_bytes) / OWN_COPIES / 8 * 7;
+    restorable.saturating_sub(data_bytes as u64).clamp(ROOM_BYTES_MIN.min(share / SHARE_PARTS), share)
+}
+
+/// Returns the room on the disks that writes depend on: the leader's own, and the best ones of a majority of the voters.
+/// Their readings were taken with a history of about `history_bytes`.
+pub(in crate::server) fn room_on_disks(own: Option<DiskStatus>, servers: &[ServerEntry], history_bytes: u64) -> u64 {
+    let room = |disk: Option<DiskStatus>| {
+        let Some(disk) = disk.filter(|disk| disk.floor_bytes > 0) else { return u64::MAX };
+        // The history is in the last snapshot and in the reserve for the next. Both together get half of the spare room.
+        let spare = disk.usable_bytes().saturating_add(2 * history_bytes).saturating_sub(disk.reserve_bytes());
+        (spare / 4).max(ROOM_BYTES_MIN.min(disk.floor_bytes / FLOOR_PARTS))
+    };
+    let voters = || servers.iter().filter(|server| server.voter);
+    let alive = || voters().filter(|server| server.status == ServerStatus::Alive).map(|server| room(server.disk));
+    let has_majority = |bytes: &u64| alive().filter(|other| other >= bytes).count() * 2 > voters().count();
+    alive().filter(has_majority).max().unwrap_or(u64::MAX).min(room(own))
 }
 
 #[cfg(test)]
@@ -38,13 +45,22 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn the_history_yields_to_the_data_and_to_a_short_disk() {
-        let room = |data_mib: usize, disk| room_bytes(1 << 30, data_mib << 20, disk, 0) / MIB;
-        assert_eq!([0, 360, 380, 384, 500].map(|data| room(data, None)), [24, 24, 4, 1, 1]);
+    fn the_history_yields_before_the_data_prevents_a_restore() {
+        let room = |data_mib: usize| room_in_memory(1 << 30, data_mib << 20) / MIB;
+        assert_eq!([0, 218, 238, 242, 500].map(room), [24, 24, 4, 1, 1]);
+        assert_eq!(room_in_memory(usize::MAX, 0), ROOM_BYTES_MAX);
+    }
+
+    #[test]
+    fn the_history_yields_to_the_disks_of_the_leader_and_of_a_majority() {
         let disk = |free_mib: u64| {
             Some(DiskStatus { free_bytes: free_mib * MIB, floor_bytes: 64 * MIB, ..DiskStatus::default() })
         };
-        assert_eq!([1000, 104, 64, 0].map(|free| room(0, disk(free))), [24, 10, 1, 1]);
-        assert_eq!(room_bytes(usize::MAX, 0, None, 0), ROOM_BYTES_MAX);
+        let room = |free: [u64; 3]| {
+            let voter =
+                |free| ServerEntry { voter: true, status: ServerStatus::Alive, disk: disk(free), ..Default::default() };
+            room_on_disks(disk(free[0]), &free.map(voter), 0) / MIB
+        };
+        assert_eq!([[464, 464, 0], [464, 104, 0], [104, 464, 464], [464, 0, 0]].map(room), [100, 10, 10, 1]);
     }
 }

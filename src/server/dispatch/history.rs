@@ -3,7 +3,7 @@
 use crate::api::memory::smallest_limit;
 use crate::api::outcome::Finish;
 use crate::server::Server;
-use crate::server::budget::history::room_bytes;
+use crate::server::budget::history::{room_in_memory, room_on_disks};
 use crate::server::tasks::history::Retention;
 use crate::state::State;
 use crate::wire::entry::history::{HistoryLimits, VersionTerms, Versioned};
@@ -14,8 +14,11 @@ impl Server {
         if !self.ctx.server.keeps_history {
             return HistoryLimits::default();
         }
-        let disk = self.space.own.filter(|_| !self.settings.shares_log);
-        let bytes = room_bytes(smallest_limit(&self.ctx).0, self.budget.state.data_bytes, disk, state.history_bytes());
+        let mut bytes = room_in_memory(smallest_limit(&self.ctx).0, self.budget.state.data_bytes);
+        // With a shared log, the snapshots are in the database.
+        if !self.settings.shares_log {
+            bytes = bytes.min(room_on_disks(self.space.own, &self.ctx.servers, state.history_bytes()));
+        }
         HistoryLimits { versions: self.settings.history_versions, bytes }
     }
 

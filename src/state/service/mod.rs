@@ -76,7 +76,8 @@ impl Counts {
         self.stand_ins() > 0
     }
 
-    fn stand_ins(self) -> usize {
+    /// Returns the number of unconfirmed instances that a lookup of these instances returns.
+    pub(crate) fn stand_ins(self) -> usize {
         if self.listed == 0 { self.unconfirmed as usize } else { 0 }
     }
 

@@ -6,7 +6,9 @@ use super::*;
 use crate::state::service::Status;
 use crate::wire::body::catalog::{CATALOG, CatalogRequest, CatalogResponse, Endpoints, view};
 use crate::wire::body::query::QueryOptions;
-use crate::wire::body::service::health::{CountedService, CountedServicesResponse};
+use crate::wire::body::service::health::{
+    CountedService, CountedServicesResponse, SERVICE_HEALTH, ServiceHealthResponse,
+};
 use crate::wire::entry::liveness::{Contact, LivenessUpdate};
 use crate::wire::msgpack::Decoder;
 
@@ -253,4 +255,16 @@ fn a_live_instance_that_a_lookup_omits_does_not_hide_the_unconfirmed_ones() {
     let external = serde_json::json!({ "Node": "rds", "Address": "db.example", "Service": { "Service": "web" } });
     world.change_catalog("register", external);
     assert_eq!(world.by_nomad(""), "abcd");
+}
+
+#[test]
+fn a_service_with_only_unconfirmed_instances_has_no_healthy_one() {
+    let mut world = blue_is_silent();
+    let counts = |world: &mut World| {
+        let health = world.call_bytes(SERVICE_HEALTH, &map(&[])).body::<ServiceHealthResponse>().health;
+        [health.listed, health.states.node_down, health.unconfirmed, health.unavailable]
+    };
+    assert_eq!(counts(&mut world), [1, 3, 0, 0]);
+    world.set_contact("c", Contact::MassSilent);
+    assert_eq!(counts(&mut world), [0, 4, 4, 1]);
 }

@@ -1,7 +1,7 @@
 //! Refuses a restore that does not fit into `limits.memory`. Once it was in the log, it would end every server at every
 //! start, so it cannot be forced.
 
-use crate::api::memory::{ROW_OVERHEAD_BYTES, state_bytes};
+use crate::api::memory::{ROW_OVERHEAD_BYTES, data_bytes, state_bytes};
 use crate::state::State;
 use crate::state::snapshot::summary::Summary;
 
@@ -23,11 +23,11 @@ pub(in crate::server) fn limit_for(bytes: u64) -> u64 {
 }
 
 /// Estimates the usable memory that a state needs to restore its own snapshot. That is exact for large values, and up
-/// to half too much for small ones.
+/// to half too much for small ones. The history of variables is left out, because it yields before a restore would fail.
 pub(in crate::server) fn own_restore_bytes(state: &State) -> u64 {
     // Fences are the only rows that `state_bytes` omits and that can take many megabytes.
     let fences = state.fence_count() as u64;
-    OWN_COPIES * state_bytes(state) as u64 + decoding_bytes(fences * FENCE_BYTES, fences)
+    OWN_COPIES * data_bytes(state) as u64 + decoding_bytes(fences * FENCE_BYTES, fences)
 }
 
 /// Returns the memory of a state in both its encoded and its decoded form.

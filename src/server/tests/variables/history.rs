@@ -150,6 +150,7 @@ fn earlier_items_and_their_names_need_the_capability_history() {
     ask(&historian, &version).unwrap();
     ask(&eraser, "DELETE /v1/holdfast/history/app/db").unwrap();
     assert_eq!(ask(&historian, &version), Err(404));
+    assert_ne!(ask(&historian, "GET /v1/holdfast/history/app/db").unwrap()["Versions"][0]["Author"], "");
     assert_eq!(ask(&historian, "GET /v1/holdfast/history").unwrap()[0]["Path"], "app/gone");
     ask(&eraser, "DELETE /v1/holdfast/history/app/?recursive").unwrap();
     assert_eq!(ask(&historian, "GET /v1/holdfast/history"), Ok(json!([])));

@@ -250,7 +250,7 @@ impl History {
         Applied::default()
     }
 
-    /// Applies `HistoryErase`.
+    /// Applies `HistoryErase`. A current version stays, since it holds nothing but its writer.
     pub(in crate::state) fn erase(
         &mut self,
         at: EntryPosition,
@@ -264,7 +264,8 @@ impl History {
         let mut applied = Applied::default();
         let under = rows.rows_under(&start, &start).take(if is_prefix { usize::MAX } else { 1 });
         for row in under.filter(|row| is_erased(row.name().1)) {
-            self.edit(at.index, &row.key, |edit| edit.keep_newest(0));
+            let is_current = row.versions.last().is_some_and(|last| last.content == Content::Current);
+            self.edit(at.index, &row.key, |edit| edit.keep_newest(is_current.into()));
             if !is_prefix {
                 applied.touched.vars.push((namespace.into(), path.into()));
             }

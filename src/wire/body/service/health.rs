@@ -44,7 +44,9 @@ wire_structs! {
         unavailable: u64 = "Unavailable",
         /// Number of services whose instances are all in maintenance or draining.
         paused: u64 = "Paused",
-        /// The first of those services, without tags. The unavailable ones come first.
+        /// Number of the instances on silent nodes that lookups still return. They count as `node_down`.
+        unconfirmed: u64 = "Unconfirmed",
+        /// The first services without a listed instance, without tags. The unavailable ones come first.
         without_healthy: Vec<CountedService> = "WithoutHealthy",
         /// Whether the caller may not read one of the requested namespaces.
         is_partial: bool = "Partial",

@@ -8,7 +8,7 @@ import { count, plural } from '../words.js';
  *   Maintenance?: number, Draining?: number }} Counts
  * @typedef {Counts & { ServiceName: string, Namespace: string, Tags: string[] | null }} Service
  * @typedef {Required<Omit<Counts, 'Unlisted'>> & { Services: number, Unavailable: number, Paused: number,
- *   WithoutHealthy: Service[] | null, Partial: boolean }} Summary
+ *   WithoutHealthy: Service[] | null, Partial: boolean, Unconfirmed: number }} Summary
  * @typedef {{ level: string, text: string, hint: string, command: string, href: string, namespace?: string }} Problem
  * @typedef {'failing' | 'warning' | 'planned'} Group
  */
@@ -70,6 +70,7 @@ export function serviceSentence(summary) {
 	const others = absent(summary);
 	return [
 		summary.Services && `${plural(summary.Services, 'service')}: ${plural(summary.Listed, 'instance gets', 'instances get')} traffic${others && `, ${others}`}.`,
+		summary.Unconfirmed && 'Many agents are silent, so lookups still return their unconfirmed instances.',
 		summary.Partial && 'Services in namespaces where you lack the permission read-job are not counted.',
 	].filter(Boolean).join(' ');
 }

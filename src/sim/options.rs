@@ -465,7 +465,11 @@ impl Options {
             variables_max_bytes: if has_large_values { 1024 * 1024 } else { base.variables_max_bytes },
             // The servers must keep the same history although their settings differ.
             history_versions: [10, 3, 10, 2, 0, 10, 4][(self.seed % 7 + host as u64) as usize % 7],
-            history_time: if self.seed.wrapping_add(host as u64) % 3 == 0 { SHORT_HISTORY } else { base.history_time },
+            history_time: if self.seed.wrapping_add(host as u64).is_multiple_of(3) {
+                SHORT_HISTORY
+            } else {
+                base.history_time
+            },
             hold_timeout: HOLD_TIMEOUT,
             heartbeat_min_ttl: MIN_TTL,
             heartbeat_grace: GRACE,

@@ -243,6 +243,10 @@ metrics! {
         "Calls that wait at this server for their turn at a lock.";
     Variables: Gauge "holdfast.variables" "holdfast_variables" None,
         "Variables.";
+    Versions: Gauge "holdfast.variables.versions" "holdfast_variable_versions" None,
+        "Versions in the history of variables.";
+    HistoryBytes: Gauge "holdfast.variables.history_bytes" "holdfast_variable_history_bytes" None,
+        "Estimated memory of the history of variables.";
     KvKeys: Gauge "holdfast.kv.keys" "holdfast_kv_keys" None,
         "Consul keys.";
     KvBytes: Gauge "holdfast.kv.bytes" "holdfast_kv_bytes" None,

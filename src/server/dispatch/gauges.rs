@@ -70,6 +70,8 @@ impl Server {
             (Id::Nodes, state.node_count()),
             (Id::NodesReady, state.ready_node_count()),
             (Id::Variables, state.var_count()),
+            (Id::Versions, state.version_count()),
+            (Id::HistoryBytes, usize::try_from(state.history_bytes()).unwrap_or(usize::MAX)),
             (Id::Locks, state.lock_count()),
             (Id::KvHeld, state.kv_held_count(None)),
             (Id::KvSessions, state.kv_session_count()),

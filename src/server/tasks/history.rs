@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use log::Level;
+
 use crate::base::time::{Instant, SteadyTime, WallTime};
 use crate::wire::entry::Command;
 
@@ -14,6 +16,8 @@ use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum interval between two checks. It bounds the effect of setting the clock, and of a room that has shrunk.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
+/// Minimum interval between two log lines about a shrinking history.
+const LOG_PAUSE: Duration = Duration::from_secs(600);
 
 /// The leader's limits that no write enforces.
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +35,8 @@ pub(in crate::server) struct HistoryExpiry {
     time: SteadyTime,
     is_in_flight: bool,
     not_before: Instant,
+    /// Time before which a shrinking history is not logged again.
+    quiet_until: Instant,
 }
 
 impl HistoryExpiry {
@@ -52,6 +58,15 @@ impl HistoryExpiry {
         if due > at.now {
             self.next = Some(due);
             return;
+        }
+        if at.state.history_bytes() > bytes_max && at.now >= self.quiet_until {
+            self.quiet_until = at.now + LOG_PAUSE;
+            let text = format!(
+                "the history of variables shrinks, because it is turned off or memory or disk space is short: bytes={} \
+                 room={bytes_max}",
+                at.state.history_bytes()
+            );
+            actions.push_back(TaskAction::Log(Level::Info, text));
         }
         self.is_in_flight = true;
         actions.push_back(TaskAction::Propose(

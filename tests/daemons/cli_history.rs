@@ -39,7 +39,7 @@ fn a_wrong_write_is_found_read_and_undone() {
     assert_eq!((&newest["current"], &newest["removed_items"]), (&json!(true), &json!(["HOST", "USER"])));
 
     let old = |form: &str| var(&daemon, &format!("get --version {first} app/db{form}")).ok();
-    assert!(old("").contains("Written by  anonymous\n") && old("").contains("db1"));
+    assert!(old("").contains(&format!("Written by  anonymous (version {first})\n")) && old("").contains("db1"));
     assert_eq!((old(" --item PASSWORD"), old(" --env")), ("old".into(), "HOST=db1\nPASSWORD=old\nUSER=web\n".into()));
     let file = daemon.setup.folder().join("old.json");
     old(&format!(" --json --out {}", file.display()));
@@ -69,10 +69,13 @@ fn undo_writes_nothing_that_was_not_asked_for() {
         ("get --version 1 app/db", 1, "no version 1 of \"app/db\" is kept"),
         ("undo --check-index 1 app/db", 1, "not 1"),
         ("undo --fence 8 app/db", 1, "higher fence"),
-        (&format!("lock app/db env -u HOLDFAST_LOCK_PATH {program} var undo app/db"), 1, "it is locked"),
+        (&format!("lock app/db env -u HOLDFAST_LOCK_PATH {program} var undo app/db"), 1, "it is locked; see"),
         ("undo app/none", 1, "there is no variable"),
         ("history app/none", 1, "there is no variable"),
         ("history --namespace * app/db", 2, "one namespace"),
+        ("history", 2, "list the removed variables with --deleted"),
+        ("history --erase --recursive --yes", 2, "PATH is missing"),
+        ("purge --check-index 1 app/none", 1, "it does not exist\n"),
         ("history --recursive app/db", 2, "--erase"),
         ("history --erase --deleted", 2, "cannot be used with"),
     ] {
@@ -84,6 +87,24 @@ fn undo_writes_nothing_that_was_not_asked_for() {
     assert_eq!(items(&daemon), json!({"k": "2"}));
     var(&daemon, &format!("lock app/db {program} var undo --version {first} app/db")).ok();
     assert_eq!(items(&daemon), json!({"k": "1"}));
+}
+
+#[test]
+fn get_shows_the_version_when_a_lock_has_raised_the_index() {
+    let daemon = Daemon::start("").with_keys();
+    let first = write(&daemon, "put app/db k=1");
+    var(&daemon, "lock app/db true").ok();
+    let shown = var(&daemon, "get --json app/db").json();
+    let index = shown["modify_index"].as_u64().unwrap();
+    assert!(index > first && shown["version"] == first, "{shown}");
+    assert!(var(&daemon, "get app/db").ok().contains(&format!("anonymous (version {first})\n")));
+
+    write(&daemon, "set app/db k=2");
+    for verb in ["undo", "get"] {
+        let text = var(&daemon, &format!("{verb} --version {index} app/db")).failed(1);
+        assert!(text.contains(&format!("the last version before that index is {first}; ")), "{text}");
+    }
+    assert!(var(&daemon, "undo --version 99999 app/db").failed(1).contains("no version 99999"));
 }
 
 #[test]
@@ -107,6 +128,13 @@ fn a_removed_variable_comes_back_until_its_history_is_erased() {
     }
     assert_eq!(var(&daemon, "purge --json apple").json()["versions_kept"], true);
     assert!(var(&daemon, "purge --recursive --yes app").ok().contains("var history --erase --recursive app\""));
+    write(&daemon, "put tree/leaf k=1");
+    write(&daemon, "purge tree/leaf");
+    for line in ["undo tree", "undo tree/", "history tree"] {
+        let text = var(&daemon, line).failed(1);
+        assert!(text.contains("see \"holdfast var history --deleted tree/\""), "{line}: {text}");
+    }
+    assert!(!var(&daemon, "undo tre").failed(1).contains("below"));
     let deleted = || {
         let rows = var(&daemon, "history --deleted --json app").json();
         rows.as_array().unwrap().iter().map(|row| row["path"].clone()).collect::<Vec<_>>()
@@ -142,6 +170,22 @@ fn a_denial_names_the_missing_capability() {
     }
     let remover = token_with(&daemon, &root, "remover", &["destroy"]);
     assert!(var_as(&daemon, &remover, "purge app/db").ok().contains("kept, unless history is off"));
+}
+
+#[test]
+fn a_token_without_the_capability_is_told_that_it_cannot_bring_versions_back() {
+    let (daemon, root) = with_acls("");
+    let writer = token_with(&daemon, &root, "writer", &["read", "write", "destroy", "list"]);
+    for line in ["purge app/db", "purge --recursive --yes app/"] {
+        var_as(&daemon, &writer, "put app/db k=v").ok();
+        let text = var_as(&daemon, &writer, line).ok();
+        assert!(text.contains("versions are kept: ") && text.contains("needs the capability \"history\""), "{text}");
+        assert!(!text.contains("holdfast var"), "{text}");
+    }
+    for line in ["history --deleted app/", "history --deleted --json app/"] {
+        assert!(var_as(&daemon, &writer, line).err.contains("capability \"history\""), "{line}");
+    }
+    assert_eq!(var_as(&daemon, &root, "history --deleted none/").err, "");
 }
 
 /// Checks that the commands promise no history, and that those which need one fail with `cause`.

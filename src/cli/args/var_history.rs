@@ -34,8 +34,8 @@ pub struct HistoryArgs {
     /// Do not ask for confirmation
     #[arg(long, requires = "erase", conflicts_with = "deleted")]
     pub yes: bool,
-    /// Path of the variable
-    #[arg(value_name = "PATH", required_unless_present = "deleted")]
+    /// Path of the variable; required without --deleted
+    #[arg(value_name = "PATH")]
     pub path: Option<String>,
 }
 

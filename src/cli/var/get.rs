@@ -12,6 +12,7 @@ use crate::cli::var::{changes, dotenv, path, read, time};
 use crate::cli::{Context, Exit, Failure, namespace, output};
 use crate::console::log_line;
 use crate::wire::body::var::Variable;
+use crate::wire::body::var::history::VariableVersion;
 
 /// The part of the variable to print, and the place for it.
 pub(super) struct Form<'a> {
@@ -58,8 +59,8 @@ pub(super) fn run(
             warnings.iter().for_each(|warning| log_line(warning));
             text = lines.into_bytes();
         }
-        None if context.json => output::json(&mut text, &to_json(&var, remarks::writer(context, &client, &var)))?,
-        None => print(&mut text, &var, remarks::writer(context, &client, &var))?,
+        None if context.json => output::json(&mut text, &to_json(&var, remarks::version(context, &client, &var)))?,
+        None => print(&mut text, &var, remarks::version(context, &client, &var))?,
     }
     match file {
         None => out.write_all(&text)?,
@@ -68,25 +69,26 @@ pub(super) fn run(
     Ok(Exit::Done)
 }
 
-fn print(out: &mut dyn Write, var: &Variable, writer: Option<String>) -> Result<(), Failure> {
+fn print(out: &mut dyn Write, var: &Variable, version: Option<VariableVersion>) -> Result<(), Failure> {
     let mut pairs = vec![("Namespace", output::clean(&var.namespace)), ("Path", output::clean(&var.path))];
     // A version from the history does not record the creation.
     if var.create_index > 0 {
         pairs.push(("Created", format!("{} (index {})", time(var.create_time), var.create_index)));
     }
     pairs.push(("Modified", format!("{} (index {})", time(var.modify_time), var.modify_index)));
-    pairs.extend(writer.map(|name| ("Written by", output::clean(&name))));
+    pairs
+        .extend(version.map(|one| ("Written by", format!("{} (version {})", output::clean(&one.author), one.version))));
     output::pairs(out, &pairs)?;
     Ok(output::map(out, "Items", var.items.as_ref())?)
 }
 
-fn to_json(var: &Variable, writer: Option<String>) -> Value {
+fn to_json(var: &Variable, version: Option<VariableVersion>) -> Value {
     let mut value = json!({
         "namespace": var.namespace, "path": var.path, "items": var.items, "create_index": var.create_index,
         "create_time": time(var.create_time), "modify_index": var.modify_index, "modify_time": time(var.modify_time),
     });
-    if let Some(name) = writer {
-        value["written_by"] = name.into();
+    if let Some(one) = version {
+        (value["written_by"], value["version"]) = (one.author.into(), one.version.into());
     }
     value
 }

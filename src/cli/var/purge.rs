@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::cli::other_store::{Other, appended};
 use crate::cli::progress::Progress;
 use crate::cli::var::changes::command;
-use crate::cli::var::history::remarks::{after_removal, are_versions_kept};
+use crate::cli::var::history::remarks::Kept;
 use crate::cli::var::tree::calls::Calls;
 use crate::cli::var::tree::report::Report;
 use crate::cli::var::tree::{ALL_NAMESPACES, Tree, variables};
@@ -50,15 +50,17 @@ pub(super) fn one(
         },
     };
     if reply.result != "ok" {
-        return Err(Failure::Other(format!("{path} was not removed: {}", delete_conflict(&reply, check_index))));
+        let exists = || read(context, &client, namespace, path).ok().map(|stored| stored.is_some());
+        let why = delete_conflict(&reply, if check_index.is_some() { exists() } else { Some(true) });
+        return Err(Failure::Other(format!("{path} was not removed: {why}")));
     }
-    let are_kept = are_versions_kept(context, &client, (namespace, path));
+    let kept = Kept::fetch(context, &client, (namespace, path));
     let (undo, erase) = (command("undo", namespace, path), command("history --erase", namespace, path));
     let remedies = format!("{undo} brings the variable back, and {erase} erases them");
-    let history = after_removal(if existed { are_kept } else { are_kept.or(Some(false)) }, &remedies);
+    let history = if existed || kept.are_kept.is_some() { kept.remark(&remedies) } else { String::new() };
     if existed || context.json {
         let (mut value, text) = confirmation("Removed", (namespace, path), reply.meta.index);
-        (value["removed"], value["versions_kept"]) = (existed.into(), are_kept.into());
+        (value["removed"], value["versions_kept"]) = (existed.into(), kept.are_kept.into());
         return context.print(out, &value, &(text + &history));
     }
     let below = QueryOptions { prefix: format!("{path}/"), per_page: 1, ..query(context, namespace) };
@@ -74,11 +76,12 @@ pub(super) fn one(
     Ok(Exit::Done)
 }
 
-/// Explains why a deletion was refused.
-fn delete_conflict(reply: &VariablesApplyResponse, check_index: Option<u64>) -> String {
-    match (reply.conflict.as_ref().map_or(0, |there| there.modify_index), check_index) {
-        (0, Some(_)) => "it does not exist, or it is locked; see \"holdfast var lock show\"".to_owned(),
-        (0, None) => "it is locked; see \"holdfast var lock show\"".to_owned(),
+/// Explains why a deletion was refused. `exists` is `None` for a token that may not read the variable.
+fn delete_conflict(reply: &VariablesApplyResponse, exists: Option<bool>) -> String {
+    match (reply.conflict.as_ref().map_or(0, |there| there.modify_index), exists) {
+        (0, Some(false)) => "it does not exist".to_owned(),
+        (0, None) => "it does not exist, or it is locked; see \"holdfast var lock show\"".to_owned(),
+        (0, Some(true)) => "it is locked; see \"holdfast var lock show\"".to_owned(),
         (there, _) => format!("its index is {there}: read it again"),
     }
 }
@@ -135,8 +138,8 @@ pub(super) fn recursive(
         report.progress.add(counted.len());
         Ok(())
     })?;
-    let are_kept =
-        last_removed.map_or(Some(false), |path| are_versions_kept(context, &context.client(), (namespace, &path)));
+    let versions =
+        last_removed.map_or(Kept::NOTHING, |path| Kept::fetch(context, &context.client(), (namespace, &path)));
     let remedies = format!(
         "{} lists the variables, and {} erases the versions",
         command("history --deleted", namespace, typed),
@@ -147,11 +150,11 @@ pub(super) fn recursive(
             let keys = appended(Other::Keys.with_prefix(context, typed));
             format!("Nothing was removed: there is no variable {place} that the token may list{keys}")
         }
-        _ => format!("Removed {} {place}{}", variables(removed), after_removal(are_kept, &remedies)),
+        _ => format!("Removed {} {place}{}", variables(removed), versions.remark(&remedies)),
     };
     report.end(
         &summary,
-        &[("removed", Value::from(removed)), ("kept", kept.into()), ("versions_kept", are_kept.into())],
+        &[("removed", Value::from(removed)), ("kept", kept.into()), ("versions_kept", versions.are_kept.into())],
     )?;
     if kept > 0 {
         return Err(Failure::Other(format!("kept {}: locked, or created after the count", variables(kept))));

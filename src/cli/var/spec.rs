@@ -73,7 +73,8 @@ fn of_json(text: &str) -> Result<Spec, String> {
     let mut spec = Spec::default();
     for (key, value) in &object {
         match (plain(key).as_str(), value) {
-            (_, Json::Null) => {}
+            // `version` is not among the keys, where it would keep a .env file with that name from being recognized.
+            (_, Json::Null) | ("version", Json::Number(_)) => {}
             ("items", Json::Object(items)) => spec.items = texts(items, wanted)?,
             ("namespace", Json::String(text)) => spec.namespace = Some(text.clone()),
             ("path", Json::String(text)) => spec.path = Some(text.clone()),
@@ -198,6 +199,7 @@ mod tests {
         for (name, text, is_env) in [
             ("-", "# web\nUSER=web\n", true),
             ("-", "PATH=\"/usr/bin\"\nNAMESPACE=\"prod\"\n", true),
+            ("-", "version=2\n", true),
             ("settings", "export user = web\n", true),
             ("app.env", "path=\"/usr/bin\"\n", true),
             (".env.local", "no assignment\n", true),

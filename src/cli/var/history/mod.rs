@@ -31,6 +31,9 @@ pub(super) fn run(context: &Context, out: &mut dyn Write, args: &HistoryArgs) ->
     let (namespace, typed) = (&args.namespace, args.path.as_deref().unwrap_or_default());
     if args.deleted {
         list_deleted(context, out, namespace, typed)
+    } else if args.path.is_none() {
+        let or = if args.erase { "" } else { ", or list the removed variables with --deleted" };
+        Err(Failure::Usage(format!("PATH is missing: give the path of a variable{or}")))
     } else if args.recursive {
         erase::tree(context, out, namespace, typed, args.yes)
     } else if args.erase {
@@ -97,11 +100,30 @@ fn no_version(history: &VariableHistory, version: u64) -> Failure {
     let (path, see) = (&history.path, command("history", &history.namespace, &history.path));
     Failure::Other(if is_removal {
         format!("version {version} of {path:?} is its removal, and has no items; see {see}")
+    } else if let Some(VariableVersion { version: before, .. }) = version_before(history, version) {
+        format!("{version} is no version of {path:?}; the last version before that index is {before}; see {see}")
     } else if history.off.is_empty() {
         format!("no version {version} of {path:?} is kept; see {see}")
     } else {
         format!("no version {version} of {path:?} is kept; {}", output::clean(&history.off))
     })
+}
+
+/// Returns the version before an index that the variable may have had: a lock operation or a restore raises the index
+/// without making a version.
+fn version_before(history: &VariableHistory, index: u64) -> Option<&VariableVersion> {
+    let newest = history.modify_index.max(history.versions.first()?.version);
+    let before = history.versions.iter().find(|one| one.version < index)?;
+    (index <= newest && history.off.is_empty() && !words::is_removal(before)).then_some(before)
+}
+
+/// Returns a prefix for the variables below a path, if the caller can bring back one of them.
+fn deleted_tree(context: &Context, namespace: &str, path: &str) -> Option<String> {
+    let prefix = format!("{}/", path.trim_end_matches('*').trim_end_matches('/'));
+    let query = QueryOptions { prefix: prefix.clone(), per_page: 1, ..query(context, namespace) };
+    let page: DeletedListResponse =
+        context.client().call("Holdfast.VariablesDeleted", &GenericRequest { query }).ok()?;
+    (!page.deleted.is_empty()).then_some(prefix)
 }
 
 /// Returns the error for a path of which the servers know no version.
@@ -111,6 +133,9 @@ fn no_history(context: &Context, history: &VariableHistory) -> Failure {
     let keys = || crate::cli::other_store::Other::Keys.with_name(context, path, "get");
     Failure::Other(if history.modify_index > 0 {
         format!("{path:?} has no items, and no earlier version is kept")
+    } else if let Some(prefix) = deleted_tree(context, namespace, path) {
+        let see = command("history --deleted", namespace, &prefix);
+        format!("there is no variable {path:?}, but there are removed variables below it; see {see}")
     } else if keys().is_some() {
         format!("there is no variable {path:?}; one of Consul's keys has that name, but keys have no history")
     } else if off.is_empty() {
@@ -183,7 +208,7 @@ fn list_deleted(context: &Context, out: &mut dyn Write, namespace: &str, prefix:
     if all.is_empty() {
         diagnosis::warn_if_anonymous(context);
         namespace::warn_if_unknown(context, namespace);
-        if context.shows_progress && !context.json {
+        if !diagnosis::may_do_anything(context) {
             log_line("only paths on which the token has the capability \"history\" are listed");
         }
     }

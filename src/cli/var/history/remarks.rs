@@ -4,17 +4,18 @@ use crate::cli::Context;
 use crate::cli::var::changes::command;
 use crate::client::Client;
 use crate::wire::body::var::Variable;
+use crate::wire::body::var::history::VariableVersion;
 use crate::wire::class::ErrorKind;
 
 use super::fetch;
 use super::words::{ago, is_removal, who};
 
-/// Returns the name of the writer of a variable's items, if it is known. The variable may be an earlier version.
-pub(in crate::cli::var) fn writer(context: &Context, client: &Client, var: &Variable) -> Option<String> {
+/// Returns the version that has a variable's items, if its writer is known. The variable may be an earlier version.
+pub(in crate::cli::var) fn version(context: &Context, client: &Client, var: &Variable) -> Option<VariableVersion> {
     let history = fetch(context, client, (&var.namespace, &var.path), true).ok()?;
     // A lock operation raises the index without making a version, and a later write may have come in between.
     let version = history.versions.into_iter().find(|one| one.version <= var.modify_index)?;
-    (!is_removal(&version) && !version.author.is_empty()).then_some(version.author)
+    (!is_removal(&version) && !version.author.is_empty()).then_some(version)
 }
 
 /// Returns the end of the message for a missing variable, if its removal is recorded.
@@ -30,20 +31,38 @@ pub(in crate::cli::var) fn can_undo(context: &Context, client: &Client, var: (&s
     fetch(context, client, var, true).is_ok_and(|history| history.may_read && history.versions.len() > 1)
 }
 
-/// Whether items of a removed variable are still kept. Returns `None` if the caller cannot find out.
-pub(in crate::cli::var) fn are_versions_kept(context: &Context, client: &Client, var: (&str, &str)) -> Option<bool> {
-    match fetch(context, client, var, true) {
-        Ok(history) => Some(!history.versions.iter().all(is_removal)),
-        Err(error) => (error.kind() == ErrorKind::UnknownMethod).then_some(false),
-    }
+/// What the caller can know about the versions of a removed variable, and do with them.
+#[derive(Clone, Copy)]
+pub(in crate::cli::var) struct Kept {
+    /// Whether items are still kept; `None` if the caller cannot find out.
+    pub(in crate::cli::var) are_kept: Option<bool>,
+    /// Whether the token is known to lack the capability `history`.
+    is_denied: bool,
 }
 
-/// Returns the line that follows the confirmation of a removal, with its line break, or else nothing. `remedies` are
-/// the commands that undo and erase.
-pub(in crate::cli::var) fn after_removal(are_kept: Option<bool>, remedies: &str) -> String {
-    match are_kept {
-        Some(true) => format!("\nEarlier versions are kept: {remedies}"),
-        None => format!("\nEarlier versions are kept, unless history is off: {remedies}"),
-        Some(false) => String::new(),
+impl Kept {
+    pub(in crate::cli::var) const NOTHING: Kept = Kept { are_kept: Some(false), is_denied: false };
+
+    pub(in crate::cli::var) fn fetch(context: &Context, client: &Client, var: (&str, &str)) -> Kept {
+        match fetch(context, client, var, true) {
+            Ok(history) => {
+                Kept { are_kept: Some(!history.versions.iter().all(is_removal)), is_denied: !history.may_read }
+            }
+            Err(error) if error.kind() == ErrorKind::UnknownMethod => Kept::NOTHING,
+            // The capability `history` includes `read`.
+            Err(error) => Kept { are_kept: None, is_denied: error.kind() == ErrorKind::Denied },
+        }
+    }
+
+    /// Returns the line that follows the confirmation of a removal, with its line break, or else nothing. `remedies`
+    /// are the commands that undo and erase.
+    pub(in crate::cli::var) fn remark(self, remedies: &str) -> String {
+        let denial = "bringing them back or erasing them needs the capability \"history\", which the token lacks";
+        let remedies = if self.is_denied { denial } else { remedies };
+        match self.are_kept {
+            Some(true) => format!("\nEarlier versions are kept: {remedies}"),
+            None => format!("\nEarlier versions are kept, unless history is off: {remedies}"),
+            Some(false) => String::new(),
+        }
     }
 }

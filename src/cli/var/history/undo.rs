@@ -51,7 +51,8 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Un
         let reply = apply(context, &client, if removes { "delete-cas" } else { "cas" }, var, target.fence)?;
         if reply.result != "ok" {
             let there = reply.conflict.map_or(0, |there| there.modify_index);
-            return Err(refused(&conflict(&history, there, target.fence)));
+            let now = fetch(context, &client, place, true).map_or(index, |now| now.modify_index);
+            return Err(refused(&conflict(&history, (there, now), target.fence)));
         }
         (if removes { "Removed".to_owned() } else { format!("Restored version {version} of") }, reply.meta.index)
     };
@@ -96,17 +97,15 @@ fn choose(history: &VariableHistory, wanted: Option<u64>) -> Result<&VariableVer
     Err(Failure::Other(format!("there is nothing to undo at {path:?}: {why}")))
 }
 
-/// Explains a refused write. `there` is the index in the reply, which is 0 for a locked or a missing variable.
-fn conflict(history: &VariableHistory, there: u64, fence: u64) -> String {
-    let see = command("history", &history.namespace, &history.path);
-    let or_fence = if fence > 0 { "the server has seen a higher fence, or " } else { "" };
-    match there {
-        0 => format!(
-            "{or_fence}it is locked, or has just been removed; see {} and {see}",
-            command("lock show", &history.namespace, &history.path)
-        ),
-        _ if there == history.modify_index => format!("the server has seen a higher fence than {fence}"),
-        _ => format!("another client has just changed it; see {see}"),
+/// Explains a refused write. `now` is the variable's present index, which is 0 if it does not exist; `there` is the
+/// index in the reply, which is also 0 if it is locked.
+fn conflict(history: &VariableHistory, (there, now): (u64, u64), fence: u64) -> String {
+    let see = |verb| command(verb, &history.namespace, &history.path);
+    match (there, now) {
+        (0, 1..) => format!("it is locked; see {}", see("lock show")),
+        _ if there == history.modify_index && fence > 0 => format!("the server has seen a higher fence than {fence}"),
+        (0, 0) => format!("another client has just removed it; see {}", see("history")),
+        _ => format!("another client has just changed it; see {}", see("history")),
     }
 }
 
@@ -116,4 +115,25 @@ fn compare(stored: &Variable, new: &Items) -> [Vec<String>; 3] {
     let differing = new.iter().filter(|(name, value)| old(name) != Some(value)).map(|(name, _)| name.clone());
     let (changed, added) = differing.partition(|name| old(name).is_some());
     [changed, added, dropped::between(stored, new)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_has_one_cause() {
+        for (before, after, fence, start) in [
+            (5, (0, 5), 0, "it is locked; "),
+            (5, (0, 5), 3, "it is locked; "),
+            (0, (0, 6), 3, "it is locked; "),
+            (5, (0, 0), 3, "another client has just removed it; "),
+            (5, (6, 6), 3, "another client has just changed it; "),
+            (5, (5, 5), 3, "the server has seen a higher fence"),
+            (0, (0, 0), 3, "the server has seen a higher fence"),
+        ] {
+            let text = conflict(&VariableHistory { modify_index: before, ..VariableHistory::default() }, after, fence);
+            assert!(text.starts_with(start), "{before} {after:?}: {text}");
+        }
+    }
 }

@@ -37,6 +37,13 @@ pub(crate) fn percent_encoded(bytes: &[u8]) -> String {
     bytes.iter().map(encode).collect()
 }
 
+/// Percent-encodes a segment of a URL's path.
+#[cfg(feature = "core")]
+pub(crate) fn path_segment(name: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    name.bytes().map(|byte| if is_plain(byte) { char::from(byte).into() } else { format!("%{byte:02X}") }).collect()
+}
+
 /// Appends a number in decimal digits.
 #[cfg(feature = "core")]
 pub(crate) fn push_decimal(out: &mut Vec<u8>, number: usize) {

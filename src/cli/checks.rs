@@ -4,9 +4,12 @@ use std::io::{self, Write};
 
 use serde_json::{Value, json};
 
+use crate::base::service::CheckStatus;
 use crate::cli::output;
 use crate::wire::body::health::HealthCondition;
 use crate::wire::body::node_agent::ShownCheck;
+use crate::wire::body::service::health::MAINTENANCE;
+use crate::wire::entry::check::kind;
 
 /// Prints a titled table whose first columns, with the headings `first`, say whose each item is. Prints nothing without
 /// items.
@@ -35,7 +38,13 @@ pub(super) fn print_checks<'a>(
     checks: impl Iterator<Item = (Vec<String>, &'a ShownCheck)>,
 ) -> io::Result<()> {
     let layout = ("Checks", first, ["Check", "Target", "Status", "Output"]);
-    print(out, layout, checks, |one| [&one.name, &one.target, &one.status, &one.output].map(String::as_str))
+    print(out, layout, checks, |one| [&one.name, &one.target, shown_status(one), &one.output])
+}
+
+/// Returns the word for a check's status. A maintenance is stored as a critical check.
+fn shown_status(check: &ShownCheck) -> &str {
+    let is_maintenance = check.kind == kind::MAINTENANCE && check.status == CheckStatus::Critical.as_str();
+    if is_maintenance { MAINTENANCE } else { &check.status }
 }
 
 /// Like [`print_checks`], for the conditions of agents.

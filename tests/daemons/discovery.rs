@@ -83,7 +83,9 @@ fn registered_instances_are_checked_and_read() {
     until_dig(&agent, "main_db", NXDOMAIN);
     let node = consul.get("catalog/nodes").json()[0]["Node"].as_str().unwrap().to_owned();
     let ended = server.holdfast(&["service", "maintenance", "--disable", "main_db", &node]);
-    assert!(ended.failed(1).contains("its program's maintenance"));
+    let remedy =
+        "its program's maintenance; end it on the node with PUT /v1/agent/service/maintenance/i%2F2?enable=false";
+    assert!(ended.failed(1).contains(remedy));
 
     let ssh = consul.get("catalog/service/ssh").json()[0]["ServiceID"].as_str().unwrap().to_owned();
     for (path, body, status, text) in [

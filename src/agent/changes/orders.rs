@@ -2,6 +2,7 @@
 
 use crate::agent::checks::Instance;
 use crate::agent::machine::Agent;
+use crate::base::ascii::path_segment;
 use crate::base::service::{CheckDefinition, Definition, Maintenance, SERVICES_PER_NODE_MAX};
 use crate::wire::body::node_agent::MaintenanceRequest;
 use crate::wire::class::with_status;
@@ -21,7 +22,8 @@ pub(super) fn obstacle(agent: &Agent, request: &MaintenanceRequest) -> Option<St
         |one: &Definition| agent.checks().orders.iter().any(|order| order.is_of_program && order.covers(one));
     let id =
         agent.consul_id(meant.find(|one| is_ordered(one) || one.checks.iter().any(CheckDefinition::is_maintenance))?);
-    let remedy = "end it on the node with PUT /v1/agent/service/maintenance/ID?enable=false";
+    let remedy =
+        format!("end it on the node with PUT /v1/agent/service/maintenance/{}?enable=false", path_segment(&id));
     Some(with_status(409, format_args!("the instance {id:?} stays in its program's maintenance; {remedy}")))
 }
 

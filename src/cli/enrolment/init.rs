@@ -186,6 +186,7 @@ fn print(
     writeln!(out, "{head}\n")?;
     let [config, profile, key_ring, backups] =
         [&machine.config_file, profile_file, &machine.data_dir.join("keyring"), &machine.backup_dir()].map(shell_path);
+    let page = format!("{page} or, without a certificate warning: holdfast ui --serve");
     output::pairs(out, &[("Configuration", config), ("Your profile", profile.clone()), ("Web page", page)])?;
     if !profile::is_default(profile_file) {
         writeln!(out, "\nSelect the profile with:\n\n  export {}={profile}", profile::VARIABLE)?;

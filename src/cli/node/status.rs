@@ -103,7 +103,7 @@ fn print_node(out: &mut dyn Write, node: &Node, extras: &Extras) -> Result<(), F
         Some(Ok(instances)) if !instances.is_empty() => {
             writeln!(out, "\nServices")?;
             let with_namespace = instances.iter().any(|one| one.instance.registration.namespace != "default");
-            service::print_instances(out, instances, with_namespace, &[service::SERVICE])?;
+            service::print_instances(out, instances, with_namespace, &[service::SERVICE, service::ID])?;
         }
         Some(Err(error)) => print_unavailable(out, "Services", error)?,
         _ => {}

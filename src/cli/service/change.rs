@@ -5,6 +5,7 @@ use std::io::Write;
 
 use serde_json::json;
 
+use crate::base::ascii::path_segment;
 use crate::base::service::names_node;
 use crate::cli::{Context, Exit, Failure, output};
 use crate::client::Error;
@@ -54,7 +55,7 @@ pub(super) fn delete(
     if !context.json && found.as_ref().is_none_or(|one| !is_agentless(context, &one.instance.registration.node_id)) {
         writeln!(out, "The instance returns only if an agent still has it.")?;
         if let Some(one) = found.filter(|one| !one.instance.node_name.is_empty()) {
-            let (node, id) = (NODE.1(&one), output::clean(&one.given_id));
+            let (node, id) = (NODE.1(&one), path_segment(&one.given_id));
             let or = if id.is_empty() { id } else { format!(", or send it PUT /v1/agent/service/deregister/{id}") };
             writeln!(out, "To make the agent of {node} forget the instance, remove it from that agent's files{or}")?;
         }
@@ -136,7 +137,7 @@ pub(super) fn maintenance(
 /// Returns the instance that the user has named by its ID, or `None` if the user has named a service.
 fn meant_instance(
     context: &Context,
-    MaintenanceRequest { node_id, service_name, port, query, .. }: &MaintenanceRequest,
+    MaintenanceRequest { node_id, service_name, port, enable, query, .. }: &MaintenanceRequest,
     id: Option<&str>,
 ) -> Result<Option<CheckedInstance>, Failure> {
     let query = QueryOptions { namespace: query.namespace.clone(), ..context.fresh_query() };
@@ -162,9 +163,10 @@ fn meant_instance(
     }) {
         Some(other) => Err(Failure::Other(format!(
             "no port tells the instance {:?} from {:?}, so nothing was changed: name only the service to change both, \
-             or send the node's agent PUT /v1/agent/service/maintenance/ID",
+             or send the node's agent PUT /v1/agent/service/maintenance/{}?enable={enable}",
             shown_id(one),
-            shown_id(other)
+            shown_id(other),
+            path_segment(shown_id(one))
         ))),
         None => Ok(Some(one.clone())),
     }

@@ -288,7 +288,7 @@ pub(super) type Column = (&'static str, fn(&CheckedInstance) -> String);
 
 pub(super) const SERVICE: Column = ("Service", |one| output::clean(&one.instance.registration.service_name));
 const NAMESPACE: Column = ("Namespace", |one| output::clean(&one.instance.registration.namespace));
-const ID: Column = ("ID", |one| output::clean(shown_id(one)));
+pub(super) const ID: Column = ("ID", |one| output::clean(shown_id(one)));
 const TAGS: Column = ("Tags", |one| tags_cell(&one.instance.registration.tags));
 const NODE: Column = ("Node", |one| match one.instance.node_name.as_str() {
     "" => output::or_dash(&output::short_id(&one.instance.registration.node_id)),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::fleet::Fleet;
+use super::fleet::{Fleet, Machine};
 use crate::rig::cli::Follow;
 use crate::rig::http::{HttpClient, Response, try_once};
 use crate::rig::{Peer, TIMEOUT, json, require, until};
@@ -52,6 +52,15 @@ impl Served {
         let response = HttpClient::dial(self.address).try_request("GET", "/ui/", &[], b"");
         response.map_or(0, |response| response.status)
     }
+}
+
+#[test]
+fn init_recommends_serving_the_page() {
+    let (fleet, first) = (Fleet::default(), Machine::new("hf1"));
+    let (address, dir) = (first.rpc.to_string(), first.dir().to_str().unwrap());
+    let shown = fleet.ok(&["init", "--name", "hf1", "--advertise", &address, "--dir", dir]);
+    let line = shown.lines().find(|line| line.starts_with("Web page")).unwrap();
+    assert!(line.contains(" https://") && line.ends_with(" holdfast ui --serve"), "{line}");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde_json::Value;
 
 use crate::api::http::go_time_of;
+use crate::base::ascii::path_segment;
 use crate::cli::Failure;
 use crate::state::acl::consul::ConsulRules;
 use crate::wire::body::consul_acl::{
@@ -16,7 +17,7 @@ use crate::wire::body::node::go_time_unix_nanos;
 
 use super::acl::Object;
 use super::compare::{Kind, Name};
-use super::http::{Consul, segment};
+use super::http::Consul;
 use super::report::Report;
 use super::survey::Source;
 use super::{Run, items, text};
@@ -32,7 +33,7 @@ const RESTRICTED: &str = "The token is copied, but is no management token, becau
 
 /// Returns one object, or `None` if it has been deleted or has expired since it was listed.
 pub(super) fn read_one(consul: &Consul, kind: &str, id: &str) -> Result<Option<Value>, Failure> {
-    let path = format!("acl/{kind}/{}", segment(id));
+    let path = format!("acl/{kind}/{}", path_segment(id));
     match consul.try_get(&path)? {
         Ok(object) => Ok(Some(object)),
         Err(refusal) if matches!(refusal.status, 403 | 404) && refusal.text.contains("not found") => {

@@ -51,12 +51,6 @@ pub(super) struct Refusal {
     pub(super) text: String,
 }
 
-/// Percent-encodes a segment of a path.
-pub(super) fn segment(name: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    name.bytes().map(|byte| if is_plain(byte) { char::from(byte).into() } else { format!("%{byte:02X}") }).collect()
-}
-
 impl Consul {
     /// Returns the JSON at a path below `/v1/`.
     pub(super) fn get(&self, path: &str) -> Result<Value, Failure> {

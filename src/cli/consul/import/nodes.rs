@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::api::http::read_registration;
 use crate::api::service::agentless::{CATALOG_DEREGISTER, CATALOG_REGISTER, DeregisterRequest, RegisterRequest};
+use crate::base::ascii::path_segment;
 use crate::base::service::{CheckStatus, ID_BYTES_MAX};
 use crate::cli::Failure;
 use crate::client;
@@ -20,7 +21,6 @@ use crate::wire::entry::check::{kind, printable, printable_output};
 use crate::wire::entry::kv::SERF_HEALTH;
 
 use super::compare::{Change, Comparison, Inventory, Kind, Name, Plan, Stored, sum_of};
-use super::http::segment;
 use super::record::{Journal, Part};
 use super::report::Report;
 use super::{Run, changed_meanwhile, items, rejection, text};
@@ -124,7 +124,7 @@ impl Catalog<'_> {
     fn view(self, view: &str, name: &str) -> Result<Value, Failure> {
         match self {
             Catalog::Consul(run) if name.is_empty() => run.consul.get(view),
-            Catalog::Consul(run) => run.consul.get(&format!("{view}/{}", segment(name))),
+            Catalog::Consul(run) => run.consul.get(&format!("{view}/{}", path_segment(name))),
             Catalog::Holdfast(run) => {
                 let (view, name, query) = (view.to_owned(), name.to_owned(), run.context.fresh_query());
                 let request = CatalogRequest { view, name, query, ..CatalogRequest::default() };

@@ -319,6 +319,7 @@ methods! {
         Audit::with(&[Secret("ServiceToken"), Secret("HoldfastNewToken"), Objects("Services", &["Namespace", "Name"])]);
     "Holdfast.ServiceSummaries" Heavy => service::read::summaries,
         "namespace:read-job" (nomad "no such call"), NAMESPACED;
+    "Holdfast.SilentNodes" Heavy => node::silence::list, "node:read" (nomad "no such call"), COMMON;
     "Holdfast.Top" Light regional => operator::top::clients, "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.VariableHistory" Heavy small(cost::never) => var::history::list,
         "variables:read" (nomad "no such call"), NAMESPACED;

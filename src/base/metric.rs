@@ -263,6 +263,8 @@ metrics! {
         "Registered nodes.";
     NodesReady: Gauge "holdfast.nodes.ready" "holdfast_nodes_ready" None,
         "Registered nodes whose status is ready.";
+    NodesSilent: Gauge "holdfast.nodes.silent" "holdfast_nodes_silent" None,
+        "Nodes that are still ready, although their agent is silent or stopped.";
     ServiceInstances: Gauge "holdfast.service.instances" "holdfast_service_instances" Some("status"),
         "Instances of services by status: passing, failing, node-down, draining.";
     ServiceUnlisted: Gauge "holdfast.service.unlisted" "holdfast_service_unlisted_instances" Some("namespace,service"),

@@ -155,6 +155,7 @@ pub(crate) const METHODS: &[MethodSpec] = &[
     any_server("Holdfast.ServiceMaintenance"),
     unstamped_write("Holdfast.ServicePublish"),
     read("Holdfast.ServiceSummaries"),
+    read("Holdfast.SilentNodes"),
     local("Holdfast.Top"),
     read("Holdfast.VariableHistory"),
     write("Holdfast.VariableHistoryErase"),

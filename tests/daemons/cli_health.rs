@@ -78,6 +78,11 @@ fn status_names_the_services_that_are_down_and_a_warning_or_a_maintenance_is_no_
     for line in ["service list", "service info web", "node status one"] {
         eventually(line, || words(&run(&server, line).ok()).contains(":2 warning - slow").then_some(()));
     }
+    let shown = words(&run(&server, "node status one").ok());
+    assert!(shown.contains("Services Service ID Address") && shown.contains(" payments pay "), "{shown}");
+    let shown = words(&run(&server, "service info cart").ok());
+    let checks = shown.split_once(" Checks ").unwrap().1;
+    assert!(checks.contains(" program maintenance ") && !checks.contains("critical"), "{shown}");
     let web = &run(&server, "service list --json web").json()[0]["warning_instances"][0];
     assert_eq!(
         [&web["status"], &web["state"], &web["given_id"], &web["meta"]["v"]],
@@ -90,6 +95,12 @@ fn status_names_the_services_that_are_down_and_a_warning_or_a_maintenance_is_no_
 
     two.stop();
     await_instances(&server, "payments", &["one pay failing", "two pay node-down"]);
+    let silent = get("silent-nodes");
+    assert_eq!(
+        (&silent[0]["Name"], &silent[0]["Silence"], &silent[1]),
+        (&json!("two"), &json!("stopped"), &Value::Null)
+    );
+    assert_eq!(get("silent-nodes?prefix=x"), json!([]));
     put(&consul, "maintenance?enable=true", Value::Null, 200);
     await_instances(&server, "web", &["one web maintenance"]);
     let all = run(&server, "status --json").json();
@@ -136,7 +147,8 @@ fn a_maintenance_takes_the_id_of_one_instance() {
 
     register(&one, "web", "red", 80, "passing");
     await_instances(&server, "web", &[passing[0], passing[1], "one red passing"]);
-    assert!(run(&server, "service maintenance red one").failed(1).contains("nothing was changed"));
+    let refusal = run(&server, "service maintenance red one").failed(1);
+    assert!(refusal.contains("nothing was changed") && refusal.contains("/maintenance/red?enable=true"), "{refusal}");
 }
 
 #[test]

@@ -13,9 +13,9 @@ MARKS = 'return [...document.querySelectorAll("table .mark")].map(one => [one.cl
 PASSING, WARNING, CRITICAL = range(3)
 
 
-def check(status: int, kind: str = 'http') -> bytes:
+def check(status: int, kind: str = 'http', output: str = '') -> bytes:
     """Returns the packed record of a check."""
-    return rpc.pack(['', 'app', 0, kind, '', status, ''])
+    return rpc.pack(['', 'app', 0, kind, '', status, output])
 
 
 def publish_mixed(server: Server, node: str) -> None:
@@ -24,7 +24,7 @@ def publish_mixed(server: Server, node: str) -> None:
         (instance('payments', 1, 'refused', Namespace='shop'), check(CRITICAL)),
         (instance('payments', 2, 'refused', Namespace='shop'), check(CRITICAL)),
         (instance('web', 8080), check(PASSING)),
-        (instance('web', 8081), check(WARNING)),
+        (instance('web', 8081), check(WARNING, output='slow\nvery')),
         (instance('web', 8082, 'refused'), check(CRITICAL)),
         (instance('web', 8083, 'in maintenance: upgrade'), check(CRITICAL, 'maintenance')),
         (instance('batch', 9000, 'in maintenance'), check(CRITICAL, 'maintenance')),
@@ -84,6 +84,7 @@ def states_and_filters(page: Browser, _: Server) -> None:
         instances = [['bad', 'failing'], ['warn', 'warning'], ['planned', 'maintenance'], ['good', 'passing']]
         assert page.run(MARKS)[:4] == instances, page.run(MARKS)
         assert [kind for kind, _ in page.run(MARKS)].count('bad') == 2, 'the failing instance and its check'
+        row_has(page, ':8081', 'warning\t–\tslow\t')
         accessibility.check(page, 'instances')
         for title, port in ('Warning', ':8081'), ('Maintenance', ':8083'), ('Failing', ':8082'):
             page.click('.chip', title)

@@ -30,7 +30,7 @@ static FILES: &[File] = files! {
     "link.js" "list.js" "load.js" "locks.js" "main.js" "metrics.js" "node.js" "nodes.js"
     "overview.js" "panel.js" "plot.js" "problems.js" "rights.js" "services/checks.js" "services/health.js"
     "services/instances.js" "services/views.js"
-    "session.js" "style.css" "tree.js" "variables.js" "windows.js" "words.js"
+    "session.js" "silence.js" "style.css" "tree.js" "variables.js" "windows.js" "words.js"
 };
 
 /// The path below which the page calls holdfast's API on the Consul port.

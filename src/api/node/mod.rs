@@ -9,6 +9,7 @@ pub(super) mod pool;
 pub(crate) mod read;
 mod register_args;
 pub(super) mod registration;
+pub(crate) mod silence;
 mod size;
 pub(crate) mod to_node;
 mod version;

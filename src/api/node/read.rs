@@ -136,15 +136,9 @@ fn drained(node: &Node, state: &State) -> Drained {
     Drained { is_drained: is_open.then(|| state.is_drained(node)) }
 }
 
-/// Says whether the agent of a ready node is not heard. The node is down only when its heartbeat's TTL has passed too.
+/// Says whether the agent of a ready node is not heard.
 fn silence(node: &Node, state: &State) -> Silence {
-    let word =
-        state.agent(&node.id).filter(|_| node.status.as_str() == "ready").and_then(|agent| match agent.contact {
-            Contact::Heard => None,
-            Contact::Stopped => Some("stopped"),
-            Contact::Silent | Contact::MassSilent => Some("silent"),
-        });
-    Silence { word: word.map(str::to_owned) }
+    Silence { word: state.agent(&node.id).and_then(|agent| super::silence::word(node, agent)).map(str::to_owned) }
 }
 
 /// Returns the size in JSON of the parts of a node's list entry that the agent chooses.

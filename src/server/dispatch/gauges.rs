@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::api::Ctx;
+use crate::api::node::silence::silent_nodes;
 use crate::api::operator::autopilot;
 use crate::api::operator::status::data_fill;
 use crate::base::metric::{Id, Metrics};
@@ -69,6 +70,7 @@ impl Server {
             (Id::HeartbeatActive, self.tasks.heartbeat_expiry.heartbeats.len()),
             (Id::Nodes, state.node_count()),
             (Id::NodesReady, state.ready_node_count()),
+            (Id::NodesSilent, silent_nodes(&state).count()),
             (Id::Variables, state.var_count()),
             (Id::Locks, state.lock_count()),
             (Id::KvHeld, state.kv_held_count(None)),

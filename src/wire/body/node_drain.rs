@@ -3,7 +3,7 @@
 //! Only an ineligible node with a past drain has it, so that all others look as they do in Nomad.
 //!
 //! A list also has `HoldfastSilence` for a node whose agent is not heard, but only on request: it changes without the
-//! index of the nodes.
+//! index of the nodes. Holdfast.SilentNodes lists only such nodes.
 
 use crate::wire::msgpack::{Decoder, Encoder, Fields, Msg, Result};
 use crate::wire_structs;
@@ -32,6 +32,21 @@ wire_structs! {
     pub struct ListedNodes {
         /// The nodes, in the order of their IDs.
         nodes: Vec<ListedNode> = "Nodes",
+        ..meta: QueryMeta,
+    }
+    /// A node that is ready although its agent sends no pings.
+    pub struct SilentNode {
+        id: String = "ID",
+        name: String = "Name",
+        /// `silent` or `stopped`.
+        silence: String = "Silence",
+        /// The start of the silence, in nanoseconds since the Unix epoch.
+        since: i64 = "Since",
+    }
+    /// Reply of Holdfast.SilentNodes, whose arguments are the query options.
+    pub struct SilentNodes {
+        /// The nodes, in the order of their IDs.
+        nodes: Vec<SilentNode> = "Silent",
         ..meta: QueryMeta,
     }
 }

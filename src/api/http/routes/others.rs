@@ -24,6 +24,7 @@ pub(super) static HOLDFAST: &[Route] = &[
     Route { pattern: "lock/*", plan: vars::lock },
     Route { pattern: "heartbeat/:", plan: nodes::last_heartbeat },
     Route { pattern: "node-checks/:", plan: nodes::checks },
+    Route { pattern: "silent-nodes", plan: |ask| ask.get("Holdfast.SilentNodes", Rendering::List("Silent")) },
     Route { pattern: "txn", plan: vars::txn },
     Route { pattern: "policy/:", plan: check_and_set::policy },
     Route { pattern: "role", plan: check_and_set::role },

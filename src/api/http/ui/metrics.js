@@ -40,9 +40,9 @@ class Reading {
 		return this.all(name).reduce((sum, one) => sum + (one.Value ?? one.Count), 0);
 	}
 
-	/** How many nodes are not ready; null if the server does not say. */
+	/** How many nodes are not ready, or are silent or stopped; null if the server does not say. */
 	nodesDown() {
-		return this.all('nodes.ready').length ? this.value('nodes') - this.value('nodes.ready') : null;
+		return this.all('nodes.ready').length ? this.value('nodes') - this.value('nodes.ready') + this.value('nodes.silent') : null;
 	}
 
 	/** How many calls of a class there were, and their time in ms. */

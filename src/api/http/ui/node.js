@@ -5,6 +5,7 @@ import { ask, command, copier, crumbs, facts, field, fill, goTo, h, ticking } fr
 import { stateOf } from './nodes.js';
 import { Panel, stateMark } from './panel.js';
 import { isNomad, nodeHealth, nodeServices } from './services/instances.js';
+import { watchSilence } from './silence.js';
 import { clock, duration, sorted, span, time } from './words.js';
 
 export function node({ root, parts: [id], signal }) {
@@ -68,8 +69,13 @@ export function node({ root, parts: [id], signal }) {
 		];
 	}
 
-	function show(one) {
-		if (!one) return;
+	/** The node, and its row among the silent nodes: undefined until the first answer, and null for none. */
+	const known = { node: undefined, silent: undefined };
+
+	function show() {
+		if (!known.node || known.silent === undefined) return;
+		const silent = known.node.Status === 'ready' ? known.silent : null;
+		const one = { ...known.node, Silence: silent?.Silence, SilentSince: silent?.Since };
 		heard.on ||= whileShown(signal, async turn => {
 			// Only the leader hears the nodes.
 			if (link.fault) heard.textContent = 'unknown';
@@ -80,14 +86,18 @@ export function node({ root, parts: [id], signal }) {
 		if (!summary.parentNode) body.replaceChildren(summary, nodeHealth(one.ID, signal), nodeServices(one.ID, signal, isAgentless(one)), details);
 		title.textContent = one.Name || one.ID;
 		document.title = `${one.Name || one.ID} · holdfast`;
-		const shown = one.Status === 'ready' && !one.Drain && isDrained(one) ? ['warn', 'drained'] : stateOf(one);
+		const shown = one.Status === 'ready' && !silent && !one.Drain && isDrained(one) ? ['warn', 'drained'] : stateOf(one);
 		fill(state, shown, () => stateMark(...shown));
 		fill(actions, [isDrained(one), one.SchedulingEligibility], () => buttons(one));
 		fill(summary, one, () => summaryOf(one, heard));
 		fill(details, one, () => detailsOf(one));
 	}
 
-	panel.watch(api, show);
+	panel.watch(api, one => { known.node = one; show(); });
+	watchSilence(signal, { prefix: id }, nodes => {
+		known.silent = nodes ? nodes[0] ?? null : known.silent ?? null;
+		show();
+	});
 	return 'Node';
 }
 
@@ -104,12 +114,12 @@ function isDrained(one) {
 }
 
 function summaryOf(one, heard) {
-	const since = time(one.StatusUpdatedAt);
-	const up = one.Status === 'ready';
+	const since = time(one.SilentSince ?? one.StatusUpdatedAt);
+	const state = { silent: 'Silent', stopped: 'Stopped' }[one.Silence] ?? (one.Status === 'ready' ? 'Up' : 'Down');
 	const deadline = time(one.DrainStrategy?.ForceDeadline);
 	const list = [
 		isAgentless(one) ? ['Agent', 'none'] : ['Last heartbeat', heard],
-		[up ? 'Up since' : 'Down since', since ? ticking(() => `${clock(since)} (${span(serverNow() - since)})`) : '–'],
+		[`${state} since`, since ? ticking(() => `${clock(since)} (${span(serverNow() - since)})`) : '–'],
 		['Address', one.Attributes?.['unique.network.ip-address'] || one.HTTPAddr || '–'],
 		['Class', one.NodeClass || '–'],
 		['Pool', one.NodePool],

@@ -4,31 +4,41 @@ import { follow, read } from './api.js';
 import { h, inNamespace } from './dom.js';
 import { matching, virtual } from './list.js';
 import { Panel, stateMark } from './panel.js';
+import { watchSilence } from './silence.js';
 import { count, plural } from './words.js';
 
 const order = new Intl.Collator('en', { numeric: true });
 
 const STATES = {
 	all: ['All', () => true],
-	up: ['Up', one => one.Status === 'ready'],
-	down: ['Down', one => one.Status !== 'ready'],
+	up: ['Up', one => one.Status === 'ready' && !one.Silence],
+	down: ['Down', one => one.Status !== 'ready' || one.Silence],
 	draining: ['Draining', one => one.Drain],
 	ineligible: ['Ineligible', one => one.SchedulingEligibility === 'ineligible'],
 };
 
 // What was looked for and found stays while one looks at a node.
-const kept = { nodes: new Map(), sorted: [], text: '', top: 0 };
+const kept = { nodes: new Map(), silence: new Map(), sorted: [], text: '', top: 0 };
 
 /** A node of the list or of an event, as this view needs it. */
 function entry(node) {
 	const address = node.Address ?? node.HTTPAddr.replace(/:\d+$/, '');
 	const { ID, Name, Status, Drain, SchedulingEligibility, NodeClass, NodePool, Datacenter } = node;
-	const shown = [Name, stateOf(node)[1], address, NodeClass || '–', NodePool, Datacenter, ID.slice(0, 8)];
-	return { ID, Name, Status, Drain, SchedulingEligibility, shown, text: [...shown, ID].join('\n').toLowerCase() };
+	return withSilence({ ID, Name, Status, Drain, SchedulingEligibility, shown: [address, NodeClass || '–', NodePool, Datacenter, ID.slice(0, 8)] });
+}
+
+/**
+ * Returns a copy of an entry with its present silence, and with the text that the search looks at.
+ * @param {{ ID: string, Name: string, shown: string[] }} old
+ */
+function withSilence(old) {
+	const one = { ...old, Silence: kept.silence.get(old.ID) };
+	return { ...one, text: [one.Name, stateOf(one)[1], ...one.shown, one.ID].join('\n').toLowerCase() };
 }
 
 export function stateOf(node) {
 	if (node.Status !== 'ready') return ['bad', node.Status || 'unknown'];
+	if (node.Silence) return ['bad', node.Silence];
 	if (node.Drain) return ['warn', 'draining'];
 	return node.SchedulingEligibility === 'ineligible' ? ['warn', 'ineligible'] : ['good', 'up'];
 }
@@ -42,7 +52,7 @@ export function nodes({ root, query, signal }) {
 		label: 'Nodes',
 		heads: [['Name', 'c-name'], ['State', 'c-state'], ['Address', 'c-addr'], ['Class', 'c-class'], ['Pool', 'c-pool'], ['Datacenter', 'c-dc'], ['ID', 'c-id']],
 		keyOf: one => one.ID,
-		cells: one => [h('a', { href: `/ui/clients/${one.ID}` }, one.Name || one.ID), stateMark(...stateOf(one)), ...one.shown.slice(2)],
+		cells: one => [h('a', { href: `/ui/clients/${one.ID}` }, one.Name || one.ID), stateMark(...stateOf(one)), ...one.shown],
 	});
 	const panel = new Panel({ signal, what: 'nodes', draw },
 		h('div', { class: 'tools' }, field, h('div', { class: 'chips', role: 'group', 'aria-label': 'State' }, chips), found), h('div', { class: 'fill' }, list.el));
@@ -79,8 +89,18 @@ export function nodes({ root, query, signal }) {
 		if (!signal.aborted) draw();
 	}
 
+	// The first list waits for this, so that no silent node is shown as up.
+	const hasSilence = new Promise(done => watchSilence(signal, {}, silent => {
+		done();
+		if (!silent) return;
+		kept.silence = new Map(silent.map(one => [one.ID, one.Silence]));
+		const changed = [...kept.nodes.values()].filter(one => one.Silence !== kept.silence.get(one.ID));
+		for (const one of changed) kept.nodes.set(one.ID, withSilence(one));
+		if (changed.length) change();
+	}));
+
 	async function load(turn) {
-		const reply = await read('/v1/nodes', { signal: turn });
+		const [reply] = await Promise.all([read('/v1/nodes', { signal: turn }), hasSilence]);
 		kept.nodes = new Map(reply.data.map(one => [one.ID, entry(one)]));
 		change();
 		panel.loaded(reply);

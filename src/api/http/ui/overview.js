@@ -8,6 +8,7 @@ import { plot } from './plot.js';
 import { problems } from './problems.js';
 import { serviceSentence } from './services/health.js';
 import { seesAll, session } from './session.js';
+import { watchSilence } from './silence.js';
 import { count, duration, plural, size, span, time } from './words.js';
 
 const MANY = 500;
@@ -39,7 +40,7 @@ export function overview({ root, signal }) {
 		h('section', null, h('h2', null, relay ? 'This relay' : 'This server'), itself.el));
 
 	// A polled fact is undefined until the first answer, and null while it cannot be had.
-	const known = { reports: relay?.FrontsNomad ? null : undefined, health: undefined, seen: undefined, leader: undefined, waiters: undefined, down: undefined, isMany: false, services: undefined };
+	const known = { reports: relay?.FrontsNomad ? null : undefined, health: undefined, seen: undefined, leader: undefined, waiters: undefined, down: undefined, silent: undefined, services: undefined };
 	/** Why a fact cannot be had. */
 	const failures = {};
 	let before = null;
@@ -56,12 +57,13 @@ export function overview({ root, signal }) {
 		const servers = health?.Servers ?? members?.map(one => ({ Name: one.Name, Address: `${one.Addr}:${one.Port}`, SerfStatus: one.Status })) ?? [];
 		// A server that may not report on the others reports on itself.
 		const reports = known.reports?.Servers ?? (link.health && !relay ? [link.health] : []);
-		const found = isSilent ? [] : problems({ ...known, own: relay && link.health, reports, members, relay, servers, reading, before, hasNamespaces: session.namespaces.length > 1, now });
+		const isMany = [known.down, known.silent].some(nodes => nodes?.length === MANY);
+		const found = isSilent ? [] : problems({ ...known, isMany, own: relay && link.health, reports, members, relay, servers, reading, before, hasNamespaces: session.namespaces.length > 1, now });
 		// Nomad knows no health of services.
 		const services = relay?.FrontsNomad ? { Partial: false } : known.services;
 		const [level, said] = found.length ? [found[0].level, `${plural(found.length, 'problem needs', 'problems need')} attention`]
 			: link.fault ? ['bad', link.fault]
-				: [health, known.reports, known.down, services].includes(undefined) ? ['', 'Loading …']
+				: [health, known.reports, known.down, known.silent, services].includes(undefined) ? ['', 'Loading …']
 					: !health?.Healthy ? ['', 'The health of the cluster is unknown']
 						: services && !services.Partial ? ['good', 'Healthy'] : ['', 'No problem that you can see'];
 		if (verdict.textContent !== said) verdict.textContent = said;
@@ -173,7 +175,6 @@ export function overview({ root, signal }) {
 		rest: 3000,
 		onReply({ data: nodes }) {
 			known.down = nodes;
-			known.isMany = nodes.length === MANY;
 			draw();
 		},
 		onError() {
@@ -181,6 +182,7 @@ export function overview({ root, signal }) {
 			draw();
 		},
 	});
+	watchSilence(signal, { most: MANY }, nodes => { known.silent = nodes; draw(); });
 	if (!relay?.FrontsNomad) {
 		const show = summary => { known.services = summary; draw(); };
 		watch('/v1/holdfast/service-health?namespace=*', { signal, rest: 1000, onReply: ({ data }) => show(data), onError: () => show(null) });

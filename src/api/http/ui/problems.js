@@ -25,7 +25,7 @@ const ABOVE = [
 const faultsOf = conditions => (conditions ?? []).filter(one => one.Severity !== 'notice');
 
 /** Each is {level, text, hint, command, href}, the worst first. `servers` are as their leader sees them, `reports` as they see themselves. */
-export function problems({ relay, own, reports, health, servers, members, reading, before, down, isMany, services, hasNamespaces, now }) {
+export function problems({ relay, own, reports, health, servers, members, reading, before, down, silent, isMany, services, hasNamespaces, now }) {
 	const found = [];
 	const say = (level, text, hint, command, href) => found.push({ level, text, hint, command, href });
 	// The metrics are those of the process that serves the page.
@@ -55,13 +55,17 @@ export function problems({ relay, own, reports, health, servers, members, readin
 			if (left < 14 * DAY) sayOwn(left < 2 * DAY ? 'bad' : 'warn', `${Labels.file ?? 'A certificate'} ${left < 0 ? 'has expired' : `expires in ${span(left)}`}.`, 'Put a new one in its place, then reload the server.', 'systemctl reload holdfastd');
 		}
 	}
-	if (down?.length) {
-		const names = down.slice(0, 3).map(node => node.Name || node.ID).join(', ');
-		say('warn', down.length === 1 ? `Node ${names} is down.` : `${count(down.length)}${isMany ? ' or more' : ''} nodes are down: ${names}${down.length > 3 ? ' …' : ''}`,
-			'The servers received no heartbeat in time.', 'holdfast node list', '/ui/clients?state=down');
-	} else if (!down && !relay && reading?.nodesDown()) {
+	// The two lists are read at different times, so a node that has just gone down may be in both.
+	const lost = [...new Map([...silent ?? [], ...down ?? []].map(node => [node.ID, node])).values()];
+	const cause = lost.length && lost.every(node => !node.Silence) ? 'The servers received no heartbeat in time.' : 'The servers no longer hear from the agent.';
+	if (lost.length) {
+		const nameOf = node => node.Name || node.ID;
+		const names = lost.slice(0, 3).map(node => (node.Silence ? `${nameOf(node)} (${node.Silence})` : nameOf(node))).join(', ');
+		say('warn', lost.length === 1 ? `Node ${nameOf(lost[0])} is ${lost[0].Silence ?? 'down'}.` : `${count(lost.length)}${isMany ? ' or more' : ''} nodes are down: ${names}${lost.length > 3 ? ' …' : ''}`,
+			cause, 'holdfast node list', '/ui/clients?state=down');
+	} else if ((!down || !silent) && !relay && reading?.nodesDown()) {
 		// Without the right to list nodes, the metrics still tell their number.
-		say('warn', `${plural(reading.nodesDown(), 'node is', 'nodes are')} down.`, 'The servers received no heartbeat in time.', 'holdfast node list');
+		say('warn', `${plural(reading.nodesDown(), 'node is', 'nodes are')} down.`, cause, 'holdfast node list');
 	}
 	if (services) found.push(...serviceProblems(services, hasNamespaces));
 	return found.sort((a, b) => (b.level === 'bad') - (a.level === 'bad'));

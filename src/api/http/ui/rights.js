@@ -21,6 +21,7 @@ const RIGHTS = [
 	['GET', '/v1/event/stream?topic=Service', 'read-job'],
 	['PUT', '/v1/node/', 'node:write'],
 	['GET', '/v1/node', 'node:read'],
+	['GET', '/v1/holdfast/silent-nodes', 'node:read'],
 	['GET', '/v1/agent/members', 'node:read'],
 	['GET', '/v1/agent/self', 'agent:read'],
 	['GET', '/v1/holdfast/top', 'operator:read'],

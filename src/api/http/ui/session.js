@@ -68,7 +68,8 @@ export async function exchange() {
 	} catch (error) {
 		const isDown = error.isLeaderless || (link.fault && !isFinal(error)) || !error.status;
 		return isDown ? 'The link cannot be used while the servers are unavailable. Sign in with a token.'
-			: 'The link has been used or is too old. Make a new one, or sign in with a token.';
+			: 'The link has been used or is too old, or a newer link for the same token has cancelled it. '
+				+ 'Open the newest link, run “holdfast ui” again, or sign in with a token.';
 	}
 }
 

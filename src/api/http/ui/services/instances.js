@@ -39,6 +39,22 @@ export const idOf = one => one.GivenID || one.ID;
 export const metaOf = one => sorted(one.Meta).map(([name, value]) => `${name}=${value}`);
 
 /**
+ * Returns the reason for an instance's state. That of a warning is the first line of the check's output.
+ * @param {Instance} one
+ */
+export function reasonOf(one) {
+	const check = one.Checks?.find(each => each.Status === 'warning');
+	if (one.Reason || !check) return one.Reason ?? '';
+	return check.OfNode ? `node check ${check.Name}` : check.Output.split('\n')[0] || check.Name;
+}
+
+/**
+ * Returns the time since which an instance has its state. The servers do not know when a warning began.
+ * @param {Instance} one
+ */
+const sinceOf = one => (stateOf(one).group === 'warning' ? null : time(one.Since));
+
+/**
  * Returns a link to a service, which may be in another namespace than the one shown.
  * @param {{ ServiceName: string, Namespace: string }} service
  */
@@ -66,7 +82,7 @@ export function instanceTable(label, heading, first, removable = false) {
 	/** @param {Instance} one */
 	const cells = one => [
 		first(one), h('bdi', null, idOf(one)), addressOf(one), one.Status ? stateMark(stateOf(one).kind, stateOf(one).word) : 'unknown',
-		clock(time(one.Since)), one.Reason || '–', tagList(one.Tags), tagList(metaOf(one)),
+		clock(sinceOf(one)), h('bdi', null, reasonOf(one) || '–'), tagList(one.Tags), tagList(metaOf(one)),
 		...(removable ? [h('button', { onclick: () => remove(one) }, 'Remove …')] : []),
 	];
 	/** @param {Instance} one */

@@ -7,7 +7,7 @@ import { session, spaced } from '../session.js';
 import { count, plural } from '../words.js';
 import { checkTable, conditionTable, owned } from './checks.js';
 import { groupsOf, healthOf, infoCommand, stateOf } from './health.js';
-import { addressOf, idOf, instanceTable, isNomad, metaOf, ownChecks, serviceLink, tagList } from './instances.js';
+import { addressOf, idOf, instanceTable, isNomad, metaOf, ownChecks, reasonOf, serviceLink, tagList } from './instances.js';
 
 /**
  * @typedef {import('./instances.js').Instance} Instance
@@ -127,7 +127,7 @@ function oneService(view) {
 		noun: 'instance',
 		placeholder: 'Node, ID, address, status, tag or metadata',
 		empty: `The namespace ${session.namespace} has no service of this name.`,
-		textOf: one => [one.NodeName, one.NodeID, idOf(one), addressOf(one), stateOf(one).word, one.Reason, one.Tags, metaOf(one)],
+		textOf: one => [one.NodeName, one.NodeID, idOf(one), addressOf(one), stateOf(one).word, reasonOf(one), one.Tags, metaOf(one)],
 		isIn: (one, group) => stateOf(one).group === group,
 	});
 	// The name comes from the address, which a stranger may have sent.

@@ -1,0 +1,57 @@
+//! The nodes that are ready although their agent is not heard. A node is down only when its heartbeat's TTL has passed
+//! too, which takes minutes after a change of leader.
+
+use crate::state::State;
+use crate::state::liveness::AgentLiveness;
+use crate::state::node::{Node, NodeStatus};
+use crate::wire::body::node_drain::{SilentNode, SilentNodes};
+use crate::wire::body::query::GenericRequest;
+use crate::wire::entry::liveness::Contact;
+use crate::wire::msgpack::Msg;
+
+use crate::api::answer::{HandlerResult, aged, arguments, body, query_meta};
+use crate::api::auth::access::access;
+use crate::api::list::page;
+use crate::api::memory::check_list;
+use crate::api::{Ctx, Request};
+
+/// Returns `silent` or `stopped` for a ready node whose agent is not heard.
+pub(super) fn word(node: &Node, agent: &AgentLiveness) -> Option<&'static str> {
+    match agent.contact {
+        _ if node.status != NodeStatus::Ready => None,
+        Contact::Heard => None,
+        Contact::Stopped => Some("stopped"),
+        Contact::Silent | Contact::MassSilent => Some("silent"),
+    }
+}
+
+/// Returns the silent and the stopped nodes in the order of their IDs, each with its agent and its [`word`].
+pub(crate) fn silent_nodes(state: &State) -> impl Iterator<Item = (&Node, &AgentLiveness, &'static str)> {
+    let unheard = state.agents().len().saturating_sub(state.agent_count(Contact::Heard));
+    state.agents().filter(|agent| agent.contact != Contact::Heard).take(unheard).filter_map(|agent| {
+        let node = &**state.node(&agent.node_id)?;
+        Some((node, agent, word(node, agent)?))
+    })
+}
+
+/// Holdfast.SilentNodes. Silence wakes no watcher, so this never blocks, but its index changes whenever the list does.
+pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let GenericRequest { query } = &arguments(request)?;
+    let access = access(&query.auth_token, state, ctx)?;
+    access.require(access.acl.node_read())?;
+    let filter = page::filter(query)?;
+    let rows = silent_nodes(state)
+        .filter(|(node, ..)| *node.id >= *page::first_key(query) && node.id.starts_with(&query.prefix))
+        .map(|(node, agent, word)| SilentNode {
+            id: node.id.to_string(),
+            name: node.name.to_string(),
+            silence: word.to_owned(),
+            since: agent.since,
+        });
+    let rows = page::in_order(query, rows, |row| row.id > query.next_token);
+    let (nodes, next) = page::page(query, rows, |row| page::passes(filter.as_ref(), || row.to_bytes()))?;
+    check_list(nodes.iter().map(|row| row.id.len() + super::size::escaped_bytes(row.name.as_bytes())), state, ctx)?;
+    let mut meta = aged(query_meta(ctx, state.nodes_index().max(state.liveness_index()).0), ctx.health_unrecorded_for);
+    meta.next_token = next.map_or_else(String::new, |row| row.id);
+    Ok(body(&SilentNodes { nodes, meta }))
+}

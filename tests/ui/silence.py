@@ -1,0 +1,80 @@
+"""Browser tests of nodes that are still ready although their agent is silent or stopped."""
+import contextlib
+import os
+import subprocess
+from collections.abc import Iterator
+
+import accessibility
+from browser import Browser
+from servers import Server, eventually
+
+STATES = """return [...document.querySelectorAll('.v-space .v-row')]
+    .map(row => `${row.querySelector('.c-name').innerText} ${row.querySelector('.c-state').innerText}`).join()"""
+CHIPS = 'return [...document.querySelectorAll(".chip")].slice(0, 3).map(one => one.textContent).join()'
+ASKED = """return performance.getEntriesByType('resource').map(one => one.name)
+    .filter(name => name.includes('silent-nodes'))"""
+
+
+def statuses(server: Server) -> dict[str, str]:
+    """Returns the status of each node by its name."""
+    return {one['Name']: one['Status'] for one in server.api('GET', '/v1/nodes')}
+
+
+@contextlib.contextmanager
+def agent(server: Server, name: str) -> Iterator[subprocess.Popen[bytes]]:
+    """Runs an agent, and yields its process once its node is ready."""
+    config = os.path.join(server.folder, f'{name}.toml')
+    with open(config, 'w', encoding='utf-8') as file:
+        file.write(f"role = 'relay'\nname = '{name}'\nrelay.servers = ['{server.rpc}']\n")
+        file.write(f"node.enabled = true\nnode.state_dir = '{os.path.join(server.folder, name)}'\n")
+    line = [os.environ.get('HOLDFASTD', 'holdfastd'), '-c', config, '--rpc', '127.0.0.1:0', '--http', '127.0.0.1:0']
+    with subprocess.Popen(line, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+        try:
+            eventually(name, lambda: statuses(server).get(name) == 'ready')
+            yield process
+        finally:
+            process.kill()
+
+
+def silent_nodes(page: Browser, _: Server) -> None:
+    """Every view counts a silent or stopped node as down, and follows a silence that changes no node."""
+    server = Server()
+    try:
+        with agent(server, 'a'), agent(server, 'b') as killed, agent(server, 'c') as stopped:
+            server.open(page, '/ui/')
+            page.see('3 nodes up.')
+            killed.kill()
+            page.see('Node b is silent.')
+            page.see('2 nodes up.')
+
+            page.click('.problems a', 'Show them')
+            page.until(f'{STATES} === "b silent"')
+            stopped.terminate()
+            page.until(f'{STATES} === "b silent,c stopped"')
+            assert page.run(CHIPS) == 'All 3,Up 1,Down 2', page.run(CHIPS)
+            assert set(statuses(server).values()) == {'ready'}
+            page.type('input[type=search]', 'stopped')
+            page.until(f'{STATES} === "c stopped"')
+
+            # While nothing changes, each poll asks for one row.
+            server.open(page, '/ui/')
+            page.see('2 nodes are down: ')
+            page.see('b (silent)')
+            page.see('1 node up.')
+            page.until(f'{ASKED}.length >= 4')
+            assert [name.rpartition('=')[2] for name in page.run(ASKED)[:4]] == ['1', '500', '1', '1']
+
+            server.open(page, '/ui/clients')
+            page.click('.c-name a', 'b')
+            page.see('Silent since')
+            page.element('.title .mark.bad', 'silent')
+            accessibility.check(page, 'silent-node')
+            with agent(server, 'b'):
+                page.see('Up since')
+                page.element('.title .mark.good', 'up')
+    finally:
+        page.open('about:blank')
+        server.stop()
+
+
+TESTS = [silent_nodes]

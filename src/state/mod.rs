@@ -291,7 +291,7 @@ impl State {
             }
             Command::KeysRetire { key_ids } => self.retired_keys.add(at.index, key_ids),
 
-            Command::VarApply(body) => self.vars.write_all(at, &body.ops),
+            Command::VarApply(body) => self.apply_unversioned(at, &body.ops),
             Command::VarReseal { items } => self.vars.reencrypt(items),
             Command::Versioned(versioned) => self.apply_versioned(at, versioned),
             Command::HistoryExpire { bytes_max, expired } => self.history.expire(at, *bytes_max, *expired),

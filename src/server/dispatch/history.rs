@@ -29,20 +29,17 @@ impl Server {
     }
 
     /// Wraps a write to variables so that it makes versions, if every member supports that.
-    ///
-    /// While any version is kept, every write is wrapped whatever the settings. Otherwise the history would ascribe the
-    /// new items to the previous writer.
     pub(super) fn with_history(&self, state: &State, command: Command, finish: &Finish) -> Command {
         let write = match finish {
             Finish::VarApply(write) => Some(&**write),
             Finish::VarTxn(writes) => writes.first(),
             _ => None,
         };
-        let is_on = || {
-            self.ctx.server.keeps_history
-                && self.peers.check_all_support(state, CommandTag::HistoryReseal as u64).is_ok()
+        // A member that cannot read the versions in the state is of no use already.
+        let is_supported = || {
+            state.version_count() > 0 || self.peers.check_all_support(state, CommandTag::HistoryReseal as u64).is_ok()
         };
-        let Some(write) = write.filter(|_| state.version_count() > 0 || is_on()) else { return command };
+        let Some(write) = write.filter(|_| self.ctx.server.keeps_history && is_supported()) else { return command };
         let terms = VersionTerms { author: write.author.clone(), limits: self.history_limits(state) };
         Command::Versioned(Versioned { command: Box::new(command), terms })
     }

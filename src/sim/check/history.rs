@@ -35,7 +35,7 @@ pub(super) fn check(oracle: &Oracle, steps: &[Step], violations: &mut Vec<String
             (_, Command::VarApply(apply)) if !step.result.is_refusal() && (limits.is_some() || !model.is_empty()) => {
                 apply.ops.iter().for_each(|op| append(&mut model, op, step, &before));
                 room = limits.map(|limits| limits.bytes.max(before.history_bytes()));
-                let most = limits.map_or(usize::MAX, |limits| limits.versions as usize);
+                let most = limits.map_or(0, |limits| limits.versions as usize);
                 for (_, versions) in
                     model.iter_mut().filter(|(_, all)| all.last().is_some_and(|last| last.0 == step.index))
                 {

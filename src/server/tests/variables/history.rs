@@ -209,6 +209,14 @@ fn a_setting_of_zero_erases_the_history_and_makes_no_more() {
 }
 
 #[test]
+fn a_write_without_a_version_is_not_ascribed_to_the_previous_writer() {
+    let mut api = Api::new();
+    api.put("a", json!({ "k": "1" }));
+    api.0.put("a", &api.0.newest(), b"\x80");
+    assert_eq!(api.column("a", "Author"), json!([""]));
+}
+
+#[test]
 fn the_oldest_versions_make_room_and_as_much_data_fits_as_without_history() {
     let (memory_bytes, large) = (16 << 20, json!({ "k": "v".repeat(30_000) }));
     let fitting = [10, 0].map(|history_versions| {

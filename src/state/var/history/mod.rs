@@ -19,7 +19,7 @@ use crate::state::var::Var;
 use crate::state::var::table::{KeyUseCounts, key_of, with_key};
 use crate::state::{Applied, State};
 use crate::wire::entry::Command;
-use crate::wire::entry::history::{HistoryLimits, VersionTerms, Versioned};
+use crate::wire::entry::history::{VersionTerms, Versioned};
 use crate::wire::entry::var::{EncryptedItems, ReencryptedVar, VarOp, VarOpKind};
 
 // Both numbers decide which versions an entry removes, so other values need new commands.
@@ -291,21 +291,34 @@ impl History {
 impl State {
     /// Applies `Versioned`.
     pub(in crate::state) fn apply_versioned(&mut self, at: EntryPosition, versioned: &Versioned) -> Applied {
-        let Command::VarApply(apply) = &*versioned.command else { return Applied::default() };
-        let row = |state: &State, op: &VarOp| state.var(&op.namespace, &op.path).cloned();
-        let before: SmallVec<[_; 1]> = apply.ops.iter().map(|op| row(self, op)).collect();
-        let applied = self.vars.write_all(at, &apply.ops);
         // From the first such entry on, the state says that a server must know this command.
         if self.history.table.index() == Index(0) {
             self.history.table.touch(at.index);
         }
+        let Command::VarApply(apply) = &*versioned.command else { return Applied::default() };
+        self.write_with_versions(at, &apply.ops, &versioned.terms)
+    }
+
+    /// Applies `VarApply`.
+    ///
+    /// It meets versions only if a restore has brought them after a leader without history proposed it. The written
+    /// variables then lose theirs, which would otherwise ascribe the new items to the previous writer.
+    pub(in crate::state) fn apply_unversioned(&mut self, at: EntryPosition, ops: &[VarOp]) -> Applied {
+        match self.version_count() {
+            0 => self.vars.write_all(at, ops),
+            _ => self.write_with_versions(at, ops, &VersionTerms::default()),
+        }
+    }
+
+    fn write_with_versions(&mut self, at: EntryPosition, ops: &[VarOp], terms: &VersionTerms) -> Applied {
+        let before: SmallVec<[_; 1]> = ops.iter().map(|op| self.var(&op.namespace, &op.path).cloned()).collect();
+        let applied = self.vars.write_all(at, ops);
         if !applied.result.is_refusal() {
             // A write makes room for its own versions. The rest of a lowered limit is left to `HistoryExpire`.
-            let HistoryLimits { bytes, .. } = versioned.terms.limits;
-            let bytes_max = bytes.max(self.history.totals.bytes);
-            for (op, old) in apply.ops.iter().zip(before) {
+            let bytes_max = terms.limits.bytes.max(self.history.totals.bytes);
+            for (op, old) in ops.iter().zip(before) {
                 let new = self.vars.row(&op.namespace, &op.path);
-                self.history.record(at, op, [old.as_deref(), new.map(Arc::as_ref)], &versioned.terms);
+                self.history.record(at, op, [old.as_deref(), new.map(Arc::as_ref)], terms);
             }
             self.history.shrink(at.index, bytes_max, i64::MIN, usize::MAX);
         }

@@ -121,6 +121,10 @@ impl Edit<'_> {
         if let Content::Replaced(items) = &mut version.content {
             items.key_id = self.totals.key_uses.add(&items.key_id);
         }
+        // Most variables have one writer, whose name is then in memory once.
+        if let Some(last) = self.row.versions.last().filter(|last| last.author == version.author) {
+            version.author = Arc::clone(&last.author);
+        }
         self.totals.versions += 1;
         self.totals.bytes += version.bytes(&self.row.key);
         self.row.versions.insert(position, Arc::new(version));

@@ -35,8 +35,12 @@ pub(in crate::state) const SECTION: Section = Section {
 };
 
 fn rows(state: &State) -> Rows<'_> {
-    let rows = state.history.table.rows();
-    Box::new(rows.flat_map(|row| row.versions.iter().map(|version| owned(|e| encode(&row.key, version, e)))))
+    let mut versions = state.history.table.rows().flat_map(|row| row.versions.iter().map(move |one| (&row.key, one)));
+    // The range tells a snapshot the number of rows, for which it would otherwise encode them all twice.
+    Box::new(
+        (0..state.version_count())
+            .map(move |_| versions.next().map_or_else(Vec::new, |(key, version)| owned(|e| encode(key, version, e)))),
+    )
 }
 
 fn encode(key: &str, version: &Version, e: &mut Encoder) {
@@ -52,7 +56,10 @@ fn encode(key: &str, version: &Version, e: &mut Encoder) {
         Content::NoItems => NO_ITEMS,
         Content::Deleted => DELETED,
     });
-    version.stored_items().cloned().encode(e);
+    match version.stored_items() {
+        Some(items) => items.encode(e),
+        None => e.nil(),
+    }
 }
 
 fn restore_row(state: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {

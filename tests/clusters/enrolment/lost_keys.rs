@@ -111,6 +111,9 @@ fn the_remedy_for_lost_keys_works_and_shuts_out_no_running_machine() {
     assert_eq!(web.holdfast(&fleet, &["join", &fleet.token(&["--agent"])]).status, Some(0));
     web.start();
     web.register("again", 200);
+    // The history still has the value that the lost key has encrypted.
+    assert!(fleet.holdfast(&remove).failed(1).contains("earlier versions"));
+    fleet.ok(&["var", "history", "--erase", "--recursive", "--yes", "--namespace", "*", "/"]);
     fleet.ok(&remove);
     until_healthy(&fleet);
 

@@ -228,16 +228,15 @@ impl History {
         self.queue.get_min().filter(|(is_current, ..)| !is_current)
     }
 
-    /// Returns the key of the row whose oldest version must go, because the history exceeds `bytes_max` or that version
-    /// ended at the date `expired` or before.
+    /// Returns the key of the row whose oldest version must go: because it ended at the date `expired` or before, or else
+    /// because the history exceeds `bytes_max`.
     fn next_to_go(&self, bytes_max: u64, expired: i64) -> Option<&Arc<str>> {
         let past = self.oldest_past();
-        let place = if self.totals.bytes > bytes_max {
-            let current = self.queue.get_next(&(true, i64::MIN, Arc::default()));
-            past.into_iter().chain(current).min_by_key(|(_, since, _)| *since)
-        } else {
-            past.filter(|(_, since, _)| *since <= expired)
-        };
+        let place = past.filter(|(_, since, _)| *since <= expired).or_else(|| {
+            let current = || self.queue.get_next(&(true, i64::MIN, Arc::default()));
+            let oldest = || past.into_iter().chain(current()).min_by_key(|(_, since, _)| *since);
+            if self.totals.bytes > bytes_max { oldest() } else { None }
+        });
         place.map(|(.., key)| key)
     }
 

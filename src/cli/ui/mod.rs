@@ -3,6 +3,7 @@
 //! With `--serve`, the URL is that of a proxy on loopback, which verifies the servers in the browser's place. The proxy
 //! adds no credential by itself: the browser gets a stand-in for the profile's token by the one-time token in the URL.
 
+mod browser;
 mod proxy;
 mod request;
 mod stand_in;
@@ -10,8 +11,6 @@ mod upstream;
 
 use std::io::Write;
 use std::net::{Ipv4Addr, TcpListener};
-use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -22,7 +21,6 @@ use self::stand_in::StandIn;
 use self::upstream::Upstream;
 use crate::cli::args::Global;
 use crate::cli::connection::Connection;
-use crate::cli::enrolment::profile::withhold;
 use crate::cli::output;
 use crate::cli::server::{is_responder, tag};
 use crate::cli::web::{self, Endpoint};
@@ -174,18 +172,12 @@ fn present(context: &Context, out: &mut dyn Write, url: &str, only_print: bool) 
     }
     context.print(out, &value, url)?;
     let has_desktop = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
-    if context.is_terminal && has_desktop && !only_print {
-        let quiet = withhold(&mut Command::new("xdg-open"))
-            .arg(url)
-            // Ctrl-C must end `--serve`, and not a browser that it has started.
-            .process_group(0)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn();
-        if quiet.is_err() {
-            writeln!(out, "open it in a browser: xdg-open is not installed")?;
-        }
+    if context.is_terminal
+        && has_desktop
+        && !only_print
+        && let Err(cause) = browser::open(url)
+    {
+        writeln!(out, "open it in a browser: {cause}")?;
     }
     Ok(())
 }

@@ -34,7 +34,7 @@ pub(in crate::cli) struct Report {
     is_cut: bool,
 }
 
-/// What is known about the services.
+/// The result of asking for the health of the services.
 pub(in crate::cli) enum Overview {
     Known(Report),
     /// The server knows no health of services.

@@ -1,4 +1,4 @@
-//! What `var get`, `put` and `purge` say about a variable's history. None of them fails because it cannot be read.
+//! The remarks of `var get`, `put` and `purge` on a variable's history. No command fails for lack of a remark.
 
 use crate::cli::Context;
 use crate::cli::var::changes::command;
@@ -31,7 +31,7 @@ pub(in crate::cli::var) fn can_undo(context: &Context, client: &Client, var: (&s
     fetch(context, client, var, true).is_ok_and(|history| history.may_read && history.versions.len() > 1)
 }
 
-/// What the caller can know about the versions of a removed variable, and do with them.
+/// The caller's knowledge of a removed variable's versions, and its access to them.
 #[derive(Clone, Copy)]
 pub(in crate::cli::var) struct Kept {
     /// Whether items are still kept; `None` if the caller cannot find out.

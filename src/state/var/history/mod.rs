@@ -304,8 +304,9 @@ impl State {
 
     /// Applies `VarApply`.
     ///
-    /// It meets versions only if a restore has brought them after a leader without history proposed it. The written
-    /// variables then lose theirs, which would otherwise ascribe the new items to the previous writer.
+    /// The state has versions at this point only if the leader keeps no history, and they are not erased yet or a restore
+    /// has just brought them. The written variables then lose their versions, because the history would otherwise ascribe
+    /// the new items to the previous writer.
     pub(in crate::state) fn apply_unversioned(&mut self, at: EntryPosition, ops: &[VarOp]) -> Applied {
         match self.version_count() {
             0 => self.vars.write_all(at, ops),

@@ -1,6 +1,7 @@
-//! A coordination server for fleets of machines, and the Rust client for it.
+//! The Rust client for holdfast, a coordination server for fleets of machines.
 //!
-//! To write a program that talks to holdfast servers, start with the [`client`] module:
+//! Start with the [`client`] module. It has typed interfaces for variables, locks, services, nodes and events, and it
+//! can call any method by name:
 //!
 //! ```no_run
 //! use holdfast::client::{Client, Settings};
@@ -14,193 +15,199 @@
 //!
 //! To build the client without the server, set `default-features = false` and enable the feature `client`.
 //!
-//! # API for other programs
+//! # Compatibility
 //!
-//! Other programs are meant to use [`client`], the request and reply types in [`wire::body`], and the types of
-//! [`wire`] and [`base`] that appear in their signatures. The other modules are public so that the two programs and the
-//! tests can use them. Every released path keeps working, but the server's own types may gain fields and variants, and
-//! an item that has moved is a hidden alias in its layer's `compat.rs`.
+//! The library consists of [`client`], the requests and replies in [`wire::body`], and the types in their signatures.
+//! A program that uses them as these pages show keeps working with later versions. Requests and replies may gain
+//! fields, so end their literals with `..Default::default()`, and their patterns with `..`.
 //!
-//! The rest of this page is for people who work on the server, which consists of sans-IO state machines and the
-//! threads that run them. `cargo doc --document-private-items` shows all of its modules.
-//!
-//! # Map of the source
-//!
-//! The table lists the layers, which are the top-level modules. **A layer imports only layers from rows above its own.
-//! Layers in the same row do not import each other. Only the layers from row 7 on, except `sim`, use sockets, files,
-//! threads and the system clock.** The test `tests/library/layout.rs` reads this table and checks the source against
-//! it. Inside a layer, folders are subjects; the layer's `mod.rs` introduces them.
-//!
-//! ```text
-//! 1  base
-//! 2  config  wire
-//! 3  mux  state
-//! 4  conn  consensus  api
-//! 5  forward  agent
-//! 6  server
-//! 7  sim  client
-//! 8  edge  console
-//! 9  bench
-//! 10 cli
-//! 11 bin
-//! ```
-//!
-//! # The path of a request
-//!
-//! A client calls a method over the RPC port. [`edge::event_loop`] is the single thread that owns every socket. It
-//! reads the bytes in `src/edge/event_loop/traffic.rs` and passes them to the [`Server`](server::Server) state machine
-//! as `Input::Received` (`src/server/io/mod.rs`).
-//!
-//! The server handles one step at a time. An input goes to one part, and a part never calls another that may call it
-//! back: it queues an event, or the next step of a call. One loop, `settle` in `src/server/dispatch/settle.rs`, then
-//! drains all queues in a documented order. `tests/library/run_queue.rs` checks both rules.
-//!
-//! `src/server/dispatch/conns.rs` passes the bytes to the connection table ([`conn::table`]), which has one state
-//! machine per connection, [`conn::Conn`]. There the bytes go up through the protocol layers (`src/conn/layers.rs`):
-//! the PROXY header of a load balancer, TLS ([`conn::tls`]), the first byte, which selects the protocol
-//! ([`conn::sniff`]), and yamux (`src/conn/streams.rs`, on top of [`mux`]). [`conn::rpc_server`] finds the end of the
-//! request and queues an event for it.
-//!
-//! `src/server/dispatch/calls.rs` adds the call to the table of calls (`src/server/tables/calls.rs`), whose run queue
-//! gets its first step. Each step returns the next (`src/server/tables/next.rs`), until the call waits or has ended.
-//! First [`forward::route`] says who must answer it: this server, the leader, a server in another region, or nobody
-//! yet.
-//!
-//! If this server must answer, it runs the method's handler. Handlers are in [`api`]. They are plain functions of the
-//! request, of the [`state`] at the time they start, and of a context that is built for each run. Small work runs on
-//! the event loop, all other work on the threads of `src/edge/workers/handler_pool.rs`; `src/api/cost.rs` decides. A
-//! handler returns an [`Outcome`](api::outcome::Outcome): either the answer, or what it needs before it can answer.
-//!
-//! A write needs a log entry. `src/server/calls/proposing.rs` proposes the entry, and
-//! `src/edge/consensus/proposals.rs` passes it to the consensus thread (`src/edge/consensus/mod.rs`). The replica on
-//! that thread ([`consensus::raft`]) agrees on the entry with the other servers, while `src/edge/storage/log_store.rs`
-//! syncs it to disk. The entry is then applied to the state, in the same way for every consensus engine
-//! (`src/consensus/applier.rs`). The consensus thread publishes the new state and notifies the event loop through
-//! `src/edge/workers/inbox.rs`. The second half of the handler, [`api::finish`], builds the answer from the result.
-//!
-//! `src/server/dispatch/calls/ending.rs` takes the call out of the tables, and gives the answer to the call's origin: a
-//! connection, the DNS port, or the calls on whose behalf it was made. On a connection, the answer goes down through
-//! the same layers into [`conn::outbox`], and `src/edge/event_loop/traffic.rs` writes it to the socket.
-//!
-//! A call may have to wait: for a leader, a change to the data it reads, or its turn at a lock (`src/server/waiting`),
-//! for another server (`src/server/forwarding`, on top of [`forward::outbound`]), or for a node
-//! (`src/server/forwarding/node_calls.rs`). A waiting call is a table entry with a deadline, never a blocked thread.
-//! The event that ends the wait arrives as another input, and puts the call's next step into the run queue.
-//!
-//! A relay is the same state machine without a replicated state (`src/edge/daemon/relay.rs`): [`forward::route`] sends
-//! every call to another server. `src/server/relay/discovery.rs` keeps track of the servers,
-//! `src/server/streams/moving.rs` moves event streams from one server to the next, and
-//! `src/server/relay/node_sessions.rs` keeps a yamux session at a server for each node behind the relay.
-//!
-//! HTTP requests differ only at the two ends: [`api::http`] turns a request into the same kind of call, and the result
-//! into an HTTP response. For speed, the handler of a list of variables writes the JSON itself (`src/wire/json/var.rs`).
-//!
-//! # The path of a service
-//!
-//! An instance begins as a `Definition` (`src/base/service/definition.rs`) with a source. The configuration produces it
-//! in `src/config/reader/node.rs`. A program's request goes through `src/api/http/consul/registration.rs` to the layer
-//! `agent`, which is the handler of that method. There it waits in one queue with the operators' maintenances
-//! (`src/agent/changes/mod.rs`) until it is authorized and saved.
-//!
-//! `src/agent/checks.rs` runs the checks of the instances and of the node, and `src/edge/node/probe` performs their
-//! probes. Each result is a record (`src/wire/entry/check.rs`). When a status changes, `src/agent/publisher.rs` sends
-//! all instances with their records to the leader. Its handler (`src/api/service/write.rs`) proposes the difference
-//! from the state, which every server applies in `src/state/service/writes.rs`. Meanwhile the agent's pings tell
-//! `src/server/tasks/liveness` that the machine is alive.
-//!
-//! `Instance::status` (`src/state/service/instance.rs`) alone derives an instance's status from its node, its drain and
-//! its checks. A DNS question (`src/server/dns`) becomes a read of the catalog (`src/api/service/catalog`), which returns
-//! the instances that get traffic. `src/api/dns/answer.rs` turns them into records.
-//!
-//! # Adding to the server
-//!
-//! A replicated resource takes four new files, each with a `mod` line in its parent:
-//!
-//! | New file | Contents | Register it in |
-//! |---|---|---|
-//! | `wire/body/x.rs` | requests and replies | `wire/entry.rs`: a row per log command |
-//! | `state/x.rs` | the table, its commands and its `Section` | `state/mod.rs`: a field, and an arm per command; `state/section.rs`: a tag; `state/snapshot/sections.rs`: a row |
-//! | `api/x.rs` | handlers | `wire/methods.rs` and `api/methods.rs`: a row per method |
-//! | `api/http/routes/x.rs` | routes and JSON shapes | `GROUPS` in `api/http/routes/mod.rs` |
-//!
-//! Each command also needs a sample in `tests/released/log/write_log.rs`, and each method its lines in
-//! `tests/rights.txt`, holdfast-rights(7) and holdfast-http(7). A missing row, field, arm, sample or line fails the
-//! build or a test. These steps need tests of your own:
-//!
-//! - For blocking queries, add a key in `state/watch.rs` and return it in `Applied::touched` from each command.
-//! - Name the request's identifying fields in the method's audit column; `COMMON` knows only existing names.
-//! - A JSON field that the route's shape lacks is dropped, and a new error without `coded` becomes HTTP status 500.
-//! - An event topic needs a permission in `api/event.rs`, and a filtered list a row in `api/tests/permissions.rs`.
-//!
-//! A reply with more than an index needs a variant of [`Finish`](api::outcome::Finish). Methods and paths that Nomad
-//! lacks are named `Holdfast.*` and `/v1/holdfast/`. A write that is one entry takes a *stamp*, a session ID and
-//! sequence number, which makes it exactly-once.
-//!
-//! Never change what an existing command does, because logs are replayed and servers of two versions apply the same
-//! entries. Add a command instead. The server refuses a handler's `Outcome::Propose` until every member is known to
-//! support its command; code that proposes in any other way must call `Peers::check_all_support` itself.
-//!
-//! [`config`] explains how to add a configuration key.
-//!
-//! # Why the source is divided this way
-//!
-//! The worst bugs in a server like this one are between its protocols: the leader dies while a call is held, forwarded
-//! or parked. For this reason, all code that makes decisions is in modules without sockets, threads and clocks. These
-//! modules see other threads only through messages and immutable snapshots of the state. Any order of events that the
-//! threads can produce is therefore an order of messages, and `sim` tests such orders for a whole cluster, generated
-//! from a seed. The exception is one mutex that the handler threads share, around the cache of verified node
-//! identities (`src/api/auth/cache.rs`), which saves time and does not change answers. The mutex of a download only
-//! passes it from job to job. Inside [`edge`], a few more mutexes guard queues, the log store, and the takeover of the
-//! consensus thread during a slow write.
-//!
-//! Modules that import each other in a cycle cannot be tested separately. Two conventions prevent cycles. Each module
-//! has its own error types, which answer what the caller asks next: may I retry, and where? And the state machines
-//! below [`server`] are built from plain numbers, never from the configuration, so that [`wire`] does not depend on
-//! settings and [`config`] does not depend on any state machine.
-//!
-//! # Driving a state machine
-//!
-//! The two top-level state machines, [`server::Server`] and [`consensus::Replica`], are driven alike: call
-//! `handle_input(now, wall, input)`, then `poll_output()` until it returns `None`, then sleep until `poll_timeout()`.
-//! The smaller ones inside them have a method for each kind of input, and return or queue their outputs. In all of them
-//! the time is an argument, random numbers come from [`base::rng`], and iteration order is part of the behaviour.
-//!
-//! # Rule numbers in comments
-//!
-//! A number such as `R1.89` names a rule that the code implements. `tests/rules.md` lists the rules and the tests that
-//! verify them.
+//! To work on the server itself, read the map of the source, which follows this text in `src/lib.rs`.
 
-// With the feature `core` alone, the layers that would call much of it are missing.
-#![cfg_attr(all(feature = "core", not(feature = "server")), allow(dead_code, unreachable_pub, unused_imports))]
+// Without the feature `server`, the layers that would call much of the rest are missing.
+#![cfg_attr(not(feature = "server"), allow(dead_code, unreachable_pub, unused_imports))]
+
+/// # Map of the source
+///
+/// The server consists of sans-IO state machines and the threads that run them. Only `client`, `wire::body` and the types
+/// in their signatures are public. The two programs and the tests reach other items through `src/internal.rs`.
+/// `cargo doc --document-private-items` shows this page and all modules.
+///
+/// The table lists the layers, which are the top-level modules. **A layer imports only layers from rows above its own.
+/// Layers in the same row do not import each other. Only the layers from row 7 on, except `sim`, use sockets, files,
+/// threads and the system clock.** The test `tests/library/layout.rs` reads this table and checks the source against
+/// it. Inside a layer, folders are subjects; the layer's `mod.rs` introduces them.
+///
+/// ```text
+/// 1  base
+/// 2  config  wire
+/// 3  mux  state
+/// 4  conn  consensus  api
+/// 5  forward  agent
+/// 6  server
+/// 7  sim  client
+/// 8  edge  console
+/// 9  bench
+/// 10 cli
+/// 11 bin
+/// ```
+///
+/// # The path of a request
+///
+/// A client calls a method over the RPC port. [`edge::event_loop`] is the single thread that owns every socket. It
+/// reads the bytes in `src/edge/event_loop/traffic.rs` and passes them to the [`Server`](server::Server) state machine
+/// as `Input::Received` (`src/server/io/mod.rs`).
+///
+/// The server handles one step at a time. An input goes to one part, and a part never calls another that may call it
+/// back: it queues an event, or the next step of a call. One loop, `settle` in `src/server/dispatch/settle.rs`, then
+/// drains all queues in a documented order. `tests/library/run_queue.rs` checks both rules.
+///
+/// `src/server/dispatch/conns.rs` passes the bytes to the connection table ([`conn::table`]), which has one state
+/// machine per connection, [`conn::Conn`]. There the bytes go up through the protocol layers (`src/conn/layers.rs`):
+/// the PROXY header of a load balancer, TLS ([`conn::tls`]), the first byte, which selects the protocol
+/// ([`conn::sniff`]), and yamux (`src/conn/streams.rs`, on top of [`mux`]). [`conn::rpc_server`] finds the end of the
+/// request and queues an event for it.
+///
+/// `src/server/dispatch/calls.rs` adds the call to the table of calls (`src/server/tables/calls.rs`), whose run queue
+/// gets its first step. Each step returns the next (`src/server/tables/next.rs`), until the call waits or has ended.
+/// First [`forward::route`] says who must answer it: this server, the leader, a server in another region, or nobody
+/// yet.
+///
+/// If this server must answer, it runs the method's handler. Handlers are in [`api`]. They are plain functions of the
+/// request, of the [`state`] at the time they start, and of a context that is built for each run. Small work runs on
+/// the event loop, all other work on the threads of `src/edge/workers/handler_pool.rs`; `src/api/cost.rs` decides. A
+/// handler returns an [`Outcome`](api::outcome::Outcome): either the answer, or what it needs before it can answer.
+///
+/// A write needs a log entry. `src/server/calls/proposing.rs` proposes the entry, and
+/// `src/edge/consensus/proposals.rs` passes it to the consensus thread (`src/edge/consensus/mod.rs`). The replica on
+/// that thread ([`consensus::raft`]) agrees on the entry with the other servers, while `src/edge/storage/log_store.rs`
+/// syncs it to disk. The entry is then applied to the state, in the same way for every consensus engine
+/// (`src/consensus/applier.rs`). The consensus thread publishes the new state and notifies the event loop through
+/// `src/edge/workers/inbox.rs`. The second half of the handler, [`api::finish`], builds the answer from the result.
+///
+/// `src/server/dispatch/calls/ending.rs` takes the call out of the tables, and gives the answer to the call's origin: a
+/// connection, the DNS port, or the calls on whose behalf it was made. On a connection, the answer goes down through
+/// the same layers into [`conn::outbox`], and `src/edge/event_loop/traffic.rs` writes it to the socket.
+///
+/// A call may have to wait: for a leader, a change to the data it reads, or its turn at a lock (`src/server/waiting`),
+/// for another server (`src/server/forwarding`, on top of [`forward::outbound`]), or for a node
+/// (`src/server/forwarding/node_calls.rs`). A waiting call is a table entry with a deadline, never a blocked thread.
+/// The event that ends the wait arrives as another input, and puts the call's next step into the run queue.
+///
+/// A relay is the same state machine without a replicated state (`src/edge/daemon/relay.rs`): [`forward::route`] sends
+/// every call to another server. `src/server/relay/discovery.rs` keeps track of the servers,
+/// `src/server/streams/moving.rs` moves event streams from one server to the next, and
+/// `src/server/relay/node_sessions.rs` keeps a yamux session at a server for each node behind the relay.
+///
+/// HTTP requests differ only at the two ends: [`api::http`] turns a request into the same kind of call, and the result
+/// into an HTTP response. For speed, the handler of a list of variables writes the JSON itself (`src/wire/json/var.rs`).
+///
+/// # The path of a service
+///
+/// An instance begins as a `Definition` (`src/base/service/definition.rs`) with a source. The configuration produces it
+/// in `src/config/reader/node.rs`. A program's request goes through `src/api/http/consul/registration.rs` to the layer
+/// `agent`, which is the handler of that method. There it waits in one queue with the operators' maintenances
+/// (`src/agent/changes/mod.rs`) until it is authorized and saved.
+///
+/// `src/agent/checks.rs` runs the checks of the instances and of the node, and `src/edge/node/probe` performs their
+/// probes. Each result is a record (`src/wire/entry/check.rs`). When a status changes, `src/agent/publisher.rs` sends
+/// all instances with their records to the leader. Its handler (`src/api/service/write.rs`) proposes the difference
+/// from the state, which every server applies in `src/state/service/writes.rs`. Meanwhile the agent's pings tell
+/// `src/server/tasks/liveness` that the machine is alive.
+///
+/// `Instance::status` (`src/state/service/instance.rs`) alone derives an instance's status from its node, its drain and
+/// its checks. A DNS question (`src/server/dns`) becomes a read of the catalog (`src/api/service/catalog`), which returns
+/// the instances that get traffic. `src/api/dns/answer.rs` turns them into records.
+///
+/// # Adding to the server
+///
+/// A replicated resource takes four new files, each with a `mod` line in its parent:
+///
+/// | New file | Contents | Register it in |
+/// |---|---|---|
+/// | `wire/body/x.rs` | requests and replies | `wire/entry.rs`: a row per log command |
+/// | `state/x.rs` | the table, its commands and its `Section` | `state/mod.rs`: a field, and an arm per command; `state/section.rs`: a tag; `state/snapshot/sections.rs`: a row |
+/// | `api/x.rs` | handlers | `wire/methods.rs` and `api/methods.rs`: a row per method |
+/// | `api/http/routes/x.rs` | routes and JSON shapes | `GROUPS` in `api/http/routes/mod.rs` |
+///
+/// Each command also needs a sample in `tests/released/log/write_log.rs`, and each method its lines in
+/// `tests/rights.txt`, holdfast-rights(7) and holdfast-http(7). A missing row, field, arm, sample or line fails the
+/// build or a test. These steps need tests of your own:
+///
+/// - For blocking queries, add a key in `state/watch.rs` and return it in `Applied::touched` from each command.
+/// - Name the request's identifying fields in the method's audit column; `COMMON` knows only existing names.
+/// - A JSON field that the route's shape lacks is dropped, and a new error without `coded` becomes HTTP status 500.
+/// - An event topic needs a permission in `api/event.rs`, and a filtered list a row in `api/tests/permissions.rs`.
+///
+/// A reply with more than an index needs a variant of [`Finish`](api::outcome::Finish). Methods and paths that Nomad
+/// lacks are named `Holdfast.*` and `/v1/holdfast/`. A write that is one entry takes a *stamp*, a session ID and
+/// sequence number, which makes it exactly-once.
+///
+/// Never change what an existing command does, because logs are replayed and servers of two versions apply the same
+/// entries. Add a command instead. The server refuses a handler's `Outcome::Propose` until every member is known to
+/// support its command; code that proposes in any other way must call `Peers::check_all_support` itself.
+///
+/// [`config`] explains how to add a configuration key.
+///
+/// # Why the source is divided this way
+///
+/// The worst bugs in a server like this one are between its protocols: the leader dies while a call is held, forwarded
+/// or parked. For this reason, all code that makes decisions is in modules without sockets, threads and clocks. These
+/// modules see other threads only through messages and immutable snapshots of the state. Any order of events that the
+/// threads can produce is therefore an order of messages, and `sim` tests such orders for a whole cluster, generated
+/// from a seed. The exception is one mutex that the handler threads share, around the cache of verified node
+/// identities (`src/api/auth/cache.rs`), which saves time and does not change answers. The mutex of a download only
+/// passes it from job to job. Inside [`edge`], a few more mutexes guard queues, the log store, and the takeover of the
+/// consensus thread during a slow write.
+///
+/// Modules that import each other in a cycle cannot be tested separately. Two conventions prevent cycles. Each module
+/// has its own error types, which answer what the caller asks next: may I retry, and where? And the state machines
+/// below [`server`] are built from plain numbers, never from the configuration, so that [`wire`] does not depend on
+/// settings and [`config`] does not depend on any state machine.
+///
+/// # Driving a state machine
+///
+/// The two top-level state machines, [`server::Server`] and [`consensus::Replica`], are driven alike: call
+/// `handle_input(now, wall, input)`, then `poll_output()` until it returns `None`, then sleep until `poll_timeout()`.
+/// The smaller ones inside them have a method for each kind of input, and return or queue their outputs. In all of them
+/// the time is an argument, random numbers come from [`base::rng`], and iteration order is part of the behaviour.
+///
+/// # Rule numbers in comments
+///
+/// A number such as `R1.89` names a rule that the code implements. `tests/rules.md` lists the rules and the tests that
+/// verify them.
+#[cfg(all(doc, feature = "server"))]
+mod map {}
 
 #[cfg(feature = "core")]
 mod agent;
 #[cfg(feature = "core")]
-pub mod api;
-pub mod base;
+mod api;
+mod base;
 #[cfg(feature = "server")]
 mod bench;
 #[cfg(feature = "server")]
-pub mod cli;
+mod cli;
 pub mod client;
 #[cfg(feature = "core")]
-pub mod config;
+mod config;
 #[cfg(feature = "core")]
-pub mod conn;
+mod conn;
 #[cfg(feature = "core")]
-pub mod consensus;
+mod consensus;
 #[cfg(feature = "server")]
 mod console;
 #[cfg(feature = "server")]
-pub mod edge;
+mod edge;
 #[cfg(feature = "core")]
-pub mod forward;
-pub mod mux;
-#[cfg(feature = "core")]
-pub mod server;
+mod forward;
 #[cfg(feature = "core")]
 #[doc(hidden)]
-pub mod sim;
+pub mod internal;
+mod mux;
 #[cfg(feature = "core")]
-pub mod state;
+mod server;
+#[cfg(feature = "core")]
+mod sim;
+#[cfg(feature = "core")]
+mod state;
 pub mod wire;

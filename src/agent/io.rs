@@ -14,7 +14,6 @@ use crate::wire::body::registration::{OwnRights, Registration};
 
 /// Everything that the agent needs to know about its machine. A reload passes a new value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct NodeSetup {
     /// The node's ID, which a reload does not change.
     pub id: String,
@@ -25,26 +24,26 @@ pub struct NodeSetup {
     /// The node's class; may be empty.
     pub class: String,
     /// The node's pool.
-    pub pool: String,
+    pub(crate) pool: String,
     /// The operator's metadata.
     pub meta: BTreeMap<String, String>,
     /// Facts about the machine under Nomad's names, such as `kernel.name` and `unique.hostname`.
-    pub attributes: BTreeMap<String, String>,
+    pub(crate) attributes: BTreeMap<String, String>,
     /// Number of CPU cores.
-    pub cpu_cores: u32,
+    pub(crate) cpu_cores: u32,
     /// Sum of the clock rates of the cores, in MHz.
-    pub cpu_mhz: u64,
+    pub(crate) cpu_mhz: u64,
     /// Size of the memory, in MiB.
-    pub memory_mib: u64,
+    pub(crate) memory_mib: u64,
     /// Identifies the running kernel and the state directory. Two machines never share it,
     /// even if one is a clone of the other.
-    pub boot_id: String,
+    pub(crate) boot_id: String,
     /// The token of `node.token_file`.
-    pub service_token: Option<Token>,
+    pub(crate) service_token: Option<Token>,
     /// The token of `node.intro_token_file`.
-    pub intro_token: Option<Token>,
+    pub(crate) intro_token: Option<Token>,
     /// Services with at most one check, which the agent publishes beside those of the configuration.
-    pub services: Vec<Service>,
+    pub(crate) services: Vec<Service>,
     /// `node.address`, which takes the place of the machine's address towards the servers.
     pub(crate) address: Option<IpAddr>,
     /// The instances of `[[node.service]]` and of `node.services_dir`.
@@ -164,7 +163,6 @@ impl std::fmt::Debug for Registrations {
 
 /// An action that the agent asks the I/O layer to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum NodeOutput {
     /// Runs one probe. Answered with [`NodeInput::Probed`], at the latest soon after the timeout. A command is
     /// answered only once all its processes have ended.
@@ -200,7 +198,6 @@ pub enum NodeOutput {
 
 /// The result of a [`NodeOutput`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum NodeInput {
     /// A probe has ended.
     Probed {

@@ -22,7 +22,7 @@ pub(super) use self::fields::Field;
 pub(crate) use self::written::{WrittenObjects, written_ids};
 
 /// Maximum number of objects in the line of a refused request, which anybody can send; any others are only counted.
-pub const MAX_OBJECTS: usize = 64;
+pub(crate) const MAX_OBJECTS: usize = 64;
 /// Maximum number of objects in the line of a request that was authorized.
 const MAX_AUTHORIZED_OBJECTS: usize = 65_536;
 /// Maximum number of objects that are read from a request by default, and so in the line that announces the call of a
@@ -124,7 +124,7 @@ impl Audit {
 
 /// The caller of a call and the objects that it concerns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Subject {
+pub(crate) struct Subject {
     /// The accessor of the caller's token, `anonymous`, `acls-disabled`, or `unknown` for an invalid token.
     pub accessor: String,
     /// ID of the calling node, if the caller is a node.
@@ -151,11 +151,6 @@ pub(super) fn records_success(method: &str) -> bool {
     Recorded::of(method) != Recorded::NoOthers || super::method(method).is_ok_and(|known| known.access == Access::Write)
 }
 
-/// Maps an authorization error to one of a few fixed metric labels. Returns `None` for any other error.
-pub fn refusal(error: &str) -> Option<&'static str> {
-    denial_label(ErrorKind::of_foreign(error))
-}
-
 /// Returns the metric label of a denial, or `None` for an error of any other kind.
 pub(crate) fn denial_label(kind: ErrorKind) -> Option<&'static str> {
     match kind {
@@ -169,7 +164,7 @@ pub(crate) fn denial_label(kind: ErrorKind) -> Option<&'static str> {
 /// Identifies the caller of a call and the objects that it concerns.
 ///
 /// A malformed body is read as far as possible, so it has a subject too.
-pub fn subject(method: &str, body: &[u8], state: &State, ctx: &Ctx, caller: &Caller) -> Subject {
+pub(crate) fn subject(method: &str, body: &[u8], state: &State, ctx: &Ctx, caller: &Caller) -> Subject {
     let mut extract = Extract::of(method, body);
     extract.truncate_for_refusal();
     extract.into_subject(method, state, ctx, caller)
@@ -277,7 +272,7 @@ impl Extract {
 
 impl Subject {
     /// Returns an error text for the log, truncated and with the request's secrets redacted.
-    pub fn without_secrets(&self, error: &str) -> String {
+    pub(crate) fn without_secrets(&self, error: &str) -> String {
         if !error.is_empty() && self.secrets.len() > MAX_SECRETS {
             return TAKEN_OUT.to_owned();
         }

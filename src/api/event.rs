@@ -15,10 +15,10 @@ use super::stream_error::refuse;
 use super::{Ctx, Request};
 
 /// Maximum number of topics and keys in a subscription, combined.
-pub const MAX_TOPIC_KEYS: usize = 1024;
+pub(crate) const MAX_TOPIC_KEYS: usize = 1024;
 
 /// Error text that ends a stream and tells the caller to subscribe again.
-pub const RESUBSCRIBE: &str = "subscription closed by server, client should resubscribe";
+pub(crate) const RESUBSCRIBE: &str = "subscription closed by server, client should resubscribe";
 
 /// Event.Stream. An unknown topic is not an error; it just has no events.
 pub(super) fn stream(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamOutcome {
@@ -85,7 +85,7 @@ fn authorize(filter: &EventFilter, access: &Authorization) -> Option<Option<Vari
 ///
 /// # Errors
 /// The text that the stream ends with.
-pub fn still_allowed(filter: &EventFilter, state: &State, ctx: &Ctx) -> Result<(), String> {
+pub(crate) fn still_allowed(filter: &EventFilter, state: &State, ctx: &Ctx) -> Result<(), String> {
     match identify(&filter.auth_token, state, ctx) {
         Ok(access) if authorize(filter, &access).is_some_and(|now| now == filter.variables) => Ok(()),
         Err(why @ AuthError::Expired) => Err(why.reason().to_owned()),

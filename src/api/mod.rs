@@ -4,26 +4,25 @@
 //! A few handler threads can therefore serve any number of blocking queries, and a handler can be tested with a table
 //! of calls.
 
-pub mod acl;
-pub mod agent;
+pub(crate) mod acl;
+pub(crate) mod agent;
 mod answer;
-pub mod audit;
-pub mod auth;
+pub(crate) mod audit;
+pub(crate) mod auth;
 mod check_and_set;
-mod compat;
 pub(crate) mod cost;
 pub(crate) mod dns;
 pub(crate) mod enrolment;
-pub mod event;
-pub mod http;
+pub(crate) mod event;
+pub(crate) mod http;
 pub(crate) mod kv;
 mod list;
 pub(crate) mod memory;
 pub(crate) mod methods;
 mod namespace;
-pub mod node;
+pub(crate) mod node;
 pub(crate) mod operator;
-pub mod outcome;
+pub(crate) mod outcome;
 pub(crate) mod portions;
 pub(crate) mod quotas;
 pub(crate) mod replay;
@@ -32,22 +31,22 @@ mod search;
 mod server_entry;
 mod server_info;
 pub(crate) mod service;
-pub mod session;
+pub(crate) mod session;
 pub(crate) mod stream_error;
 mod stubs;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod var;
 
-pub use self::auth::certificates::{CertificatePolicy, Provenance};
-pub use self::auth::node::ProvenNode;
+pub(crate) use self::auth::certificates::{CertificatePolicy, Provenance};
+pub(crate) use self::auth::node::ProvenNode;
 pub(crate) use self::server_entry::DATABASE_UNREACHABLE;
-pub use self::server_entry::{ServerEntry, ServerStatus};
+pub use self::server_entry::ServerEntry;
+pub(crate) use self::server_entry::ServerStatus;
 pub use self::server_info::{RaftStatus, ServerInfo};
-pub use self::session::session_key;
-pub use self::stream_error::stream_error;
-pub use self::var::read::lacks_a_key;
-pub use crate::wire::methods::Access;
+pub(crate) use self::session::session_key;
+pub(crate) use self::stream_error::stream_error;
+pub(crate) use crate::wire::methods::Access;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -64,9 +63,6 @@ use crate::wire::body::session::{SessionKey, WriteStamp};
 
 use self::answer::{body, into_outcome, stored};
 use self::outcome::{Finish, Outcome, Reply, ReplyResult, Resolved};
-
-#[doc(hidden)]
-pub use self::compat::*;
 
 /// The cost class of a handler, which decides the thread that runs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +96,7 @@ impl Method {
 
     /// Whether the method is a write of a single log entry, which a session's sequence number makes exactly-once. The
     /// other writes change the cluster rather than the state, manage sessions, or need more than a log entry.
-    pub fn takes_stamp(&self) -> bool {
+    pub(crate) fn takes_stamp(&self) -> bool {
         self.access == Access::Write && crate::wire::methods::takes_stamp(self.name)
     }
 
@@ -110,7 +106,7 @@ impl Method {
     }
 
     /// Returns the effective access class. With ACLs off, methods that need them are refused by the receiving server.
-    pub fn served(&self, acl_enabled: bool) -> Access {
+    pub(crate) fn served(&self, acl_enabled: bool) -> Access {
         let refused = !acl_enabled && self.is_of_acls() && !self.row().without_acls;
         if refused { Access::Local } else { self.access }
     }
@@ -128,11 +124,11 @@ pub struct StreamingMethod {
     /// `Service.Method`.
     pub name: &'static str,
     /// Decides the server that answers the method.
-    pub access: Access,
+    pub(crate) access: Access,
     /// The handler, which runs once the argument has arrived.
     pub run: fn(&Request<'_>, &State, &Ctx) -> outcome::StreamOutcome,
     /// Whether the caller still has the permission that `run` required. Checked again while the stream is open.
-    pub may_go_on: fn(&Request<'_>, &State, &Ctx) -> bool,
+    pub(crate) may_go_on: fn(&Request<'_>, &State, &Ctx) -> bool,
 }
 
 impl StreamingMethod {
@@ -280,11 +276,10 @@ impl Caller {
 }
 
 /// Numbers of callers that wait for locks, by namespace and path.
-pub type WaitersByLock = BTreeMap<(Arc<str>, Arc<str>), u64>;
+pub(crate) type WaitersByLock = BTreeMap<(Arc<str>, Arc<str>), u64>;
 
 /// The instances of services that a shortage refuses. Each scope includes the one before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RefusalScope {
     /// Those that are not stored yet.
     New,

@@ -22,9 +22,6 @@ use crate::wire::entry::var::VarOpKind;
 use super::ProvenNode;
 use super::reserve::ReservedWrite;
 
-#[doc(hidden)]
-pub use crate::api::compat::outcome::*;
-
 /// The action that a handler asks the server to take for its request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
@@ -168,7 +165,6 @@ pub enum Effect {
 
 /// An authenticated ping of a node agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Ping {
     pub(crate) node_id: Arc<str>,
     /// API index of the state at the time of the ping.
@@ -338,17 +334,17 @@ pub struct VarFinish {
     /// The items as they were given, one msgpack map; empty for none.
     pub items: Arc<[u8]>,
     /// Whether an existing variable keeps its items instead.
-    pub keep_items: bool,
+    pub(crate) keep_items: bool,
     /// Whether the caller may read the variable.
-    pub may_read: bool,
+    pub(crate) may_read: bool,
     /// Whether the caller may see locks' ids.
-    pub management: bool,
+    pub(crate) management: bool,
     /// The lock ID that the caller presented or was assigned.
-    pub lock_id: String,
+    pub(crate) lock_id: String,
     /// Whether the server has assigned that ID.
-    pub generates_lock_id: bool,
+    pub(crate) generates_lock_id: bool,
     /// The fence that was demanded; 0 for none.
-    pub fence: u64,
+    pub(crate) fence: u64,
     /// The caller's name, for the variable's history.
     pub author: Arc<str>,
     /// Maximum time for which a lock-acquire queues; zero means that it is refused if the lock is held.
@@ -381,7 +377,7 @@ pub struct ToNode {
     /// The body to send.
     pub body: Arc<[u8]>,
     /// The error when no server has a connection to the node (`No path to node`, coded where the method says so).
-    pub no_path: String,
+    pub(crate) no_path: String,
 }
 
 /// The action that a streaming handler asks the server to take.
@@ -407,13 +403,13 @@ pub enum StreamOutcome {
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct EventFilter {
     /// Topic and keys; `*` stands for any of either.
-    pub topics: Vec<(String, Vec<String>)>,
+    pub(crate) topics: Vec<(String, Vec<String>)>,
     /// The namespace, or `*`.
     pub namespace: String,
     /// Begin at this index; 0 with the oldest still held, below 0 with the next to come.
     pub index: i64,
     /// The token that authorized the subscription. It is checked again when tokens or policies change.
-    pub auth_token: String,
+    pub(crate) auth_token: String,
     /// Limits events to the variables that the subscriber may list and the services that it may read; `None` for no
     /// limit.
     pub variables: Option<VariablePermissions>,
@@ -497,11 +493,11 @@ impl EventFilter {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MonitorOptions {
     /// The least severe level that is sent.
-    pub level: log::Level,
+    pub(crate) level: log::Level,
     /// Whether lines are JSON objects.
     pub json: bool,
     /// Whether lines are sent without framing.
-    pub plain: bool,
+    pub(crate) plain: bool,
     /// Whether lines include their source file and line.
-    pub location: bool,
+    pub(crate) location: bool,
 }

@@ -23,7 +23,7 @@ pub struct Quotas {
 
 impl Quotas {
     /// Returns the fraction of its quota that a namespace uses; 1 means all of it.
-    pub fn taken(&self, used: VarUsage) -> f64 {
+    pub(crate) fn taken(&self, used: VarUsage) -> f64 {
         let part = |used: u64, most: u64| if most == 0 { 0.0 } else { used as f64 / most as f64 };
         part(used.variables, self.variables).max(part(used.bytes, self.variable_bytes))
     }

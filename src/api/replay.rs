@@ -80,7 +80,7 @@ kinds! {
 }
 
 /// Encodes a write's continuation for storage. The result is empty if the request suffices to rebuild it.
-pub fn kept(finish: &Finish) -> Arc<[u8]> {
+pub(crate) fn kept(finish: &Finish) -> Arc<[u8]> {
     shared(|e| encode(finish, e))
 }
 
@@ -256,7 +256,7 @@ fn read(bytes: &[u8]) -> Decoded<Option<Finish>> {
 ///
 /// # Errors
 /// The session has expired, or does not belong to the caller.
-pub fn place(stamp: &WriteStamp, state: &State) -> Result<SequenceStatus, &'static str> {
+pub(crate) fn place(stamp: &WriteStamp, state: &State) -> Result<SequenceStatus, &'static str> {
     owned(stamp.id, &stamp.key, state).map(|session| session.place(stamp.sequence, None))
 }
 
@@ -270,7 +270,13 @@ pub(crate) fn result_and_finish(answered: &StoredResult) -> (ApplyResult, Option
 }
 
 /// Rebuilds the reply that an already applied write received, or would have received.
-pub fn repeat(method: &Method, request: &Request<'_>, answered: &StoredResult, state: &State, ctx: &Ctx) -> Outcome {
+pub(crate) fn repeat(
+    method: &Method,
+    request: &Request<'_>,
+    answered: &StoredResult,
+    state: &State,
+    ctx: &Ctx,
+) -> Outcome {
     if let (Some(stored), Some(stamp)) = (split(&answered.finish).0, &ctx.stamp) {
         let Some(stored) = stored.value(ctx) else { return lost(answered) };
         if stored != fingerprint::of(stamp, method.name, content_hash(request.body)) {

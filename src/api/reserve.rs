@@ -192,7 +192,6 @@ fn chargeable(bytes: usize, base: usize) -> usize {
 
 /// The part for nodes and instances, as the handler of a publication gets it.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct InstanceReserve {
     /// The error for a write that the reserve does not cover.
     pub(crate) refusal: Arc<str>,
@@ -203,7 +202,6 @@ pub struct InstanceReserve {
 
 /// A publication that its handler has fitted into the reserve.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct ReservedWrite {
     pub(crate) command: Command,
     pub(crate) finish: Finish,

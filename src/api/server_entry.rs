@@ -76,12 +76,12 @@ impl ServerEntry {
     }
 
     /// Returns the reason why this server must not lead, if any, as a sentence that names the server.
-    pub fn gives_way(&self) -> Option<String> {
+    pub(crate) fn gives_way(&self) -> Option<String> {
         self.refuses_writes().or_else(|| self.lax.clone())
     }
 
     /// Returns the reason why this server refuses writes and must not lead, if any, as a sentence that names it.
-    pub fn refuses_writes(&self) -> Option<String> {
+    pub(crate) fn refuses_writes(&self) -> Option<String> {
         let disk = self.disk.filter(|disk| disk.is_short)?;
         let (free_bytes, reserve_bytes) = (disk.free_bytes, disk.reserve_bytes());
         let name = &self.name;

@@ -86,7 +86,7 @@ fn is_server(args: &SessionOpenRequest, ctx: &Ctx) -> bool {
 }
 
 /// Generates an unguessable session key.
-pub fn session_key(ctx: &Ctx) -> SessionKey {
+pub(crate) fn session_key(ctx: &Ctx) -> SessionKey {
     SessionKey(secret_bits(ctx, 0).to_be_bytes().into_iter().take(KEY_BYTES).collect())
 }
 

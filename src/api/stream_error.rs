@@ -12,7 +12,7 @@ use super::outcome::StreamOutcome;
 
 /// The message that ends a stream of `method` with an error, in the wrapper of that method. A text that begins with
 /// `RPC Error:: N,` has its code taken out of it; any other has the code 500.
-pub fn stream_error(method: &str, text: &str) -> Vec<u8> {
+pub(crate) fn stream_error(method: &str, text: &str) -> Vec<u8> {
     let (code, text) = split_status(text).unwrap_or((500, text));
     message(method, code, text)
 }
@@ -36,7 +36,7 @@ fn message(method: &str, code: u16, text: &str) -> Vec<u8> {
 }
 
 /// Encodes an error message for Operator.SnapshotSave or Operator.SnapshotRestore.
-pub fn response(code: u16, text: &str) -> Vec<u8> {
+pub(crate) fn response(code: u16, text: &str) -> Vec<u8> {
     SnapshotSaveResponse { error_code: i64::from(code), error_msg: text.to_owned(), ..SnapshotSaveResponse::default() }
         .to_bytes()
 }

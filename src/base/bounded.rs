@@ -4,14 +4,14 @@ use std::collections::VecDeque;
 
 /// A first-in first-out queue that never holds more than its cap.
 #[derive(Debug, Clone)]
-pub struct Queue<T> {
+pub(crate) struct Queue<T> {
     items: VecDeque<T>,
     cap: usize,
 }
 
 impl<T> Queue<T> {
     /// An empty queue for at most `cap` items. Nothing is allocated yet.
-    pub const fn new(cap: usize) -> Queue<T> {
+    pub(crate) const fn new(cap: usize) -> Queue<T> {
         Queue { items: VecDeque::new(), cap }
     }
 
@@ -19,7 +19,7 @@ impl<T> Queue<T> {
     ///
     /// # Errors
     /// The item itself, when the queue is full.
-    pub fn push(&mut self, item: T) -> Result<(), T> {
+    pub(crate) fn push(&mut self, item: T) -> Result<(), T> {
         if self.items.len() >= self.cap {
             return Err(item);
         }
@@ -28,17 +28,19 @@ impl<T> Queue<T> {
     }
 
     /// Removes and returns the oldest item.
-    pub fn pop(&mut self) -> Option<T> {
+    pub(crate) fn pop(&mut self) -> Option<T> {
         self.items.pop_front()
     }
 
     /// Returns the number of queued items.
-    pub fn len(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
         self.items.len()
     }
 
     /// True when nothing waits.
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
 }

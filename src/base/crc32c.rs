@@ -2,7 +2,7 @@
 //!
 //! The values of the tests are those of RFC 3720, appendix B.4.
 
-pub use ::crc32c::crc32c;
+pub(crate) use ::crc32c::crc32c;
 
 #[cfg(test)]
 mod tests {

@@ -4,7 +4,7 @@ use std::fmt;
 
 /// An error for a file that is neither UTF-8 nor UTF-16.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EncodingError {
+pub(crate) struct EncodingError {
     /// Line of the first invalid character, counted from 1.
     pub line: usize,
 }
@@ -19,7 +19,7 @@ impl fmt::Display for EncodingError {
 ///
 /// # Errors
 /// The file is neither in UTF-8 nor in UTF-16.
-pub fn read(bytes: Vec<u8>) -> Result<String, EncodingError> {
+pub(crate) fn read(bytes: Vec<u8>) -> Result<String, EncodingError> {
     let unit: fn([u8; 2]) -> u16 = match bytes.as_slice() {
         // A byte-order mark, or a zero byte in the first character, indicates UTF-16.
         [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => u16::from_le_bytes,

@@ -1,7 +1,7 @@
 //! A histogram of durations or sizes with fixed buckets and summary statistics.
 
 /// Upper bounds of the histogram's buckets, seconds.
-pub const BUCKETS_SECONDS: [f64; 16] =
+pub(crate) const BUCKETS_SECONDS: [f64; 16] =
     [0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0];
 
 /// Upper bounds of the buckets of a histogram of sizes, bytes: the powers of two from 64 bytes to 2 MiB.
@@ -18,13 +18,13 @@ pub(super) const BUCKETS_BYTES: [f64; BUCKETS_SECONDS.len()] = {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Histogram {
     /// Observations up to each bound, not cumulative; the last is above all bounds.
-    pub buckets: [u64; BUCKETS_SECONDS.len() + 1],
+    pub(crate) buckets: [u64; BUCKETS_SECONDS.len() + 1],
     /// Number of observations.
     pub count: u64,
     /// Sum of all observations, in seconds or bytes.
     pub sum: f64,
     /// Sum of the squares of all observations.
-    pub sum_of_squares: f64,
+    pub(crate) sum_of_squares: f64,
     /// Smallest observation.
     pub min: f64,
     /// Largest observation.

@@ -8,9 +8,6 @@ use std::net::{IpAddr, Ipv6Addr};
 use super::ascii::split_at_last_byte;
 use super::secret::quoted;
 
-#[doc(hidden)]
-pub use crate::base::compat::host::*;
-
 /// The longest name of a host, bytes (RFC 1035 section 2.3.4, with the root's dot).
 const MAX_NAME_BYTES: usize = 254;
 
@@ -43,7 +40,7 @@ impl Host {
     }
 
     /// Reads a host that a port may follow, as a Host header has them: `a:80`, `[::1]:80`, `a`.
-    pub fn parse_with_port(text: &str) -> Option<(Host, Option<u16>)> {
+    pub(crate) fn parse_with_port(text: &str) -> Option<(Host, Option<u16>)> {
         let (host, port) = match split_at_last_byte(text, b':') {
             // The colon is of the address.
             Some(_) if text.ends_with(']') => (text, ""),
@@ -94,7 +91,7 @@ impl fmt::Display for Host {
 ///
 /// # Errors
 /// The problem or its remedy, as a clause for [`not_an_address`].
-pub fn split_address(text: &str) -> Result<(&str, u16), String> {
+pub(crate) fn split_address(text: &str) -> Result<(&str, u16), String> {
     if let Some((scheme, _)) = text.split_once("://") {
         return Err(format!("leave {scheme}:// out"));
     }
@@ -116,12 +113,12 @@ pub(crate) fn socket_path(address: &str) -> Option<&str> {
 }
 
 /// Returns the full error message for an invalid address.
-pub fn not_an_address(text: &str, why: &str) -> String {
+pub(crate) fn not_an_address(text: &str, why: &str) -> String {
     format!("{} is not an address: {why}, write for example \"10.0.0.1:4647\"", quoted(text))
 }
 
 /// Returns the names that a hosts file maps to loopback addresses (hosts(5)). They are names of the local host.
-pub fn loopback_names(hosts_file: &str) -> impl Iterator<Item = Host> {
+pub(crate) fn loopback_names(hosts_file: &str) -> impl Iterator<Item = Host> {
     let lines = hosts_file.lines().map(|line| line.split('#').next().unwrap_or_default().split_whitespace());
     let of_loopback = lines.filter_map(|mut words| {
         let address = words.next()?.parse::<IpAddr>().ok()?;
@@ -134,7 +131,7 @@ pub fn loopback_names(hosts_file: &str) -> impl Iterator<Item = Host> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
     /// The scheme, in lower case.
-    pub scheme: String,
+    pub(crate) scheme: String,
     /// The host.
     pub host: Host,
     /// The port, explicit or the scheme's default. `None` if there is neither.
@@ -156,7 +153,7 @@ impl Origin {
     }
 
     /// Whether this origin matches the host and port of a Host header.
-    pub fn is_at(&self, host: &Host, port: Option<u16>) -> bool {
+    pub(crate) fn is_at(&self, host: &Host, port: Option<u16>) -> bool {
         self.host == *host && self.port == port.or(default_port(&self.scheme))
     }
 }
@@ -199,7 +196,7 @@ impl TrustedOrigin {
     }
 
     /// Whether this entry trusts pages of the origin `page`.
-    pub fn is_page(&self, page: &Origin) -> bool {
+    pub(crate) fn is_page(&self, page: &Origin) -> bool {
         matches!(self, TrustedOrigin::Page(origin) if origin == page)
     }
 }

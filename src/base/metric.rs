@@ -2,8 +2,7 @@
 
 mod values;
 
-pub use self::values::{Metrics, Value};
-pub use super::histogram::{BUCKETS_SECONDS, Histogram};
+pub(crate) use self::values::{Metrics, Value};
 
 /// The type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,9 +25,9 @@ pub struct Metric {
     /// Type of the metric.
     pub kind: Kind,
     /// The name of its label, where it has one. The names of several labels, and their texts, are joined by commas.
-    pub label: Option<&'static str>,
+    pub(crate) label: Option<&'static str>,
     /// Help text: what the metric measures, and its unit.
-    pub help: &'static str,
+    pub(crate) help: &'static str,
 }
 
 impl Metric {

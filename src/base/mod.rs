@@ -5,34 +5,30 @@
 
 pub(crate) mod ascii;
 pub(crate) mod backoff;
-pub mod bounded;
-mod compat;
-pub mod crc32c;
+pub(crate) mod bounded;
+pub(crate) mod crc32c;
 pub(crate) mod encoding;
 #[cfg(feature = "core")]
 pub(crate) mod health;
 mod histogram;
-pub mod host;
-pub mod id;
-pub mod metric;
-pub mod network;
+pub(crate) mod host;
+pub(crate) mod id;
+pub(crate) mod metric;
+pub(crate) mod network;
 #[cfg(feature = "core")]
 pub(crate) mod panics;
 pub(crate) mod progress;
-pub mod rng;
-pub mod secret;
+pub(crate) mod rng;
+pub(crate) mod secret;
 #[cfg(feature = "core")]
-pub mod service;
+pub(crate) mod service;
 #[cfg(feature = "core")]
 pub(crate) mod size;
-pub mod slab;
-pub mod sorted;
+pub(crate) mod slab;
+pub(crate) mod sorted;
 pub(crate) mod suggest;
-pub mod time;
-pub mod timers;
+pub(crate) mod time;
+pub(crate) mod timers;
 #[cfg(feature = "core")]
 pub(crate) mod unordered_map;
 pub(crate) mod uuid;
-
-#[doc(hidden)]
-pub use self::compat::*;

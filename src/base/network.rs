@@ -5,9 +5,6 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-#[doc(hidden)]
-pub use crate::base::compat::network::*;
-
 /// Prefix length of the IPv4-mapped range of IPv6, in bits.
 const MAPPED_BITS: u8 = 96;
 

@@ -43,7 +43,7 @@ impl Rng {
     }
 
     /// A version 4 UUID in its text form. Unique, not secret.
-    pub fn uuid(&mut self) -> String {
+    pub(crate) fn uuid(&mut self) -> String {
         let hi = self.next_u64() & !0xf000 | 0x4000;
         let lo = self.next_u64() & !(0b11 << 62) | (0b10 << 62);
         format!(

@@ -31,7 +31,7 @@ impl std::fmt::Debug for Token {
 }
 
 /// Whether a text may be a key, a token or an address with a password.
-pub fn may_be_secret(text: &str) -> bool {
+pub(crate) fn may_be_secret(text: &str) -> bool {
     let text = text.trim();
     let in_run = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '=');
     has_mark(text)
@@ -62,18 +62,18 @@ fn has_password(text: &str) -> bool {
 }
 
 /// Returns `text` in quotes, or only its length if it may be a secret.
-pub fn quoted(text: &str) -> String {
+pub(crate) fn quoted(text: &str) -> String {
     if may_be_secret(text) { hidden(text) } else { format!("{text:?}") }
 }
 
 /// Returns `path` as text, or only its length if it may be a secret.
-pub fn path(path: &Path) -> String {
+pub(crate) fn path(path: &Path) -> String {
     let text = path.display().to_string();
     if is_content(path) { hidden(&text) } else { text }
 }
 
 /// Whether `path` looks like the contents of a secret file rather than its name.
-pub fn is_content(path: &Path) -> bool {
+pub(crate) fn is_content(path: &Path) -> bool {
     let text = path.to_string_lossy();
     // Folders may have long names; no key and no token begins so.
     let is_base64 = text.len() > BASE64_PATH_MAX

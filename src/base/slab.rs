@@ -1,7 +1,7 @@
 //! A vector of slots with generations: stable small keys for connections, streams and calls.
 
 /// A key of a [`Slab`]: the slot in the low 32 bits, its generation in the high ones.
-pub type Key = u64;
+pub(crate) type Key = u64;
 
 enum Slot<T> {
     /// Free; the next free slot, or `u32::MAX`.
@@ -10,7 +10,7 @@ enum Slot<T> {
 }
 
 /// Values under keys that are never given out twice (until a slot's 32-bit generation wraps).
-pub struct Slab<T> {
+pub(crate) struct Slab<T> {
     slots: Vec<(u32, Slot<T>)>,
     free: u32,
     len: usize,
@@ -28,7 +28,7 @@ fn split(key: Key) -> (usize, u32) {
 
 impl<T> Slab<T> {
     /// Stores a value and says under which key.
-    pub fn insert(&mut self, value: T) -> Key {
+    pub(crate) fn insert(&mut self, value: T) -> Key {
         self.len += 1;
         if self.free == u32::MAX {
             self.slots.push((0, Slot::Used(value)));
@@ -43,16 +43,8 @@ impl<T> Slab<T> {
         u64::from(*generation) << 32 | u64::from(at)
     }
 
-    /// The key that the next [`Slab::insert`] will give.
-    pub fn next_key(&self) -> Key {
-        match self.free {
-            u32::MAX => self.slots.len() as u64,
-            at => u64::from(self.slots[at as usize].0) << 32 | u64::from(at),
-        }
-    }
-
     /// The value under a key, unless it was removed.
-    pub fn get(&self, key: Key) -> Option<&T> {
+    pub(crate) fn get(&self, key: Key) -> Option<&T> {
         let (at, generation) = split(key);
         match self.slots.get(at) {
             Some((held, Slot::Used(value))) if *held == generation => Some(value),
@@ -61,7 +53,7 @@ impl<T> Slab<T> {
     }
 
     /// The value under a key, to change.
-    pub fn get_mut(&mut self, key: Key) -> Option<&mut T> {
+    pub(crate) fn get_mut(&mut self, key: Key) -> Option<&mut T> {
         let (at, generation) = split(key);
         match self.slots.get_mut(at) {
             Some((held, Slot::Used(value))) if *held == generation => Some(value),
@@ -70,7 +62,7 @@ impl<T> Slab<T> {
     }
 
     /// Takes the value out; its key is dead from now on.
-    pub fn remove(&mut self, key: Key) -> Option<T> {
+    pub(crate) fn remove(&mut self, key: Key) -> Option<T> {
         let (at, generation) = split(key);
         match self.slots.get_mut(at) {
             Some((held, slot @ Slot::Used(_))) if *held == generation => {
@@ -88,17 +80,17 @@ impl<T> Slab<T> {
     }
 
     /// Returns the number of stored values.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// True when nothing is stored.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
     /// All values with their keys, by slot.
-    pub fn iter(&self) -> impl Iterator<Item = (Key, &T)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Key, &T)> {
         self.slots.iter().enumerate().filter_map(|(at, (generation, slot))| match slot {
             Slot::Used(value) => Some((u64::from(*generation) << 32 | at as u64, value)),
             Slot::Free(_) => None,
@@ -106,7 +98,7 @@ impl<T> Slab<T> {
     }
 
     /// All keys, by slot.
-    pub fn keys(&self) -> Vec<Key> {
+    pub(crate) fn keys(&self) -> Vec<Key> {
         self.iter().map(|(key, _)| key).collect()
     }
 }
@@ -120,9 +112,7 @@ mod tests {
         let mut slab = Slab::default();
         let a = slab.insert('a');
         assert_eq!(slab.remove(a), Some('a'));
-        let next = slab.next_key();
         let b = slab.insert('b');
-        assert_eq!(next, b);
         assert_ne!(a, b);
         assert_eq!((slab.get(a), slab.get(b)), (None, Some(&'b')));
         assert_eq!(slab.remove(a), None);

@@ -5,7 +5,7 @@
 
 /// Values by key, in the order of the keys.
 #[derive(Clone, Debug)]
-pub struct SortedMap<K, V> {
+pub(crate) struct SortedMap<K, V> {
     entries: Vec<(K, V)>,
 }
 
@@ -25,17 +25,17 @@ impl<K: Ord + Copy, V> SortedMap<K, V> {
     }
 
     /// The value of a key.
-    pub fn get(&self, key: K) -> Option<&V> {
+    pub(crate) fn get(&self, key: K) -> Option<&V> {
         self.position(key).ok().map(|at| &self.entries[at].1)
     }
 
     /// The value of a key, to change.
-    pub fn get_mut(&mut self, key: K) -> Option<&mut V> {
+    pub(crate) fn get_mut(&mut self, key: K) -> Option<&mut V> {
         self.position(key).ok().map(|at| &mut self.entries[at].1)
     }
 
     /// Sets the value of a key; gives the old one.
-    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
+    pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self.position(key) {
             Ok(at) => Some(std::mem::replace(&mut self.entries[at].1, value)),
             Err(at) => {
@@ -50,7 +50,7 @@ impl<K: Ord + Copy, V> SortedMap<K, V> {
     }
 
     /// Removes a key. Removing the last one frees the allocation.
-    pub fn remove(&mut self, key: K) -> Option<V> {
+    pub(crate) fn remove(&mut self, key: K) -> Option<V> {
         let at = self.position(key).ok()?;
         let (_, value) = self.entries.remove(at);
         if self.entries.is_empty() {
@@ -60,27 +60,28 @@ impl<K: Ord + Copy, V> SortedMap<K, V> {
     }
 
     /// Removes all entries and frees the allocation.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.entries = Vec::new();
     }
 
     /// Iterates over the entries in key order.
-    pub fn iter(&self) -> impl Iterator<Item = (K, &V)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (K, &V)> {
         self.entries.iter().map(|(key, value)| (*key, value))
     }
 
     /// All values, by key.
-    pub fn values(&self) -> impl Iterator<Item = &V> {
+    pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
         self.entries.iter().map(|(_, value)| value)
     }
 
     /// All keys, in order.
-    pub fn keys(&self) -> impl Iterator<Item = K> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = K> {
         self.entries.iter().map(|(key, _)| *key)
     }
 
     /// True when nothing is held.
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::secret;
 
 /// Returns the Levenshtein distance: the number of characters to insert, remove or replace to turn `a` into `b`.
-pub fn edit_distance(a: &str, b: &str) -> usize {
+pub(crate) fn edit_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (nth, from) in a.chars().enumerate() {

@@ -27,12 +27,12 @@ impl Instant {
     }
 
     /// Nanoseconds since the beginning.
-    pub const fn as_nanos(self) -> u64 {
+    pub(crate) const fn as_nanos(self) -> u64 {
         self.0
     }
 
     /// Returns the time elapsed since `earlier`, or zero if `earlier` is not earlier.
-    pub fn since(self, earlier: Instant) -> Duration {
+    pub(crate) fn since(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }
@@ -82,33 +82,33 @@ impl WallTime {
     }
 
     /// Nanoseconds since the Unix epoch.
-    pub const fn unix_nanos(self) -> i64 {
+    pub(crate) const fn unix_nanos(self) -> i64 {
         self.0
     }
 
     /// Whole seconds since the Unix epoch, rounded down.
-    pub const fn unix_seconds(self) -> i64 {
+    pub(crate) const fn unix_seconds(self) -> i64 {
         self.0.div_euclid(1_000_000_000)
     }
 
     /// The nanoseconds within the second, 0 to 999,999,999.
-    pub const fn subsec_nanos(self) -> u32 {
+    pub(crate) const fn subsec_nanos(self) -> u32 {
         self.0.rem_euclid(1_000_000_000) as u32
     }
 
     /// RFC 3339 in UTC with as many fractional digits as are needed, as Go's `RFC3339Nano` prints it.
-    pub fn rfc3339(self) -> String {
+    pub(crate) fn rfc3339(self) -> String {
         format_rfc3339(self.unix_seconds(), self.subsec_nanos())
     }
 
     /// Formats the time in ISO 8601's basic form, in whole seconds and UTC: `20261122T031500Z`. These strings sort
     /// chronologically.
-    pub fn basic_utc(self) -> String {
+    pub(crate) fn basic_utc(self) -> String {
         format_rfc3339(self.unix_seconds(), 0).replace(['-', ':'], "")
     }
 
     /// Reads what [`WallTime::basic_utc`] writes; `None` for any other text.
-    pub fn from_basic_utc(text: &str) -> Option<WallTime> {
+    pub(crate) fn from_basic_utc(text: &str) -> Option<WallTime> {
         let digits = text.get(..8).zip(text.get(9..15)).filter(|_| text.len() == 16);
         let (date, time) = digits.filter(|_| text.get(8..9) == Some("T") && text.ends_with('Z'))?;
         if !date.bytes().chain(time.bytes()).all(|byte| byte.is_ascii_digit()) {
@@ -122,7 +122,7 @@ impl WallTime {
     }
 
     /// Formats the time as an HTTP date (IMF-fixdate, RFC 9110 section 5.6.7): `Sun, 06 Nov 1994 08:49:37 GMT`.
-    pub fn http_date(self) -> String {
+    pub(crate) fn http_date(self) -> String {
         const DAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
         let utc = UtcDateTime::from_unix_timestamp(self.unix_seconds()).expect("a WallTime is between 1677 and 2262");
         let ((year, month, day), (hour, minute, second)) = (utc.to_calendar_date(), utc.as_hms());
@@ -132,7 +132,7 @@ impl WallTime {
     }
 
     /// Reads what [`WallTime::http_date`] writes; `None` for any other text.
-    pub fn from_http_date(text: &str) -> Option<WallTime> {
+    pub(crate) fn from_http_date(text: &str) -> Option<WallTime> {
         let mut words = text.split(' ').skip(1);
         let (day, month, year, time) = (words.next()?, words.next()?, words.next()?, words.next()?);
         let month = MONTHS.iter().position(|name| *name == month)? + 1;
@@ -142,7 +142,7 @@ impl WallTime {
 }
 
 /// RFC 3339 in UTC for `seconds` since the Unix epoch (any year from 1 on) and nanoseconds within the second.
-pub fn format_rfc3339(seconds: i64, nanos: u32) -> String {
+pub(crate) fn format_rfc3339(seconds: i64, nanos: u32) -> String {
     // `time` ends with the year 9999, but a peer can send any `i64`. The calendar repeats every 400 years.
     const CYCLE_SECONDS: i64 = 146_097 * 86_400;
     let utc = UtcDateTime::from_unix_timestamp(seconds.rem_euclid(CYCLE_SECONDS)).expect("between 1970 and 2370");
@@ -175,7 +175,7 @@ fn push_padded<const DIGITS: usize>(text: &mut String, number: i64) {
 /// A wall clock that does not jump. It starts from the system's wall clock and advances with the monotonic clock, so
 /// setting the system clock in either direction does not affect deadlines that depend on it.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct SteadyTime {
+pub(crate) struct SteadyTime {
     anchor: Option<(Instant, i64)>,
 }
 
@@ -190,7 +190,7 @@ impl SteadyTime {
     ///
     /// `floor` is the time that the previous leader reached. If `follows` is true, nothing depends on this clock, and
     /// it jumps forward to `wall`. Otherwise not even the first reading jumps ahead of a positive `floor`.
-    pub fn read(&mut self, now: Instant, wall: WallTime, floor: i64, follows: bool) -> i64 {
+    pub(crate) fn read(&mut self, now: Instant, wall: WallTime, floor: i64, follows: bool) -> i64 {
         let steady = match self.anchor {
             // Deadlines already depend on the previous leader's time, so continue from there.
             None if floor > 0 && !follows => floor,
@@ -220,7 +220,7 @@ pub trait Clock {
 ///
 /// # Errors
 /// A sentence that says what is wrong with the text.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let shown = super::secret::quoted(text);
     let wrong = |why: &str| format!("{shown} is not a duration: {why}, write for example \"5s\" or \"1m30s\"");
     if text == "0" {

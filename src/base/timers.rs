@@ -8,7 +8,7 @@ use super::time::Instant;
 
 /// An ordered set of (deadline, key).
 #[derive(Debug, Clone)]
-pub struct Timers<K> {
+pub(crate) struct Timers<K> {
     entries: BTreeSet<(Instant, K)>,
 }
 
@@ -20,12 +20,12 @@ impl<K: Ord + Copy> Default for Timers<K> {
 
 impl<K: Ord + Copy> Timers<K> {
     /// Adds a deadline. The same key may have several; each fires.
-    pub fn set(&mut self, at: Instant, key: K) {
+    pub(crate) fn set(&mut self, at: Instant, key: K) {
         self.entries.insert((at, key));
     }
 
     /// Takes a deadline away; `at` is what it was set to. False when it was not there (it has fired).
-    pub fn cancel(&mut self, at: Instant, key: K) -> bool {
+    pub(crate) fn cancel(&mut self, at: Instant, key: K) -> bool {
         self.entries.remove(&(at, key))
     }
 
@@ -42,12 +42,12 @@ impl<K: Ord + Copy> Timers<K> {
 
     /// The earliest deadline.
     #[must_use]
-    pub fn next(&self) -> Option<Instant> {
+    pub(crate) fn next(&self) -> Option<Instant> {
         self.entries.first().map(|(at, _)| *at)
     }
 
     /// Takes out the earliest deadline that is at or before `now`.
-    pub fn pop_due(&mut self, now: Instant) -> Option<(Instant, K)> {
+    pub(crate) fn pop_due(&mut self, now: Instant) -> Option<(Instant, K)> {
         match self.entries.first() {
             Some((at, _)) if *at <= now => self.entries.pop_first(),
             _ => None,
@@ -55,17 +55,18 @@ impl<K: Ord + Copy> Timers<K> {
     }
 
     /// Returns the number of pending deadlines.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
     /// True when no deadline is set.
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
     /// Forgets every deadline.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.entries.clear();
     }
 }

@@ -9,7 +9,7 @@ use crate::base::time;
 
 /// The subcommands of `holdfast bench`.
 #[derive(Clone, Debug, PartialEq, Subcommand)]
-pub enum BenchCommand {
+pub(crate) enum BenchCommand {
     /// Call Status.Ping in a closed loop on multiplexed streams
     Ping {
         /// Number of connections and streams.
@@ -202,7 +202,7 @@ pub enum BenchCommand {
 
 /// Variables to load a server with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Args)]
-pub struct Variables {
+pub(crate) struct Variables {
     /// Number of variables to create and then read, list or write
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = at_least_one)]
     pub vars: usize,
@@ -213,7 +213,7 @@ pub struct Variables {
 
 /// Number of connections and streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Args)]
-pub struct Shape {
+pub(crate) struct Shape {
     /// Number of connections to keep open
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = at_least_one)]
     pub connections: usize,
@@ -224,7 +224,7 @@ pub struct Shape {
 
 /// Duration of a measurement and its warm-up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Args)]
-pub struct Span {
+pub(crate) struct Span {
     /// How long to measure
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time::parse_duration)]
     pub duration: Duration,
@@ -238,7 +238,7 @@ pub struct Span {
 
 /// Number of workers and duration of a run. Workers are spread over the addresses, and each stays with its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Args)]
-pub struct Workers {
+pub(crate) struct Workers {
     /// Number of writers, each with its own variable and connection
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = at_least_one)]
     pub writers: usize,
@@ -252,7 +252,7 @@ pub struct Workers {
 
 /// The workload of `bench check`, spread over the addresses, or a recorded history to check.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-pub struct CheckLoad {
+pub(crate) struct CheckLoad {
     /// Number of workers and duration of the run.
     #[command(flatten)]
     pub workers: Workers,
@@ -294,7 +294,7 @@ pub struct CheckLoad {
 
 /// The way in which the workers of `bench check` make calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum CheckMode {
+pub(crate) enum CheckMode {
     /// Make one attempt at one server
     Plain,
     /// Use the client library, which retries at other servers, but never a write that may have been carried out
@@ -315,7 +315,7 @@ pub(crate) enum RestoreTarget {
 
 /// Durations of the idle phases of a benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Args)]
-pub struct Waiting {
+pub(crate) struct Waiting {
     /// How long to stay idle while measuring what this costs the server
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time::parse_duration)]
     pub hold: Duration,
@@ -326,7 +326,7 @@ pub struct Waiting {
 
 /// Flags of every bench.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-pub struct Common {
+pub(crate) struct Common {
     /// Measure the CPU time and memory of the local server with this process id; for several ids, report the sum and
     /// each process
     #[arg(long, value_name = "PID,...", value_delimiter = ',')]
@@ -344,7 +344,7 @@ pub struct Common {
 
 /// The stage to which an idle connection is set up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Open {
+pub(crate) enum Open {
     /// Send the first byte, 06, and open no stream
     Byte,
     /// Open one stream, make one call on it and leave it open
@@ -353,7 +353,7 @@ pub enum Open {
 
 /// The call that blocking queries make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Query {
+pub(crate) enum Query {
     /// Node.List, the same query everywhere; a write wakes all
     List,
     /// Node.GetNode for one node, the same query everywhere; a write wakes all

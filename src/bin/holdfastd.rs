@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 
 use clap::{CommandFactory, Parser};
-use holdfast::base::secret;
-use holdfast::cli::completion;
-use holdfast::config::{Assignment, Overrides};
-use holdfast::edge::daemon;
-use holdfast::edge::exit;
-use holdfast::edge::reload::ConfigSource;
-use holdfast::edge::signals::Signals;
+use holdfast::internal::base::secret;
+use holdfast::internal::cli::completion;
+use holdfast::internal::config::{Assignment, Overrides};
+use holdfast::internal::edge::daemon;
+use holdfast::internal::edge::sys::exit;
+use holdfast::internal::edge::sys::signals::Signals;
+use holdfast::internal::edge::workers::reload::ConfigSource;
 
 /// Coordination server for fleets of machines.
 #[derive(Parser, Debug)]

@@ -4,9 +4,9 @@
 //! the verdicts of `doctor` are coloured; nothing else is.
 
 mod acl;
-pub mod args;
+pub(crate) mod args;
 mod checks;
-pub mod completion;
+pub(crate) mod completion;
 mod connection;
 mod consul;
 mod debug;

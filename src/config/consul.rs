@@ -8,7 +8,6 @@ use crate::base::secret::Token;
 
 /// `cluster.admit`: the servers that may join a cluster, besides those that have its secret.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Admit {
     /// No others.
     #[default]
@@ -21,20 +20,19 @@ pub enum Admit {
 
 /// The keys that decide how servers find together, and what callers may do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LikeConsul {
     /// `cluster.count_any`
-    pub counts_any: bool,
+    pub(crate) counts_any: bool,
     /// `cluster.admit`
     pub admit: Admit,
     /// `consul.open`
-    pub is_open: bool,
+    pub(crate) is_open: bool,
     /// Whether `consul.default_policy` is `allow`.
-    pub allows_by_default: bool,
+    pub(crate) allows_by_default: bool,
     /// `consul.ui`
-    pub has_ui: bool,
+    pub(crate) has_ui: bool,
     /// `consul.start_empty`
-    pub may_start_empty: bool,
+    pub(crate) may_start_empty: bool,
 }
 
 impl LikeConsul {

@@ -9,7 +9,7 @@ pub(crate) const FILE_KEYS: [&str; 2] = ["tls.http_cert_file", "tls.http_key_fil
 
 /// The settings of `[tls]` that concern only HTTPS clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HttpsConfig {
+pub(crate) struct HttpsConfig {
     /// `tls.http_names`
     pub(crate) names: Vec<String>,
     /// `tls.http_cert_file`

@@ -11,8 +11,6 @@ use crate::base::suggest::edit_distance;
 use super::{CONSUL_VALUE_BYTES_MAX, VARIABLE_BYTES_MAX};
 
 pub use self::definition::{Key, Kind, Unsupported, WhenUnset};
-#[doc(hidden)]
-pub use crate::config::compat::keys::*;
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -454,7 +452,7 @@ pub const KEYS: &[Key] = &[
 ];
 
 /// The key of that dotted name; any name fits a last part of `*`.
-pub fn find(name: &str) -> Option<&'static Key> {
+pub(crate) fn find(name: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| match key.name.strip_suffix('*') {
         Some(table) => {
             // Names of metadata may contain dots.
@@ -466,7 +464,7 @@ pub fn find(name: &str) -> Option<&'static Key> {
 }
 
 /// True for the dotted name of a table that has keys.
-pub fn is_table(name: &str) -> bool {
+pub(crate) fn is_table(name: &str) -> bool {
     KEYS.iter().any(|key| key.name.strip_prefix(name).is_some_and(|rest| rest.starts_with('.')))
 }
 
@@ -474,7 +472,7 @@ pub fn is_table(name: &str) -> bool {
 ///
 /// Nearness is the edit distance of the whole dotted names or of their last parts, so that a key in the wrong table
 /// gets the right suggestion.
-pub fn nearest(name: &str) -> &'static str {
+pub(crate) fn nearest(name: &str) -> &'static str {
     let distance = |known: &str| {
         let whole = edit_distance(name, known);
         match (name.rsplit('.').next(), known.rsplit('.').next()) {

@@ -22,11 +22,10 @@ use std::time::Duration;
 
 mod assignment;
 mod check;
-mod compat;
 pub(crate) mod consul;
 pub(crate) mod https;
 mod json;
-pub mod keys;
+pub(crate) mod keys;
 mod listeners;
 pub(crate) mod node;
 mod placeholder;
@@ -42,7 +41,7 @@ use crate::base::service::recursion::RecursionOptions;
 use crate::base::service::zone::{ZoneOptions, parse_domain};
 pub use assignment::Assignment;
 pub(crate) use check::LISTENS_MAX;
-pub use consul::{Admit, LikeConsul};
+pub(crate) use consul::{Admit, LikeConsul};
 use node::NodeConfig;
 pub(crate) use reader::enrolment;
 pub(crate) use reader::node::http_options::{check_headers, tls_server_name};
@@ -50,7 +49,7 @@ pub(crate) use reader::node::{check_command, check_tcp_target};
 use reader::{Reader, Values};
 
 /// Upper bound of `variables.max_size`, in bytes.
-pub const VARIABLE_BYTES_MAX: usize = 512 * 1024;
+pub(crate) const VARIABLE_BYTES_MAX: usize = 512 * 1024;
 /// Upper bound of `consul.max_value_size`, in bytes.
 pub(crate) const CONSUL_VALUE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
@@ -229,18 +228,18 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PostgresConfig {
     /// `cluster.postgres.url`; `None`: the credential `postgres.url`.
-    pub url: Option<Url>,
+    pub(crate) url: Option<Url>,
     /// `cluster.postgres.schema`
-    pub schema: String,
+    pub(crate) schema: String,
     /// `cluster.postgres.lease_duration`
-    pub lease_duration: Duration,
+    pub(crate) lease_duration: Duration,
     /// `cluster.postgres.lease_refresh`
-    pub lease_refresh: Duration,
+    pub(crate) lease_refresh: Duration,
 }
 
 /// A database URL, which may contain a password.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Url(pub String);
+pub(crate) struct Url(pub String);
 
 impl fmt::Debug for Url {
     /// Hides the URL.
@@ -255,17 +254,17 @@ pub struct RelayConfig {
     /// `relay.servers`
     pub servers: Vec<String>,
     /// `relay.token_file`
-    pub token_file: Option<PathBuf>,
+    pub(crate) token_file: Option<PathBuf>,
     /// `relay.proxy_protocol`
-    pub proxy_protocol: bool,
+    pub(crate) proxy_protocol: bool,
     /// `relay.migrate`
-    pub migrate: bool,
+    pub(crate) migrate: bool,
     /// `relay.transfer_timeout`
-    pub transfer_timeout: Duration,
+    pub(crate) transfer_timeout: Duration,
     /// `relay.replay_buffer`, bytes.
-    pub replay_bytes: usize,
+    pub(crate) replay_bytes: usize,
     /// `relay.stale_lookups`
-    pub stale_lookups: bool,
+    pub(crate) stale_lookups: bool,
 }
 
 /// `[tls]`
@@ -276,29 +275,29 @@ pub struct TlsConfig {
     /// `tls.http`
     pub http: bool,
     /// Whether a relay dials servers with TLS, whatever its own listeners use: true if `tls.ca_file` is set.
-    pub dials: bool,
+    pub(crate) dials: bool,
     /// `tls.ca_file`
-    pub ca_file: Option<PathBuf>,
+    pub(crate) ca_file: Option<PathBuf>,
     /// `tls.cert_file`
-    pub cert_file: Option<PathBuf>,
+    pub(crate) cert_file: Option<PathBuf>,
     /// `tls.key_file`
-    pub key_file: Option<PathBuf>,
+    pub(crate) key_file: Option<PathBuf>,
     /// `tls.verify_server_hostname`
-    pub verify_server_hostname: bool,
+    pub(crate) verify_server_hostname: bool,
     /// `tls.rpc_upgrade_mode`
-    pub rpc_upgrade_mode: bool,
+    pub(crate) rpc_upgrade_mode: bool,
     /// `tls.crl_file`
-    pub crl_file: Option<PathBuf>,
+    pub(crate) crl_file: Option<PathBuf>,
     /// `tls.verify_https_client`
-    pub verify_https_client: bool,
+    pub(crate) verify_https_client: bool,
     /// `tls.trusted_relays`
-    pub trusted_relays: Vec<String>,
+    pub(crate) trusted_relays: Vec<String>,
     /// `tls.http_names`, `tls.http_cert_file` and `tls.http_key_file`
-    pub https: https::HttpsConfig,
+    pub(crate) https: https::HttpsConfig,
     /// `relay.cert_file`, which is reloaded with the other TLS files.
-    pub relay_cert_file: Option<PathBuf>,
+    pub(crate) relay_cert_file: Option<PathBuf>,
     /// `relay.key_file`
-    pub relay_key_file: Option<PathBuf>,
+    pub(crate) relay_key_file: Option<PathBuf>,
     /// `enrolment.dir`
     pub enrolment_dir: Option<PathBuf>,
 }
@@ -327,7 +326,7 @@ pub struct Overrides {
 impl TlsConfig {
     /// Whether RPC clients must present a certificate with a matching name. Names are not checked while plaintext
     /// connections are also accepted.
-    pub fn checks_names(&self) -> bool {
+    pub(crate) fn checks_names(&self) -> bool {
         self.rpc && self.verify_server_hostname && !self.rpc_upgrade_mode
     }
 }
@@ -342,7 +341,7 @@ pub struct ConfigError {
     /// The key, dotted (`rpc.hold_timeout`), or the option.
     pub key: String,
     /// Description of the problem.
-    pub what: String,
+    pub(crate) what: String,
 }
 
 impl fmt::Display for ConfigError {

@@ -18,7 +18,7 @@ use super::tls::{Tls, TlsClient};
 use super::{Conn, Event, Limits, Protocol, Security, liveness};
 
 /// Timeout for the TLS handshake of an outbound connection.
-pub const DIAL_HANDSHAKE: Duration = Duration::from_secs(10);
+pub(crate) const DIAL_HANDSHAKE: Duration = Duration::from_secs(10);
 
 /// Purpose of an outbound connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ impl Conn {
 
     /// Like [`Conn::dial_mux`], but on behalf of a node: the peer's calls to the node are reported as [`Event::Call`]
     /// and [`Event::Streaming`].
-    pub fn dial_for_node(now: Instant, limits: Arc<Limits>, tls: Option<(&TlsClient, &str)>) -> Conn {
+    pub(crate) fn dial_for_node(now: Instant, limits: Arc<Limits>, tls: Option<(&TlsClient, &str)>) -> Conn {
         Conn::dial(now, limits, tls, DialPurpose::Node)
     }
 
@@ -71,7 +71,7 @@ impl Conn {
     }
 
     /// Prepends a PROXY header to the output of a connection that has just been dialled.
-    pub fn beginning_with(mut self, header: &[u8]) -> Conn {
+    pub(crate) fn beginning_with(mut self, header: &[u8]) -> Conn {
         self.outbox.tail().splice(0..0, header.iter().copied());
         self
     }
@@ -93,7 +93,7 @@ impl Conn {
     ///
     /// Returns false and sends nothing if the connection is not a live raft link, or while more than
     /// [`Limits::max_raft_unsent_bytes`] are queued. Heartbeats and votes for a member have room beyond that.
-    pub fn send_raft(&mut self, now: Instant, frame: &RaftFrame) -> bool {
+    pub(crate) fn send_raft(&mut self, now: Instant, frame: &RaftFrame) -> bool {
         let (mut layer_cx, Layer::Raft(link)) = self.parts(now) else { return false };
         let sent = link.send(&mut layer_cx, frame);
         self.settle(now);
@@ -108,7 +108,7 @@ impl Conn {
     /// Returns the reason, if any, why a pooled connection must not be used for another call (R3.5): it is closed, the
     /// peer sent GoAway, unsolicited bytes arrived, or its stream IDs are exhausted. In the last case the owner must
     /// drain it; in the others it closes itself once no call is in progress.
-    pub fn unusable(&self) -> Option<&'static str> {
+    pub(crate) fn unusable(&self) -> Option<&'static str> {
         let look = match &self.layer {
             Layer::Over => CheckResult::End,
             _ if self.peer_finished => CheckResult::End,

@@ -39,7 +39,6 @@ pub(crate) trait Granted: fmt::Debug + Send + Sync {
 
 /// A paused message's demand for memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Demand {
     pub(crate) stream: StreamId,
     /// The size of the next part of the message.

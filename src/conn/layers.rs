@@ -440,7 +440,7 @@ impl Conn {
     }
 
     /// Rejects the connection: sends `bytes`, over TLS if in use, and closes. Drops pending events except reports.
-    pub fn turn_away(&mut self, now: Instant, bytes: &[u8]) {
+    pub(crate) fn turn_away(&mut self, now: Instant, bytes: &[u8]) {
         if matches!(self.layer, Layer::Over) {
             return;
         }

@@ -9,31 +9,31 @@
 //! This file exceeds 500 lines because it holds the whole interface: limits, events and one method per operation.
 
 mod closing;
-pub mod dial;
-pub mod http;
+pub(crate) mod dial;
+pub(crate) mod http;
 pub(crate) mod large;
 mod layers;
 mod linger;
 mod message;
-pub mod outbox;
+pub(crate) mod outbox;
 mod proxied;
-pub mod raft_link;
-pub mod report;
-pub mod rpc_client;
-pub mod rpc_server;
+pub(crate) mod raft_link;
+pub(crate) mod report;
+pub(crate) mod rpc_client;
+pub(crate) mod rpc_server;
 mod single;
-pub mod sniff;
+pub(crate) mod sniff;
 mod stream;
-pub mod streaming;
+pub(crate) mod streaming;
 mod streams;
-pub mod table;
-pub mod tls;
+pub(crate) mod table;
+pub(crate) mod tls;
 
 #[cfg(test)]
 mod tests;
 
-pub use self::large::Demand;
-pub use crate::mux::liveness;
+pub(crate) use self::large::Demand;
+pub(crate) use crate::mux::liveness;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -49,13 +49,10 @@ use crate::wire::http::{HttpReply, HttpRequest};
 use crate::wire::raft::RaftFrame;
 
 use self::layers::Layer;
-use self::outbox::{OUTBOX_BYTES, Outbox};
+use self::outbox::Outbox;
 use self::report::Report;
 use self::single::STREAM;
 use self::tls::{ExpiryWaiver, PeerCertificate, Tls, TlsServer};
-
-/// Bytes reserved for the head of a reply.
-const REPLY_HEAD_BYTES: usize = 256;
 
 /// Largest backlog of unsent bytes at which a peer still counts as keeping up.
 pub(crate) const NEGLIGIBLE_BACKLOG_BYTES: usize = 256 * 1024;
@@ -337,7 +334,7 @@ pub struct Conn {
 
 impl Conn {
     /// Creates a connection accepted from a program on this host. The first byte selects RPC or HTTP; there is no TLS.
-    pub fn accept_any(now: Instant, limits: Arc<Limits>) -> Conn {
+    pub(crate) fn accept_any(now: Instant, limits: Arc<Limits>) -> Conn {
         let mut conn = Conn::accept_rpc(now, limits, &Security::default());
         conn.takes_http = true;
         conn
@@ -486,7 +483,7 @@ impl Conn {
     }
 
     /// Returns the bytes of replies that the peer has yet to read, and a counter that changes whenever it reads some.
-    pub fn unread(&self) -> (usize, u64) {
+    pub(crate) fn unread(&self) -> (usize, u64) {
         let (socket, taken) = (self.outbox.len(), self.outbox.total_sent());
         match &self.layer {
             // Small replies may come and go beside large ones that nobody reads.
@@ -497,25 +494,6 @@ impl Conn {
             Layer::Streams(streams) => (streams.unread().0.saturating_add(socket), taken),
             _ => (socket, taken),
         }
-    }
-
-    /// Whether a reply with a body of `body_bytes` may be queued.
-    ///
-    /// A reply that fits the stream's window is allowed while the socket keeps up, so unread replies on other streams
-    /// never block it. Any reply is allowed while the backlog is negligible. Otherwise the reply must fit within the
-    /// connection's cap together with the backlog, and within `spare_bytes`.
-    pub fn has_room(&self, stream: StreamId, body_bytes: usize, spare_bytes: usize) -> bool {
-        let window = match &self.layer {
-            Layer::Streams(streams) => streams.window(stream),
-            _ => 0,
-        };
-        let passes = body_bytes.saturating_add(REPLY_HEAD_BYTES) <= window;
-        // Calls that were taken together may all have large replies.
-        let most = self.limits.max_unsent_bytes.saturating_add(self.limits.max_message_bytes.saturating_mul(2));
-        let (unread, _) = self.unread();
-        unread <= NEGLIGIBLE_BACKLOG_BYTES
-            || (unread.saturating_add(body_bytes) <= most && body_bytes <= spare_bytes)
-            || (passes && self.outbox.len() <= self.limits.max_unsent_bytes)
     }
 
     /// Answers a call.
@@ -541,8 +519,9 @@ impl Conn {
     }
 
     /// Returns the number of bytes that [`Conn::send_bytes`] would accept now.
-    pub fn send_credit(&self, stream: StreamId) -> usize {
-        let free_bytes = OUTBOX_BYTES.saturating_sub(self.outbox.len());
+    #[cfg(test)]
+    pub(crate) fn send_credit(&self, stream: StreamId) -> usize {
+        let free_bytes = outbox::OUTBOX_BYTES.saturating_sub(self.outbox.len());
         match &self.layer {
             Layer::Single(single) if stream == STREAM && single.can_send() => free_bytes,
             Layer::Http(http) if stream == STREAM && http.can_send() => free_bytes,
@@ -633,13 +612,13 @@ impl Conn {
     }
 
     /// Whether streams can be opened to the peer: the connection is a yamux session.
-    pub fn can_open(&self) -> bool {
+    pub(crate) fn can_open(&self) -> bool {
         matches!(&self.layer, Layer::Streams(streams) if streams.can_open())
     }
 
     /// Starts a streamed HTTP reply. Continue it with [`Conn::send_bytes`] and [`Conn::finish`] on [`StreamId`] 0;
     /// [`Event::Writable`] reports when more can be sent.
-    pub fn http_begin(&mut self, now: Instant, status: u16, headers: &[(&'static str, String)]) {
+    pub(crate) fn http_begin(&mut self, now: Instant, status: u16, headers: &[(&'static str, String)]) {
         let (mut layer_cx, layer) = self.parts(now);
         if let Layer::Http(http) = layer {
             http.begin_reply(&mut layer_cx, status, headers);
@@ -648,7 +627,7 @@ impl Conn {
     }
 
     /// Aborts a streamed HTTP reply. The client receives the bytes already queued and sees a truncated reply.
-    pub fn http_abort(&mut self, now: Instant) {
+    pub(crate) fn http_abort(&mut self, now: Instant) {
         if let (_, Layer::Http(http)) = self.parts(now) {
             http.abort_reply();
             self.settle(now);
@@ -656,7 +635,7 @@ impl Conn {
     }
 
     /// Accepts the current upload by sending `100 Continue`, if the client is waiting for it.
-    pub fn http_continue(&mut self, now: Instant) {
+    pub(crate) fn http_continue(&mut self, now: Instant) {
         let (mut layer_cx, layer) = self.parts(now);
         if let Layer::Http(http) = layer {
             http.send_continue(&mut layer_cx);
@@ -699,7 +678,7 @@ impl Conn {
     }
 
     /// Closes the connection immediately, dropping unsent bytes and all pending events except reports.
-    pub fn close(&mut self, _now: Instant) {
+    pub(crate) fn close(&mut self, _now: Instant) {
         if self.flush_until.take().is_some() || !matches!(self.layer, Layer::Over) {
             self.layer = Layer::Over;
             self.outbox.clear();
@@ -714,7 +693,7 @@ impl Conn {
     }
 
     /// Whether the peer has finished sending. It may still be waiting for replies (`nc -N`).
-    pub fn peer_finished(&self) -> bool {
+    pub(crate) fn peer_finished(&self) -> bool {
         self.peer_finished
     }
 
@@ -724,7 +703,7 @@ impl Conn {
     }
 
     /// Whether the connection uses TLS.
-    pub fn is_tls(&self) -> bool {
+    pub(crate) fn is_tls(&self) -> bool {
         self.tls.is_some()
     }
 

@@ -5,7 +5,7 @@ pub(crate) const OUTBOX_BYTES: usize = 256 * 1024;
 
 /// A queue of bytes waiting for the socket.
 #[derive(Debug, Default)]
-pub struct Outbox {
+pub(crate) struct Outbox {
     bytes: Vec<u8>,
     sent: usize,
     /// Total bytes sent since the connection began.
@@ -14,27 +14,27 @@ pub struct Outbox {
 
 impl Outbox {
     /// Returns the total bytes sent since the connection began.
-    pub fn total_sent(&self) -> u64 {
+    pub(crate) fn total_sent(&self) -> u64 {
         self.total_sent
     }
 
     /// Returns the number of queued bytes.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.bytes.len() - self.sent
     }
 
     /// True when nothing waits.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// Returns the queued bytes.
-    pub fn waiting(&self) -> &[u8] {
+    pub(crate) fn waiting(&self) -> &[u8] {
         self.bytes.get(self.sent..).unwrap_or_default()
     }
 
     /// Returns the buffer to append to. It is empty when nothing is queued, so a full vector can be swapped in.
-    pub fn tail(&mut self) -> &mut Vec<u8> {
+    pub(crate) fn tail(&mut self) -> &mut Vec<u8> {
         // Moving what is left costs no more than sending what went before it did.
         if self.sent > self.bytes.len() / 2 {
             self.bytes.drain(..self.sent);
@@ -44,7 +44,7 @@ impl Outbox {
     }
 
     /// Removes the first `count` bytes, which the socket has accepted.
-    pub fn sent(&mut self, count: usize) {
+    pub(crate) fn sent(&mut self, count: usize) {
         let count = count.min(self.len());
         self.sent += count;
         self.total_sent = self.total_sent.saturating_add(count as u64);
@@ -54,7 +54,7 @@ impl Outbox {
     }
 
     /// Drops the queued bytes.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         *self = Outbox { total_sent: self.total_sent, ..Outbox::default() };
     }
 }

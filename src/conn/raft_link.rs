@@ -21,7 +21,7 @@ use super::stream::{LayerContext, TIMEOUT, report};
 use super::{Conn, Event};
 
 /// Time without an incoming byte after which a link is closed, whichever side dialled it.
-pub const LINK_IDLE: Duration = Duration::from_secs(30);
+pub(crate) const LINK_IDLE: Duration = Duration::from_secs(30);
 
 /// Maximum bytes queued for a peer that has not proved its membership.
 const UNTRUSTED_UNSENT_BYTES: usize = 4 * raft::HELLO_BYTES_MAX;

@@ -79,7 +79,7 @@ pub enum Cause {
 
 impl Cause {
     /// Returns the log level.
-    pub const fn level(self) -> Level {
+    pub(crate) const fn level(self) -> Level {
         match self {
             Cause::NonTls
             | Cause::TlsNotConfigured
@@ -157,7 +157,7 @@ pub struct Report {
 
 impl Report {
     /// Returns a hint about the likely misconfiguration and its remedy, or an empty string.
-    pub fn remark(&self) -> &'static str {
+    pub(crate) fn remark(&self) -> &'static str {
         match (self.cause, self.fields.strip_prefix("byte=0x")) {
             (Cause::UnknownByte, Some("16")) => ": TLS without the byte before it, as browsers and curl speak it",
             (Cause::UnknownByte, Some("43" | "44" | "47" | "48" | "4f" | "50")) => {

@@ -167,6 +167,7 @@ impl Streams {
         self.settle(layer_cx, &[]);
     }
 
+    #[cfg(test)]
     pub(super) fn credit(&self, stream: StreamId) -> usize {
         if self.can_send(stream) { self.mux.credit(stream) } else { 0 }
     }
@@ -219,11 +220,6 @@ impl Streams {
     /// Returns the bytes of replies blocked on windows, and the total of such bytes sent so far.
     pub(super) fn unread(&self) -> (usize, u64) {
         (self.tally.unsent_bytes, self.tally.moved_bytes)
-    }
-
-    /// Returns the stream's send window in bytes.
-    pub(super) fn window(&self, stream: StreamId) -> usize {
-        self.mux.credit(stream)
     }
 
     pub(super) fn can_open(&self) -> bool {

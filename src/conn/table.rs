@@ -16,7 +16,7 @@ use super::{Conn, Event, Protocol};
 
 /// A socket operation for the owner to perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Output {
+pub(crate) enum Output {
     /// Read from a connection, or stop reading.
     Read {
         /// ID of the connection.
@@ -72,7 +72,7 @@ impl LingeringClose {
 }
 
 /// A set of connections, each with the owner's data.
-pub struct Table<T> {
+pub(crate) struct Table<T> {
     /// Entries, indexed by the low 32 bits of the ID.
     slots: Vec<Option<Box<Entry<T>>>>,
     open: usize,
@@ -114,7 +114,7 @@ impl<T> Table<T> {
     // Insertion and removal.
 
     /// Adds a connection.
-    pub fn insert(&mut self, id: ConnId, mut conn: Conn, own: T) {
+    pub(crate) fn insert(&mut self, id: ConnId, mut conn: Conn, own: T) {
         conn.is_in_table = true;
         let slot = slot_of(id);
         if slot >= self.slots.len() {
@@ -128,7 +128,7 @@ impl<T> Table<T> {
 
     /// Removes a connection after [`Event::Closed`] or a socket failure. If its socket is still open, pass it to
     /// [`Table::part`].
-    pub fn remove(&mut self, id: ConnId) -> Option<(Conn, T)> {
+    pub(crate) fn remove(&mut self, id: ConnId) -> Option<(Conn, T)> {
         self.entry(id)?;
         let mut entry = self.slots.get_mut(slot_of(id)).and_then(Option::take)?;
         entry.conn.is_in_table = false;
@@ -139,7 +139,7 @@ impl<T> Table<T> {
     }
 
     /// Sends the remaining bytes of a removed connection, then closes it.
-    pub fn part(&mut self, id: ConnId, conn: Conn) {
+    pub(crate) fn part(&mut self, id: ConnId, conn: Conn) {
         if !conn.to_send().is_empty() {
             self.lingering.insert(id, LingeringClose::Conn(Box::new(conn)));
             self.outputs.push_back(Output::Flush(id));
@@ -148,7 +148,7 @@ impl<T> Table<T> {
     }
 
     /// Closes a connection that was never inserted, after sending `bytes` if given.
-    pub fn refuse(&mut self, id: ConnId, bytes: Option<Vec<u8>>) {
+    pub(crate) fn refuse(&mut self, id: ConnId, bytes: Option<Vec<u8>>) {
         let linger = bytes.is_some();
         if let Some(bytes) = bytes {
             self.lingering.insert(id, LingeringClose::Bytes(bytes, 0));
@@ -158,44 +158,45 @@ impl<T> Table<T> {
     }
 
     /// Drops the unsent bytes of a closing connection whose socket has failed.
-    pub fn forget(&mut self, id: ConnId) {
+    pub(crate) fn forget(&mut self, id: ConnId) {
         self.lingering.remove(&id);
     }
 
     // Accessors.
 
     /// Returns the number of open connections.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.open
     }
 
     /// Whether no connection is open.
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
         self.open == 0
     }
 
     /// Whether closed connections have bytes to send.
-    pub fn has_parting(&self) -> bool {
+    pub(crate) fn has_parting(&self) -> bool {
         !self.lingering.is_empty()
     }
 
     /// All open connections.
-    pub fn iter(&self) -> impl Iterator<Item = (ConnId, &Conn, &T)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (ConnId, &Conn, &T)> {
         self.slots.iter().flatten().map(|entry| (entry.id, &entry.conn, &entry.own))
     }
 
     /// Returns a connection.
-    pub fn conn(&self, id: ConnId) -> Option<&Conn> {
+    pub(crate) fn conn(&self, id: ConnId) -> Option<&Conn> {
         self.entry(id).map(|entry| &entry.conn)
     }
 
     /// Returns the owner's data for a connection.
-    pub fn own(&self, id: ConnId) -> Option<&T> {
+    pub(crate) fn own(&self, id: ConnId) -> Option<&T> {
         self.entry(id).map(|entry| &entry.own)
     }
 
     /// Returns a connection and a mutable reference to the owner's data for it.
-    pub fn get(&mut self, id: ConnId) -> Option<(&Conn, &mut T)> {
+    pub(crate) fn get(&mut self, id: ConnId) -> Option<(&Conn, &mut T)> {
         self.entry_mut(id).map(|entry| (&entry.conn, &mut entry.own))
     }
 
@@ -203,7 +204,7 @@ impl<T> Table<T> {
 
     /// Runs `work` on a connection; [`Table::poll_event`] returns the resulting events. Returns `None` if the
     /// connection is not in the table.
-    pub fn work<R>(&mut self, id: ConnId, work: impl FnOnce(&mut Conn) -> R) -> Option<R> {
+    pub(crate) fn work<R>(&mut self, id: ConnId, work: impl FnOnce(&mut Conn) -> R) -> Option<R> {
         let entry = self.entry_mut(id)?;
         let result = work(&mut entry.conn);
         if !std::mem::replace(&mut entry.touched, true) {
@@ -213,7 +214,7 @@ impl<T> Table<T> {
     }
 
     /// The next event, of any connection. One connection is settled before the next.
-    pub fn poll_event(&mut self) -> Option<(ConnId, Event)> {
+    pub(crate) fn poll_event(&mut self) -> Option<(ConnId, Event)> {
         loop {
             let id = match self.current {
                 Some(id) => id,
@@ -227,7 +228,7 @@ impl<T> Table<T> {
     }
 
     /// Returns the next event of one connection. The last event is [`Event::Settled`].
-    pub fn poll_event_of(&mut self, id: ConnId) -> Option<Event> {
+    pub(crate) fn poll_event_of(&mut self, id: ConnId) -> Option<Event> {
         let entry = self.entry_mut(id)?;
         if let Some(event) = entry.conn.poll_event() {
             return Some(event);
@@ -256,18 +257,18 @@ impl<T> Table<T> {
     }
 
     /// Returns the next socket operation.
-    pub fn poll_output(&mut self) -> Option<Output> {
+    pub(crate) fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
     /// Returns the time at which to call [`Table::pop_due`], which is no later than the earliest deadline.
-    pub fn poll_timeout(&self) -> Option<Instant> {
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.timers.next()
     }
 
     /// Returns a connection whose deadline is at or before `until`. The caller must call [`Conn::handle_timeout`] on
     /// it.
-    pub fn pop_due(&mut self, until: Instant) -> Option<ConnId> {
+    pub(crate) fn pop_due(&mut self, until: Instant) -> Option<ConnId> {
         loop {
             let (at, id) = self.timers.pop_due(until)?;
             let Some(entry) = self.entry_mut(id).filter(|entry| entry.timer == Some(at)) else { return Some(id) };
@@ -283,7 +284,7 @@ impl<T> Table<T> {
     }
 
     /// Makes [`Table::pop_due`] return the connection at `at`, in addition to its own deadline.
-    pub fn look_at(&mut self, at: Instant, id: ConnId) {
+    pub(crate) fn look_at(&mut self, at: Instant, id: ConnId) {
         // The two timers would be one entry, which `pop_due` must not skip as early.
         if let Some(entry) = self.entry_mut(id).filter(|entry| entry.is_timer_early && entry.timer == Some(at)) {
             (entry.timer, entry.is_timer_early) = (None, false);
@@ -292,7 +293,7 @@ impl<T> Table<T> {
     }
 
     /// Returns the bytes queued for a connection's socket.
-    pub fn to_send(&self, id: ConnId) -> &[u8] {
+    pub(crate) fn to_send(&self, id: ConnId) -> &[u8] {
         match self.entry(id) {
             Some(entry) => entry.conn.to_send(),
             None => self.lingering.get(&id).map_or(&[], LingeringClose::to_send),
@@ -300,7 +301,7 @@ impl<T> Table<T> {
     }
 
     /// Records that the socket accepted the first `bytes` bytes of [`Table::to_send`].
-    pub fn sent(&mut self, now: Instant, id: ConnId, bytes: usize) {
+    pub(crate) fn sent(&mut self, now: Instant, id: ConnId, bytes: usize) {
         if self.work(id, |conn| conn.sent(now, bytes)).is_none()
             && let Some(parting) = self.lingering.get_mut(&id)
         {

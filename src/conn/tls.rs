@@ -30,7 +30,7 @@ pub struct TlsServer {
     /// The rustls server configuration.
     pub config: Arc<rustls::ServerConfig>,
     /// Checks a client's chain again, after a reload of the revocation list; `None` when clients are not verified.
-    pub verifier: Option<Arc<dyn rustls::server::danger::ClientCertVerifier>>,
+    pub(crate) verifier: Option<Arc<dyn rustls::server::danger::ClientCertVerifier>>,
 }
 
 impl fmt::Debug for TlsServer {
@@ -42,7 +42,7 @@ impl fmt::Debug for TlsServer {
 impl TlsServer {
     /// Verifies a previously accepted certificate again. Returns the reason if it is no longer valid: revoked, expired,
     /// or from another CA.
-    pub fn refuses(&self, certificate: &PeerCertificate, wall: WallTime) -> Option<String> {
+    pub(crate) fn refuses(&self, certificate: &PeerCertificate, wall: WallTime) -> Option<String> {
         self.fault_at(certificate, unix_time(wall)).map(|error| error.to_string())
     }
 
@@ -118,7 +118,7 @@ pub struct TlsClient {
     pub config: Arc<rustls::ClientConfig>,
     /// Whether the server's certificate must carry its region's name (`server.<region>.nomad`). If not, the server is
     /// dialled by its address.
-    pub verify_names: bool,
+    pub(crate) verify_names: bool,
 }
 
 impl fmt::Debug for TlsClient {
@@ -131,16 +131,16 @@ impl fmt::Debug for TlsClient {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerCertificate {
     /// Common name and DNS names.
-    pub names: Arc<[String]>,
+    pub(crate) names: Arc<[String]>,
     /// Name by which connections are counted: the first DNS name, else the common name.
-    pub counted_name: Option<Arc<str>>,
+    pub(crate) counted_name: Option<Arc<str>>,
     /// The chain in DER, the peer's own first.
     pub chain: Vec<Vec<u8>>,
 }
 
 impl PeerCertificate {
     /// Parses a DER chain. A certificate that cannot be parsed has no names.
-    pub fn from_chain(chain: Vec<Vec<u8>>) -> PeerCertificate {
+    pub(crate) fn from_chain(chain: Vec<Vec<u8>>) -> PeerCertificate {
         let (common, dns) = chain.first().map(|own| names(own)).unwrap_or_default();
         let counted_name = dns.first().or(common.first()).and_then(|name| counted(name));
         let mut names: Vec<String> = Vec::new();

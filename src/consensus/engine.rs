@@ -8,12 +8,8 @@ use crate::consensus::memory::MemoryReplica;
 use crate::consensus::raft::RaftReplica;
 use crate::consensus::{Limits, Recovered, Replica};
 
-#[doc(hidden)]
-pub use crate::consensus::compat::engine::*;
-
 /// The available consensus engines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(clippy::manual_non_exhaustive, reason = "the hidden variant is a released engine, not a marker")]
 pub enum Engine {
     /// A group of one to seven servers with a log each.
     #[default]
@@ -21,7 +17,6 @@ pub enum Engine {
     /// Two servers or more beside a PostgreSQL database, which has the log.
     Postgres,
     /// One server without votes, for tests only.
-    #[doc(hidden)]
     Memory,
 }
 
@@ -36,9 +31,9 @@ pub struct StartParams {
     /// Contents of the log and the latest snapshot.
     pub recovered: Recovered,
     /// Whether the server bootstraps a single-server cluster if nothing was recovered.
-    pub founds_alone: bool,
+    pub(crate) founds_alone: bool,
     /// Lease timing, for the engine that uses a lease.
-    pub lease: LeaseTimes,
+    pub(crate) lease: LeaseTimes,
     /// The time.
     pub now: Instant,
 }

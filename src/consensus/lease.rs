@@ -44,9 +44,6 @@ use self::reads::Reads;
 use self::renewals::Renewals;
 use self::succession::Succession;
 
-#[doc(hidden)]
-pub use crate::consensus::compat::lease::*;
-
 /// This process's role with respect to the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
@@ -82,7 +79,7 @@ struct Handover {
 const ANSWER_TIME: Duration = Duration::from_secs(2);
 
 /// A replica of the lease engine: one of two or more servers that share a database.
-pub struct LeaseReplica {
+pub(crate) struct LeaseReplica {
     id: ReplicaId,
     times: LeaseTimes,
     rng: Rng,
@@ -121,7 +118,7 @@ pub struct LeaseReplica {
 impl LeaseReplica {
     /// Creates an empty replica, which loads everything from the database. The caller must poll its outputs
     /// immediately.
-    pub fn new(id: ReplicaId, seed: u64, limits: &Limits, times: LeaseTimes, now: Instant) -> LeaseReplica {
+    pub(crate) fn new(id: ReplicaId, seed: u64, limits: &Limits, times: LeaseTimes, now: Instant) -> LeaseReplica {
         let mut replica = LeaseReplica {
             id,
             times,

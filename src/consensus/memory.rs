@@ -26,7 +26,7 @@ const SETTLE_WAIT: Duration = Duration::from_secs(10);
 const UNKNOWN_MAX: u32 = 10;
 
 /// The only replica of the memory engine.
-pub struct MemoryReplica {
+pub(crate) struct MemoryReplica {
     id: ReplicaId,
     applier: Applier,
     leadership: Leadership,
@@ -46,7 +46,7 @@ impl MemoryReplica {
     ///
     /// # Errors
     /// Fails if raft wrote the log, or if it has a gap.
-    pub fn new(id: ReplicaId, limits: &Limits, recovered: Recovered) -> Result<MemoryReplica, String> {
+    pub(crate) fn new(id: ReplicaId, limits: &Limits, recovered: Recovered) -> Result<MemoryReplica, String> {
         let Recovered { snapshot, entries, hard_state, .. } = recovered;
         if hard_state != HardState::default() || entries.iter().any(|entry| entry.kind != 0) {
             return Err("the log was written by the engine raft".to_owned());

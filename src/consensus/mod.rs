@@ -5,14 +5,12 @@
 //! database.
 
 pub(crate) mod applier;
-mod compat;
 pub(crate) mod driver;
-pub mod engine;
-pub mod lease;
-#[doc(hidden)]
-pub mod memory;
-pub mod proposals;
-pub mod raft;
+pub(crate) mod engine;
+pub(crate) mod lease;
+pub(crate) mod memory;
+pub(crate) mod proposals;
+pub(crate) mod raft;
 mod tail;
 
 use std::fmt;
@@ -26,9 +24,7 @@ use crate::state::{ApplyResult, State};
 use crate::wire::entry::Command;
 use crate::wire::entry::session::SessionStamp;
 
-pub use self::applier::background::{SlowEntry, SlowResult};
-#[doc(hidden)]
-pub use self::compat::*;
+pub(crate) use self::applier::background::{SlowEntry, SlowResult};
 
 /// One server's participant in consensus.
 pub trait Replica {
@@ -186,11 +182,11 @@ pub struct SnapshotMeta {
     /// Index of the last entry included.
     pub index: Index,
     /// Term of the last entry included.
-    pub term: Term,
+    pub(crate) term: Term,
     /// The members with a vote, at that index.
-    pub voters: Vec<ReplicaId>,
+    pub(crate) voters: Vec<ReplicaId>,
     /// The members without a vote, at that index.
-    pub learners: Vec<ReplicaId>,
+    pub(crate) learners: Vec<ReplicaId>,
 }
 
 /// A notification from a replica to the server.
@@ -275,7 +271,7 @@ pub enum Notice {
 
 impl Notice {
     /// Whether this notice is the replica's last.
-    pub fn is_last(&self) -> bool {
+    pub(crate) fn is_last(&self) -> bool {
         matches!(self, Notice::Fatal(_) | Notice::Overtaken)
     }
 }
@@ -337,7 +333,7 @@ pub struct Recovered {
     /// Entries after the snapshot, or the whole log if there is none.
     pub entries: Vec<LogEntry>,
     /// The last hard state that raft stored.
-    pub hard_state: HardState,
+    pub hard_state: raft::io::HardState,
 }
 
 /// Settings of a replica, as plain numbers.

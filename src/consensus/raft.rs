@@ -66,11 +66,9 @@ use space::Space;
 use spare_followers::SpareFollowers;
 use window::Window;
 
-pub use io::{Disks, HardState, Input, Log, MemberChange, Notice, Output, Persist, Progress};
-pub use replay::Replayed;
-
-#[doc(hidden)]
-pub use crate::consensus::compat::raft::*;
+pub(crate) use io::{Disks, HardState, Input, MemberChange, Notice, Progress};
+pub use io::{Log, Output, Persist};
+pub(crate) use replay::Replayed;
 
 /// Bytes of entries in one message to another replica.
 const MESSAGE_BYTES: u64 = 1024 * 1024;

@@ -17,21 +17,15 @@
 //! | `net`, `tls` | sockets; certificates and keys |
 //! | `sys` | clocks, randomness, signals and systemd |
 
-mod compat;
 pub(crate) mod consensus;
 pub(crate) mod consul;
-pub mod daemon;
+pub(crate) mod daemon;
 pub(crate) mod database;
 pub(crate) mod enrolment;
-pub mod event_loop;
+pub(crate) mod event_loop;
 pub(crate) mod net;
 pub(crate) mod node;
 pub(crate) mod storage;
 pub(crate) mod sys;
-#[cfg(test)]
-mod tests;
 pub(crate) mod tls;
 pub(crate) mod workers;
-
-#[doc(hidden)]
-pub use self::compat::*;

@@ -23,16 +23,13 @@ use super::deadline::Deadline;
 use super::pool::{Pool, Wait};
 use super::suspects::Suspects;
 
-#[doc(hidden)]
-pub use crate::forward::compat::outbound::*;
-
 /// ID of an outbound call. Never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Ticket(u64);
+pub(crate) struct Ticket(u64);
 
 /// A request to send.
 #[derive(Clone, Debug, PartialEq)]
-pub struct OutboundRequest {
+pub(crate) struct OutboundRequest {
     /// The method.
     pub method: Arc<str>,
     /// The request body. For a streaming call, the argument, which the owner sends once the stream is acknowledged.
@@ -45,14 +42,14 @@ pub struct OutboundRequest {
 
 impl OutboundRequest {
     /// A plain call.
-    pub fn call(method: &str, body: Arc<[u8]>) -> OutboundRequest {
+    pub(crate) fn call(method: &str, body: Arc<[u8]>) -> OutboundRequest {
         OutboundRequest { method: method.into(), body, is_stream: false, newer_than: None }
     }
 }
 
 /// The result of an outbound call.
 #[derive(Clone, Debug, PartialEq)]
-pub enum OutboundResult {
+pub(crate) enum OutboundResult {
     /// The other side answered.
     Answered(Result<Box<[u8]>, Refusal>),
     /// The stream is open and passes to the owner, who must still send the argument on it.
@@ -72,7 +69,7 @@ pub enum OutboundResult {
 
 impl OutboundResult {
     /// Returns the reply, or an error that describes why there is none.
-    pub fn answer(self) -> Result<Box<[u8]>, Refusal> {
+    pub(crate) fn answer(self) -> Result<Box<[u8]>, Refusal> {
         match self {
             OutboundResult::Answered(result) => result,
             OutboundResult::Unsent { error, .. } => Err(Refusal::from(&*error)),
@@ -84,7 +81,7 @@ impl OutboundResult {
 
 /// An event or a request for the owner of an [`Outbound`].
 #[derive(Clone, Debug, PartialEq)]
-pub enum Output<P> {
+pub(crate) enum Output<P> {
     /// Dial this address, then report the result with [`Outbound::on_ready`] or [`Outbound::on_dial_failed`].
     Dial(Arc<str>),
     /// A call was sent: from now on it may be carried out.
@@ -140,7 +137,7 @@ impl<P> Call<P> {
 
 /// The outbound calls in flight, and the connection pool that they use.
 #[derive(Debug)]
-pub struct Outbound<P> {
+pub(crate) struct Outbound<P> {
     pool: Pool<Ticket>,
     suspects: Suspects,
     calls: BTreeMap<Ticket, Call<P>>,
@@ -152,7 +149,7 @@ pub struct Outbound<P> {
 
 impl<P: Clone> Outbound<P> {
     /// Creates an empty table. Pooled connections are closed after `idle_timeout` without a call.
-    pub fn new(idle_timeout: Duration) -> Outbound<P> {
+    pub(crate) fn new(idle_timeout: Duration) -> Outbound<P> {
         Outbound {
             pool: Pool::new(idle_timeout),
             suspects: Suspects::default(),
@@ -165,19 +162,19 @@ impl<P: Clone> Outbound<P> {
     }
 
     /// Returns the next output.
-    pub fn poll_output(&mut self) -> Option<Output<P>> {
+    pub(crate) fn poll_output(&mut self) -> Option<Output<P>> {
         self.outputs.pop_front()
     }
 
     /// Returns the time at which to call [`Outbound::on_due`], and to look for overdue calls.
-    pub fn poll_timeout(&self) -> Option<Instant> {
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.pool.next().into_iter().chain(self.deadlines.next()).chain(self.suspects.next()).min()
     }
 
     // Sending.
 
     /// Makes a call to an address.
-    pub fn call<T>(
+    pub(crate) fn call<T>(
         &mut self,
         now: Instant,
         conns: &mut Table<T>,
@@ -198,7 +195,7 @@ impl<P: Clone> Outbound<P> {
     }
 
     /// Makes a call over an existing connection. Returns `None` if the connection is gone or accepts no more calls.
-    pub fn call_over<T>(
+    pub(crate) fn call_over<T>(
         &mut self,
         now: Instant,
         conns: &mut Table<T>,
@@ -283,7 +280,7 @@ impl<P: Clone> Outbound<P> {
     }
 
     /// Cancels a call and resets its stream, if open. Only its outputs that are queued still arrive.
-    pub fn give_up<T>(&mut self, now: Instant, conns: &mut Table<T>, ticket: Ticket) {
+    pub(crate) fn give_up<T>(&mut self, now: Instant, conns: &mut Table<T>, ticket: Ticket) {
         if let Some(Stage::Sent((conn, stream))) = self.take(now, ticket).map(|call| call.stage) {
             conns.work(conn, |c| c.reset(now, stream));
         }
@@ -310,7 +307,13 @@ impl<P: Clone> Outbound<P> {
     // Connection events.
 
     /// Ends a call with the reply that arrived on its stream.
-    pub fn on_answer(&mut self, now: Instant, conn: ConnId, stream: StreamId, result: Result<Box<[u8]>, Refusal>) {
+    pub(crate) fn on_answer(
+        &mut self,
+        now: Instant,
+        conn: ConnId,
+        stream: StreamId,
+        result: Result<Box<[u8]>, Refusal>,
+    ) {
         let Some(ticket) = self.by_stream.get(&(conn, stream)).copied() else { return };
         let Some(Call { purpose, to, .. }) = self.take(now, ticket) else { return };
         self.pool.answered(&to, conn);
@@ -319,7 +322,7 @@ impl<P: Clone> Outbound<P> {
     }
 
     /// Ends a call whose stream was lost. `written` is true if any byte of the request may have been sent.
-    pub fn on_lost(&mut self, now: Instant, conn: ConnId, stream: StreamId, written: bool) {
+    pub(crate) fn on_lost(&mut self, now: Instant, conn: ConnId, stream: StreamId, written: bool) {
         let Some(ticket) = self.by_stream.get(&(conn, stream)).copied() else { return };
         let Some(call) = self.take(now, ticket) else { return };
         if written {
@@ -331,7 +334,7 @@ impl<P: Clone> Outbound<P> {
     }
 
     /// Ends all calls on a connection that has closed. `address` is set if it was dialled for the pool.
-    pub fn on_closed(&mut self, now: Instant, conn: ConnId, address: Option<&Arc<str>>) {
+    pub(crate) fn on_closed(&mut self, now: Instant, conn: ConnId, address: Option<&Arc<str>>) {
         let on_it = (conn, StreamId(0))..=(conn, StreamId(u32::MAX));
         let lost: Vec<StreamId> = self.by_stream.range(on_it).map(|((_, stream), _)| *stream).collect();
         for stream in lost {
@@ -346,7 +349,7 @@ impl<P: Clone> Outbound<P> {
     }
 
     /// Removes a connection from the pool because the remote end accepts no more calls on it.
-    pub fn on_going_away(&mut self, now: Instant, conn: ConnId, address: &Arc<str>) {
+    pub(crate) fn on_going_away(&mut self, now: Instant, conn: ConnId, address: &Arc<str>) {
         self.forget(now, address, conn, DeadReason::GoneAway.text());
     }
 
@@ -356,7 +359,7 @@ impl<P: Clone> Outbound<P> {
     }
 
     /// Adds a dialled connection to the pool and sends the calls that waited for it.
-    pub fn on_ready<T>(&mut self, now: Instant, conns: &mut Table<T>, conn: ConnId, address: &Arc<str>) {
+    pub(crate) fn on_ready<T>(&mut self, now: Instant, conns: &mut Table<T>, conn: ConnId, address: &Arc<str>) {
         let is_needless = self.pool.take_redial(address).is_some_and(|at| self.retire_silent(now, conns, address, at));
         let waiters = self.pool.ready(now, address, conn);
         if is_needless && waiters.is_empty() {
@@ -373,7 +376,7 @@ impl<P: Clone> Outbound<P> {
     }
 
     /// Fails the calls that waited for a connection to `address`.
-    pub fn on_dial_failed(&mut self, now: Instant, address: &str, error: &str) {
+    pub(crate) fn on_dial_failed(&mut self, now: Instant, address: &str, error: &str) {
         let waited = self.pool.dial_failed(now, address, error);
         self.fail(now, waited, error);
     }
@@ -408,7 +411,7 @@ impl<P: Clone> Outbound<P> {
 
     /// Closes dead and idle connections. `is_used` identifies those that carry something other than a call, which are
     /// not idle.
-    pub fn on_due<T>(&mut self, now: Instant, conns: &mut Table<T>, is_used: impl Fn(&T) -> bool) {
+    pub(crate) fn on_due<T>(&mut self, now: Instant, conns: &mut Table<T>, is_used: impl Fn(&T) -> bool) {
         while let Some((conn, received_at)) = self.suspects.pop_due(now) {
             if conns.conn(conn).is_some_and(|c| c.received_at <= received_at) {
                 conns.work(conn, |c| c.close(now));
@@ -448,7 +451,7 @@ impl<P: Clone> Outbound<P> {
     // Accessors.
 
     /// Whether a call was sent, and is not over.
-    pub fn is_sent(&self, ticket: Ticket) -> bool {
+    pub(crate) fn is_sent(&self, ticket: Ticket) -> bool {
         matches!(self.stage(ticket), Some(Stage::Sent(_)))
     }
 
@@ -467,7 +470,7 @@ impl<P: Clone> Outbound<P> {
     }
 
     /// Returns the purpose, address and stream of each call in flight, oldest first.
-    pub fn under_way(&self) -> impl Iterator<Item = (&P, &Arc<str>, Option<(ConnId, StreamId)>)> {
+    pub(crate) fn under_way(&self) -> impl Iterator<Item = (&P, &Arc<str>, Option<(ConnId, StreamId)>)> {
         self.calls.values().map(|call| {
             let at = match call.stage {
                 Stage::Sent(at) => Some(at),
@@ -478,12 +481,12 @@ impl<P: Clone> Outbound<P> {
     }
 
     /// Returns the number of pooled connections, and the number of those that are idle.
-    pub fn connections(&self) -> (usize, usize) {
+    pub(crate) fn connections(&self) -> (usize, usize) {
         self.pool.counts()
     }
 
     /// Returns the number of calls that wait for a connection to be dialled.
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.pool.waiting()
     }
 }

@@ -31,7 +31,7 @@ const REPLACEABLE_AFTER: Duration = Duration::from_secs(5);
 
 /// The pooled connections, by address. `W` identifies a waiter for a connection.
 #[derive(Debug)]
-pub struct Pool<W> {
+pub(crate) struct Pool<W> {
     idle_timeout: Duration,
     remotes: BTreeMap<Arc<str>, Remote<W>>,
 }
@@ -71,7 +71,7 @@ impl<W> Remote<W> {
 
 /// The result of asking to wait for a connection.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Wait<W> {
+pub(crate) enum Wait<W> {
     /// The waiter is queued, and the caller must dial the address.
     Dial,
     /// The waiter is queued behind a dial in progress.
@@ -82,12 +82,13 @@ pub enum Wait<W> {
 
 impl<W> Pool<W> {
     /// Creates an empty pool whose connections expire after `idle_timeout` without a call.
-    pub fn new(idle_timeout: Duration) -> Pool<W> {
+    pub(crate) fn new(idle_timeout: Duration) -> Pool<W> {
         Pool { idle_timeout, remotes: BTreeMap::new() }
     }
 
     /// Connections to an address, in the order in which they are to be tried.
-    pub fn sessions(&self, address: &str) -> Vec<ConnId> {
+    #[cfg(test)]
+    pub(crate) fn sessions(&self, address: &str) -> Vec<ConnId> {
         self.sessions_inline(address).into_vec()
     }
 
@@ -98,13 +99,13 @@ impl<W> Pool<W> {
     }
 
     /// Returns the connections to an address that were ready at or before `time`.
-    pub fn sessions_by(&self, address: &str, time: Instant) -> Vec<ConnId> {
+    pub(crate) fn sessions_by(&self, address: &str, time: Instant) -> Vec<ConnId> {
         let sessions = self.remotes.get(address).into_iter().flat_map(|place| &place.sessions);
         sessions.filter(|session| session.since <= time).map(|session| session.conn).collect()
     }
 
     /// Queues a waiter for a new connection, after no existing one accepted its call.
-    pub fn wait(&mut self, now: Instant, address: &Arc<str>, who: W) -> Wait<W> {
+    pub(crate) fn wait(&mut self, now: Instant, address: &Arc<str>, who: W) -> Wait<W> {
         if !self.remotes.contains_key(address) && self.remotes.len() >= MAX_ADDRESSES {
             self.remotes.retain(|_, place| place.dialling || !place.sessions.is_empty());
             if self.remotes.len() >= MAX_ADDRESSES {
@@ -158,7 +159,7 @@ impl<W> Pool<W> {
     }
 
     /// Adds a dialled connection and returns the waiters for it.
-    pub fn ready(&mut self, now: Instant, address: &Arc<str>, conn: ConnId) -> Vec<W> {
+    pub(crate) fn ready(&mut self, now: Instant, address: &Arc<str>, conn: ConnId) -> Vec<W> {
         let place = self.remote(address);
         (place.dialling, place.refused) = (false, None);
         // Newest first: it has the most capacity for streams.
@@ -167,7 +168,7 @@ impl<W> Pool<W> {
     }
 
     /// Records a failed dial, starts the backoff and returns the waiters.
-    pub fn dial_failed(&mut self, now: Instant, address: &str, error: &str) -> Vec<W> {
+    pub(crate) fn dial_failed(&mut self, now: Instant, address: &str, error: &str) -> Vec<W> {
         let Some(place) = self.remotes.get_mut(address) else { return Vec::new() };
         (place.dialling, place.redialled_at) = (false, None);
         place.back_off(now, error);
@@ -201,7 +202,7 @@ impl<W> Pool<W> {
     }
 
     /// Records that a connection has closed. Returns its waiters if it closed before becoming ready.
-    pub fn closed(&mut self, now: Instant, address: &str, conn: ConnId) -> Vec<W> {
+    pub(crate) fn closed(&mut self, now: Instant, address: &str, conn: ConnId) -> Vec<W> {
         self.forget(address, conn);
         let Some(place) = self.remotes.get_mut(address) else { return Vec::new() };
         if place.leaving.remove(&conn) || !place.dialling {
@@ -211,14 +212,14 @@ impl<W> Pool<W> {
     }
 
     /// Returns how long a connection has been idle, or `None` if it is not pooled.
-    pub fn idle_for(&self, now: Instant, address: &str, conn: ConnId) -> Option<Duration> {
+    pub(crate) fn idle_for(&self, now: Instant, address: &str, conn: ConnId) -> Option<Duration> {
         let session = self.remotes.get(address)?.sessions.iter().find(|session| session.conn == conn)?;
         Some(if session.busy > 0 { Duration::ZERO } else { now.since(session.used) })
     }
 
     /// Removes a connection from the pool. Its closing must still be reported with [`Pool::closed`]. Returns `false` if
     /// it was not pooled.
-    pub fn forget(&mut self, address: &str, conn: ConnId) -> bool {
+    pub(crate) fn forget(&mut self, address: &str, conn: ConnId) -> bool {
         let Some(place) = self.remotes.get_mut(address) else { return false };
         let before = place.sessions.len();
         place.sessions.retain(|session| session.conn != conn);
@@ -230,14 +231,14 @@ impl<W> Pool<W> {
     }
 
     /// Records that a call or stream began on a connection.
-    pub fn began(&mut self, now: Instant, address: &str, conn: ConnId) {
+    pub(crate) fn began(&mut self, now: Instant, address: &str, conn: ConnId) {
         if let Some(session) = self.session(address, conn) {
             (session.busy, session.used) = (session.busy + 1, now);
         }
     }
 
     /// Records that a call or stream on a connection has ended.
-    pub fn ended(&mut self, now: Instant, address: &str, conn: ConnId) {
+    pub(crate) fn ended(&mut self, now: Instant, address: &str, conn: ConnId) {
         if let Some(session) = self.session(address, conn) {
             (session.busy, session.used) = (session.busy.saturating_sub(1), now);
         }
@@ -248,34 +249,34 @@ impl<W> Pool<W> {
     }
 
     /// Returns the earliest time at which a connection reaches the idle timeout.
-    pub fn next(&self) -> Option<Instant> {
+    pub(crate) fn next(&self) -> Option<Instant> {
         let sessions = self.remotes.values().flat_map(|place| &place.sessions);
         sessions.filter(|session| session.busy == 0).map(|session| session.used + self.idle_timeout).min()
     }
 
     /// Returns the connections that have reached the idle timeout. The caller must either forget and drain each one, or
     /// touch it.
-    pub fn idle(&self, now: Instant) -> Vec<(Arc<str>, ConnId)> {
+    pub(crate) fn idle(&self, now: Instant) -> Vec<(Arc<str>, ConnId)> {
         let is_idle = |session: &Session| session.busy == 0 && session.used + self.idle_timeout <= now;
         let all = self.remotes.iter().flat_map(|(address, place)| place.sessions.iter().map(move |one| (address, one)));
         all.filter(|(_, one)| is_idle(one)).map(|(address, one)| (Arc::clone(address), one.conn)).collect()
     }
 
     /// Restarts the idle timeout of a connection that carries something other than a call.
-    pub fn touch(&mut self, now: Instant, address: &str, conn: ConnId) {
+    pub(crate) fn touch(&mut self, now: Instant, address: &str, conn: ConnId) {
         if let Some(session) = self.session(address, conn) {
             session.used = now;
         }
     }
 
     /// Returns the number of pooled connections, and the number of those that are idle.
-    pub fn counts(&self) -> (usize, usize) {
+    pub(crate) fn counts(&self) -> (usize, usize) {
         let sessions = || self.remotes.values().flat_map(|place| &place.sessions);
         (sessions().count(), sessions().filter(|session| session.busy == 0).count())
     }
 
     /// Returns the number of waiters for a dial.
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.remotes.values().map(|place| place.waiting.len()).sum()
     }
 }

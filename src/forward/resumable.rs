@@ -21,7 +21,7 @@ const HEARTBEAT: &[u8] = b"{}";
 
 /// A forwarded event stream that can be resumed on another server.
 #[derive(Debug, Default)]
-pub struct ResumableStream {
+pub(crate) struct ResumableStream {
     /// The client's encoded request.
     argument: Arc<[u8]>,
     messages: Messages,
@@ -55,7 +55,7 @@ pub struct ResumableStream {
 
 impl ResumableStream {
     /// Creates the state for a stream with this request, before any message has arrived.
-    pub fn new(argument: Arc<[u8]>) -> ResumableStream {
+    pub(crate) fn new(argument: Arc<[u8]>) -> ResumableStream {
         let is_passed_on = route_fields(&argument, 0).is_ok_and(|fields| resumes(&fields));
         let request = EventStreamRequest::from_bytes(&argument).unwrap_or_default();
         let wanted = if means_from_now(request.index) { 0 } else { request.index };
@@ -64,7 +64,7 @@ impl ResumableStream {
     }
 
     /// Returns whether another server can resume the stream.
-    pub fn can_move(&self) -> bool {
+    pub(crate) fn can_move(&self) -> bool {
         !self.is_over
     }
 
@@ -74,23 +74,24 @@ impl ResumableStream {
     }
 
     /// Returns the index of the last entry that the client has, or 0 if none is known.
-    pub fn seen(&self) -> u64 {
+    pub(crate) fn seen(&self) -> u64 {
         self.seen.unwrap_or(0)
     }
 
     /// Returns whether the server refused the stream with an error that another server may not give, and clears that
     /// flag.
-    pub fn is_refused(&mut self) -> bool {
+    pub(crate) fn is_refused(&mut self) -> bool {
         std::mem::take(&mut self.is_refused)
     }
 
     /// Returns the number of buffered bytes of an incomplete message.
-    pub fn held(&self) -> usize {
+    pub(crate) fn held(&self) -> usize {
         self.messages.len()
     }
 
     /// Returns the request that resumes the stream on another server, and discards any incomplete message.
-    pub fn go_on(&mut self) -> Arc<[u8]> {
+    #[cfg(test)]
+    pub(crate) fn go_on(&mut self) -> Arc<[u8]> {
         self.restart();
         self.request()
     }
@@ -114,7 +115,7 @@ impl ResumableStream {
     ///
     /// # Errors
     /// Fails if a message is malformed or larger than `max_bytes`.
-    pub fn take(&mut self, bytes: &[u8], max_bytes: usize) -> Result<Vec<Arc<[u8]>>, DecodeError> {
+    pub(crate) fn take(&mut self, bytes: &[u8], max_bytes: usize) -> Result<Vec<Arc<[u8]>>, DecodeError> {
         let before = (self.seen, self.wanted, self.has_begun, self.parts_passed, self.parts_read);
         // After an error, the client gets none of the messages before it either.
         self.take_messages(bytes, max_bytes).inspect_err(|_| {
@@ -239,12 +240,12 @@ pub(crate) fn gap_message(from: u64, to: u64) -> Arc<[u8]> {
 }
 
 /// Returns whether the request comes from a forwarder that can resume the stream on another server.
-pub fn resumes(asked: &RouteFields) -> bool {
+pub(crate) fn resumes(asked: &RouteFields) -> bool {
     asked.caller.as_ref().is_some_and(|caller| caller.resumes)
 }
 
 /// Returns the first message for such a resuming forwarder, which says that the stream starts after entry `index`.
-pub fn beginning(index: u64) -> Arc<[u8]> {
+pub(crate) fn beginning(index: u64) -> Arc<[u8]> {
     wrap(format!("{{\"Index\":{index}}}").into_bytes())
 }
 

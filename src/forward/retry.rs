@@ -2,20 +2,15 @@
 
 use crate::wire::class::{Class, split_status};
 
-#[doc(hidden)]
-pub use crate::forward::compat::retry::*;
-
 /// Error text by which clients recognize a plain write with an unknown outcome. The HTTP API answers it with 504.
-pub const LOST_AFTER_SENT: &str = "outcome unknown: the leader was lost after the write was sent";
+pub(crate) const LOST_AFTER_SENT: &str = "outcome unknown: the leader was lost after the write was sent";
 
 /// Prefix added to another server's error, once for each hop (R1.77).
 const PREFIX: &str = "rpc error: ";
 
 /// The way in which a forwarded call failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ForwardFailure<'a> {
-    /// No byte of the request was sent: there was no connection, or none accepted it.
-    NotSent,
+pub(crate) enum ForwardFailure<'a> {
     /// The stream or connection was lost after part of the request may have been sent.
     Lost,
     /// No answer came in time.
@@ -28,9 +23,8 @@ pub enum ForwardFailure<'a> {
 
 impl ForwardFailure<'_> {
     /// Whether the call may have been carried out, or may yet be.
-    pub fn leaves_unsure(self) -> bool {
+    pub(crate) fn leaves_unsure(self) -> bool {
         match self {
-            ForwardFailure::NotSent => false,
             ForwardFailure::Lost | ForwardFailure::TimedOut | ForwardFailure::ReplyTooLarge => true,
             ForwardFailure::Error(_, class) => !class.surely_not_applied(),
         }
@@ -39,7 +33,7 @@ impl ForwardFailure<'_> {
 
 /// The kind of a call, by whether it is safe to repeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Idempotency {
+pub(crate) enum Idempotency {
     /// A call that changes nothing, and is safe to repeat.
     Read,
     /// A write that its session ID and sequence number make safe to repeat (R2.31).
@@ -50,7 +44,7 @@ pub enum Idempotency {
 
 /// The decision about a failed call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RetryDecision {
+pub(crate) enum RetryDecision {
     /// Wait briefly, then route the call again.
     Again,
     /// Fail the call with [`LOST_AFTER_SENT`].
@@ -60,10 +54,9 @@ pub enum RetryDecision {
 }
 
 /// Decides whether to retry a call of this kind after this failure.
-pub fn after(ended: ForwardFailure<'_>, kind: Idempotency) -> RetryDecision {
+pub(crate) fn after(ended: ForwardFailure<'_>, kind: Idempotency) -> RetryDecision {
     let repeatable = kind != Idempotency::Write;
     match ended {
-        ForwardFailure::NotSent => RetryDecision::Again,
         ForwardFailure::Lost if repeatable => RetryDecision::Again,
         ForwardFailure::TimedOut | ForwardFailure::ReplyTooLarge if kind == Idempotency::Read => RetryDecision::Tell,
         ForwardFailure::Lost | ForwardFailure::TimedOut | ForwardFailure::ReplyTooLarge => RetryDecision::Unknown,
@@ -75,12 +68,12 @@ pub fn after(ended: ForwardFailure<'_>, kind: Idempotency) -> RetryDecision {
 
 /// Adds the hop prefix to another server's error. An error with a status code is unchanged, as the code must come
 /// first.
-pub fn told(text: &str) -> String {
+pub(crate) fn told(text: &str) -> String {
     if split_status(text).is_some() { text.to_owned() } else { format!("{PREFIX}{text}") }
 }
 
 /// The error of a call for which there is no connection.
-pub fn no_connection(error: &str) -> String {
+pub(crate) fn no_connection(error: &str) -> String {
     format!("{PREFIX}failed to get conn: {error}")
 }
 
@@ -95,7 +88,6 @@ mod tests {
         use RetryDecision::*;
         let error = |text: &'static str| Error(text, Class::of_text(text));
         for (ended, read, stamped, write) in [
-            (NotSent, Again, Again, Again),
             (Lost, Again, Again, Unknown),
             (TimedOut, Tell, Unknown, Unknown),
             (ReplyTooLarge, Tell, Unknown, Unknown),

@@ -16,7 +16,7 @@ const HARMLESS_AFTER: Duration = Duration::from_secs(1);
 
 /// The retry budget of one call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RetryBudget {
+pub(crate) struct RetryBudget {
     /// Time from which the hold timeout counts.
     held_since: Option<Instant>,
     losses: u8,
@@ -26,7 +26,7 @@ pub struct RetryBudget {
 
 /// A failed attempt to have another server serve a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FailedAttempt {
+pub(crate) struct FailedAttempt {
     /// Whether the server or the connection was lost, as opposed to an error being returned.
     pub was_lost: bool,
     /// Duration of the attempt.
@@ -43,17 +43,17 @@ pub struct FailedAttempt {
 
 impl RetryBudget {
     /// Creates the budget of a call that has just arrived.
-    pub fn new(now: Instant) -> RetryBudget {
+    pub(crate) fn new(now: Instant) -> RetryBudget {
         RetryBudget { held_since: None, losses: 0, lost_at: now }
     }
 
     /// Starts the hold timeout unless it is running, and returns the time from which it counts.
-    pub fn wait(&mut self, now: Instant) -> Instant {
+    pub(crate) fn wait(&mut self, now: Instant) -> Instant {
         *self.held_since.get_or_insert(now)
     }
 
     /// Resets the hold timeout, so that it starts again with the next wait.
-    pub fn start_anew(&mut self) {
+    pub(crate) fn start_anew(&mut self) {
         self.held_since = None;
     }
 
@@ -69,23 +69,23 @@ impl RetryBudget {
     }
 
     /// Records that a connection was lost while it carried the call.
-    pub fn lose(&mut self, now: Instant) {
+    pub(crate) fn lose(&mut self, now: Instant) {
         (self.losses, self.lost_at) = (self.losses.saturating_add(1), now);
     }
 
     /// Returns the time after which a connection must have been established to carry the call, if it was lost
     /// repeatedly.
-    pub fn newer_than(&self) -> Option<Instant> {
+    pub(crate) fn newer_than(&self) -> Option<Instant> {
         (self.losses >= POOLED_TRIES).then_some(self.lost_at)
     }
 
     /// Returns whether the budget allows trying the last remaining server again.
-    pub fn may_repeat(&self) -> bool {
+    pub(crate) fn may_repeat(&self) -> bool {
         self.losses < MAX_LOSSES
     }
 
     /// Records a failed attempt and returns whether to retry the call. `hold` is the hold timeout.
-    pub fn goes_on(&mut self, now: Instant, hold: Duration, stay: &FailedAttempt) -> bool {
+    pub(crate) fn goes_on(&mut self, now: Instant, hold: Duration, stay: &FailedAttempt) -> bool {
         let began = Instant::ZERO + now.since(Instant::ZERO).saturating_sub(stay.lasted);
         if stay.was_lost {
             if stay.is_light && stay.lasted >= HARMLESS_AFTER {

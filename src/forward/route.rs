@@ -4,12 +4,9 @@ use crate::api::{Access, Method};
 use crate::wire::body::query::RouteFields;
 use crate::wire::class::{NO_LEADER, NOT_READY, with_status};
 
-#[doc(hidden)]
-pub use crate::forward::compat::route::*;
-
 /// This server's own leadership status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LeaderView {
+pub(crate) struct LeaderView {
     /// Whether this server leads.
     pub is_self: bool,
     /// Whether this server has applied an entry of its own term, so that its reads are consistent.
@@ -18,7 +15,7 @@ pub struct LeaderView {
 
 /// The leadership and replica status that a request is routed by.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RouteStatus {
+pub(crate) struct RouteStatus {
     /// Whether this server leads, is ready, and holds a lease during which no other server can lead.
     pub here: bool,
     /// Whether another server leads and its address is known (R1.68).
@@ -33,7 +30,7 @@ pub struct RouteStatus {
 
 /// The routing decision for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Decision {
+pub(crate) enum Decision {
     /// Serve the request here, at once.
     Here,
     /// Serve the request here, once this replica has caught up with the leader.
@@ -100,7 +97,7 @@ pub(crate) fn needs_leader(access: Access, fields: &RouteFields) -> bool {
 }
 
 /// Routes a request by its method's access class and its routing fields.
-pub fn route(access: Access, fields: &RouteFields, own_region: &str, known: RouteStatus) -> Decision {
+pub(crate) fn route(access: Access, fields: &RouteFields, own_region: &str, known: RouteStatus) -> Decision {
     // Only the leader can vouch that nothing has changed, so a query waits there.
     let is_for_replica = fields.consistent && (fields.min_query_index == 0 || fields.allow_stale);
     if known.is_relay {
@@ -137,7 +134,7 @@ pub fn route(access: Access, fields: &RouteFields, own_region: &str, known: Rout
 }
 
 /// Returns the error for a call whose hold timeout has expired (R1.72).
-pub fn after_hold(leader: LeaderView) -> &'static str {
+pub(crate) fn after_hold(leader: LeaderView) -> &'static str {
     if leader.is_self { NOT_READY } else { NO_LEADER }
 }
 

@@ -21,7 +21,7 @@ const MAX_NAME: usize = 128;
 
 /// Another server of this region.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Neighbour {
+pub(crate) struct Neighbour {
     /// The server's RPC address. Never empty.
     pub address: Arc<str>,
     /// The server's ID.
@@ -36,7 +36,7 @@ pub struct Neighbour {
 
 /// The known servers of this region and of other regions.
 #[derive(Clone, Debug, Default)]
-pub struct Servers {
+pub(crate) struct Servers {
     own: String,
     neighbours: Vec<Neighbour>,
     configured: BTreeMap<String, Vec<Arc<str>>>,
@@ -54,7 +54,7 @@ pub struct Servers {
 
 impl Servers {
     /// Creates the table for region `own`, with the configured servers of other regions.
-    pub fn new(own: &str, configured: &[(String, Vec<String>)]) -> Servers {
+    pub(crate) fn new(own: &str, configured: &[(String, Vec<String>)]) -> Servers {
         let shared = |addresses: &Vec<String>| addresses.iter().map(|address| Arc::from(address.as_str())).collect();
         let configured = configured.iter().filter(|(name, _)| name != own);
         Servers {
@@ -65,7 +65,7 @@ impl Servers {
     }
 
     /// Replaces the list of this region's other servers. Returns whether it changed.
-    pub fn set_neighbours(&mut self, neighbours: Vec<Neighbour>) -> bool {
+    pub(crate) fn set_neighbours(&mut self, neighbours: Vec<Neighbour>) -> bool {
         let is_news = self.neighbours != neighbours;
         self.avoided = self.avoided.take().filter(|_| !is_news);
         self.preferred = self.preferred.take().filter(|_| !is_news);
@@ -74,12 +74,12 @@ impl Servers {
     }
 
     /// Returns the leader's address, if another server leads and is known.
-    pub fn leader(&self) -> Option<&Arc<str>> {
+    pub(crate) fn leader(&self) -> Option<&Arc<str>> {
         self.neighbours.iter().find(|server| server.leads).map(|server| &server.address)
     }
 
     /// Returns the address of the server in this region that `wanted` names: `leader`, an ID, a name, or `name.region`.
-    pub fn named(&self, wanted: &str) -> Option<&Arc<str>> {
+    pub(crate) fn named(&self, wanted: &str) -> Option<&Arc<str>> {
         if wanted == "leader" {
             return self.leader();
         }
@@ -89,12 +89,12 @@ impl Servers {
     }
 
     /// Returns the addresses of this region's other servers that are alive.
-    pub fn alive(&self) -> impl Iterator<Item = &Arc<str>> {
+    pub(crate) fn alive(&self) -> impl Iterator<Item = &Arc<str>> {
         self.neighbours.iter().filter(|server| server.is_alive).map(|server| &server.address)
     }
 
     /// Whether the server at this address can be asked, as far as is known.
-    pub fn is_alive(&self, address: &str) -> bool {
+    pub(crate) fn is_alive(&self, address: &str) -> bool {
         self.neighbours.iter().all(|server| server.is_alive || *server.address != *address)
     }
 
@@ -103,7 +103,7 @@ impl Servers {
     /// The preferred server is chosen at random and kept until the table changes. The others are shuffled on each call,
     /// except that a server passed to [`Servers::leave`] comes after them. Last come the servers that have just failed,
     /// in the order of their failures.
-    pub fn alive_drawn(&mut self, rng: &mut Rng) -> Vec<Arc<str>> {
+    pub(crate) fn alive_drawn(&mut self, rng: &mut Rng) -> Vec<Arc<str>> {
         let mut drawn = shuffled(self.alive().cloned().collect(), rng);
         drawn.sort_by_key(|address| match address {
             _ if self.avoided.as_ref() == Some(address) => 0,
@@ -134,17 +134,17 @@ impl Servers {
     }
 
     /// Makes a server the last choice until the table changes.
-    pub fn leave(&mut self, address: &str) {
+    pub(crate) fn leave(&mut self, address: &str) {
         self.avoided = Some(address.into());
     }
 
     /// Returns this region's other servers.
-    pub fn neighbours(&self) -> &[Neighbour] {
+    pub(crate) fn neighbours(&self) -> &[Neighbour] {
         &self.neighbours
     }
 
     /// Merges the regions that another server reported. Returns whether any region is new.
-    pub fn learn(&mut self, told: &[(String, Vec<String>)]) -> bool {
+    pub(crate) fn learn(&mut self, told: &[(String, Vec<String>)]) -> bool {
         let mut is_new = false;
         for (name, addresses) in told {
             let fits = |text: &str| !text.is_empty() && text.len() <= MAX_NAME;
@@ -168,7 +168,7 @@ impl Servers {
     }
 
     /// Replaces a region's learned servers with the list that one of them reported. Configured servers are kept.
-    pub fn replace(&mut self, name: &str, addresses: Vec<String>) {
+    pub(crate) fn replace(&mut self, name: &str, addresses: Vec<String>) {
         if self.servers(name).is_empty() || addresses.is_empty() {
             return;
         }
@@ -177,19 +177,19 @@ impl Servers {
     }
 
     /// All regions, this one included, sorted.
-    pub fn names(&self) -> Vec<String> {
+    pub(crate) fn names(&self) -> Vec<String> {
         let names: BTreeSet<&String> =
             self.configured.keys().chain(self.learned.keys()).chain(std::iter::once(&self.own)).collect();
         names.into_iter().cloned().collect()
     }
 
     /// Whether a server of that region is known.
-    pub fn knows(&self, region: &str) -> bool {
+    pub(crate) fn knows(&self, region: &str) -> bool {
         self.configured.contains_key(region) || self.learned.contains_key(region)
     }
 
     /// Returns a region's servers, without duplicates.
-    pub fn servers(&self, region: &str) -> Vec<Arc<str>> {
+    pub(crate) fn servers(&self, region: &str) -> Vec<Arc<str>> {
         let mut servers: Vec<Arc<str>> = Vec::new();
         for address in [&self.configured, &self.learned].into_iter().filter_map(|table| table.get(region)).flatten() {
             if !servers.contains(address) {
@@ -200,19 +200,19 @@ impl Servers {
     }
 
     /// Returns a region's servers in a fresh random order, in which they are to be tried.
-    pub fn drawn(&self, region: &str, rng: &mut Rng) -> Vec<Arc<str>> {
+    pub(crate) fn drawn(&self, region: &str, rng: &mut Rng) -> Vec<Arc<str>> {
         shuffled(self.servers(region), rng)
     }
 
     /// The region of an address; `None` when no other region has it.
-    pub fn region_of(&self, address: &str) -> Option<&str> {
+    pub(crate) fn region_of(&self, address: &str) -> Option<&str> {
         let tables = [&self.configured, &self.learned];
         let mut rows = tables.into_iter().flatten();
         rows.find(|(_, held)| held.iter().any(|one| **one == *address)).map(|(name, _)| name.as_str())
     }
 
     /// All other regions with their servers, for telling others.
-    pub fn table(&self) -> Vec<(String, Vec<String>)> {
+    pub(crate) fn table(&self) -> Vec<(String, Vec<String>)> {
         let others = self.names().into_iter().filter(|name| *name != self.own);
         others.map(|name| self.row(name)).collect()
     }

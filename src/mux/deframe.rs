@@ -9,7 +9,7 @@ use crate::wire::yamux::{FrameType, HEADER_BYTES, Header, HeaderError};
 
 /// A part of a frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Piece {
+pub(crate) enum Piece {
     /// A whole header. Its payload, when it has one, comes next.
     Header(Header),
     /// Payload of the last data frame.
@@ -25,7 +25,7 @@ pub enum Piece {
 
 /// An incremental parser that tracks the position within the current frame.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Deframer {
+pub(crate) struct Deframer {
     /// The incomplete header, of which `held` bytes are valid.
     header: [u8; HEADER_BYTES],
     held: u8,
@@ -39,7 +39,7 @@ impl Deframer {
     ///
     /// # Errors
     /// A header is invalid. The rest of the input cannot be parsed.
-    pub fn next_piece(&mut self, bytes: &[u8], at: &mut usize) -> Result<Option<Piece>, HeaderError> {
+    pub(crate) fn next_piece(&mut self, bytes: &[u8], at: &mut usize) -> Result<Option<Piece>, HeaderError> {
         let rest = bytes.get(*at..).unwrap_or_default();
         if rest.is_empty() {
             return Ok(None);
@@ -73,7 +73,7 @@ impl Deframer {
     }
 
     /// Whether part of a frame has come, and the rest has not.
-    pub fn is_within_frame(&self) -> bool {
+    pub(crate) fn is_within_frame(&self) -> bool {
         self.held > 0 || self.payload_left > 0
     }
 

@@ -7,20 +7,17 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 
-#[doc(hidden)]
-pub use crate::mux::compat::keepalive::*;
-
 /// A deadline that never comes.
-pub const NEVER: Instant = Instant::from_nanos(u64::MAX);
+pub(crate) const NEVER: Instant = Instant::from_nanos(u64::MAX);
 
 /// The deadline `after` from `now`; zero means never.
-pub fn deadline(now: Instant, after: Duration) -> Instant {
+pub(crate) fn deadline(now: Instant, after: Duration) -> Instant {
     if after.is_zero() { NEVER } else { now + after }
 }
 
 /// The action that the keepalive timer requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeepaliveAction {
+pub(crate) enum KeepaliveAction {
     /// No action is due.
     Nothing,
     /// A ping with this value is to be sent.
@@ -31,7 +28,7 @@ pub enum KeepaliveAction {
 
 /// The keepalive timer. At most one ping is outstanding.
 #[derive(Clone, Copy, Debug)]
-pub struct Keepalive {
+pub(crate) struct Keepalive {
     /// Deadline for sending the next ping, or for the answer to the outstanding one.
     deadline: Instant,
     /// Value of the next ping; they count up from 0.
@@ -41,18 +38,18 @@ pub struct Keepalive {
 
 impl Keepalive {
     /// Starts the timer at `now`. With a zero interval no ping is ever sent.
-    pub fn new(now: Instant, interval: Duration) -> Keepalive {
+    pub(crate) fn new(now: Instant, interval: Duration) -> Keepalive {
         Keepalive { deadline: deadline(now, interval), next_value: 0, waiting: false }
     }
 
     /// Returns the time at which to call [`Keepalive::handle_timeout`].
-    pub fn poll_timeout(&self) -> Option<Instant> {
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         (self.deadline != NEVER).then_some(self.deadline)
     }
 
     /// Returns the action due at `now`. A returned ping counts as sent and must be answered within `timeout` (zero: no
     /// limit).
-    pub fn handle_timeout(&mut self, now: Instant, timeout: Duration) -> KeepaliveAction {
+    pub(crate) fn handle_timeout(&mut self, now: Instant, timeout: Duration) -> KeepaliveAction {
         if self.deadline == NEVER || now < self.deadline {
             return KeepaliveAction::Nothing;
         }
@@ -74,7 +71,7 @@ impl Keepalive {
     }
 
     /// The peer answered a ping. An answer to anything but the ping under way is ignored.
-    pub fn answered(&mut self, now: Instant, value: u32, interval: Duration) {
+    pub(crate) fn answered(&mut self, now: Instant, value: u32, interval: Duration) {
         if self.waiting && value == self.next_value.wrapping_sub(1) {
             self.waiting = false;
             self.deadline = deadline(now, interval);

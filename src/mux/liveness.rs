@@ -6,24 +6,21 @@
 
 use std::time::Duration;
 
-#[doc(hidden)]
-pub use crate::mux::compat::liveness::*;
-
 /// Idle time before the kernel sends the first TCP keepalive probe.
-pub const ASKED_AFTER: Duration = Duration::from_secs(25);
+pub(crate) const ASKED_AFTER: Duration = Duration::from_secs(25);
 
 /// Interval between TCP keepalive probes.
-pub const ASKED_AGAIN: Duration = Duration::from_secs(8);
+pub(crate) const ASKED_AGAIN: Duration = Duration::from_secs(8);
 
 /// Time for which data or probes may stay unacknowledged before the connection is dropped (`TCP_USER_TIMEOUT`).
 ///
 /// A peer that vanishes silently is thus dropped within a minute, whatever was in flight. So is a live peer that reads
 /// nothing for this long while its receive buffer is full.
-pub const GONE_AFTER: Duration = Duration::from_secs(45);
+pub(crate) const GONE_AFTER: Duration = Duration::from_secs(45);
 
 /// The result of checking a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CheckResult {
+pub(crate) enum CheckResult {
     /// The peer closed its side (EOF).
     End,
     /// No bytes are readable, as expected.
@@ -32,13 +29,11 @@ pub enum CheckResult {
     Failed,
     /// Bytes arrived.
     Bytes(IdleBytes),
-    /// The connection has no file descriptor to check (R3.7).
-    Unseen,
 }
 
 /// The meaning of bytes that arrived while no reply was outstanding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IdleBytes {
+pub(crate) enum IdleBytes {
     /// The connection has no TLS or yamux layer, so the bytes are application data.
     Raw,
     /// TLS consumed the bytes. Session tickets and key updates set neither flag.
@@ -61,7 +56,7 @@ pub enum IdleBytes {
 
 /// The reason that a connection cannot be reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DeadReason {
+pub(crate) enum DeadReason {
     /// The peer has closed it, or it failed.
     Closed,
     /// The peer sent GoAway.
@@ -72,7 +67,7 @@ pub enum DeadReason {
 
 impl DeadReason {
     /// Returns the name used in logs and as a metric label.
-    pub const fn text(self) -> &'static str {
+    pub(crate) const fn text(self) -> &'static str {
         match self {
             DeadReason::Closed => "closed",
             DeadReason::GoneAway => "gone_away",
@@ -85,9 +80,9 @@ impl DeadReason {
 ///
 /// # Errors
 /// The reason that it cannot.
-pub fn verdict(look: CheckResult) -> Result<(), DeadReason> {
+pub(crate) fn verdict(look: CheckResult) -> Result<(), DeadReason> {
     match look {
-        CheckResult::Nothing | CheckResult::Unseen => Ok(()),
+        CheckResult::Nothing => Ok(()),
         CheckResult::End | CheckResult::Failed => Err(DeadReason::Closed),
         CheckResult::Bytes(IdleBytes::Raw) => Err(DeadReason::Stray),
         CheckResult::Bytes(
@@ -115,7 +110,6 @@ mod tests {
             (CheckResult::End, Err(DeadReason::Closed)),
             (CheckResult::Failed, Err(DeadReason::Closed)),
             (CheckResult::Nothing, Ok(())),
-            (CheckResult::Unseen, Ok(())),
             (CheckResult::Bytes(IdleBytes::Raw), Err(DeadReason::Stray)),
             (tls(false, false), Ok(())),
             (tls(true, false), Err(DeadReason::Closed)),

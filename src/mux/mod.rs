@@ -4,16 +4,15 @@
 //!
 //! Source: yamux `spec.md`, and `session.go` and `stream.go` of yamux 0.1.2 for the behaviour of Go peers.
 
-mod compat;
-pub mod deframe;
-pub mod event;
-pub mod keepalive;
-pub mod limits;
-pub mod liveness;
-pub mod peer_ids;
-pub mod session;
-pub mod stream;
-pub mod window;
+pub(crate) mod deframe;
+pub(crate) mod event;
+pub(crate) mod keepalive;
+pub(crate) mod limits;
+pub(crate) mod liveness;
+pub(crate) mod peer_ids;
+pub(crate) mod session;
+pub(crate) mod stream;
+pub(crate) mod window;
 
 #[cfg(test)]
 mod tests;

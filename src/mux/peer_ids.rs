@@ -6,7 +6,7 @@
 
 /// The reason that the peer may not open a stream ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IdError {
+pub(crate) enum IdError {
     /// Id 0 is the session.
     Zero,
     /// An id of our own half: even ids are the server's, odd ones the client's.
@@ -26,7 +26,7 @@ struct Gap {
 ///
 /// **Invariant:** the gaps ascend, do not touch, and lie below the highest id used.
 #[derive(Clone, Debug)]
-pub struct PeerIds {
+pub(crate) struct PeerIds {
     /// The lowest id that the peer may use that was never used nor skipped; above `u32::MAX` when there is none.
     next: u64,
     gaps: Vec<Gap>,
@@ -34,7 +34,7 @@ pub struct PeerIds {
 
 impl PeerIds {
     /// Creates an empty set. `first` is the peer's first ID: 1 for a client, 2 for a server.
-    pub const fn new(first: u32) -> PeerIds {
+    pub(crate) const fn new(first: u32) -> PeerIds {
         PeerIds { next: first as u64, gaps: Vec::new() }
     }
 
@@ -43,7 +43,7 @@ impl PeerIds {
     ///
     /// # Errors
     /// The id is not the peer's to use, or not any more.
-    pub fn claim(&mut self, id: u32, max_gaps: usize) -> Result<(), IdError> {
+    pub(crate) fn claim(&mut self, id: u32, max_gaps: usize) -> Result<(), IdError> {
         if id == 0 {
             return Err(IdError::Zero);
         }
@@ -67,7 +67,7 @@ impl PeerIds {
     }
 
     /// Gives back memory that is not in use.
-    pub fn release_memory(&mut self) {
+    pub(crate) fn release_memory(&mut self) {
         self.gaps.shrink_to_fit();
     }
 
@@ -91,7 +91,7 @@ impl PeerIds {
     }
 
     /// Panics when the gaps are out of order.
-    pub fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         let ordered = self.gaps.windows(2).all(|pair| matches!(pair, [a, b] if a.last < b.first));
         let sound = self.gaps.iter().all(|gap| gap.first <= gap.last && u64::from(gap.last) < self.next);
         assert!(ordered && sound, "gaps {:?} below {}", self.gaps, self.next);

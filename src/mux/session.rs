@@ -21,8 +21,9 @@ use super::keepalive::{Keepalive, KeepaliveAction, NEVER, deadline};
 use super::peer_ids::{IdError, PeerIds};
 use super::stream::{OpenState, PeerHalf, Stream, Streams};
 
-pub use super::event::{EndReason, Event, OpenError, StreamGone};
-pub use super::limits::{Limits, Side};
+pub(crate) use super::event::{EndReason, Event, OpenError, StreamGone};
+pub use super::limits::Limits;
+pub(crate) use super::limits::Side;
 
 const VERSION: &str = "invalid protocol version";
 const MSG_TYPE: &str = "invalid msg type";
@@ -196,13 +197,13 @@ impl MuxSession {
     }
 
     /// True when [`MuxSession::take_output`] would give something.
-    pub fn has_output(&self) -> bool {
+    pub(crate) fn has_output(&self) -> bool {
         !self.output.is_empty()
     }
 
     /// Says to the session whether the owner's outbox is backed up: while it is, answers to pings are counted
     /// against `max_waiting_pongs`.
-    pub fn set_blocked(&mut self, blocked: bool) {
+    pub(crate) fn set_blocked(&mut self, blocked: bool) {
         self.blocked = blocked;
         if !blocked {
             self.waiting_answers = 0;
@@ -210,7 +211,7 @@ impl MuxSession {
     }
 
     /// Frees all unused buffer capacity.
-    pub fn release_memory(&mut self) {
+    pub(crate) fn release_memory(&mut self) {
         self.events.shrink_to_fit();
         self.output.shrink_to_fit();
         self.streams.release_memory();
@@ -229,7 +230,7 @@ impl MuxSession {
     }
 
     /// Bytes of frames that wait for [`MuxSession::take_output`].
-    pub fn output_bytes(&self) -> usize {
+    pub(crate) fn output_bytes(&self) -> usize {
         self.output.len()
     }
 
@@ -251,7 +252,7 @@ impl MuxSession {
     }
 
     /// Returns the number of bytes that [`MuxSession::send`] would accept; 0 for a stream that is gone.
-    pub fn credit(&self, stream: StreamId) -> usize {
+    pub(crate) fn credit(&self, stream: StreamId) -> usize {
         self.streams.find(stream.0).filter(|found| !found.finished).map_or(0, |found| found.send.credit() as usize)
     }
 
@@ -294,7 +295,7 @@ impl MuxSession {
 
     /// Tells the peer that we accept no new streams. Open streams continue, and later SYNs are reset.
     /// [`GoAway::Normal`] is sent only as the first GoAway; other codes are always sent.
-    pub fn go_away(&mut self, code: GoAway) {
+    pub(crate) fn go_away(&mut self, code: GoAway) {
         if self.ended || (self.local_gone && code == GoAway::Normal) {
             return;
         }
@@ -304,7 +305,7 @@ impl MuxSession {
 
     /// Like [`MuxSession::go_away`] with [`GoAway::Normal`], but keeps accepting streams. The peer may have sent a
     /// request before it read the GoAway, and a reset would not tell it whether that request was served.
-    pub fn announce_end(&mut self) {
+    pub(crate) fn announce_end(&mut self) {
         self.accepts_after_go_away = true;
         self.go_away(GoAway::Normal);
     }
@@ -315,7 +316,7 @@ impl MuxSession {
     }
 
     /// Whether the bytes so far end within a frame.
-    pub fn is_within_frame(&self) -> bool {
+    pub(crate) fn is_within_frame(&self) -> bool {
         self.deframer.is_within_frame()
     }
 

@@ -9,12 +9,9 @@ use crate::base::time::Instant;
 use super::keepalive::NEVER;
 use super::window::{RecvWindow, SendWindow};
 
-#[doc(hidden)]
-pub use crate::mux::compat::stream::*;
-
 /// The progress of a stream's opening handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OpenState {
+pub(crate) enum OpenState {
     /// We opened the stream, and the peer has not sent any frame for it yet.
     Proposed,
     /// The peer opened the stream, and we have not accepted it yet.
@@ -25,7 +22,7 @@ pub enum OpenState {
 
 /// The state of the peer's sending half.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PeerHalf {
+pub(crate) enum PeerHalf {
     /// More may come.
     Open,
     /// The peer's FIN came on a data frame whose payload is still arriving.
@@ -36,7 +33,7 @@ pub enum PeerHalf {
 
 /// One open stream.
 #[derive(Clone, Copy, Debug)]
-pub struct Stream {
+pub(crate) struct Stream {
     /// The stream's ID.
     pub id: u32,
     /// Credit for our sending.
@@ -58,7 +55,7 @@ pub struct Stream {
 
 impl Stream {
     /// A fresh stream with both windows full.
-    pub const fn new(id: u32, window_bytes: u32, uptake: OpenState) -> Stream {
+    pub(crate) const fn new(id: u32, window_bytes: u32, uptake: OpenState) -> Stream {
         Stream {
             id,
             send: SendWindow::new(window_bytes),
@@ -80,28 +77,28 @@ const MIN_CAPACITY: usize = 8;
 /// Sorted in one piece of memory: a session has few streams, new ids are the highest, and a stream costs its 32
 /// bytes and nothing more.
 #[derive(Clone, Default)]
-pub struct Streams {
+pub(crate) struct Streams {
     sorted: Vec<Stream>,
 }
 
 impl Streams {
     /// Returns the number of open streams.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.sorted.len()
     }
 
     /// The stream of an id.
-    pub fn find(&self, id: u32) -> Option<&Stream> {
+    pub(crate) fn find(&self, id: u32) -> Option<&Stream> {
         self.position(id).ok().and_then(|at| self.sorted.get(at))
     }
 
     /// The stream of an id.
-    pub fn find_mut(&mut self, id: u32) -> Option<&mut Stream> {
+    pub(crate) fn find_mut(&mut self, id: u32) -> Option<&mut Stream> {
         self.position(id).ok().and_then(|at| self.sorted.get_mut(at))
     }
 
     /// Adds a stream; one of the same id is replaced.
-    pub fn insert(&mut self, stream: Stream) {
+    pub(crate) fn insert(&mut self, stream: Stream) {
         match self.position(stream.id) {
             Ok(at) => self.sorted[at] = stream,
             Err(at) => self.sorted.insert(at, stream),
@@ -109,7 +106,7 @@ impl Streams {
     }
 
     /// Takes a stream out.
-    pub fn remove(&mut self, id: u32) -> Option<Stream> {
+    pub(crate) fn remove(&mut self, id: u32) -> Option<Stream> {
         let at = self.position(id).ok()?;
         let stream = self.sorted.remove(at);
         if self.sorted.capacity() > MIN_CAPACITY && self.sorted.len() < self.sorted.capacity() / 4 {
@@ -119,17 +116,17 @@ impl Streams {
     }
 
     /// Removes all streams.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.sorted = Vec::new();
     }
 
     /// Gives back memory that is not in use.
-    pub fn release_memory(&mut self) {
+    pub(crate) fn release_memory(&mut self) {
         self.sorted.shrink_to_fit();
     }
 
     /// Iterates over the streams in ID order.
-    pub fn iter(&self) -> impl Iterator<Item = &Stream> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Stream> {
         self.sorted.iter()
     }
 

@@ -4,27 +4,27 @@
 
 /// An error for a grant that would overflow the 32-bit send window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Overflow;
+pub(crate) struct Overflow;
 
 /// The credit that the peer has granted us, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SendWindow {
+pub(crate) struct SendWindow {
     credit: u32,
 }
 
 impl SendWindow {
     /// The window of a fresh stream.
-    pub const fn new(window_bytes: u32) -> SendWindow {
+    pub(crate) const fn new(window_bytes: u32) -> SendWindow {
         SendWindow { credit: window_bytes }
     }
 
     /// Bytes that may be sent now.
-    pub const fn credit(self) -> u32 {
+    pub(crate) const fn credit(self) -> u32 {
         self.credit
     }
 
     /// Takes as much of `wanted` bytes as there is credit for, and says how much that was.
-    pub fn take(&mut self, wanted: usize) -> u32 {
+    pub(crate) fn take(&mut self, wanted: usize) -> u32 {
         let taken = u32::try_from(wanted).unwrap_or(u32::MAX).min(self.credit);
         self.credit -= taken;
         taken
@@ -34,7 +34,7 @@ impl SendWindow {
     ///
     /// # Errors
     /// The sum does not fit; a Go peer lets it wrap and then holds the stream for ever.
-    pub fn grant(&mut self, delta: u32) -> Result<(), Overflow> {
+    pub(crate) fn grant(&mut self, delta: u32) -> Result<(), Overflow> {
         self.credit = self.credit.checked_add(delta).ok_or(Overflow)?;
         Ok(())
     }
@@ -45,7 +45,7 @@ impl SendWindow {
 /// **Invariant:** credit + owed + unread = the whole window, so the peer can never make us buffer more than one window
 /// for a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RecvWindow {
+pub(crate) struct RecvWindow {
     /// Bytes that the peer may send now.
     credit: u32,
     /// Bytes that the application has read but that have not been granted back yet.
@@ -54,28 +54,28 @@ pub struct RecvWindow {
 
 impl RecvWindow {
     /// The window of a fresh stream.
-    pub const fn new(window_bytes: u32) -> RecvWindow {
+    pub(crate) const fn new(window_bytes: u32) -> RecvWindow {
         RecvWindow { credit: window_bytes, owed: 0 }
     }
 
     /// Bytes that the peer may send now.
-    pub const fn credit(self) -> u32 {
+    pub(crate) const fn credit(self) -> u32 {
         self.credit
     }
 
     /// Bytes that arrived and were not read. `window_bytes` is the whole window.
-    pub const fn unread(self, window_bytes: u32) -> u32 {
+    pub(crate) const fn unread(self, window_bytes: u32) -> u32 {
         window_bytes.saturating_sub(self.credit).saturating_sub(self.owed)
     }
 
     /// `bytes` bytes arrived. The caller has compared the frame's length with [`RecvWindow::credit`].
-    pub fn arrived(&mut self, bytes: u32) {
+    pub(crate) fn arrived(&mut self, bytes: u32) {
         debug_assert!(bytes <= self.credit, "a frame beyond the window is refused at its header");
         self.credit = self.credit.saturating_sub(bytes);
     }
 
     /// The application has read `bytes` bytes; more than has arrived counts as all that has.
-    pub fn read(&mut self, bytes: usize, window_bytes: u32) {
+    pub(crate) fn read(&mut self, bytes: usize, window_bytes: u32) {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         self.owed += bytes.min(self.unread(window_bytes));
     }
@@ -83,7 +83,7 @@ impl RecvWindow {
     /// Grants the peer what is owed, once that is half of the window.
     ///
     /// `None` while less is owed: it would not be worth a frame.
-    pub fn next_grant(&mut self, window_bytes: u32) -> Option<u32> {
+    pub(crate) fn next_grant(&mut self, window_bytes: u32) -> Option<u32> {
         if self.owed == 0 || self.owed < window_bytes / 2 {
             return None;
         }
@@ -94,7 +94,7 @@ impl RecvWindow {
     }
 
     /// Panics when the sum of the parts is more than the window.
-    pub fn check_invariants(self, window_bytes: u32) {
+    pub(crate) fn check_invariants(self, window_bytes: u32) {
         let sum = u64::from(self.credit) + u64::from(self.owed);
         assert!(sum <= u64::from(window_bytes), "credit {} and owed {} of {window_bytes}", self.credit, self.owed);
     }

@@ -13,7 +13,6 @@ use super::tasks::backups::BackupOwner;
 
 /// The progress of a TLS handshake that waits for the peer's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum HandshakeStage {
     /// Nothing has been sent to the peer yet.
     New,

@@ -32,7 +32,6 @@
 mod address_text;
 mod budget;
 pub(crate) mod calls;
-mod compat;
 mod conns;
 pub(crate) mod context;
 mod dispatch;
@@ -41,7 +40,7 @@ mod enrolment;
 mod forwarding;
 pub(crate) mod io;
 mod lookups;
-pub mod machine;
+pub(crate) mod machine;
 mod moves;
 mod outputs;
 mod peers;
@@ -105,9 +104,6 @@ use self::tasks::liveness::LivenessWatch;
 use self::tasks::restore::Restores;
 use self::waiting::lock_queue::LockQueue;
 use self::waiting::parking::Parking;
-
-#[doc(hidden)]
-pub use self::compat::*;
 
 /// The server state machine, which owns all of the event loop's protocol state.
 pub struct Server {

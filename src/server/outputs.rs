@@ -119,13 +119,13 @@ const WINDOW: Duration = Duration::from_secs(1);
 
 /// A rate limiter per cause, which keeps a remote party from flooding the log.
 #[derive(Clone, Debug, Default)]
-pub struct LogLimiter {
+pub(crate) struct LogLimiter {
     causes: BTreeMap<Cause, (Instant, u32, u64)>,
 }
 
 impl LogLimiter {
     /// Returns `None` if a line must be suppressed, and otherwise the number of lines suppressed before it.
-    pub fn admit(&mut self, now: Instant, cause: Cause) -> Option<u64> {
+    pub(crate) fn admit(&mut self, now: Instant, cause: Cause) -> Option<u64> {
         let (since, written, left_out) = self.causes.entry(cause).or_insert((now, 0, 0));
         if now.since(*since) >= WINDOW {
             (*since, *written) = (now, 0);

@@ -163,7 +163,7 @@ impl EventQueue {
     }
 
     /// Returns the time of the next event.
-    pub fn next_at(&self) -> Option<Instant> {
+    pub(crate) fn next_at(&self) -> Option<Instant> {
         self.events.first_key_value().map(|((at, _), _)| *at)
     }
 
@@ -182,9 +182,9 @@ pub struct SimContext {
     /// The scheduled events.
     pub queue: EventQueue,
     /// The running hash of all events so far.
-    pub trace: Trace,
+    pub(crate) trace: Trace,
     /// The simulated network.
-    pub network: Network,
+    pub(crate) network: Network,
     /// The database that holds the log and the lease, if the engine uses one.
     pub database: Database,
     /// The hosts of the servers and relays.
@@ -208,7 +208,7 @@ pub struct SimContext {
     /// Whether the quiet phase has begun, in which clients start no new operations.
     pub quiet: bool,
     /// The sessions of the clients that write exactly once.
-    pub holders: Vec<ClientSession>,
+    pub(crate) holders: Vec<ClientSession>,
     next_nonce: u64,
 }
 
@@ -276,7 +276,7 @@ impl SimContext {
 
     /// Returns the process that a call to this host reaches, or `usize::MAX` for a relay, behind which any server may
     /// answer.
-    pub fn life_at(&self, host: HostNumber) -> usize {
+    pub(crate) fn life_at(&self, host: HostNumber) -> usize {
         if self.options.is_relay(host) { usize::MAX } else { self.history.current_life(host) }
     }
 
@@ -286,7 +286,7 @@ impl SimContext {
     }
 
     /// Reads a host's wall clock.
-    pub fn wall(&self, host: HostNumber) -> WallTime {
+    pub(crate) fn wall(&self, host: HostNumber) -> WallTime {
         let nanos = i64::try_from(self.now.as_nanos()).unwrap_or(i64::MAX);
         let offset = self.sites.get(host).map_or(0, |host| host.calendar_offset);
         WallTime::from_unix_nanos(EPOCH_UNIX_NANOS.saturating_add(nanos).saturating_add(offset))
@@ -298,17 +298,17 @@ impl SimContext {
     }
 
     /// Returns the virtual time at which a host's monotonic clock reads `shown`.
-    pub fn when(&self, host: HostNumber, shown: Instant) -> Instant {
+    pub(crate) fn when(&self, host: HostNumber, shown: Instant) -> Instant {
         self.sites.get(host).map_or(shown, |host| host.clock.when(shown))
     }
 
     /// Returns a host.
-    pub fn site(&mut self, host: HostNumber) -> &mut Host {
+    pub(crate) fn site(&mut self, host: HostNumber) -> &mut Host {
         &mut self.sites[host]
     }
 
     /// Counts an injected fault.
-    pub fn inject(&mut self, kind: &'static str) {
+    pub(crate) fn inject(&mut self, kind: &'static str) {
         *self.injected.entry(kind).or_default() += 1;
     }
 
@@ -324,7 +324,7 @@ impl SimContext {
     }
 
     /// Returns a random delay: usually short, occasionally up to `most`.
-    pub fn a_while(&mut self, most: Duration) -> Duration {
+    pub(crate) fn a_while(&mut self, most: Duration) -> Duration {
         match self.rng.below(20) {
             0 => self.rng.jitter(most),
             1..6 => self.rng.jitter(most / 10),
@@ -334,7 +334,7 @@ impl SimContext {
 
     /// Returns whether the mutant `mutant` takes effect now: with a probability of `of` percent if it is the selected
     /// one, otherwise never.
-    pub fn fault(&mut self, mutant: Mutant, of: u64) -> bool {
+    pub(crate) fn fault(&mut self, mutant: Mutant, of: u64) -> bool {
         if mutant.is_of_cluster() && self.options.servers == 1 {
             return false;
         }
@@ -346,14 +346,14 @@ impl SimContext {
     }
 
     /// Picks the number of bytes of a host's log that survive a power cut.
-    pub fn torn_at(&mut self, host: HostNumber) -> usize {
+    pub(crate) fn torn_at(&mut self, host: HostNumber) -> usize {
         let disk = &self.site(host).disk;
         let (synced, len) = (disk.synced(), disk.len());
         synced + self.rng.below((len - synced) as u64 + 1) as usize
     }
 
     /// Logs a line for diagnosing a failure, if `keep_log` is set.
-    pub fn note(&mut self, text: &str) {
+    pub(crate) fn note(&mut self, text: &str) {
         if self.options.keep_log {
             self.log.push_back(format!("t={} {text}", self.now));
             if self.log.len() > LOG_LINES_KEPT {
@@ -363,7 +363,7 @@ impl SimContext {
     }
 
     /// Records a violation found during the run, independently of the checkers.
-    pub fn wrong(&mut self, text: String) {
+    pub(crate) fn wrong(&mut self, text: String) {
         let text = format!("t={} {text}", self.now);
         self.note(&text);
         self.history.wrongs.push(text);

@@ -22,9 +22,6 @@ use super::context::{Event, ProcessEvent, SimContext};
 use super::host::site::{HostNumber, address, replica_id};
 use super::mutants::fault::Mutant;
 
-#[doc(hidden)]
-pub use crate::sim::compat::database::*;
-
 /// Entries that are read at once.
 const PAGE: usize = 16;
 
@@ -32,9 +29,9 @@ const PAGE: usize = 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Requester {
     /// Number of the process.
-    pub life: usize,
+    pub(crate) life: usize,
     /// The host that the process runs on.
-    pub site: HostNumber,
+    pub(crate) site: HostNumber,
 }
 
 /// An event in the database.
@@ -79,7 +76,7 @@ pub struct Database {
     noted: Option<(Requester, Instant)>,
     log: BTreeMap<u64, LogEntry>,
     /// A copy of the log that is never pruned.
-    pub kept: BTreeMap<u64, LogEntry>,
+    pub(crate) kept: BTreeMap<u64, LogEntry>,
     snapshot: Option<(SnapshotMeta, Vec<u8>)>,
     open: BTreeMap<u64, Open>,
     last_transaction: u64,

@@ -29,8 +29,7 @@ const KEY: [u8; 32] = [7; 32];
 
 /// The servers that expect others, and the names that they are given. Spares expect nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Shape {
+pub(crate) enum Shape {
     /// One server expects all and names nobody. The others name only that server, and expect nothing.
     Star,
     /// All servers name each other. One expects nothing, and the others expect as many as they are.
@@ -41,16 +40,15 @@ pub enum Shape {
 
 /// The way in which a cluster forms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Forming {
     /// The servers' `bootstrap_expect` and `join`.
-    pub shape: Shape,
+    pub(crate) shape: Shape,
     /// The one server whose settings differ from the others'.
-    pub special: HostNumber,
+    pub(crate) special: HostNumber,
     /// The servers' `cluster.admit`. No server is given the cluster's secret.
     pub admit: Admit,
     /// Number of faults while the cluster forms.
-    pub early_faults: u64,
+    pub(crate) early_faults: u64,
     /// Number of times that all servers are replaced.
     pub replacements: u64,
     /// Whether the server that all others name returns late from a replacement.

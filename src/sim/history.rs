@@ -16,18 +16,14 @@ use super::clients::variables::{VarReply, VarRequest};
 use super::host::site::HostNumber;
 use super::invariants::Reign;
 
-#[doc(hidden)]
-pub use crate::sim::compat::history::*;
-
 /// Index of a node in the simulated fleet.
-pub type NodeNumber = usize;
+pub(crate) type NodeNumber = usize;
 
 /// Index of an operation in the history.
-pub type OperationId = usize;
+pub(crate) type OperationId = usize;
 
 /// A request that changes the keyring.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum KeyRequest {
     /// Keyring.Rotate.
     Rotate {
@@ -234,9 +230,9 @@ pub struct Seen {
     /// The node's status.
     pub status: NodeStatus,
     /// Whether work may be placed on it.
-    pub eligible: bool,
+    pub(crate) eligible: bool,
     /// Whether the node is draining.
-    pub draining: bool,
+    pub(crate) draining: bool,
     /// Index of its first registration.
     pub create_index: u64,
     /// Index of its last change.
@@ -300,7 +296,7 @@ pub struct Operation {
 
 /// A document of an event stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Document {
+pub(crate) struct Document {
     /// Time of arrival.
     pub at: Instant,
     /// Log index of the document.
@@ -308,59 +304,59 @@ pub struct Document {
     /// Kind, key and payload hash of each event.
     pub events: Vec<(String, String, u64)>,
     /// First and last index of an announced gap.
-    pub gap: Option<(u64, u64)>,
+    pub(crate) gap: Option<(u64, u64)>,
 }
 
 /// One event stream, as its subscriber saw it.
 #[derive(Clone, Debug)]
-pub struct Subscription {
+pub(crate) struct Subscription {
     /// Number of the client.
     pub client: usize,
     /// Number of the server process that was running.
-    pub life: usize,
+    pub(crate) life: usize,
     /// The node it was limited to.
     pub node: Option<NodeNumber>,
     /// Whether it was limited to the topic of services.
-    pub of_services: bool,
+    pub(crate) of_services: bool,
     /// The index asked for.
     pub from: i64,
     /// Time of the request.
-    pub opened: Instant,
+    pub(crate) opened: Instant,
     /// Arrival time of the first message, if any.
-    pub begun: Option<Instant>,
+    pub(crate) begun: Option<Instant>,
     /// The documents received.
     pub documents: Vec<Document>,
     /// Time at which the stream ended; `None` while it is open.
-    pub ended: Option<Instant>,
+    pub(crate) ended: Option<Instant>,
     /// Whether the client ended the stream, on a link that was intact until then.
-    pub whole: bool,
+    pub(crate) whole: bool,
 }
 
 /// The record of one server process, from start to exit.
 #[derive(Clone, Debug, Default)]
 pub struct ProcessRecord {
     /// The host that the process ran on.
-    pub site: HostNumber,
+    pub(crate) site: HostNumber,
     /// Time at which the process started.
-    pub started: Instant,
+    pub(crate) started: Instant,
     /// Time at which the process reported that it was ready.
     pub ready: Option<Instant>,
     /// Time at which the process was asked to stop.
-    pub stopping: Option<Instant>,
+    pub(crate) stopping: Option<Instant>,
     /// Time at which the process ended.
-    pub ended: Option<Instant>,
+    pub(crate) ended: Option<Instant>,
     /// Time at which each entry was applied, by index.
-    pub applied: BTreeMap<u64, Instant>,
+    pub(crate) applied: BTreeMap<u64, Instant>,
     /// Times at which the process heard from the server that it considered the leader.
-    pub heard: Vec<Instant>,
+    pub(crate) heard: Vec<Instant>,
     /// Intervals in which the event loop considered itself the leader.
-    pub led: Vec<(Instant, Option<Instant>)>,
+    pub(crate) led: Vec<(Instant, Option<Instant>)>,
     /// Intervals in which the process reported a health condition.
-    pub unwell: Vec<(Instant, Option<Instant>)>,
+    pub(crate) unwell: Vec<(Instant, Option<Instant>)>,
     /// Times at which the process learned that a critical shortage of disk space had ended.
-    pub shortage_ends: Vec<Instant>,
+    pub(crate) shortage_ends: Vec<Instant>,
     /// Whether the process is the relay of the clients.
-    pub is_relay: bool,
+    pub(crate) is_relay: bool,
 }
 
 /// The complete record of a simulation.
@@ -373,29 +369,29 @@ pub struct History {
     /// Operations, in order of their requests.
     pub operations: Vec<Operation>,
     /// Event streams, in the order they were opened.
-    pub subscriptions: Vec<Subscription>,
+    pub(crate) subscriptions: Vec<Subscription>,
     /// Server processes, in the order they started.
     pub lives: Vec<ProcessRecord>,
     /// Leadership periods, in the order they began.
     pub reigns: Vec<Reign>,
     /// Intervals from each injected fault to the expected recovery. Empty with a single server.
-    pub troubles: Vec<(Instant, Instant)>,
+    pub(crate) troubles: Vec<(Instant, Instant)>,
     /// Process pauses: host, start and end.
-    pub pauses: Vec<(HostNumber, Instant, Instant)>,
+    pub(crate) pauses: Vec<(HostNumber, Instant, Instant)>,
     /// Each setting of a wall clock: the host, the time, and the new offset in nanoseconds.
-    pub calendars: Vec<(HostNumber, Instant, i64)>,
+    pub(crate) calendars: Vec<(HostNumber, Instant, i64)>,
     /// Whether there are several servers.
-    pub is_cluster: bool,
+    pub(crate) is_cluster: bool,
     /// Violations found during the run, such as bytes that no server should send.
     pub wrongs: Vec<String>,
 }
 
 /// The client number under which the server's own writes are recorded.
-pub const SERVER: usize = usize::MAX;
+pub(crate) const SERVER: usize = usize::MAX;
 
 impl History {
     /// Records the start of an operation sent to the process `life`.
-    pub fn ask(&mut self, client: usize, life: usize, now: Instant, request: Request) -> OperationId {
+    pub(crate) fn ask(&mut self, client: usize, life: usize, now: Instant, request: Request) -> OperationId {
         let outcome = Outcome::Pending;
         let returned = Instant::from_nanos(u64::MAX);
         self.operations.push(Operation { client, life, asked: request, invoked: now, returned, outcome });
@@ -403,7 +399,7 @@ impl History {
     }
 
     /// Returns the process on a host that a request sent now can reach: the running one, or else the next.
-    pub fn current_life(&self, host: HostNumber) -> usize {
+    pub(crate) fn current_life(&self, host: HostNumber) -> usize {
         let runs = |life: &&(usize, &ProcessRecord)| life.1.site == host && life.1.ended.is_none();
         self.lives.iter().enumerate().rev().find(|life| runs(&life)).map_or(self.lives.len(), |(number, _)| number)
     }
@@ -424,18 +420,18 @@ impl History {
     }
 
     /// Returns whether the interval is free of injected faults and of their recovery periods.
-    pub fn is_calm(&self, from: Instant, to: Instant) -> bool {
+    pub(crate) fn is_calm(&self, from: Instant, to: Instant) -> bool {
         !self.troubles.iter().any(|(begin, end)| *begin <= to && from <= *end)
     }
 
     /// Whether the same server led all the time.
-    pub fn is_one_reign(&self, from: Instant, to: Instant) -> bool {
+    pub(crate) fn is_one_reign(&self, from: Instant, to: Instant) -> bool {
         let all = |reign: &&Reign| reign.from <= from && reign.to.is_none_or(|end| end >= to);
         !self.is_cluster || self.reigns.iter().any(|reign| all(&reign))
     }
 
     /// Returns the number of the node with this ID.
-    pub fn number(&self, id: &str) -> Option<NodeNumber> {
+    pub(crate) fn number(&self, id: &str) -> Option<NodeNumber> {
         self.nodes.iter().position(|known| known == id)
     }
 }

@@ -19,13 +19,13 @@ const DIGEST_EVERY: u64 = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reign {
     /// Number of the process.
-    pub life: usize,
+    pub(crate) life: usize,
     /// The leader's term.
-    pub term: u64,
+    pub(crate) term: u64,
     /// Time at which the leader became ready.
     pub from: Instant,
     /// Time at which the process learnt that this term's leadership was over, or ended.
-    pub to: Option<Instant>,
+    pub(crate) to: Option<Instant>,
 }
 
 /// One server's view of the leadership and of its lease.
@@ -60,7 +60,8 @@ impl Invariants {
     }
 
     /// Returns the number of clusters that were bootstrapped.
-    pub fn clusters(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn clusters(&self) -> usize {
         self.clusters.len()
     }
 }

@@ -28,8 +28,7 @@ const STEP_BYTES: usize = 32;
 
 /// Fills the memory with the variables that have no lock. Then it tries to enlarge one, and rewrites it.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct Hoarder {
+pub(crate) struct Hoarder {
     filled: usize,
     attempts: usize,
 }

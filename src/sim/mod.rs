@@ -22,35 +22,31 @@
 //! | Mutants, which prove that the checkers can fail | `mutants` |
 
 mod agents;
-pub mod check;
+pub(crate) mod check;
 pub(crate) mod clients;
-mod compat;
 pub(crate) mod context;
-pub mod database;
+pub(crate) mod database;
 mod final_checks;
-pub mod forming;
-pub mod history;
+pub(crate) mod forming;
+pub(crate) mod history;
 pub(crate) mod host;
 pub(crate) mod invariants;
 mod key_checks;
 pub(crate) mod memory;
 pub(crate) mod mutants;
-pub mod nemesis;
-pub mod network;
+pub(crate) mod nemesis;
+pub(crate) mod network;
 mod operations;
-pub mod options;
+pub(crate) mod options;
 pub(crate) mod oracle;
 pub(crate) mod partitions;
 mod report;
 pub(crate) mod scenarios;
 mod space_checks;
-pub mod trace;
-pub mod uplinks;
-pub mod world;
+pub(crate) mod trace;
+pub(crate) mod uplinks;
+pub(crate) mod world;
 
 pub use mutants::fault::Mutant;
 pub use options::Options;
 pub use world::{Report, World};
-
-#[doc(hidden)]
-pub use self::compat::*;

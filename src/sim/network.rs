@@ -12,11 +12,8 @@ use super::context::{Event, NetEvent, SimContext};
 use super::host::site::HostNumber;
 use super::partitions::{HeldSegment, Slow};
 
-#[doc(hidden)]
-pub use crate::sim::compat::network::*;
-
 /// ID of a link; never reused.
-pub type LinkId = u64;
+pub(crate) type LinkId = u64;
 
 /// Delay before each read of an end.
 const READ_PAUSE: Duration = Duration::from_micros(40);
@@ -46,9 +43,9 @@ impl Side {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LinkFailure {
     /// The link is reset after this many bytes, counting both directions.
-    pub reset_after: Option<u64>,
+    pub(crate) reset_after: Option<u64>,
     /// The link goes silent after this many bytes.
-    pub silent_after: Option<u64>,
+    pub(crate) silent_after: Option<u64>,
 }
 
 /// The result of a write.
@@ -106,13 +103,13 @@ pub enum Party {
 
 /// A simulated TCP connection.
 #[derive(Debug)]
-pub struct Link {
+pub(crate) struct Link {
     /// The party that dialled.
     pub from: Party,
     /// The host that was dialled.
-    pub to: HostNumber,
+    pub(crate) to: HostNumber,
     /// Whether the link drops everything without notifying either end.
-    pub silent: bool,
+    pub(crate) silent: bool,
     pub(super) latency: Duration,
     buffer_bytes: usize,
     fate: LinkFailure,
@@ -127,7 +124,7 @@ pub struct Link {
 
 impl Link {
     /// Returns the owner of an end.
-    pub fn place(&self, side: Side) -> Party {
+    pub(crate) fn place(&self, side: Side) -> Party {
         match side {
             Side::Client => self.from,
             Side::Server => Party::Site(self.to),
@@ -145,7 +142,7 @@ impl Link {
 
 /// All links, and the cut and slow paths.
 #[derive(Debug, Default)]
-pub struct Network {
+pub(crate) struct Network {
     pub(super) links: BTreeMap<LinkId, Link>,
     /// Links that may have unread bytes at either end.
     unread: SortedMap<LinkId, ()>,
@@ -161,17 +158,17 @@ pub struct Network {
 
 impl Network {
     /// Returns the number of links that are still open at the server's end.
-    pub fn open_at_server(&self) -> usize {
+    pub(crate) fn open_at_server(&self) -> usize {
         self.links.values().filter(|link| link.ends[1].open).count()
     }
 
     /// Returns a link, if it still exists.
-    pub fn link(&self, id: LinkId) -> Option<&Link> {
+    pub(crate) fn link(&self, id: LinkId) -> Option<&Link> {
         self.links.get(&id)
     }
 
     /// Returns the IDs of all links.
-    pub fn ids(&self) -> Vec<LinkId> {
+    pub(crate) fn ids(&self) -> Vec<LinkId> {
         self.links.keys().copied().collect()
     }
 }
@@ -267,7 +264,7 @@ impl SimContext {
     }
 
     /// Delivers bytes to an end.
-    pub fn arrive(&mut self, id: LinkId, to: Side, bytes: &[u8]) {
+    pub(crate) fn arrive(&mut self, id: LinkId, to: Side, bytes: &[u8]) {
         let now = self.now;
         let Some(link) = self.network.links.get_mut(&id) else { return };
         let end = link.end(to);
@@ -283,7 +280,7 @@ impl SimContext {
     }
 
     /// Delivers a FIN to an end.
-    pub fn fin_arrives(&mut self, id: LinkId, to: Side) {
+    pub(crate) fn fin_arrives(&mut self, id: LinkId, to: Side) {
         if let Some(link) = self.network.links.get_mut(&id) {
             link.end(to).fin = true;
         }
@@ -303,7 +300,7 @@ impl SimContext {
     }
 
     /// Pauses or resumes reading at an end.
-    pub fn set_reading(&mut self, id: LinkId, side: Side, on: bool) {
+    pub(crate) fn set_reading(&mut self, id: LinkId, side: Side, on: bool) {
         if let Some(link) = self.network.links.get_mut(&id) {
             link.end(side).reading = on;
         }
@@ -347,7 +344,7 @@ impl SimContext {
     }
 
     /// Returns the time up to which a host has read all its input: the arrival of the oldest unread byte, or now.
-    pub fn heard_at(&self, host: HostNumber) -> Instant {
+    pub(crate) fn heard_at(&self, host: HostNumber) -> Instant {
         let own = Party::Site(host);
         let ends = self.network.unread.keys().filter_map(|id| self.network.link(id)).flat_map(|link| {
             let sides = [Side::Client, Side::Server].into_iter().zip(&link.ends);
@@ -361,7 +358,7 @@ impl SimContext {
     }
 
     /// Closes an end gracefully: the other end reads the data sent, then the end of the stream.
-    pub fn close(&mut self, id: LinkId, from: Side) {
+    pub(crate) fn close(&mut self, id: LinkId, from: Side) {
         let now = self.now;
         let Some(link) = self.network.links.get_mut(&id) else { return };
         if !std::mem::replace(&mut link.end(from).open, false) {
@@ -392,7 +389,7 @@ impl SimContext {
     }
 
     /// Makes the client's end disappear without notifying the server.
-    pub fn vanish(&mut self, id: LinkId) {
+    pub(crate) fn vanish(&mut self, id: LinkId) {
         let Some(link) = self.network.links.get_mut(&id) else { return };
         link.silent = true;
         link.end(Side::Client).open = false;
@@ -402,7 +399,7 @@ impl SimContext {
     }
 
     /// Delivers a reset to an end. Returns whether that end was still open.
-    pub fn reset_arrives(&mut self, id: LinkId, to: Side) -> bool {
+    pub(crate) fn reset_arrives(&mut self, id: LinkId, to: Side) -> bool {
         let Some(link) = self.network.links.get_mut(&id) else { return false };
         let was_open = std::mem::replace(&mut link.end(to).open, false);
         // The other end's packets meet a socket that is gone.
@@ -416,7 +413,7 @@ impl SimContext {
     }
 
     /// Marks a link as accepted, so that the server can read what has arrived.
-    pub fn accepted(&mut self, id: LinkId) {
+    pub(crate) fn accepted(&mut self, id: LinkId) {
         if let Some(link) = self.network.links.get_mut(&id) {
             link.accepted = true;
         }
@@ -424,7 +421,7 @@ impl SimContext {
     }
 
     /// Returns the one-way latency of a link.
-    pub fn latency_of(&self, id: LinkId) -> Duration {
+    pub(crate) fn latency_of(&self, id: LinkId) -> Duration {
         self.network.links.get(&id).map_or(Duration::ZERO, |link| link.latency)
     }
 

@@ -22,7 +22,6 @@ pub(super) const GENERATION: usize = 16;
 
 /// A step of an operation.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum Operation {
     /// Begins the next operation if the cluster has settled. The flag says that it had at the previous check.
     Next(bool),

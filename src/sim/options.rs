@@ -306,12 +306,12 @@ impl Options {
     }
 
     /// Whether the log is in a database that the servers share.
-    pub fn has_database(&self) -> bool {
+    pub(crate) fn has_database(&self) -> bool {
         self.engine == Engine::Postgres
     }
 
     /// Returns the number of hosts. They are numbered in this order: initial servers, spares, agents, relays.
-    pub fn machines(&self) -> usize {
+    pub(crate) fn machines(&self) -> usize {
         self.servers + self.spares + self.agents + self.relays
     }
 
@@ -321,7 +321,7 @@ impl Options {
     }
 
     /// Returns whether a host runs a relay, with or without an agent.
-    pub fn is_relay(&self, host: HostNumber) -> bool {
+    pub(crate) fn is_relay(&self, host: HostNumber) -> bool {
         host >= self.servers + self.spares
     }
 
@@ -378,17 +378,17 @@ impl Options {
     }
 
     /// Returns the raft ID of a host's server.
-    pub fn replica_id(&self, host: HostNumber) -> ReplicaId {
+    pub(crate) fn replica_id(&self, host: HostNumber) -> ReplicaId {
         if self.servers == 1 && !self.has_database() { ReplicaId(1) } else { replica_id(host) }
     }
 
     /// Returns the time at which clients stop starting new operations.
-    pub fn quiet_at(&self) -> Instant {
+    pub(crate) fn quiet_at(&self) -> Instant {
         Instant::ZERO + self.busy
     }
 
     /// Returns the number of steps beyond which a run is considered a runaway.
-    pub fn max_steps(&self) -> u64 {
+    pub(crate) fn max_steps(&self) -> u64 {
         if self.servers == 1 { 3_000_000 } else { 30_000_000 }
     }
 
@@ -416,14 +416,14 @@ impl Options {
 
     /// Returns the cluster secret that an operator gives all servers if some join later or they share a database.
     /// Otherwise the servers generate their own at bootstrap.
-    pub fn belonging(&self) -> ClusterSecrets {
+    pub(crate) fn belonging(&self) -> ClusterSecrets {
         let given = if self.spares > 0 || self.has_database() { vec![5; 32] } else { Vec::new() };
         ClusterSecrets { given: KeyFile(given), ..ClusterSecrets::default() }
     }
 
     /// Returns the settings of a host's server. `life` is the number of the process, and `cluster` is the file that the
     /// previous one stored.
-    pub fn settings(&self, host: HostNumber, life: usize, cluster: ClusterFile) -> Settings {
+    pub(crate) fn settings(&self, host: HostNumber, life: usize, cluster: ClusterFile) -> Settings {
         let founders = (0..self.servers).filter(|other| *other != host).map(address);
         let (join, relay) = match self.is_relay(host) {
             true => (Vec::new(), Some(Relay { servers: founders.collect(), ..RELAY })),
@@ -500,14 +500,14 @@ const RELAY: Relay = Relay {
 /// A time for which versions are kept that ends within a simulation.
 const SHORT_HISTORY: Duration = Duration::from_secs(8);
 /// The region of all simulated servers.
-pub const REGION: &str = "global";
+pub(crate) const REGION: &str = "global";
 /// Time without contact with the leader after which an election starts.
-pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time for which a request waits for a leader.
-pub const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 /// The least TTL of a heartbeat.
-pub const MIN_TTL: Duration = Duration::from_secs(10);
+pub(crate) const MIN_TTL: Duration = Duration::from_secs(10);
 /// Grace period added to the TTL before a node is marked down.
 pub const GRACE: Duration = Duration::from_secs(5);
 /// The TTL that a new leader gives all nodes.
-pub const FAILOVER_TTL: Duration = Duration::from_secs(30);
+pub(crate) const FAILOVER_TTL: Duration = Duration::from_secs(30);

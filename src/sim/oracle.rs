@@ -111,7 +111,7 @@ impl Oracle {
     ///
     /// # Errors
     /// Fails if a different entry was applied at the same index.
-    pub fn witness(&mut self, entry: &LogEntry) -> Result<(), String> {
+    pub(crate) fn witness(&mut self, entry: &LogEntry) -> Result<(), String> {
         match self.entries.entry(entry.index.0) {
             Entry::Vacant(place) => drop(place.insert(entry.clone())),
             Entry::Occupied(known) if known.get() == entry => {}

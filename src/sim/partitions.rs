@@ -32,17 +32,17 @@ impl Network {
     }
 
     /// Returns whether the path between two parties is cut in either direction.
-    pub fn is_apart(&self, one: Party, other: Party) -> bool {
+    pub(crate) fn is_apart(&self, one: Party, other: Party) -> bool {
         self.is_cut(one, other) || self.is_cut(other, one)
     }
 
     /// Cuts the path from one party to another, in that direction only.
-    pub fn cut(&mut self, from: Party, to: Party) {
+    pub(crate) fn cut(&mut self, from: Party, to: Party) {
         self.cuts.insert((from, to));
     }
 
     /// Slows a path down, or restores its normal speed if `slow` is `None`.
-    pub fn slow(&mut self, from: Party, to: Party, slow: Option<Slow>) {
+    pub(crate) fn slow(&mut self, from: Party, to: Party, slow: Option<Slow>) {
         match slow {
             Some(slow) => drop(self.slow.insert((from, to), slow)),
             None => drop(self.slow.remove(&(from, to))),
@@ -80,13 +80,13 @@ impl SimContext {
     }
 
     /// Returns whether a link times out: it still holds segments back, and no new hold has begun since number `holds`.
-    pub fn gives_up(&mut self, id: LinkId, holds: u64) -> bool {
+    pub(crate) fn gives_up(&mut self, id: LinkId, holds: u64) -> bool {
         let link = self.network.links.get(&id);
         link.is_some_and(|link| link.holds == holds && link.held.iter().any(|held| !held.is_empty()))
     }
 
     /// Heals the cuts that `which` selects and delivers the segments held back.
-    pub fn mend(&mut self, which: impl Fn(Party, Party) -> bool) {
+    pub(crate) fn mend(&mut self, which: impl Fn(Party, Party) -> bool) {
         self.network.cuts.retain(|(from, to)| !which(*from, *to));
         self.network.closing.retain(|(from, to)| !which(*from, *to));
         for id in self.network.ids() {

@@ -4,7 +4,7 @@
 
 /// The running hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Trace {
+pub(crate) struct Trace {
     hash: u64,
     steps: u64,
 }
@@ -17,7 +17,7 @@ impl Default for Trace {
 
 impl Trace {
     /// Adds an event: a label for its kind, then its numeric arguments.
-    pub fn step(&mut self, mark: &str, numbers: &[u64]) {
+    pub(crate) fn step(&mut self, mark: &str, numbers: &[u64]) {
         self.steps += 1;
         self.bytes(mark.as_bytes());
         for number in numbers {
@@ -26,7 +26,7 @@ impl Trace {
     }
 
     /// Adds bytes.
-    pub fn bytes(&mut self, bytes: &[u8]) {
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) {
         let (eights, rest) = bytes.as_chunks();
         eights.iter().for_each(|eight| self.add(u64::from_le_bytes(*eight)));
         rest.iter().for_each(|byte| self.add(u64::from(*byte)));
@@ -38,12 +38,12 @@ impl Trace {
     }
 
     /// The hash so far.
-    pub fn hash(&self) -> u64 {
+    pub(crate) fn hash(&self) -> u64 {
         self.hash
     }
 
     /// Returns the number of events added.
-    pub fn steps(&self) -> u64 {
+    pub(crate) fn steps(&self) -> u64 {
         self.steps
     }
 }

@@ -26,7 +26,6 @@ const TRANSACTION_BYTES: usize = 64 * 60_000;
 
 /// One host's connection to the other hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Uplink {
     /// Rate at which the host sends.
     pub bits_per_second: u64,

@@ -15,34 +15,34 @@ use crate::wire::json::to_json;
 use crate::wire::msgpack::owned;
 
 /// The topic of node events.
-pub const TOPIC_NODE: &str = "Node";
+pub(crate) const TOPIC_NODE: &str = "Node";
 /// A node was registered, again or for the first time.
-pub const NODE_REGISTRATION: &str = "NodeRegistration";
+pub(crate) const NODE_REGISTRATION: &str = "NodeRegistration";
 /// A node was removed.
-pub const NODE_DEREGISTRATION: &str = "NodeDeregistration";
+pub(crate) const NODE_DEREGISTRATION: &str = "NodeDeregistration";
 /// A node was made eligible or not.
-pub const NODE_ELIGIBILITY: &str = "NodeEligibility";
+pub(crate) const NODE_ELIGIBILITY: &str = "NodeEligibility";
 /// A drain was set, changed, ended or completed.
-pub const NODE_DRAIN: &str = "NodeDrain";
+pub(crate) const NODE_DRAIN: &str = "NodeDrain";
 /// A node's status changed, or its agent reported an event.
-pub const NODE_STREAM_EVENT: &str = "NodeStreamEvent";
+pub(crate) const NODE_STREAM_EVENT: &str = "NodeStreamEvent";
 
 /// The topic of variable and lock events.
-pub const TOPIC_VARIABLE: &str = "Variable";
+pub(crate) const TOPIC_VARIABLE: &str = "Variable";
 /// A variable was written, removed, locked or unlocked.
-pub const VARIABLE_UPDATED: &str = "VariableUpdated";
+pub(crate) const VARIABLE_UPDATED: &str = "VariableUpdated";
 /// The topic of tokens.
-pub const TOPIC_ACL_TOKEN: &str = "ACLToken";
+pub(crate) const TOPIC_ACL_TOKEN: &str = "ACLToken";
 /// A token was written.
-pub const ACL_TOKEN_UPSERTED: &str = "ACLTokenUpserted";
+pub(crate) const ACL_TOKEN_UPSERTED: &str = "ACLTokenUpserted";
 /// A token was removed.
-pub const ACL_TOKEN_DELETED: &str = "ACLTokenDeleted";
+pub(crate) const ACL_TOKEN_DELETED: &str = "ACLTokenDeleted";
 /// The topic of policies.
-pub const TOPIC_ACL_POLICY: &str = "ACLPolicy";
+pub(crate) const TOPIC_ACL_POLICY: &str = "ACLPolicy";
 /// A policy was written.
-pub const ACL_POLICY_UPSERTED: &str = "ACLPolicyUpserted";
+pub(crate) const ACL_POLICY_UPSERTED: &str = "ACLPolicyUpserted";
 /// A policy was removed.
-pub const ACL_POLICY_DELETED: &str = "ACLPolicyDeleted";
+pub(crate) const ACL_POLICY_DELETED: &str = "ACLPolicyDeleted";
 
 /// The topic of services.
 pub(crate) const TOPIC_SERVICE: &str = "Service";
@@ -52,7 +52,7 @@ pub(crate) const SERVICE_REGISTRATION: &str = "ServiceRegistration";
 pub(crate) const SERVICE_DEREGISTRATION: &str = "ServiceDeregistration";
 
 /// The events of one entry. There is usually one, which needs no allocation.
-pub type Events = SmallVec<[Event; 1]>;
+pub(crate) type Events = SmallVec<[Event; 1]>;
 
 /// One event of one entry.
 #[derive(Clone, Debug, PartialEq)]
@@ -156,11 +156,11 @@ impl State {
 
 impl Event {
     /// Creates a node event. `node` is the node after the change, or before it for a removal.
-    pub fn of_node(kind: &'static str, node: &Arc<Node>) -> Event {
+    pub(crate) fn of_node(kind: &'static str, node: &Arc<Node>) -> Event {
         Event::global(TOPIC_NODE, kind, Arc::clone(&node.id), Payload::Node(Arc::clone(node)))
     }
     /// Creates a token event. `token` is the token after the change, or before it for a removal.
-    pub fn of_token(kind: &'static str, token: &Arc<Token>) -> Event {
+    pub(crate) fn of_token(kind: &'static str, token: &Arc<Token>) -> Event {
         Event::global(TOPIC_ACL_TOKEN, kind, token.body.accessor_id.as_str().into(), Payload::Token(Arc::clone(token)))
     }
 
@@ -178,7 +178,7 @@ impl Event {
     }
 
     /// Creates a policy event. `policy` is the policy after the change, or before it for a removal.
-    pub fn of_policy(kind: &'static str, policy: &Arc<Policy>) -> Event {
+    pub(crate) fn of_policy(kind: &'static str, policy: &Arc<Policy>) -> Event {
         Event::global(TOPIC_ACL_POLICY, kind, policy.body.name.as_str().into(), Payload::Policy(Arc::clone(policy)))
     }
 

@@ -19,25 +19,25 @@ const PUBLIC_KEY_BYTES: usize = 32;
 pub(crate) const ALGORITHM: &str = "aes256-gcm";
 
 /// Error text for an attempt to delete the newest key.
-pub const ACTIVE_KEY: &str = "active root key cannot be deleted - call rotate first";
+pub(crate) const ACTIVE_KEY: &str = "active root key cannot be deleted - call rotate first";
 /// Error text for an attempt to delete a key that still encrypts variables.
-pub const KEY_IN_USE: &str = "root key in use, cannot delete";
+pub(crate) const KEY_IN_USE: &str = "root key in use, cannot delete";
 
 /// A public key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SigningKey {
     /// A UUID, the `kid` of tokens.
-    pub key_id: String,
+    pub(crate) key_id: String,
     /// Raw Ed25519 public key, 32 bytes.
-    pub public_key: Vec<u8>,
+    pub(crate) public_key: Vec<u8>,
     /// Nanoseconds since the Unix epoch.
-    pub create_time: i64,
+    pub(crate) create_time: i64,
     /// Index of the entry that added the key.
     pub create_index: u64,
     /// Index of the entry that added or superseded the key.
     pub modify_index: u64,
     /// Whether all variables must be re-encrypted under this key.
-    pub rekey: bool,
+    pub(crate) rekey: bool,
 }
 
 impl SigningKey {
@@ -154,7 +154,7 @@ impl State {
     }
 
     /// Returns whether any row is encrypted under this key.
-    pub fn is_key_used(&self, key_id: &str) -> bool {
+    pub(crate) fn is_key_used(&self, key_id: &str) -> bool {
         self.key_uses().any(|(used, _)| used == key_id)
     }
 

@@ -7,19 +7,18 @@
 //! The state has no clock: all time comes from the entries. The same entries produce the same state, and the same
 //! snapshot bytes, on every server. `offsets.rs` explains the two kinds of index and of time.
 
-pub mod acl;
+pub(crate) mod acl;
 mod check_and_set;
-mod compat;
 pub(crate) mod enrolment;
-pub mod events;
+pub(crate) mod events;
 pub(crate) mod first_index;
 pub(crate) mod fnv;
 mod guard;
-pub mod keyring;
+pub(crate) mod keyring;
 pub(crate) mod kv;
 pub(crate) mod liveness;
 mod namespaces;
-pub mod node;
+pub(crate) mod node;
 pub(crate) mod offsets;
 mod operator;
 mod restore;
@@ -29,11 +28,11 @@ mod section;
 mod servers;
 pub(crate) mod service;
 pub(crate) mod session;
-pub mod snapshot;
-pub mod table;
+pub(crate) mod snapshot;
+pub(crate) mod table;
 mod tombstones;
-pub mod var;
-pub mod watch;
+pub(crate) mod var;
+pub(crate) mod watch;
 pub(crate) mod weight;
 
 use std::sync::Arc;
@@ -61,7 +60,7 @@ use self::operator::Operator;
 use self::restore::Restore;
 use self::retired_keys::RetiredKeys;
 use self::secret::copies::SecretCopies;
-pub use self::secret::same_secret_bytes;
+pub(crate) use self::secret::same_secret_bytes;
 use self::servers::Servers;
 use self::service::Services;
 use self::session::results::StoredResult;
@@ -71,9 +70,6 @@ use self::var::VarOutcome;
 use self::var::history::History;
 use self::var::table::Vars;
 use self::watch::{Touched, WatchKey};
-
-#[doc(hidden)]
-pub use self::compat::*;
 
 /// The replicated state at one log index. Cloning is cheap, and a clone is unaffected by later entries.
 #[derive(Clone, Default)]
@@ -424,7 +420,7 @@ impl State {
     }
 
     /// Returns the log time of the last applied entry, in nanoseconds. Clients see [`State::date_unix_nanos`].
-    pub fn time_unix_nanos(&self) -> i64 {
+    pub(crate) fn time_unix_nanos(&self) -> i64 {
         self.time_unix_nanos
     }
 
@@ -435,12 +431,12 @@ impl State {
 
     /// Returns the node with this SecretID; if several share it, the one with the lowest ID. The lookup is by hash, so
     /// its timing reveals nothing about other secrets.
-    pub fn node_by_secret(&self, secret_id: &str) -> Option<&Arc<Node>> {
+    pub(crate) fn node_by_secret(&self, secret_id: &str) -> Option<&Arc<Node>> {
         self.nodes.by_secret(secret_id)
     }
 
     /// Returns the nodes in ID order, starting at the first ID at or after `from`.
-    pub fn nodes_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<Node>> + use<'a> {
+    pub(crate) fn nodes_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<Node>> + use<'a> {
         self.nodes.table().rows_from(from)
     }
 
@@ -461,7 +457,7 @@ impl State {
     }
 
     /// Estimates the size of a snapshot in bytes, from counters that are maintained anyway.
-    pub fn bytes_about(&self) -> u64 {
+    pub(crate) fn bytes_about(&self) -> u64 {
         /// Estimated overhead of a row.
         const ROW_BYTES: u64 = 128;
         let variables: u64 = self.used().map(|(_, used)| used.bytes).sum::<u64>() + self.kv_usage().bytes;
@@ -472,12 +468,12 @@ impl State {
     }
 
     /// Returns the index of the last change to the nodes table, or 0 if it was never written.
-    pub fn nodes_index(&self) -> Index {
+    pub(crate) fn nodes_index(&self) -> Index {
         self.nodes.table().index()
     }
 
     /// Returns the index of the allocations table, which is always 0 because it is never written.
-    pub fn allocs_index(&self) -> Index {
+    pub(crate) fn allocs_index(&self) -> Index {
         Index(0)
     }
 
@@ -487,7 +483,7 @@ impl State {
     }
 
     /// Returns the index of the last change to the signing keys, or 0 if there was none.
-    pub fn signing_keys_index(&self) -> Index {
+    pub(crate) fn signing_keys_index(&self) -> Index {
         self.signing_keys.index()
     }
 

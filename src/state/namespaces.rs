@@ -141,12 +141,15 @@ impl State {
     }
 
     /// Returns the namespaces in name order, starting at the first name at or after `from`.
-    pub fn namespaces_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<Namespace>> + use<'a> {
+    pub(crate) fn namespaces_from<'a>(
+        &'a self,
+        from: &str,
+    ) -> impl DoubleEndedIterator<Item = &'a Arc<Namespace>> + use<'a> {
         self.namespaces.table.rows_from(from)
     }
 
     /// Returns the index of the last change to the namespaces, initially 1.
-    pub fn namespaces_index(&self) -> Index {
+    pub(crate) fn namespaces_index(&self) -> Index {
         self.namespaces.table.index()
     }
 }

@@ -73,7 +73,7 @@ impl Restoring {
 
 impl State {
     /// Returns the ID of the restore in progress, if any.
-    pub fn restore_under_way(&self) -> Option<u64> {
+    pub(crate) fn restore_under_way(&self) -> Option<u64> {
         self.restore.0.as_ref().map(|staged| staged.id)
     }
 

@@ -151,7 +151,7 @@ pub(super) fn same_secret_text(a: &str, b: &str) -> bool {
 }
 
 /// Compares two binary secrets in a time that depends only on their lengths.
-pub fn same_secret_bytes(a: &[u8], b: &[u8]) -> bool {
+pub(crate) fn same_secret_bytes(a: &[u8], b: &[u8]) -> bool {
     let differing = a.iter().zip(b).fold(0, |all, (a, b)| std::hint::black_box(all | (a ^ b)));
     a.len() == b.len() && differing == 0
 }

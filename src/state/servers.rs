@@ -75,7 +75,7 @@ impl State {
     }
 
     /// Returns the index of the last change to the servers, or 0 if there was none.
-    pub fn servers_index(&self) -> Index {
+    pub(crate) fn servers_index(&self) -> Index {
         self.servers.table.index()
     }
 }

@@ -26,7 +26,7 @@ pub(super) struct EntryPosition {
 
 /// Rows by key, and the index of the last change to any of them.
 #[derive(Clone, Debug)]
-pub struct Table<T> {
+pub(crate) struct Table<T> {
     rows: Tree<T>,
     index: Index,
     /// Gives the weight of a row, in a table that keeps the sum of these.
@@ -62,7 +62,7 @@ impl<T> Table<T> {
     }
 
     /// Returns the row with this key.
-    pub fn row(&self, key: &str) -> Option<&Arc<T>> {
+    pub(crate) fn row(&self, key: &str) -> Option<&Arc<T>> {
         self.rows.get(key).map(|(_, row)| row)
     }
 
@@ -83,13 +83,13 @@ impl<T> Table<T> {
     }
 
     /// Adds or replaces a row.
-    pub fn put(&mut self, index: Index, key: Arc<str>, row: Arc<T>) {
+    pub(crate) fn put(&mut self, index: Index, key: Arc<str>, row: Arc<T>) {
         self.insert(key, row);
         self.touch(index);
     }
 
     /// Removes and returns a row, if it exists.
-    pub fn remove(&mut self, index: Index, key: &str) -> Option<Arc<T>> {
+    pub(crate) fn remove(&mut self, index: Index, key: &str) -> Option<Arc<T>> {
         let removed = self.rows.remove(key)?;
         self.weight -= self.weigh.map_or(0, |weigh| weigh(&removed));
         self.touch(index);
@@ -97,12 +97,12 @@ impl<T> Table<T> {
     }
 
     /// Records a change at `index`.
-    pub fn touch(&mut self, index: Index) {
+    pub(crate) fn touch(&mut self, index: Index) {
         self.index = self.index.max(index);
     }
 
     /// Returns the index of the last change, or 0 if the table was never written.
-    pub fn index(&self) -> Index {
+    pub(crate) fn index(&self) -> Index {
         self.index
     }
 
@@ -146,12 +146,12 @@ impl<T> Table<T> {
     }
 
     /// Returns the number of rows.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.rows.len()
     }
 
     /// Returns whether the table has no rows.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
@@ -161,7 +161,7 @@ impl<T> Table<T> {
     }
 
     /// Returns the rows in key order, starting at the first key at or after `from`.
-    pub fn rows_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<T>> + use<'a, T> {
+    pub(crate) fn rows_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<T>> + use<'a, T> {
         self.rows.range(from).map(|(_, row)| row)
     }
 

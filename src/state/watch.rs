@@ -57,7 +57,7 @@ impl WatchKey {
     }
 
     /// Returns the key of one node's allocations.
-    pub fn node_allocs(id: &str) -> WatchKey {
+    pub(crate) fn node_allocs(id: &str) -> WatchKey {
         WatchKey::of(3, id)
     }
 
@@ -73,12 +73,12 @@ impl WatchKey {
 
     /// Returns the key of all variables with this path prefix, in one namespace or, for `*`, in all. A prefix longer
     /// than any path is never touched.
-    pub fn vars_under(namespace: &str, prefix: &str) -> WatchKey {
+    pub(crate) fn vars_under(namespace: &str, prefix: &str) -> WatchKey {
         WatchKey::of_parts(6, namespace, prefix).with_length(prefix.len().saturating_add(1))
     }
 
     /// Returns the prefix length of a key from [`WatchKey::vars_under`], or `None` for other keys.
-    pub fn prefix_bytes(self) -> Option<usize> {
+    pub(crate) fn prefix_bytes(self) -> Option<usize> {
         usize::from(self.0 as u8).checked_sub(1)
     }
 
@@ -88,7 +88,7 @@ impl WatchKey {
     }
 
     /// Returns the key of the namespaces table.
-    pub fn namespaces() -> WatchKey {
+    pub(crate) fn namespaces() -> WatchKey {
         WatchKey::of(8, "")
     }
 
@@ -103,7 +103,7 @@ impl WatchKey {
     }
 
     /// Returns the key of the explicitly created node pools.
-    pub fn node_pools() -> WatchKey {
+    pub(crate) fn node_pools() -> WatchKey {
         WatchKey::of(11, "")
     }
 

@@ -26,20 +26,20 @@ use self::tar::{BLOCK, header_at, padding};
 pub(crate) use self::writer::{Envelope, Tally};
 
 /// The `Format` value in `meta.json`.
-pub const FORMAT: &str = "holdfast-2";
+pub(crate) const FORMAT: &str = "holdfast-2";
 
 /// The previous format, in which `state.bin` holds only the state, without rows.
 const FIRST_FORMAT: &str = "holdfast-1";
 
 /// The `Version` value in `meta.json`. Nomad's tools require a number, and no Raft snapshot uses this one.
-pub const VERSION: u64 = 4801;
+pub(crate) const VERSION: u64 = 4801;
 
 /// Maximum size of an archive, in bytes: [`MAX_STATE_BYTES`] and a margin for the envelope, since encrypted items do not
 /// compress.
-pub const MAX_ARCHIVE_BYTES: usize = 65_usize.saturating_mul(64 * 1024 * 1024);
+pub(crate) const MAX_ARCHIVE_BYTES: usize = 65_usize.saturating_mul(64 * 1024 * 1024);
 
 /// Maximum size of the state when writing or reading an archive, in bytes.
-pub const MAX_STATE_BYTES: u64 = 4 * 1024 * 1024 * 1024;
+pub(crate) const MAX_STATE_BYTES: u64 = 4 * 1024 * 1024 * 1024;
 
 /// State size in bytes above which the rows for Nomad's tools are omitted, because they double the archive's size.
 const MAX_SHOWN_BYTES: usize = 256 * 1024 * 1024;
@@ -103,7 +103,7 @@ pub struct Server {
 
 /// A written archive.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Archive {
+pub(crate) struct Archive {
     /// The archive's bytes, in order.
     pub pieces: Vec<Arc<[u8]>>,
     /// SHA-256 of all pieces.
@@ -157,7 +157,7 @@ impl std::error::Error for ArchiveError {}
 ///
 /// # Errors
 /// The state exceeds [`MAX_STATE_BYTES`].
-pub fn write<C: Iterator<Item = Vec<u8>>>(meta: Meta, state: impl Fn() -> C) -> Result<Archive, ArchiveError> {
+pub(crate) fn write<C: Iterator<Item = Vec<u8>>>(meta: Meta, state: impl Fn() -> C) -> Result<Archive, ArchiveError> {
     write_with(meta, state, std::iter::empty)
 }
 
@@ -165,7 +165,7 @@ pub fn write<C: Iterator<Item = Vec<u8>>>(meta: Meta, state: impl Fn() -> C) -> 
 ///
 /// # Errors
 /// The state exceeds [`MAX_STATE_BYTES`].
-pub fn write_with<C: Iterator<Item = Vec<u8>>, R: Iterator<Item = Vec<u8>>>(
+pub(crate) fn write_with<C: Iterator<Item = Vec<u8>>, R: Iterator<Item = Vec<u8>>>(
     meta: Meta,
     state: impl Fn() -> C,
     rows: impl Fn() -> R,

@@ -11,7 +11,7 @@ mod kind;
 #[cfg(feature = "core")]
 pub(crate) mod server;
 
-pub use self::kind::ErrorKind;
+pub(crate) use self::kind::ErrorKind;
 #[cfg(feature = "core")]
 pub(crate) use self::kind::{ErrorCode, unknown_method, without_position};
 
@@ -37,10 +37,10 @@ pub enum Class {
 }
 
 /// Begins the text of every error whose outcome is unknown.
-pub const OUTCOME_UNKNOWN: &str = "outcome unknown";
+pub(crate) const OUTCOME_UNKNOWN: &str = "outcome unknown";
 
 /// Error text for a write in an expired session.
-pub const SESSION_EXPIRED: &str = "session expired";
+pub(crate) const SESSION_EXPIRED: &str = "session expired";
 
 /// Error text for a write that would hand out a secret in a session whose key may be in a backup. No attempt of the write
 /// was applied. Released programs take the text for [`SESSION_EXPIRED`].
@@ -62,10 +62,10 @@ pub(crate) fn says_session_is_full(text: &str) -> bool {
 }
 
 /// Error text for state that outlived the leadership it was bound to.
-pub const STALE_BINDING: &str = "stale binding";
+pub(crate) const STALE_BINDING: &str = "stale binding";
 
 /// Error text of a server that knows no leader, or is not the leader itself.
-pub const NO_LEADER: &str = "No cluster leader";
+pub(crate) const NO_LEADER: &str = "No cluster leader";
 /// Error text of a server whose enrolment is revoked. It ends like [`NO_LEADER`], so that callers try another server.
 #[cfg(feature = "core")]
 pub(crate) const SERVER_REVOKED: &str = "this server's enrolment is revoked: No cluster leader";
@@ -76,16 +76,16 @@ pub(crate) const NOT_ENROLLED: &str = "not enrolled";
 pub(crate) const PERMISSION_DENIED: &str = "Permission denied";
 
 /// Error text of a leader that has not caught up.
-pub const NOT_READY: &str = "Not ready to serve consistent reads";
+pub(crate) const NOT_READY: &str = "Not ready to serve consistent reads";
 
 /// Error text for a write whose leader lost leadership before committing it (R1.71).
-pub const LEADERSHIP_LOST: &str = "leadership lost while committing log";
+pub(crate) const LEADERSHIP_LOST: &str = "leadership lost while committing log";
 
 /// Error text for a key that does not match the session.
-pub const WRONG_SESSION_KEY: &str = "session key is wrong";
+pub(crate) const WRONG_SESSION_KEY: &str = "session key is wrong";
 
 /// Error text for a heartbeat whose leader wrote it but could no longer reset the node's timer.
-pub const HEARTBEAT_NOT_RESET: &str = "failed to reset heartbeat since server is not leader";
+pub(crate) const HEARTBEAT_NOT_RESET: &str = "failed to reset heartbeat since server is not leader";
 
 /// The prefix that each hop, and some layers in between, add to an error (R1.77, R2.38).
 const PREFIX: &str = "rpc error: ";
@@ -226,7 +226,7 @@ pub(crate) fn without_hops(text: &str) -> &str {
 }
 
 /// Strips the prefixes that hops added to an error, and the status code of a coded error.
-pub fn without_prefixes(text: &str) -> &str {
+pub(crate) fn without_prefixes(text: &str) -> &str {
     let bare = without_hops(text);
     bare.strip_prefix(CODED).and_then(|coded| coded.split_once(',')).map_or(bare, |(_, text)| text)
 }

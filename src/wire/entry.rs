@@ -14,24 +14,24 @@ use crate::wire::body::node_pool::NodePool;
 use crate::wire::body::operator::{AutopilotConfig, SchedulerConfiguration};
 use crate::wire::msgpack::{DecodeError, Decoder, Encoder, Raw, Result, owned};
 
-pub mod catalog;
-pub mod check;
+pub(crate) mod catalog;
+pub(crate) mod check;
 mod codec;
-pub mod consul_acl;
-pub mod enrolment;
+pub(crate) mod consul_acl;
+pub(crate) mod enrolment;
 mod extras;
-pub mod guarded;
-pub mod history;
-pub mod key;
-pub mod kv;
-pub mod liveness;
-pub mod object;
-pub mod restore;
-pub mod secret;
-pub mod server;
-pub mod service;
-pub mod session;
-pub mod var;
+pub(crate) mod guarded;
+pub(crate) mod history;
+pub(crate) mod key;
+pub(crate) mod kv;
+pub(crate) mod liveness;
+pub(crate) mod object;
+pub(crate) mod restore;
+pub(crate) mod secret;
+pub(crate) mod server;
+pub(crate) mod service;
+pub(crate) mod session;
+pub(crate) mod var;
 
 use self::codec::commands;
 use self::enrolment::{Enrolment, JoinTokenRecord, NewAuthority, Renewal};
@@ -46,9 +46,9 @@ use self::session::{SessionOpen, SessionStamp};
 use self::var::{LockName, ReencryptedVar, VarApply};
 
 /// Version of the encoding, the first value of each entry.
-pub const ENTRY_VERSION: u64 = 1;
+pub(crate) const ENTRY_VERSION: u64 = 1;
 
-pub use self::codec::is_known_to;
+pub(crate) use self::codec::is_known_to;
 
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq)]

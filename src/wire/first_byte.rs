@@ -1,7 +1,7 @@
 //! The first byte of a connection, or of a stream in a v2 session, which selects the protocol.
 
 /// Recognizes a foreign protocol (HTTP, TLS or SSH) from a peer's first bytes, and returns a message with the remedy.
-pub fn stranger(bytes: &[u8]) -> Option<&'static str> {
+pub(crate) fn stranger(bytes: &[u8]) -> Option<&'static str> {
     match bytes {
         [b'H', b'T', b'T', b'P', b'/', ..] => {
             Some("it speaks HTTP: name the RPC port of that server, which is 4647 unless it was told otherwise")
@@ -37,7 +37,7 @@ pub enum FirstByte {
 
 impl FirstByte {
     /// Returns the protocol that `byte` selects, if any.
-    pub const fn from_byte(byte: u8) -> Option<FirstByte> {
+    pub(crate) const fn from_byte(byte: u8) -> Option<FirstByte> {
         Some(match byte {
             0x01 => FirstByte::Rpc,
             0x02 => FirstByte::Raft,
@@ -50,7 +50,7 @@ impl FirstByte {
     }
 
     /// The byte itself.
-    pub const fn byte(self) -> u8 {
+    pub(crate) const fn byte(self) -> u8 {
         self as u8
     }
 }

@@ -9,12 +9,9 @@ use flate2::Crc;
 use flate2::FlushCompress;
 use flate2::Status;
 
-#[doc(hidden)]
-pub use crate::wire::compat::gzip::*;
-
 /// Largest body that is stored uncompressed, in bytes. Such a response fits one packet anyway, and resetting the
 /// compressor alone takes about as long as serving a whole read.
-pub const STORED_MAX_BYTES: usize = 1024;
+pub(crate) const STORED_MAX_BYTES: usize = 1024;
 
 /// Deflate, no name, no time, fastest, made on Unix.
 const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 4, 3];
@@ -25,11 +22,11 @@ const BLOCK_MAX_BYTES: usize = 0xffff;
 
 /// A reusable gzip compressor. After its first use it keeps about 300 KiB of state allocated.
 #[derive(Debug, Default)]
-pub struct Compressor(Option<Box<Compress>>);
+pub(crate) struct Compressor(Option<Box<Compress>>);
 
 impl Compressor {
     /// Returns `body` in gzip format.
-    pub fn pack(&mut self, body: &[u8]) -> Vec<u8> {
+    pub(crate) fn pack(&mut self, body: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(body.len().min(STORED_MAX_BYTES) + FRAMING_BYTES);
         out.extend_from_slice(&HEADER);
         if body.len() <= STORED_MAX_BYTES || !self.deflate(body, &mut out) {

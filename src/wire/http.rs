@@ -16,11 +16,11 @@ use crate::base::ascii::split_at_byte;
 use self::grammar::{WHITESPACE, is_chunk_extension, is_field_line};
 
 /// Maximum number of header fields in a request.
-pub const MAX_HEADERS: usize = 100;
+pub(crate) const MAX_HEADERS: usize = 100;
 /// Maximum total size of the chunk extensions and trailer fields of a body, in bytes.
-pub const MAX_CHUNK_OVERHEAD_BYTES: usize = 16 * 1024;
+pub(crate) const MAX_CHUNK_OVERHEAD_BYTES: usize = 16 * 1024;
 /// Maximum number of digits in a chunk size, including leading zeros.
-pub const MAX_CHUNK_DIGITS: usize = 16;
+pub(crate) const MAX_CHUNK_DIGITS: usize = 16;
 
 /// The request line and the header fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -145,7 +145,7 @@ fn field_value(bytes: &[u8]) -> String {
 
 /// Splits a request target into path and query, dropping the authority of the absolute form (RFC 9112 section 3.2.2).
 /// Returns `None` unless the target is a path, an absolute URL or `*`.
-pub fn split_target(target: &str) -> Option<(&str, &str)> {
+pub(crate) fn split_target(target: &str) -> Option<(&str, &str)> {
     let target = split_authority(target).map_or(target, |(_, rest)| rest);
     let (path, query) = split_at_byte(target, b'?').unwrap_or((target, ""));
     match path {
@@ -255,7 +255,7 @@ impl ChunkedBody {
     }
 
     /// Whether the last chunk and its trailer are past.
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.state == ChunkState::Done
     }
 
@@ -315,10 +315,10 @@ impl ChunkedBody {
 }
 
 /// Ends a chunked body that has no trailer.
-pub const LAST_CHUNK: &[u8] = b"0\r\n\r\n";
+pub(crate) const LAST_CHUNK: &[u8] = b"0\r\n\r\n";
 
 /// Appends one chunk; nothing for no bytes, since an empty chunk is the last one.
-pub fn encode_chunk(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn encode_chunk(out: &mut Vec<u8>, bytes: &[u8]) {
     if !bytes.is_empty() {
         out.extend_from_slice(format!("{:x}\r\n", bytes.len()).as_bytes());
         out.extend_from_slice(bytes);
@@ -328,7 +328,11 @@ pub fn encode_chunk(out: &mut Vec<u8>, bytes: &[u8]) {
 
 /// Appends a status line and header fields, and the empty line after them. Line breaks within a value become
 /// spaces, so that no value can begin a field of its own.
-pub fn encode_reply_head<'a>(out: &mut Vec<u8>, status: u16, headers: impl IntoIterator<Item = (&'a str, &'a str)>) {
+pub(crate) fn encode_reply_head<'a>(
+    out: &mut Vec<u8>,
+    status: u16,
+    headers: impl IntoIterator<Item = (&'a str, &'a str)>,
+) {
     begin_reply_head(out, status, headers);
     out.extend_from_slice(b"\r\n");
 }
@@ -353,7 +357,7 @@ pub(crate) fn begin_reply_head<'a>(
 }
 
 /// Returns the reason phrase of a status (RFC 9110 section 15), or the empty string for an unlisted one.
-pub const fn reason(status: u16) -> &'static str {
+pub(crate) const fn reason(status: u16) -> &'static str {
     match status {
         100 => "Continue",
         200 => "OK",

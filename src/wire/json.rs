@@ -17,13 +17,13 @@ use crate::base::time::{GO_EPOCH_SECONDS, format_rfc3339};
 use crate::wire::msgpack::{DecodeError, Decoder, Kind, Result};
 
 /// Exclusive limit on nesting. Values from peers nest about ten deep.
-pub const MAX_JSON_DEPTH: usize = 128;
+pub(crate) const MAX_JSON_DEPTH: usize = 128;
 
 /// Names of the fields that hold a Go `time.Time` in Nomad's structs.
 ///
 /// Some fields with these names hold integers (CreateTime of a variable). A value that does not have the shape of a
 /// time is rendered according to its own type.
-pub const TIME_FIELDS: &[&str] = &[
+pub(crate) const TIME_FIELDS: &[&str] = &[
     "CreateTime",
     "Date",
     "Established",
@@ -46,12 +46,12 @@ pub const TIME_FIELDS: &[&str] = &[
 
 /// Names of the fields that hold user-defined keys and values. Nothing inside them is treated as a time, a duration or
 /// a secret.
-pub const OWNERS_WORDS: &[&str] =
+pub(crate) const OWNERS_WORDS: &[&str] =
     &["Attributes", "Details", "Dynamic", "Items", "Links", "Matches", "Meta", "Static", "Tags"];
 
 /// Options for rendering a value as JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct JsonStyle {
+pub(crate) struct JsonStyle {
     /// Keys sorted by name; otherwise in the order of the input.
     pub sorted: bool,
     /// Fields rendered as the empty string at any depth, except inside [`JsonStyle::opaque`] fields.
@@ -68,7 +68,7 @@ pub struct JsonStyle {
 
 impl JsonStyle {
     /// The style of the HTTP API for stored objects: keys sorted, secrets blanked.
-    pub const PUBLIC: JsonStyle = JsonStyle {
+    pub(crate) const PUBLIC: JsonStyle = JsonStyle {
         sorted: true,
         blanked: &["SecretID"],
         opaque: OWNERS_WORDS,
@@ -77,7 +77,8 @@ impl JsonStyle {
         omitted: &[],
     };
     /// Keeps the input's key order, and blanks or omits nothing.
-    pub const PLAIN: JsonStyle =
+    #[cfg(test)]
+    pub(crate) const PLAIN: JsonStyle =
         JsonStyle { sorted: false, blanked: &[], opaque: &[], durations: &[], bytes: &[], omitted: &[] };
 }
 
@@ -94,14 +95,14 @@ pub fn to_json(value: &[u8], out: &mut String) -> Result<()> {
 ///
 /// # Errors
 /// As [`to_json`].
-pub fn to_json_in_style(value: &[u8], style: JsonStyle, out: &mut String) -> Result<()> {
+pub(crate) fn to_json_in_style(value: &[u8], style: JsonStyle, out: &mut String) -> Result<()> {
     let mut writer = Writer { d: Decoder::new(value), style, opaque: false, out };
     writer.value("", 0)?;
     if writer.d.at_end() { Ok(()) } else { Err(writer.d.error("bytes after the value")) }
 }
 
 /// Appends a JSON string. `<`, `>` and `&` are written as they are.
-pub fn push_json_string(text: &str, out: &mut String) {
+pub(crate) fn push_json_string(text: &str, out: &mut String) {
     out.push('"');
     let mut rest = text;
     loop {
@@ -146,7 +147,7 @@ pub fn push_base64(bytes: &[u8], out: &mut String) {
 /// Formats a Go binary time as RFC 3339, keeping its zone offset as Go does.
 ///
 /// Returns `None` if the bytes are not such a time, or if RFC 3339 cannot represent the year.
-pub fn go_time_text(bytes: &[u8]) -> Option<String> {
+pub(crate) fn go_time_text(bytes: &[u8]) -> Option<String> {
     const UNIX_OF_YEAR_1: i64 = -GO_EPOCH_SECONDS;
     const UNIX_OF_YEAR_10000: i64 = 253_402_300_800;
     let ([1, s0, s1, s2, s3, s4, s5, s6, s7, n0, n1, n2, n3, z0, z1], []) = bytes.split_first_chunk()? else {
@@ -173,14 +174,14 @@ pub fn go_time_text(bytes: &[u8]) -> Option<String> {
 }
 
 /// The text of a Go duration, given in nanoseconds: `1h0m0s`, `1.5s`, `-250ms`.
-pub fn go_duration_text(nanos: i64) -> String {
+pub(crate) fn go_duration_text(nanos: i64) -> String {
     let mut text = String::new();
     push_go_duration(nanos, &mut text);
     text
 }
 
 /// Appends a duration as Go's `time.Duration.String` prints it: `15s`, `1m30s`, `24h0m0s`, `1.5ms`, `0s`.
-pub fn push_go_duration(nanos: i64, out: &mut String) {
+pub(crate) fn push_go_duration(nanos: i64, out: &mut String) {
     if nanos < 0 {
         out.push('-');
     }
@@ -213,7 +214,7 @@ pub fn push_go_duration(nanos: i64, out: &mut String) {
 
 /// Appends `json` indented like Go's encoder: four spaces per level, a space after each colon, and a final newline.
 /// Invalid JSON is not detected.
-pub fn push_pretty(json: &str, out: &mut String) {
+pub(crate) fn push_pretty(json: &str, out: &mut String) {
     let mut depth = 0usize;
     let mut rest = json.chars().peekable();
     let line = |out: &mut String, depth: usize| {

@@ -3,7 +3,7 @@
 //! This layer depends on neither the configuration nor any state machine.
 
 #[cfg(feature = "core")]
-pub mod archive;
+pub(crate) mod archive;
 pub mod body;
 #[cfg(feature = "core")]
 pub(crate) mod caller;
@@ -11,29 +11,28 @@ pub(crate) mod caller;
 pub(crate) mod certificate;
 pub(crate) mod chain_only;
 pub mod class;
-mod compat;
 #[cfg(feature = "core")]
 pub(crate) mod enrolment;
 #[cfg(feature = "core")]
-pub mod entry;
-pub mod first_byte;
+pub(crate) mod entry;
+pub(crate) mod first_byte;
 #[cfg(feature = "core")]
-pub mod gzip;
+pub(crate) mod gzip;
 #[cfg(feature = "core")]
 pub(crate) mod hcl;
 #[cfg(feature = "core")]
-pub mod http;
+pub(crate) mod http;
 #[cfg(feature = "core")]
 pub(crate) mod join_token;
-pub mod json;
+pub(crate) mod json;
 pub(crate) mod methods;
 pub mod msgpack;
-pub mod patch;
-pub mod pem;
+pub(crate) mod patch;
+pub(crate) mod pem;
 #[cfg(feature = "core")]
-pub mod proxy;
+pub(crate) mod proxy;
 #[cfg(feature = "core")]
-pub mod raft;
-pub mod rpc;
-pub mod streaming;
-pub mod yamux;
+pub(crate) mod raft;
+pub(crate) mod rpc;
+pub(crate) mod streaming;
+pub(crate) mod yamux;

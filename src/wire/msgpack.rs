@@ -14,17 +14,21 @@ mod decode;
 mod encode;
 mod fast;
 mod messages;
-mod msg;
-mod scan;
+pub(crate) mod msg;
+pub(crate) mod scan;
 #[cfg(feature = "core")]
 mod sparse;
 
 pub use decode::{Decoder, Kind};
-pub use encode::{Encoder, owned, shared};
-pub use messages::Messages;
-pub(crate) use msg::charge_copy;
-pub use msg::{Bytes, Fields, Msg, Raw, SharedBytes, decode_struct};
-pub use scan::{MAX_DEPTH, Scan, Scanner};
+pub use encode::Encoder;
+pub(crate) use encode::{owned, shared};
+pub(crate) use messages::Messages;
+pub use msg::{Bytes, Msg, Raw};
+// The expansion of `wire_structs!` names these.
+#[doc(hidden)]
+pub use msg::{Fields, decode_struct};
+pub(crate) use msg::{SharedBytes, charge_copy};
+pub(crate) use scan::{Scan, Scanner};
 #[cfg(feature = "core")]
 pub(crate) use sparse::SparseMap;
 

@@ -12,7 +12,7 @@ const USUAL_PATCH_BYTES: usize = 256;
 
 /// The fields to overwrite. A field that is `None` or false is left unchanged.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Patch<'a> {
+pub(crate) struct Patch<'a> {
     /// Sets `Forwarded`, which marks a request that a server forwarded.
     pub forwarded: bool,
     /// Marks the request as forwarded within its region, so that it is not forwarded there again (R1.73).
@@ -117,7 +117,7 @@ impl Patch<'_> {
 }
 
 /// Returns `body` with `patch` applied, or `None` if it is malformed or its fields are unnamed.
-pub fn patched(body: &[u8], patch: &Patch<'_>) -> Option<Vec<u8>> {
+pub(crate) fn patched(body: &[u8], patch: &Patch<'_>) -> Option<Vec<u8>> {
     rewrite(body, patch, None)
 }
 
@@ -180,12 +180,12 @@ pub(crate) fn with_field_of(body: &[u8], name: &str, source: &[u8]) -> Option<Ve
 }
 
 /// Whether `body` has a field called `name`. Mostly used to tell kinds of request apart.
-pub fn has_field(body: &[u8], name: &str) -> bool {
+pub(crate) fn has_field(body: &[u8], name: &str) -> bool {
     from_field(body, name).is_some()
 }
 
 /// Returns the string at a path of field names in `body`, such as a node's ID.
-pub fn text_at<'a>(body: &'a [u8], path: &[&str]) -> Option<&'a str> {
+pub(crate) fn text_at<'a>(body: &'a [u8], path: &[&str]) -> Option<&'a str> {
     let (first, rest) = path.split_first()?;
     let value = from_field(body, first)?;
     if rest.is_empty() { Decoder::new(value).str().ok() } else { text_at(value, rest) }

@@ -26,15 +26,13 @@ use self::blocks::{Block, blocks};
 
 #[cfg(feature = "core")]
 pub(crate) use self::der::{pkcs8, rsa_numbers};
-#[doc(hidden)]
-pub use crate::wire::compat::pem::*;
 
 /// Kinds of keys that TLS works with here.
 const KEYS_WE_USE: &str = "RSA of 2048 to 8192 bits, ECDSA on P-256 or P-384, or Ed25519";
 
 /// The expected contents of a PEM file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PemContents {
+pub(crate) enum PemContents {
     /// Certificates.
     Certificates,
     /// A private key.
@@ -45,7 +43,7 @@ pub enum PemContents {
 
 /// An error from reading a PEM file. It contains nothing from the file except known block labels.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PemError {
+pub(crate) struct PemError {
     cause: String,
     /// `FILE` stands for the file's name.
     remedy: String,
@@ -57,24 +55,24 @@ impl PemError {
     }
 
     /// Returns a short description of the problem.
-    pub fn cause(&self) -> &str {
+    pub(crate) fn cause(&self) -> &str {
         &self.cause
     }
 
     /// Returns advice on fixing `file`. Never empty.
-    pub fn remedy(&self, file: &Path) -> String {
+    pub(crate) fn remedy(&self, file: &Path) -> String {
         self.remedy.replace("FILE", &shell_path(file))
     }
 
     /// Returns the full message: file name, cause and remedy.
-    pub fn in_file(&self, file: &Path) -> String {
+    pub(crate) fn in_file(&self, file: &Path) -> String {
         format!("{}: {}; {}", secret::path(file), self.cause, self.remedy(file))
     }
 }
 
 /// Returns the error for a file that could not be read. If the path looks like the key itself, the error says so
 /// without quoting it.
-pub fn unread(file: &Path, error: &io::Error) -> PemError {
+pub(crate) fn unread(file: &Path, error: &io::Error) -> PemError {
     match error.kind() {
         _ if secret::is_content(file) => PemError::new(
             "this is no file's name, but seems to be what belongs into the file",
@@ -92,10 +90,10 @@ pub fn unread(file: &Path, error: &io::Error) -> PemError {
 }
 
 /// Maximum size of a PEM file, in bytes. A larger file is not read.
-pub const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+pub(crate) const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// Returns the error for a file larger than [`FILE_BYTES_MAX`].
-pub fn too_long() -> PemError {
+pub(crate) fn too_long() -> PemError {
     PemError::new(format!("it has more than {FILE_BYTES_MAX} bytes"), "was it taken for another file?")
 }
 
@@ -111,7 +109,7 @@ impl std::error::Error for PemError {}
 ///
 /// # Errors
 /// There is no certificate, or one of them cannot be read.
-pub fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
+pub(crate) fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let mut found = Vec::new();
     let blocks = blocks(bytes, PemContents::Certificates)?;
     for block in &blocks {
@@ -132,7 +130,7 @@ pub fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemErr
 ///
 /// # Errors
 /// As [`certificates`], or a certificate has a key type that is not supported for verification.
-pub fn authorities(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
+pub(crate) fn authorities(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let found = certificates(bytes)?;
     for (at, certificate) in found.iter().enumerate() {
         if let Some(kind) = der::unusable_public_key(certificate) {
@@ -147,7 +145,7 @@ pub fn authorities(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemErro
 ///
 /// # Errors
 /// There is none, or it is encrypted, damaged, or of a kind that TLS cannot sign with.
-pub fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
+pub(crate) fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
     let blocks = blocks(bytes, PemContents::Key)?;
     let Some(block) = blocks.iter().find(|block| block.label.ends_with("PRIVATE KEY")) else {
         return Err(absent("private key", &blocks));
@@ -189,7 +187,7 @@ pub fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
 ///
 /// # Errors
 /// There is no revocation list, or one of them cannot be read.
-pub fn revocations(bytes: &[u8]) -> Result<Vec<CertificateRevocationListDer<'static>>, PemError> {
+pub(crate) fn revocations(bytes: &[u8]) -> Result<Vec<CertificateRevocationListDer<'static>>, PemError> {
     let mut found = Vec::new();
     let blocks = blocks(bytes, PemContents::Revocations)?;
     for block in blocks.iter().filter(|block| block.label == "X509 CRL") {

@@ -72,7 +72,7 @@ pub struct ProxyHeader {
 }
 
 /// Encodes a header for a connection from `client` to `to`, or a LOCAL header if there is no client.
-pub fn header(client: Option<SocketAddr>, to: SocketAddr) -> Vec<u8> {
+pub(crate) fn header(client: Option<SocketAddr>, to: SocketAddr) -> Vec<u8> {
     const LOCAL: u8 = 0x20;
     const PROXY: u8 = 0x21;
     const TCP4: u8 = 0x11;
@@ -152,7 +152,7 @@ impl ProxyReader {
     }
 
     /// Whether no bytes have been received yet.
-    pub fn is_untouched(&self) -> bool {
+    pub(crate) fn is_untouched(&self) -> bool {
         self.held.is_empty()
     }
 

@@ -19,20 +19,17 @@ mod tests;
 
 use crate::wire::body::health::HealthCondition;
 
-pub use self::disk::DiskStatus;
-pub use frames::{FrameError, Frames, encode};
-
-#[doc(hidden)]
-pub use crate::wire::compat::raft::*;
+pub(crate) use self::disk::DiskStatus;
+pub use frames::{Frames, encode};
 
 /// Maximum frame length in bytes: the largest entry plus its header.
-pub const FRAME_BYTES_MAX: usize = 24 * 1024 * 1024;
+pub(crate) const FRAME_BYTES_MAX: usize = 24 * 1024 * 1024;
 
 /// Maximum frame length in bytes before the hello, while the sender is still unidentified.
 pub const HELLO_BYTES_MAX: usize = 256 * 1024;
 
 /// Maximum length of a snapshot chunk that a receiver accepts, in bytes.
-pub const CHUNK_BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 
 /// One frame.
 #[derive(Clone, Debug, PartialEq)]
@@ -153,13 +150,13 @@ impl std::fmt::Debug for KeyFile {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SecretFile {
     /// Version number; higher is newer. 0 while there is no secret.
-    pub number: u64,
+    pub(crate) number: u64,
     /// The current secret, which proves cluster membership. Empty if there is none.
     pub secret: KeyFile,
     /// The previous secret, accepted until every member has the current one. Empty if there is none.
-    pub before: KeyFile,
+    pub(crate) before: KeyFile,
     /// Whether every member has had a secret. From then on, a server without one is not accepted as a member.
-    pub is_strict: bool,
+    pub(crate) is_strict: bool,
 }
 
 /// Configuration values that must be equal on all servers of a cluster.
@@ -216,17 +213,15 @@ pub struct Hello {
 
 /// A server that another has been linked to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MetServer {
     /// The server's ID.
     pub id: String,
     /// The server's RPC address at that time. Empty if it is withheld.
-    pub rpc_addr: String,
+    pub(crate) rpc_addr: String,
 }
 
 /// The newest committed entry that a server is known to have stored. A server whose log ends before it has lost data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Acknowledged {
     /// The server's Raft ID.
     pub replica: u64,
@@ -248,33 +243,33 @@ pub struct ServerHello {
     /// The server's datacenter.
     pub datacenter: String,
     /// Advertised RPC address, as `host:port`.
-    pub rpc_addr: String,
+    pub(crate) rpc_addr: String,
     /// Advertised HTTP address, as `host:port`.
-    pub http_addr: String,
+    pub(crate) http_addr: String,
     /// The server's build version.
-    pub build: String,
+    pub(crate) build: String,
     /// Start of the server's process, in nanoseconds since the Unix epoch on its own clock. It tells two processes
     /// apart, and says nothing about their order.
-    pub since: i64,
+    pub(crate) since: i64,
 }
 
 /// A server's periodic status report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Beat {
     /// Sequence number set by the dialler. An answer echoes it, and an unsolicited beat carries 0.
-    pub number: u64,
+    pub(crate) number: u64,
     /// The sender's current term.
-    pub term: u64,
+    pub(crate) term: u64,
     /// Index of the last entry that the sender applied.
-    pub applied: u64,
+    pub(crate) applied: u64,
     /// Index of the last entry in the sender's log.
     pub last_index: u64,
     /// Raft ID of the leader that the sender knows, or 0.
     pub leader: u64,
     /// Whether the sender is about to shut down.
-    pub leaving: bool,
+    pub(crate) leaving: bool,
     /// The index at which `digest` was taken; 0 for none.
-    pub digest_index: u64,
+    pub(crate) digest_index: u64,
     /// Digests of the sender's state tables at `digest_index`.
     pub digest: Vec<u8>,
     /// The sender's free disk space. `None` if unknown, or from a build that does not send it.
@@ -282,24 +277,23 @@ pub struct Beat {
     /// The sender's health conditions. Empty from a build that does not send them.
     pub conditions: Vec<HealthCondition>,
     /// The sender's wall clock, in nanoseconds since the Unix epoch. 0 from a build that does not send it.
-    pub wall: i64,
+    pub(crate) wall: i64,
     /// The newest timeline of the database that the sender knows. `None` without a database, or from a build that does
     /// not send it.
-    pub timeline: Option<Timeline>,
+    pub(crate) timeline: Option<Timeline>,
     /// Raft IDs of the servers that the sender, as the leader, does not add because their memory limit is too low.
-    pub too_small: Vec<u64>,
+    pub(crate) too_small: Vec<u64>,
     /// The least memory limit that those servers need, in bytes; 0 if there are none.
-    pub needed_memory_bytes: u64,
+    pub(crate) needed_memory_bytes: u64,
 }
 
 /// A line of succession of PostgreSQL servers. The promotion of a standby starts the next timeline.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Timeline {
     /// The system identifier, which a primary shares with its standbys. A dump and `pg_upgrade` lead to a new one.
-    pub system: u64,
+    pub(crate) system: u64,
     /// The timeline ID.
-    pub number: u64,
+    pub(crate) number: u64,
 }
 
 impl Timeline {
@@ -363,15 +357,15 @@ pub struct SnapshotPosition {
     /// Index of the last entry in the snapshot.
     pub index: u64,
     /// Term of the last entry in the snapshot.
-    pub term: u64,
+    pub(crate) term: u64,
     /// Voting members.
-    pub voters: Vec<u64>,
+    pub(crate) voters: Vec<u64>,
     /// Non-voting members.
-    pub learners: Vec<u64>,
+    pub(crate) learners: Vec<u64>,
     /// Voters of the outgoing configuration, during a joint configuration.
-    pub voters_outgoing: Vec<u64>,
+    pub(crate) voters_outgoing: Vec<u64>,
     /// Outgoing voters that become learners.
-    pub learners_next: Vec<u64>,
+    pub(crate) learners_next: Vec<u64>,
     /// Whether Raft leaves the joint configuration automatically.
-    pub auto_leave: bool,
+    pub(crate) auto_leave: bool,
 }

@@ -30,7 +30,7 @@ wire_structs! {
 }
 
 /// The body of a reply that carries an error: an empty map.
-pub const EMPTY_BODY: &[u8] = &[0x80];
+pub(crate) const EMPTY_BODY: &[u8] = &[0x80];
 
 /// The encoded name of the last field of a header.
 #[cfg(feature = "core")]
@@ -117,7 +117,7 @@ pub fn encode_reply_head(e: &mut Encoder, error: &str, seq: u64, service_method:
 }
 
 /// Appends a reply header that includes the error's class, for a peer that knows this field.
-pub fn encode_classed_head(e: &mut Encoder, error: &str, class: Class, seq: u64, service_method: &str) {
+pub(crate) fn encode_classed_head(e: &mut Encoder, error: &str, class: Class, seq: u64, service_method: &str) {
     encode_coded_head(e, error, (class, ""), seq, service_method);
 }
 

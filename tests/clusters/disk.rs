@@ -8,9 +8,9 @@ use crate::rig::cluster::{Caller, Cluster, Shape, SmallDisk};
 use crate::rig::eventually;
 use crate::rig::nodes::{id, registration};
 use crate::rig::rpc::call_once;
-use holdfast::base::id::Index;
-use holdfast::consensus::raft::{Log, Persist};
-use holdfast::edge::log_store::RaftEngineLog;
+use holdfast::internal::base::id::Index;
+use holdfast::internal::consensus::raft::{Log, Persist};
+use holdfast::internal::edge::storage::log_store::RaftEngineLog;
 
 /// Fills all but the last MiB.
 fn fill(folder: &Path) -> PathBuf {

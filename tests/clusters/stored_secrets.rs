@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use holdfast::wire::archive;
+use holdfast::internal::wire::archive;
 
 use crate::rig::cluster::secured::until_whole;
 use crate::rig::cluster::{Cluster, Server};

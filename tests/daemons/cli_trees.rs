@@ -5,7 +5,7 @@ use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
 
-use holdfast::wire::archive;
+use holdfast::internal::wire::archive;
 
 use crate::rig::cli::{self, Follow, Ran};
 use crate::rig::{Daemon, HttpClient, Setup, Value, json};

@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use holdfast::base::rng::Rng;
+use holdfast::internal::base::rng::Rng;
+use holdfast::internal::wire::yamux::{ACK, FIN, FrameType, RST, SYN};
 use holdfast::wire::body::node_call::NodeListRequest;
 use holdfast::wire::body::query::QueryOptions;
 use holdfast::wire::msgpack::{Encoder, Msg};
-use holdfast::wire::yamux::{ACK, FIN, FrameType, RST, SYN};
 
 use crate::rig::hostile::mutate::{conversations, http_requests, mutate, noise, place};
 use crate::rig::hostile::peer::{
@@ -635,7 +635,7 @@ fn dripping_heads_are_read_like_whole_ones() {
     assert_eq!(peer.receive().unwrap(), Ok(vec![0x80]));
     // Send a 100,000-byte method name, one byte per segment. The time per byte must not grow with the bytes received.
     let mut e = Encoder::new();
-    holdfast::wire::rpc::encode_request_head(&mut e, 1, &"x".repeat(100_000));
+    holdfast::internal::wire::rpc::encode_request_head(&mut e, 1, &"x".repeat(100_000));
     e.raw(b"\x80");
     let begin = Instant::now();
     for byte in &e.out {

@@ -321,7 +321,7 @@ fn a_snapshot_is_saved_and_restored() {
     assert_eq!(saved.header("transfer-encoding"), Some("chunked"));
     let sum = saved.header("digest").unwrap().strip_prefix("sha-256=").unwrap().to_owned();
     let mut expected = String::new();
-    holdfast::wire::json::push_base64(digest(&SHA256, &saved.body).as_ref(), &mut expected);
+    holdfast::internal::wire::json::push_base64(digest(&SHA256, &saved.body).as_ref(), &mut expected);
     assert_eq!(sum, expected);
     put(&mut client, "kept", "after");
     // Restoring a corrupt archive returns an error and changes nothing.

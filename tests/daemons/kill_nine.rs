@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use holdfast::base::rng::Rng;
+use holdfast::internal::base::rng::Rng;
 
 use crate::rig::hostile::peer::Plain;
 use crate::rig::hostile::{nodes, number_from_env, seed, wait_until};

@@ -7,9 +7,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use holdfast::base::id::Index;
-use holdfast::consensus::LogEntry;
-use holdfast::edge::log_store::RaftEngineLog;
+use holdfast::internal::base::id::Index;
+use holdfast::internal::consensus::LogEntry;
+use holdfast::internal::edge::storage::log_store::RaftEngineLog;
 
 use crate::rig::Setup;
 use crate::rig::daemon::SERVING;

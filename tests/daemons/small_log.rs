@@ -11,15 +11,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use holdfast::base::id::{CallId, ReplicaId};
-use holdfast::base::rng::Rng;
-use holdfast::base::time::Clock;
-use holdfast::consensus::raft::RaftReplica;
-use holdfast::consensus::{Limits, Notice, Proposal, Replica, Resolution};
-use holdfast::edge::clock::SystemClock;
-use holdfast::edge::consensus_thread::{ConsensusCommand, ConsensusParts, spawn};
-use holdfast::edge::data_dir::DataDir;
-use holdfast::wire::entry;
+use holdfast::internal::base::id::{CallId, ReplicaId};
+use holdfast::internal::base::rng::Rng;
+use holdfast::internal::base::time::Clock;
+use holdfast::internal::consensus::raft::RaftReplica;
+use holdfast::internal::consensus::{Limits, Notice, Proposal, Replica, Resolution};
+use holdfast::internal::edge::consensus::{ConsensusCommand, ConsensusParts, spawn};
+use holdfast::internal::edge::storage::data_dir::DataDir;
+use holdfast::internal::edge::sys::clock::SystemClock;
+use holdfast::internal::wire::entry;
 use holdfast::wire::msgpack::{Encoder, Raw};
 
 use crate::rig::hostile::nodes;
@@ -168,7 +168,7 @@ pub fn run_if_child() {
 }
 
 /// Says what there is; gives the first mark to write next.
-fn print_state(current_state: &ArcSwap<holdfast::state::State>, out: &mut impl Write) -> u64 {
+fn print_state(current_state: &ArcSwap<holdfast::internal::state::State>, out: &mut impl Write) -> u64 {
     let state = current_state.load();
     let mut newest = 0;
     for number in 0..NODES {

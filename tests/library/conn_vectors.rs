@@ -10,13 +10,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast::base::id::StreamId;
-use holdfast::base::time::Instant;
-use holdfast::conn::report::Cause;
-use holdfast::conn::{Answer, Conn, Event, Limits, Protocol, RpcCall, Security};
-use holdfast::mux::session;
-use holdfast::wire::first_byte::FirstByte;
-use holdfast::wire::yamux::{FIN, FrameType, GoAway, HEADER_BYTES, Header, RST};
+use holdfast::internal::base::id::StreamId;
+use holdfast::internal::base::time::Instant;
+use holdfast::internal::conn::report::Cause;
+use holdfast::internal::conn::{Answer, Conn, Event, Limits, Protocol, RpcCall, Security};
+use holdfast::internal::mux::session;
+use holdfast::internal::wire::first_byte::FirstByte;
+use holdfast::internal::wire::yamux::{FIN, FrameType, GoAway, HEADER_BYTES, Header, RST};
 use serde_json::Value;
 
 /// Vectors whose outcome differs on purpose, or that this level cannot play.

@@ -7,12 +7,13 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use holdfast::api::{http, method, session as bounds};
-use holdfast::base::time::format_duration;
-use holdfast::config::keys::{KEYS, Key, Kind, Unsupported, WhenUnset};
-use holdfast::config::{Config, Overrides};
-use holdfast::server::sessions::OWN_TTL;
-use holdfast::state::sessions as limits;
+use holdfast::internal::api::{http, method, session as bounds};
+use holdfast::internal::base::time::format_duration;
+use holdfast::internal::config::keys::{KEYS, Key, Kind, Unsupported, WhenUnset};
+use holdfast::internal::config::{Config, Overrides};
+use holdfast::internal::server::calls::sessions::OWN_TTL;
+use holdfast::internal::state::session as limits;
+use holdfast::internal::wire::rpc::{ReplyHead, decode_request_head};
 use holdfast::wire::body::query::{
     CALLER, CONSISTENT, HOP, QueryMeta, QueryOptions, WriteMeta, WriteRequest, route_fields,
 };
@@ -23,7 +24,6 @@ use holdfast::wire::body::session::{
 use holdfast::wire::body::var::VariablesApplyRequest;
 use holdfast::wire::class::Class;
 use holdfast::wire::msgpack::{Decoder, Msg};
-use holdfast::wire::rpc::{ReplyHead, decode_request_head};
 
 fn read(path: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap()
@@ -223,7 +223,7 @@ fn relay_unit_always_restarts_within_twelve_seconds() {
 #[test]
 fn every_metric_is_in_its_page_and_the_other_way_round() {
     // R1.101
-    use holdfast::base::metric::ALL;
+    use holdfast::internal::base::metric::ALL;
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/man/holdfast-metrics.7")).expect("the page");
     let mut named: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix(".It Ic ")).collect();
     for (_, metric) in ALL {
@@ -261,7 +261,7 @@ fn every_alert_is_tested_firing_and_silent() {
 
 #[test]
 fn alerts_and_dashboard_ask_for_metrics_that_there_are() {
-    use holdfast::base::metric::ALL;
+    use holdfast::internal::base::metric::ALL;
     let known: BTreeSet<String> = ALL.iter().map(|(_, metric)| metric.prometheus.to_owned()).collect();
     for path in ["packaging/prometheus/alerts.yml", "packaging/grafana/holdfast.json"] {
         let named = metrics_in(&read(path));
@@ -285,8 +285,8 @@ fn statuses(path: &str) -> BTreeSet<u8> {
 // R6.23
 #[test]
 fn the_pages_have_the_exit_statuses() {
-    use holdfast::cli::Exit;
-    use holdfast::edge::daemon;
+    use holdfast::internal::cli::Exit;
+    use holdfast::internal::edge::daemon;
     let of_daemon = BTreeSet::from([daemon::STOPPED, daemon::BAD_CONFIGURATION, daemon::NO_START, daemon::LOST]);
     assert_eq!(statuses("man/holdfastd.8"), of_daemon);
     let of_client = [

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-use holdfast::state::acl::rules::Rules;
+use holdfast::internal::state::acl::rules::Rules;
 
 /// Methods about Nomad's jobs and auth methods. They return no data, so holdfast-rights(7) has no row for them.
 const WITHOUT_DATA: &[&str] = &[

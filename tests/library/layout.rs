@@ -33,7 +33,7 @@ const EFFECTS: &[&str] = &["edge", "client", "console", "bench", "cli", "bin"];
 fn rows() -> BTreeMap<String, usize> {
     let lib = fs::read_to_string(root().join("src/lib.rs")).expect("src/lib.rs");
     let mut rows = BTreeMap::new();
-    for line in lib.lines().filter_map(|line| line.strip_prefix("//! ")) {
+    for line in lib.lines().filter_map(|line| line.strip_prefix("/// ")) {
         let mut words = line.split_whitespace();
         if let Some(row) = words.next().and_then(|word| word.parse::<usize>().ok()) {
             rows.extend(words.map(|layer| (layer.to_owned(), row)));
@@ -147,7 +147,7 @@ fn imports_within(folder: &str) -> BTreeMap<String, BTreeSet<String>> {
     let mut all: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for file in files {
         let name = file.strip_prefix(&layer).expect("in the layer").with_extension("").display().to_string();
-        if name.contains("tests") || name == "compat" || name == "mod" {
+        if name.contains("tests") || name == "mod" {
             continue;
         }
         let path: Vec<&str> = name.trim_end_matches("/mod").split('/').collect();
@@ -201,7 +201,7 @@ fn no_folder_of_the_source_has_more_than_25_files() {
 }
 
 #[test]
-fn the_files_that_the_front_page_names_exist() {
+fn the_files_that_the_map_names_exist() {
     let lib = fs::read_to_string(root().join("src/lib.rs")).expect("src/lib.rs");
     let named: Vec<&str> = lib.split('`').filter(|text| text.starts_with("src/")).collect();
     let missing: Vec<&&str> = named.iter().filter(|path| !root().join(path).exists()).collect();

@@ -15,7 +15,6 @@ mod docs_pages;
 mod fuzz;
 mod layout;
 mod released_log;
-mod released_paths;
 mod rules;
 mod run_queue;
 mod vectors;

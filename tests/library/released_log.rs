@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use holdfast::state::table_digests::differing_tables;
-use holdfast::state::{State, snapshot};
-use holdfast::wire::entry::{Command, Entry, NEWEST_COMMAND};
+use holdfast::internal::state::snapshot::digests::differing_tables;
+use holdfast::internal::state::{State, snapshot};
+use holdfast::internal::wire::entry::{Command, Entry, NEWEST_COMMAND};
 
 use self::write_log::{apply, snapshot_bytes};
 

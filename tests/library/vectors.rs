@@ -6,14 +6,16 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use holdfast::wire::body::node::{go_time, go_zero_time};
-use holdfast::wire::body::query::{GenericRequest, GenericResponse, QueryMeta, QueryOptions, WriteMeta, route_fields};
-use holdfast::wire::msgpack::{Bytes, Decoder, Encoder, Msg, Scan, Scanner};
-use holdfast::wire::rpc::{self, ReplyHead, RequestHead};
-use holdfast::wire::streaming::{
+use holdfast::internal::wire::msgpack::{Scan, Scanner};
+use holdfast::internal::wire::rpc;
+use holdfast::internal::wire::rpc::{ReplyHead, RequestHead};
+use holdfast::internal::wire::streaming::{
     EventData, EventStreamWrapper, StreamErrWrapper, StreamError, StreamingAck, StreamingHeader,
 };
-use holdfast::wire::yamux;
+use holdfast::internal::wire::yamux;
+use holdfast::wire::body::node::{go_time, go_zero_time};
+use holdfast::wire::body::query::{GenericRequest, GenericResponse, QueryMeta, QueryOptions, WriteMeta, route_fields};
+use holdfast::wire::msgpack::{Bytes, Decoder, Encoder, Msg};
 use serde_json::Value;
 
 const MAX_BYTES: usize = 16 << 20;

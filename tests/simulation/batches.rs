@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use holdfast::sim::Options;
-use holdfast::sim::drills::Scenario;
+use holdfast::internal::sim::Options;
+use holdfast::internal::sim::scenarios::Scenario;
 
 use crate::rig::{run, run_briefly, seeds, try_all, try_few_seeds};
 

@@ -2,8 +2,8 @@
 //! wrong, slow ways, members that come and go, leadership handed over, snapshots installed (R7.1 to R7.4, R7.7 to R7.9,
 //! R7.15 to R7.17, R8.4, R8.5). What the environment says is in `rig.rs`.
 
-use holdfast::sim::drills::Scenario;
-use holdfast::sim::{Mutant, Options, World};
+use holdfast::internal::sim::scenarios::Scenario;
+use holdfast::internal::sim::{Mutant, Options, World};
 
 use crate::rig::{Worlds, run_briefly, try_few_seeds};
 

@@ -1,6 +1,6 @@
 //! Consul's keys and sessions in every kind of simulated cluster, with fault injection.
 
-use holdfast::sim::{Mutant, Options, World};
+use holdfast::internal::sim::{Mutant, Options, World};
 
 use crate::rig::{Worlds, run_briefly, try_few_seeds};
 

@@ -5,9 +5,9 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use holdfast::base::time::Instant;
-use holdfast::sim::ground::{Event, Nemesis};
-use holdfast::sim::{Mutant, Options, Report, World};
+use holdfast::internal::base::time::Instant;
+use holdfast::internal::sim::context::{Event, Nemesis};
+use holdfast::internal::sim::{Mutant, Options, Report, World};
 
 use crate::rig::{number, seeds, try_all, try_few_seeds};
 use crate::search::until_caught;

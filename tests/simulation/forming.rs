@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast::sim::Options;
+use holdfast::internal::sim::Options;
 
 use crate::rig::{Worlds, run_briefly, seeds, try_all};
 

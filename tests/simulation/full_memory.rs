@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast::sim::{Options, Report};
+use holdfast::internal::sim::{Options, Report};
 
 use crate::rig::{run, run_briefly, seeds, try_all, try_few_seeds};
 

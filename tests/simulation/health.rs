@@ -1,8 +1,8 @@
 //! Health in lasting outages. Every world checks that valid calls do not fail for 10 s without a condition, but few of
 //! the ordinary faults last that long. What the environment says is in `rig.rs`.
 
-use holdfast::sim::drills::Scenario;
-use holdfast::sim::{Mutant, Options};
+use holdfast::internal::sim::scenarios::Scenario;
+use holdfast::internal::sim::{Mutant, Options};
 
 use crate::rig::{Worlds, run_briefly, try_few_seeds};
 

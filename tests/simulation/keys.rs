@@ -1,6 +1,6 @@
 //! Worlds of all kinds in which an operator rotates and removes keys, under the usual faults.
 
-use holdfast::sim::{Mutant, Options};
+use holdfast::internal::sim::{Mutant, Options};
 
 use crate::rig::{Worlds, run_briefly, try_few_seeds};
 

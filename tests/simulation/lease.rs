@@ -2,7 +2,7 @@
 //! deleted, the end of the log is lost, and all that is done to other clusters is done to them (R5.17 to R5.35). The
 //! database is `sim::database`.
 
-use holdfast::sim::{Mutant, Options, World};
+use holdfast::internal::sim::{Mutant, Options, World};
 
 use crate::rig::{Worlds, run_briefly, try_few_seeds};
 

@@ -1,7 +1,7 @@
 //! The checkers can fail: each mutant in the simulated edge is caught, and in how many seeds
 //! (R7.2).
 
-use holdfast::sim::{Mutant, Options};
+use holdfast::internal::sim::{Mutant, Options};
 
 use crate::rig::Worlds;
 

@@ -1,15 +1,16 @@
 //! One server in a seeded world: many seeds, each with its own faults (R7.1, R7.3, R7.4, R7.7).
 //! What the environment says is in `rig.rs`.
 
-use holdfast::base::id::ReplicaId;
-use holdfast::base::time::Instant;
-use holdfast::consensus::raft::{self, RaftReplica};
-use holdfast::consensus::{Input, Output, Recovered, Replica};
-use holdfast::sim::disk::{Disk, snapshot_bytes};
-use holdfast::sim::ground::{Event, Nemesis};
-use holdfast::sim::history::{Outcome, Reply, Request};
-use holdfast::sim::truth::Oracle;
-use holdfast::sim::{Options, World};
+use holdfast::internal::base::id::ReplicaId;
+use holdfast::internal::base::time::Instant;
+use holdfast::internal::consensus::raft;
+use holdfast::internal::consensus::raft::RaftReplica;
+use holdfast::internal::consensus::{Input, Output, Recovered, Replica};
+use holdfast::internal::sim::context::{Event, Nemesis};
+use holdfast::internal::sim::history::{Outcome, Reply, Request};
+use holdfast::internal::sim::host::disk::{Disk, snapshot_bytes};
+use holdfast::internal::sim::oracle::Oracle;
+use holdfast::internal::sim::{Options, World};
 
 use crate::rig::{Worlds, run, try_few_seeds};
 
@@ -124,13 +125,13 @@ fn check_recovery(seed: u64, offset: usize, whole: bool, mut disk: Disk, recover
                 disk.write(&persist);
                 disk.sync();
                 let input = Input::Persisted { ticket: persist.ticket };
-                replica.handle_input(Instant::ZERO, holdfast::base::time::WallTime::default(), input);
+                replica.handle_input(Instant::ZERO, holdfast::internal::base::time::WallTime::default(), input);
             }
             Output::WriteSnapshot(meta, state) => {
                 let index = meta.index;
                 disk.put_snapshot(meta, snapshot_bytes(&state));
                 let input = Input::SnapshotWritten { index };
-                replica.handle_input(Instant::ZERO, holdfast::base::time::WallTime::default(), input);
+                replica.handle_input(Instant::ZERO, holdfast::internal::base::time::WallTime::default(), input);
             }
             Output::Raft(raft::Output::MarkSecrets(_) | raft::Output::EraseSecrets(_)) => {}
             Output::Compact(index) => disk.compact(index),

@@ -1,6 +1,6 @@
 //! A cluster whose data directories are copied, wiped and put back, each followed by the faults that endanger it most.
 
-use holdfast::sim::{Mutant, Options};
+use holdfast::internal::sim::{Mutant, Options};
 
 use crate::rig::{Worlds, run_briefly, try_few_seeds};
 

@@ -1,7 +1,7 @@
 //! All clients of a seeded cluster are behind a relay. (R4.8 to R4.11, R4.14, R4.17)
 
-use holdfast::sim::drills::Scenario;
-use holdfast::sim::{Mutant, Options, World};
+use holdfast::internal::sim::scenarios::Scenario;
+use holdfast::internal::sim::{Mutant, Options, World};
 
 use crate::rig::{Worlds, run, run_briefly, seeds, try_all, try_few_seeds};
 

@@ -1,6 +1,6 @@
 //! Clusters of all kinds in which an operator restores snapshots and clocks are wrong by a year, under the usual faults.
 
-use holdfast::sim::{Mutant, Options, World};
+use holdfast::internal::sim::{Mutant, Options, World};
 
 use crate::rig::{Worlds, run_briefly, try_few_seeds};
 

@@ -9,7 +9,7 @@ use std::panic::{RefUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use holdfast::sim::{Mutant, Options, Report, World};
+use holdfast::internal::sim::{Mutant, Options, Report, World};
 
 use crate::search::until_caught;
 

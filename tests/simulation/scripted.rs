@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use holdfast::base::time::Instant;
-use holdfast::sim::ground::Event;
-use holdfast::sim::history::{Operation, Outcome, Reply, Request};
-use holdfast::sim::nemesis::ClusterNemesis;
-use holdfast::sim::options::GRACE;
-use holdfast::sim::variables::VarRequest;
-use holdfast::sim::{Options, World};
-use holdfast::state::node::NodeStatus;
+use holdfast::internal::base::time::Instant;
+use holdfast::internal::sim::clients::variables::VarRequest;
+use holdfast::internal::sim::context::Event;
+use holdfast::internal::sim::history::{Operation, Outcome, Reply, Request};
+use holdfast::internal::sim::nemesis::ClusterNemesis;
+use holdfast::internal::sim::options::GRACE;
+use holdfast::internal::sim::{Options, World};
+use holdfast::internal::state::node::NodeStatus;
 
 use crate::rig::{seeds, try_all};
 

@@ -1,8 +1,8 @@
 //! One server in a seeded world, as in `one_server.rs`, but over the second engine: what a user sees of a server does
 //! not depend on how it agrees.
 
-use holdfast::consensus::engine::Engine;
-use holdfast::sim::{Options, World};
+use holdfast::internal::consensus::engine::Engine;
+use holdfast::internal::sim::{Options, World};
 
 use crate::rig::{Worlds, run, try_few_seeds};
 

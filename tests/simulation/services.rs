@@ -1,7 +1,7 @@
 //! Simulated agents in clusters of both engines, with fault injection. Their services are configured or register
 //! themselves, and clients look them up through DNS.
 
-use holdfast::sim::{Mutant, Options, World};
+use holdfast::internal::sim::{Mutant, Options, World};
 
 use crate::rig::{Worlds, run, run_briefly, try_all, try_few_seeds};
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use holdfast::sim::drills::Scenario;
-use holdfast::sim::history::Outcome;
-use holdfast::sim::uplinks::Uplink;
-use holdfast::sim::{Options, World};
+use holdfast::internal::sim::history::Outcome;
+use holdfast::internal::sim::scenarios::Scenario;
+use holdfast::internal::sim::uplinks::Uplink;
+use holdfast::internal::sim::{Options, World};
 
 /// Sends one large transaction to the leader and one to a follower.
 fn large_transactions_cause_no_election(bits_per_second: u64, round_trip: Duration) {

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use holdfast::base::time::Instant;
-use holdfast::sim::{Mutant, Options, Report, World};
+use holdfast::internal::base::time::Instant;
+use holdfast::internal::sim::{Mutant, Options, Report, World};
 
 use crate::rig::{Worlds, run, seeds, try_all, try_few_seeds};
 

@@ -290,7 +290,7 @@ fn refusals_map_to_fixed_reasons_and_error_text_is_capped() {
         ("No cluster leader", None),
         ("", None),
     ] {
-        assert_eq!(refusal(text), reason, "{text}");
+        assert_eq!(denial_label(ErrorKind::of_foreign(text)), reason, "{text}");
     }
     let subject = Subject::default();
     assert_eq!(subject.without_secrets(&"\u{fc}".repeat(400)).len(), MAX_ERROR_BYTES);

@@ -21,10 +21,10 @@ use super::token_id::{registration_in, token_id};
 use crate::api::Ctx;
 
 /// Lifetime of an identity in seconds (24 h, the default of a node pool).
-pub const IDENTITY_TTL_SECONDS: i64 = 86_400;
+pub(crate) const IDENTITY_TTL_SECONDS: i64 = 86_400;
 
 /// Maximum length of an identity token in bytes.
-pub const MAX_TOKEN_BYTES: usize = 4096;
+pub(crate) const MAX_TOKEN_BYTES: usize = 4096;
 
 /// Time for which a verifier may cache the key set, in seconds.
 pub(in crate::api) const JWKS_MAX_AGE_SECONDS: i64 = 300;
@@ -62,12 +62,12 @@ impl Signer {
     }
 
     /// The key's id.
-    pub fn key_id(&self) -> &str {
+    pub(crate) fn key_id(&self) -> &str {
         &self.key_id
     }
 
     /// The raw public key, 32 bytes.
-    pub fn public_key(&self) -> &[u8] {
+    pub(crate) fn public_key(&self) -> &[u8] {
         self.key.public_key().as_ref()
     }
 
@@ -77,7 +77,7 @@ impl Signer {
     }
 
     /// Like [`Signer::sign`], with a lifetime of `lasts` seconds.
-    pub fn sign_for(&self, node: &Node, region: &str, now: WallTime, lasts: i64, seed: u64) -> String {
+    pub(crate) fn sign_for(&self, node: &Node, region: &str, now: WallTime, lasts: i64, seed: u64) -> String {
         self.token(&Signer::claims(node, region, now, lasts, seed))
     }
 
@@ -160,7 +160,7 @@ pub(in crate::api) fn active_signer<'a>(state: &State, ctx: &'a Ctx) -> Option<&
 
 /// Whether a key has been in the key set for longer than verifiers may cache the set. A key that is dated as far in the
 /// future was made under a wrong clock, and counts as published too.
-pub fn is_published(signer: &Signer, state: &State, now: WallTime) -> bool {
+pub(crate) fn is_published(signer: &Signer, state: &State, now: WallTime) -> bool {
     let made = state.signing_keys().iter().find(|key| key.key_id == signer.key_id()).map(|key| key.create_time);
     made.is_some_and(|at| now.unix_nanos().saturating_sub(at).saturating_abs() >= JWKS_MAX_AGE_SECONDS * 1_000_000_000)
 }

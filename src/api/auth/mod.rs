@@ -10,6 +10,3 @@ pub(crate) mod owner;
 pub(crate) mod secrets;
 pub(crate) mod stored;
 mod token_id;
-
-#[doc(hidden)]
-pub use crate::api::compat::auth::*;

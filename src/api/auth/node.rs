@@ -29,7 +29,7 @@ pub struct ProvenNode {
     /// The node's SecretID or, if the caller has shown another credential, the digest from the node's row.
     pub secret_id: Arc<str>,
     /// The node's region, if it differs from this server's.
-    pub abroad: Option<Arc<str>>,
+    pub(crate) abroad: Option<Arc<str>>,
 }
 
 impl ProvenNode {
@@ -39,7 +39,7 @@ impl ProvenNode {
     }
 
     /// Whether this record matches the current registration of `node`.
-    pub fn is(&self, node: &Node) -> bool {
+    pub(crate) fn is(&self, node: &Node) -> bool {
         self.abroad.is_none() && self.id == node.id && self.has(&node.secret_id)
     }
 
@@ -62,7 +62,7 @@ impl fmt::Debug for ProvenNode {
 }
 
 /// Whether agents call this method on behalf of their own node. They call all other methods on behalf of their users.
-pub fn is_of_nodes(method: &str) -> bool {
+pub(crate) fn is_of_nodes(method: &str) -> bool {
     methods::row(method).is_some_and(|row| row.of_node)
 }
 

@@ -26,31 +26,29 @@ use crate::wire::class::ErrorCode;
 use crate::wire::http::{HttpReply, HttpRequest};
 
 pub(crate) use self::body::go_time_of;
-pub use self::consul::ConsulRendering;
+pub(crate) use self::consul::ConsulRendering;
 pub(crate) use self::consul::read_registration;
 pub(crate) use self::consul::{ConsulAgent, ConsulNode, FileContext, owners_of_lone_checks, read_file, unserved_route};
 pub(crate) use self::consul::{StoredCheck, stored_check, stored_service};
 pub(crate) use self::origin_policy::token_to_verify;
-pub use self::origin_policy::{OriginPolicy, is_health_check};
+pub(crate) use self::origin_policy::{OriginPolicy, is_health_check};
 pub(crate) use self::probes::{PROBE_HEADER, is_probe};
 use self::query::{Query, percent_decode};
-pub use self::render::{MetaHeaders, Rendering};
+pub(crate) use self::render::{MetaHeaders, Rendering};
 pub(crate) use self::reply::PATH_RULE;
 use self::reply::{Refusal, coded, empty_reply, error_reply, refusal, text_reply};
 use self::routes::{Parts, PlanResult, RouteMatch, RouteRequest};
+pub(crate) use self::session_headers::SessionFields;
 use self::session_headers::SessionHeaders;
-pub use self::session_headers::{ACKNOWLEDGED_BELOW, SEEN, SEQUENCE, SESSION, SessionFields};
-pub use self::txn::read_ops;
+pub use self::session_headers::{ACKNOWLEDGED_BELOW, SEEN, SEQUENCE, SESSION};
+pub(crate) use self::txn::read_ops;
 pub(crate) use self::ui::is_for_page;
 use super::outcome::ReplyResult;
 use super::{Method, StreamingMethod};
 
-#[doc(hidden)]
-pub use crate::api::compat::http::*;
-
 /// The action that serves an HTTP request.
 #[derive(Debug)]
-pub enum Plan {
+pub(crate) enum Plan {
     /// Send this response; no call is needed.
     Reply(HttpReply),
     /// Make a call, and convert its result with [`render()`].
@@ -91,7 +89,7 @@ pub enum Plan {
 
 /// The format in which a streaming call's messages become a response body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StreamBody {
+pub(crate) enum StreamBody {
     /// Event.Stream: one JSON document per line.
     Events,
     /// Agent.Monitor: payloads as they are, `text/plain`.
@@ -106,20 +104,20 @@ pub enum StreamBody {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RenderOptions {
     /// Whether to pretty-print JSON.
-    pub pretty: bool,
+    pub(crate) pretty: bool,
     /// Whether to compress the response; set if the request accepts gzip.
-    pub gzip: bool,
+    pub(crate) gzip: bool,
     /// Whether to send CORS headers; set if the request has a permitted Origin and the path allows cross-origin access.
-    pub cors: bool,
+    pub(crate) cors: bool,
     /// Value of Retry-After, in seconds, if there is no leader (R8.7).
-    pub retry_after_seconds: u8,
+    pub(crate) retry_after_seconds: u8,
     /// The part of the reply to render, and the headers to send with it.
     pub kind: Rendering,
 }
 
 /// Information about the server and the connection that [`plan`] needs.
 #[derive(Clone, Debug, Default)]
-pub struct HttpInfo {
+pub(crate) struct HttpInfo {
     /// The server's own region.
     pub region: Arc<str>,
     /// The origins and host names that the API accepts.
@@ -152,7 +150,7 @@ pub struct HttpInfo {
 }
 
 /// Decides how to serve a request. Never fails: a malformed request yields an error response.
-pub fn plan(request: &HttpRequest, facts: &HttpInfo) -> Plan {
+pub(crate) fn plan(request: &HttpRequest, facts: &HttpInfo) -> Plan {
     admitted(request, facts, true).0
 }
 
@@ -273,12 +271,12 @@ fn with_session_fields(plan: Plan, request: &HttpRequest) -> PlanResult {
 }
 
 /// Renders a call's result as an HTTP response.
-pub fn render(view: &RenderOptions, result: &ReplyResult) -> HttpReply {
+pub(crate) fn render(view: &RenderOptions, result: &ReplyResult) -> HttpReply {
     render_warned(view, result, "")
 }
 
 /// Like [`render()`], with a `warning` (empty for none) that `/v1/agent/health` adds to the server's own conditions.
-pub fn render_warned(view: &RenderOptions, result: &ReplyResult, warning: &str) -> HttpReply {
+pub(crate) fn render_warned(view: &RenderOptions, result: &ReplyResult, warning: &str) -> HttpReply {
     render_coded(view, result, None, warning)
 }
 
@@ -301,7 +299,7 @@ pub(crate) fn render_coded(
 }
 
 /// Renders the error that a streaming call sent as its first message. A code that is an HTTP status becomes the status.
-pub fn render_stream_error(code: i64, text: &str) -> HttpReply {
+pub(crate) fn render_stream_error(code: i64, text: &str) -> HttpReply {
     match u16::try_from(code) {
         Ok(status) if (400..=599).contains(&status) && status != 500 => {
             text_reply(status, coded(text).map_or(text, |(_, rest)| rest))
@@ -370,7 +368,7 @@ fn preflight(request: &HttpRequest, cors: bool) -> Option<HttpReply> {
 }
 
 /// Whether the response may be compressed: Accept-Encoding lists gzip with a weight above 0 (RFC 9110 section 12.5.3).
-pub fn accepts_gzip(request: &HttpRequest) -> bool {
+pub(crate) fn accepts_gzip(request: &HttpRequest) -> bool {
     let Some(codings) = request.header("accept-encoding") else { return false };
     // Go's client sends exactly this with every request.
     codings == "gzip"

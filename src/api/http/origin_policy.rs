@@ -17,7 +17,7 @@ const LOOPBACK_NAMES: [&str; 4] = ["localhost", "localhost.localdomain", "ip6-lo
 
 /// The origins and host names that the API accepts.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct OriginPolicy {
+pub(crate) struct OriginPolicy {
     /// Whether ACLs are on, in which case a token exempts its request from the checks of origin and host name.
     pub acl_enabled: bool,
     /// Names and addresses of the server.
@@ -135,7 +135,7 @@ fn token_of(request: &HttpRequest, info: &HttpInfo) -> String {
 }
 
 /// Whether a request is a health check, which is served even to a client that has reached its connection limit.
-pub fn is_health_check(request: &HttpRequest) -> bool {
+pub(crate) fn is_health_check(request: &HttpRequest) -> bool {
     let paths = ["/v1/agent/health", "/v1/holdfast/health", "/v1/status/leader", "/livez", "/readyz"];
     let reads = request.method == "GET" || (request.method == "HEAD" && !request.path.starts_with("/v1/"));
     reads && paths.contains(&&*request.path)

@@ -19,7 +19,7 @@ pub const SEEN: &str = "X-Holdfast-Seen";
 
 /// Session fields that are added to a call's arguments.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct SessionFields {
+pub(crate) struct SessionFields {
     /// The write's session ID and sequence number.
     pub stamp: Option<WriteStamp>,
     /// The minimum index that a read must reflect.

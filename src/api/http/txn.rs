@@ -12,7 +12,7 @@ use super::shapes;
 ///
 /// # Errors
 /// The problem and its position, but never the offending value.
-pub fn read_ops(text: &[u8]) -> Result<Vec<TxnOp>, String> {
+pub(crate) fn read_ops(text: &[u8]) -> Result<Vec<TxnOp>, String> {
     if text.trim_ascii_start().starts_with(b"{") && text.windows(5).any(|name| name == b"\"Ops\"") {
         return read_body(text);
     }

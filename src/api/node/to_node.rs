@@ -20,7 +20,7 @@ use crate::api::outcome::{Outcome, ToNode};
 use crate::api::{Ctx, Request};
 
 /// The error when no connection of any server leads to the node.
-pub const NO_PATH: &str = "No path to node";
+pub(crate) const NO_PATH: &str = "No path to node";
 
 /// Forwards a call to a node under the same name, or with `Allocations.` in place of `ClientAllocations.`.
 pub(in crate::api) fn pass_on(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {

@@ -30,7 +30,7 @@ impl ArchiveStream {
     }
 
     /// Compresses the next piece. Returns `None` after the last one.
-    pub fn next_piece(&self) -> Option<Arc<[u8]>> {
+    pub(crate) fn next_piece(&self) -> Option<Arc<[u8]>> {
         let mut encoding = self.0.lock().expect("a download ends with its first panic");
         encoding.with_dependent_mut(|_, pieces| pieces.next()).map(Arc::from)
     }

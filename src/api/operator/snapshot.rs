@@ -25,7 +25,7 @@ use crate::api::{Ctx, Request};
 use crate::state::acl::rules::OperatorCapability;
 
 /// Prefix of the error text of a failed restore.
-pub const RESTORE_FAILED: &str = "failed to restore from snapshot: ";
+pub(crate) const RESTORE_FAILED: &str = "failed to restore from snapshot: ";
 
 /// Size of the largest archive that is held in memory whole.
 const KEPT_BYTES_MAX: u64 = 256 * 1024;
@@ -71,7 +71,7 @@ pub(in crate::api) fn still_saves(request: &Request<'_>, state: &State, ctx: &Ct
 }
 
 /// Returns the metadata for an archive of this state.
-pub fn meta(state: &State, ctx: &Ctx) -> Meta {
+pub(crate) fn meta(state: &State, ctx: &Ctx) -> Meta {
     let servers = ctx.servers.iter().map(|server| Server {
         suffrage: u64::from(!server.voter),
         id: server.id.clone(),
@@ -135,12 +135,7 @@ fn refuse(failure: &HandlerError) -> StreamOutcome {
 }
 
 /// Encodes the message that reports a successful restore and its index.
-pub fn restored(ctx: &Ctx, index: u64) -> Vec<u8> {
-    restored_with(ctx, index, Vec::new())
-}
-
-/// Like [`restored`], with warnings for the caller.
-pub(crate) fn restored_with(ctx: &Ctx, index: u64, warnings: Vec<String>) -> Vec<u8> {
+pub(crate) fn restored(ctx: &Ctx, index: u64, warnings: Vec<String>) -> Vec<u8> {
     let result = SnapshotSaveResponse { meta: query_meta(ctx, index), ..SnapshotSaveResponse::default() };
     SnapshotRestoreResponse { warnings: Some(warnings), result }.to_bytes()
 }

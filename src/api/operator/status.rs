@@ -30,7 +30,7 @@ use crate::api::portions;
 use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
 
 /// The Nomad release whose behaviour holdfast implements; the `nomad` CLI shows it as a server's build.
-pub const NOMAD_BUILD: &str = "2.0.5";
+pub(crate) const NOMAD_BUILD: &str = "2.0.5";
 
 /// Status.Ping.
 pub(in crate::api) fn ping(request: &Request<'_>, _: &State, _: &Ctx) -> HandlerResult {

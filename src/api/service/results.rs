@@ -92,7 +92,6 @@ fn settled(published: &CheckList, before: Option<(&CheckList, bool)>, owner: Opt
 
 /// The part of a publication's checks that the servers store.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub enum StoredChecks {
     /// The agent or a server is too old for checks.
     None,

@@ -125,12 +125,12 @@ impl VariableCipher {
     }
 
     /// Returns the ID of the key that encrypts new items.
-    pub fn active_id(&self) -> &Arc<str> {
+    pub(crate) fn active_id(&self) -> &Arc<str> {
         &self.active
     }
 
     /// Whether this key is here.
-    pub fn has(&self, key_id: &str) -> bool {
+    pub(crate) fn has(&self, key_id: &str) -> bool {
         self.keys.contains_key(key_id)
     }
 
@@ -143,7 +143,13 @@ impl VariableCipher {
     ///
     /// # Errors
     /// The plaintext is longer than any variable can be (64 GiB).
-    pub fn seal(&self, namespace: &str, path: &str, seed: u64, plain: &[u8]) -> Result<EncryptedItems, DecryptError> {
+    pub(crate) fn seal(
+        &self,
+        namespace: &str,
+        path: &str,
+        seed: u64,
+        plain: &[u8],
+    ) -> Result<EncryptedItems, DecryptError> {
         let key = self.keys.get(&self.active).ok_or_else(|| DecryptError::NoKey(self.active.to_string()))?;
         let place = place(namespace, path);
         let nonce = key.nonce(&place, seed, plain);

@@ -325,11 +325,6 @@ pub(in crate::api) fn open(var: &Var, ctx: &Ctx) -> Result<Vec<u8>, HandlerError
     Ok(cipher.open(&var.namespace, &var.path, sealed)?)
 }
 
-/// Whether an error says that a key is missing here, which other servers may have.
-pub fn lacks_a_key(error: &str) -> bool {
-    ErrorKind::of_foreign(error) == ErrorKind::MissingKey
-}
-
 /// Returns a reply with the body that `write` encodes.
 pub(super) fn reply(write: impl FnOnce(&mut Encoder)) -> Outcome {
     Outcome::Reply(Reply::of(ReplyResult::Body(shared(write))))

@@ -51,12 +51,13 @@ impl Metrics {
     }
 
     /// A counter's value.
-    pub fn counter(&self, id: Id) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn counter(&self, id: Id) -> u64 {
         self.counters[id as usize]
     }
 
     /// Increments a labelled counter.
-    pub fn count_labelled(&mut self, id: Id, label: &str) {
+    pub(crate) fn count_labelled(&mut self, id: Id, label: &str) {
         let values = &mut self.labelled[id as usize];
         match values.get_mut(label) {
             Some(value) => *value += 1.0,
@@ -65,7 +66,7 @@ impl Metrics {
     }
 
     /// Makes a label known, so that it is shown before anything was counted under it.
-    pub fn declare(&mut self, id: Id, label: &str) {
+    pub(crate) fn declare(&mut self, id: Id, label: &str) {
         self.labelled[id as usize].entry(label.to_owned()).or_default();
     }
 
@@ -75,22 +76,22 @@ impl Metrics {
     }
 
     /// Returns the value of a gauge without labels.
-    pub fn gauge(&self, id: Id) -> f64 {
+    pub(crate) fn gauge(&self, id: Id) -> f64 {
         self.plain[id as usize]
     }
 
     /// Sets a gauge under a label.
-    pub fn set_labelled(&mut self, id: Id, label: &str, value: f64) {
+    pub(crate) fn set_labelled(&mut self, id: Id, label: &str, value: f64) {
         self.labelled[id as usize].insert(label.to_owned(), value);
     }
 
     /// Takes all labels of a metric away.
-    pub fn clear_labelled(&mut self, id: Id) {
+    pub(crate) fn clear_labelled(&mut self, id: Id) {
         self.labelled[id as usize].clear();
     }
 
     /// Adds to a distribution.
-    pub fn observe(&mut self, id: Id, label: &'static str, duration: Duration) {
+    pub(crate) fn observe(&mut self, id: Id, label: &'static str, duration: Duration) {
         self.histograms.entry((id, label)).or_default().observe(&BUCKETS_SECONDS, duration.as_secs_f64());
     }
 

@@ -3,9 +3,9 @@
 mod definition;
 mod extras;
 mod ids;
-pub mod recursion;
+pub(crate) mod recursion;
 mod usage;
-pub mod zone;
+pub(crate) mod zone;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -55,8 +55,7 @@ const REGISTERED_TAGS_BYTES_MAX: usize = 16 * 1024;
 
 /// A service that runs on this machine and has at most one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Service {
+pub(crate) struct Service {
     /// Namespace of the service.
     pub namespace: String,
     /// Name of the service.
@@ -73,7 +72,6 @@ pub struct Service {
 
 /// An order to keep an instance of this machine unlisted, whatever its checks say.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[non_exhaustive]
 pub struct Maintenance {
     pub(crate) namespace: String,
     pub(crate) name: String,
@@ -105,8 +103,7 @@ impl Maintenance {
 
 /// A periodic health check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Check {
+pub(crate) struct Check {
     /// The request that the check makes.
     pub probe: Probe,
     /// Time from the start of one probe to the start of the next.
@@ -121,7 +118,6 @@ pub struct Check {
 
 /// The request of a check.
 #[derive(Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Probe {
     /// Passes if `HOST:PORT` accepts a connection.
     Tcp(String),
@@ -140,7 +136,6 @@ pub enum Probe {
 
 /// The options of an HTTP probe. It has no `Debug`, because headers may be secret.
 #[derive(Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct HttpOptions {
     /// Names and values of headers, which replace the probe's own of the same name.
     pub(crate) headers: Vec<(String, String)>,

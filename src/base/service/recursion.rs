@@ -11,7 +11,6 @@ pub(crate) const RECURSORS_MAX: usize = 8;
 
 /// The keys of `[dns]` about names outside the zone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RecursionOptions {
     /// `dns.recursors`
     pub recursors: Vec<SocketAddr>,

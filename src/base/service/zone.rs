@@ -15,7 +15,6 @@ const DOMAIN_BYTES_MAX: usize = 128;
 
 /// The keys of `[dns]` that shape the responses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ZoneOptions {
     /// The zone's name, in lower case and without a final dot.
     pub(crate) domain: String,

@@ -6,8 +6,7 @@ use crate::edge::sys::service_user::{GROUPS, USERS, id_of};
 
 /// The mode and the owners that a written file gets. What is not given stays as it was.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
-#[non_exhaustive]
-pub struct AccessArgs {
+pub(crate) struct AccessArgs {
     /// Mode of the file, in octal [default: unchanged, or 0600 for a new file]
     #[arg(long, value_name = "MODE", requires = "out", value_parser = parse_mode)]
     pub mode: Option<u32>,

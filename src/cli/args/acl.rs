@@ -9,7 +9,7 @@ use crate::base::time;
 
 /// The subcommands of `holdfast acl`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum AclCommand {
+pub(crate) enum AclCommand {
     /// Create the first management token
     #[command(after_help = "Example: holdfast acl bootstrap --json | jq -r .secret")]
     Bootstrap {
@@ -30,7 +30,7 @@ pub enum AclCommand {
 
 /// The subcommands of `holdfast acl token`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum TokenCommand {
+pub(crate) enum TokenCommand {
     /// List tokens without their secrets
     #[command(after_help = "Example: holdfast acl token list")]
     #[command(visible_alias = "ls")]
@@ -107,7 +107,7 @@ Example:
 
 /// The subcommands of `holdfast acl policy`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum PolicyCommand {
+pub(crate) enum PolicyCommand {
     /// List policies
     #[command(after_help = "Example: holdfast acl policy list")]
     #[command(visible_alias = "ls")]
@@ -144,7 +144,7 @@ pub enum PolicyCommand {
 
 /// The subcommands of `holdfast acl role`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum RoleCommand {
+pub(crate) enum RoleCommand {
     /// List roles
     #[command(after_help = "Example: holdfast acl role list")]
     #[command(visible_alias = "ls")]

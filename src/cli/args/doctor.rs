@@ -10,7 +10,7 @@ use crate::config::Assignment;
 
 /// Arguments of `holdfast doctor`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-pub struct DoctorArgs {
+pub(crate) struct DoctorArgs {
     /// Configuration file of the server
     #[arg(short, long, value_name = "FILE", default_value = "/etc/holdfast/holdfastd.toml")]
     #[arg(default_value_if("set", ArgPredicate::IsPresent, NO_FILE))]

@@ -16,8 +16,7 @@ fn parse_address(text: &str) -> Result<String, String> {
 
 /// The flags that describe this machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
-#[non_exhaustive]
-pub struct MachineArgs {
+pub(crate) struct MachineArgs {
     /// Keep all files in this directory, and leave systemd alone; needs no root
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
@@ -35,8 +34,7 @@ pub struct MachineArgs {
 
 /// Arguments of `holdfast init`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-#[non_exhaustive]
-pub struct InitArgs {
+pub(crate) struct InitArgs {
     /// The machine.
     #[command(flatten)]
     pub machine: MachineArgs,
@@ -65,8 +63,7 @@ pub struct InitArgs {
 
 /// Arguments of `holdfast join`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-#[non_exhaustive]
-pub struct JoinArgs {
+pub(crate) struct JoinArgs {
     /// The machine.
     #[command(flatten)]
     pub machine: MachineArgs,
@@ -96,8 +93,7 @@ pub struct JoinArgs {
 /// Arguments of `holdfast join-token`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 #[command(subcommand_negates_reqs = true, group = ArgGroup::new("kind").required(true))]
-#[non_exhaustive]
-pub struct JoinTokenArgs {
+pub(crate) struct JoinTokenArgs {
     /// Make a token for one server
     #[arg(long, group = "kind")]
     pub server: bool,
@@ -139,8 +135,7 @@ pub struct JoinTokenArgs {
 
 /// The subcommands of `holdfast join-token`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-#[non_exhaustive]
-pub enum JoinTokenCommand {
+pub(crate) enum JoinTokenCommand {
     /// List the join tokens
     #[command(visible_alias = "ls", after_help = "Example: holdfast join-token list")]
     List,
@@ -155,8 +150,7 @@ pub enum JoinTokenCommand {
 
 /// The subcommands of `holdfast enrolment`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-#[non_exhaustive]
-pub enum EnrolmentCommand {
+pub(crate) enum EnrolmentCommand {
     /// List the enrolled servers, agents and profiles
     #[command(visible_alias = "ls", after_help = "Example: holdfast enrolment list")]
     List,
@@ -179,8 +173,7 @@ pub enum EnrolmentCommand {
 
 /// The arguments of `holdfast enrolment revoke` that select several agents.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
-#[non_exhaustive]
-pub struct RevokedAgents {
+pub(crate) struct RevokedAgents {
     /// Further names or IDs; several names select only agents
     #[arg(value_name = "AGENT")]
     pub more: Vec<String>,
@@ -198,8 +191,7 @@ pub struct RevokedAgents {
 /// Arguments of `holdfast enrolment grant`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 #[command(group = ArgGroup::new("permissions").required(true).multiple(true))]
-#[non_exhaustive]
-pub struct GrantArgs {
+pub(crate) struct GrantArgs {
     /// A policy of the machines; can be given more than once
     #[arg(long, value_name = "NAME", group = "permissions")]
     pub policy: Vec<String>,
@@ -219,8 +211,7 @@ pub struct GrantArgs {
 
 /// The subcommands of `holdfast ca`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-#[non_exhaustive]
-pub enum CaCommand {
+pub(crate) enum CaCommand {
     /// Print the certificates of the trusted CAs, for browsers and other HTTPS clients
     #[command(after_help = "Example: holdfast ca show > holdfast-ca.pem")]
     Show,
@@ -245,8 +236,7 @@ pub enum CaCommand {
 
 /// The subcommands of `holdfast profile`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-#[non_exhaustive]
-pub enum ProfileCommand {
+pub(crate) enum ProfileCommand {
     /// Make an administrator's profile for the caller, as root on a server
     #[command(after_help = "Example: sudo holdfast profile admin")]
     Admin {

@@ -11,8 +11,7 @@ pub(crate) const NO_VALUE: &str = "\0";
 
 /// The subcommands of `holdfast kv`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-#[non_exhaustive]
-pub enum KvCommand {
+pub(crate) enum KvCommand {
     /// Print the value of a key
     #[command(after_help = "Example: holdfast kv get --detailed service/db/leader")]
     Get {

@@ -27,50 +27,48 @@ mod var;
 mod var_data;
 mod var_history;
 
-pub use crate::bench::args::{
-    BenchCommand, CheckLoad, CheckMode, Common, Open, Query, Shape, Span, Variables, Waiting, Workers,
-};
+pub(crate) use crate::bench::args::BenchCommand;
 
-pub use self::access::AccessArgs;
-pub use self::acl::{AclCommand, PolicyCommand, RoleCommand, TokenCommand};
-pub use self::consul::ConsulCommand;
-pub use self::doctor::DoctorArgs;
-pub use self::enrolment::{
+pub(crate) use self::access::AccessArgs;
+pub(crate) use self::acl::{AclCommand, PolicyCommand, RoleCommand, TokenCommand};
+pub(crate) use self::consul::ConsulCommand;
+pub(crate) use self::doctor::DoctorArgs;
+pub(crate) use self::enrolment::{
     CaCommand, EnrolmentCommand, GrantArgs, InitArgs, JoinArgs, JoinTokenArgs, JoinTokenCommand, MachineArgs,
     ProfileCommand, RevokedAgents,
 };
-pub use self::kv::KvCommand;
+pub(crate) use self::kv::KvCommand;
 pub(crate) use self::kv::NO_VALUE;
-pub use self::node::{NodeCommand, ServiceCommand};
-pub use self::operator::{
+pub(crate) use self::node::{NodeCommand, ServiceCommand};
+pub(crate) use self::operator::{
     DebugArgs, KeyringCommand, OperatorCommand, RaftCommand, RelayCommand, SecretCommand, SnapshotCommand,
 };
-pub use self::run::{ExecArgs, FollowArgs, WatchArgs};
-pub use self::server::ServerCommand;
+pub(crate) use self::run::{ExecArgs, WatchArgs};
+pub(crate) use self::server::ServerCommand;
 use self::server::{READS, server_option};
 pub(crate) use self::server::{SERVER_ID, YES_ID};
-pub use self::session::SessionCommand;
-pub use self::tls::{CaArgs, CertArgs, CrlArgs, Signer, TlsCommand};
-pub use self::var::{LockArgs, LockCommand, PutArgs, VarCommand};
-pub use self::var_data::{EditArgs, ExportArgs, ImportArgs};
-pub use self::var_history::{HistoryArgs, UndoArgs};
+pub(crate) use self::session::SessionCommand;
+pub(crate) use self::tls::{CaArgs, CertArgs, CrlArgs, Signer, TlsCommand};
+pub(crate) use self::var::{LockArgs, LockCommand, PutArgs, VarCommand};
+pub(crate) use self::var_data::{EditArgs, ExportArgs, ImportArgs};
+pub(crate) use self::var_history::{HistoryArgs, UndoArgs};
 
 /// Address that is called when neither a flag nor the environment names one.
-pub const DEFAULT_ADDRESS: &str = "127.0.0.1:4647";
+pub(crate) const DEFAULT_ADDRESS: &str = "127.0.0.1:4647";
 /// Environment variable that names the address.
-pub const ADDRESS_VARIABLE: &str = "HOLDFAST_RPC_ADDR";
+pub(crate) const ADDRESS_VARIABLE: &str = "HOLDFAST_RPC_ADDR";
 /// Environment variable that names the authorities' certificates, and with that turns TLS on.
-pub const CA_VARIABLE: &str = "HOLDFAST_CA_FILE";
+pub(crate) const CA_VARIABLE: &str = "HOLDFAST_CA_FILE";
 /// Environment variable that names the certificate to show.
-pub const CERT_VARIABLE: &str = "HOLDFAST_CERT_FILE";
+pub(crate) const CERT_VARIABLE: &str = "HOLDFAST_CERT_FILE";
 /// Environment variable that names its key.
-pub const KEY_VARIABLE: &str = "HOLDFAST_KEY_FILE";
+pub(crate) const KEY_VARIABLE: &str = "HOLDFAST_KEY_FILE";
 /// Environment variable that holds the name of the server's certificate.
-pub const SERVER_NAME_VARIABLE: &str = "HOLDFAST_TLS_SERVER_NAME";
+pub(crate) const SERVER_NAME_VARIABLE: &str = "HOLDFAST_TLS_SERVER_NAME";
 /// Environment variable that holds the token.
-pub const TOKEN_VARIABLE: &str = "HOLDFAST_TOKEN";
+pub(crate) const TOKEN_VARIABLE: &str = "HOLDFAST_TOKEN";
 /// The value of `--tls-server-name` that accepts any name.
-pub const ANY_NAME: &str = "none";
+pub(crate) const ANY_NAME: &str = "none";
 /// The value of `--config` that stands for no file, and its default if `--set` is given.
 pub(super) const NO_FILE: &str = "/dev/null";
 
@@ -108,7 +106,7 @@ Examples:
   holdfast var history app/db
   holdfast var lock --once-per 24h jobs/nightly -- /usr/local/bin/nightly"
 )]
-pub struct Cli {
+pub(crate) struct Cli {
     /// Options common to all commands, such as the address and the token.
     #[command(flatten)]
     pub global: Global,
@@ -120,7 +118,7 @@ pub struct Cli {
 /// Flags of every command.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 #[command(next_help_heading = "Connection and output")]
-pub struct Global {
+pub(crate) struct Global {
     /// RPC address of a server, or several: the first reachable is called; unix:/PATH for a relay's socket [default:
     /// HOLDFAST_RPC_ADDR, the profile, or 127.0.0.1:4647]
     #[arg(long, global = true, value_name = "HOST:PORT,...")]
@@ -154,7 +152,7 @@ pub struct Global {
 
 /// The commands of `holdfast`.
 #[derive(Clone, Debug, PartialEq, Subcommand)]
-pub enum Command {
+pub(crate) enum Command {
     /// Show the servers, the leader, the nodes, and the services that are down
     #[command(after_help = "Example: holdfast status --server hf2", arg = server_option(READS))]
     Status,
@@ -260,7 +258,7 @@ impl Command {
 
 /// The subcommands of `holdfast namespace`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum NamespaceCommand {
+pub(crate) enum NamespaceCommand {
     /// List namespaces
     #[command(after_help = "Example: holdfast namespace list --prefix web")]
     #[command(visible_alias = "ls")]
@@ -304,7 +302,7 @@ Example:
 
 /// Arguments of `holdfast events`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-pub struct EventsArgs {
+pub(crate) struct EventsArgs {
     /// Print events of this topic (Node, Service, Variable, ACLToken, ACLPolicy), optionally only for one key (such as
     /// the name of a node or service), or for a prefix that ends with "*"; can be given more than once [default: all
     /// topics]
@@ -320,7 +318,7 @@ pub struct EventsArgs {
 
 /// Arguments of `holdfast monitor`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-pub struct MonitorArgs {
+pub(crate) struct MonitorArgs {
     /// Lowest severity to print
     #[arg(long, value_name = "LEVEL", default_value = "info", value_parser = ["trace", "debug", "info", "warn", "error"])]
     pub level: String,

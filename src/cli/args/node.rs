@@ -8,7 +8,7 @@ use crate::base::time;
 
 /// The subcommands of `holdfast node`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum NodeCommand {
+pub(crate) enum NodeCommand {
     /// List nodes
     #[command(after_help = "Example: holdfast node list --prefix 4f")]
     #[command(visible_alias = "ls")]
@@ -26,7 +26,6 @@ pub enum NodeCommand {
     },
     /// Take a node out of service, or put it back
     #[command(after_help = "Examples:\n  holdfast node drain web-03\n  holdfast node drain --disable web-03")]
-    #[non_exhaustive]
     Drain {
         /// Make the node ineligible and stop listing its services (the default)
         #[arg(long)]
@@ -44,7 +43,6 @@ pub enum NodeCommand {
     /// Mark a node as eligible or ineligible for new work
     #[command(after_help = "Example: holdfast node eligibility --disable web-03")]
     #[command(group = ArgGroup::new("mode").required(true).args(["enable", "disable"]))]
-    #[non_exhaustive]
     Eligibility {
         /// Mark the node as eligible
         #[arg(long)]
@@ -59,7 +57,6 @@ pub enum NodeCommand {
     /// Remove a node and its services; an agent that is still running registers again
     #[command(after_help = "Example: holdfast node purge web-03")]
     #[command(visible_aliases = ["rm", "remove", "delete"])]
-    #[non_exhaustive]
     Purge {
         /// Name of the node, its ID, or a unique prefix of the ID
         #[arg(value_name = "NODE")]
@@ -69,12 +66,10 @@ pub enum NodeCommand {
 
 /// The subcommands of `holdfast service`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-#[non_exhaustive]
-pub enum ServiceCommand {
+pub(crate) enum ServiceCommand {
     /// List services, and their instances that are unhealthy or warn
     #[command(after_help = "Example: holdfast service list --namespace \"*\"")]
     #[command(visible_alias = "ls")]
-    #[non_exhaustive]
     List {
         /// Namespace of the services, or "*" for all namespaces
         #[arg(long, value_name = "NAME", default_value = "default")]
@@ -85,7 +80,6 @@ pub enum ServiceCommand {
     },
     /// Show all instances of a service with their health
     #[command(after_help = "Example: holdfast service info web")]
-    #[non_exhaustive]
     Info {
         /// Namespace of the service, or "*" for all namespaces
         #[arg(long, value_name = "NAME", default_value = "default")]
@@ -97,7 +91,6 @@ pub enum ServiceCommand {
     /// Remove one instance of a service; an agent that still has it publishes it again
     #[command(after_help = "Example: holdfast service delete --node web-03 web web-1")]
     #[command(visible_aliases = ["rm", "purge"])]
-    #[non_exhaustive]
     Delete {
         /// Namespace of the service
         #[arg(long, value_name = "NAME", default_value = "default")]
@@ -114,7 +107,6 @@ pub enum ServiceCommand {
     },
     /// Stop listing one service of a node, or list it again
     #[command(after_help = "Example: holdfast service maintenance --reason \"new release\" web web-03")]
-    #[non_exhaustive]
     Maintenance {
         /// Namespace of the service
         #[arg(long, value_name = "NAME", default_value = "default")]

@@ -13,7 +13,7 @@ use crate::config::Assignment;
 
 /// The subcommands of `holdfast operator relay`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum RelayCommand {
+pub(crate) enum RelayCommand {
     /// Make a relay stop using a server, and move its calls, streams and nodes to others
     #[command(after_help = "Example: holdfast operator relay move 10.0.0.1:4647")]
     Move {
@@ -25,7 +25,7 @@ pub enum RelayCommand {
 
 /// The subcommands of `holdfast operator`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum OperatorCommand {
+pub(crate) enum OperatorCommand {
     /// List a server's connections: remote address, protocol, TLS, certificate, node
     #[command(after_help = "Example: holdfast operator connections --json | jq length", arg = server_option(READS))]
     Connections,
@@ -94,7 +94,7 @@ pub enum OperatorCommand {
 
 /// Arguments of `holdfast operator debug`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-pub struct DebugArgs {
+pub(crate) struct DebugArgs {
     /// File to write the archive to [default: holdfast-debug-TIME.tar.gz]
     #[arg(short, long, value_name = "FILE")]
     pub out: Option<PathBuf>,
@@ -111,7 +111,7 @@ pub struct DebugArgs {
 
 /// The subcommands of `holdfast operator raft`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum RaftCommand {
+pub(crate) enum RaftCommand {
     /// List the members of the Raft configuration
     #[command(after_help = "Example: holdfast operator raft list-peers")]
     ListPeers,
@@ -136,7 +136,7 @@ pub enum RaftCommand {
 
 /// The subcommands of `holdfast operator snapshot`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum SnapshotCommand {
+pub(crate) enum SnapshotCommand {
     /// Save a snapshot to a file; it does not contain the key ring
     #[command(after_help = "Example: holdfast operator snapshot save /var/backups/holdfast.snap")]
     #[command(arg = server_option(READS))]
@@ -169,7 +169,7 @@ pub enum SnapshotCommand {
 
 /// The subcommands of `holdfast operator secret`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum SecretCommand {
+pub(crate) enum SecretCommand {
     /// Print the secret, which a new server needs to join, from a member's data directory; calls no server
     #[command(after_help = "Example: holdfast operator secret show /var/lib/holdfast")]
     Show {
@@ -187,7 +187,7 @@ pub enum SecretCommand {
 
 /// The subcommands of `holdfast operator keyring`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum KeyringCommand {
+pub(crate) enum KeyringCommand {
     /// List the keys, without the key material
     #[command(after_help = "Example: holdfast operator keyring list")]
     #[command(visible_alias = "ls")]

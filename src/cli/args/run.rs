@@ -11,8 +11,7 @@ use crate::cli::args::{AccessArgs, NO_VALUE};
 
 /// Arguments that `holdfast var exec` and `holdfast var watch` share.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-#[non_exhaustive]
-pub struct FollowArgs {
+pub(crate) struct FollowArgs {
     /// At the start, accept the answer of any server, even without a leader; it may be out of date
     #[arg(long)]
     pub stale: bool,
@@ -33,8 +32,7 @@ Examples:
   holdfast var exec app/common app/web -- ./server
   holdfast var exec --user app app/db -- ./server
   holdfast var exec --watch --prefix DB_ app/db -- ./server")]
-#[non_exhaustive]
-pub struct ExecArgs {
+pub(crate) struct ExecArgs {
     /// Namespace of the variables
     #[arg(long, value_name = "NAME", default_value = "default")]
     pub namespace: String,
@@ -76,8 +74,7 @@ Examples:
   holdfast var watch --env --out /etc/web.env --group web app/web
   holdfast var watch --item pem --out /etc/nginx/site.pem web/tls -- \\
     systemctl reload nginx")]
-#[non_exhaustive]
-pub struct WatchArgs {
+pub(crate) struct WatchArgs {
     /// Namespace of the variable
     #[arg(long, value_name = "NAME", default_value = "default")]
     pub namespace: String,

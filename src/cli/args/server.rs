@@ -22,7 +22,7 @@ pub(super) fn server_option(help: &'static str) -> Arg {
 
 /// The subcommands of `holdfast server`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Subcommand)]
-pub enum ServerCommand {
+pub(crate) enum ServerCommand {
     /// List the servers that the called server knows
     #[command(after_help = "Example: holdfast server members --server hf2", arg = server_option(READS))]
     Members,

@@ -6,7 +6,7 @@ use clap::Subcommand;
 
 /// The subcommands of `holdfast session`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum SessionCommand {
+pub(crate) enum SessionCommand {
     /// List open client sessions
     #[command(after_help = "Example: holdfast session ls --json | jq '.[].name'")]
     #[command(visible_alias = "list")]

@@ -10,7 +10,7 @@ const DAYS_MAX: i64 = 36_500;
 
 /// The subcommands of `holdfast tls`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum TlsCommand {
+pub(crate) enum TlsCommand {
     /// Create a certificate authority (CA): its certificate and its key
     #[command(after_help = "Example: holdfast tls ca --dir /root/holdfast-ca")]
     Ca(CaArgs),
@@ -28,7 +28,7 @@ Examples:
 
 /// The options of a new CA.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-pub struct CaArgs {
+pub(crate) struct CaArgs {
     /// How many days the certificate is valid
     #[arg(long, value_name = "N", default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=DAYS_MAX))]
     pub days: u32,
@@ -45,7 +45,7 @@ pub struct CaArgs {
 
 /// The files of the CA that signs.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-pub struct Signer {
+pub(crate) struct Signer {
     /// Certificate of the CA, PEM [default: ca.pem in --dir]
     #[arg(long, value_name = "FILE")]
     pub ca: Option<PathBuf>,
@@ -57,7 +57,7 @@ pub struct Signer {
 /// A certificate that is to be made.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 #[command(group = ArgGroup::new("role").required(true).args(["server", "client", "cli", "relay"]))]
-pub struct CertArgs {
+pub(crate) struct CertArgs {
     /// For a server, with the name server.REGION.nomad
     #[arg(long)]
     pub server: bool,
@@ -95,7 +95,7 @@ pub struct CertArgs {
 
 /// A revocation list that is to be made, or made longer.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-pub struct CrlArgs {
+pub(crate) struct CrlArgs {
     /// Certificate to revoke, signed by the CA, PEM; can be given more than once
     #[arg(long, value_name = "FILE")]
     pub revoke: Vec<PathBuf>,

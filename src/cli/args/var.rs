@@ -11,7 +11,7 @@ use crate::cli::args::{AccessArgs, EditArgs, ExecArgs, ExportArgs, HistoryArgs, 
 
 /// The subcommands of `holdfast var`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum VarCommand {
+pub(crate) enum VarCommand {
     /// Write a whole variable; replace an existing one only with --force or --check-index
     #[command(after_help = "\
 Examples:
@@ -155,7 +155,7 @@ Example: holdfast var txn transfer.json")]
 
 /// Arguments of `holdfast var put`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-pub struct PutArgs {
+pub(crate) struct PutArgs {
     /// Namespace of the variable [default: the one in the file, or "default"]
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub namespace: String,
@@ -209,7 +209,7 @@ Examples:
   holdfast var lock --wait 10m db/schema -- ./migrate
   holdfast var lock ls jobs/"
 )]
-pub struct LockArgs {
+pub(crate) struct LockArgs {
     /// Look at locks instead.
     #[command(subcommand)]
     pub command: Option<LockCommand>,
@@ -248,7 +248,7 @@ pub struct LockArgs {
 
 /// The subcommands of `holdfast var lock`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum LockCommand {
+pub(crate) enum LockCommand {
     /// List the locks that are held, with holder, start and expiry
     #[command(after_help = "Example: holdfast var lock ls --namespace \"*\" jobs/")]
     Ls {

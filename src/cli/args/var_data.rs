@@ -6,8 +6,7 @@ use clap::Args;
 
 /// Arguments that `holdfast var set` and `holdfast var unset` share.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-#[non_exhaustive]
-pub struct EditArgs {
+pub(crate) struct EditArgs {
     /// Namespace of the variable [default: the one in a file of items, or "default"]
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub namespace: String,
@@ -27,8 +26,7 @@ pub struct EditArgs {
 
 /// Arguments of `holdfast var export`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-#[non_exhaustive]
-pub struct ExportArgs {
+pub(crate) struct ExportArgs {
     /// Namespace of the variables, or "*" for all namespaces
     #[arg(long, value_name = "NAME", default_value = "default")]
     pub namespace: String,
@@ -54,8 +52,7 @@ pub struct ExportArgs {
 
 /// Arguments of `holdfast var import`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-#[non_exhaustive]
-pub struct ImportArgs {
+pub(crate) struct ImportArgs {
     /// Write to this namespace instead of the one in the file
     #[arg(long, value_name = "NAME")]
     pub namespace: Option<String>,

@@ -17,8 +17,7 @@ Examples:
   holdfast var undo app/db
   holdfast var history --deleted app/
   holdfast var history --erase app/db")]
-#[non_exhaustive]
-pub struct HistoryArgs {
+pub(crate) struct HistoryArgs {
     /// Namespace of the variable; "*" for all namespaces with --deleted or --recursive
     #[arg(long, value_name = "NAME", default_value = "default")]
     pub namespace: String,
@@ -48,9 +47,8 @@ first. To go further back, choose a version from \"holdfast var history\".
 Examples:
   holdfast var undo app/db
   holdfast var undo --version 388 app/db")]
-#[non_exhaustive]
 #[command(mut_arg("namespace", |arg| arg.help("Namespace of the variable [default: default]")))]
-pub struct UndoArgs {
+pub(crate) struct UndoArgs {
     /// Go back to this version [default: the one before the last write or removal]
     #[arg(long, value_name = "N")]
     pub version: Option<u64>,

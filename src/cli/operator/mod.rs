@@ -195,7 +195,7 @@ fn secret(context: &Context, out: &mut dyn Write, command: &SecretCommand) -> Re
     match command {
         SecretCommand::Show { data_dir, wrapping_key } => {
             let wrapping = WrappingKeys::given(wrapping_key.as_deref()).map_err(Failure::Usage)?;
-            let kept = secret_file::read_wrapped(data_dir, &wrapping.unwrap_or_default()).map_err(Failure::Other)?;
+            let kept = secret_file::read(data_dir, &wrapping.unwrap_or_default()).map_err(Failure::Other)?;
             if kept.number == 0 {
                 let folder = data_dir.display();
                 let text = format!("{folder} has no cluster secret: its server gets one once there is a leader");

@@ -164,10 +164,6 @@ fn unread_replies_hold_up_no_other_stream() {
     rig.frames();
     rig.bytes(&open(41, &call(2, "A.B", &[0x80])));
     assert_eq!(rig.calls().len(), 21);
-    // A small reply has room whatever waits; a large one has none, until the peer reads.
-    let (small, large) = (200_000, 3_000_000);
-    let has_room = |rig: &Rig, bytes, spare_bytes| rig.conn.has_room(id(41), bytes, spare_bytes);
-    assert!(has_room(&rig, small, usize::MAX) && !has_room(&rig, large, usize::MAX));
     answer(&mut rig, 41, 2, Answer::Body(&[0xc3]));
     assert_eq!(rig.data(41), reply(2, "A.B", "", &[0xc3]));
     assert!(rig.conn.wants_read());
@@ -177,13 +173,6 @@ fn unread_replies_hold_up_no_other_stream() {
         rig.bytes(&frame(WINDOW, 0, 2 * nth + 1, 200_000));
     }
     assert!(rig.conn.unread().0 == 0 && rig.conn.unread().1 != taken);
-    assert!(has_room(&rig, large, 0) && has_room(&rig, usize::MAX, 0));
-    // Where something waits, a reply must fit into what its client may have besides.
-    for nth in 21..24 {
-        rig.bytes(&open(2 * nth + 1, &call(1, "A.B", &[0x80])));
-        answer(&mut rig, 2 * nth + 1, 1, Answer::Body(&body));
-    }
-    assert!(has_room(&rig, 300_000, 300_000) && !has_room(&rig, 300_000, 299_999));
 }
 
 // R1.45: an RST drops the call without a report; the session lives.

@@ -20,12 +20,11 @@ const LOST_GAP: u64 = 1 << 24;
 
 /// The identity of one entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Position {
     /// Index of the entry; 0 before the first.
     pub index: Index,
     /// Epoch of the entry.
-    pub epoch: Term,
+    pub(crate) epoch: Term,
     /// Checksum of the entry's first bytes. `None` for the last entry of a snapshot.
     pub sum: Option<u32>,
 }
@@ -80,7 +79,6 @@ pub(super) fn members(voters: &[ReplicaId], nonce: u64) -> Vec<u8> {
 
 /// The reason why a database must not be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Fault {
     /// The database is empty, is partly restored, or holds another cluster.
     OtherCluster,
@@ -114,21 +112,19 @@ impl Fault {
 
 /// A replica's view of its database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DatabaseStatus {
     /// Whether the state may be shown to callers: the log has been read to its end, and its history is not in doubt.
-    pub is_readable: bool,
+    pub(crate) is_readable: bool,
     /// The newest timeline that this server knows.
-    pub timeline: Option<Timeline>,
+    pub(crate) timeline: Option<Timeline>,
     /// The reason why the database is refused, if it is.
-    pub fault: Option<Fault>,
+    pub(crate) fault: Option<Fault>,
     /// Whether this server has given up the lease because it cannot write.
-    pub cannot_write: bool,
+    pub(crate) cannot_write: bool,
 }
 
 /// The contents of the data directory that concern the replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Memory {
     /// The highest API index that an earlier process has seen.
     pub index: u64,

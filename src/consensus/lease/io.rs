@@ -12,15 +12,15 @@ use crate::wire::raft::Timeline;
 use super::history::{Fault, Memory, Position};
 
 /// Kind of an entry that lists the members instead of changing the state.
-pub const MEMBERS: u8 = 1;
+pub(crate) const MEMBERS: u8 = 1;
 
 /// Timing of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseTimes {
     /// Time for which a claim is valid.
-    pub duration: Duration,
+    pub(crate) duration: Duration,
     /// Interval between renewals, or between a standby's claims.
-    pub refresh: Duration,
+    pub(crate) refresh: Duration,
 }
 
 /// Number of [`LeaseTimes::news_gap`] intervals in one refresh interval.
@@ -28,7 +28,7 @@ const NEWS_GAP_PARTS: u32 = 50;
 
 impl LeaseTimes {
     /// Returns the minimum interval at which followers are notified of new entries and read them.
-    pub fn news_gap(self) -> Duration {
+    pub(crate) fn news_gap(self) -> Duration {
         self.refresh / NEWS_GAP_PARTS
     }
 }

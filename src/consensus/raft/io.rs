@@ -77,7 +77,7 @@ pub struct Disks {
     /// Members that lead only if no other can. May include this replica.
     pub short: BTreeSet<ReplicaId>,
     /// Whether the local disk is too full to accept a leader's entries. The replica falls behind until space is freed.
-    pub is_full: bool,
+    pub(crate) is_full: bool,
     /// Free space that a leader's entries must leave for a snapshot of the state that they lead to. 0 if the group has
     /// no majority without this replica.
     pub(crate) snapshot_reserve_bytes: u64,
@@ -150,11 +150,11 @@ pub struct Persist {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The highest term seen.
-    pub term: Term,
+    pub(crate) term: Term,
     /// Replica voted for in this term, or 0 for none.
-    pub vote: ReplicaId,
+    pub(crate) vote: ReplicaId,
     /// The highest index known to be committed.
-    pub commit: Index,
+    pub(crate) commit: Index,
 }
 
 /// A notice specific to the raft engine.
@@ -198,9 +198,9 @@ pub struct Progress {
     /// ID of the member.
     pub replica: ReplicaId,
     /// The last entry known to be on its disk.
-    pub matched: Index,
+    pub(crate) matched: Index,
     /// Time of the member's last message, or `None` if there has been none during this leadership.
-    pub heard: Option<Instant>,
+    pub(crate) heard: Option<Instant>,
     /// Whether the member is receiving a snapshot.
     pub snapshot: bool,
 }

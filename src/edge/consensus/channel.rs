@@ -12,10 +12,8 @@ use crossbeam_channel::{Receiver, Sender, TrySendError};
 use crate::base::time::Instant;
 use crate::consensus::{Input, raft};
 
-const LOG_TARGET: &str = "holdfast::edge::consensus_lane";
-
 /// Capacity of the channel, in batches.
-pub const LANE_BATCHES_MAX: usize = 1024;
+pub(crate) const LANE_BATCHES_MAX: usize = 1024;
 /// Batches queued in addition to the channel before Raft messages are dropped.
 const WAITING_MAX: usize = 1024;
 /// Interval between retries while batches are queued.
@@ -23,7 +21,7 @@ const RETRY: Duration = Duration::from_millis(5);
 
 /// Sender of all input to the consensus thread except proposals.
 #[derive(Debug)]
-pub struct ConsensusChannel {
+pub(crate) struct ConsensusChannel {
     sender: Sender<Vec<Input>>,
     waiting: VecDeque<Vec<Input>>,
     dropped: u64,
@@ -31,13 +29,13 @@ pub struct ConsensusChannel {
 
 impl ConsensusChannel {
     /// Returns the sender and the consensus thread's receiver.
-    pub fn new() -> (ConsensusChannel, Receiver<Vec<Input>>) {
+    pub(crate) fn new() -> (ConsensusChannel, Receiver<Vec<Input>>) {
         let (sender, receiver) = crossbeam_channel::bounded(LANE_BATCHES_MAX);
         (ConsensusChannel { sender, waiting: VecDeque::new(), dropped: 0 }, receiver)
     }
 
     /// Sends `inputs`, after any that are already queued.
-    pub fn send(&mut self, mut inputs: Vec<Input>) {
+    pub(crate) fn send(&mut self, mut inputs: Vec<Input>) {
         if self.waiting.len() >= WAITING_MAX {
             let before = inputs.len();
             inputs.retain(|input| !matches!(input, Input::Raft(raft::Input::Messages(_))));
@@ -50,7 +48,7 @@ impl ConsensusChannel {
     }
 
     /// Tries again to send the queued inputs.
-    pub fn retry(&mut self) {
+    pub(crate) fn retry(&mut self) {
         while let Some(inputs) = self.waiting.pop_front() {
             match self.sender.try_send(inputs) {
                 Ok(()) => {}
@@ -60,13 +58,13 @@ impl ConsensusChannel {
             }
         }
         if self.dropped > 0 {
-            log::warn!(target: LOG_TARGET, "the consensus thread was too slow: dropped_batches={}", self.dropped);
+            log::warn!("the consensus thread was too slow: dropped_batches={}", self.dropped);
             self.dropped = 0;
         }
     }
 
     /// Returns when [`ConsensusChannel::retry`] should next be called.
-    pub fn next_retry(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn next_retry(&self, now: Instant) -> Option<Instant> {
         (!self.waiting.is_empty()).then(|| now + RETRY)
     }
 }

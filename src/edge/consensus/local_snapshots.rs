@@ -9,8 +9,6 @@ use crate::edge::storage::secret_markers;
 use crate::edge::storage::snapshots::{SnapshotFiles, SnapshotWriteError};
 use crate::state::State;
 
-const LOG_TARGET: &str = "holdfast::edge::snapshots";
-
 /// The snapshots on the data disk.
 #[derive(Clone)]
 pub(in crate::edge) struct LocalSnapshots {
@@ -24,7 +22,7 @@ impl LocalSnapshots {
     /// only after a crash.
     pub(super) fn mark_secrets(&self, index: Index) {
         if let Err(why) = secret_markers::add(self.files.data_dir(), index) {
-            log::warn!(target: LOG_TARGET, "a crash may leave readable secrets in the log: error={why:?}");
+            log::warn!("a crash may leave readable secrets in the log: error={why:?}");
         }
     }
 
@@ -34,7 +32,7 @@ impl LocalSnapshots {
         match self.files.write_if_it_fits(meta, state, self.floor_bytes) {
             Ok(()) => Ok(Input::SnapshotWritten { index }),
             Err(SnapshotWriteError::NoSpace(why)) => {
-                log::warn!(target: LOG_TARGET, "snapshot postponed: index={index} error={why:?}");
+                log::warn!("snapshot postponed: index={index} error={why:?}");
                 Ok(raft::Input::SnapshotDidNotFit { index }.into())
             }
             Err(SnapshotWriteError::Failed(why)) => Err(why),
@@ -63,11 +61,11 @@ impl Log for LogWithSnapshots {
     fn erase(&mut self, up_to: Index) -> Result<bool, String> {
         self.1.erase_before(up_to)?;
         if !self.0.erase(up_to)? {
-            log::error!(target: LOG_TARGET, "no room to remove readable secrets from the log: free some space and restart");
+            log::error!("no room to remove readable secrets from the log: free some space and restart");
             return Ok(false);
         }
         secret_markers::remove_up_to(self.1.data_dir(), up_to)?;
-        log::info!(target: LOG_TARGET, "readable secrets removed from the log and the snapshots: index={up_to}");
+        log::info!("readable secrets removed from the log and the snapshots: index={up_to}");
         Ok(true)
     }
 

@@ -45,10 +45,10 @@ const REPLACED_STATE_KEPT: Duration = Duration::from_secs(2);
 type Answer = Result<Input, String>;
 
 /// A function that writes and syncs a snapshot. Its error names the path.
-pub type SnapshotWriter = dyn Fn(&SnapshotMeta, &State) -> Result<(), String> + Send + Sync;
+pub(crate) type SnapshotWriter = dyn Fn(&SnapshotMeta, &State) -> Result<(), String> + Send + Sync;
 
 /// Channels to and from the database threads.
-pub struct LeaseChannel {
+pub(crate) struct LeaseChannel {
     /// Sends a request without blocking.
     pub ask: Box<dyn Fn(lease::Output) + Send>,
     /// Replies to the requests.
@@ -91,7 +91,7 @@ pub fn spawn(parts: ConsensusParts) -> io::Result<JoinHandle<()>> {
 ///
 /// # Errors
 /// As [`spawn`].
-pub fn spawn_with(parts: ConsensusParts, lease: Option<LeaseChannel>) -> io::Result<JoinHandle<()>> {
+pub(crate) fn spawn_with(parts: ConsensusParts, lease: Option<LeaseChannel>) -> io::Result<JoinHandle<()>> {
     spawn_on(parts, lease, None)
 }
 

@@ -7,10 +7,10 @@ use crate::consensus::driver::queue::ProposalQueue;
 
 /// A function that sends proposals, with the time they were accepted, without blocking. It returns them if the channel
 /// is full.
-pub type HandOver = Box<dyn FnMut(Instant, Vec<Proposal>) -> Result<(), Vec<Proposal>> + Send>;
+pub(crate) type HandOver = Box<dyn FnMut(Instant, Vec<Proposal>) -> Result<(), Vec<Proposal>> + Send>;
 
 /// Sender of proposals to the consensus thread, with an overflow queue.
-pub struct Proposals {
+pub(crate) struct Proposals {
     hand_over: HandOver,
     queue: ProposalQueue,
 }
@@ -23,25 +23,25 @@ impl std::fmt::Debug for Proposals {
 
 impl Proposals {
     /// Creates a sender with an empty queue.
-    pub fn new(hand_over: HandOver) -> Proposals {
+    pub(crate) fn new(hand_over: HandOver) -> Proposals {
         Proposals { hand_over, queue: ProposalQueue::default() }
     }
 
     /// Sends `proposals`, after any that are already queued. Returns the IDs of those rejected because the queue is
     /// full.
     #[must_use]
-    pub fn propose(&mut self, now: Instant, proposals: Vec<Proposal>) -> Vec<CallId> {
+    pub(crate) fn propose(&mut self, now: Instant, proposals: Vec<Proposal>) -> Vec<CallId> {
         self.queue.propose(now, proposals, &mut self.hand_over)
     }
 
     /// Retries the queued proposals. Returns the IDs of those that timed out, which were never sent.
     #[must_use]
-    pub fn retry(&mut self, now: Instant) -> Vec<CallId> {
+    pub(crate) fn retry(&mut self, now: Instant) -> Vec<CallId> {
         self.queue.retry(now, &mut self.hand_over)
     }
 
     /// Returns when [`Proposals::retry`] should next be called.
-    pub fn next_retry(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn next_retry(&self, now: Instant) -> Option<Instant> {
         self.queue.next_retry(now)
     }
 }

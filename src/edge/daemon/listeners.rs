@@ -11,7 +11,6 @@ use crate::edge::event_loop::upgrade;
 use crate::edge::net::listener::{self, ListenSocket};
 use crate::edge::sys::systemd;
 
-const LOG_TARGET: &str = "holdfast::edge::daemon";
 /// Number of ports that are tried for `listen.dns` with port 0, since a free TCP port may be taken for UDP.
 const DNS_PORT_TRIES: usize = 8;
 
@@ -80,9 +79,9 @@ fn to_open(
         };
         let is_opened = !inherited.iter().any(replaces);
         if !is_opened && address.port() != 0 && !inherited.contains(address) {
-            log::warn!(target: LOG_TARGET, "{key}: {address} is not served, because inherited sockets take its place");
+            log::warn!("{key}: {address} is not served, because inherited sockets take its place");
         } else if listener::is_absent(*address) {
-            log::warn!(target: LOG_TARGET, "{key}: this machine has no address {} yet; it is served once it appears", address.ip());
+            log::warn!("{key}: this machine has no address {} yet; it is served once it appears", address.ip());
         }
         is_opened
     });
@@ -114,7 +113,7 @@ fn warn_of_kept_addresses(config: &Config, listeners: &[(Listener, ListenSocket)
             _ => ("listen.rpc", is_at(config.listen_rpc) || config.listen_join.is_some_and(is_at)),
         };
         if !is_current {
-            log::warn!(target: LOG_TARGET, "{key} differs from the socket that was handed over, which stays until a restart");
+            log::warn!("{key} differs from the socket that was handed over, which stays until a restart");
         }
     }
 }

@@ -67,8 +67,6 @@ use super::workers::logging::{self, Logs, Style};
 use super::workers::reload::{ConfigReader, ConfigSource, LoadedConfig, Reloader};
 use super::workers::snapshot_in::SnapshotReceiver;
 
-const LOG_TARGET: &str = "holdfast::edge::daemon";
-
 /// Exit status after a requested shutdown.
 pub const STOPPED: u8 = 0;
 /// Exit status for a bad configuration or command line.
@@ -123,12 +121,12 @@ fn run_with(source: &ConfigReader, serve: impl FnOnce(LoadedConfig, Logs) -> Res
     };
     logs.install();
     // A panic is a line of the log like any other, and never waits for whoever reads standard error.
-    panic::set_hook(Box::new(|panic| error!(target: LOG_TARGET, "panic: {}", panic.to_string().replace('\n', " "))));
+    panic::set_hook(Box::new(|panic| error!("panic: {}", panic.to_string().replace('\n', " "))));
     let reaper = super::sys::processes::reap_orphans().map_err(|error| format!("cannot start a thread: {error}"));
     let status = match reaper.and_then(|()| serve(loaded, logs.clone())) {
         Ok(status) => status,
         Err(why) => {
-            error!(target: LOG_TARGET, "could not start: {}", scrubbed(&why));
+            error!("could not start: {}", scrubbed(&why));
             NO_START
         }
     };
@@ -225,11 +223,10 @@ fn serve(
     };
     let settings = Settings { replica: consensus.replica, cluster, ..settings };
     if config.bootstrap_expect > 1 && config.bootstrap_expect.is_multiple_of(2) {
-        warn!(target: LOG_TARGET, "an even number of servers tolerates no more failures than one server fewer");
+        warn!("an even number of servers tolerates no more failures than one server fewer");
     }
     let addresses = addresses(&listeners)?;
     info!(
-        target: LOG_TARGET,
         "starting: name={} region={} datacenter={} id={} engine={} bootstrap_expect={} version={}",
         settings.name,
         settings.region,
@@ -239,13 +236,13 @@ fn serve(
         settings.bootstrap_expect,
         settings.version
     );
-    info!(target: LOG_TARGET, "listening: {addresses}");
+    info!("listening: {addresses}");
     dev_summary::add(config, &settings, &listeners, &logs);
     for warning in config.warnings() {
-        warn!(target: LOG_TARGET, "{warning}");
+        warn!("{warning}");
     }
     for fault in &loaded.tls.faults {
-        error!(target: LOG_TARGET, "others will refuse this server's certificate, replace it and reload: {fault}");
+        error!("others will refuse this server's certificate, replace it and reload: {fault}");
     }
     let listening =
         Listening { bound: address_of(&listeners, Listener::Rpc)?, advertised: settings.advertise_rpc.clone() };
@@ -257,7 +254,7 @@ fn serve(
         pool,
         proposals: Proposals::new(hand_over(consensus.commands.clone())),
         consensus: consensus.channel.take().ok_or("the consensus thread has no lane")?,
-        files: Some(FileWorker::with_keyring(folder.path(), keyring.clone(), &inbox).map_err(system)?),
+        files: Some(FileWorker::start(folder.path(), keyring.clone(), &inbox).map_err(system)?),
         snapshot_keeper: Some(SnapshotReceiver::start(folder.path(), &inbox).map_err(system)?),
         disk: Some(
             DiskSpace::new(folder.path(), config.min_free_bytes)
@@ -268,7 +265,7 @@ fn serve(
         backups: Some(BackupFolder::new(config, folder.path())),
         notifier: Notifier::from_environment(),
         keyring: Some(keyring),
-        reloader: Some(Reloader::with_reader(source.clone(), loaded.clone())),
+        reloader: Some(Reloader::new(source.clone(), loaded.clone())),
         expiry,
         succession: None,
         bootstrap_reset: config.acl_enabled.then(|| BootstrapReset::new(folder.path())),
@@ -291,20 +288,20 @@ fn serve(
     } else {
         drop(consensus);
     }
-    info!(target: LOG_TARGET, "stopped: status={status}");
+    info!("stopped: status={status}");
     Ok(status)
 }
 
 /// Loads the stored and the configured cluster secret. A member that has a stored one needs no configured file.
 fn cluster_secrets(config: &Config, data_dir: &Path, wrapping: &WrappingKeys) -> Result<ClusterSecrets, String> {
-    let kept = secret_file::read_wrapped(data_dir, wrapping)?;
+    let kept = secret_file::read(data_dir, wrapping)?;
     let given = match secret_file::given(config.secret_file.as_deref()) {
         Ok(none) if none.0.is_empty() && !config.given.cluster.0.is_empty() => {
             let text = format!("holdfast: the gossip key {}", config.given.cluster.0);
             KeyFile(digest(&SHA256, text.as_bytes()).as_ref().to_vec())
         }
         Err(why) if kept.number > 0 => {
-            warn!(target: LOG_TARGET, "{why}");
+            warn!("{why}");
             KeyFile::default()
         }
         given => given?,
@@ -322,12 +319,12 @@ pub(super) fn run_loop(event_loop: EventLoop<Server>) -> std::io::Result<u8> {
                 audit.finish();
             }
             if !services.pool.stop() {
-                warn!(target: LOG_TARGET, "a request is still being handled: it ends with the process");
+                warn!("a request is still being handled: it ends with the process");
             }
             Ok(status)
         }
         Ok(Err(error)) => {
-            error!(target: LOG_TARGET, "the event loop ended: error=\"{error}\"");
+            error!("the event loop ended: error=\"{error}\"");
             Ok(LOST)
         }
         // The panic's own line is in the log.
@@ -351,7 +348,7 @@ fn start_consensus(
     super::sys::memory_limit::watch_loading(settings.memory_bytes);
     let dir = DataDir::open(folder.path())?;
     for warning in &dir.warnings {
-        warn!(target: LOG_TARGET, "{warning}");
+        warn!("{warning}");
     }
     engine::check_folder(config, folder.path(), &dir.recovered)?;
     cluster_file::warn_if_lost(folder.path(), &dir.recovered);
@@ -458,7 +455,7 @@ impl Drop for Consensus {
                 Err(RecvTimeoutError::Disconnected) => break,
                 Ok(_) | Err(RecvTimeoutError::Timeout) if std::time::Instant::now() < deadline => {}
                 Ok(_) | Err(RecvTimeoutError::Timeout) => {
-                    warn!(target: LOG_TARGET, "the log was not closed in time; its entries are on disk");
+                    warn!("the log was not closed in time; its entries are on disk");
                     return;
                 }
             }

@@ -19,7 +19,7 @@ use crate::edge::sys::signals::Signals;
 use crate::edge::workers::logging::Logs;
 use crate::edge::workers::reload::{ConfigReader, ConfigSource, LoadedConfig};
 
-use super::{BAD_CONFIGURATION, LOG_TARGET, LOST, Listening, STOPPED, dev_summary, relay, report, run_with, serve};
+use super::{BAD_CONFIGURATION, LOST, Listening, STOPPED, dev_summary, relay, report, run_with, serve};
 
 /// The beginnings of the keys that only the agent gets, and of those that both halves get.
 const AGENT_KEYS: &str = "listen.consul listen.dns listen.unix consul.local_networks consul.token_file consul.ui dns. \
@@ -99,7 +99,7 @@ fn run(
     signals: Signals,
     prepare_log: fn(&Config, &Logs),
 ) -> u8 {
-    let warn = || all.warnings.iter().for_each(|text| log::warn!(target: LOG_TARGET, "{text}"));
+    let warn = || all.warnings.iter().for_each(|text| log::warn!("{text}"));
     if !all.is_server {
         let reader = ConfigReader::new(move |before| agent_config(read_all()?, &host_name, before));
         return run_with(&reader, |loaded, logs| {

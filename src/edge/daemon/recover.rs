@@ -30,7 +30,7 @@ use crate::edge::storage::{cluster_file, log_store};
 use crate::edge::sys::{clock, entropy};
 
 /// A planned recovery of a data directory.
-pub struct Plan {
+pub(crate) struct Plan {
     /// ID of the server that owns the directory.
     pub server_id: String,
     /// The server's Raft replica ID.
@@ -56,7 +56,7 @@ pub struct Plan {
 
 /// A member that recovery removes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Dropped {
+pub(crate) struct Dropped {
     /// The member's Raft replica ID.
     pub replica: ReplicaId,
     /// Whether the member is a voter.
@@ -71,7 +71,7 @@ pub struct Dropped {
 
 /// The result of a recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Recovery {
+pub(crate) struct Recovery {
     /// The id of the new cluster.
     pub cluster_id: String,
     /// Index of the last entry in the new cluster's first snapshot.
@@ -80,7 +80,7 @@ pub struct Recovery {
 
 impl Plan {
     /// Returns the number of entries that are kept but not known to be committed.
-    pub fn uncertain(&self) -> u64 {
+    pub(crate) fn uncertain(&self) -> u64 {
         self.last.0.saturating_sub(self.committed.0)
     }
 }
@@ -96,7 +96,7 @@ impl std::fmt::Debug for Plan {
 ///
 /// # Errors
 /// The directory is in use, was never a server's, or is damaged. The message names the directory or the file.
-pub fn plan(data_dir: &Path) -> Result<Plan, String> {
+pub(crate) fn plan(data_dir: &Path) -> Result<Plan, String> {
     let nothing = || format!("{} has no log and no snapshot: there is nothing to recover", data_dir.display());
     plan_unless_empty(data_dir)?.ok_or_else(nothing)
 }
@@ -199,7 +199,7 @@ fn dropped(members: &Members, own: ReplicaId, state: &State) -> Vec<Dropped> {
 ///
 /// # Errors
 /// A file cannot be written; the message names it. Recovery can then be planned and tried again.
-pub fn perform(plan: Plan) -> Result<Recovery, String> {
+pub(crate) fn perform(plan: Plan) -> Result<Recovery, String> {
     let Plan { server_id, replica, last, last_term, data_dir, owner: _owner, mut dir, mut state, .. } = plan;
     // Remove the other servers from the state too. These entries follow the last one and exist only in the snapshot.
     let gone: Vec<String> =

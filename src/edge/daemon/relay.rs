@@ -34,8 +34,6 @@ use crate::edge::workers::inbox::{InboxSender, LoopWaker};
 use crate::edge::workers::logging::Logs;
 use crate::edge::workers::reload::{ConfigReader, LoadedConfig, Reloader};
 
-const LOG_TARGET: &str = "holdfast::edge::relay";
-
 /// Adds the node's setup to the relay's settings, if `[node]` is enabled. Returns the locked state directory.
 fn set_up_node(loaded: &mut LoadedConfig) -> Result<Option<StateDir>, String> {
     let (Some(files), Ok(Some(relay))) = (&mut loaded.node, &mut loaded.relay) else { return Ok(None) };
@@ -46,7 +44,7 @@ fn set_up_node(loaded: &mut LoadedConfig) -> Result<Option<StateDir>, String> {
     let identity = identity::load_or_create(&node.state_dir, &Fingerprint::of_this_machine()).map_err(wrong)?;
     files.take_over(&loaded.config, &identity.id).map_err(wrong)?;
     let services = node.services.len() + node.consul.services.len();
-    info!(target: LOG_TARGET, "node agent enabled: id={} services={services}", identity.id);
+    info!("node agent enabled: id={} services={services}", identity.id);
     let boot_id = files.boot_id(&node.state_dir).map_err(|error| wrong(error.to_string()))?;
     relay.node = Some(files.setup(&loaded.config, identity.id, identity.secret, boot_id));
     relay.known_servers = Some(servers_file::load(&node.state_dir));
@@ -87,16 +85,12 @@ pub(super) fn serve(
     }
     let addresses = addresses(&listeners)?;
     let (name, region, version) = (&settings.name, &settings.region, &settings.version);
-    info!(
-        target: LOG_TARGET,
-        "starting: role=relay name={name} region={region} version={version} servers={:?}",
-        settings.relay_servers()
-    );
-    info!(target: LOG_TARGET, "listening: {addresses}");
+    info!("starting: role=relay name={name} region={region} version={version} servers={:?}", settings.relay_servers());
+    info!("listening: {addresses}");
     dev_summary::add(config, &settings, &listeners, &logs);
-    config.warnings().iter().chain(&loaded.tls.warnings).for_each(|warning| warn!(target: LOG_TARGET, "{warning}"));
+    config.warnings().iter().chain(&loaded.tls.warnings).for_each(|warning| warn!("{warning}"));
     for fault in &loaded.tls.faults {
-        error!(target: LOG_TARGET, "others will refuse this relay's certificate, replace it and reload: {fault}");
+        error!("others will refuse this relay's certificate, replace it and reload: {fault}");
     }
     let machine = Server::new(settings, current_state, clock.now(), clock.wall());
     let mut expiry = expiry::ExpiryWarnings::default();
@@ -116,7 +110,7 @@ pub(super) fn serve(
         backups: None,
         notifier: Notifier::from_environment(),
         keyring: None,
-        reloader: Some(Reloader::with_reader(source.clone(), loaded.clone())),
+        reloader: Some(Reloader::new(source.clone(), loaded.clone())),
         expiry,
         succession: Some(Succession::new().map_err(system)?),
         bootstrap_reset: None,
@@ -125,6 +119,6 @@ pub(super) fn serve(
     let parts =
         LoopParts { machine, poll, bell: waker, clock, listeners, signals: Some(signals), channels, hands: services };
     let status = run_loop(EventLoop::new(parts).map_err(system)?).map_err(system)?;
-    info!(target: LOG_TARGET, "stopped: status={status}");
+    info!("stopped: status={status}");
     Ok(status)
 }

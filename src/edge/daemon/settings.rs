@@ -19,8 +19,6 @@ use crate::edge::sys::{entropy, memory_limit};
 use crate::edge::workers::handler_pool::thread_count;
 use crate::edge::workers::reload::LoadedConfig;
 
-const LOG_TARGET: &str = "holdfast::edge::settings";
-
 /// Returns the settings, without those that come from a server's disk.
 ///
 /// # Errors
@@ -39,7 +37,7 @@ pub(in crate::edge) fn settings(
         let bound = address_of(listeners, listener)?;
         let Some(chosen) = Advertised::instead_of(bound) else { return Ok(bound.to_string()) };
         let level = if chosen.is_doubtful() { Level::Warn } else { Level::Info };
-        log!(target: LOG_TARGET, level, "{key} is not set: advertising {chosen}");
+        log!(level, "{key} is not set: advertising {chosen}");
         Ok::<_, String>(chosen.address.to_string())
     };
     let rpc = advertised("advertise.rpc", &config.advertise_rpc, Listener::Rpc)?;

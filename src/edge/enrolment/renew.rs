@@ -19,11 +19,9 @@ use crate::wire::pem;
 use super::call::EnrolmentClient;
 use super::store::Credentials;
 
-const LOG_TARGET: &str = "holdfast::edge::renewal";
-
 /// The result of a renewal, with the TLS files as they were read afterwards.
 #[derive(Debug)]
-pub struct RenewalResult(pub(in crate::edge) Result<(Renewed, Box<TlsMaterial>), RenewalError>);
+pub(crate) struct RenewalResult(pub(in crate::edge) Result<(Renewed, Box<TlsMaterial>), RenewalError>);
 
 /// Starts a renewal, whose result arrives as [`InboxMessage::Renewed`].
 ///
@@ -86,7 +84,7 @@ fn record_refusal(held: &mut Credentials, dir: &Path) {
     if !std::mem::replace(&mut held.record.is_refused, true)
         && let Err(why) = held.write(dir)
     {
-        log::warn!(target: LOG_TARGET, "the refusal of this server's enrolment is not stored: error={why:?}");
+        log::warn!("the refusal of this server's enrolment is not stored: error={why:?}");
     }
 }
 

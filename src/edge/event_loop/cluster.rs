@@ -9,8 +9,6 @@ use crate::server::machine::Machine;
 use super::{EventLoop, Timer};
 use crate::edge::workers::file_worker::FileRequest;
 
-const LOG_TARGET: &str = "holdfast::edge::cluster";
-
 impl<M: Machine> EventLoop<M> {
     /// Performs an output that concerns other servers.
     pub(super) fn perform_for_cluster(&mut self, output: ClusterOutput) {
@@ -30,10 +28,7 @@ impl<M: Machine> EventLoop<M> {
                 if let Some(keeper) = &self.services.snapshot_keeper
                     && !keeper.forget(ticket)
                 {
-                    log::warn!(
-                        target: LOG_TARGET,
-                        "the chunks of an aborted snapshot stay on disk until the next one: ticket={ticket}"
-                    );
+                    log::warn!("the chunks of an aborted snapshot stay on disk until the next one: ticket={ticket}");
                 }
             }
         }

@@ -44,7 +44,7 @@ const FILL_BYTES_PER_MILLI: u64 = 1024 * 1024;
 const TURN_RESOLUTION: Duration = Duration::from_millis(1);
 
 /// Monitor of the free space on the data directory's disk.
-pub struct DiskSpace {
+pub(crate) struct DiskSpace {
     path: PathBuf,
     /// `cluster.min_free_space`, bytes.
     floor_bytes: u64,
@@ -68,7 +68,7 @@ impl fmt::Debug for DiskSpace {
 
 impl DiskSpace {
     /// Watches the disk that holds this folder.
-    pub fn new(data_dir: &Path, floor_bytes: u64) -> DiskSpace {
+    pub(crate) fn new(data_dir: &Path, floor_bytes: u64) -> DiskSpace {
         let (path, parts) = (data_dir.to_owned(), part_ids(data_dir));
         DiskSpace { path, floor_bytes, snapshots: None, read: None, reported_bytes: 0, parts, is_gone: false }
     }

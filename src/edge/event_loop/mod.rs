@@ -67,13 +67,8 @@ use super::workers::reload::Reloader;
 use super::workers::snapshot_in::SnapshotReceiver;
 use super::workers::snapshot_out::SnapshotReaders;
 
-#[doc(hidden)]
-pub use crate::edge::compat::event_loop::*;
-
-const LOG_TARGET: &str = "holdfast::edge::event_loop";
-
 /// Poll token of the loop's waker. The owner of the poll creates the waker with it.
-pub const BELL_TOKEN: Token = Token(0);
+pub(crate) const BELL_TOKEN: Token = Token(0);
 const SIGNALS_TOKEN: Token = Token(1);
 /// Poll token of the first listener; the others follow.
 const FIRST_LISTENER_TOKEN: usize = 2;
@@ -120,7 +115,7 @@ pub(super) enum Timer {
 
 /// The services with which the loop performs outputs, apart from its sockets.
 #[derive(Debug)]
-pub struct Services {
+pub(crate) struct Services {
     /// Runs jobs.
     pub pool: HandlerPool,
     /// Sender of proposals to the consensus thread.
@@ -157,7 +152,7 @@ pub struct Services {
 
 /// Channels from other threads. Use `crossbeam_channel::never()` for a thread that does not exist.
 #[derive(Debug)]
-pub struct Channels {
+pub(crate) struct Channels {
     /// The inbox, for messages that have no channel of their own.
     pub told: Receiver<InboxMessage>,
     /// Notices from the consensus thread. The daemon exits if this channel disconnects unexpectedly.
@@ -168,7 +163,7 @@ pub struct Channels {
 
 /// The components of an event loop.
 #[derive(Debug)]
-pub struct LoopParts<M> {
+pub(crate) struct LoopParts<M> {
     /// The state machine to drive.
     pub machine: M,
     /// The poll, with which `bell` is registered.
@@ -188,7 +183,7 @@ pub struct LoopParts<M> {
 }
 
 /// The event loop, which drives the state machine `M`.
-pub struct EventLoop<M> {
+pub(crate) struct EventLoop<M> {
     pub(super) machine: M,
     pub(super) poll: Poll,
     waker: Arc<LoopWaker>,
@@ -248,7 +243,7 @@ impl<M: Machine> EventLoop<M> {
     ///
     /// # Errors
     /// There are too many sockets, or one cannot be registered with the poll.
-    pub fn new(mut parts: LoopParts<M>) -> io::Result<EventLoop<M>> {
+    pub(crate) fn new(mut parts: LoopParts<M>) -> io::Result<EventLoop<M>> {
         if FIRST_LISTENER_TOKEN + parts.listeners.len() > FIRST_TOKEN {
             return Err(io::Error::other(format!(
                 "more than {} listening sockets",
@@ -317,7 +312,7 @@ impl<M: Machine> EventLoop<M> {
     ///
     /// # Errors
     /// Polling failed, so the daemon can no longer receive events.
-    pub fn run(mut self) -> io::Result<(u8, Services)> {
+    pub(crate) fn run(mut self) -> io::Result<(u8, Services)> {
         self.adopt_public_certificate();
         let mut events = Events::with_capacity(EVENTS_MAX);
         self.leave_clients_to_predecessor();
@@ -467,10 +462,7 @@ impl<M: Machine> EventLoop<M> {
                 Err(TryRecvError::Empty) => return,
                 Err(TryRecvError::Disconnected) => {
                     if self.exit.is_none() && !self.stopping {
-                        log::error!(
-                            target: LOG_TARGET,
-                            "the consensus thread has ended: this server cannot write any more"
-                        );
+                        log::error!("the consensus thread has ended: this server cannot write any more");
                         self.exit = Some(3);
                     }
                     self.channels.notices = crossbeam_channel::never();
@@ -487,7 +479,7 @@ impl<M: Machine> EventLoop<M> {
             InboxMessage::Receipt(receipt) => drop(receipt),
             InboxMessage::SigningKey { result: Ok((signer, sealer)), .. } => self.feed(Input::Keys { signer, sealer }),
             InboxMessage::SigningKey { fresh: true, result: Err(error), .. } => {
-                log::error!(target: LOG_TARGET, "cannot make a new key: error=\"{error}\"");
+                log::error!("cannot make a new key: error=\"{error}\"");
                 self.feed(Input::NoKey { error });
             }
             InboxMessage::SigningKey { wanted, result: Err(error), .. } => self.retry_signing_key(wanted, &error),
@@ -513,10 +505,7 @@ impl<M: Machine> EventLoop<M> {
 
     /// Logs that a key failed to load and schedules a retry. Repeated failures share one timer.
     pub(super) fn retry_signing_key(&mut self, wanted: Option<String>, error: &str) {
-        log::error!(
-            target: LOG_TARGET,
-            "cannot read or make the signing key: error=\"{error}\" retry={SIGNING_KEY_RETRY:?}"
-        );
+        log::error!("cannot read or make the signing key: error=\"{error}\" retry={SIGNING_KEY_RETRY:?}");
         self.wanted_key = wanted;
         if !std::mem::replace(&mut self.key_timer_set, true) {
             self.timers.set(self.clock.now() + SIGNING_KEY_RETRY, Timer::SigningKey);
@@ -576,7 +565,7 @@ impl<M: Machine> EventLoop<M> {
     fn check_certificates(&mut self) {
         let wall = self.clock.wall();
         for (level, text) in self.services.expiry.due(wall) {
-            log::log!(target: LOG_TARGET, level, "{text}");
+            log::log!(level, "{text}");
         }
         if let Some(wait) = self.services.expiry.next(wall) {
             self.timers.set(self.clock.now() + wait.min(CERTIFICATE_CHECK_INTERVAL), Timer::Certificates);

@@ -13,8 +13,6 @@ use crate::edge::workers::inbox::InboxMessage;
 use crate::edge::workers::logging;
 use crate::edge::workers::reload::{LoadedConfig, Reloader, ServiceFiles};
 
-const LOG_TARGET: &str = "holdfast::edge::perform";
-
 impl<M: Machine> EventLoop<M> {
     pub(super) fn drain_outputs(&mut self) {
         while let Some(output) = self.machine.poll_output() {
@@ -173,7 +171,7 @@ impl<M: Machine> EventLoop<M> {
         let Some(keyring) = &self.services.keyring else { return };
         if let Err(error) = keyring.fetch(key_id.clone(), fresh, &self.services.post) {
             if fresh {
-                log::error!(target: LOG_TARGET, "cannot make a new key: error=\"{error}\"");
+                log::error!("cannot make a new key: error=\"{error}\"");
                 self.follow_ups.push_back(Input::NoKey { error: error.to_string() });
             } else {
                 self.retry_signing_key(key_id, &error.to_string());
@@ -187,7 +185,7 @@ impl<M: Machine> EventLoop<M> {
         for acceptor in self.acceptors.drain(..) {
             // A socket that the service manager opened stays open with it, and would go on to wake us.
             if let Err(error) = acceptor.deregister(self.poll.registry()) {
-                log::debug!(target: LOG_TARGET, "listener is watched no more: error=\"{error}\"");
+                log::debug!("listener is watched no more: error=\"{error}\"");
             }
         }
     }
@@ -197,7 +195,7 @@ impl<M: Machine> EventLoop<M> {
         self.services.notifier.ready();
         self.notify_waiting();
         self.take_over();
-        log::info!(target: LOG_TARGET, "ready");
+        log::info!("ready");
         if let Some(logs) = &self.services.logs {
             logs.ready();
         }
@@ -215,12 +213,12 @@ impl<M: Machine> EventLoop<M> {
         };
         match started {
             Ok(true) => {
-                log::info!(target: LOG_TARGET, "reloading the configuration");
+                log::info!("reloading the configuration");
                 self.services.notifier.reloading();
             }
             Ok(false) => {}
             Err(error) => {
-                log::error!(target: LOG_TARGET, "configuration not reloaded: error=\"{error}\"");
+                log::error!("configuration not reloaded: error=\"{error}\"");
                 self.follow_ups.push_back(Input::ReloadEnded(Err(format!("configuration not reloaded: {error}"))));
             }
         }
@@ -268,15 +266,15 @@ impl<M: Machine> EventLoop<M> {
                 // Callers are answered first, because the new files may close their connections.
                 self.report_reload(Ok(keys.iter().map(|key| (*key).to_owned()).collect()));
                 self.feed(Input::Reload(Box::new(reload)));
-                log::info!(target: LOG_TARGET, "configuration reloaded");
+                log::info!("configuration reloaded");
                 if needs_restart {
-                    log::warn!(target: LOG_TARGET, "some settings that changed need a restart: keys={}", keys.join(","));
+                    log::warn!("some settings that changed need a restart: keys={}", keys.join(","));
                 }
-                warnings.iter().for_each(|warning| log::warn!(target: LOG_TARGET, "{warning}"));
+                warnings.iter().for_each(|warning| log::warn!("{warning}"));
             }
             Err(errors) => {
                 let text = format!("configuration not reloaded, the old one stays in force: {}", errors.join("; "));
-                log::error!(target: LOG_TARGET, "{text}");
+                log::error!("{text}");
                 self.report_reload(Err(text));
             }
         }
@@ -299,13 +297,13 @@ impl<M: Machine> EventLoop<M> {
         let Some(reloader) = &mut self.services.reloader else { return };
         self.reload_wanted |= reloader.ended();
         let result = result.map_err(|errors| errors.join("; ")).and_then(|new| {
-            new.node.warnings().iter().for_each(|warning| log::warn!(target: LOG_TARGET, "{warning}"));
+            new.node.warnings().iter().for_each(|warning| log::warn!("{warning}"));
             reloader.take_services(*new).ok_or_else(|| "this process has no node".to_owned())
         });
         let result = result.map_err(|why| format!("services not reloaded, the old ones stay in force: {why}"));
         match &result {
-            Ok(_) => log::info!(target: LOG_TARGET, "services reloaded"),
-            Err(text) => log::error!(target: LOG_TARGET, "{text}"),
+            Ok(_) => log::info!("services reloaded"),
+            Err(text) => log::error!("{text}"),
         }
         // A full reload goes first, because the server may ask for the services again at once.
         self.start_reload();

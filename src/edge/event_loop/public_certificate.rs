@@ -11,7 +11,7 @@ use crate::edge::tls::public_keeper::PublicKeeper;
 use crate::edge::workers::inbox::InboxMessage;
 use crate::server::machine::Machine;
 
-use super::{EventLoop, LOG_TARGET, Timer};
+use super::{EventLoop, Timer};
 
 /// Time between two readings of the files.
 const READ_INTERVAL: Duration = Duration::from_secs(2);
@@ -50,7 +50,7 @@ impl<M: Machine> EventLoop<M> {
         let inbox = self.services.post.clone();
         let read = move || inbox.tell(InboxMessage::PublicCertificateRead(Box::new(PublicCertificate::read(&config))));
         if let Err(error) = thread::Builder::new().name("certificate".to_owned()).spawn(read) {
-            log::warn!(target: LOG_TARGET, "HTTPS certificate not read, trying again: error=\"{error}\"");
+            log::warn!("HTTPS certificate not read, trying again: error=\"{error}\"");
             self.schedule_public_reading();
         }
     }
@@ -68,7 +68,7 @@ impl<M: Machine> EventLoop<M> {
 
     fn take_public_reading(&mut self, reading: Reading) {
         if let Some((level, text)) = self.public.keeper.take(reading, self.clock.wall()) {
-            log::log!(target: LOG_TARGET, level, "{text}");
+            log::log!(level, "{text}");
             // Health and metrics describe the new files from the next turn on.
             self.gauges_at = None;
         }

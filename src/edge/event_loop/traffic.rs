@@ -17,8 +17,6 @@ use crate::edge::net::listener::{Accepted, owner_uid};
 use crate::edge::net::read_batch::{READ_BUFFER_BYTES, ReadBatch};
 use crate::edge::net::socket::{ReadStep, WriteStep};
 
-const LOG_TARGET: &str = "holdfast::edge::traffic";
-
 /// Connections accepted by each listener in a turn.
 const ACCEPTS_PER_TURN: usize = 256;
 /// Bytes written to each connection in a turn.
@@ -58,11 +56,7 @@ impl<M: Machine> EventLoop<M> {
                 Accepted::WouldBlock => break,
                 Accepted::Refused { error, delay } => {
                     let until = self.clock.now() + delay;
-                    log::error!(
-                        target: LOG_TARGET,
-                        "failed to accept {} conn: error=\"{error}\" delay={delay:?}",
-                        acceptor.name()
-                    );
+                    log::error!("failed to accept {} conn: error=\"{error}\" delay={delay:?}", acceptor.name());
                     acceptor.paused_until = Some(until);
                     self.timers.set(until, Timer::Accept(number));
                 }

@@ -23,8 +23,6 @@ use crate::edge::net::listener::ListenSocket;
 use crate::edge::sys::systemd;
 use crate::edge::workers::inbox::{InboxMessage, InboxSender};
 
-const LOG_TARGET: &str = "holdfast::edge::successor";
-
 /// Environment variable of the successor: the predecessor's PID, then a name and a descriptor for each socket.
 const SOCKETS: &str = "HOLDFAST_SOCKETS";
 /// Environment variables from the service manager that apply only to this process.
@@ -36,7 +34,7 @@ const CONFIRMATION: Duration = Duration::from_millis(250);
 
 /// Starts a successor process.
 #[derive(Debug)]
-pub struct Succession {
+pub(crate) struct Succession {
     program: PathBuf,
     pub(super) under_way: bool,
     /// Whether a successor is to start once the registrations are saved.
@@ -182,32 +180,25 @@ impl<M: Machine> EventLoop<M> {
     /// Starts a successor, in response to SIGUSR2.
     pub(in crate::edge) fn hand_over(&mut self) {
         let Some(succession) = &mut self.services.succession else {
-            return log::warn!(
-                target: LOG_TARGET,
-                "SIGUSR2 has no effect on a server: only a relay starts a new process"
-            );
+            return log::warn!("SIGUSR2 has no effect on a server: only a relay starts a new process");
         };
         if succession.under_way || self.stopping {
-            return log::warn!(target: LOG_TARGET, "SIGUSR2 ignored: this process is already being replaced or stopped");
+            return log::warn!("SIGUSR2 ignored: this process is already being replaced or stopped");
         }
         // The successor reads the files once, and a late write would replace its own.
         succession.is_postponed = self.node_workers.is_saving;
         if succession.is_postponed {
-            return log::info!(target: LOG_TARGET, "the new process starts once the registered services are saved");
+            return log::info!("the new process starts once the registered services are saved");
         }
         let sockets = self.acceptors.iter().map(|acceptor| Ok((acceptor.listener, acceptor.duplicate()?)));
         let started =
             sockets.collect::<io::Result<Vec<_>>>().and_then(|sockets| succession.start(sockets, &self.services.post));
         match started {
             Ok(()) => {
-                log::info!(
-                    target: LOG_TARGET,
-                    "starting a new process to take over: program={}",
-                    succession.program.display()
-                )
+                log::info!("starting a new process to take over: program={}", succession.program.display())
             }
             Err(error) => {
-                log::error!(target: LOG_TARGET, "cannot start the new process, this one continues: error=\"{error}\"")
+                log::error!("cannot start the new process, this one continues: error=\"{error}\"")
             }
         }
     }
@@ -219,7 +210,7 @@ impl<M: Machine> EventLoop<M> {
         }
         match result {
             Ok(pid) => {
-                log::info!(target: LOG_TARGET, "the new process is ready, this one ends: successor={pid}");
+                log::info!("the new process is ready, this one ends: successor={pid}");
                 // From now on the manager hears of the successor alone.
                 self.stopping = true;
                 self.services.notifier.pass_on(pid);
@@ -228,7 +219,7 @@ impl<M: Machine> EventLoop<M> {
                 self.feed(Input::Stop);
             }
             Err(why) => {
-                log::error!(target: LOG_TARGET, "the new process did not become ready, this one continues: {why}")
+                log::error!("the new process did not become ready, this one continues: {why}")
             }
         }
     }

@@ -40,7 +40,7 @@ const OVERFLOW_UID: u32 = 65_534;
 ///
 /// # Errors
 /// Any I/O error. The caller adds the address and its configuration key.
-pub fn listen(address: SocketAddr) -> io::Result<std::net::TcpListener> {
+pub(crate) fn listen(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     listen_on(Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?, address)
 }
 
@@ -86,7 +86,7 @@ fn listen_on(socket: Socket, address: SocketAddr) -> io::Result<std::net::TcpLis
 
 /// A listening socket, ours or the service manager's.
 #[derive(Debug)]
-pub enum ListenSocket {
+pub(crate) enum ListenSocket {
     /// A TCP socket.
     Tcp(std::net::TcpListener),
     /// A Unix domain socket.
@@ -106,7 +106,7 @@ impl From<std::net::TcpListener> for ListenSocket {
 ///
 /// # Errors
 /// Another process listens on the path, another kind of file is there, or an I/O error occurs.
-pub fn listen_at(path: &Path) -> io::Result<UnixListener> {
+pub(crate) fn listen_at(path: &Path) -> io::Result<UnixListener> {
     let is_socket = fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
     if is_socket && UnixStream::connect(path).is_err() {
         fs::remove_file(path)?;

@@ -11,7 +11,6 @@ use super::started;
 use super::state_dir::unwritable;
 use crate::edge::storage::owner::OwnerGuard;
 
-const LOG_TARGET: &str = "holdfast::edge::node";
 /// Delay before a failed write is repeated.
 const WRITE_AGAIN: Duration = Duration::from_secs(60);
 
@@ -46,7 +45,7 @@ impl BackgroundFile {
                 let _ = receiver.try_recv();
                 let _ = sender.try_send(contents);
             }
-            Err(why) => log::warn!(target: LOG_TARGET, "{}: {why}", kind.warning),
+            Err(why) => log::warn!("{}: {why}", kind.warning),
         }
     }
 }
@@ -57,7 +56,7 @@ fn write_all(kind: &FileKind, state_dir: PathBuf, queue: &Receiver<Vec<u8>>) {
         let mut has_warned = false;
         while let Err(error) = (kind.write)(&path, &contents) {
             if !std::mem::replace(&mut has_warned, true) {
-                log::warn!(target: LOG_TARGET, "{}: {}", kind.warning, unwritable("writing", &path, &error));
+                log::warn!("{}: {}", kind.warning, unwritable("writing", &path, &error));
             }
             match queue.recv_timeout(WRITE_AGAIN) {
                 Ok(newer) => contents = newer,

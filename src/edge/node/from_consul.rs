@@ -16,7 +16,6 @@ use crate::edge::consul::access::LocalTokens;
 use crate::edge::storage::files::unusable;
 use crate::edge::sys::service_file;
 
-const LOG_TARGET: &str = "holdfast::edge::node";
 const FILE: &str = "from-consul.json";
 const FORMAT: u32 = 1;
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -64,12 +63,12 @@ impl NodeFiles {
         let (instances, checks) = config.node.to_run();
         let (mut saved, mut orders) = (registrations::load(dir, node_id, false)?, self.maintenance.clone().of(node_id));
         for loss in handover.apply((&config.name, &instances, &checks), &mut saved, &mut orders) {
-            log::warn!(target: LOG_TARGET, "{loss}");
+            log::warn!("{loss}");
         }
         registrations::save(dir, node_id.to_owned(), saved)?;
         maintenance::save(dir, node_id.to_owned(), orders)?;
         self.maintenance = maintenance::Stored::read(dir)?;
-        log::info!(target: LOG_TARGET, "registrations taken over from Consul: count={}", handover.services.len());
+        log::info!("registrations taken over from Consul: count={}", handover.services.len());
         record.write(dir)
     }
 }

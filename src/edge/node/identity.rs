@@ -20,8 +20,6 @@ use crate::edge::sys::entropy;
 use crate::edge::sys::service_file;
 use crate::server::io::Token;
 
-const LOG_TARGET: &str = "holdfast::edge::node";
-
 /// The file's name in the state directory.
 pub(crate) const FILE: &str = "node-identity";
 /// The format that this build writes, and the newest that it reads.
@@ -130,12 +128,11 @@ pub(in crate::edge) fn load_or_create(state_dir: &Path, machine: &Fingerprint) -
             if stored.machine.0.len() > known
                 && let Err(why) = store(&stored)
             {
-                log::warn!(target: LOG_TARGET, "the node's identity is not bound to this machine: {why}");
+                log::warn!("the node's identity is not bound to this machine: {why}");
             }
             return Ok(stored);
         };
         log::warn!(
-            target: LOG_TARGET,
             "the stored identity was made on a machine with another {name}, so this one joins as a new node: old_id={}",
             stored.id
         );

@@ -287,7 +287,7 @@ mod tests {
         let setup =
             loaded.node.as_ref().unwrap().setup(&loaded.config, "id".into(), Token("secret".into()), "b".into());
         loaded.relay.as_mut().unwrap().as_mut().unwrap().node = Some(setup);
-        let mut reloader = Reloader::new(source.clone(), loaded);
+        let mut reloader = Reloader::new(source.clone().into(), loaded);
 
         fs::write(&token, "second\n").unwrap();
         let lines =

@@ -12,8 +12,6 @@ use crate::edge::storage::files::{unusable, write_whole};
 use crate::edge::sys::service_file;
 use crate::server::io::KnownServers;
 
-const LOG_TARGET: &str = "holdfast::edge::node";
-
 pub(super) const FILE: FileKind =
     FileKind { name: "servers", warning: "the servers cannot be remembered for the next start", write: write_whole };
 /// The format that this build reads and writes.
@@ -48,7 +46,7 @@ pub(in crate::edge) fn load(state_dir: &Path) -> KnownServers {
         Ok(None) => format!("{} is damaged or not of format {FORMAT}, and will be replaced", path.display()),
         Err(error) => unusable("reading", &path, &error),
     };
-    log::warn!(target: LOG_TARGET, "starting with relay.servers only: {why}");
+    log::warn!("starting with relay.servers only: {why}");
     KnownServers::default()
 }
 

@@ -16,19 +16,19 @@ const FILE_BYTES_MAX: u64 = 64;
 
 /// Possible locations of the reset file.
 #[derive(Clone, Debug)]
-pub struct BootstrapReset {
+pub(crate) struct BootstrapReset {
     places: [PathBuf; 2],
 }
 
 impl BootstrapReset {
     /// Looks for the file in `<data_dir>/server`, as Nomad does, and in `data_dir` itself.
-    pub fn new(data_dir: &Path) -> BootstrapReset {
+    pub(crate) fn new(data_dir: &Path) -> BootstrapReset {
         const NAME: &str = "acl-bootstrap-reset";
         BootstrapReset { places: [data_dir.join("server").join(NAME), data_dir.join(NAME)] }
     }
 
     /// Returns the index from the first file that exists and holds a nonzero number.
-    pub fn read(&self) -> Option<u64> {
+    pub(crate) fn read(&self) -> Option<u64> {
         self.places.iter().find_map(|path| index_in(path).ok()?)
     }
 

@@ -21,8 +21,6 @@ use crate::server::io::ClusterFile;
 use super::files::{sync_folder, unusable, write_whole};
 use super::{direct_read, log_store};
 
-const LOG_TARGET: &str = "holdfast::edge::cluster_file";
-
 /// The file's name.
 const FILE: &str = "cluster.json";
 /// Marker of a server that was refused as a duplicate. It contains the reason.
@@ -69,11 +67,11 @@ fn sum(content: &Content) -> u32 {
 }
 
 /// Logs a warning if the file is missing although the cluster has other members. A single server never has it.
-pub fn warn_if_lost(data_dir: &Path, recovered: &Recovered) {
+pub(crate) fn warn_if_lost(data_dir: &Path, recovered: &Recovered) {
     if is_lost(data_dir, recovered) {
         // The other servers supply the cluster ID. This one will not bootstrap, because its log is not empty.
         let path = path_of(data_dir);
-        log::warn!(target: LOG_TARGET, "{} is missing: this server restores it from the other servers", path.display());
+        log::warn!("{} is missing: this server restores it from the other servers", path.display());
     }
 }
 
@@ -87,7 +85,7 @@ fn is_lost(data_dir: &Path, recovered: &Recovered) -> bool {
 ///
 /// # Errors
 /// The file is damaged or unreadable. The message names the file and the remedy.
-pub fn read(data_dir: &Path) -> Result<ClusterFile, String> {
+pub(crate) fn read(data_dir: &Path) -> Result<ClusterFile, String> {
     // A marker counts whatever it contains.
     let duplicate = read_marker(data_dir, DUPLICATE_FILE)?;
     let duplicate = duplicate.map(|text| if text.is_empty() { "this server is a duplicate".to_owned() } else { text });
@@ -104,7 +102,6 @@ pub(in crate::edge) fn read_and_check_log(data_dir: &Path) -> Result<ClusterFile
     let mut file = read(data_dir)?;
     if !file.known.is_empty() && file.lost_entries == 0 && !log_store::has_files(data_dir) {
         log::error!(
-            target: LOG_TARGET,
             "the log is gone, so this server does not vote until it has the entries again: path={}",
             data_dir.join(log_store::FOLDER).display()
         );
@@ -162,7 +159,7 @@ fn read_json(data_dir: &Path) -> Result<ClusterFile, String> {
 ///
 /// # Errors
 /// The write failed. The message names the file.
-pub fn keep(data_dir: &Path, file: &ClusterFile) -> Result<(), String> {
+pub(crate) fn keep(data_dir: &Path, file: &ClusterFile) -> Result<(), String> {
     let path = path_of(data_dir);
     let mut content = Content {
         version: VERSION,

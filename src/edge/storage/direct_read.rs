@@ -19,8 +19,6 @@ use super::files::{sync, unusable};
 use crate::edge::sys::os::unallocated_ranges;
 use crate::edge::sys::service_file;
 
-const LOG_TARGET: &str = "holdfast::edge::from_disk";
-
 /// Number of bytes compared at a time.
 const PIECE_BYTES: usize = 1024 * 1024;
 /// Alignment of buffer addresses and file offsets for direct reads, in bytes.
@@ -62,11 +60,7 @@ pub(crate) fn open_log(path: &Path) -> io::Result<File> {
 fn clear_failed_writes(path: &Path) -> io::Result<()> {
     let file = File::options().write(true).open(path)?;
     for lost in unallocated_ranges(&file)? {
-        log::warn!(
-            target: LOG_TARGET,
-            "dropping a write that never reached the disk: file={} bytes={lost:?}",
-            path.display()
-        );
+        log::warn!("dropping a write that never reached the disk: file={} bytes={lost:?}", path.display());
         fallocate(&file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, lost.start, lost.end - lost.start)?;
     }
     Ok(())
@@ -78,7 +72,7 @@ fn synced(path: &Path) -> io::Result<File> {
     if let Err(error) = sync(&file) {
         // The error may concern an earlier process's write, and is reported only once. Data that did not reach the disk
         // is evicted, not synced again: the second sync is for the file's length and block map.
-        log::warn!(target: LOG_TARGET, "syncing {}: {error}; what is on the disk counts", path.display());
+        log::warn!("syncing {}: {error}; what is on the disk counts", path.display());
         drop_pages(&file);
         sync(&file)?;
     }

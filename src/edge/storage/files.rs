@@ -15,8 +15,6 @@ use super::log_store::{FOLDER, LOCK_PAUSE, LOCK_TRIES};
 use super::{direct_read, format};
 use crate::edge::sys::{advice, entropy, service_file};
 
-const LOG_TARGET: &str = "holdfast::edge::files";
-
 /// The file with the server's id.
 pub(crate) const SERVER_ID_FILE: &str = "server-id";
 /// A server's id is a UUID.
@@ -29,7 +27,7 @@ pub(crate) const START_ANEW: &str = "If the other servers of the cluster are wel
 
 /// The data folder.
 #[derive(Debug)]
-pub struct DataFolder {
+pub(crate) struct DataFolder {
     path: PathBuf,
     /// Whether the directory is removed on drop (`--dev`).
     temporary: bool,
@@ -40,7 +38,7 @@ impl DataFolder {
     ///
     /// # Errors
     /// The directory cannot be created, or its format is newer than this build knows. The message names the path.
-    pub fn open(path: &Path) -> Result<DataFolder, String> {
+    pub(crate) fn open(path: &Path) -> Result<DataFolder, String> {
         make_private_folder(path).map_err(|error| unusable("data_dir", path, &error))?;
         // Make the directory's entries durable before anything depends on them.
         sync_folder(path)?;
@@ -52,7 +50,7 @@ impl DataFolder {
     ///
     /// # Errors
     /// As [`DataFolder::open`].
-    pub fn temporary() -> Result<DataFolder, String> {
+    pub(crate) fn temporary() -> Result<DataFolder, String> {
         let path = std::env::temp_dir().join(format!("holdfast-dev-{}", entropy::uuid()?));
         // Not recursive: a folder that is there already is somebody else's.
         let made = DirBuilder::new().mode(0o700).create(&path);
@@ -61,7 +59,7 @@ impl DataFolder {
     }
 
     /// Returns the directory's path.
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
@@ -69,7 +67,7 @@ impl DataFolder {
     ///
     /// # Errors
     /// The file is damaged, inaccessible, or missing beside an existing log. The message names it.
-    pub fn server_id(&self) -> Result<String, String> {
+    pub(crate) fn server_id(&self) -> Result<String, String> {
         let path = self.path.join(SERVER_ID_FILE);
         match direct_read::read_text(&path) {
             Ok(text) => {
@@ -105,11 +103,7 @@ impl Drop for DataFolder {
         if self.temporary
             && let Err(error) = fs::remove_dir_all(&self.path)
         {
-            log::warn!(
-                target: LOG_TARGET,
-                "temporary data directory not removed: path={} error=\"{error}\"",
-                self.path.display()
-            );
+            log::warn!("temporary data directory not removed: path={} error=\"{error}\"", self.path.display());
         }
     }
 }
@@ -134,7 +128,7 @@ pub(crate) fn unusable(doing: &str, path: &Path, error: &io::Error) -> String {
 ///
 /// # Errors
 /// Any I/O error.
-pub fn make_private_folder(path: &Path) -> io::Result<()> {
+pub(crate) fn make_private_folder(path: &Path) -> io::Result<()> {
     let missing = path.ancestors().take_while(|folder| !folder.as_os_str().is_empty() && !folder.exists()).count();
     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     // Also of one that was there: the process that made it may have ended before it was synced.
@@ -186,7 +180,7 @@ pub(super) fn remove_durably(path: &Path) -> Result<(), String> {
 ///
 /// # Errors
 /// Any I/O error. The file is unchanged unless only the last sync failed.
-pub fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let folder = path.parent().ok_or(ErrorKind::InvalidInput)?;
     let beside = path.with_extension("new");
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&beside)?;
@@ -236,7 +230,7 @@ pub(in crate::edge) fn lock_with_retries(file: &File, operation: FlockOperation)
 }
 
 /// Returns the bytes available to this process on the file system of `path`, or `None` if that is unknown.
-pub fn free_bytes(path: &Path) -> Option<u64> {
+pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
     let found = rustix::fs::statvfs(path).ok()?;
     Some(found.f_bavail.saturating_mul(found.f_frsize))
 }

@@ -9,7 +9,7 @@ use super::direct_read;
 use super::files::{unusable, write_whole};
 
 /// The format version that this build writes.
-pub const DATA_FORMAT: u32 = 1;
+pub(crate) const DATA_FORMAT: u32 = 1;
 /// Version of a directory that has no format file.
 const FIRST: u32 = 1;
 const FORMAT_FILE: &str = "format";
@@ -20,7 +20,7 @@ const FILE_BYTES_MAX: u64 = 64;
 ///
 /// # Errors
 /// The format is newer, or its file cannot be read. The message names the directory or the file.
-pub fn check(data_dir: &Path) -> Result<(), String> {
+pub(crate) fn check(data_dir: &Path) -> Result<(), String> {
     read(data_dir).map(drop)
 }
 
@@ -28,7 +28,7 @@ pub fn check(data_dir: &Path) -> Result<(), String> {
 ///
 /// # Errors
 /// As [`check`], or the file cannot be written.
-pub fn check_and_mark(data_dir: &Path) -> Result<(), String> {
+pub(crate) fn check_and_mark(data_dir: &Path) -> Result<(), String> {
     if read(data_dir)?.is_some() {
         return Ok(());
     }

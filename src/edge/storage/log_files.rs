@@ -26,8 +26,6 @@ use crate::edge::storage::files::{START_ANEW, list_folder, sync, unusable};
 use crate::edge::storage::prealloc::{BLOCK_BYTES, Prealloc};
 use crate::edge::sys::panics::lock;
 
-const LOG_TARGET: &str = "holdfast::edge::log_files";
-
 type PlainHandle = <DefaultFileSystem as FileSystem>::Handle;
 type PlainFile = <DefaultFileSystem as FileSystem>::Reader;
 
@@ -212,7 +210,6 @@ impl Handle for LogHandle {
             let bytes = may_cut(&self.path, offset as u64).map_err(|why| self.shared.note(why))?;
             if bytes > 0 {
                 log::warn!(
-                    target: LOG_TARGET,
                     "dropped an unreadable last record of the log, as a power cut during a write leaves it: file={} \
                      offset={offset} bytes={bytes}",
                     self.path.display()

@@ -154,18 +154,9 @@ impl RaftEngineLog {
         Ok(Index(last))
     }
 
-    /// Returns the entries that follow the snapshot at `index` and `term`. If the process ended just before that
-    /// snapshot replaced the log, the log has another term at `index`; its entries were never committed and are
-    /// dropped.
-    ///
-    /// # Errors
-    /// As [`RaftEngineLog::entries_after`].
-    pub fn entries_behind(&mut self, index: Index, term: Term) -> Result<Vec<LogEntry>, String> {
-        let last = self.last_behind(index, term)?;
-        self.fetch(&(Index(index.0 + 1)..=last), None)
-    }
-
-    /// Like [`RaftEngineLog::entries_behind`], but returns only the index at which they end.
+    /// Returns the last index of the entries that follow the snapshot at `index` and `term`. If the process ended just
+    /// before that snapshot replaced the log, the log has another term at `index`; its entries were never committed and
+    /// are dropped.
     pub(super) fn last_behind(&mut self, index: Index, term: Term) -> Result<Index, String> {
         let engine = self.engine.as_ref().ok_or("the log failed before")?;
         let holds = index.0 > 0

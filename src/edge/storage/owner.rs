@@ -10,8 +10,6 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Dir, FileType, Gid, Mode, OFlags, Uid, fchown, fstat, open, openat};
 use rustix::io::Errno;
 
-const LOG_TARGET: &str = "holdfast::edge::files";
-
 /// Maximum depth of the folders that a server creates.
 const DEPTH_MAX: usize = 2;
 
@@ -39,7 +37,7 @@ impl OwnerGuard {
         });
         if let Err(error) = given {
             let path = self.data_dir.display();
-            log::warn!(target: LOG_TARGET, "files of root not given to the directory's owner: path={path} error=\"{error}\"");
+            log::warn!("files of root not given to the directory's owner: path={path} error=\"{error}\"");
         }
     }
 }

@@ -29,7 +29,7 @@ const BYTES_MAX: u64 = 4096;
 const CREDENTIAL: &str = "cluster.secret";
 
 /// Encodes a secret as text, for operators and files.
-pub fn to_text(secret: &KeyFile) -> String {
+pub(crate) fn to_text(secret: &KeyFile) -> String {
     let mut bytes = secret.0.clone();
     bytes.extend(crc32c(&secret.0).to_be_bytes());
     format!("{PREFIX}{}", base64url(&bytes))
@@ -46,12 +46,7 @@ fn from_text(text: &str) -> Option<KeyFile> {
 ///
 /// # Errors
 /// The file is damaged or unreadable. The message names the file and the remedy.
-pub fn read(data_dir: &Path) -> Result<SecretFile, String> {
-    read_wrapped(data_dir, &WrappingKeys::default())
-}
-
-/// Like [`read`], for a file that may be encrypted.
-pub(crate) fn read_wrapped(data_dir: &Path, wrapping: &WrappingKeys) -> Result<SecretFile, String> {
+pub(crate) fn read(data_dir: &Path, wrapping: &WrappingKeys) -> Result<SecretFile, String> {
     let path = data_dir.join(FILE);
     let bytes = direct_read::read_small(&path, BYTES_MAX, || damaged(&path))?;
     let Some(bytes) = bytes else { return Ok(SecretFile::default()) };
@@ -103,12 +98,7 @@ fn whole(file: &SecretFile) -> String {
 ///
 /// # Errors
 /// The write failed. The message names the file.
-pub fn keep(data_dir: &Path, file: &SecretFile) -> Result<(), String> {
-    keep_wrapped(data_dir, file, &WrappingKeys::default())
-}
-
-/// Like [`keep`], and encrypts the file if there is a wrapping key.
-pub(in crate::edge) fn keep_wrapped(data_dir: &Path, file: &SecretFile, wrapping: &WrappingKeys) -> Result<(), String> {
+pub(in crate::edge) fn keep(data_dir: &Path, file: &SecretFile, wrapping: &WrappingKeys) -> Result<(), String> {
     let path = data_dir.join(FILE);
     write_whole(&path, &wrapping.wrap(FILE, whole(file).as_bytes())?)
         .map_err(|error| unusable("writing", &path, &error))
@@ -124,7 +114,7 @@ pub(in crate::edge) fn source(named: Option<&Path>, name: &str, credentials: Opt
 ///
 /// # Errors
 /// The file is unreadable or holds no secret. The message names it.
-pub fn given(named: Option<&Path>) -> Result<KeyFile, String> {
+pub(crate) fn given(named: Option<&Path>) -> Result<KeyFile, String> {
     match source(named, CREDENTIAL, std::env::var_os("CREDENTIALS_DIRECTORY")) {
         Some(path) => read_given(&path),
         None => Ok(KeyFile::default()),
@@ -161,10 +151,10 @@ mod tests {
     #[test]
     fn secret_file_round_trips_with_mode_0600() {
         let folder = tempfile::tempdir().unwrap();
-        assert_eq!(read(folder.path()), Ok(SecretFile::default()));
+        assert_eq!(read(folder.path(), &WrappingKeys::default()), Ok(SecretFile::default()));
         for file in [sample(), SecretFile { before: KeyFile::default(), is_strict: false, ..sample() }] {
-            keep(folder.path(), &file).unwrap();
-            assert_eq!(read(folder.path()), Ok(file));
+            keep(folder.path(), &file, &WrappingKeys::default()).unwrap();
+            assert_eq!(read(folder.path(), &WrappingKeys::default()), Ok(file));
         }
         let mode = fs::metadata(folder.path().join(FILE)).unwrap().permissions().mode();
         assert_eq!((mode & 0o777, fs::read_dir(folder.path()).unwrap().count()), (0o600, 1));
@@ -173,7 +163,7 @@ mod tests {
     #[test]
     fn damaged_secret_file_is_refused_without_showing_the_secret() {
         let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
-        keep(folder.path(), &sample()).unwrap();
+        keep(folder.path(), &sample(), &WrappingKeys::default()).unwrap();
         let path = folder.path().join(FILE);
         let whole = fs::read(&path).unwrap();
         for at in 0..whole.len() {
@@ -181,7 +171,7 @@ mod tests {
             damaged[at] ^= 1;
             for bytes in [&damaged[..], &whole[..at]] {
                 fs::write(&path, bytes).unwrap();
-                let why = read(folder.path()).unwrap_err();
+                let why = read(folder.path(), &WrappingKeys::default()).unwrap_err();
                 assert!(why.contains("is damaged") && !why.contains(PREFIX), "byte {at}: {why}");
             }
         }

@@ -92,7 +92,7 @@ impl SnapshotFiles {
     ///
     /// # Errors
     /// Any I/O error, with the path.
-    pub fn list(&self) -> Result<Vec<PathBuf>, String> {
+    pub(crate) fn list(&self) -> Result<Vec<PathBuf>, String> {
         let mut found: Vec<(u64, u64, PathBuf)> = Vec::new();
         for path in list_folder(&self.folder)? {
             if let Some((term, index)) = parse_name(&path) {

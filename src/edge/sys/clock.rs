@@ -36,7 +36,7 @@ fn since_boot() -> Duration {
 }
 
 /// Returns the wall-clock time.
-pub fn wall() -> WallTime {
+pub(crate) fn wall() -> WallTime {
     // A time before 1970 means that the clock was never set, and the epoch is as good as any other wrong time.
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     WallTime::from_unix_nanos(i64::try_from(since.as_nanos()).unwrap_or(i64::MAX))

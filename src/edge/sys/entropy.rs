@@ -8,7 +8,7 @@ use crate::base::rng::Rng;
 ///
 /// # Errors
 /// The system's random number generator failed.
-pub fn seed() -> Result<u64, String> {
+pub(crate) fn seed() -> Result<u64, String> {
     let mut bytes = [0; 8];
     SystemRandom::new().fill(&mut bytes).map_err(|_| "the system's random number generator failed".to_owned())?;
     Ok(u64::from_ne_bytes(bytes))
@@ -18,7 +18,7 @@ pub fn seed() -> Result<u64, String> {
 ///
 /// # Errors
 /// As [`seed`].
-pub fn bytes() -> Result<[u8; 32], String> {
+pub(crate) fn bytes() -> Result<[u8; 32], String> {
     let mut bytes = [0; 32];
     SystemRandom::new().fill(&mut bytes).map_err(|_| "the system's random number generator failed".to_owned())?;
     Ok(bytes)
@@ -38,7 +38,7 @@ pub(crate) fn secret_uuid() -> Result<String, String> {
 ///
 /// # Errors
 /// As [`seed`].
-pub fn uuid() -> Result<String, String> {
+pub(crate) fn uuid() -> Result<String, String> {
     Ok(Rng::from_seed(seed()?).uuid())
 }
 

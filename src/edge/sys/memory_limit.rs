@@ -8,8 +8,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::procfs::{self, resident_bytes};
 use super::{address_space, cgroup};
 
-const LOG_TARGET: &str = "holdfast::edge::memory";
-
 /// A number of bytes, and the name of what sets it.
 type Limit = (u64, &'static str);
 
@@ -27,7 +25,7 @@ pub(in crate::edge) fn watch_loading(memory_bytes: usize) {
 /// Warns once if memory is short for `more_bytes` of a snapshot. Health can report only data that has been loaded.
 pub(in crate::edge) fn check_loading(more_bytes: usize) {
     if let Some(text) = loading_warning(&WATCHED_BYTES, || resident_bytes() + more_bytes as u64) {
-        log::warn!(target: LOG_TARGET, "{text}");
+        log::warn!("{text}");
     }
 }
 
@@ -88,7 +86,7 @@ pub(in crate::edge) fn effective(configured: usize, handler_threads: usize, shar
     let ((bytes, source), lower) = choose(configured as u64, resident_limit(), mapped.min());
     if share == Share::Server && bytes < 2 * LIMIT_BYTES_MIN as u64 {
         let [has, needs] = [bytes, 2 * LIMIT_BYTES_MIN as u64].map(|bytes| bytes >> 20);
-        log::warn!(target: LOG_TARGET, "{source} allows {has} MiB of memory, but a server with an agent may use {needs} MiB: raise it");
+        log::warn!("{source} allows {has} MiB of memory, but a server with an agent may use {needs} MiB: raise it");
     }
     let bytes = share.of(usize::try_from(bytes).unwrap_or(usize::MAX)).max(LIMIT_BYTES_MIN);
     let whose = match share {
@@ -96,10 +94,10 @@ pub(in crate::edge) fn effective(configured: usize, handler_threads: usize, shar
         Share::Server => " for the server",
         Share::Agent => " for the agent",
     };
-    log::info!(target: LOG_TARGET, "planning with {} MiB of memory{whose}, set by {source}", bytes >> 20);
+    log::info!("planning with {} MiB of memory{whose}, set by {source}", bytes >> 20);
     if let Some((lower_bytes, name)) = lower.filter(|_| share != Share::Agent) {
         let [configured, mib] = [configured as u64 >> 20, lower_bytes >> 20];
-        log::warn!(target: LOG_TARGET, "limits.memory is {configured} MiB, but {name} allows only {mib} MiB: lower it");
+        log::warn!("limits.memory is {configured} MiB, but {name} allows only {mib} MiB: lower it");
     }
     bytes
 }

@@ -39,7 +39,7 @@ const ENTER: u32 = 0o1;
 
 /// The user that the server runs as.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServiceUser {
+pub(crate) struct ServiceUser {
     /// The user's name, or the UID if it has none.
     pub name: String,
     /// The user ID.
@@ -51,7 +51,7 @@ pub struct ServiceUser {
 impl ServiceUser {
     /// Returns the user of the running server, else that of the unit that starts it with this configuration, else the
     /// owner of the data directory. Returns `None` if none of these exists.
-    pub fn find(config_file: Option<&Path>, data_dir: Option<&Path>) -> Option<ServiceUser> {
+    pub(crate) fn find(config_file: Option<&Path>, data_dir: Option<&Path>) -> Option<ServiceUser> {
         let folders = UNIT_FOLDERS.map(PathBuf::from);
         let named = || config_file.and_then(|file| unit_user(&folders, file)).and_then(|name| by_name(&name));
         let owner = || data_dir.and_then(|dir| fs::metadata(dir).ok()).map(|meta| of_owner(&meta));
@@ -60,7 +60,7 @@ impl ServiceUser {
 
     /// Whether the user may read `file` and search all directories above it. Paths that cannot be inspected count as
     /// readable.
-    pub fn may_read(&self, file: &Path) -> bool {
+    pub(crate) fn may_read(&self, file: &Path) -> bool {
         self.may_at(file, READ) && self.closed_folder(file).is_none()
     }
 
@@ -75,7 +75,7 @@ impl ServiceUser {
     }
 
     /// Whether the user may read and write a file, or read, write and search a directory.
-    pub fn may_use(&self, meta: &Metadata) -> bool {
+    pub(crate) fn may_use(&self, meta: &Metadata) -> bool {
         self.may(meta, if meta.is_dir() { READ | WRITE | ENTER } else { READ | WRITE })
     }
 
@@ -90,7 +90,7 @@ impl ServiceUser {
     }
 
     /// Returns a fault for each configured file that the user may not read.
-    pub fn cannot_read(&self, config: &Config) -> Vec<Fault> {
+    pub(crate) fn cannot_read(&self, config: &Config) -> Vec<Fault> {
         let tls = &config.tls;
         let named = [
             ("tls.ca_file", &tls.ca_file),
@@ -158,7 +158,7 @@ pub(crate) fn sole_member(gid: u32) -> Option<u32> {
 }
 
 /// Whether a server uses this data folder now, as far as its processes can be seen.
-pub fn is_in_use(data_dir: &Path) -> bool {
+pub(crate) fn is_in_use(data_dir: &Path) -> bool {
     running(data_dir).is_some()
 }
 

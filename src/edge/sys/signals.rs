@@ -25,9 +25,9 @@ pub struct CaughtSignals {
     /// HUP.
     pub reload: bool,
     /// USR1.
-    pub dump_metrics: bool,
+    pub(crate) dump_metrics: bool,
     /// USR2.
-    pub hand_over: bool,
+    pub(crate) hand_over: bool,
 }
 
 /// The signals of this process.
@@ -92,7 +92,7 @@ impl Signals {
 
     /// Waits up to `time` for TERM or INT, for use before the event loop runs. Returns whether one arrived, and leaves
     /// it unread.
-    pub fn wait_for_stop(&mut self, time: Duration) -> bool {
+    pub(crate) fn wait_for_stop(&mut self, time: Duration) -> bool {
         let Ok(time) = Timespec::try_from(time) else { return false };
         let mut polled = [PollFd::new(&self.stop, PollFlags::IN)];
         poll(&mut polled, Some(&time)).is_ok_and(|count| count > 0)

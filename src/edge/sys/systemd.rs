@@ -21,8 +21,6 @@ use crate::server::io::Listener;
 use super::os;
 use crate::edge::net::listener::ListenSocket;
 
-const LOG_TARGET: &str = "holdfast::edge::systemd";
-
 /// Maximum number of queued datagrams. The oldest is dropped first.
 const WAITING_MAX: usize = 16;
 
@@ -31,7 +29,7 @@ const TURNS_OF_A_LONG_START: u32 = 4;
 
 /// Sends state notifications to the service manager.
 #[derive(Debug, Default)]
-pub struct Notifier {
+pub(crate) struct Notifier {
     socket: Option<UnixDatagram>,
     waiting: VecDeque<String>,
     watchdog: Option<Duration>,
@@ -43,12 +41,12 @@ pub struct Notifier {
 
 impl Notifier {
     /// Creates a notifier from the environment variables that the service manager has set.
-    pub fn from_environment() -> Notifier {
+    pub(crate) fn from_environment() -> Notifier {
         let watchdog = sd_notify::watchdog_enabled();
         let Some(address) = env::var_os("NOTIFY_SOCKET") else { return Notifier::default() };
         Notifier::to(&address, watchdog).unwrap_or_else(|error| {
             let socket = address.display();
-            log::warn!(target: LOG_TARGET, "cannot notify the service manager: socket={socket} error=\"{error}\"");
+            log::warn!("cannot notify the service manager: socket={socket} error=\"{error}\"");
             Notifier::default()
         })
     }
@@ -57,7 +55,7 @@ impl Notifier {
     ///
     /// # Errors
     /// The socket does not exist.
-    pub fn to(address: &OsStr, watchdog: Option<Duration>) -> io::Result<Notifier> {
+    pub(crate) fn to(address: &OsStr, watchdog: Option<Duration>) -> io::Result<Notifier> {
         let socket = UnixDatagram::unbound()?;
         socket.set_nonblocking(true)?;
         match address.as_bytes() {
@@ -68,26 +66,26 @@ impl Notifier {
     }
 
     /// Returns the interval at which to feed the watchdog, which is half of its timeout.
-    pub fn watchdog_interval(&self) -> Option<Duration> {
+    pub(crate) fn watchdog_interval(&self) -> Option<Duration> {
         self.watchdog.filter(|interval| self.socket.is_some() && !interval.is_zero()).map(|interval| interval / 2)
     }
 
     /// `READY=1`
-    pub fn ready(&mut self) {
+    pub(crate) fn ready(&mut self) {
         self.sent_ready = true;
         self.tell(&[NotifyState::Ready]);
     }
 
     /// Sends `READY=1` at the end of a reload. A reload during startup is not reported, so that it does not end the
     /// startup.
-    pub fn reloaded(&mut self) {
+    pub(crate) fn reloaded(&mut self) {
         if self.sent_ready {
             self.tell(&[NotifyState::Ready]);
         }
     }
 
     /// `RELOADING=1`, with the time that the manager compares the end with.
-    pub fn reloading(&mut self) {
+    pub(crate) fn reloading(&mut self) {
         if !self.sent_ready {
             return;
         }
@@ -98,18 +96,18 @@ impl Notifier {
     }
 
     /// `STOPPING=1`
-    pub fn stopping(&mut self) {
+    pub(crate) fn stopping(&mut self) {
         self.tell(&[NotifyState::Stopping]);
     }
 
     /// Sends `MAINPID=`, which makes `pid` the main process. This process sends nothing afterwards.
-    pub fn pass_on(&mut self, pid: u32) {
+    pub(crate) fn pass_on(&mut self, pid: u32) {
         self.tell(&[NotifyState::MainPid(pid)]);
         self.passed_on = true;
     }
 
     /// `STATUS=`, one line.
-    pub fn status(&mut self, text: &str) {
+    pub(crate) fn status(&mut self, text: &str) {
         let line: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
         // Only the last one counts.
         self.waiting.retain(|waiting| !waiting.starts_with("STATUS="));
@@ -117,7 +115,7 @@ impl Notifier {
     }
 
     /// `WATCHDOG=1`
-    pub fn feed_watchdog(&mut self) {
+    pub(crate) fn feed_watchdog(&mut self) {
         // A second notification is useless while one is queued.
         if self.waiting.is_empty() {
             self.tell(&[NotifyState::Watchdog]);
@@ -126,7 +124,7 @@ impl Notifier {
 
     /// Sends `EXTEND_TIMEOUT_USEC=` during a slow start that a restart would not speed up. It lasts a few watchdog
     /// intervals and must be repeated in each.
-    pub fn still_starting(&mut self) {
+    pub(crate) fn still_starting(&mut self) {
         let Some(interval) = self.watchdog_interval() else { return };
         let micros = u32::try_from((interval * TURNS_OF_A_LONG_START).as_micros()).unwrap_or(u32::MAX);
         if self.waiting.is_empty() {
@@ -146,7 +144,7 @@ impl Notifier {
     }
 
     /// Sends as many queued datagrams as fit. Returns whether some remain.
-    pub fn send_waiting(&mut self) -> bool {
+    pub(crate) fn send_waiting(&mut self) -> bool {
         let Some(socket) = &self.socket else { return false };
         while let Some(text) = self.waiting.front() {
             match socket.send(text.as_bytes()) {
@@ -200,7 +198,7 @@ pub(in crate::edge) fn socket_named(name: &str, descriptor: i32) -> Result<(List
 ///
 /// # Errors
 /// The environment is malformed, a name is unknown, or a descriptor is not a listening socket of the right kind.
-pub fn inherited_listeners() -> Result<Vec<(Listener, ListenSocket)>, String> {
+pub(crate) fn inherited_listeners() -> Result<Vec<(Listener, ListenSocket)>, String> {
     let wrong = |why: &dyn std::fmt::Display| format!("socket activation: {why}");
     let named = sd_notify::listen_fds_with_names().map_err(|error| wrong(&error))?;
     named.into_iter().map(|(descriptor, name)| socket_named(&name, descriptor).map_err(|why| wrong(&why))).collect()
@@ -210,7 +208,7 @@ pub fn inherited_listeners() -> Result<Vec<(Listener, ListenSocket)>, String> {
 ///
 /// # Errors
 /// The socket is a Unix domain socket, or an I/O error occurs.
-pub fn address_of(socket: &ListenSocket) -> io::Result<SocketAddr> {
+pub(crate) fn address_of(socket: &ListenSocket) -> io::Result<SocketAddr> {
     match socket {
         ListenSocket::Tcp(socket) => socket.local_addr(),
         ListenSocket::Udp(socket) => socket.local_addr(),

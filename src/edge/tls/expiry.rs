@@ -16,25 +16,25 @@ use super::path::{self, Link};
 use super::validate::FaultKind;
 
 /// Seconds of a day.
-pub const DAY_SECONDS: i64 = 86_400;
+pub(crate) const DAY_SECONDS: i64 = 86_400;
 /// A certificate with fewer days left than this expires soon.
-pub const FEW_DAYS: i64 = 30;
+pub(crate) const FEW_DAYS: i64 = 30;
 /// Days before expiry at which a line is logged, and its level.
 const WARNINGS: [(i64, Level); 3] = [(FEW_DAYS, Level::Warn), (7, Level::Warn), (1, Level::Error)];
 
 /// Expiry time of one certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CertificateExpiry {
+pub(crate) struct CertificateExpiry {
     /// Name of the file, followed by `#2` and so on for certificates after the first.
     pub name: String,
     /// Seconds since the Unix epoch.
-    pub unix_seconds: i64,
+    pub(crate) unix_seconds: i64,
     /// Start of the validity period, in seconds since the Unix epoch.
     pub(crate) begins_unix_seconds: i64,
 }
 
 /// Returns the expiry times of a file's certificates. Skips those that cannot be parsed, which TLS rejects anyway.
-pub fn ends(file: &Path, certificates: &[CertificateDer<'_>]) -> Vec<CertificateExpiry> {
+pub(crate) fn ends(file: &Path, certificates: &[CertificateDer<'_>]) -> Vec<CertificateExpiry> {
     path::parse(certificates).iter().map(|link| of_link(file, link)).collect()
 }
 
@@ -48,7 +48,7 @@ pub(super) fn of_link(file: &Path, link: &Link<'_>) -> CertificateExpiry {
 
 /// Tracks which expiry warnings have been logged for each certificate.
 #[derive(Debug, Default)]
-pub struct ExpiryWarnings {
+pub(crate) struct ExpiryWarnings {
     ends: Vec<(CertificateExpiry, Stage)>,
     status: TlsStatus,
 }
@@ -63,7 +63,7 @@ fn stage(seconds_left: i64) -> Stage {
 
 impl ExpiryWarnings {
     /// Replaces the watched certificates.
-    pub fn watch(&mut self, ends: &[CertificateExpiry]) {
+    pub(crate) fn watch(&mut self, ends: &[CertificateExpiry]) {
         self.ends = ends.iter().map(|end| (end.clone(), 0)).collect();
     }
 
@@ -88,12 +88,12 @@ impl ExpiryWarnings {
     }
 
     /// Returns the expiry times in the form of [`crate::server::io::ProcessStats`].
-    pub fn facts(&self) -> Vec<(String, i64)> {
+    pub(crate) fn facts(&self) -> Vec<(String, i64)> {
         self.ends.iter().map(|(end, _)| (end.name.clone(), end.unix_seconds)).collect()
     }
 
     /// Returns the log lines that have become due.
-    pub fn due(&mut self, now: WallTime) -> Vec<(Level, String)> {
+    pub(crate) fn due(&mut self, now: WallTime) -> Vec<(Level, String)> {
         let mut lines = Vec::new();
         // Health reports an enrolled process that fails to renew, whatever the lifetime of its certificate.
         for (end, announced) in self.ends.iter_mut().filter(|_| !self.status.is_enrolled) {
@@ -108,7 +108,7 @@ impl ExpiryWarnings {
     }
 
     /// Returns the time until the next warning, or `None` if there will be none.
-    pub fn next(&self, now: WallTime) -> Option<Duration> {
+    pub(crate) fn next(&self, now: WallTime) -> Option<Duration> {
         let steps = WARNINGS.iter().map(|(days, _)| days * DAY_SECONDS).chain([0]);
         let left = |end: &CertificateExpiry| end.unix_seconds - now.unix_seconds();
         let waits = steps.flat_map(|step| self.ends.iter().map(move |(end, _)| left(end) - step));

@@ -45,7 +45,7 @@ const TICKETS: usize = 1;
 
 /// The TLS configurations built from the configured files.
 #[derive(Clone, Debug, Default)]
-pub struct TlsMaterial {
+pub(crate) struct TlsMaterial {
     /// For the RPC listener.
     pub rpc: Security,
     /// For the HTTP listener.
@@ -53,14 +53,14 @@ pub struct TlsMaterial {
     /// Client configuration for dialling other servers; set together with [`TlsMaterial::rpc`].
     pub dial: Option<TlsClient>,
     /// Reasons why peers will reject the certificate, although it can be loaded.
-    pub faults: Vec<Fault>,
+    pub(crate) faults: Vec<Fault>,
     /// Rules for the certificates of callers whose calls are forwarded.
     pub policy: CertificatePolicy,
     /// Problems that do not keep the process from serving.
     pub warnings: Vec<String>,
     /// Expiry times of the certificates in use and of the CAs. The first is that of the own certificate that expires
     /// first.
-    pub ends: Vec<CertificateExpiry>,
+    pub(crate) ends: Vec<CertificateExpiry>,
     /// Time from which the own certificates are valid, in seconds since the Unix epoch.
     pub(crate) valid_from: Option<i64>,
     /// Time at which the first revocation list is due to be replaced, in seconds since the Unix epoch.
@@ -77,14 +77,14 @@ pub struct TlsMaterial {
     /// The public certificate that [`TlsMaterial::http`] presents. The event loop fills it.
     pub(super) public_slot: Slot,
     /// Changes with the keys, the certificates and the authorities, not with the revocation list (R1.13, R8.13).
-    pub fingerprint: [u8; 32],
+    pub(crate) fingerprint: [u8; 32],
 }
 
 /// Reads all configured TLS files and validates their contents at the time `now`.
 ///
 /// # Errors
 /// Every fault that prevents building a TLS configuration.
-pub fn load(config: &TlsConfig, region: &str, now: WallTime) -> Result<TlsMaterial, Vec<Fault>> {
+pub(crate) fn load(config: &TlsConfig, region: &str, now: WallTime) -> Result<TlsMaterial, Vec<Fault>> {
     let mut material = TlsMaterial::default();
     let mut digest = Context::new(&SHA256);
     let switches = [config.rpc, config.http, config.rpc_upgrade_mode, config.verify_https_client];
@@ -411,7 +411,7 @@ fn read<T>(
 ///
 /// # Errors
 /// The file is unreadable or too large.
-pub fn read_bytes(file: &Path) -> Result<Vec<u8>, PemError> {
+pub(crate) fn read_bytes(file: &Path) -> Result<Vec<u8>, PemError> {
     // A pipe has no length, and is read to the same limit.
     let bytes = read_start(file, pem::FILE_BYTES_MAX + 1).map_err(|error| pem::unread(file, &error))?;
     if bytes.len() as u64 > pem::FILE_BYTES_MAX { Err(pem::too_long()) } else { Ok(bytes) }

@@ -25,7 +25,7 @@ use super::validate::Fault;
 
 /// The contents of `tls.http_cert_file` and `tls.http_key_file`, which match each other.
 #[derive(Clone, Debug)]
-pub struct PublicCertificate {
+pub(crate) struct PublicCertificate {
     pub(super) file: PathBuf,
     pub(super) validity: Validity,
     pub(super) certified: Arc<CertifiedKey>,

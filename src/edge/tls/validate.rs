@@ -45,7 +45,7 @@ pub(crate) enum FaultKind {
 
 /// A problem with a configured file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
+pub(crate) struct Fault {
     /// The configuration key.
     pub key: &'static str,
     /// Path of the file; empty if the key is not set.
@@ -76,7 +76,7 @@ impl Fault {
     }
 
     /// The file and what is wrong with it.
-    pub fn detail(&self) -> String {
+    pub(crate) fn detail(&self) -> String {
         if self.file.is_empty() { self.cause.clone() } else { format!("{}: {}", self.file, self.cause) }
     }
 }

@@ -31,8 +31,6 @@ use crate::base::time::{Clock, Instant};
 use crate::edge::sys::panics::lock;
 use crate::edge::sys::receive::{next_message, next_message_within};
 
-const LOG_TARGET: &str = "holdfast::edge::audit";
-
 /// Lines that may wait to be written; one more is lost and counted.
 const QUEUED_LINES_MAX: usize = 8192;
 /// Number of queued lines at which the thread begins to write without being asked.
@@ -73,7 +71,7 @@ struct Queue {
 
 /// Handle to the audit log thread.
 #[derive(Debug)]
-pub struct Audit {
+pub(crate) struct Audit {
     queue: Arc<Mutex<Queue>>,
     /// Wakes the thread, and ends it when it is dropped.
     bell: Option<Sender<()>>,
@@ -114,7 +112,7 @@ impl Audit {
     ///
     /// # Errors
     /// The file cannot be opened or the thread cannot be spawned. The message names the configuration key.
-    pub fn start(path: &Path) -> Result<Audit, String> {
+    pub(crate) fn start(path: &Path) -> Result<Audit, String> {
         let wrong = |error: io::Error| format!("audit.file = {path:?}: {error}");
         let (queue, status) = (Arc::default(), Arc::default());
         let target = Target::open(path, Arc::clone(&status)).map_err(wrong)?;
@@ -142,7 +140,8 @@ impl Audit {
     }
 
     /// Queues a line for writing. No reply waits for it.
-    pub fn line(&self, line: String) {
+    #[cfg(test)]
+    pub(crate) fn line(&self, line: String) {
         self.push(&line);
         self.wake();
     }
@@ -172,7 +171,7 @@ impl Audit {
         }
         if clock.now() >= self.waits.next_warning {
             self.waits.next_warning = clock.now() + WARNING_INTERVAL;
-            log::warn!(target: LOG_TARGET, "audit log is slow: replies are sent before their lines are written");
+            log::warn!("audit log is slow: replies are sent before their lines are written");
         }
     }
 
@@ -216,19 +215,19 @@ impl Audit {
     }
 
     /// Reopens the file once the lines queued so far are written.
-    pub fn reopen(&self) {
+    pub(crate) fn reopen(&self) {
         let mut queue = lock(&self.queue);
         queue.reopen_at = queue.reopen_at.or(Some(queue.bytes.len()));
         self.wake();
     }
 
     /// Returns the number of lines lost.
-    pub fn lost(&self) -> u64 {
+    pub(crate) fn lost(&self) -> u64 {
         self.status.lost.load(Ordering::Relaxed)
     }
 
     /// Writes and syncs the queued lines, and ends the thread. If the file has stalled, they go to standard error.
-    pub fn finish(self) {
+    pub(crate) fn finish(self) {
         drop(self);
     }
 }

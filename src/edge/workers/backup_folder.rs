@@ -51,7 +51,7 @@ const SKEW_NANOS: i64 = 300 * ONE_SECOND_NANOS;
 
 /// The directory that holds the backups.
 #[derive(Clone, Debug)]
-pub struct BackupFolder {
+pub(crate) struct BackupFolder {
     path: PathBuf,
     region: String,
     /// Free space that backups must leave on the file system, in bytes.
@@ -82,7 +82,7 @@ struct BackupListing {
 
 impl BackupFolder {
     /// Returns the configured directory. Does not touch the disk.
-    pub fn new(config: &Config, data_dir: &Path) -> BackupFolder {
+    pub(crate) fn new(config: &Config, data_dir: &Path) -> BackupFolder {
         let path = config.backup_dir.clone().unwrap_or_else(|| data_dir.join(FOLDER));
         let data_dir = config.postgres.is_none().then(|| data_dir.to_owned());
         BackupFolder { path, region: config.region.clone(), floor_bytes: config.min_free_bytes, data_dir }

@@ -16,8 +16,6 @@ use super::inbox::{InboxMessage, InboxSender};
 use super::keyring::{Keyring, is_key_id};
 use crate::edge::storage::{cluster_file, secret_file};
 
-const LOG_TARGET: &str = "holdfast::edge::file_worker";
-
 /// Maximum number of queued requests.
 const WAITING_MAX: usize = 256;
 /// Interval between retries of a write that the server is waiting for.
@@ -42,7 +40,7 @@ pub(in crate::edge) enum FileRequest {
 
 /// Handle to the file worker thread, which ends when this is dropped.
 #[derive(Debug)]
-pub struct FileWorker {
+pub(crate) struct FileWorker {
     requests: Sender<FileRequest>,
     /// Dropping this interrupts the thread's wait between retries.
     _stop: Sender<()>,
@@ -53,16 +51,7 @@ impl FileWorker {
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub fn start(data_dir: &Path, inbox: &InboxSender) -> io::Result<FileWorker> {
-        FileWorker::with_keyring(data_dir, Keyring::new(data_dir), inbox)
-    }
-
-    /// Like [`FileWorker::start`], for a keyring whose files may be encrypted.
-    pub(in crate::edge) fn with_keyring(
-        data_dir: &Path,
-        keyring: Keyring,
-        inbox: &InboxSender,
-    ) -> io::Result<FileWorker> {
+    pub(in crate::edge) fn start(data_dir: &Path, keyring: Keyring, inbox: &InboxSender) -> io::Result<FileWorker> {
         let (requests, receiver) = crossbeam_channel::bounded(WAITING_MAX);
         let (stop, stopped) = crossbeam_channel::bounded(0);
         let mut worker = Worker {
@@ -101,14 +90,14 @@ impl Worker {
                 InboxMessage::ClusterKept
             }
             FileRequest::KeepSecret(file) => {
-                self.keep(|| secret_file::keep_wrapped(&self.data_dir, &file, self.keyring.wrapping()))?;
+                self.keep(|| secret_file::keep(&self.data_dir, &file, self.keyring.wrapping()))?;
                 InboxMessage::SecretKept
             }
             FileRequest::ReadKeys(key_ids) => InboxMessage::KeyFiles(self.read_keys(key_ids)),
             FileRequest::KeepKey(key_id, secret) => {
                 let error = self.keyring.keep(&key_id, &secret.0).err();
                 if let Some(error) = &error {
-                    log::error!(target: LOG_TARGET, "key not saved: key_id={key_id} error=\"{error}\"");
+                    log::error!("key not saved: key_id={key_id} error=\"{error}\"");
                 }
                 InboxMessage::KeyKept { key_id, error }
             }
@@ -127,10 +116,7 @@ impl Worker {
     /// Retries `write` until it succeeds. Returns `None` if the daemon stops first.
     fn keep(&self, write: impl Fn() -> Result<(), String>) -> Option<()> {
         while let Err(error) = write() {
-            log::error!(
-                target: LOG_TARGET,
-                "cannot save what this server knows about the cluster: error=\"{error}\" retry={RETRY:?}"
-            );
+            log::error!("cannot save what this server knows about the cluster: error=\"{error}\" retry={RETRY:?}");
             if self.stopped.recv_timeout(RETRY) != Err(RecvTimeoutError::Timeout) {
                 return None;
             }
@@ -147,7 +133,7 @@ impl Worker {
                     files.extend(bytes.map(|bytes| (key_id, KeyFile(bytes))));
                 }
                 Err(_) if is_key_id(&key_id) && !self.unreadable.insert(key_id.clone()) => {}
-                Err(error) => log::error!(target: LOG_TARGET, "key cannot be read: key_id={key_id} error=\"{error}\""),
+                Err(error) => log::error!("key cannot be read: key_id={key_id} error=\"{error}\""),
             }
         }
         files

@@ -27,7 +27,7 @@ use super::working_memory::{WorkingMemory, estimate, is_large};
 
 /// Maximum number of queued jobs of one client, which is half the total capacity. A further job gets
 /// [`JobOutcome::Overloaded`].
-pub const QUEUED_JOBS_MAX: usize = 4096;
+pub(crate) const QUEUED_JOBS_MAX: usize = 4096;
 /// Most large jobs of one client that run at once.
 const LARGE_AT_ONCE_MAX: usize = 4;
 /// Time allowed at shutdown for running handlers to finish.
@@ -39,7 +39,7 @@ const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Threads that run jobs.
 #[derive(Debug)]
-pub struct HandlerPool {
+pub(crate) struct HandlerPool {
     queue: Arc<FairQueue>,
     /// Number of the threads that serve `queue`.
     ordinary_threads: usize,
@@ -52,7 +52,7 @@ pub struct HandlerPool {
 
 /// Returns how many jobs of one client may run at once, given `rpc.handler_threads`. 0 means one per core. A limit on
 /// the address space may allow fewer.
-pub fn thread_count(setting: usize) -> usize {
+pub(crate) fn thread_count(setting: usize) -> usize {
     let wanted = match setting {
         0 => thread::available_parallelism().map_or(1, std::num::NonZero::get),
         count => count,
@@ -66,7 +66,7 @@ impl HandlerPool {
     ///
     /// # Errors
     /// A thread cannot be spawned.
-    pub fn start(
+    pub(crate) fn start(
         threads: usize,
         queued_max: usize,
         current_state: &Arc<ArcSwap<State>>,
@@ -100,20 +100,20 @@ impl HandlerPool {
 
     /// Queues a job, whose outcome then arrives in the inbox. If the queue is full, returns the job and its outcome
     /// instead.
-    pub fn run(&self, job: Job) -> Option<(Job, JobOutcome)> {
+    pub(crate) fn run(&self, job: Job) -> Option<(Job, JobOutcome)> {
         let may_wait = is_large(&job, &self.current_state.load(), self.ordinary_threads);
         let queue = if may_wait { &self.large_queue } else { &self.queue };
         queue.push(job).err().map(|job| (job, JobOutcome::Overloaded))
     }
 
     /// Returns the number of queued jobs.
-    pub fn queued(&self) -> usize {
+    pub(crate) fn queued(&self) -> usize {
         self.queue.len() + self.large_queue.len()
     }
 
     /// Drops queued jobs and waits up to two seconds for running ones. Returns `false` if a handler is still running
     /// then; its thread ends with the process.
-    pub fn stop(self) -> bool {
+    pub(crate) fn stop(self) -> bool {
         self.queue.close();
         self.large_queue.close();
         if self.all_ended.recv_timeout(STOP_WAIT_MAX) == Err(RecvTimeoutError::Timeout) {

@@ -24,11 +24,11 @@ use super::reload::{LoadedConfig, ServiceFiles};
 
 /// Capacity of the inbox; further senders block. It is small because a message may hold a large reply, and one handler
 /// per core is enough to keep the loop busy.
-pub const INBOX_MESSAGES_MAX: usize = 16;
+pub(crate) const INBOX_MESSAGES_MAX: usize = 16;
 
 /// Wakes the event loop, with one system call for any number of wake-ups in a turn.
 #[derive(Debug)]
-pub struct LoopWaker {
+pub(crate) struct LoopWaker {
     waker: Waker,
     woken: AtomicBool,
 }
@@ -38,12 +38,12 @@ impl LoopWaker {
     ///
     /// # Errors
     /// The process is out of descriptors.
-    pub fn new(registry: &Registry, token: Token) -> io::Result<LoopWaker> {
+    pub(crate) fn new(registry: &Registry, token: Token) -> io::Result<LoopWaker> {
         Ok(LoopWaker { waker: Waker::new(registry, token)?, woken: AtomicBool::new(false) })
     }
 
     /// Makes the loop check its channels. Call it after sending.
-    pub fn ring(&self) {
+    pub(crate) fn ring(&self) {
         if !self.woken.swap(true, Ordering::SeqCst) {
             // Waking fails only when the poll is gone, and then nobody is left to be woken.
             let _ = self.waker.wake();
@@ -58,7 +58,7 @@ impl LoopWaker {
 
 /// A message from another thread to the event loop.
 #[derive(Debug)]
-pub enum InboxMessage {
+pub(crate) enum InboxMessage {
     /// A job has run.
     Ran {
         /// ID of the job.
@@ -135,27 +135,22 @@ pub enum InboxMessage {
 
 /// Sender to the event loop's inbox. Each thread has its own clone.
 #[derive(Clone, Debug)]
-pub struct InboxSender {
+pub(crate) struct InboxSender {
     sender: Sender<InboxMessage>,
     waker: Arc<LoopWaker>,
 }
 
 impl InboxSender {
     /// Creates an inbox and returns its sender and receiver.
-    pub fn new(waker: Arc<LoopWaker>) -> (InboxSender, Receiver<InboxMessage>) {
+    pub(crate) fn new(waker: Arc<LoopWaker>) -> (InboxSender, Receiver<InboxMessage>) {
         let (sender, receiver) = crossbeam_channel::bounded(INBOX_MESSAGES_MAX);
         (InboxSender { sender, waker }, receiver)
     }
 
     /// Sends a message and wakes the loop, blocking while the inbox is full. Returns `false` if the loop has ended.
-    pub fn tell(&self, what: InboxMessage) -> bool {
+    pub(crate) fn tell(&self, what: InboxMessage) -> bool {
         let is_sent = self.sender.send(what).is_ok();
         self.waker.ring();
         is_sent
-    }
-
-    /// Returns the loop's waker, for use with other channels.
-    pub fn bell(&self) -> &Arc<LoopWaker> {
-        &self.waker
     }
 }

@@ -22,8 +22,6 @@ use crate::edge::storage::wrapping::WrappingKeys;
 use crate::edge::sys::{entropy, service_file};
 use crate::wire::archive::small_files;
 
-const LOG_TARGET: &str = "holdfast::edge::keyring";
-
 /// The folder below the data folder.
 pub(in crate::edge) const FOLDER: &str = "keyring";
 /// `<key id>.pk8`: an Ed25519 key in PKCS#8 version 2 form (RFC 8410, RFC 5958).
@@ -37,14 +35,14 @@ const COPY_AGAIN: &str = "copy the key ring off this server again, as holdfast-c
 
 /// Makes and loads signing keys.
 #[derive(Clone, Debug)]
-pub struct Keyring {
+pub(crate) struct Keyring {
     folder: PathBuf,
     wrapping: Arc<WrappingKeys>,
 }
 
 impl Keyring {
     /// The keyring of a data folder. Touches no file.
-    pub fn new(data_folder: &Path) -> Keyring {
+    pub(crate) fn new(data_folder: &Path) -> Keyring {
         Keyring { folder: data_folder.join(FOLDER), wrapping: Arc::default() }
     }
 
@@ -79,11 +77,11 @@ impl Keyring {
         // The line comes first, since a start that is interrupted leaves nothing to report for the next one.
         if outdated.iter().any(|(name, ..)| name != secret_file::FILE) {
             let change = "the wrapping key has changed, and does not apply to earlier copies of the key files";
-            log::warn!(target: LOG_TARGET, "{change}; {COPY_AGAIN}");
+            log::warn!("{change}; {COPY_AGAIN}");
         }
         for (name, path, secret) in outdated {
             self.write(&name, &path, &secret)?;
-            log::info!(target: LOG_TARGET, "file rewritten as the first line of the wrapping key file asks: path={path:?}");
+            log::info!("file rewritten as the first line of the wrapping key file asks: path={path:?}");
         }
         Ok(())
     }
@@ -122,7 +120,7 @@ impl Keyring {
     /// Stores a key that has no file yet.
     fn add(&self, key_id: &str, key: &[u8]) -> Result<(), String> {
         self.write(key_id, &self.path_of(key_id), key)?;
-        log::info!(target: LOG_TARGET, "key file added: key_id={key_id}; {COPY_AGAIN}");
+        log::info!("key file added: key_id={key_id}; {COPY_AGAIN}");
         Ok(())
     }
 
@@ -133,7 +131,7 @@ impl Keyring {
     ///
     /// # Errors
     /// A file cannot be read or written. The message names it.
-    pub fn load_or_make(&self, wanted: Option<&str>) -> Result<Signer, String> {
+    pub(crate) fn load_or_make(&self, wanted: Option<&str>) -> Result<Signer, String> {
         self.make_folder()?;
         // A key that was renamed into place and not synced may go again.
         sync_folder(&self.folder)?;
@@ -144,13 +142,12 @@ impl Keyring {
                 }
                 let file = self.path_of(key_id);
                 log::warn!(
-                    target: LOG_TARGET,
                     "the signing key is missing on this server, making a new one: key_id={key_id} missing={}; what is sealed with it \
                      can be read once another server has given it, or a copy of the file is put back",
                     file.display()
                 );
             }
-            Some(_) => log::warn!(target: LOG_TARGET, "the ID of the signing key is not a UUID: making a new key"),
+            Some(_) => log::warn!("the ID of the signing key is not a UUID: making a new key"),
             None => {
                 // The lowest ID is taken, so that the choice does not depend on directory order.
                 if let Some(key_id) = self.ids()?.into_iter().min() {
@@ -166,7 +163,7 @@ impl Keyring {
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub fn fetch(&self, wanted: Option<String>, fresh: bool, inbox: &InboxSender) -> std::io::Result<()> {
+    pub(crate) fn fetch(&self, wanted: Option<String>, fresh: bool, inbox: &InboxSender) -> std::io::Result<()> {
         let (keyring, inbox) = (self.clone(), inbox.clone());
         thread::Builder::new().name("signing-key".to_owned()).spawn(move || {
             let signer = if fresh { keyring.make_another() } else { keyring.load_or_make(wanted.as_deref()) };
@@ -183,19 +180,9 @@ impl Keyring {
     ///
     /// # Errors
     /// The key cannot be stored. The message names the file.
-    pub fn make_another(&self) -> Result<Signer, String> {
+    pub(crate) fn make_another(&self) -> Result<Signer, String> {
         self.make_folder()?;
         self.make()
-    }
-
-    /// Sets a deleted key's file aside, on a new thread.
-    ///
-    /// # Errors
-    /// The thread cannot be spawned.
-    pub fn lay_aside(&self, key_id: String) -> std::io::Result<()> {
-        let keyring = self.clone();
-        thread::Builder::new().name("signing-key".to_owned()).spawn(move || keyring.set_aside(&key_id))?;
-        Ok(())
     }
 
     /// Renames a deleted key's file, if there is one, and logs the result. The key is no longer loaded, but it is kept
@@ -206,10 +193,10 @@ impl Keyring {
         }
         match self.rename_deleted(key_id) {
             Ok(to) => {
-                log::info!(target: LOG_TARGET, "key deleted: key_id={key_id} moved_to={}; {COPY_AGAIN}", to.display())
+                log::info!("key deleted: key_id={key_id} moved_to={}; {COPY_AGAIN}", to.display())
             }
             Err(error) => {
-                log::error!(target: LOG_TARGET, "deleted key is still on disk: key_id={key_id} error=\"{error}\"")
+                log::error!("deleted key is still on disk: key_id={key_id} error=\"{error}\"")
             }
         }
     }
@@ -225,10 +212,10 @@ impl Keyring {
         match renamed.and_then(|()| sync_folder(&self.folder)) {
             Ok(()) => {
                 let change = "deleted key put back, because variables need it";
-                log::warn!(target: LOG_TARGET, "{change}: key_id={key_id}; {COPY_AGAIN}")
+                log::warn!("{change}: key_id={key_id}; {COPY_AGAIN}")
             }
             Err(error) => {
-                log::error!(target: LOG_TARGET, "deleted key not put back: key_id={key_id} error=\"{error}\"")
+                log::error!("deleted key not put back: key_id={key_id} error=\"{error}\"")
             }
         }
     }
@@ -237,7 +224,7 @@ impl Keyring {
     ///
     /// # Errors
     /// The ID is invalid, or the file is unreadable or damaged.
-    pub fn read(&self, key_id: &str) -> Result<Option<Vec<u8>>, String> {
+    pub(crate) fn read(&self, key_id: &str) -> Result<Option<Vec<u8>>, String> {
         check_key_id(key_id)?;
         let path = self.path_of(key_id);
         let Some(bytes) = self.read_key(key_id)? else { return Ok(None) };
@@ -249,7 +236,7 @@ impl Keyring {
     ///
     /// # Errors
     /// The bytes are not a key, a different key is stored under this ID, or the file cannot be written.
-    pub fn keep(&self, key_id: &str, bytes: &[u8]) -> Result<(), String> {
+    pub(crate) fn keep(&self, key_id: &str, bytes: &[u8]) -> Result<(), String> {
         check_key_id(key_id)?;
         Signer::new(key_id, bytes)?;
         let path = self.path_of(key_id);
@@ -296,7 +283,7 @@ impl Keyring {
                 Ok(key) => keys.push(EncryptionKey::derive(&key_id, &key)?),
                 // A file that was copied in from another server must not cost this one its other keys.
                 Err(why) => {
-                    log::error!(target: LOG_TARGET, "key not loaded: file={} error={why:?}; {FOREIGN_FILE}", path.display())
+                    log::error!("key not loaded: file={} error={why:?}; {FOREIGN_FILE}", path.display())
                 }
             }
         }

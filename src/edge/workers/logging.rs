@@ -35,11 +35,11 @@ const TAPPED_LINES_MAX: usize = 1024;
 /// Lines that are written with one call.
 const BATCH_LINES_MAX: usize = 256;
 /// The filter used when none is configured.
-pub const DEFAULT_FILTER: &str = "info";
+pub(crate) const DEFAULT_FILTER: &str = "info";
 
 /// Format of the prefix of each line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Style {
+pub(crate) enum Style {
     /// Timestamp and level.
     Plain,
     /// A priority such as `<6>`, which journald strips.
@@ -48,7 +48,7 @@ pub enum Style {
 
 impl Style {
     /// Detects from `JOURNAL_STREAM` whether standard error goes to journald (`systemd.exec(5)`).
-    pub fn detect() -> Style {
+    pub(crate) fn detect() -> Style {
         let wanted = env::var("JOURNAL_STREAM").ok();
         let ours = std::fs::metadata("/proc/self/fd/2").ok().map(|file| format!("{}:{}", file.dev(), file.ino()));
         if wanted.is_some() && wanted == ours { Style::Journald } else { Style::Plain }
@@ -79,7 +79,7 @@ struct Inner {
 
 /// The log of this process. Clones are the same log.
 #[derive(Clone)]
-pub struct Logs {
+pub(crate) struct Logs {
     inner: Arc<Inner>,
 }
 
@@ -90,7 +90,7 @@ impl std::fmt::Debug for Logs {
 }
 
 /// Returns the effective filter: `given`, else `RUST_LOG` if it is valid, else [`DEFAULT_FILTER`].
-pub fn filter_of(given: Option<&str>) -> String {
+pub(crate) fn filter_of(given: Option<&str>) -> String {
     let environment = || env::var("RUST_LOG").ok().filter(|filter| check_filter(filter).is_ok());
     given.map(str::to_owned).or_else(environment).unwrap_or_else(|| DEFAULT_FILTER.to_owned())
 }
@@ -99,7 +99,7 @@ pub fn filter_of(given: Option<&str>) -> String {
 ///
 /// # Errors
 /// A directive is invalid. The message quotes it.
-pub fn check_filter(filter: &str) -> Result<(), String> {
+pub(crate) fn check_filter(filter: &str) -> Result<(), String> {
     let directives = filter.split('/').next().unwrap_or_default();
     for part in directives.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let Some((target, level)) = part.split_once('=') else { continue };
@@ -116,7 +116,7 @@ impl Logs {
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub fn start(filter: &str, style: Style, to: impl Write + Send + 'static) -> io::Result<Logs> {
+    pub(crate) fn start(filter: &str, style: Style, to: impl Write + Send + 'static) -> io::Result<Logs> {
         let (queue, lines) = crossbeam_channel::bounded(QUEUED_LINES_MAX);
         let lost = Arc::new(AtomicU64::new(0));
         let counter = Arc::clone(&lost);
@@ -127,14 +127,14 @@ impl Logs {
     }
 
     /// Installs this as the global logger. Returns `false` if one is already installed.
-    pub fn install(&self) -> bool {
+    pub(crate) fn install(&self) -> bool {
         let installed = log::set_boxed_logger(Box::new(self.clone())).is_ok();
         self.set_level();
         installed
     }
 
     /// Replaces the filter.
-    pub fn set_filter(&self, filter: &str) {
+    pub(crate) fn set_filter(&self, filter: &str) {
         let inner = &self.inner;
         inner.operator.store(Arc::new(build(filter, inner.style, &inner.queue, &inner.lost)));
         self.set_level();
@@ -158,7 +158,7 @@ impl Logs {
 
     /// Returns the receiver of log lines for monitors. Lines are sent once [`Logs::monitor`] sets a level. Call it only
     /// once per process.
-    pub fn connect_tap(&self, waker: &Arc<LoopWaker>) -> Receiver<Arc<LogLine>> {
+    pub(crate) fn connect_tap(&self, waker: &Arc<LoopWaker>) -> Receiver<Arc<LogLine>> {
         let (lines, receiver) = crossbeam_channel::bounded(TAPPED_LINES_MAX);
         // A second tap would get nothing: its sender is dropped, and its receiver says so.
         let _ = self.inner.tap.set(Tap { lines, waker: Arc::clone(waker) });
@@ -166,19 +166,19 @@ impl Logs {
     }
 
     /// Sets the least severe level that is sent to the tap. `None` turns the tap off.
-    pub fn monitor(&self, level: Option<Level>) {
+    pub(crate) fn monitor(&self, level: Option<Level>) {
         let filter = level.map_or(LevelFilter::Off, |level| level.to_level_filter());
         self.inner.tap_level.store(filter as usize, Ordering::SeqCst);
         self.set_level();
     }
 
     /// Lines that were lost because nobody read standard error.
-    pub fn lost(&self) -> u64 {
+    pub(crate) fn lost(&self) -> u64 {
         self.inner.lost.load(Ordering::SeqCst)
     }
 
     /// Waits up to `wait` for all queued lines to be written. Returns whether they were.
-    pub fn flush(&self, wait: Duration) -> bool {
+    pub(crate) fn flush(&self, wait: Duration) -> bool {
         let (sender, receiver) = crossbeam_channel::bounded::<()>(0);
         let deadline = std::time::Instant::now() + wait;
         if self.inner.queue.send_deadline(Queued::Flush(sender), deadline).is_err() {

@@ -63,7 +63,7 @@ impl From<ConfigSource> for ConfigReader {
 
 /// A configuration together with the contents of the files it names.
 #[derive(Clone, Debug)]
-pub struct LoadedConfig {
+pub(crate) struct LoadedConfig {
     /// The settings.
     pub config: Config,
     /// Certificates and keys.
@@ -86,7 +86,7 @@ pub struct LoadedConfig {
 
 /// The result of reading only `node.services_dir` again.
 #[derive(Debug)]
-pub struct ServiceFiles {
+pub(crate) struct ServiceFiles {
     pub(in crate::edge) node: NodeConfig,
     check_tls: Arc<node::CheckTls>,
 }
@@ -184,7 +184,7 @@ impl ConfigSource {
     ///
     /// # Errors
     /// As [`ConfigSource::read_all`], plus the faults of the certificate and of a relay's token file.
-    pub fn read_strictly(&self) -> Result<LoadedConfig, Vec<String>> {
+    pub(crate) fn read_strictly(&self) -> Result<LoadedConfig, Vec<String>> {
         self.read_all()?.refuse(|_| true)
     }
 
@@ -221,7 +221,7 @@ impl ConfigSource {
     ///
     /// # Errors
     /// As [`ConfigSource::read`], or a certificate, key or log filter is invalid.
-    pub fn read_all(&self) -> Result<LoadedConfig, Vec<String>> {
+    pub(crate) fn read_all(&self) -> Result<LoadedConfig, Vec<String>> {
         Self::with_files(self.read()?, None)
     }
 
@@ -305,7 +305,7 @@ fn lines(faults: &[Fault]) -> Vec<String> {
 
 /// Reloads the configuration on request, one reload at a time.
 #[derive(Debug)]
-pub struct Reloader {
+pub(crate) struct Reloader {
     source: ConfigReader,
     in_force: LoadedConfig,
     reading: bool,
@@ -317,11 +317,7 @@ pub struct Reloader {
 
 impl Reloader {
     /// Creates a reloader, given the configuration currently in effect.
-    pub fn new(source: ConfigSource, in_force: LoadedConfig) -> Reloader {
-        Reloader::with_reader(source.into(), in_force)
-    }
-
-    pub(in crate::edge) fn with_reader(source: ConfigReader, in_force: LoadedConfig) -> Reloader {
+    pub(in crate::edge) fn new(source: ConfigReader, in_force: LoadedConfig) -> Reloader {
         Reloader { source, in_force, reading: false, again: false, wants_services: false }
     }
 
@@ -329,7 +325,7 @@ impl Reloader {
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub fn start(&mut self, inbox: &InboxSender) -> std::io::Result<bool> {
+    pub(crate) fn start(&mut self, inbox: &InboxSender) -> std::io::Result<bool> {
         if self.reading {
             self.again = true;
             return Ok(false);
@@ -365,7 +361,7 @@ impl Reloader {
     }
 
     /// Marks the current reload as finished. Returns whether another one is wanted.
-    pub fn ended(&mut self) -> bool {
+    pub(crate) fn ended(&mut self) -> bool {
         self.reading = false;
         std::mem::take(&mut self.again)
     }
@@ -423,7 +419,7 @@ impl Reloader {
 
     /// Adopts a new configuration. Returns the settings to pass to the server, and whether anything changed that needs
     /// a restart.
-    pub fn take(&mut self, new: LoadedConfig) -> (Reload, bool) {
+    pub(crate) fn take(&mut self, new: LoadedConfig) -> (Reload, bool) {
         let node = self.take_node(&new);
         let relay = new.relay.ok().flatten().map(|relay| Relay { node, ..relay });
         let reload = Reload {
@@ -493,7 +489,7 @@ mod tests {
             ..base.clone()
         };
         for (key, before, after) in changes() {
-            let mut reloader = Reloader::new(source.clone(), loaded(&before));
+            let mut reloader = Reloader::new(source.clone().into(), loaded(&before));
             let (_, needs_restart) = reloader.take(loaded(&after));
             let is_named = reloader.unapplied(&after).iter().any(|named| key.name.starts_with(named));
             assert_eq!(is_named, needs_restart, "{}: see `Config::keys_needing_restart`", key.name);

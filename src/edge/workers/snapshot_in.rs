@@ -38,7 +38,7 @@ enum ChunkRequest {
 
 /// Handle to the thread that stores incoming snapshots, which ends when this is dropped.
 #[derive(Debug)]
-pub struct SnapshotReceiver {
+pub(crate) struct SnapshotReceiver {
     requests: Sender<ChunkRequest>,
 }
 
@@ -47,7 +47,7 @@ impl SnapshotReceiver {
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub fn start(data_dir: &Path, inbox: &InboxSender) -> io::Result<SnapshotReceiver> {
+    pub(crate) fn start(data_dir: &Path, inbox: &InboxSender) -> io::Result<SnapshotReceiver> {
         let (requests, receiver) = crossbeam_channel::bounded(WAITING_MAX);
         let mut keeper = ChunkWriter { folder: data_dir.join("snapshots"), incoming: BTreeMap::new() };
         let inbox = inbox.clone();

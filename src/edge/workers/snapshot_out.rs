@@ -14,8 +14,6 @@ use crate::state::{State, snapshot};
 
 use super::inbox::{InboxMessage, InboxSender};
 
-const LOG_TARGET: &str = "holdfast::edge::snapshot_out";
-
 /// Chunks of the snapshot's own format in one that is sent.
 const PARTS_PER_CHUNK: usize = 2;
 /// States that are encoded at once; a group has at most six that are behind.
@@ -54,7 +52,7 @@ impl SnapshotReaders {
     pub(in crate::edge) fn begin(&mut self, ticket: u64, state: Arc<State>, from: u32) {
         self.end(ticket);
         if self.waiting.len() >= WAITING_MAX {
-            log::error!(target: LOG_TARGET, "too many snapshots wait to be sent: ticket={ticket}");
+            log::error!("too many snapshots wait to be sent: ticket={ticket}");
             return;
         }
         let (requests, receiver) = crossbeam_channel::bounded(REQUESTS_MAX);
@@ -86,7 +84,7 @@ impl SnapshotReaders {
             match thread::Builder::new().name("snapshot-out".to_owned()).spawn(job) {
                 Ok(_) => drop(self.readers.insert(ticket, requests)),
                 // The requester times out and asks again.
-                Err(error) => log::error!(target: LOG_TARGET, "cannot send a snapshot: error=\"{error}\""),
+                Err(error) => log::error!("cannot send a snapshot: error=\"{error}\""),
             }
         }
     }

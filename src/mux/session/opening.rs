@@ -21,7 +21,7 @@ impl MuxSession {
     ///
     /// # Errors
     /// The session is closing, or IDs are exhausted.
-    pub fn reserve(&mut self) -> Result<StreamId, OpenError> {
+    pub(crate) fn reserve(&mut self) -> Result<StreamId, OpenError> {
         if self.ended || self.peer_gone || self.local_gone || !self.has_ids() {
             return Err(OpenError::GoneAway);
         }
@@ -34,7 +34,7 @@ impl MuxSession {
     ///
     /// # Errors
     /// Too many, or the session is closing.
-    pub fn open_reserved(&mut self, now: Instant, stream: StreamId) -> Result<(), OpenError> {
+    pub(crate) fn open_reserved(&mut self, now: Instant, stream: StreamId) -> Result<(), OpenError> {
         self.may_open()?;
         let StreamId(id) = stream;
         let mut stream = Stream::new(id, self.limits.window_bytes, OpenState::Proposed);
@@ -47,7 +47,7 @@ impl MuxSession {
     }
 
     /// Whether there are ids for further streams of ours.
-    pub fn has_ids(&self) -> bool {
+    pub(crate) fn has_ids(&self) -> bool {
         self.next_id <= LAST_ID
     }
 
@@ -55,7 +55,7 @@ impl MuxSession {
     ///
     /// # Errors
     /// As [`MuxSession::open`].
-    pub fn may_open(&self) -> Result<(), OpenError> {
+    pub(crate) fn may_open(&self) -> Result<(), OpenError> {
         if self.ended || self.peer_gone || self.local_gone {
             return Err(OpenError::GoneAway);
         }
@@ -73,7 +73,7 @@ impl MuxSession {
 
     /// Sends a ping whose answer shows that the peer has read everything sent so far. Anything that the peer sent
     /// before reading it arrives before the answer.
-    pub fn probe(&mut self) {
+    pub(crate) fn probe(&mut self) {
         if !self.ended && self.probed.is_none() {
             self.probed = Some(false);
             self.write(FrameType::Ping, SYN, 0, PROBE);
@@ -81,7 +81,7 @@ impl MuxSession {
     }
 
     /// Whether the peer has answered the probe.
-    pub fn is_probe_answered(&self) -> bool {
+    pub(crate) fn is_probe_answered(&self) -> bool {
         self.probed == Some(true)
     }
 }

@@ -7,7 +7,6 @@ use crate::api::Ctx;
 use crate::api::auth::stored::for_log;
 use crate::api::memory::data_bytes;
 use crate::api::reserve::{Claim, Writer};
-use crate::forward::patch::text_at;
 use crate::state::State;
 use crate::state::weight::{Row, Weight};
 use crate::wire::body::kv::MAX_KEY_BYTES;
@@ -15,6 +14,7 @@ use crate::wire::entry::Command;
 use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::entry::kv::KvOp;
 use crate::wire::entry::var::{VarOp, VarOpKind};
+use crate::wire::patch::text_at;
 use crate::wire::raft::disk::Shortage;
 
 /// Weight of the metadata with which an operator explains a drain, in bytes.

@@ -23,10 +23,10 @@ use crate::base::time::WallTime;
 use crate::config::VARIABLE_BYTES_MAX;
 use crate::conn::large::SharedBody;
 use crate::conn::report::Cause;
-use crate::forward::patch::{Patch, patched};
 use crate::state::State;
 use crate::wire::class::ErrorCode;
 use crate::wire::http::{HttpReply, HttpRequest};
+use crate::wire::patch::{Patch, patched};
 
 use crate::server::conns::http_cache::{CachedResponse, compress};
 use crate::server::streams::context::StreamContext;

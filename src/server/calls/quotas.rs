@@ -12,7 +12,7 @@ use crate::api::quotas::used_in;
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
-use crate::forward::patch::text_at;
+use crate::wire::patch::text_at;
 
 use crate::server::context::ServerContext;
 

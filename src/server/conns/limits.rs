@@ -30,7 +30,7 @@ const OVER_LIMIT_TOTAL_MAX: usize = 1024;
 
 /// The key under which a connection counts towards a limit.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ClientKey {
+pub(crate) enum ClientKey {
     /// A balancer's address, until its PROXY header is there.
     Unnamed(IpAddr),
     /// The client's address.
@@ -58,7 +58,7 @@ impl fmt::Display for ClientKey {
 
 /// Connection counts per client, for one listener.
 #[derive(Clone, Debug, Default)]
-pub struct ConnCounts {
+pub(crate) struct ConnCounts {
     limit: usize,
     /// Whether `localhost` counts as [`LOCAL_CLIENTS`] clients.
     serves_host: bool,
@@ -67,7 +67,7 @@ pub struct ConnCounts {
 
 impl ConnCounts {
     /// Creates empty counts with a limit of `limit` connections per client; 0 for no limit.
-    pub fn new(limit: usize) -> ConnCounts {
+    pub(crate) fn new(limit: usize) -> ConnCounts {
         ConnCounts { limit, serves_host: false, taken: BTreeMap::new() }
     }
 
@@ -77,17 +77,18 @@ impl ConnCounts {
     }
 
     /// Changes the limit. Existing connections are not closed (R1.12).
-    pub fn set_limit(&mut self, limit: usize) {
+    pub(crate) fn set_limit(&mut self, limit: usize) {
         self.limit = limit;
     }
 
     /// Returns whether no connection is counted.
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
         self.taken.is_empty()
     }
 
     /// Returns the connection limit for a key; 0 for no limit.
-    pub fn limit_of(&self, place: &ClientKey) -> usize {
+    pub(crate) fn limit_of(&self, place: &ClientKey) -> usize {
         match place {
             ClientKey::Unnamed(_) => UNNAMED_MAX,
             ClientKey::Address(at) | ClientKey::Certificate(at, _) if self.serves_host && is_localhost(*at) => {
@@ -98,18 +99,13 @@ impl ConnCounts {
         }
     }
 
-    /// The limit of streaming connections, when there is one.
-    pub fn streaming_limit(&self) -> Option<usize> {
-        (self.limit > 0).then(|| self.limit.saturating_sub(RESERVED_FROM_STREAMING))
-    }
-
     /// Returns the limit of streaming connections for a key, when there is one.
     pub(super) fn streaming_limit_of(&self, place: &ClientKey) -> Option<usize> {
         (self.limit > 0).then(|| self.limit_of(place).saturating_sub(RESERVED_FROM_STREAMING))
     }
 
     /// Counts a connection. Returns `false`, without counting it, if the key is at its limit.
-    pub fn enter(&mut self, place: &ClientKey) -> bool {
+    pub(crate) fn enter(&mut self, place: &ClientKey) -> bool {
         let limit = self.limit_of(place);
         let (all, _) = self.taken.entry(place.clone()).or_default();
         if limit > 0 && *all >= limit {
@@ -120,7 +116,7 @@ impl ConnCounts {
     }
 
     /// Counts an admitted connection as streaming. Returns `false` if the key is at its streaming limit.
-    pub fn enter_streaming(&mut self, place: &ClientKey) -> bool {
+    pub(crate) fn enter_streaming(&mut self, place: &ClientKey) -> bool {
         let limit = self.streaming_limit_of(place);
         let (_, streaming) = self.taken.entry(place.clone()).or_default();
         if limit.is_some_and(|limit| *streaming >= limit) {
@@ -131,7 +127,7 @@ impl ConnCounts {
     }
 
     /// Stops counting a connection. `streaming` says whether it was also counted as streaming.
-    pub fn leave(&mut self, place: &ClientKey, streaming: bool) {
+    pub(crate) fn leave(&mut self, place: &ClientKey, streaming: bool) {
         if let Some((all, of_streaming)) = self.taken.get_mut(place) {
             *all = all.saturating_sub(1);
             *of_streaming = of_streaming.saturating_sub(usize::from(streaming));
@@ -147,14 +143,14 @@ impl ConnCounts {
 ///
 /// Each client gets a few. They are kept in arrival order, because an idle one is evicted to admit the next.
 #[derive(Clone, Debug, Default)]
-pub struct OverLimitConns {
+pub(crate) struct OverLimitConns {
     waiting: BTreeMap<IpAddr, Vec<ConnId>>,
     all: usize,
 }
 
 impl OverLimitConns {
     /// Adds a connection. Returns `false`, without adding it, if the client's or the total limit is reached.
-    pub fn enter(&mut self, address: IpAddr, conn: ConnId) -> bool {
+    pub(crate) fn enter(&mut self, address: IpAddr, conn: ConnId) -> bool {
         if self.all >= OVER_LIMIT_TOTAL_MAX || self.of(address).len() >= OVER_LIMIT_PER_CLIENT_MAX {
             return false;
         }
@@ -164,12 +160,12 @@ impl OverLimitConns {
     }
 
     /// The connections of a client, in the order in which they came.
-    pub fn of(&self, address: IpAddr) -> &[ConnId] {
+    pub(crate) fn of(&self, address: IpAddr) -> &[ConnId] {
         self.waiting.get(&address).map_or(&[], Vec::as_slice)
     }
 
     /// Removes a connection that has closed or has been admitted within the regular limit.
-    pub fn leave(&mut self, address: IpAddr, conn: ConnId) {
+    pub(crate) fn leave(&mut self, address: IpAddr, conn: ConnId) {
         let Some(waiting) = self.waiting.get_mut(&address) else { return };
         let before = waiting.len();
         waiting.retain(|other| *other != conn);

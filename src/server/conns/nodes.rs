@@ -8,20 +8,20 @@ use crate::base::unordered_map::UnorderedMap;
 
 /// Connections by node, the latest last.
 #[derive(Clone, Debug, Default)]
-pub struct NodeConns {
+pub(crate) struct NodeConns {
     by_node: UnorderedMap<Arc<str>, Vec<(ConnId, WallTime)>>,
 }
 
 impl NodeConns {
     /// Binds a connection to a node. If it is already bound, renews its time and makes it the latest.
-    pub fn bind(&mut self, node_id: &Arc<str>, conn: ConnId, wall: WallTime) {
+    pub(crate) fn bind(&mut self, node_id: &Arc<str>, conn: ConnId, wall: WallTime) {
         let conns = self.by_node.entry(node_id.clone()).or_default();
         conns.retain(|(held, _)| *held != conn);
         conns.push((conn, wall));
     }
 
     /// Unbinds a connection. The node's entry is removed with its last connection.
-    pub fn unbind(&mut self, node_id: &str, conn: ConnId) {
+    pub(crate) fn unbind(&mut self, node_id: &str, conn: ConnId) {
         if let Some(conns) = self.by_node.get_mut(node_id) {
             conns.retain(|(held, _)| *held != conn);
             if conns.is_empty() {
@@ -31,22 +31,23 @@ impl NodeConns {
     }
 
     /// The node's connections, the latest first.
-    pub fn of(&self, node_id: &str) -> impl Iterator<Item = (ConnId, WallTime)> + '_ {
+    pub(crate) fn of(&self, node_id: &str) -> impl Iterator<Item = (ConnId, WallTime)> + '_ {
         self.by_node.get(node_id).into_iter().flat_map(|conns| conns.iter().rev().copied())
     }
 
     /// All nodes that are connected.
-    pub fn ids(&self) -> Vec<Arc<str>> {
+    pub(crate) fn ids(&self) -> Vec<Arc<str>> {
         self.by_node.sorted_keys()
     }
 
     /// Returns the number of connected nodes.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.by_node.len()
     }
 
     /// Returns whether no node is connected.
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
         self.by_node.is_empty()
     }
 }

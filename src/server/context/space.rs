@@ -73,7 +73,7 @@ pub(crate) fn disk_status(was_short: bool, reading: DiskStatus) -> DiskStatus {
 }
 
 /// Returns whether a disk is short of space: from when it falls below the floor until it is a tenth above it again.
-pub fn is_short(was_short: bool, free_bytes: u64, floor_bytes: u64) -> bool {
+pub(crate) fn is_short(was_short: bool, free_bytes: u64, floor_bytes: u64) -> bool {
     free_bytes < if was_short { floor_bytes.saturating_add(floor_bytes / 10) } else { floor_bytes }
 }
 

@@ -165,13 +165,6 @@ impl Server {
         (first < never).then_some(first)
     }
 
-    /// Returns the first of the deadlines by name. [`Machine::deadlines`](crate::server::machine::Machine::deadlines)
-    /// has them all.
-    pub fn deadlines(&self) -> [(&'static str, Option<Instant>); 21] {
-        let timers = self.timers();
-        std::array::from_fn(|nth| timers[nth])
-    }
-
     /// Returns each state machine's deadline by name, which helps to find one that keeps asking for a timeout.
     pub(super) fn timers(&self) -> [(&'static str, Option<Instant>); 27] {
         let goes_on = self.streams.has_pending_notifications().then_some(Instant::ZERO);

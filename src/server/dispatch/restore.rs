@@ -96,7 +96,7 @@ impl Server {
     /// Sends the result of a restore on the stream that delivered the archive.
     fn send_restore_result(&mut self, now: Instant, caller: Key, result: RestoreResult<Restored>) {
         let message = match result {
-            Ok(Restored { index, warnings }) => snapshot::restored_with(&self.own_ctx(), index.0, warnings),
+            Ok(Restored { index, warnings }) => snapshot::restored(&self.own_ctx(), index.0, warnings),
             Err((code, text)) => stream_error::response(code, &text),
         };
         self.with_streams(now, |streams, cx| streams.send_last(cx, caller, message.into()));

@@ -6,13 +6,13 @@ use std::time::Duration;
 use crate::api::Caller;
 use crate::base::time::Instant;
 use crate::forward::outbound::OutboundRequest;
-use crate::forward::patch::Patch;
 use crate::server::context::ServerContext;
 use crate::server::io::Settings;
 use crate::server::tables::calls::{ActiveCall, Destination};
 use crate::server::waiting::holding::timeout_of;
 use crate::state::State;
 use crate::wire::body::catalog::VERSION;
+use crate::wire::patch::Patch;
 use crate::wire::patch::with_field_of;
 
 use super::callers::{Note, node_of, token_for};

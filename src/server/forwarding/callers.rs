@@ -11,7 +11,6 @@ use crate::api::outcome::Effect;
 use crate::api::{Caller, Method, ProvenNode};
 use crate::base::id::CallId;
 use crate::base::uuid::is_uuid;
-use crate::forward::patch::{Patch, patched, text_at};
 use crate::server::address_text::push_ipv4_address;
 use crate::server::context::ServerContext;
 use crate::server::io::Settings;
@@ -22,6 +21,7 @@ use crate::state::secret::is_digest;
 use crate::wire::body::node_call::{NodeServerInfo, NodeUpdateResponse};
 use crate::wire::caller::attach_note;
 use crate::wire::msgpack::{Encoder, Msg, SparseMap};
+use crate::wire::patch::{Patch, patched, text_at};
 
 /// The details that identify a caller to another server, which reads them as a
 /// [`CallerNote`](crate::wire::caller::CallerNote).

@@ -33,9 +33,9 @@ use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::forward::deadline::Deadline;
 use crate::forward::outbound::{Outbound, OutboundRequest, OutboundResult, Ticket};
-use crate::forward::patch::{Patch, patched};
 use crate::forward::servers::{Neighbour, Servers};
 use crate::wire::msgpack::Msg;
+use crate::wire::patch::{Patch, patched};
 
 use self::confirmation::Confirmation;
 use self::merged_writes::MergedWrites;

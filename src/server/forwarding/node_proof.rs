@@ -9,13 +9,13 @@ use std::sync::Arc;
 use crate::api::outcome::Effect;
 use crate::api::{Caller, ProvenNode};
 use crate::base::uuid::is_uuid;
-use crate::forward::patch::text_at;
 use crate::server::context::Next;
 use crate::server::io::Settings;
 use crate::server::tables::calls::ActiveCall;
 use crate::server::tables::parked::Query;
 use crate::state::State;
 use crate::state::secret::is_digest;
+use crate::wire::patch::text_at;
 
 use super::callers::effects_of;
 

@@ -13,7 +13,6 @@ use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::consensus;
 use crate::forward::outbound::{OutboundRequest, Ticket};
-use crate::forward::patch::{Patch, text_at};
 use crate::forward::retry;
 use crate::forward::route::{Decision, RouteStatus, route};
 use crate::forward::servers::Servers;
@@ -27,6 +26,7 @@ use crate::wire::body::event::{EventStreamRequest, means_from_now};
 use crate::wire::body::query::{RouteFields, route_fields};
 use crate::wire::class::{NO_LEADER, SERVER_REVOKED, with_status};
 use crate::wire::msgpack::Msg;
+use crate::wire::patch::{Patch, text_at};
 
 use super::Forwarding;
 use super::Purpose;

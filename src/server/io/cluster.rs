@@ -89,20 +89,20 @@ impl From<ClusterOutput> for Output {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterFile {
     /// ID of the server's cluster; empty until it belongs to one.
-    pub cluster_id: String,
+    pub(crate) cluster_id: String,
     /// Sorted IDs of the servers with which this one has committed to bootstrap; empty until it has.
-    pub founders: Vec<String>,
+    pub(crate) founders: Vec<String>,
     /// IDs and addresses of servers reached before, for finding them after a restart. Includes this server, so that it
     /// notices a change of its own address.
-    pub known: Vec<(String, String)>,
+    pub(crate) known: Vec<(String, String)>,
     /// The reason why the cluster refused this server as a duplicate of another; empty if it has not.
-    pub duplicate: String,
+    pub(crate) duplicate: String,
     /// Index up to which this server must get lost entries back before it votes; 0 if it has lost none.
-    pub lost_entries: u64,
+    pub(crate) lost_entries: u64,
 }
 
 /// Returns the ID of the cluster that `founders` bootstrap: a UUID derived from their IDs, independent of their order.
-pub fn cluster_id_of(founders: &[String]) -> String {
+pub(crate) fn cluster_id_of(founders: &[String]) -> String {
     let mut sorted: Vec<&str> = founders.iter().map(String::as_str).collect();
     sorted.sort_unstable();
     let hash = ring::digest::digest(&ring::digest::SHA256, sorted.join("\n").as_bytes());

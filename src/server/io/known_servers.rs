@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The servers of a relay's cluster, and the configuration that led to them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KnownServers {
     /// The addresses in `relay.servers`.
-    pub configured: BTreeSet<String>,
+    pub(crate) configured: BTreeSet<String>,
     /// The ID of each server, by its RPC address.
-    pub ids: BTreeMap<String, String>,
+    pub(crate) ids: BTreeMap<String, String>,
 }

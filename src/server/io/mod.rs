@@ -32,14 +32,15 @@ use crate::state::State;
 use crate::wire::http::HttpReply;
 use crate::wire::raft::KeyFile;
 
-pub use self::cluster::{ClusterFile, ClusterOutput, cluster_id_of};
+pub(crate) use self::cluster::{ClusterFile, ClusterOutput, cluster_id_of};
 pub(crate) use self::enrolment::RenewalErrorKind;
-pub use self::enrolment::{HeldCertificate, RenewalError, RenewalOrder, Renewed};
-pub use self::known_servers::KnownServers;
+pub(crate) use self::enrolment::{HeldCertificate, RenewalError, RenewalOrder, Renewed};
+pub(crate) use self::known_servers::KnownServers;
 pub(crate) use self::public_certificate::PublicCertificateStatus;
-pub use self::settings::{ClusterSecrets, Relay, Settings};
-pub use crate::agent::io::{NodeInput, NodeOutput, NodeSetup, Permissions, Registrations};
-pub use crate::base::secret::Token;
+pub use self::settings::Settings;
+pub(crate) use self::settings::{ClusterSecrets, Relay};
+pub(crate) use crate::agent::io::{NodeInput, NodeOutput, NodeSetup, Registrations};
+pub(crate) use crate::base::secret::Token;
 
 use self::work::{AppliedWrite, LargeRequest, ParsedRequest};
 use super::tasks::backups::{BackupReport, BackupRequest};
@@ -252,54 +253,54 @@ pub enum Input<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogLine {
     /// Wall-clock time, in nanoseconds since the Unix epoch.
-    pub unix_nanos: i64,
+    pub(crate) unix_nanos: i64,
     /// Severity of the line.
-    pub level: Level,
+    pub(crate) level: Level,
     /// The log target.
-    pub target: String,
+    pub(crate) target: String,
     /// The message.
     pub text: String,
     /// File and line.
-    pub location: Option<String>,
+    pub(crate) location: Option<String>,
 }
 
 /// The settings that SIGHUP reloads.
 #[derive(Debug)]
 pub struct Reload {
     /// RPC listener.
-    pub rpc_security: Security,
+    pub(crate) rpc_security: Security,
     /// HTTP listener.
-    pub http_security: Security,
+    pub(crate) http_security: Security,
     /// The listener of `listen.consul_https`.
-    pub consul_security: Security,
+    pub(crate) consul_security: Security,
     /// Whether certificates' names are to be checked.
-    pub verify_tls_names: bool,
+    pub(crate) verify_tls_names: bool,
     /// Rules for the certificates of callers whose calls are forwarded.
-    pub certificates: crate::api::CertificatePolicy,
+    pub(crate) certificates: crate::api::CertificatePolicy,
     /// Whether keys, certificates or the CA changed, so that connections made under the old ones end (R1.13).
-    pub tls_changed: bool,
+    pub(crate) tls_changed: bool,
     /// Maximum number of RPC connections per client address; 0 for no limit.
-    pub rpc_max_conns_per_client: usize,
+    pub(crate) rpc_max_conns_per_client: usize,
     /// Maximum number of HTTP connections per client address; 0 for no limit.
-    pub http_max_conns_per_client: usize,
+    pub(crate) http_max_conns_per_client: usize,
     /// Maximum number of connections to the Consul listener per client address; 0 for no limit.
-    pub consul_max_conns_per_client: usize,
+    pub(crate) consul_max_conns_per_client: usize,
     /// Sources whose connections begin with a PROXY header.
-    pub proxy_protocol_from: Vec<Network>,
+    pub(crate) proxy_protocol_from: Vec<Network>,
     /// TLS configuration for dialling servers; `None` for plaintext.
-    pub dial_tls: Option<TlsClient>,
+    pub(crate) dial_tls: Option<TlsClient>,
     /// Time between two backups; zero: none are taken.
-    pub backup_every: Duration,
+    pub(crate) backup_every: Duration,
     /// Number of good backups to keep.
-    pub backup_keep: usize,
+    pub(crate) backup_keep: usize,
     /// Settings of a relay; `None` for a server.
     pub relay: Option<Relay>,
     /// The recursors of DNS, and the clients for which it forwards.
     pub recursion: RecursionOptions,
     /// The token of `dns.token_file`; empty for none.
-    pub dns_token: Token,
+    pub(crate) dns_token: Token,
     /// The token of `consul.token_file`; empty for none.
-    pub consul_token: Token,
+    pub(crate) consul_token: Token,
     /// The certificate in the new TLS settings, if the process is enrolled.
     pub enrolment: Option<HeldCertificate>,
 }
@@ -308,33 +309,33 @@ pub struct Reload {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProcessStats {
     /// Resident memory, bytes.
-    pub resident_bytes: u64,
+    pub(crate) resident_bytes: u64,
     /// Open descriptors.
     pub descriptors: u64,
     /// File name and expiry time of each certificate and CA, in seconds since the Unix epoch.
-    pub certificates: Vec<(String, i64)>,
+    pub(crate) certificates: Vec<(String, i64)>,
     /// The other details of the TLS files in force.
     pub tls: TlsStatus,
     /// Jobs waiting for the handler pool.
-    pub handler_queue: usize,
+    pub(crate) handler_queue: usize,
     /// Log lines lost because nobody read them.
-    pub log_lines_lost: u64,
+    pub(crate) log_lines_lost: u64,
     /// Audit lines that could not be queued, written or synced.
-    pub audit_lines_lost: u64,
+    pub(crate) audit_lines_lost: u64,
     /// Whether the audit file refuses writes, or a write or sync has stalled.
-    pub audit_is_stalled: bool,
+    pub(crate) audit_is_stalled: bool,
     /// A reset index for ACL.Bootstrap. The event loop passes none here: it adds the index to each job of that method.
-    pub acl_bootstrap_reset: Option<u64>,
+    pub(crate) acl_bootstrap_reset: Option<u64>,
     /// Bytes available to this process on the data directory's disk; `None` if unknown.
-    pub disk_free_bytes: Option<u64>,
+    pub(crate) disk_free_bytes: Option<u64>,
     /// Bytes in snapshot files other than the newest complete one.
-    pub disk_surplus_bytes: u64,
+    pub(crate) disk_surplus_bytes: u64,
     /// Whether the data directory was moved, emptied or replaced while this process uses it.
-    pub data_dir_is_gone: bool,
+    pub(crate) data_dir_is_gone: bool,
     /// With the postgres engine: the age of the lease, and the slowest write since the last sample.
     pub database: Option<(Duration, Duration)>,
     /// The gateways of the default routes; `None` if they are unknown, or if DNS does not need them.
-    pub gateways: Option<Vec<IpAddr>>,
+    pub(crate) gateways: Option<Vec<IpAddr>>,
 }
 
 /// Facts about the TLS files in force. Times are in seconds since the Unix epoch.
@@ -481,7 +482,6 @@ pub enum Output {
     },
     /// Sends a query to a recursor from a new socket with a random port, which receives only from that recursor.
     /// Answered with any number of [`Input::FromRecursor`], until [`Output::CloseRecursor`].
-    #[non_exhaustive]
     AskRecursor {
         /// Identifies the query.
         ticket: u64,
@@ -493,7 +493,6 @@ pub enum Output {
         bytes: Vec<u8>,
     },
     /// Closes the socket of a query to a recursor.
-    #[non_exhaustive]
     CloseRecursor {
         /// Ticket of the query.
         ticket: u64,

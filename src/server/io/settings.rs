@@ -36,9 +36,9 @@ const HTTP_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterSecrets {
     /// The cluster secret as stored on disk.
-    pub kept: SecretFile,
+    pub(crate) kept: SecretFile,
     /// The secret that an operator gave this server; empty for none.
-    pub given: KeyFile,
+    pub(crate) given: KeyFile,
 }
 
 /// Settings of a relay.
@@ -49,17 +49,17 @@ pub struct Relay {
     /// Token that opens the session for the relay's writes if the servers have ACLs; empty for none.
     pub token: Token,
     /// Whether connections to servers begin with a PROXY header.
-    pub says_who: bool,
+    pub(crate) says_who: bool,
     /// Whether calls and streams move to another server when their connection ends.
-    pub migrates: bool,
+    pub(crate) migrates: bool,
     /// Time limit for resuming a stream on another server.
-    pub transfer_timeout: Duration,
+    pub(crate) transfer_timeout: Duration,
     /// Maximum size of a write that is kept for resending, in bytes.
-    pub replay_bytes: usize,
+    pub(crate) replay_bytes: usize,
     /// Whether HTTP lookups of services get old results while the servers cannot answer them.
-    pub stale_lookups: bool,
+    pub(crate) stale_lookups: bool,
     /// The servers in the state directory, if the relay has one. A reload ignores this.
-    pub known_servers: Option<super::KnownServers>,
+    pub(crate) known_servers: Option<super::KnownServers>,
     /// The node that the relay registers for its own machine, if any.
     pub node: Option<Arc<super::NodeSetup>>,
 }
@@ -336,7 +336,6 @@ impl Settings {
     /// configuration, but with small buffers, no quotas and no background checks.
     ///
     /// The entropy is a constant, so its secrets are predictable.
-    #[doc(hidden)]
     pub fn for_tests() -> Settings {
         let overrides = Overrides { dev: true, ..Overrides::default() };
         let config = Config::parse("", "", &overrides, "hf1").expect("the default configuration is valid");
@@ -374,22 +373,22 @@ impl Settings {
     }
 
     /// Whether calls and streams move to another server when their connection ends.
-    pub fn migrates(&self) -> bool {
+    pub(crate) fn migrates(&self) -> bool {
         self.relay.as_ref().is_none_or(|relay| relay.migrates)
     }
 
     /// Whether a write of `bytes` bytes is kept so that it can be resent.
-    pub fn sends_again(&self, bytes: usize) -> bool {
+    pub(crate) fn sends_again(&self, bytes: usize) -> bool {
         self.relay.as_ref().is_none_or(|relay| relay.migrates && bytes <= relay.replay_bytes)
     }
 
     /// Returns the time limit for resuming a stream on another server.
-    pub fn transfer_timeout(&self) -> Duration {
+    pub(crate) fn transfer_timeout(&self) -> Duration {
         self.relay.as_ref().map_or(self.hold_timeout, |relay| relay.transfer_timeout)
     }
 
     /// Returns the servers that a relay contacts first.
-    pub fn relay_servers(&self) -> &[String] {
+    pub(crate) fn relay_servers(&self) -> &[String] {
         self.relay.as_ref().map_or(&[], |relay| &relay.servers)
     }
 

@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use crate::api::outcome::ReplyResult;
 use crate::base::id::CallId;
-use crate::forward::patch::text_at;
 use crate::server::context::ServerContext;
 use crate::server::tables::calls::Origin;
 use crate::server::tables::parked::Query;
@@ -19,6 +18,7 @@ use crate::wire::body::acl::{AclToken, WhoAmIResponse};
 use crate::wire::body::query::{QueryOptions, route_fields};
 use crate::wire::class::{ErrorKind, PERMISSION_DENIED, with_status, without_prefixes};
 use crate::wire::msgpack::Msg;
+use crate::wire::patch::text_at;
 use crate::{api, wire_structs};
 
 use super::calls::{Permission, RelayRequest};

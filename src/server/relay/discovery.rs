@@ -29,12 +29,12 @@ use crate::conn::Refusal;
 use crate::conn::report::Cause;
 use crate::forward::deadline::Deadline;
 use crate::forward::outbound::{OutboundRequest, Ticket};
-use crate::forward::patch::has_field;
 use crate::forward::servers::{Neighbour, Servers};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::{ServerRow, ServersRequest, ServersResponse};
 use crate::wire::class::{ErrorKind, unknown_method};
 use crate::wire::msgpack::{Decoder, Kind, Msg};
+use crate::wire::patch::has_field;
 use crate::wire::patch::number_at;
 
 use self::replacement::Replacement;

@@ -18,7 +18,6 @@ use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::forward::deadline::Deadline;
 use crate::forward::outbound::OutboundRequest;
-use crate::forward::patch::{Patch, patched};
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::io::{Output, Settings, Token};
@@ -27,6 +26,7 @@ use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::relay::ProcessHealth;
 use crate::wire::class::{Class, ErrorKind};
 use crate::wire::msgpack::Msg;
+use crate::wire::patch::{Patch, patched};
 
 use super::authorization::{ACLS_DISABLED, ANONYMOUS, WHO_AM_I, token_in};
 

@@ -14,13 +14,13 @@ use crate::wire::msgpack::Msg;
 use crate::wire::streaming::{EventStreamWrapper, StreamError};
 
 /// Number of events that are kept even if they exceed the byte cap.
-pub const MIN_EVENTS: usize = 20_000;
+pub(crate) const MIN_EVENTS: usize = 20_000;
 /// Hard limit of the buffer's size, as a multiple of the byte cap.
 const MAX_OVER_CAP: usize = 8;
 
 /// All events of one log entry.
 #[derive(Clone, Debug)]
-pub struct Batch {
+pub(crate) struct Batch {
     /// Index of the log entry.
     pub index: u64,
     /// The entry's events, in order.
@@ -33,7 +33,7 @@ pub struct Batch {
 
 /// A bounded buffer of the most recent event batches.
 #[derive(Clone, Debug)]
-pub struct EventBuffer {
+pub(crate) struct EventBuffer {
     batches: VecDeque<Batch>,
     /// The position of the first batch held; positions are never used again.
     first: u64,
@@ -48,7 +48,7 @@ pub struct EventBuffer {
 
 /// The result of reading from the buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Next {
+pub(crate) enum Next {
     /// The subscriber has read everything.
     Nothing,
     /// A message to send, and the position to continue from.
@@ -71,7 +71,7 @@ const BATCHES_A_STEP: usize = 256;
 
 impl EventBuffer {
     /// Creates an empty buffer for a state at `index`. Earlier events count as dropped.
-    pub fn new(cap_bytes: usize, index: u64) -> EventBuffer {
+    pub(crate) fn new(cap_bytes: usize, index: u64) -> EventBuffer {
         let most_bytes = cap_bytes.saturating_mul(MAX_OVER_CAP);
         EventBuffer {
             batches: VecDeque::new(),
@@ -93,7 +93,7 @@ impl EventBuffer {
     ///
     /// Events of an entry that counts as dropped are ignored: a starting process is notified again of entries that it
     /// has already applied.
-    pub fn push(&mut self, index: u64, mut events: Events) -> usize {
+    pub(crate) fn push(&mut self, index: u64, mut events: Events) -> usize {
         if index <= self.gone_up_to {
             return 0;
         }
@@ -126,7 +126,7 @@ impl EventBuffer {
     }
 
     /// Discards all events, because the entry at `index` replaced the state that they describe.
-    pub fn begin_anew(&mut self, index: u64) {
+    pub(crate) fn begin_anew(&mut self, index: u64) {
         let end = self.end();
         let gone_up_to = self.gone_up_to.max(index);
         *self = EventBuffer { first: end, most_bytes: self.most_bytes, ..EventBuffer::new(self.cap_bytes, gone_up_to) };
@@ -138,17 +138,18 @@ impl EventBuffer {
     }
 
     /// Returns the number of buffered events.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.events
     }
 
     /// Returns whether the buffer has no events.
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
         self.events == 0
     }
 
     /// Returns the approximate size of the buffered events in bytes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
@@ -157,7 +158,7 @@ impl EventBuffer {
     ///
     /// Index 0 starts with the oldest buffered batch, a negative index with the next batch to come, and any other with
     /// the first batch at or after that index.
-    pub fn begin(&self, index: i64) -> (u64, Option<(u64, u64)>) {
+    pub(crate) fn begin(&self, index: i64) -> (u64, Option<(u64, u64)>) {
         match u64::try_from(index) {
             Err(_) => (self.end(), None),
             Ok(0) => (self.first, None),
@@ -170,7 +171,7 @@ impl EventBuffer {
     }
 
     /// Reads the next message for a subscriber at `position`. `seen` is the index that it has read up to.
-    pub fn next(&mut self, position: u64, seen: u64, filter: &EventFilter) -> Next {
+    pub(crate) fn next(&mut self, position: u64, seen: u64, filter: &EventFilter) -> Next {
         if position < self.first {
             return Next::Gap { from: seen + 1, to: self.gone_up_to, position: self.first };
         }
@@ -213,12 +214,12 @@ impl EventBuffer {
     }
 
     /// The position after the last batch held.
-    pub fn end(&self) -> u64 {
+    pub(crate) fn end(&self) -> u64 {
         self.first + self.batches.len() as u64
     }
 
     /// Returns the last index that a subscriber need not receive, given its start from [`EventBuffer::begin`].
-    pub fn last_before(&self, (position, gap): (u64, Option<(u64, u64)>)) -> u64 {
+    pub(crate) fn last_before(&self, (position, gap): (u64, Option<(u64, u64)>)) -> u64 {
         match gap {
             // The subscriber is told of the gap first.
             Some((from, _)) => from.saturating_sub(1),
@@ -227,7 +228,7 @@ impl EventBuffer {
     }
 
     /// The index of the batch before a position, if it is held.
-    pub fn index_before(&self, position: u64) -> Option<u64> {
+    pub(crate) fn index_before(&self, position: u64) -> Option<u64> {
         let at = position.checked_sub(self.first + 1)?;
         self.batches.get(at as usize).map(|batch| batch.index)
     }
@@ -238,18 +239,18 @@ fn event_bytes(event: &Event) -> usize {
 }
 
 /// Returns the event stream's heartbeat message.
-pub fn heartbeat_message() -> Arc<[u8]> {
+pub(crate) fn heartbeat_message() -> Arc<[u8]> {
     resumable::heartbeat_message()
 }
 
 /// The last message of a stream that failed.
-pub fn error_message(message: &str, code: i64) -> Arc<[u8]> {
+pub(crate) fn error_message(message: &str, code: i64) -> Arc<[u8]> {
     let error = Some(StreamError { message: message.to_owned(), code: Some(code) });
     EventStreamWrapper { error, event: None }.to_shared()
 }
 
 /// A gap as a document without events that names its bounds: clients that do not know the field pass over it.
-pub fn gap_message(from: u64, to: u64) -> Arc<[u8]> {
+pub(crate) fn gap_message(from: u64, to: u64) -> Arc<[u8]> {
     resumable::gap_message(from, to)
 }
 

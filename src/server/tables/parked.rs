@@ -19,7 +19,7 @@ use crate::wire::body::query::{CALLER, HOLD_LEFT, without_zeros_and};
 
 /// A request in the form in which its handler can be run repeatedly.
 #[derive(Clone, Debug)]
-pub struct Query {
+pub(crate) struct Query {
     /// The method to run.
     pub method: &'static Method,
     /// The request's body.
@@ -75,7 +75,7 @@ struct Group {
 
 /// The table of parked queries, in groups of identical ones.
 #[derive(Default)]
-pub struct Parked {
+pub(crate) struct Parked {
     groups: Slab<Group>,
     by_query: BTreeMap<u64, Key>,
     by_watch: BTreeSet<(WatchKey, Key)>,
@@ -103,7 +103,7 @@ struct RecentChanges {
 
 /// The position of a parked call in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct GroupPosition {
+pub(crate) struct GroupPosition {
     /// The group.
     pub group: Key,
     /// Index among the group's waiters.
@@ -115,7 +115,7 @@ impl Parked {
     ///
     /// Returns `None` if one of them changed after index `since`. The query's run may have missed that change, so it
     /// must run again.
-    pub fn park(&mut self, call: CallId, query: Query, keys: &[WatchKey], since: u64) -> Option<GroupPosition> {
+    pub(crate) fn park(&mut self, call: CallId, query: Query, keys: &[WatchKey], since: u64) -> Option<GroupPosition> {
         if self.recent.touched_after(keys, since) {
             return None;
         }
@@ -147,7 +147,7 @@ impl Parked {
     }
 
     /// Returns whether an identical query is parked and idle, in which case a run would find nothing newer.
-    pub fn has_idle(&self, query: &Query) -> bool {
+    pub(crate) fn has_idle(&self, query: &Query) -> bool {
         let query = &query.clone().compact();
         let twin = self.by_query.get(&query.hash()).and_then(|key| self.groups.get(*key));
         twin.is_some_and(|group| !group.running && !group.woken && group.query.same(query))
@@ -159,7 +159,7 @@ impl Parked {
 
     /// Removes a waiter and returns the one that moved into its position, if any. An idle group is removed with its
     /// last waiter.
-    pub fn leave(&mut self, place: GroupPosition) -> Option<CallId> {
+    pub(crate) fn leave(&mut self, place: GroupPosition) -> Option<CallId> {
         let group = self.groups.get_mut(place.group)?;
         let at = place.at as usize;
         if at >= group.waiters.len() {
@@ -175,17 +175,17 @@ impl Parked {
     }
 
     /// The query of a group.
-    pub fn query(&self, group: Key) -> Option<&Query> {
+    pub(crate) fn query(&self, group: Key) -> Option<&Query> {
         self.groups.get(group).map(|group| &group.query)
     }
 
     /// Returns the calls that wait in a group.
-    pub fn waiters_of(&self, group: Key) -> Vec<CallId> {
+    pub(crate) fn waiters_of(&self, group: Key) -> Vec<CallId> {
         self.groups.get(group).map(|group| group.waiters.to_vec()).unwrap_or_default()
     }
 
     /// Records the changes made by the entry at `index`, and returns the groups that must run.
-    pub fn touch(&mut self, touched: &Touched, index: u64) -> Vec<Key> {
+    pub(crate) fn touch(&mut self, touched: &Touched, index: u64) -> Vec<Key> {
         self.recent.note(touched, index);
         if self.groups.is_empty() {
             return Vec::new();
@@ -212,7 +212,7 @@ impl Parked {
 
     /// Wakes the queries that match `concerns`, such as those whose callers may have lost a permission. Returns the
     /// groups that must run.
-    pub fn recheck(&mut self, concerns: impl Fn(&Query) -> bool) -> Vec<Key> {
+    pub(crate) fn recheck(&mut self, concerns: impl Fn(&Query) -> bool) -> Vec<Key> {
         let mut to_run = BTreeSet::new();
         for key in self.groups.keys() {
             if self.groups.get(key).is_some_and(|group| concerns(&group.query)) {
@@ -264,12 +264,12 @@ impl Parked {
     }
 
     /// Returns all groups.
-    pub fn all(&self) -> Vec<Key> {
+    pub(crate) fn all(&self) -> Vec<Key> {
         self.groups.keys()
     }
 
     /// Marks a group as running. Returns `false` if it is gone, or is already running, in which case it will run again.
-    pub fn start(&mut self, group: Key) -> bool {
+    pub(crate) fn start(&mut self, group: Key) -> bool {
         match self.groups.get_mut(group) {
             Some(group) if group.running => {
                 group.touched = true;
@@ -286,7 +286,7 @@ impl Parked {
     /// Parks a group again, on `keys`, after a run that found nothing newer.
     ///
     /// Returns `true` if a key changed during the run. The caller must then start the group again at once.
-    pub fn wait_on(&mut self, group_key: Key, keys: &[WatchKey], since: u64) -> bool {
+    pub(crate) fn wait_on(&mut self, group_key: Key, keys: &[WatchKey], since: u64) -> bool {
         let touched_since = self.recent.touched_after(keys, since);
         let Some(group) = self.groups.get_mut(group_key) else { return false };
         group.running = false;
@@ -304,13 +304,13 @@ impl Parked {
     }
 
     /// Removes a group whose run produced a reply, and returns its waiters.
-    pub fn resolve(&mut self, group: Key) -> Vec<CallId> {
+    pub(crate) fn resolve(&mut self, group: Key) -> Vec<CallId> {
         self.remove(group)
     }
 
     /// Closes a group to new waiters after a run whose result cannot be sent. Returns its waiters, each of which must
     /// be removed separately.
-    pub fn disband(&mut self, key: Key) -> Vec<CallId> {
+    pub(crate) fn disband(&mut self, key: Key) -> Vec<CallId> {
         let Some(group) = self.groups.get_mut(key) else { return Vec::new() };
         group.running = false;
         let (hash, waiters) = (group.hash, group.waiters.to_vec());
@@ -334,12 +334,12 @@ impl Parked {
     }
 
     /// Returns the number of parked queries.
-    pub fn waiters(&self) -> usize {
+    pub(crate) fn waiters(&self) -> usize {
         self.waiters
     }
 
     /// Returns the number of groups, that is, of distinct queries.
-    pub fn groups(&self) -> usize {
+    pub(crate) fn groups(&self) -> usize {
         self.groups.len()
     }
 }

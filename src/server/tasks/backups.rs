@@ -26,7 +26,6 @@ const TAG_PREFIX: &str = "-cluster-";
 
 /// Tells a cluster's backups from those that a former or a neighbouring cluster has put into the same folder.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct BackupOwner {
     /// A hash of the cluster's ID, which itself is disclosed only to servers.
     tag: String,
@@ -85,7 +84,7 @@ pub enum BackupRequest {
 
 /// A good backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Backup {
+pub(crate) struct Backup {
     /// Time at which the backup was taken, according to its file name.
     pub at: WallTime,
     /// Size of the file.
@@ -98,17 +97,17 @@ pub struct Backup {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupReport {
     /// Whether the folder was scanned, so that `newest`, `good` and `damaged` describe its contents.
-    pub looked: bool,
+    pub(crate) looked: bool,
     /// The newest good backup that is not dated in the future.
-    pub newest: Option<Backup>,
+    pub(crate) newest: Option<Backup>,
     /// Number of good backups, at most the number to keep.
-    pub good: usize,
+    pub(crate) good: usize,
     /// One message for each damaged backup, naming the file.
-    pub damaged: Vec<String>,
+    pub(crate) damaged: Vec<String>,
     /// Whether this request took the newest backup.
-    pub taken: bool,
+    pub(crate) taken: bool,
     /// Messages for other problems, such as an old backup that could not be removed. Each names the path.
-    pub troubles: Vec<String>,
+    pub(crate) troubles: Vec<String>,
     /// The error that prevented the backup or the scan. Names the path.
     pub error: Option<String>,
 }

@@ -23,7 +23,7 @@ use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
 
 /// Grace period that a new leader grants: no lock expires before it has passed, so that holders who could not reach a
 /// leader can renew (R8.3). Documented in `holdfastd(8)`.
-pub const LOCK_LEADER_GRACE: Duration = Duration::from_secs(10);
+pub(crate) const LOCK_LEADER_GRACE: Duration = Duration::from_secs(10);
 /// Maximum number of locks named in one entry (R8.22).
 const NAMES_AN_ENTRY: usize = 256;
 /// Maximum number of lock expiry entries in flight.

@@ -16,7 +16,7 @@ const LEAVING_TTL: Duration = Duration::from_secs(10);
 
 /// The heartbeat timing settings.
 #[derive(Clone, Debug)]
-pub struct HeartbeatSettings {
+pub(crate) struct HeartbeatSettings {
     /// The minimum TTL.
     pub min_ttl: Duration,
     /// Added to the TTL before the node is down.
@@ -40,7 +40,7 @@ struct Timer {
 
 /// A node that missed its heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MissedHeartbeat {
+pub(crate) struct MissedHeartbeat {
     /// ID of the node that missed its heartbeat.
     pub node_id: Arc<str>,
     /// Whether the node's last heartbeat was forwarded by another server.
@@ -48,7 +48,7 @@ pub struct MissedHeartbeat {
 }
 
 /// The timers of all nodes that are not down.
-pub struct Heartbeats {
+pub(crate) struct Heartbeats {
     times: HeartbeatSettings,
     slots: Slab<Timer>,
     by_node: UnorderedMap<Arc<str>, Key>,
@@ -57,13 +57,13 @@ pub struct Heartbeats {
 
 impl Heartbeats {
     /// Creates a table without timers.
-    pub fn new(times: HeartbeatSettings) -> Heartbeats {
+    pub(crate) fn new(times: HeartbeatSettings) -> Heartbeats {
         Heartbeats { times, slots: Slab::default(), by_node: UnorderedMap::default(), timers: Timers::default() }
     }
 
     /// Returns a TTL to give to a node: at least the minimum, longer if there are many nodes, and randomly up to twice
     /// that, so that heartbeats are spread out.
-    pub fn draw_ttl(&self, rng: &mut Rng) -> Duration {
+    pub(crate) fn draw_ttl(&self, rng: &mut Rng) -> Duration {
         let ttl = self.least_ttl(self.by_node.len());
         ttl + rng.jitter(ttl)
     }
@@ -80,7 +80,7 @@ impl Heartbeats {
     ///
     /// This never shortens a deadline that the node was given earlier: an old heartbeat may arrive late, over a slow
     /// path, when the node already follows the reply to a newer one.
-    pub fn reset(&mut self, now: Instant, node_id: &Arc<str>, ttl: Duration, passed_on: bool) {
+    pub(crate) fn reset(&mut self, now: Instant, node_id: &Arc<str>, ttl: Duration, passed_on: bool) {
         let at = now + ttl + self.times.grace;
         let key = self.key_of(node_id, at);
         let Some(timer) = self.slots.get_mut(key) else { return };
@@ -103,12 +103,12 @@ impl Heartbeats {
     }
 
     /// Returns the time of a tracked node's last heartbeat, if one has arrived during this leadership.
-    pub fn heard(&self, node_id: &str) -> Option<Instant> {
+    pub(crate) fn heard(&self, node_id: &str) -> Option<Instant> {
         self.by_node.get(node_id).and_then(|key| self.slots.get(*key))?.heard
     }
 
     /// Starts a timer that expires at `at`, unless a heartbeat has given the node a timer in the meantime.
-    pub fn retry(&mut self, at: Instant, node_id: &Arc<str>) {
+    pub(crate) fn retry(&mut self, at: Instant, node_id: &Arc<str>) {
         self.key_of(node_id, at);
     }
 
@@ -125,7 +125,7 @@ impl Heartbeats {
     }
 
     /// Gives the failover TTL to each of the nodes that has no timer.
-    pub fn lead<'a>(&mut self, now: Instant, nodes: impl Iterator<Item = &'a Arc<str>>) {
+    pub(crate) fn lead<'a>(&mut self, now: Instant, nodes: impl Iterator<Item = &'a Arc<str>>) {
         for node_id in nodes {
             self.key_of(node_id, now + self.times.failover_ttl);
         }
@@ -134,7 +134,7 @@ impl Heartbeats {
     /// Extends all timers by the duration of a stall of this server, during which no heartbeat could be read.
     ///
     /// A node that tried in vain gets at least as long again to come back, up to the failover TTL.
-    pub fn stood_still(&mut self, now: Instant, time: Duration) {
+    pub(crate) fn stood_still(&mut self, now: Instant, time: Duration) {
         self.postpone(time, now + time.min(self.times.failover_ttl));
     }
 
@@ -167,7 +167,7 @@ impl Heartbeats {
     }
 
     /// Removes the timer of a node that is down or gone.
-    pub fn clear(&mut self, node_id: &str) {
+    pub(crate) fn clear(&mut self, node_id: &str) {
         if let Some(key) = self.by_node.remove(node_id)
             && let Some(timer) = self.slots.remove(key)
         {
@@ -176,14 +176,14 @@ impl Heartbeats {
     }
 
     /// Removes all timers, as when this server loses leadership.
-    pub fn clear_all(&mut self) {
+    pub(crate) fn clear_all(&mut self) {
         self.slots = Slab::default();
         self.by_node = UnorderedMap::default();
         self.timers.clear();
     }
 
     /// Removes an expired timer and returns its node.
-    pub fn pop_missed(&mut self, now: Instant) -> Option<MissedHeartbeat> {
+    pub(crate) fn pop_missed(&mut self, now: Instant) -> Option<MissedHeartbeat> {
         let (_, key) = self.timers.pop_due(now)?;
         let timer = self.slots.remove(key)?;
         self.by_node.remove(&timer.node_id);
@@ -191,22 +191,22 @@ impl Heartbeats {
     }
 
     /// Returns the TTL that a new leader gives every node.
-    pub fn failover_ttl(&self) -> Duration {
+    pub(crate) fn failover_ttl(&self) -> Duration {
         self.times.failover_ttl
     }
 
     /// Returns the time at which the next timer expires.
-    pub fn next(&self) -> Option<Instant> {
+    pub(crate) fn next(&self) -> Option<Instant> {
         self.timers.next()
     }
 
     /// Returns the number of nodes that have a timer.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.by_node.len()
     }
 
     /// Returns whether no node has a timer.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.by_node.is_empty()
     }
 }

@@ -79,9 +79,9 @@ pub struct ReencryptedBatch {
     /// The re-encrypted copies of secrets, for [`Command::SecretsReseal`]. If there are any, the batch has nothing else.
     pub secrets: Vec<SecretCopy>,
     /// Number of variables that could not be decrypted.
-    pub damaged: usize,
+    pub(crate) damaged: usize,
     /// The error for one of those variables.
-    pub why: String,
+    pub(crate) why: String,
 }
 
 impl ReencryptedBatch {

@@ -101,7 +101,7 @@ pub struct Unpacked {
     /// The encoded state.
     pub state: Vec<u8>,
     /// SHA-256 digest of `state`.
-    pub sha256: [u8; 32],
+    pub(crate) sha256: [u8; 32],
     /// Tag of the newest log command that a build must know to read this state.
     pub newest_command: u64,
     /// API index of the state.
@@ -123,7 +123,8 @@ impl fmt::Debug for Unpacked {
 ///
 /// # Errors
 /// Returns the reason why the archive cannot be restored.
-pub fn look_through(bytes: &[u8]) -> Result<(Meta, Vec<u8>), String> {
+#[cfg(test)]
+pub(crate) fn look_through(bytes: &[u8]) -> Result<(Meta, Vec<u8>), String> {
     let (meta, state, _) = looked_through(bytes, &Room::UNLIMITED)?;
     Ok((meta, state))
 }

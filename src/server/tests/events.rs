@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use super::rig::{Rig, query_options};
 use crate::base::id::Index;
 use crate::consensus::Notice;
-use crate::forward::patch::{Patch, patched};
 use crate::forward::resumable::beginning;
 use crate::server::io::Input;
 use crate::state::events::Events;
@@ -15,6 +14,7 @@ use crate::wire::body::event::EventStreamRequest;
 use crate::wire::body::query::CallerInfo;
 use crate::wire::entry::Command;
 use crate::wire::msgpack::{Msg, Raw};
+use crate::wire::patch::{Patch, patched};
 
 // R8.6. The consensus thread publishes an installed snapshot before the event loop hears of it.
 #[test]

@@ -94,7 +94,7 @@ fn beside_a_member_of_unknown_version_a_restore_that_would_drop_a_lock_must_be_f
 }
 
 #[test]
-fn a_snapshot_that_is_dated_in_the_future_is_restored_with_a_warning() {
+fn a_snapshot_that_is_dated_in_the_future_is_restored_a_warning() {
     let mut rig = leader(false);
     let sound = rig.save();
     rig.apply(Command::CalendarSet { offset: 3_600_000_000_000 });

@@ -7,7 +7,6 @@ use super::rig::{Log, Rig, node_id, query_options, registration, settings, write
 use crate::base::id::{ConnId, Term};
 use crate::base::metric::Id;
 use crate::consensus::{Leadership, Notice};
-use crate::forward::patch::{Patch, patched};
 use crate::server::io::Input;
 use crate::server::io::Settings;
 use crate::state::State;
@@ -24,6 +23,7 @@ use crate::wire::class::Class;
 use crate::wire::entry::Command;
 use crate::wire::entry::session::SessionOpen;
 use crate::wire::msgpack::{Decoder, Msg, Raw};
+use crate::wire::patch::{Patch, patched};
 use crate::wire::rpc::ReplyHead;
 
 fn open(rig: &mut Rig, ttl: Duration) -> SessionReply {

@@ -29,9 +29,9 @@ use crate::wire::entry::var::VarOpKind;
 use crate::wire::msgpack::Msg;
 
 /// Maximum number of callers that wait for locks, in total.
-pub const MAX_LOCK_WAITERS: usize = 10_000;
+pub(crate) const MAX_LOCK_WAITERS: usize = 10_000;
 /// Maximum number of callers that wait for the lock of one variable.
-pub const MAX_LOCK_WAITERS_A_PATH: usize = 1_000;
+pub(crate) const MAX_LOCK_WAITERS_A_PATH: usize = 1_000;
 
 /// Maximum time for which an expired call waits for the first in the queue to request a lock that is free.
 const OTHERS_TURN: Duration = Duration::from_secs(1);

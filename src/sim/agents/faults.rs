@@ -21,7 +21,6 @@ const DETOUR: Duration = Duration::from_secs(10);
 
 /// A fault or a change of a machine. Programs are numbered within their machine.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum MachineFault {
     /// A program dies, or comes back.
     ToggleProgram(usize),

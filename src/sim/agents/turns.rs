@@ -8,7 +8,6 @@ use super::{dns, registrants};
 
 /// A program on an agent's machine.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum LocalProgram {
     /// The program with this number among those that register themselves.
     Registrant(usize),

@@ -80,7 +80,7 @@ impl Case<'_> {
 }
 
 /// Runs all checkers. Returns a description of each violation.
-pub fn all(history: &History, oracle: &Oracle, end: Instant) -> Vec<String> {
+pub(crate) fn all(history: &History, oracle: &Oracle, end: Instant) -> Vec<String> {
     let steps = oracle.replay();
     let history = &*restores::as_clients_see_it(history, oracle, &steps);
     let case = Case { history, steps: &steps, end };

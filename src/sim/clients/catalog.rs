@@ -25,7 +25,6 @@ const TTL: &str = "15s";
 
 /// A write to the catalog, or a new session.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 #[allow(missing_docs)]
 pub enum CatalogRequest {
     /// Adds or replaces an instance with its check.

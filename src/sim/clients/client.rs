@@ -17,7 +17,7 @@ use crate::sim::host::site::HostNumber;
 use crate::sim::network::{LinkFailure, LinkId, Party, ReadResult, Side, WriteResult};
 
 /// Time a client waits for a reply, on top of the wait that the request asks for.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The call, event stream or restore in progress on a lane.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ fn abandon(cx: &mut SimContext, link: LinkId) {
 }
 
 /// One client.
-pub struct Client {
+pub(crate) struct Client {
     pub(in crate::sim) number: usize,
     /// The server that it calls, or called last.
     pub(in crate::sim) host: HostNumber,
@@ -88,7 +88,7 @@ pub struct Client {
 
 impl Client {
     /// Creates a client with a lane for each role. Each of its connections uses one of the protocols in `kinds`.
-    pub fn new(number: usize, kinds: &[FirstByte], roles: Vec<Role>) -> Client {
+    pub(crate) fn new(number: usize, kinds: &[FirstByte], roles: Vec<Role>) -> Client {
         let lanes = roles.into_iter().map(|role| Lane { role, busy: None, stream: None }).collect();
         Client {
             number,
@@ -105,12 +105,12 @@ impl Client {
     }
 
     /// Returns the number of lanes.
-    pub fn lanes(&self) -> usize {
+    pub(crate) fn lanes(&self) -> usize {
         self.lanes.len()
     }
 
     /// Queues a request on the administrator lane, for the server `at` or for any server.
-    pub fn administer(&mut self, cx: &mut SimContext, request: Request, at: Option<HostNumber>) {
+    pub(crate) fn administer(&mut self, cx: &mut SimContext, request: Request, at: Option<HostNumber>) {
         let Some(Role::Administrator(administrator)) = self.lanes.first_mut().map(|lane| &mut lane.role) else {
             return;
         };
@@ -128,7 +128,7 @@ impl Client {
     }
 
     /// Starts the next action of an idle lane.
-    pub fn act(&mut self, cx: &mut SimContext, lane: usize) {
+    pub(crate) fn act(&mut self, cx: &mut SimContext, lane: usize) {
         if (cx.quiet && !self.has_duties()) || self.lanes.get(lane).is_none_or(|lane| lane.busy.is_some()) {
             return;
         }
@@ -241,7 +241,7 @@ impl Client {
     // Network events.
 
     /// Reads from the client's end of a link and handles the result.
-    pub fn read(&mut self, cx: &mut SimContext, link: LinkId) {
+    pub(crate) fn read(&mut self, cx: &mut SimContext, link: LinkId) {
         if self.connection.as_ref().is_none_or(|connection| connection.link != link) {
             cx.read(link, Side::Client);
             return;
@@ -262,14 +262,14 @@ impl Client {
     }
 
     /// Handles a reset of a link.
-    pub fn broken(&mut self, cx: &mut SimContext, link: LinkId) {
+    pub(crate) fn broken(&mut self, cx: &mut SimContext, link: LinkId) {
         if self.connection.as_ref().is_some_and(|connection| connection.link == link) {
             self.lost(cx);
         }
     }
 
     /// Writes pending output to the link and schedules the connection's timer.
-    pub fn flush(&mut self, cx: &mut SimContext) {
+    pub(crate) fn flush(&mut self, cx: &mut SimContext) {
         let Some(connection) = &mut self.connection else { return };
         let link = connection.link;
         loop {
@@ -291,7 +291,7 @@ impl Client {
     }
 
     /// Handles the connection's expired timers.
-    pub fn timeout(&mut self, cx: &mut SimContext) {
+    pub(crate) fn timeout(&mut self, cx: &mut SimContext) {
         self.timer = None;
         let now = cx.now;
         let Some(connection) = &mut self.connection else { return };
@@ -453,7 +453,7 @@ impl Client {
     }
 
     /// Answers a call of the server's, if the connection is still the same.
-    pub fn answer(&mut self, cx: &mut SimContext, connection: u64, stream: u32, bytes: &[u8]) {
+    pub(crate) fn answer(&mut self, cx: &mut SimContext, connection: u64, stream: u32, bytes: &[u8]) {
         if let Some(held) = self.connection.as_mut().filter(|held| held.number == connection) {
             held.transport.send(stream, bytes);
             held.transport.finish(cx.now, stream);
@@ -464,7 +464,7 @@ impl Client {
     // The end of a connection.
 
     /// Gives up on an operation if it is still unanswered at its deadline.
-    pub fn lose_patience(&mut self, cx: &mut SimContext, operation: OperationId) {
+    pub(crate) fn lose_patience(&mut self, cx: &mut SimContext, operation: OperationId) {
         let waits =
             |lane: &Lane| matches!(lane.busy, Some(InFlight::Call { operation: held, .. }) if held == operation);
         if !self.lanes.iter().any(waits) {
@@ -481,7 +481,7 @@ impl Client {
     }
 
     /// Closes the connection gracefully.
-    pub fn hang_up(&mut self, cx: &mut SimContext) {
+    pub(crate) fn hang_up(&mut self, cx: &mut SimContext) {
         if let Some(link) = self.connection.as_ref().map(|connection| connection.link) {
             let whole = cx.network.link(link).is_some_and(|link| !link.silent);
             for lane in &self.lanes {
@@ -497,7 +497,7 @@ impl Client {
     }
 
     /// Closes all connections, including those for noise, and drops queued administrator requests.
-    pub fn hang_up_all(&mut self, cx: &mut SimContext) {
+    pub(crate) fn hang_up_all(&mut self, cx: &mut SimContext) {
         for link in std::mem::take(&mut self.noise) {
             cx.close(link, Side::Client);
         }
@@ -525,7 +525,7 @@ impl Client {
     }
 
     /// Returns whether a call is still unanswered.
-    pub fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         self.lanes.iter().any(|lane| matches!(lane.busy, Some(InFlight::Call { .. })))
     }
 }

@@ -13,7 +13,7 @@ use crate::sim::history::{Outcome, Reply, Request};
 
 /// Writes and reads any variable.
 #[derive(Clone, Debug, Default)]
-pub struct Keeper {
+pub(crate) struct Keeper {
     /// The last known ModifyIndex of each variable.
     seen: BTreeMap<PathNumber, u64>,
     /// The path of a consistent read that a default read follows at once, which must not show an older state.
@@ -22,7 +22,7 @@ pub struct Keeper {
 
 /// Follows one variable, or all under a prefix.
 #[derive(Clone, Debug)]
-pub struct Follower {
+pub(crate) struct Follower {
     /// The watched variable, or `None` to watch `prefix`.
     pub path: Option<PathNumber>,
     /// The prefix.
@@ -34,7 +34,7 @@ pub struct Follower {
 /// Acquires, renews, writes under and releases a lock. Sometimes stalls while holding it, then continues as if it still
 /// did.
 #[derive(Clone, Debug)]
-pub struct Locker {
+pub(crate) struct Locker {
     /// The path to lock.
     pub path: PathNumber,
     lock_id: String,
@@ -68,7 +68,7 @@ pub(in crate::sim) fn write(cx: &mut SimContext, kind: VarOpKind, path: PathNumb
 
 impl Keeper {
     /// Chooses the next action.
-    pub fn next(&mut self, cx: &mut SimContext) -> LaneAction {
+    pub(crate) fn next(&mut self, cx: &mut SimContext) -> LaneAction {
         if let Some(path) = self.reads_again.take() {
             return LaneAction::Ask(Request::Var(VarRequest::Read { path, min: 0, wait_nanos: 0, consistent: false }));
         }
@@ -102,7 +102,7 @@ impl Keeper {
     }
 
     /// Handles an outcome. Returns the delay before the next action.
-    pub fn learn(&mut self, cx: &mut SimContext, request: &VarRequest, outcome: &Outcome) -> Duration {
+    pub(crate) fn learn(&mut self, cx: &mut SimContext, request: &VarRequest, outcome: &Outcome) -> Duration {
         match (request, outcome) {
             (VarRequest::Read { path, consistent, .. }, Outcome::Done(Reply::Var(VarReply::Read(_, seen)))) => {
                 self.seen.insert(*path, seen.map_or(0, |seen| seen.modify_index));
@@ -124,7 +124,7 @@ impl Keeper {
 
 impl Follower {
     /// Chooses the next action.
-    pub fn next(&mut self, cx: &mut SimContext) -> LaneAction {
+    pub(crate) fn next(&mut self, cx: &mut SimContext) -> LaneAction {
         let wait_nanos = pick(cx, &[2, 9, 20]) * 1_000_000_000;
         let min = if cx.rng.chance(1, 20) { 0 } else { self.seen };
         LaneAction::Ask(Request::Var(match self.path {
@@ -134,7 +134,7 @@ impl Follower {
     }
 
     /// Handles an outcome. Returns the delay before the next action.
-    pub fn learn(&mut self, cx: &mut SimContext, outcome: &Outcome) -> Duration {
+    pub(crate) fn learn(&mut self, cx: &mut SimContext, outcome: &Outcome) -> Duration {
         if let Outcome::Done(Reply::Var(VarReply::Read(index, _) | VarReply::List(index, _))) = outcome {
             self.seen = *index;
         }
@@ -142,7 +142,7 @@ impl Follower {
     }
 
     /// Creates a follower of a random path or prefix.
-    pub fn any(cx: &mut SimContext) -> Follower {
+    pub(crate) fn any(cx: &mut SimContext) -> Follower {
         let path = cx.rng.below(PATHS.len() as u64) as usize;
         let prefix = pick(cx, &PREFIXES);
         let one = cx.rng.chance(1, 2);
@@ -152,12 +152,12 @@ impl Follower {
 
 impl Locker {
     /// Creates a locker that does not hold the lock.
-    pub fn new(path: PathNumber) -> Locker {
+    pub(crate) fn new(path: PathNumber) -> Locker {
         Locker { path, lock_id: String::new(), held: None }
     }
 
     /// Chooses the next action.
-    pub fn next(&mut self, cx: &mut SimContext) -> LaneAction {
+    pub(crate) fn next(&mut self, cx: &mut SimContext) -> LaneAction {
         let Some(held) = self.held else { return self.acquire(cx) };
         let path = self.path;
         let under = |cx: &mut SimContext, lock_id: &str| VarWrite {
@@ -215,7 +215,7 @@ impl Locker {
     }
 
     /// Handles an outcome. Returns the delay before the next action.
-    pub fn learn(&mut self, cx: &mut SimContext, request: &VarRequest, outcome: &Outcome) -> Duration {
+    pub(crate) fn learn(&mut self, cx: &mut SimContext, request: &VarRequest, outcome: &Outcome) -> Duration {
         let acquired = match request {
             VarRequest::Apply(write) if write.kind == VarOpKind::LockAcquire => Some(write.ttl),
             _ => None,
@@ -237,7 +237,7 @@ impl Locker {
 }
 
 /// Picks one of the two lock paths for a locker.
-pub fn lock_path(cx: &mut SimContext) -> PathNumber {
+pub(crate) fn lock_path(cx: &mut SimContext) -> PathNumber {
     // Usually the same path, to create contention.
     if cx.rng.chance(3, 4) { FIRST_LOCK } else { FIRST_LOCK + 1 }
 }

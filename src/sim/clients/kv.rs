@@ -45,7 +45,6 @@ pub struct KvWrite {
 
 /// A request about Consul's keys or sessions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 #[allow(missing_docs)]
 pub enum KvRequest {
     /// Holdfast.KVSessionCreate. The nonce is the session's name.
@@ -74,7 +73,6 @@ pub struct SeenKey {
 
 /// The reply to a [`KvRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 #[allow(missing_docs)]
 pub enum KvReply {
     /// A new session, and the index of its entry.
@@ -193,9 +191,8 @@ pub(crate) fn says_session_is_gone(text: &str) -> bool {
 
 /// A lane's role in this workload.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 #[allow(missing_docs)]
-pub enum KvRole {
+pub(crate) enum KvRole {
     /// Holds locks and writes. `seen` is the ModifyIndex of the key that it read last, and `acquired` the key and
     /// the index of an acquisition that was its last request.
     Holder { session: Option<String>, seen: u64, acquired: Option<(&'static str, u64)> },

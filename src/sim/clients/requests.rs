@@ -23,10 +23,10 @@ use crate::sim::host::site::server_id;
 use crate::sim::options::REGION;
 
 /// The metadata key, or event message prefix, that carries a write's nonce.
-pub const NONCE: &str = "sim.nonce";
+pub(crate) const NONCE: &str = "sim.nonce";
 
 /// Returns the method and encoded body of a request.
-pub fn request(request: &Request, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) {
+pub(crate) fn request(request: &Request, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) {
     let of = |node: &NodeNumber| fleet.get(*node);
     let id = |node: &NodeNumber| of(node).map_or_else(String::new, |node| node.id.clone());
     let secret = |node: &NodeNumber| of(node).map_or_else(String::new, |node| node.secret.clone());
@@ -148,7 +148,7 @@ pub(super) fn options(min: u64, wait_nanos: u64, prefix: &str) -> QueryOptions {
 }
 
 /// The argument of Event.Stream.
-pub fn event_stream(from: i64, node: Option<&str>) -> Vec<u8> {
+pub(crate) fn event_stream(from: i64, node: Option<&str>) -> Vec<u8> {
     let topics = match node {
         Some(id) => BTreeMap::from([("Node".to_owned(), vec![id.to_owned()])]),
         None => BTreeMap::new(),
@@ -191,7 +191,7 @@ fn node_map(node: &FleetNode, nonce: u64) -> Vec<u8> {
 }
 
 /// The body of a call to a node, and of its answer.
-pub fn call_body(node_id: &str, nonce: u64) -> Vec<u8> {
+pub(crate) fn call_body(node_id: &str, nonce: u64) -> Vec<u8> {
     let mut e = Encoder::new();
     e.map(3);
     e.str("NodeID");
@@ -207,7 +207,7 @@ pub fn call_body(node_id: &str, nonce: u64) -> Vec<u8> {
 ///
 /// # Errors
 /// Fails if the body is malformed.
-pub fn read_call_body(body: &[u8]) -> Result<(String, u64)> {
+pub(crate) fn read_call_body(body: &[u8]) -> Result<(String, u64)> {
     let mut d = Decoder::new(body);
     let (mut node, mut nonce) = (String::new(), 0);
     for _ in 0..d.map()?.unwrap_or(0) {
@@ -224,7 +224,7 @@ pub fn read_call_body(body: &[u8]) -> Result<(String, u64)> {
 ///
 /// # Errors
 /// Says why the body is not a valid reply to this request.
-pub fn answer(request: &Request, body: &[u8], fleet: &[FleetNode]) -> std::result::Result<Reply, String> {
+pub(crate) fn answer(request: &Request, body: &[u8], fleet: &[FleetNode]) -> std::result::Result<Reply, String> {
     let undecodable = |error: crate::wire::msgpack::DecodeError| format!("the answer to {request:?}: {error}");
     match request {
         Request::Ping => Ok(Reply::Fine),

@@ -20,7 +20,6 @@ use super::workload::{LaneAction, pick};
 
 /// A request about services.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ServiceRequest {
     /// ServiceRegistration.GetService, or ServiceRegistration.List.
     Read {
@@ -39,7 +38,6 @@ pub enum ServiceRequest {
 
 /// A listed instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Listed {
     /// Name of the service.
     pub service: String,
@@ -57,7 +55,6 @@ pub struct Listed {
 
 /// The reply to a [`ServiceRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ServiceReply {
     /// The index, and the listed instances of a service by ID.
     Instances(u64, BTreeMap<String, Listed>),
@@ -117,8 +114,7 @@ impl ServiceRequest {
 
 /// The workload of a lane that deals with services.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
-pub enum ServiceRole {
+pub(crate) enum ServiceRole {
     /// Follows one service, or the list.
     Watcher {
         /// The service, or `None` for the list.

@@ -6,12 +6,12 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crate::base::time::Instant;
-use crate::forward::patch::{Patch, patched};
 use crate::wire::body::query::GenericResponse;
 use crate::wire::body::session::{KEY_BYTES, SessionKey, SessionOpenRequest, SessionReply, SessionRequest, WriteStamp};
 use crate::wire::class::Class;
 use crate::wire::entry::var::VarOpKind;
 use crate::wire::msgpack::Msg;
+use crate::wire::patch::{Patch, patched};
 
 use super::keepers::write;
 use super::requests::{nanos, write_request};
@@ -34,7 +34,7 @@ pub struct Stamped {
     /// The write.
     pub write: VarRequest,
     /// Whether the sender does not know the session's key.
-    pub stranger: bool,
+    pub(crate) stranger: bool,
 }
 
 /// A request about a session.
@@ -62,7 +62,7 @@ pub enum SessionOp {
 }
 
 /// Returns the method and encoded body of a session request.
-pub fn request(request: &SessionOp) -> (&'static str, Vec<u8>) {
+pub(crate) fn request(request: &SessionOp) -> (&'static str, Vec<u8>) {
     let write = write_request();
     let of = |id: &u64, key: &SessionKey, write| SessionRequest { id: *id, key: key.clone(), write }.to_bytes();
     match request {
@@ -76,7 +76,7 @@ pub fn request(request: &SessionOp) -> (&'static str, Vec<u8>) {
 }
 
 /// Returns the method and encoded body of a write in a session.
-pub fn stamped_request(stamped: &Stamped) -> (&'static str, Vec<u8>) {
+pub(crate) fn stamped_request(stamped: &Stamped) -> (&'static str, Vec<u8>) {
     let (method, body) = variables::request(&stamped.write);
     let patch = Patch { stamp: Some(&stamped.stamp), ..Patch::default() };
     (method, patched(&body, &patch).unwrap_or_default())
@@ -86,7 +86,7 @@ pub fn stamped_request(stamped: &Stamped) -> (&'static str, Vec<u8>) {
 ///
 /// # Errors
 /// Says why the body is not a valid reply to this request.
-pub fn answer(request: &SessionOp, body: &[u8]) -> Result<Reply, String> {
+pub(crate) fn answer(request: &SessionOp, body: &[u8]) -> Result<Reply, String> {
     let undecodable = |error: crate::wire::msgpack::DecodeError| format!("the answer to {request:?}: {error}");
     match request {
         SessionOp::Open { .. } => {
@@ -107,7 +107,7 @@ pub fn answer(request: &SessionOp, body: &[u8]) -> Result<Reply, String> {
 
 /// One client's session; its lanes share it.
 #[derive(Clone, Debug, Default)]
-pub struct ClientSession {
+pub(crate) struct ClientSession {
     /// ID and key of the open session, if any.
     place: Option<(u64, SessionKey)>,
     ttl: Duration,
@@ -122,7 +122,7 @@ pub struct ClientSession {
 
 impl ClientSession {
     /// Creates a holder without a session.
-    pub fn new(ttl: Duration) -> ClientSession {
+    pub(crate) fn new(ttl: Duration) -> ClientSession {
         ClientSession { ttl, ..ClientSession::default() }
     }
 
@@ -171,7 +171,7 @@ impl ClientSession {
 
 /// A lane's role in the session workload.
 #[derive(Clone, Debug)]
-pub enum SessionRole {
+pub(crate) enum SessionRole {
     /// Opens a session, keeps it alive, lets it end.
     Keep {
         /// Index of the session's holder.
@@ -190,7 +190,7 @@ pub enum SessionRole {
 
 impl SessionRole {
     /// Chooses the next action.
-    pub fn next(&mut self, cx: &mut SimContext) -> LaneAction {
+    pub(crate) fn next(&mut self, cx: &mut SimContext) -> LaneAction {
         match self {
             SessionRole::Keep { of } => keep(cx, *of),
             SessionRole::Write { of, pending } => next_write(cx, *of, pending),
@@ -199,7 +199,7 @@ impl SessionRole {
     }
 
     /// Handles an outcome. Returns the delay before the next action.
-    pub fn learn(&mut self, cx: &mut SimContext, request: &Request, outcome: &Outcome) -> Duration {
+    pub(crate) fn learn(&mut self, cx: &mut SimContext, request: &Request, outcome: &Outcome) -> Duration {
         match (self, request) {
             (SessionRole::Keep { of }, Request::Session(request)) => {
                 let Some(holder) = cx.holders.get_mut(*of) else { return LOOKS };

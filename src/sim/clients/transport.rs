@@ -19,7 +19,7 @@ const MAX_MESSAGE_BYTES: usize = 16 * 1024 * 1024;
 
 /// An event on a client's connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TransportEvent {
+pub(crate) enum TransportEvent {
     /// Bytes were added to a stream's input.
     Data(u32),
     /// The server sends no more on a stream.
@@ -43,7 +43,7 @@ struct Stream {
 }
 
 /// The client's end of a connection.
-pub struct Transport {
+pub(crate) struct Transport {
     kind: FirstByte,
     mux: Option<MuxSession>,
     streams: BTreeMap<u32, Stream>,
@@ -53,7 +53,7 @@ pub struct Transport {
 
 impl Transport {
     /// Creates a transport and queues its protocol byte.
-    pub fn new(kind: FirstByte, limits: Limits, now: Instant) -> Transport {
+    pub(crate) fn new(kind: FirstByte, limits: Limits, now: Instant) -> Transport {
         let is_mux = matches!(kind, FirstByte::MultiplexV1 | FirstByte::MultiplexV2);
         let mut transport = Transport {
             kind,
@@ -69,17 +69,17 @@ impl Transport {
     }
 
     /// Returns whether calls can run concurrently.
-    pub fn is_mux(&self) -> bool {
+    pub(crate) fn is_mux(&self) -> bool {
         self.mux.is_some()
     }
 
     /// Whether new calls can be made.
-    pub fn takes_calls(&self) -> bool {
+    pub(crate) fn takes_calls(&self) -> bool {
         !self.gone_away && self.kind != FirstByte::Streaming
     }
 
     /// Opens a stream for calls; on a plain connection that is the connection itself.
-    pub fn open(&mut self, now: Instant) -> Option<u32> {
+    pub(crate) fn open(&mut self, now: Instant) -> Option<u32> {
         let Some(mux) = &mut self.mux else { return Some(0) };
         let id = mux.open(now).ok()?.0;
         self.streams.insert(id, Stream::default());
@@ -90,7 +90,7 @@ impl Transport {
     }
 
     /// Opens a stream for a streaming call and sends the header and the argument after it.
-    pub fn open_streaming(&mut self, now: Instant, method: &str, argument: &[u8]) -> Option<u32> {
+    pub(crate) fn open_streaming(&mut self, now: Instant, method: &str, argument: &[u8]) -> Option<u32> {
         let id = match (&mut self.mux, self.kind) {
             (Some(mux), FirstByte::MultiplexV2) => {
                 let id = mux.open(now).ok()?.0;
@@ -108,7 +108,7 @@ impl Transport {
     }
 
     /// Makes a call.
-    pub fn call(&mut self, stream: u32, seq: u64, method: &str, body: &[u8]) {
+    pub(crate) fn call(&mut self, stream: u32, seq: u64, method: &str, body: &[u8]) {
         let mut e = Encoder::new();
         encode_request_head(&mut e, seq, method);
         e.raw(body);
@@ -116,7 +116,7 @@ impl Transport {
     }
 
     /// Answers a call of the server's.
-    pub fn answer(&mut self, stream: u32, head: &RequestHead, body: &[u8]) {
+    pub(crate) fn answer(&mut self, stream: u32, head: &RequestHead, body: &[u8]) {
         let mut e = Encoder::new();
         encode_reply_head(&mut e, "", head.seq, &head.service_method);
         e.raw(body);
@@ -124,7 +124,7 @@ impl Transport {
     }
 
     /// Sends as much as the window permits, the rest later.
-    pub fn send(&mut self, stream: u32, bytes: &[u8]) {
+    pub(crate) fn send(&mut self, stream: u32, bytes: &[u8]) {
         let Some(held) = self.streams.get_mut(&stream) else { return };
         held.unsent.extend(bytes);
         self.push(stream);
@@ -142,7 +142,7 @@ impl Transport {
     }
 
     /// Sends no more on a stream.
-    pub fn finish(&mut self, now: Instant, stream: u32) {
+    pub(crate) fn finish(&mut self, now: Instant, stream: u32) {
         let empty = self.streams.get(&stream).is_none_or(|held| held.unsent.is_empty());
         if let Some(mux) = &mut self.mux
             && empty
@@ -154,7 +154,7 @@ impl Transport {
     }
 
     /// Ends a stream at once.
-    pub fn reset(&mut self, stream: u32) {
+    pub(crate) fn reset(&mut self, stream: u32) {
         if let Some(mux) = &mut self.mux {
             mux.reset(StreamId(stream));
             self.streams.remove(&stream);
@@ -162,7 +162,7 @@ impl Transport {
     }
 
     /// Takes bytes from the wire.
-    pub fn handle_bytes(&mut self, now: Instant, bytes: &[u8]) -> Vec<TransportEvent> {
+    pub(crate) fn handle_bytes(&mut self, now: Instant, bytes: &[u8]) -> Vec<TransportEvent> {
         let Some(mux) = &mut self.mux else {
             if let Some(held) = self.streams.get_mut(&0) {
                 held.input.extend(bytes);
@@ -174,7 +174,7 @@ impl Transport {
     }
 
     /// Acts on deadlines.
-    pub fn handle_timeout(&mut self, now: Instant) -> Vec<TransportEvent> {
+    pub(crate) fn handle_timeout(&mut self, now: Instant) -> Vec<TransportEvent> {
         if let Some(mux) = &mut self.mux {
             mux.handle_timeout(now);
         }
@@ -182,7 +182,7 @@ impl Transport {
     }
 
     /// Returns the time at which [`Transport::handle_timeout`] must be called.
-    pub fn poll_timeout(&self) -> Option<Instant> {
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.mux.as_ref().and_then(MuxSession::poll_timeout)
     }
 
@@ -228,7 +228,7 @@ impl Transport {
     }
 
     /// Whether the server opened this stream.
-    pub fn is_incoming(&self, stream: u32) -> bool {
+    pub(crate) fn is_incoming(&self, stream: u32) -> bool {
         self.streams.get(&stream).is_some_and(|held| held.incoming)
     }
 
@@ -236,7 +236,7 @@ impl Transport {
     ///
     /// # Errors
     /// Bytes that no server sends.
-    pub fn take_reply(&mut self, stream: u32) -> Result<Option<(ReplyHead, Vec<u8>)>, String> {
+    pub(crate) fn take_reply(&mut self, stream: u32) -> Result<Option<(ReplyHead, Vec<u8>)>, String> {
         let Some(held) = self.streams.get(&stream) else { return Ok(None) };
         let Some((head, end)) = two_values(&held.input)? else { return Ok(None) };
         let bytes = self.take(stream, end);
@@ -249,7 +249,7 @@ impl Transport {
     ///
     /// # Errors
     /// Bytes that no server sends.
-    pub fn take_request(&mut self, stream: u32) -> Result<Option<(RequestHead, Vec<u8>)>, String> {
+    pub(crate) fn take_request(&mut self, stream: u32) -> Result<Option<(RequestHead, Vec<u8>)>, String> {
         let Some(held) = self.streams.get(&stream) else { return Ok(None) };
         let Some((first, rest)) = held.input.split_first() else { return Ok(None) };
         if *first != FirstByte::Rpc.byte() {
@@ -266,7 +266,7 @@ impl Transport {
     ///
     /// # Errors
     /// Bytes that are no value.
-    pub fn take_value(&mut self, stream: u32) -> Result<Option<Vec<u8>>, String> {
+    pub(crate) fn take_value(&mut self, stream: u32) -> Result<Option<Vec<u8>>, String> {
         let Some(held) = self.streams.get(&stream) else { return Ok(None) };
         let Some(end) = value_end(&held.input)? else { return Ok(None) };
         Ok(Some(self.take(stream, end)))
@@ -277,7 +277,7 @@ impl Transport {
     }
 
     /// Returns the buffer of bytes to write to the link.
-    pub fn output(&mut self) -> &mut Vec<u8> {
+    pub(crate) fn output(&mut self) -> &mut Vec<u8> {
         if let Some(mux) = &mut self.mux {
             mux.take_output(&mut self.out);
         }

@@ -18,18 +18,18 @@ use crate::wire::patch::{Patch, patched};
 use super::requests::{nanos, options, write_request};
 
 /// The variable paths used in a simulation; locks are taken on the last two.
-pub const PATHS: [&str; 6] = ["app/a", "app/b", "app", "web", "lock/x", "lock/y"];
+pub(crate) const PATHS: [&str; 6] = ["app/a", "app/b", "app", "web", "lock/x", "lock/y"];
 /// Prefixes that are listed.
 pub(super) const PREFIXES: [&str; 4] = ["", "app", "app/", "lock/"];
 /// Index in [`PATHS`] of the first lock path.
 pub(in crate::sim) const FIRST_LOCK: usize = 4;
 /// The namespace of all variables.
-pub const NAMESPACE: &str = "default";
+pub(crate) const NAMESPACE: &str = "default";
 /// The item whose value is the nonce.
 const ITEM: &str = "nonce";
 
 /// Index of a path in [`PATHS`].
-pub type PathNumber = usize;
+pub(crate) type PathNumber = usize;
 
 /// One write.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,17 +43,17 @@ pub struct VarWrite {
     /// The expected ModifyIndex of a check-and-set.
     pub check: u64,
     /// The lock's id.
-    pub lock_id: String,
+    pub(crate) lock_id: String,
     /// TTL of the lock to acquire.
-    pub ttl: Duration,
+    pub(crate) ttl: Duration,
     /// Delay of the lock to acquire.
-    pub delay: Duration,
+    pub(crate) delay: Duration,
     /// The fence that the write presents; 0 for none.
-    pub fence: u64,
+    pub(crate) fence: u64,
     /// Time for which a lock acquisition may wait in the queue.
     pub wait: Duration,
     /// Size of an additional item that only makes the variable larger; 0 for none.
-    pub padding_bytes: usize,
+    pub(crate) padding_bytes: usize,
 }
 
 /// A request about variables.
@@ -105,7 +105,7 @@ pub struct SeenVar {
     /// The item's value; 0 for no items.
     pub nonce: u64,
     /// Whether it is locked.
-    pub locked: bool,
+    pub(crate) locked: bool,
 }
 
 /// A decoded reply about variables.
@@ -162,7 +162,7 @@ impl VarRequest {
     }
 
     /// Returns all writes in the request.
-    pub fn all_writes(&self) -> &[VarWrite] {
+    pub(crate) fn all_writes(&self) -> &[VarWrite] {
         match self {
             VarRequest::Apply(write) => std::slice::from_ref(write),
             VarRequest::Txn(writes) => writes,
@@ -171,7 +171,7 @@ impl VarRequest {
     }
 
     /// Returns whether the request reads this path.
-    pub fn reads(&self, path: &str) -> bool {
+    pub(crate) fn reads(&self, path: &str) -> bool {
         match self {
             VarRequest::Read { path: own, .. } => PATHS.get(*own) == Some(&path),
             VarRequest::List { prefix, .. } => path.starts_with(prefix),
@@ -195,7 +195,7 @@ fn variable(write: &VarWrite) -> Variable {
 }
 
 /// Returns the method and encoded body of a request.
-pub fn request(request: &VarRequest) -> (&'static str, Vec<u8>) {
+pub(crate) fn request(request: &VarRequest) -> (&'static str, Vec<u8>) {
     let write = write_request();
     let path_of = |path: &PathNumber| PATHS.get(*path).copied().unwrap_or_default().to_owned();
     match request {
@@ -242,7 +242,7 @@ pub fn request(request: &VarRequest) -> (&'static str, Vec<u8>) {
 ///
 /// # Errors
 /// Says why the body is not a valid reply to this request.
-pub fn answer(request: &VarRequest, body: &[u8]) -> Result<VarReply, String> {
+pub(crate) fn answer(request: &VarRequest, body: &[u8]) -> Result<VarReply, String> {
     let undecodable = |error: crate::wire::msgpack::DecodeError| format!("the answer to {request:?}: {error}");
     match request {
         VarRequest::Apply(_) => {
@@ -300,12 +300,12 @@ fn nonce_in(items: &BTreeMap<String, String>) -> u64 {
 }
 
 /// Returns the simulation's keyring for one key, whose secret is its ID.
-pub fn sealer(key_id: &str) -> Option<VariableCipher> {
+pub(crate) fn sealer(key_id: &str) -> Option<VariableCipher> {
     VariableCipher::new(vec![EncryptionKey::derive(key_id, key_id.as_bytes()).ok()?], key_id)
 }
 
 /// The nonce in the items of an entry; 0 for no items.
-pub fn sealed_nonce(path: &str, encrypted: Option<&EncryptedItems>) -> Option<u64> {
+pub(crate) fn sealed_nonce(path: &str, encrypted: Option<&EncryptedItems>) -> Option<u64> {
     let Some(encrypted) = encrypted else { return Some(0) };
     let plain = sealer(&encrypted.key_id)?.open(NAMESPACE, path, encrypted).ok()?;
     let items: BTreeMap<String, String> = Msg::from_bytes(&plain).ok()?;

@@ -16,7 +16,7 @@ use crate::sim::options::{GRACE, MIN_TTL};
 
 /// The workload of a lane.
 #[derive(Clone, Debug)]
-pub enum Role {
+pub(crate) enum Role {
     /// Keeps one node registered and sends its heartbeats, with occasional pauses.
     Agent {
         /// The agent's node.
@@ -78,7 +78,7 @@ pub enum Role {
 
 /// An operator of the cluster: asks any server, and again until a removal is done.
 #[derive(Clone, Debug, Default)]
-pub struct Administrator {
+pub(crate) struct Administrator {
     /// The queued requests, in order.
     pub asks: VecDeque<Request>,
 }
@@ -88,7 +88,7 @@ const ADMINISTRATOR_LOOKS: Duration = Duration::from_millis(100);
 
 /// The next action of a lane.
 #[derive(Clone, Debug)]
-pub enum LaneAction {
+pub(crate) enum LaneAction {
     /// Makes a call.
     Ask(Request),
     /// Opens an event stream.
@@ -115,7 +115,7 @@ pub(super) fn pick<T: Copy>(cx: &mut SimContext, from: &[T]) -> T {
 
 impl Role {
     /// Chooses the next action.
-    pub fn next(&mut self, cx: &mut SimContext) -> LaneAction {
+    pub(crate) fn next(&mut self, cx: &mut SimContext) -> LaneAction {
         match self {
             Role::Agent { node, registered, .. } => {
                 let node = *node;
@@ -169,7 +169,7 @@ impl Role {
     }
 
     /// Handles an outcome. Returns the delay before the next action.
-    pub fn learn(&mut self, cx: &mut SimContext, request: &Request, outcome: &Outcome) -> Duration {
+    pub(crate) fn learn(&mut self, cx: &mut SimContext, request: &Request, outcome: &Outcome) -> Duration {
         match self {
             Role::Agent { registered, ttl, .. } => match (request, outcome) {
                 (Request::Register { .. }, Outcome::Done(Reply::Heard(..))) => {

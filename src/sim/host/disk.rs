@@ -89,7 +89,7 @@ impl Disk {
     }
 
     /// Simulates a failed sync: unsynced data before the offset `reached` gets to the disk, and the rest never does.
-    pub fn fail_sync(&mut self, reached: usize) {
+    pub(crate) fn fail_sync(&mut self, reached: usize) {
         let lost = reached.clamp(self.synced, self.log.len())..self.log.len();
         if !lost.is_empty() {
             self.missing.push(lost);
@@ -98,7 +98,7 @@ impl Disk {
     }
 
     /// Returns the index of the last entry really on disk, if a failed sync left more than that in the cache.
-    pub fn last_on_disk(&self) -> Option<Index> {
+    pub(crate) fn last_on_disk(&self) -> Option<Index> {
         if self.missing.is_empty() {
             return None;
         }
@@ -154,7 +154,7 @@ impl Disk {
     }
 
     /// Replaces all snapshots and the log with one snapshot and a hard state.
-    pub fn install(&mut self, meta: SnapshotMeta, bytes: Vec<u8>, hard_state: HardState) {
+    pub(crate) fn install(&mut self, meta: SnapshotMeta, bytes: Vec<u8>, hard_state: HardState) {
         self.snapshots = vec![(meta, bytes)];
         self.log.clear();
         self.freed = 0;

@@ -19,7 +19,7 @@ const OLD_STATES: usize = 4;
 
 /// Jobs that wait for a thread.
 #[derive(Default)]
-pub struct Jobs {
+pub(crate) struct Jobs {
     waiting: BTreeMap<u64, Job>,
     next: u64,
     old_states: VecDeque<Arc<State>>,
@@ -28,7 +28,7 @@ pub struct Jobs {
 
 impl Jobs {
     /// Queues a job. If the queue is simulated as full, returns its ID with the outcome `Overloaded`.
-    pub fn take(&mut self, cx: &mut SimContext, life: usize, job: Job) -> Option<(CallId, JobOutcome)> {
+    pub(crate) fn take(&mut self, cx: &mut SimContext, life: usize, job: Job) -> Option<(CallId, JobOutcome)> {
         if cx.rng.chance(cx.options.pool_full, 100) {
             return Some((job.id, JobOutcome::Overloaded));
         }
@@ -40,12 +40,12 @@ impl Jobs {
     }
 
     /// Returns the number of queued jobs.
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
     /// Remembers a newly published state.
-    pub fn published(&mut self, current_state: &Arc<State>) {
+    pub(crate) fn published(&mut self, current_state: &Arc<State>) {
         self.old_states.push_back(Arc::clone(current_state));
         if self.old_states.len() > OLD_STATES {
             self.old_states.pop_front();
@@ -53,7 +53,7 @@ impl Jobs {
     }
 
     /// Runs a queued job and schedules the delivery of its outcome.
-    pub fn run(&mut self, cx: &mut SimContext, life: usize, key: u64, current_state: &ArcSwap<State>) {
+    pub(crate) fn run(&mut self, cx: &mut SimContext, life: usize, key: u64, current_state: &ArcSwap<State>) {
         let Some(job) = self.waiting.remove(&key) else { return };
         let mut state = current_state.load_full();
         if cx.fault(Mutant::OldRoot, 30)

@@ -51,9 +51,9 @@ const STATS_EVERY: Duration = Duration::from_secs(10);
 /// A simulated server or relay process.
 pub struct Process {
     /// Number of this process among all processes, from 0.
-    pub life: usize,
+    pub(crate) life: usize,
     /// The host that the process runs on.
-    pub site: HostNumber,
+    pub(crate) site: HostNumber,
     /// The state machine of the server or relay.
     pub server: Box<dyn Machine>,
     pub(in crate::sim) current_state: Arc<ArcSwap<State>>,
@@ -76,7 +76,7 @@ pub struct Process {
     /// The exit status, once the server has asked to exit.
     pub exit: Option<u8>,
     /// The process is paused until this time.
-    pub paused_until: Instant,
+    pub(crate) paused_until: Instant,
     /// Start of the current one-second window, and the number of timeouts in it.
     pub(in crate::sim) timeouts: (Instant, u32),
     pub(super) last_notices_at: Instant,
@@ -160,7 +160,7 @@ impl Process {
     }
 
     /// Returns the virtual time of the process's next timer.
-    pub fn next_at(&self, cx: &SimContext) -> Option<Instant> {
+    pub(crate) fn next_at(&self, cx: &SimContext) -> Option<Instant> {
         let late =
             if cx.options.fault == Some(Mutant::LateTimeouts) { Duration::from_secs(60) } else { Duration::ZERO };
         let server = self.server.poll_timeout().map(|at| if at == Instant::ZERO { at } else { at + late });
@@ -391,7 +391,7 @@ impl Process {
     }
 
     /// Handles a message from another thread, or an internal timer.
-    pub fn inner(&mut self, cx: &mut SimContext, inner: ProcessEvent) {
+    pub(crate) fn inner(&mut self, cx: &mut SimContext, inner: ProcessEvent) {
         match inner {
             ProcessEvent::Commands(since, proposals) => {
                 self.writer.channels.on_proposals(since, proposals);
@@ -495,7 +495,7 @@ impl Process {
     }
 
     /// Sockets that are open.
-    pub fn socket_count(&self) -> usize {
+    pub(crate) fn socket_count(&self) -> usize {
         self.sockets.len()
     }
 }

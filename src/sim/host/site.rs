@@ -16,15 +16,15 @@ use super::space::HostSpace;
 use crate::sim::oracle::Oracle;
 
 /// Index of a host.
-pub type HostNumber = usize;
+pub(crate) type HostNumber = usize;
 
 /// A host's monotonic clock, with an offset and drift relative to virtual time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HostClock {
     /// The reading at the start of the simulation, in nanoseconds.
-    pub offset: u64,
+    pub(crate) offset: u64,
     /// Drift relative to virtual time, in parts per million.
-    pub ppm: i64,
+    pub(crate) ppm: i64,
     /// Time for which a mutant stopped the clock, in nanoseconds.
     pub lost: u64,
 }
@@ -42,7 +42,7 @@ impl HostClock {
     }
 
     /// Returns the earliest virtual time at which the clock reads at least `shown`.
-    pub fn when(&self, shown: Instant) -> Instant {
+    pub(crate) fn when(&self, shown: Instant) -> Instant {
         let gone = i128::from(shown.as_nanos()) - i128::from(self.offset) + i128::from(self.lost);
         let (gone, rate) = (u64::try_from(gone.max(0)).unwrap_or(u64::MAX), self.rate());
         Instant::from_nanos(
@@ -94,7 +94,7 @@ pub struct Host {
 }
 
 /// The server's id.
-pub fn server_id(host: HostNumber) -> String {
+pub(crate) fn server_id(host: HostNumber) -> String {
     format!("00000000-0000-4000-8000-{:012x}", host + 1)
 }
 
@@ -102,7 +102,7 @@ pub fn server_id(host: HostNumber) -> String {
 const KEPT_IDS: usize = 16;
 
 /// Returns the raft ID of a host's server in a cluster: the first bytes of the SHA-256 of its server ID.
-pub fn replica_id(host: HostNumber) -> ReplicaId {
+pub(crate) fn replica_id(host: HostNumber) -> ReplicaId {
     static IDS: LazyLock<[ReplicaId; KEPT_IDS]> = LazyLock::new(|| std::array::from_fn(made_replica_id));
     IDS.get(host).copied().unwrap_or_else(|| made_replica_id(host))
 }
@@ -114,12 +114,12 @@ fn made_replica_id(host: HostNumber) -> ReplicaId {
 }
 
 /// Returns the RPC address of a host's server.
-pub fn address(host: HostNumber) -> String {
+pub(crate) fn address(host: HostNumber) -> String {
     format!("10.0.0.{}:4647", host + 1)
 }
 
 /// Returns the host with this RPC address.
-pub fn site_of(address: &str) -> Option<HostNumber> {
+pub(crate) fn site_of(address: &str) -> Option<HostNumber> {
     address.strip_prefix("10.0.0.")?.strip_suffix(":4647")?.parse::<usize>().ok()?.checked_sub(1)
 }
 

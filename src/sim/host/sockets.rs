@@ -95,7 +95,7 @@ impl Process {
     }
 
     /// Handles a reset at the process's end of a link.
-    pub fn broken(&mut self, cx: &mut SimContext, link: LinkId, side: Side) {
+    pub(crate) fn broken(&mut self, cx: &mut SimContext, link: LinkId, side: Side) {
         if side == Side::Client && self.dial_broken(cx, link, "connect: connection refused") {
             return;
         }
@@ -111,7 +111,7 @@ impl Process {
     }
 
     /// Resumes writing to a socket that has become writable.
-    pub fn writable(&mut self, cx: &mut SimContext, link: LinkId, side: Side) {
+    pub(crate) fn writable(&mut self, cx: &mut SimContext, link: LinkId, side: Side) {
         if let Some(conn) = self.by_link.get(&(link, side)).copied() {
             self.dirty.insert(conn);
             self.flush(cx);

@@ -19,7 +19,7 @@ impl Process {
     /// # Errors
     /// Returns the name of a state machine that asks for timeouts endlessly, which would occupy a core on a real
     /// server.
-    pub fn timeouts(&mut self, cx: &mut SimContext) -> Result<(), &'static str> {
+    pub(crate) fn timeouts(&mut self, cx: &mut SimContext) -> Result<(), &'static str> {
         let (since, count) = self.timeouts;
         let goes_on = cx.now.since(since) < Duration::from_secs(1);
         self.timeouts = if goes_on { (since, count + 1) } else { (cx.now, 1) };

@@ -36,7 +36,7 @@ const DOUBLED: u64 = 1 << 63;
 const APPENDED: u8 = 4;
 
 /// The state of the consensus thread.
-pub struct ConsensusThread {
+pub(crate) struct ConsensusThread {
     replica: Box<dyn Replica + Send>,
     pub(super) channels: Channels,
     intake: Intake,
@@ -147,12 +147,12 @@ impl ConsensusThread {
 
 impl Process {
     /// The state that the replica has reached.
-    pub fn replica_root(&self) -> Arc<State> {
+    pub(crate) fn replica_root(&self) -> Arc<State> {
         self.writer.replica_state()
     }
 
     /// Whether nothing is under way on the disk.
-    pub fn is_disk_idle(&self) -> bool {
+    pub(crate) fn is_disk_idle(&self) -> bool {
         self.writer.syncing.is_none() && self.writer.snapshot.is_none() && self.writer.channels.command_count() == 0
     }
 

@@ -298,7 +298,7 @@ impl Mutant {
     ];
 
     /// Returns whether the mutant needs several servers.
-    pub fn is_of_cluster(self) -> bool {
+    pub(crate) fn is_of_cluster(self) -> bool {
         [&Mutant::OF_CLUSTER[..], &Mutant::OF_RELAY, &Mutant::OF_DATABASE].iter().any(|all| all.contains(&self))
     }
 }

@@ -11,7 +11,7 @@ mod keys;
 mod one_time;
 mod permissions;
 pub(super) mod rows;
-pub mod rules;
+pub(crate) mod rules;
 pub(super) mod tokens;
 
 use std::sync::Arc;
@@ -50,12 +50,12 @@ impl Token {
     }
 
     /// Returns whether this is a management token, which allows everything.
-    pub fn is_management(&self) -> bool {
+    pub(crate) fn is_management(&self) -> bool {
         self.body.kind == "management"
     }
 
     /// Returns whether the token has expired at `unix_nanos`.
-    pub fn is_expired(&self, unix_nanos: i64) -> bool {
+    pub(crate) fn is_expired(&self, unix_nanos: i64) -> bool {
         self.expires_unix_nanos.is_some_and(|at| at <= unix_nanos)
     }
 

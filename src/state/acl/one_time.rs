@@ -94,20 +94,20 @@ impl OneTimeTokens {
 
 impl State {
     /// Returns the one-time token of the ACL token with this accessor.
-    pub fn one_time_token(&self, accessor_id: &str) -> Option<&Arc<OneTimeToken>> {
+    pub(crate) fn one_time_token(&self, accessor_id: &str) -> Option<&Arc<OneTimeToken>> {
         self.acl.one_time.table.row(accessor_id)
     }
 
     /// Returns the one-time token with this secret, even if it has expired. Looks it up by hash and compares in
     /// constant time.
-    pub fn one_time_token_by_secret(&self, secret_id: &str) -> Option<&Arc<OneTimeToken>> {
+    pub(crate) fn one_time_token_by_secret(&self, secret_id: &str) -> Option<&Arc<OneTimeToken>> {
         let presented = Presented::new(secret_id);
         let candidates = self.acl.one_time.secrets.candidates_for(&presented).iter();
         candidates.filter_map(|id| self.one_time_token(id)).find(|token| presented.is(&token.one_time_secret_id))
     }
 
     /// Returns the index of the last change to the one-time tokens, or 0 if there was none.
-    pub fn one_time_tokens_index(&self) -> Index {
+    pub(crate) fn one_time_tokens_index(&self) -> Index {
         self.acl.one_time.table.index()
     }
 

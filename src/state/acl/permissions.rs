@@ -54,7 +54,7 @@ pub enum OperatorCapability {
 
 /// A capability on the jobs of a namespace and on the objects that belong to them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum JobCapability {
+pub(crate) enum JobCapability {
     /// Listing jobs.
     ListJobs,
     /// Listing and reading allocations, evaluations, deployments and services.
@@ -403,7 +403,7 @@ impl Acl {
 
     /// Whether any variable rule stands in the namespace, so that a list or a subscription makes sense. For `*`: in
     /// any namespace.
-    pub fn has_variable_rules(&self, namespace: &str) -> bool {
+    pub(crate) fn has_variable_rules(&self, namespace: &str) -> bool {
         self.has_rules_in(|policy| &policy.variables, namespace)
     }
 
@@ -417,7 +417,7 @@ impl Acl {
     }
 
     /// Whether the namespace may be seen: any capability but deny. For `*`: whether any may.
-    pub fn sees_namespace(&self, namespace: &str) -> bool {
+    pub(crate) fn sees_namespace(&self, namespace: &str) -> bool {
         if namespace == "*" && self.policies().any(|policy| policy.namespaces.all_bits().any(|bits| has(bits, SEES))) {
             return true;
         }
@@ -425,7 +425,7 @@ impl Acl {
     }
 
     /// Whether a capability on the jobs of a namespace is allowed.
-    pub fn allows_jobs(&self, namespace: &str, capability: JobCapability) -> bool {
+    pub(crate) fn allows_jobs(&self, namespace: &str, capability: JobCapability) -> bool {
         self.management || has(self.effective_bits(|policy| &policy.namespaces, namespace, ""), capability.bit())
     }
 
@@ -436,47 +436,47 @@ impl Acl {
     }
 
     /// Whether a node pool may be read.
-    pub fn reads_node_pool(&self, name: &str) -> bool {
+    pub(crate) fn reads_node_pool(&self, name: &str) -> bool {
         self.management || has(self.effective_bits(|policy| &policy.node_pools, name, ""), READ)
     }
 
     /// Whether a node pool may be written.
-    pub fn writes_node_pool(&self, name: &str) -> bool {
+    pub(crate) fn writes_node_pool(&self, name: &str) -> bool {
         self.management || has(self.effective_bits(|policy| &policy.node_pools, name, ""), WRITE)
     }
 
     /// Whether a node pool may be removed.
-    pub fn deletes_node_pool(&self, name: &str) -> bool {
+    pub(crate) fn deletes_node_pool(&self, name: &str) -> bool {
         self.management || has(self.effective_bits(|policy| &policy.node_pools, name, ""), DESTROY)
     }
 
     /// Returns whether `node:read` is allowed.
-    pub fn node_read(&self) -> bool {
+    pub(crate) fn node_read(&self) -> bool {
         self.management || self.level(|policy| policy.node).reads()
     }
 
     /// Returns whether `node:write` is allowed.
-    pub fn node_write(&self) -> bool {
+    pub(crate) fn node_write(&self) -> bool {
         self.management || self.level(|policy| policy.node) == Level::Write
     }
 
     /// Returns whether `agent:read` is allowed.
-    pub fn agent_read(&self) -> bool {
+    pub(crate) fn agent_read(&self) -> bool {
         self.management || self.level(|policy| policy.agent).reads()
     }
 
     /// Returns whether `agent:write` is allowed.
-    pub fn agent_write(&self) -> bool {
+    pub(crate) fn agent_write(&self) -> bool {
         self.management || self.level(|policy| policy.agent) == Level::Write
     }
 
     /// Returns whether `operator:read` is allowed.
-    pub fn operator_read(&self) -> bool {
+    pub(crate) fn operator_read(&self) -> bool {
         self.management || self.level(|policy| policy.operator).reads()
     }
 
     /// Returns whether `operator:write` is allowed.
-    pub fn operator_write(&self) -> bool {
+    pub(crate) fn operator_write(&self) -> bool {
         self.management || self.level(|policy| policy.operator) == Level::Write
     }
 

@@ -12,7 +12,8 @@ use crate::wire::hcl::{self, Item, Value};
 use crate::wire::msgpack::{Encoder, Raw};
 
 pub(crate) use crate::state::acl::permissions::published_by_rules;
-pub use crate::state::acl::permissions::{Acl, JobCapability, OperatorCapability, VarCapability};
+pub use crate::state::acl::permissions::{Acl, VarCapability};
+pub(crate) use crate::state::acl::permissions::{JobCapability, OperatorCapability};
 
 /// Maximum length of a name in bytes.
 const MAX_NAME_BYTES: usize = 128;
@@ -107,7 +108,7 @@ impl Rules {
     }
 
     /// Returns the reason why this build would refuse the policy if it were written again, if any.
-    pub fn refused(&self) -> Option<&str> {
+    pub(crate) fn refused(&self) -> Option<&str> {
         self.refused.as_deref()
     }
 

@@ -334,7 +334,7 @@ impl State {
     }
 
     /// Returns the token with this secret, even if it has expired. Looks it up by hash and compares in constant time.
-    pub fn token_by_secret(&self, secret_id: &str) -> Option<&Arc<Token>> {
+    pub(crate) fn token_by_secret(&self, secret_id: &str) -> Option<&Arc<Token>> {
         let presented = Presented::new(secret_id);
         let candidates = self.acl.secrets.candidates_for(&presented).iter();
         let own = candidates.filter_map(|id| self.acl.tokens.row(id)).find(|token| presented.is(&token.body.secret_id));
@@ -342,12 +342,12 @@ impl State {
     }
 
     /// Returns holdfast's own tokens in accessor order, starting at the first accessor at or after `from`.
-    pub fn tokens_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<Token>> + use<'a> {
+    pub(crate) fn tokens_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<Token>> + use<'a> {
         self.acl.tokens.rows_from(from)
     }
 
     /// Returns the index of the last change to the tokens, or 0 if there was none.
-    pub fn tokens_index(&self) -> Index {
+    pub(crate) fn tokens_index(&self) -> Index {
         self.acl.tokens.index()
     }
 
@@ -362,7 +362,7 @@ impl State {
     }
 
     /// Returns the earliest expiration time of any token, in nanoseconds since the Unix epoch.
-    pub fn next_token_expiry(&self) -> Option<i64> {
+    pub(crate) fn next_token_expiry(&self) -> Option<i64> {
         self.expirations().filter_map(OrdSet::get_min).map(|(at, _)| *at).min()
     }
 
@@ -373,7 +373,7 @@ impl State {
     }
 
     /// Returns the accessors of up to `most` tokens that have expired at `unix_nanos`, earliest first.
-    pub fn tokens_expired(&self, unix_nanos: i64, most: usize) -> Vec<String> {
+    pub(crate) fn tokens_expired(&self, unix_nanos: i64, most: usize) -> Vec<String> {
         let over = self.expirations().flat_map(|set| set.iter().take_while(|(at, _)| *at <= unix_nanos).take(most));
         let mut over: Vec<_> = over.collect();
         over.sort_unstable();
@@ -386,12 +386,15 @@ impl State {
     }
 
     /// Returns the policies in name order, starting at the first name at or after `from`.
-    pub fn policies_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<Policy>> + use<'a> {
+    pub(crate) fn policies_from<'a>(
+        &'a self,
+        from: &str,
+    ) -> impl DoubleEndedIterator<Item = &'a Arc<Policy>> + use<'a> {
         self.acl.policies.rows_from(from)
     }
 
     /// Returns the index of the last change to the policies, or 0 if there was none.
-    pub fn policies_index(&self) -> Index {
+    pub(crate) fn policies_index(&self) -> Index {
         self.acl.policies.index()
     }
 
@@ -401,17 +404,17 @@ impl State {
     }
 
     /// Returns the role with this name.
-    pub fn role_by_name(&self, name: &str) -> Option<&Arc<AclRole>> {
+    pub(crate) fn role_by_name(&self, name: &str) -> Option<&Arc<AclRole>> {
         self.role(self.acl.role_names.get(name)?)
     }
 
     /// Returns the roles in ID order, starting at the first ID at or after `from`.
-    pub fn roles_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<AclRole>> + use<'a> {
+    pub(crate) fn roles_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<AclRole>> + use<'a> {
         self.acl.roles.rows_from(from)
     }
 
     /// Returns the index of the last change to the roles, or 0 if there was none.
-    pub fn roles_index(&self) -> Index {
+    pub(crate) fn roles_index(&self) -> Index {
         self.acl.roles.index()
     }
 

@@ -18,7 +18,7 @@ use crate::wire::json::to_json;
 use crate::wire::msgpack::{Decoder, Encoder, Msg};
 
 /// Maximum number of events kept per node. The oldest are dropped.
-pub const MAX_EVENTS: usize = 10;
+pub(crate) const MAX_EVENTS: usize = 10;
 
 /// Liveness of a node's agent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -43,7 +43,7 @@ impl NodeStatus {
     }
 
     /// Parses a status as it is written on the wire.
-    pub fn from_word(word: &str) -> Option<NodeStatus> {
+    pub(crate) fn from_word(word: &str) -> Option<NodeStatus> {
         [NodeStatus::Initializing, NodeStatus::Ready, NodeStatus::Down].into_iter().find(|s| s.as_str() == word)
     }
 }
@@ -175,7 +175,7 @@ pub(super) fn rest_sort_key(key: &str) -> Option<(usize, &str)> {
 
 impl Node {
     /// Returns the raw value of a field in `rest`.
-    pub fn field(&self, key: &str) -> Option<&[u8]> {
+    pub(crate) fn field(&self, key: &str) -> Option<&[u8]> {
         let mut d = Decoder::new(&self.rest);
         while d.bytes().ok()? != key.as_bytes() {
             d.skip().ok()?;
@@ -243,7 +243,7 @@ impl Node {
     }
 
     /// Returns `eligible` or `ineligible`.
-    pub fn eligibility(&self) -> &'static str {
+    pub(crate) fn eligibility(&self) -> &'static str {
         if self.eligible { "eligible" } else { "ineligible" }
     }
 }

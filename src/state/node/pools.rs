@@ -106,12 +106,12 @@ impl State {
     }
 
     /// Returns the explicitly created pools in name order.
-    pub fn node_pools(&self) -> impl DoubleEndedIterator<Item = &Arc<NodePool>> {
+    pub(crate) fn node_pools(&self) -> impl DoubleEndedIterator<Item = &Arc<NodePool>> {
         self.node_pools.table.rows()
     }
 
     /// Returns the index of the last change to the explicitly created pools, or 0 if there was none.
-    pub fn node_pools_index(&self) -> Index {
+    pub(crate) fn node_pools_index(&self) -> Index {
         self.node_pools.table.index()
     }
 }

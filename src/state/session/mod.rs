@@ -27,7 +27,7 @@ use crate::wire::entry::session::{SessionOpen, SessionStamp};
 /// Maximum number of open client sessions.
 pub const MAX_SESSIONS: usize = 16_384;
 /// Maximum number of open sessions per owner: a token, a node or, where no token is needed, an address.
-pub const MAX_SESSIONS_OF_ONE: usize = MAX_SESSIONS / 4;
+pub(crate) const MAX_SESSIONS_OF_ONE: usize = MAX_SESSIONS / 4;
 /// Maximum number of sessions that a server opens for its own use. Opening another closes the oldest.
 pub const MAX_SERVER_SESSIONS: usize = 8;
 /// Maximum number of stored results per session.
@@ -99,12 +99,12 @@ impl Session {
     }
 
     /// Returns the log time at which the session expires, in nanoseconds.
-    pub fn deadline(&self) -> i64 {
+    pub(crate) fn deadline(&self) -> i64 {
         self.active.saturating_add(self.open.ttl)
     }
 
     /// Returns whether `key` is the session's key, comparing in constant time.
-    pub fn has_key(&self, key: &[u8]) -> bool {
+    pub(crate) fn has_key(&self, key: &[u8]) -> bool {
         is_key(key, &self.open.key.0)
     }
 
@@ -114,7 +114,7 @@ impl Session {
     }
 
     /// Returns the number of stored results and their size in bytes.
-    pub fn kept(&self) -> (usize, usize) {
+    pub(crate) fn kept(&self) -> (usize, usize) {
         (self.answers.len(), self.answer_bytes)
     }
 
@@ -358,38 +358,38 @@ impl State {
     }
 
     /// Returns the number of sessions.
-    pub fn session_count(&self) -> usize {
+    pub(crate) fn session_count(&self) -> usize {
         self.sessions.by_id.len()
     }
 
     /// Returns the number of open sessions of a token, node or address.
-    pub fn sessions_of(&self, owner: &str) -> usize {
+    pub(crate) fn sessions_of(&self, owner: &str) -> usize {
         self.sessions.by_owner.get(owner).copied().unwrap_or(0)
     }
 
     /// Returns the distinct owners of client sessions, sorted. Omits unknown owners.
-    pub fn session_owners(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn session_owners(&self) -> impl Iterator<Item = &str> {
         self.sessions.by_owner.keys().map(String::as_str).filter(|owner| !owner.is_empty())
     }
 
     /// Returns the size of all stored results in bytes.
-    pub fn session_answer_bytes(&self) -> usize {
+    pub(crate) fn session_answer_bytes(&self) -> usize {
         self.sessions.answer_bytes
     }
 
     /// Returns the index at which a session was last opened or closed, or 0 if there never was one.
-    pub fn sessions_index(&self) -> Index {
+    pub(crate) fn sessions_index(&self) -> Index {
         self.sessions.index
     }
 
     /// Returns the time of the next expiry check, in nanoseconds since the Unix epoch.
-    pub fn next_session_look(&self) -> Option<i64> {
+    pub(crate) fn next_session_look(&self) -> Option<i64> {
         self.sessions.by_time.get_min().map(|(time, _)| *time)
     }
 
     /// Returns up to `most` sessions that are due for an expiry check at `unix_nanos`, earliest first. Some may have
     /// been active since.
-    pub fn sessions_to_look_at(&self, unix_nanos: i64, most: usize) -> Vec<Arc<Session>> {
+    pub(crate) fn sessions_to_look_at(&self, unix_nanos: i64, most: usize) -> Vec<Arc<Session>> {
         let due = self.sessions.by_time.iter().take_while(|(time, _)| *time <= unix_nanos);
         due.take(most).filter_map(|(_, id)| self.sessions.by_id.get(id).cloned()).collect()
     }

@@ -22,13 +22,14 @@ use crate::state::section::Section;
 use crate::state::snapshot::sections::SECTIONS;
 use crate::wire::msgpack::{Encoder, owned};
 
-pub use self::read::{SnapshotError, StateReader, read};
+pub use self::read::read;
+pub(crate) use self::read::{SnapshotError, StateReader};
 
 /// Maximum payload of a chunk in bytes. All chunks but the last two are full.
-pub const CHUNK_BYTES: usize = 256 * 1024;
+pub(crate) const CHUNK_BYTES: usize = 256 * 1024;
 
 /// Version of the format.
-pub const SNAPSHOT_VERSION: u16 = 1;
+pub(crate) const SNAPSHOT_VERSION: u16 = 1;
 
 pub(super) const MAGIC: [u8; 4] = *b"HFSN";
 /// Size of a chunk header: 4 bytes magic, 2 version, 2 kind, 4 number, 4 length, 4 checksum.

@@ -68,7 +68,7 @@ pub fn read(bytes: &[u8]) -> Result<State, SnapshotError> {
 
 /// Builds a state from a snapshot that arrives in pieces of any size.
 #[derive(Default)]
-pub struct StateReader {
+pub(crate) struct StateReader {
     /// Buffered start of an incomplete chunk.
     partial: Vec<u8>,
     /// Number of chunks read, and the offset of the next one.
@@ -97,7 +97,7 @@ struct PendingTable {
 
 impl StateReader {
     /// Creates a reader at the start of a snapshot.
-    pub fn new() -> StateReader {
+    pub(crate) fn new() -> StateReader {
         StateReader::default()
     }
 
@@ -116,7 +116,7 @@ impl StateReader {
     ///
     /// # Errors
     /// Fails if they are damaged or from a later build. The reader must not be used after an error.
-    pub fn take(&mut self, mut bytes: &[u8]) -> Result<(), SnapshotError> {
+    pub(crate) fn take(&mut self, mut bytes: &[u8]) -> Result<(), SnapshotError> {
         while !bytes.is_empty() {
             // A complete chunk is read in place, without copying.
             if self.partial.is_empty()
@@ -142,7 +142,7 @@ impl StateReader {
     ///
     /// # Errors
     /// Fails if the snapshot is incomplete.
-    pub fn finish(self) -> Result<State, SnapshotError> {
+    pub(crate) fn finish(self) -> Result<State, SnapshotError> {
         if !self.has_ended {
             return Err(SnapshotError::Truncated);
         }

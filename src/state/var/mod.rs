@@ -78,17 +78,17 @@ pub struct VarLock {
     /// The lock's ID, a bearer secret, or its digest once the state is converted.
     pub id: Arc<str>,
     /// Nanoseconds for which the lock lasts without renewal.
-    pub ttl: i64,
+    pub(crate) ttl: i64,
     /// Nanoseconds for which the lock stays held after its deadline.
-    pub delay: i64,
+    pub(crate) delay: i64,
     /// Human-readable name of the holder.
-    pub owner: Arc<str>,
+    pub(crate) owner: Arc<str>,
     /// Date of the entry that acquired the lock, in nanoseconds since the Unix epoch.
-    pub since: i64,
+    pub(crate) since: i64,
     /// Log time after which the lock cannot be renewed, in nanoseconds. It is released `delay` later.
-    pub deadline: i64,
+    pub(crate) deadline: i64,
     /// Whether a new leader has extended the deadline since the last renewal.
-    pub graced: bool,
+    pub(crate) graced: bool,
 }
 
 impl std::fmt::Debug for VarLock {
@@ -116,4 +116,4 @@ pub enum VarOutcome {
 }
 
 /// An expired lock that the leader must release.
-pub type DueLock = LockName;
+pub(crate) type DueLock = LockName;

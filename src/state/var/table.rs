@@ -235,7 +235,7 @@ impl State {
 
     /// Returns the variables ordered by namespace and path, starting at or after the given ones. The iterator runs to
     /// the end of the table: the caller must stop at the end of a namespace or prefix.
-    pub fn vars_from<'a>(
+    pub(crate) fn vars_from<'a>(
         &'a self,
         namespace: &str,
         path: &str,
@@ -259,32 +259,32 @@ impl State {
     }
 
     /// Returns the number of variables.
-    pub fn var_count(&self) -> usize {
+    pub(crate) fn var_count(&self) -> usize {
         self.vars.table.len()
     }
 
     /// Returns the storage used by the variables of a namespace.
-    pub fn used_by(&self, namespace: &str) -> VarUsage {
+    pub(crate) fn used_by(&self, namespace: &str) -> VarUsage {
         self.vars.usage.by_namespace.get(namespace).copied().unwrap_or_default()
     }
 
     /// Returns the storage used by each namespace that has variables.
-    pub fn used(&self) -> impl Iterator<Item = (&Arc<str>, VarUsage)> {
+    pub(crate) fn used(&self) -> impl Iterator<Item = (&Arc<str>, VarUsage)> {
         self.vars.usage.by_namespace.iter().map(|(namespace, used)| (namespace, *used))
     }
 
     /// Returns the index of the last change to the variables table, or 0 if it was never written.
-    pub fn vars_index(&self) -> Index {
+    pub(crate) fn vars_index(&self) -> Index {
         self.vars.table.index()
     }
 
     /// Returns whether the namespace has any variables.
-    pub fn has_vars_in(&self, namespace: &str) -> bool {
+    pub(crate) fn has_vars_in(&self, namespace: &str) -> bool {
         self.vars.any_in(namespace).is_some()
     }
 
     /// Returns the locked variables, ordered by namespace and path.
-    pub fn locked_vars(&self) -> impl Iterator<Item = &Arc<Var>> {
+    pub(crate) fn locked_vars(&self) -> impl Iterator<Item = &Arc<Var>> {
         self.vars.locks.keys().filter_map(|key| self.vars.table.row(key))
     }
 
@@ -294,17 +294,17 @@ impl State {
     }
 
     /// Returns the number of held locks.
-    pub fn lock_count(&self) -> usize {
+    pub(crate) fn lock_count(&self) -> usize {
         self.vars.locks.len()
     }
 
     /// Returns the earliest log time at which a lock is due for release (its deadline plus its delay), in nanoseconds.
-    pub fn next_lock_due(&self) -> Option<i64> {
+    pub(crate) fn next_lock_due(&self) -> Option<i64> {
         self.vars.locks.next_due()
     }
 
     /// Returns up to `most` locks that are due for release at `unix_nanos`, earliest first.
-    pub fn locks_due(&self, unix_nanos: i64, most: usize) -> Vec<DueLock> {
+    pub(crate) fn locks_due(&self, unix_nanos: i64, most: usize) -> Vec<DueLock> {
         let due = self.vars.locks.due(unix_nanos).take(most);
         due.filter_map(|key| self.vars.table.row(key)?.lock_name()).collect()
     }
@@ -318,7 +318,8 @@ impl State {
     }
 
     /// Returns up to `most` variables that are encrypted under another key, ordered by namespace and path.
-    pub fn vars_not_under(&self, key_id: &str, most: usize) -> Vec<Arc<Var>> {
+    #[cfg(test)]
+    pub(crate) fn vars_not_under(&self, key_id: &str, most: usize) -> Vec<Arc<Var>> {
         let others: Vec<&str> =
             self.vars.key_uses.all().map(|(other, _)| other).filter(|other| *other != key_id).collect();
         self.vars_under_keys(&others, most)

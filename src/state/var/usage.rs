@@ -10,7 +10,7 @@ use crate::wire::entry::var::EncryptedItems;
 
 /// Number and size of variables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct VarUsage {
+pub(crate) struct VarUsage {
     /// Number of variables.
     pub variables: u64,
     /// Bytes of paths and of items as they are stored.
@@ -19,7 +19,7 @@ pub struct VarUsage {
 
 impl VarUsage {
     /// Returns the usage of one variable.
-    pub fn of(var: &Var) -> VarUsage {
+    pub(crate) fn of(var: &Var) -> VarUsage {
         VarUsage::of_stored(&var.path, var.sealed.as_ref())
     }
 

@@ -4,9 +4,6 @@ use crate::wire::body::query::QueryMeta;
 use crate::wire::msgpack::Raw;
 use crate::wire_structs;
 
-#[doc(hidden)]
-pub use crate::wire::compat::body::absent::*;
-
 wire_structs! {
     /// The empty reply of Alloc.List, Deployment.List, Job.List and similar methods. Each method has its own list
     /// field, and a client skips the others.

@@ -8,9 +8,6 @@ use crate::wire::body::session::{RESENT, SEEN, STAMP, WriteStamp};
 use crate::wire::msgpack::{Decoder, Encoder, Kind, Msg, Result};
 use crate::wire_structs;
 
-#[doc(hidden)]
-pub use crate::wire::compat::body::query::*;
-
 wire_structs! {
     /// Options of a read.
     pub struct QueryOptions {

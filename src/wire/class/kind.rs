@@ -12,7 +12,6 @@ macro_rules! kinds {
     ($($(#[$meta:meta])* $name:ident = $word:literal,)*) => {
         /// The cause of an error, as far as any decision depends on it.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum ErrorKind {
             $($(#[$meta])* $name,)*
         }

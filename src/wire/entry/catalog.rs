@@ -11,7 +11,6 @@ pub(crate) const AGENTLESS: &str = "holdfast.agentless";
 
 wire_structs! {
     /// An instance on a node without an agent.
-    #[non_exhaustive]
     pub struct CatalogInstance {
         /// Name of the service.
         name: String = "Name",
@@ -26,7 +25,6 @@ wire_structs! {
     }
 
     /// A check whose status a caller sets.
-    #[non_exhaustive]
     pub struct CatalogCheck {
         /// ID of the check, which is unique on its node.
         id: String = "ID",
@@ -45,7 +43,6 @@ wire_structs! {
     }
 
     /// Adds to a node without an agent, which is created if need be. The node keeps all else.
-    #[non_exhaustive]
     pub struct CatalogRegistration {
         /// Name of the node, in any letter case.
         node: String = "Node",
@@ -68,7 +65,6 @@ wire_structs! {
     }
 
     /// Removes an instance with its checks, or else a check, or else the whole node.
-    #[non_exhaustive]
     pub struct CatalogRemoval {
         /// Name of the node, in any letter case.
         node: String = "Node",

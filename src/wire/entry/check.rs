@@ -246,7 +246,6 @@ impl Msg for CheckList {
 
 wire_structs! {
     /// An agent's report about its node as a whole.
-    #[non_exhaustive]
     pub struct NodeReport {
         /// The node's checks, which count for each of its instances.
         checks: CheckList = "c",

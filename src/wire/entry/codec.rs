@@ -10,7 +10,7 @@ const NEWEST_UNANNOUNCED: u64 = CommandTag::FencesForget as u64;
 
 /// Returns whether a build that announced `newest` can apply the command with the tag `command`. `newest` is 0 for a
 /// build that announced nothing.
-pub fn is_known_to(newest: u64, command: u64) -> bool {
+pub(crate) fn is_known_to(newest: u64, command: u64) -> bool {
     command <= newest.max(NEWEST_UNANNOUNCED)
 }
 

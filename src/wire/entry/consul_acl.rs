@@ -4,7 +4,6 @@ use crate::wire_structs;
 
 wire_structs! {
     /// A policy. The built-in one always exists, and only its name and description can be written.
-    #[non_exhaustive]
     pub struct ConsulPolicy {
         /// A UUID.
         id: String = "ID",
@@ -23,7 +22,6 @@ wire_structs! {
     }
 
     /// A reference to a policy or a role.
-    #[non_exhaustive]
     pub struct ConsulLink {
         /// ID of the object.
         id: String = "ID",
@@ -32,7 +30,6 @@ wire_structs! {
     }
 
     /// The permissions that an instance of a service needs.
-    #[non_exhaustive]
     pub struct ConsulServiceIdentity {
         /// Name of the service.
         service_name: String = "ServiceName",
@@ -41,7 +38,6 @@ wire_structs! {
     }
 
     /// The permissions that the agent of a node needs.
-    #[non_exhaustive]
     pub struct ConsulNodeIdentity {
         /// Name of the node.
         node_name: String = "NodeName",
@@ -50,7 +46,6 @@ wire_structs! {
     }
 
     /// A role.
-    #[non_exhaustive]
     pub struct ConsulRole {
         /// A UUID.
         id: String = "ID",
@@ -71,7 +66,6 @@ wire_structs! {
     }
 
     /// A token. The anonymous one always exists, and neither expires nor gets another secret.
-    #[non_exhaustive]
     pub struct ConsulToken {
         /// A UUID.
         accessor_id: String = "AccessorID",
@@ -103,7 +97,6 @@ wire_structs! {
     }
 
     /// Changes that are applied together: first the deletions, then policies, roles and tokens.
-    #[non_exhaustive]
     pub struct ConsulAclChanges {
         /// The policies to store.
         policies: Vec<ConsulPolicy> = "Policies",

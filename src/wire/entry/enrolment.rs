@@ -8,7 +8,6 @@ use crate::wire_structs;
 
 /// The kind of an enrolment's holder, which decides the names and uses of its certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum EnrolledRole {
     /// A person or a program that uses the command line.
     #[default]
@@ -44,7 +43,6 @@ impl Msg for EnrolledRole {
 
 wire_structs! {
     /// A CA that replaces the cluster's present one, or is its first.
-    #[non_exhaustive]
     pub struct NewAuthority {
         /// The self-signed certificate.
         certificate: String = "c",
@@ -60,7 +58,6 @@ wire_structs! {
     }
 
     /// The servers' record of a join token.
-    #[non_exhaustive]
     pub struct JoinTokenRecord {
         /// SHA-256 of the secret, in hexadecimal digits.
         digest: String = "d",
@@ -79,7 +76,6 @@ wire_structs! {
     }
 
     /// A key to which the cluster issues certificates.
-    #[non_exhaustive]
     pub struct Enrolment {
         /// The first half of the SHA-256 of the public key, in hexadecimal digits.
         id: String = "i",
@@ -107,7 +103,6 @@ wire_structs! {
     }
 
     /// The record of a certificate that was issued to an enrolment.
-    #[non_exhaustive]
     pub struct Renewal {
         /// ID of the enrolment.
         id: String = "i",
@@ -120,7 +115,6 @@ wire_structs! {
     }
 
     /// The permissions of a machine's profile.
-    #[non_exhaustive]
     pub struct Grant {
         /// Names of ACL policies.
         policies: Vec<String> = "p",
@@ -129,7 +123,6 @@ wire_structs! {
     }
 
     /// The terms on which the agents of a join token are enrolled.
-    #[non_exhaustive]
     pub struct JoinTerms {
         /// ID of the join token.
         id: String = "i",
@@ -140,7 +133,6 @@ wire_structs! {
     }
 
     /// The changes that the leader has found due in a part of the enrolments.
-    #[non_exhaustive]
     pub struct Departures {
         /// The time of the last contact for absent agents, and 0 for those that are back, by the enrolment's ID.
         last_contacts: BTreeMap<String, i64> = "c",

@@ -14,7 +14,6 @@ const GUARDABLE: [CommandTag; 4] = [
 
 /// A command whose effects depend on the state, and the objects for which its handler has checked the permissions.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Guarded {
     /// A purge, a drain, a change of eligibility, or the end of a Consul session.
     pub command: Box<Command>,

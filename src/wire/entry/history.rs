@@ -11,7 +11,6 @@ use super::{Command, CommandTag};
 wire_structs! {
     /// The leader's limits of the history. Entries carry them, so that every server keeps the same versions.
     #[derive(Copy, Eq)]
-    #[non_exhaustive]
     pub struct HistoryLimits {
         /// Maximum number of versions of one variable.
         versions: u64 = "v",
@@ -19,7 +18,6 @@ wire_structs! {
         bytes: u64 = "b",
     }
     /// The writer of new versions, and the limits that apply to them.
-    #[non_exhaustive]
     pub struct VersionTerms {
         /// The writer's name at the time of the write.
         author: Arc<str> = "a",
@@ -29,7 +27,6 @@ wire_structs! {
 
 /// Writes to variables that make versions.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Versioned {
     /// Always a [`Command::VarApply`].
     pub command: Box<Command>,

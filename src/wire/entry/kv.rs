@@ -11,7 +11,6 @@ pub(crate) const BATCH_WRITES_MAX: usize = 64;
 
 /// Kind of an operation on a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum KvVerb {
     /// Writes the value and the flags.
     #[default]
@@ -61,12 +60,12 @@ impl KvVerb {
     ];
 
     /// Returns the verb with this name.
-    pub fn from_word(word: &str) -> Option<KvVerb> {
+    pub(crate) fn from_word(word: &str) -> Option<KvVerb> {
         KvVerb::ALL.iter().find(|(_, name)| *name == word).map(|(verb, _)| *verb)
     }
 
     /// Returns the verb's name.
-    pub fn as_word(self) -> &'static str {
+    pub(crate) fn as_word(self) -> &'static str {
         KvVerb::ALL.iter().find(|(verb, _)| *verb == self).map_or("", |(_, name)| name)
     }
 
@@ -76,7 +75,7 @@ impl KvVerb {
     }
 
     /// Whether the verb removes keys.
-    pub fn deletes(self) -> bool {
+    pub(crate) fn deletes(self) -> bool {
         matches!(self, KvVerb::Delete | KvVerb::DeleteCas | KvVerb::DeleteTree)
     }
 
@@ -96,7 +95,7 @@ impl KvVerb {
     }
 
     /// Whether the verb names a session.
-    pub fn takes_session(self) -> bool {
+    pub(crate) fn takes_session(self) -> bool {
         matches!(self, KvVerb::Lock | KvVerb::Unlock | KvVerb::CheckSession)
     }
 }
@@ -154,7 +153,6 @@ wire_structs! {
     }
 
     /// The checks that a session names, in the lists of Consul's API. A check of any kind may be in any list.
-    #[non_exhaustive]
     pub struct KvSessionChecks {
         /// ID of the node that has the checks.
         node_id: Arc<str> = "NodeID",

@@ -9,7 +9,6 @@ use super::service::InstanceName;
 
 /// The servers' contact with a node agent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Contact {
     /// The agent's pings arrive.
     #[default]

@@ -6,7 +6,6 @@ use crate::wire::msgpack::{Decoder, Encoder, Msg, Result};
 
 /// The write of one object. Encoded as an array of a tag and a value; a tag is never reused.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub enum ObjectWrite {
     /// Adds or replaces a policy.
     PutPolicy(Box<AclPolicy>),
@@ -24,7 +23,7 @@ pub enum ObjectWrite {
 
 impl ObjectWrite {
     /// Whether the write removes its object.
-    pub fn is_delete(&self) -> bool {
+    pub(crate) fn is_delete(&self) -> bool {
         matches!(self, ObjectWrite::DeletePolicy(_) | ObjectWrite::DeleteRole(_) | ObjectWrite::DeleteNamespace(_))
     }
 }

@@ -10,7 +10,6 @@ use super::{Command, CommandTag};
 
 wire_structs! {
     /// The encrypted copy of a secret that the API can return.
-    #[non_exhaustive]
     pub struct SecretCopy {
         /// The token, one-time token or lock that has the secret.
         holder: Arc<str> = "h",
@@ -23,7 +22,6 @@ wire_structs! {
 
 /// A command that creates secrets, and their copies.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct WithSecrets {
     /// Never another [`Command::WithSecrets`].
     pub command: Box<Command>,

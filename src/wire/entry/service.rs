@@ -56,7 +56,6 @@ impl InstanceSpec {
 
 /// The fields that an instance has only if a program has registered it.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct InstanceDetails {
     /// The program's ID for the instance, which is unique on its node.
     pub id: String,

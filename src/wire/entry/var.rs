@@ -5,9 +5,6 @@ use std::sync::Arc;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result, SharedBytes};
 use crate::wire_structs;
 
-#[doc(hidden)]
-pub use crate::wire::compat::entry::var::*;
-
 /// Kind of a write to a variable (`Op` of Variables.Apply).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum VarOpKind {
@@ -38,12 +35,12 @@ impl VarOpKind {
     ];
 
     /// Returns the kind with this name in the API.
-    pub fn from_word(word: &str) -> Option<VarOpKind> {
+    pub(crate) fn from_word(word: &str) -> Option<VarOpKind> {
         VarOpKind::ALL.iter().find(|(_, name)| *name == word).map(|(kind, _)| *kind)
     }
 
     /// Returns the kind's name in the API.
-    pub fn as_word(self) -> &'static str {
+    pub(crate) fn as_word(self) -> &'static str {
         VarOpKind::ALL.iter().find(|(kind, _)| *kind == self).map_or("", |(_, name)| name)
     }
 }

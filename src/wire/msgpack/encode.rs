@@ -26,7 +26,7 @@ const SCRATCH_BYTES_MAX: usize = 2 * 1024 * 1024;
 const COPIED_BYTES_MAX: usize = 64 * 1024;
 
 /// Returns the output of `write` in a shared allocation of exactly its size.
-pub fn shared(write: impl FnOnce(&mut Encoder)) -> Arc<[u8]> {
+pub(crate) fn shared(write: impl FnOnce(&mut Encoder)) -> Arc<[u8]> {
     let mut e = Encoder { out: SCRATCH.take() };
     write(&mut e);
     let bytes = Arc::from(e.out.as_slice());
@@ -35,7 +35,7 @@ pub fn shared(write: impl FnOnce(&mut Encoder)) -> Arc<[u8]> {
 }
 
 /// Like [`shared`], but returns a `Vec`.
-pub fn owned(write: impl FnOnce(&mut Encoder)) -> Vec<u8> {
+pub(crate) fn owned(write: impl FnOnce(&mut Encoder)) -> Vec<u8> {
     let mut e = Encoder { out: SCRATCH.take() };
     write(&mut e);
     if e.out.len() > COPIED_BYTES_MAX {

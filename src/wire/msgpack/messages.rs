@@ -4,7 +4,7 @@ use super::{Result, Scan, Scanner};
 
 /// A receive buffer that yields complete messages.
 #[derive(Debug, Default)]
-pub struct Messages {
+pub(crate) struct Messages {
     held: Vec<u8>,
     /// Number of bytes at the start of `held` that were already returned.
     used: usize,
@@ -13,7 +13,7 @@ pub struct Messages {
 
 impl Messages {
     /// Appends the next bytes of the stream.
-    pub fn push(&mut self, bytes: &[u8]) {
+    pub(crate) fn push(&mut self, bytes: &[u8]) {
         self.held.drain(..std::mem::take(&mut self.used));
         self.held.extend_from_slice(bytes);
     }
@@ -22,7 +22,7 @@ impl Messages {
     ///
     /// # Errors
     /// As [`Scanner::scan`]: the message is malformed or larger than `max_bytes`.
-    pub fn next(&mut self, max_bytes: usize) -> Result<Option<&[u8]>> {
+    pub(crate) fn next(&mut self, max_bytes: usize) -> Result<Option<&[u8]>> {
         let rest = self.held.get(self.used..).unwrap_or_default();
         if rest.is_empty() {
             // Free the buffer, because a stream may stay idle for a long time.
@@ -37,24 +37,25 @@ impl Messages {
     }
 
     /// Takes the unconsumed bytes, for a stream that continues in another format.
-    pub fn take_rest(&mut self) -> Vec<u8> {
+    pub(crate) fn take_rest(&mut self) -> Vec<u8> {
         let mut rest = std::mem::take(&mut self.held);
         rest.drain(..std::mem::take(&mut self.used));
         rest
     }
 
     /// Returns the number of unconsumed bytes.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.held.len() - self.used
     }
 
     /// Whether there are no unconsumed bytes.
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// Discards all buffered bytes.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         *self = Messages::default();
     }
 }

@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use super::{DecodeError, Result};
 
 /// Exclusive limit on the nesting of maps and arrays (the depth limit of the Go decoder).
-pub const MAX_DEPTH: usize = 1024;
+pub(crate) const MAX_DEPTH: usize = 1024;
 
 /// An incremental scanner that finds the end of one value.
 ///

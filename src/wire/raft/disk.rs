@@ -7,16 +7,16 @@
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskStatus {
     /// Bytes that the server may still write.
-    pub free_bytes: u64,
+    pub(crate) free_bytes: u64,
     /// `cluster.min_free_space` of its configuration, bytes; 0 for none.
-    pub floor_bytes: u64,
+    pub(crate) floor_bytes: u64,
     /// Whether space is low. The server then refuses writes, and does not lead while another server can.
-    pub is_short: bool,
+    pub(crate) is_short: bool,
     /// Estimated size of a snapshot of the server's state. 0 from a build that does not send it.
-    pub snapshot_bytes: u64,
+    pub(crate) snapshot_bytes: u64,
     /// Bytes in snapshot files other than the newest: an older snapshot, which the server removes when it needs the
     /// space, and the part of the next one that is already written.
-    pub surplus_bytes: u64,
+    pub(crate) surplus_bytes: u64,
 }
 
 /// A disk's shortage of space. Each level refuses more kinds of writes than the one before.
@@ -36,7 +36,7 @@ const DEFAULT_LOG_MARGIN_BYTES: u64 = 16 * 1024 * 1024;
 impl DiskStatus {
     /// Whether space is so low that entries from the leader are refused too, if the other servers can do without this
     /// one. What remains is enough for a snapshot.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.is_short && self.usable_bytes() < self.full_bytes()
     }
 

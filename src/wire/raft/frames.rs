@@ -50,7 +50,7 @@ pub struct FrameError {
     /// Byte offset of the error, counted from the link's first frame.
     pub at: u64,
     /// Description of the problem.
-    pub what: &'static str,
+    pub(crate) what: &'static str,
 }
 
 impl fmt::Display for FrameError {
@@ -108,7 +108,7 @@ impl Frames {
     }
 
     /// Whether part of a frame has come, and the rest has not.
-    pub fn is_within_frame(&self) -> bool {
+    pub(crate) fn is_within_frame(&self) -> bool {
         !self.held.is_empty()
     }
 

@@ -3,6 +3,7 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
 
+use super::frames::FrameError;
 use super::*;
 
 fn hello() -> RaftFrame {

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use holdfast::config::Overrides;
-use holdfast::edge::reload::ConfigSource;
+use holdfast::internal::config::Overrides;
+use holdfast::internal::edge::workers::reload::ConfigSource;
 
 use crate::rig::hostile::fuzz::fuzz;
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use holdfast::base::time::Instant;
-use holdfast::conn::{Conn, Event, Limits, Security};
-use holdfast::wire::http::{ChunkedBody, HttpReply, HttpRequest, head_end, parse_request_head};
+use holdfast::internal::base::time::Instant;
+use holdfast::internal::conn::{Conn, Event, Limits, Security};
+use holdfast::internal::wire::http::{ChunkedBody, HttpReply, HttpRequest, head_end, parse_request_head};
 
 use super::assert_small;
 use super::server::conn_limits;
@@ -28,7 +28,7 @@ fn http_parsers_survive_fuzzing() {
         let (mut pieces, mut joined, mut at) = (ChunkedBody::default(), Vec::new(), 0);
         let by_pieces = input.chunks(1).try_for_each(|piece| {
             at += pieces.take(piece, &mut joined, 100)?;
-            Ok::<(), holdfast::wire::http::ChunkError>(())
+            Ok::<(), holdfast::internal::wire::http::ChunkError>(())
         });
         assert_eq!(by_pieces.err(), taken.err());
         if let Ok(taken) = taken {

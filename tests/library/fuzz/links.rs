@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use holdfast::base::time::Instant;
-use holdfast::conn::{Conn, Event, Protocol, Security};
-use holdfast::wire::raft::{Frames, HELLO_BYTES_MAX, Hello, RaftEntry, RaftFrame, RaftMessage, encode};
+use holdfast::internal::base::time::Instant;
+use holdfast::internal::conn::{Conn, Event, Protocol, Security};
+use holdfast::internal::wire::raft::{Frames, HELLO_BYTES_MAX, Hello, RaftEntry, RaftFrame, RaftMessage, encode};
 
 use super::server::conn_limits;
 use crate::rig::hostile::fuzz::fuzz;

@@ -13,25 +13,26 @@ mod server;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast::api::identity::Signer;
-use holdfast::api::outcome::{Effect, Outcome};
-use holdfast::base::id::{Index, StreamId, Term};
-use holdfast::base::time::{Instant, WallTime};
-use holdfast::config::{Config, Overrides};
-use holdfast::conn::{Answer, Conn, Event, Security};
-use holdfast::mux::limits::{Limits as MuxLimits, Side};
-use holdfast::mux::session::MuxSession;
-use holdfast::state::State;
-use holdfast::state::acl::rules::{Acl, Rules, VarCapability};
-use holdfast::state::snapshot;
+use holdfast::internal::api::auth::identity::Signer;
+use holdfast::internal::api::outcome::{Effect, Outcome};
+use holdfast::internal::base::id::{Index, StreamId, Term};
+use holdfast::internal::base::time::{Instant, WallTime};
+use holdfast::internal::config::{Config, Overrides};
+use holdfast::internal::conn::{Answer, Conn, Event, Security};
+use holdfast::internal::mux::limits::{Limits as MuxLimits, Side};
+use holdfast::internal::mux::session::MuxSession;
+use holdfast::internal::state::State;
+use holdfast::internal::state::acl::rules::{Acl, Rules, VarCapability};
+use holdfast::internal::state::snapshot;
+use holdfast::internal::wire::entry::{Command, Entry};
+use holdfast::internal::wire::json;
+use holdfast::internal::wire::msgpack::{Scan, Scanner};
+use holdfast::internal::wire::proxy::{HEADER_BYTES_MAX, ProxyReader, SIGNATURE};
+use holdfast::internal::wire::rpc;
+use holdfast::internal::wire::streaming::{EventStreamWrapper, StreamErrWrapper, StreamingAck, StreamingHeader};
 use holdfast::wire::body::node_call::{NodeListRequest, NodeUpdateStatusRequest};
 use holdfast::wire::body::query::{QueryOptions, WriteRequest, route_fields};
-use holdfast::wire::entry::{Command, Entry};
-use holdfast::wire::json;
-use holdfast::wire::msgpack::{Decoder, Encoder, Msg, Raw, Scan, Scanner};
-use holdfast::wire::proxy::{HEADER_BYTES_MAX, ProxyReader, SIGNATURE};
-use holdfast::wire::rpc;
-use holdfast::wire::streaming::{EventStreamWrapper, StreamErrWrapper, StreamingAck, StreamingHeader};
+use holdfast::wire::msgpack::{Decoder, Encoder, Msg, Raw};
 
 use crate::rig::hostile::fuzz::fuzz;
 use crate::rig::hostile::mutate::{conversations, http_requests};
@@ -132,7 +133,8 @@ fn serve(conn: &mut Conn, now: Instant, turn: usize) {
             Event::Bytes { stream, bytes } => conn.consumed(now, stream, bytes.len()),
             Event::Finished(stream) => conn.finish(now, stream),
             Event::Http(request) => {
-                let reply = holdfast::wire::http::HttpReply { status: 200, body: request.body, ..Default::default() };
+                let reply =
+                    holdfast::internal::wire::http::HttpReply { status: 200, body: request.body, ..Default::default() };
                 conn.http_reply(now, reply);
             }
             _ => {}
@@ -281,10 +283,10 @@ fn entries() -> Vec<Vec<u8>> {
     let (state, ctx) = (state_with_nodes(), ctx());
     for body in messages() {
         for name in server::METHODS {
-            let method = holdfast::api::method(name).unwrap();
+            let method = holdfast::internal::api::method(name).unwrap();
             let caller = server::caller();
             if let Outcome::Propose { command: proposed, .. } =
-                holdfast::api::run_call(method, &body, 0, &caller, true, &state, &ctx)
+                holdfast::internal::api::run_call(method, &body, 0, &caller, true, &state, &ctx)
             {
                 found.push(command(proposed));
             }
@@ -361,18 +363,18 @@ fn filters_survive_fuzzing() {
     .map(|text| text.as_bytes().to_vec())
     .collect();
     let (state, ctx, caller) = (state_with_nodes(), ctx(), server::caller());
-    let list = holdfast::api::method("Node.List").unwrap();
+    let list = holdfast::internal::api::method("Node.List").unwrap();
     fuzz("filters", &samples, |input| {
         let filter = String::from_utf8_lossy(input).into_owned();
         let query = QueryOptions { filter, ..nodes::options() };
         let body = NodeListRequest { query, ..NodeListRequest::default() }.to_bytes();
-        holdfast::api::run_call(list, &body, 0, &caller, true, &state, &ctx);
+        holdfast::internal::api::run_call(list, &body, 0, &caller, true, &state, &ctx);
     });
     // Deeply nested or very long filters must not overflow the stack.
     for filter in ["(".repeat(200_000), "not ".repeat(200_000), "a.".repeat(200_000), "a == b or ".repeat(100_000)] {
         let query = QueryOptions { filter, ..nodes::options() };
         let body = NodeListRequest { query, ..NodeListRequest::default() }.to_bytes();
-        holdfast::api::run_call(list, &body, 0, &caller, true, &state, &ctx);
+        holdfast::internal::api::run_call(list, &body, 0, &caller, true, &state, &ctx);
     }
     assert_small();
 }
@@ -388,14 +390,14 @@ fn fuzzed_identities_do_not_authenticate() {
     ctx.signer = Some(signer.clone());
     let node = state.node(&nodes::node_id(1)).unwrap();
     let token = signer.sign(node, "global", WallTime::from_unix_nanos(1_795_261_300_000_000_000), 7);
-    let method = holdfast::api::method("Node.UpdateStatus").unwrap();
+    let method = holdfast::internal::api::method("Node.UpdateStatus").unwrap();
     let caller = server::caller();
     let run = |token: String| {
         let request = NodeUpdateStatusRequest {
             write: WriteRequest { auth_token: token, region: "global".into(), ..WriteRequest::default() },
             ..nodes::update_status(1, "ready")
         };
-        holdfast::api::run_call(method, &request.to_bytes(), 0, &caller, true, &state, &ctx)
+        holdfast::internal::api::run_call(method, &request.to_bytes(), 0, &caller, true, &state, &ctx)
     };
     let proves = |outcome: &Outcome| match outcome {
         Outcome::Reply(reply) => reply.effects.iter().any(|effect| matches!(effect, Effect::ProveNode(_))),
@@ -426,22 +428,29 @@ fn handlers_survive_fuzzing() {
     fuzz("handlers", &samples, |input| {
         let mut state = begin.clone();
         for name in server::METHODS {
-            let method = holdfast::api::method(name).unwrap();
-            let outcome =
-                holdfast::api::run_call(method, input, 7, &caller, input.len().is_multiple_of(2), &state, &ctx);
+            let method = holdfast::internal::api::method(name).unwrap();
+            let outcome = holdfast::internal::api::run_call(
+                method,
+                input,
+                7,
+                &caller,
+                input.len().is_multiple_of(2),
+                &state,
+                &ctx,
+            );
             if let Outcome::Propose { command, finish } = outcome {
                 let index = Index(state.index().0 + 1);
                 let entry = Entry { time_unix_nanos: 9, session: None, command };
                 // Every proposed command must survive encoding and decoding.
                 assert_eq!(Entry::decode(&entry.encode()).as_ref(), Ok(&entry), "{name}");
                 let result = state.apply(index, Term(1), &entry).result;
-                let resolved = holdfast::api::outcome::Resolved { index, result };
-                holdfast::api::finish(&finish, &resolved, &state, &ctx);
+                let resolved = holdfast::internal::api::outcome::Resolved { index, result };
+                holdfast::internal::api::finish(&finish, &resolved, &state, &ctx);
             }
         }
         for name in ["Agent.Monitor", "Event.Stream", "FileSystem.Logs"] {
-            let method = holdfast::api::streaming_method(name).unwrap();
-            holdfast::api::run_streaming(method, input, 7, &caller, &state, &ctx);
+            let method = holdfast::internal::api::streaming_method(name).unwrap();
+            holdfast::internal::api::run_streaming(method, input, 7, &caller, &state, &ctx);
         }
         if state.index() > begin.index() {
             // The resulting state must survive a round trip through a snapshot.

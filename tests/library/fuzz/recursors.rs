@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use holdfast::api::identity::Signer;
-use holdfast::api::seal::{EncryptionKey, VariableCipher};
-use holdfast::base::id::{ConnId, ReplicaId};
-use holdfast::consensus::{LEASE_FOR_EVER, Membership, Notice};
-use holdfast::server::port::{Input, Listener, Output};
+use holdfast::internal::api::auth::identity::Signer;
+use holdfast::internal::api::var::encryption::{EncryptionKey, VariableCipher};
+use holdfast::internal::base::id::{ConnId, ReplicaId};
+use holdfast::internal::consensus::{LEASE_FOR_EVER, Membership, Notice};
+use holdfast::internal::server::io::{Input, Listener, Output};
 use ring::rand::SystemRandom;
 use ring::signature::Ed25519KeyPair;
 

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use holdfast::api::shares::Quotas;
-use holdfast::api::{Caller, Ctx, RaftStatus, ServerEntry, ServerInfo};
-use holdfast::base::id::{ConnId, Index, ReplicaId, Term};
-use holdfast::base::time::{Instant, WallTime};
-use holdfast::conn::Limits;
-use holdfast::consensus::{Leadership, Notice, Proposal, Resolution};
-use holdfast::mux::limits::Limits as MuxLimits;
-use holdfast::server::Server;
-use holdfast::server::port::{Input, Listener, Output, Settings};
-use holdfast::server::run::run_job;
-use holdfast::state::State;
-use holdfast::wire::entry::{Command, Entry};
+use holdfast::internal::api::quotas::Quotas;
+use holdfast::internal::api::{Caller, Ctx, RaftStatus, ServerEntry, ServerInfo};
+use holdfast::internal::base::id::{ConnId, Index, ReplicaId, Term};
+use holdfast::internal::base::time::{Instant, WallTime};
+use holdfast::internal::conn::Limits;
+use holdfast::internal::consensus::{Leadership, Notice, Proposal, Resolution};
+use holdfast::internal::mux::limits::Limits as MuxLimits;
+use holdfast::internal::server::Server;
+use holdfast::internal::server::calls::run::run_job;
+use holdfast::internal::server::io::{Input, Listener, Output, Settings};
+use holdfast::internal::state::State;
+use holdfast::internal::wire::entry::{Command, Entry};
 
 use crate::rig::hostile::nodes;
 
@@ -120,7 +120,7 @@ pub fn ctx() -> Ctx {
         consul_max_value_bytes: 512 * 1024,
         shares_log: false,
         shares: Quotas::default(),
-        entropy: holdfast::api::secrets::Entropy([7; 32]),
+        entropy: holdfast::internal::api::auth::secrets::Entropy([7; 32]),
         config_json: "{}".into(),
     };
     Ctx {

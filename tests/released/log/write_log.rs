@@ -15,9 +15,32 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::{env, fs, io};
 
-use holdfast::base::id::{Index, Term};
-use holdfast::state::var::VarOutcome;
-use holdfast::state::{ApplyResult, State, peer_rows, snapshot};
+use holdfast::internal::base::id::{Index, Term};
+use holdfast::internal::state::snapshot::nomad_rows as peer_rows;
+use holdfast::internal::state::var::VarOutcome;
+use holdfast::internal::state::{ApplyResult, State, snapshot};
+use holdfast::internal::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval};
+use holdfast::internal::wire::entry::check::{CheckList, NodeReport};
+use holdfast::internal::wire::entry::consul_acl::{
+    ConsulAclChanges, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity, ConsulToken,
+};
+use holdfast::internal::wire::entry::enrolment::{
+    Departures, EnrolledRole, Enrolment, Grant, JoinTerms, JoinTokenRecord, NewAuthority, Renewal,
+};
+use holdfast::internal::wire::entry::guarded::Guarded;
+use holdfast::internal::wire::entry::history::Versioned;
+use holdfast::internal::wire::entry::key::RootKey;
+use holdfast::internal::wire::entry::kv::{KvOp, KvSessionChecks, KvSessionSpec, KvVerb, ReencryptedKey};
+use holdfast::internal::wire::entry::liveness::{Contact, LivenessUpdate};
+use holdfast::internal::wire::entry::object::ObjectWrite;
+use holdfast::internal::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
+use holdfast::internal::wire::entry::secret::{SecretCopy, WithSecrets};
+use holdfast::internal::wire::entry::server::ServerRecord;
+use holdfast::internal::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, ServicesUpdate};
+use holdfast::internal::wire::entry::session::{SessionOpen, SessionStamp};
+use holdfast::internal::wire::entry::var::{EncryptedItems, LockName, ReencryptedVar, VarApply, VarOp, VarOpKind};
+use holdfast::internal::wire::entry::{Command, Entry};
+use holdfast::internal::wire::msgpack::SharedBytes;
 use holdfast::wire::body::acl::{AclPolicy, AclPolicyLink, AclRole, AclRoleLink, AclToken, OneTimeToken};
 use holdfast::wire::body::health::HealthCondition;
 use holdfast::wire::body::namespace::Namespace;
@@ -25,28 +48,7 @@ use holdfast::wire::body::node::{DrainStrategy, NodeEvent, go_time};
 use holdfast::wire::body::node_pool::NodePool;
 use holdfast::wire::body::operator::{AutopilotConfig, SchedulerConfiguration};
 use holdfast::wire::body::session::SessionKey;
-use holdfast::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval};
-use holdfast::wire::entry::check::{CheckList, NodeReport};
-use holdfast::wire::entry::consul_acl::{
-    ConsulAclChanges, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity, ConsulToken,
-};
-use holdfast::wire::entry::enrolment::{
-    Departures, EnrolledRole, Enrolment, Grant, JoinTerms, JoinTokenRecord, NewAuthority, Renewal,
-};
-use holdfast::wire::entry::guarded::Guarded;
-use holdfast::wire::entry::history::Versioned;
-use holdfast::wire::entry::key::RootKey;
-use holdfast::wire::entry::kv::{KvOp, KvSessionChecks, KvSessionSpec, KvVerb, ReencryptedKey};
-use holdfast::wire::entry::liveness::{Contact, LivenessUpdate};
-use holdfast::wire::entry::object::ObjectWrite;
-use holdfast::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
-use holdfast::wire::entry::secret::{SecretCopy, WithSecrets};
-use holdfast::wire::entry::server::ServerRecord;
-use holdfast::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, ServicesUpdate};
-use holdfast::wire::entry::session::{SessionOpen, SessionStamp};
-use holdfast::wire::entry::var::{LockName, Resealed, Sealed, VarApply, VarOp, VarOpKind};
-use holdfast::wire::entry::{Command, Entry};
-use holdfast::wire::msgpack::{Bytes, Encoder, Msg, Raw, SharedBytes};
+use holdfast::wire::msgpack::{Bytes, Encoder, Msg, Raw};
 use ring::digest::{SHA256, digest};
 
 const SECOND: i64 = 1_000_000_000;
@@ -285,7 +287,7 @@ fn variables(log: &mut Log) {
         rekey: true,
     }));
     let item =
-        Resealed { namespace: "default".into(), path: "x".into(), modify_index: fenced, sealed: sealed("key-b") };
+        ReencryptedVar { namespace: "default".into(), path: "x".into(), modify_index: fenced, sealed: sealed("key-b") };
     log.push(Command::VarReseal { items: vec![item] });
     log.write([op(VarOpKind::Delete, "x")]);
     log.write([VarOp { fence: 699, ..op(VarOpKind::Set, "x") }]);
@@ -685,8 +687,8 @@ fn register_with(id: &str, attribute: (&str, &str)) -> Command {
     Command::NodeRegister { node: Raw(e.out.into()) }
 }
 
-fn sealed(key_id: &str) -> Sealed {
-    Sealed { key_id: key_id.into(), bytes: SharedBytes([&[0xff, 0], key_id.as_bytes()].concat().into()) }
+fn sealed(key_id: &str) -> EncryptedItems {
+    EncryptedItems { key_id: key_id.into(), bytes: SharedBytes([&[0xff, 0], key_id.as_bytes()].concat().into()) }
 }
 
 fn op(kind: VarOpKind, path: &str) -> VarOp {
@@ -1198,7 +1200,7 @@ fn histories(log: &mut Log) {
     log.push(write(vec![VarOp { keep_items: true, ..acquire("h/a", "holder") }], 1 << 20));
     log.push(write(vec![set("h/c")], 1 << 20));
     log.push(write(vec![VarOp { sealed: None, ..acquire("h/c", "holder") }], 1 << 20));
-    let item = Resealed {
+    let item = ReencryptedVar {
         namespace: "default".into(),
         path: "h/a".into(),
         modify_index: numbers[1],

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use holdfast::base::rng::Rng;
+use holdfast::internal::base::rng::Rng;
 
 use super::mutate::{mutate, noise};
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use holdfast::base::rng::Rng;
+use holdfast::internal::base::rng::Rng;
 use serde_json::Value;
 
 /// What clients sent in the recorded conversations, each as its turns.

@@ -4,9 +4,11 @@ use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::Duration;
 
-use holdfast::wire::msgpack::{Encoder, Msg, Scan, Scanner};
-use holdfast::wire::rpc::{self, ReplyHead};
-use holdfast::wire::yamux::{FrameType, HEADER_BYTES, Header};
+use holdfast::internal::wire::msgpack::{Scan, Scanner};
+use holdfast::internal::wire::rpc;
+use holdfast::internal::wire::rpc::ReplyHead;
+use holdfast::internal::wire::yamux::{FrameType, HEADER_BYTES, Header};
+use holdfast::wire::msgpack::{Encoder, Msg};
 use socket2::SockRef;
 
 use super::TIMEOUT;

@@ -34,7 +34,7 @@ pub(crate) use self::file::{FileContext, owners_of_lone_checks, read_file};
 pub(crate) use self::identity::{ConsulAgent, ConsulNode};
 pub(super) use self::paths::at_wrong_port;
 pub(crate) use self::paths::unserved_route;
-pub use self::render::ConsulRendering;
+pub(crate) use self::render::ConsulRendering;
 pub(super) use self::render::{body, error};
 pub(crate) use self::stored::{StoredCheck, stored_check, stored_service};
 use super::arguments::ReadOptions;

@@ -26,7 +26,6 @@ const DECODED_BYTES_MAX: usize = 64 * 1024;
 
 /// The way a reply is rendered on the Consul listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ConsulRendering {
     /// The entries of a read; 404 if there are none.
     Entries,

@@ -10,11 +10,11 @@ use log::warn;
 
 pub(super) use self::hosts::count as host_count;
 pub(super) use self::session::{Access, backend};
+use super::TIMEOUT;
 use super::diagnose::durability;
 use super::libpq::{Connection, Error};
 use super::statements::{Statements, quoted};
 use super::threads::Shared;
-use super::{LOG_TARGET, TIMEOUT};
 
 impl Statements {
     /// Opens a connection to the host of `url` that takes writes. Its timeouts release any lock within one lease
@@ -87,7 +87,7 @@ impl Connection {
 pub(super) fn warn_of_settings(connection: &mut Connection) {
     let findings = durability::examine(connection, 1, TIMEOUT).unwrap_or_default();
     for finding in findings.iter().filter(|finding| finding.severity > 1) {
-        warn!(target: LOG_TARGET, "the database may lose confirmed writes: {}", finding.detail);
+        warn!("the database may lose confirmed writes: {}", finding.detail);
     }
 }
 

@@ -13,7 +13,6 @@ use crate::edge::database::TABLES_ID;
 use crate::edge::sys::panics::lock;
 use crate::wire::raft::Timeline;
 
-use super::LOG_TARGET;
 use super::libpq::{Connection, Error, Param};
 use super::memory::MemoryFiles;
 use super::statements::{Statements, quoted};
@@ -72,7 +71,7 @@ impl Guard {
             Some(known) if known == timeline || timeline.is_before(known) => known,
             _ => {
                 *known = Some(timeline);
-                info!(target: LOG_TARGET, "the database's timeline: system={} timeline={}", timeline.system, timeline.number);
+                info!("the database's timeline: system={} timeline={}", timeline.system, timeline.number);
                 self.files.keep_timeline(timeline);
                 timeline
             }
@@ -109,7 +108,7 @@ impl Guard {
             Some(Err(Error::Refused { code, text })) if WITHHELD.contains(&code.as_str()) => {
                 if !self.is_blind.swap(true, Ordering::Relaxed) {
                     let what = "the database withholds its timeline, so a former primary will not be recognized";
-                    warn!(target: LOG_TARGET, "{what}: error={text:?}");
+                    warn!("{what}: error={text:?}");
                 }
                 connection.run("SELECT pg_is_in_recovery()", &[], timeout)?
             }

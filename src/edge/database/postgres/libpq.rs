@@ -27,7 +27,6 @@ pub(super) use self::functions::load;
 use self::functions::pq;
 pub(in crate::edge) use self::instance::Instance;
 pub(in crate::edge) use self::param::Param;
-use super::LOG_TARGET;
 
 /// `PG_DIAG_SQLSTATE`, `PG_DIAG_MESSAGE_PRIMARY`, `PG_DIAG_SEVERITY_NONLOCALIZED` and `PG_DIAG_SOURCE_FUNCTION`.
 const SQLSTATE: c_int = b'C' as c_int;
@@ -384,7 +383,7 @@ impl Connection {
             return Err(Error::Lost(text.to_owned()));
         }
         if let Some(text) = WARNING.take().filter(|_| !self.has_warned) {
-            warn!(target: LOG_TARGET, "the database warns: {}", error::one_line(&text));
+            warn!("the database warns: {}", error::one_line(&text));
             self.has_warned = true;
         }
         let rows = answer.ok_or_else(|| Error::Lost(self.message()))?;

@@ -21,8 +21,6 @@ use crate::edge::storage::files::{unusable, write_whole};
 use crate::edge::workers::keyring::Keyring;
 use crate::wire::raft::Timeline;
 
-use super::LOG_TARGET;
-
 const INDEX_FILE: &str = "database-index";
 const TIMELINE_FILE: &str = "database-timeline";
 /// Version of both files.
@@ -69,7 +67,7 @@ fn sync_when_dirty(file: &File, path: &Path, dirty: &Receiver<()>) {
     for () in dirty {
         let failure = file.sync_data().err();
         if let Some(error) = failure.as_ref().filter(|_| !is_failing) {
-            warn!(target: LOG_TARGET, "{}", unusable("syncing", path, error));
+            warn!("{}", unusable("syncing", path, error));
         }
         is_failing = failure.is_some();
         thread::sleep(SYNC_INTERVAL);
@@ -115,7 +113,7 @@ impl MemoryFiles {
         let was_failing = self.is_failing.swap(failure.is_some(), Ordering::Relaxed);
         if let Some(error) = failure.filter(|_| !was_failing) {
             let why = unusable("writing", &self.data_dir.join(INDEX_FILE), &error);
-            warn!(target: LOG_TARGET, "after a restart this server may not notice lost entries: {why}");
+            warn!("after a restart this server may not notice lost entries: {why}");
         }
         // A full channel means that a sync is due already.
         let _ = self.dirty.try_send(());
@@ -126,7 +124,7 @@ impl MemoryFiles {
         let path = self.data_dir.join(TIMELINE_FILE);
         if let Err(error) = write_whole(&path, format!("{FORMAT} {system} {number}\n").as_bytes()) {
             let why = unusable("writing", &path, &error);
-            warn!(target: LOG_TARGET, "after a restart this server may not recognize a former primary: {why}");
+            warn!("after a restart this server may not recognize a former primary: {why}");
         }
     }
 }

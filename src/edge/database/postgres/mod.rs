@@ -40,8 +40,6 @@ use self::statements::{Holder, Statements};
 use self::table_log::TableLog;
 use self::threads::Shared;
 
-const LOG_TARGET: &str = "holdfast::edge::postgres";
-
 /// Interval between attempts to reach the database at startup.
 const RETRY: Duration = Duration::from_secs(1);
 /// Timeout of each request to the database at startup.
@@ -129,13 +127,13 @@ pub(in crate::edge) fn start(
             Ok(guard) => break guard,
             Err(why) if why.is_permanent() => return Err(format!("the database refuses: {why}")),
             Err(why) if tries.is_multiple_of(10) => {
-                warn!(target: LOG_TARGET, "waiting for the database: tryCount={tries} error=\"{why}\"");
+                warn!("waiting for the database: tryCount={tries} error=\"{why}\"");
             }
             Err(_) => {}
         }
         tries += 1;
         if signals.wait_for_stop(RETRY) {
-            info!(target: LOG_TARGET, "stopped before the database was available");
+            info!("stopped before the database was available");
             return Ok(None);
         }
     };

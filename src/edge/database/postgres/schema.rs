@@ -6,7 +6,6 @@
 
 use log::{info, warn};
 
-use super::LOG_TARGET;
 use super::libpq::{Connection, Error};
 use super::statements::{Statements, TABLES, quoted};
 
@@ -147,9 +146,8 @@ impl Statements {
         if !catalog.has_replica_identity {
             let alter = format!("ALTER TABLE {s}.lease REPLICA IDENTITY FULL");
             match self.change_schema(connection, &[format!("SET LOCAL lock_timeout = '{ALTER_WAIT}'"), alter.clone()]) {
-                Ok(()) => info!(target: LOG_TARGET, "the table of the lease has a replica identity now"),
+                Ok(()) => info!("the table of the lease has a replica identity now"),
                 Err(why @ Error::Refused { .. }) => warn!(
-                    target: LOG_TARGET,
                     "a publication of the tables would stop the cluster; as their owner, run {alter}: error=\"{why}\""
                 ),
                 Err(why) => return Err(why),

@@ -15,8 +15,6 @@ use super::libpq::{Connection, Error};
 use super::statements::{Appended, PART_BYTES};
 use super::threads::Shared;
 
-const LOG_TARGET: &str = "holdfast::edge::postgres::table_log";
-
 /// The log of a leader.
 pub(super) struct TableLog {
     shared: Shared,
@@ -61,7 +59,7 @@ impl Log for TableLog {
         let took = began.elapsed();
         DATABASE.slowest.fetch_max(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
         if took > Duration::from_secs(1) {
-            warn!(target: LOG_TARGET, "the database was slow to write: entries={} took={took:?}", what.entries.len());
+            warn!("the database was slow to write: entries={} took={took:?}", what.entries.len());
         }
         match appended {
             Ok(Appended::Done) => Ok(()),
@@ -81,7 +79,7 @@ impl Log for TableLog {
             }
             Err(Error::Lost(text)) => {
                 if !self.is_in_doubt {
-                    warn!(target: LOG_TARGET, "the outcome of a write is unknown, so it will be repeated: {text}");
+                    warn!("the outcome of a write is unknown, so it will be repeated: {text}");
                 }
                 (self.connection, self.is_in_doubt) = (None, true);
                 Err(AppendError::Unknown(text))
@@ -95,7 +93,7 @@ impl Log for TableLog {
         if let Some(connection) = &mut self.connection
             && let Err(why) = statements.prune(connection, self.epoch, up_to)
         {
-            info!(target: LOG_TARGET, "the log in the database was not pruned: {why}");
+            info!("the log in the database was not pruned: {why}");
             if !matches!(why, Error::Refused { .. }) {
                 self.connection = None;
             }
@@ -128,9 +126,9 @@ pub(super) fn write_snapshot(shared: &Shared, meta: &SnapshotMeta, state: &State
     };
     match write() {
         Ok(true) => {}
-        Ok(false) => info!(target: LOG_TARGET, "snapshot not saved: another server has the lease"),
+        Ok(false) => info!("snapshot not saved: another server has the lease"),
         Err(why) => {
-            warn!(target: LOG_TARGET, "cannot write a snapshot to the database: index={} error={why}", meta.index)
+            warn!("cannot write a snapshot to the database: index={} error={why}", meta.index)
         }
     }
 }

@@ -24,8 +24,6 @@ use super::libpq::{Connection, Error};
 use super::notify_signal::NotifySignal;
 use super::statements::{FREE, Statements};
 
-const LOG_TARGET: &str = "holdfast::edge::postgres::threads";
-
 /// Maximum number of queued requests. There is one of each kind at a time.
 const REQUESTS_MAX: usize = 16;
 /// Answers that may wait for the consensus thread.
@@ -81,7 +79,7 @@ pub(super) fn start(shared: &Shared, guard: Arc<Guard>, memory: Memory) -> std::
             other => claims.try_send(other).is_ok(),
         };
         if !sent {
-            debug!(target: LOG_TARGET, "a thread that speaks with the database is behind: {request:?}");
+            debug!("a thread that speaks with the database is behind: {request:?}");
         }
     };
     Ok(LeaseChannel { ask: Box::new(ask), answers })
@@ -123,7 +121,7 @@ impl LeaseThread {
                 }
                 Output::Release { heir, lost } => {
                     if let Err(why) = self.release(heir, lost) {
-                        warn!(target: LOG_TARGET, "Error trying to release lease on cancelled ctx: {why}");
+                        warn!("Error trying to release lease on cancelled ctx: {why}");
                     }
                     self.forget();
                     Input::Released
@@ -183,9 +181,9 @@ impl LeaseThread {
     fn claim(&mut self, request: Request, began: Instant, answers: &Sender<Input>) -> Claim {
         let id = self.shared.statements.holder.client_id.clone();
         match self.held {
-            Some((epoch, _)) => trace!(target: LOG_TARGET, "Refreshing database lease: client_id={id} epoch={epoch}"),
+            Some((epoch, _)) => trace!("Refreshing database lease: client_id={id} epoch={epoch}"),
             None if request.takes => {
-                debug!(target: LOG_TARGET, "Taking initial lease...: client_id={id} tryCount={}", self.tries)
+                debug!("Taking initial lease...: client_id={id} tryCount={}", self.tries)
             }
             None => {}
         }
@@ -201,10 +199,7 @@ impl LeaseThread {
                 }
                 Err(error) => {
                     if had {
-                        warn!(
-                            target: LOG_TARGET,
-                            "DB connection was unexpectedly closed; checking out a new one: {error}"
-                        );
+                        warn!("DB connection was unexpectedly closed; checking out a new one: {error}");
                     }
                     self.connection = None;
                     why = Some(error.to_string());
@@ -218,17 +213,17 @@ impl LeaseThread {
         let why = why.unwrap_or_default();
         if let Some(fault) = self.guard.fault() {
             if self.held.is_some() || is_logged(self.refusals) {
-                error!(target: LOG_TARGET, "refusing the database: error={why:?} remedy={:?}", fault.remedy());
+                error!("refusing the database: error={why:?} remedy={:?}", fault.remedy());
             }
             self.forget();
             self.refusals += 1;
             return Claim::Unusable(fault);
         }
         if self.held.is_some() {
-            error!(target: LOG_TARGET, "Error trying to refresh database lease: {why}");
+            error!("Error trying to refresh database lease: {why}");
         } else {
             if is_logged(self.tries) {
-                warn!(target: LOG_TARGET, "the lease cannot be asked for: tryCount={} error={why:?}", self.tries);
+                warn!("the lease cannot be asked for: tryCount={} error={why:?}", self.tries);
             }
             self.tries += 1;
         }
@@ -241,7 +236,7 @@ impl LeaseThread {
             Claim::Held(epoch) => {
                 if self.held.is_none_or(|(held, _)| held != *epoch) {
                     let id = &self.shared.statements.holder.client_id;
-                    debug!(target: LOG_TARGET, "Got exclusive lease on database: client_id={id} epoch={epoch}");
+                    debug!("Got exclusive lease on database: client_id={id} epoch={epoch}");
                 }
                 (self.held, self.tries) = (Some((*epoch, began)), 0);
                 DATABASE.renewed.store(began.as_nanos(), Ordering::Relaxed);
@@ -249,7 +244,7 @@ impl LeaseThread {
             Claim::Others { epoch, address, is_valid, .. } => {
                 if is_logged(self.tries) {
                     let who = if *is_valid { "another server leads" } else { "nobody leads, this server waits" };
-                    info!(target: LOG_TARGET, "{who}: address={address} epoch={epoch} tryCount={}", self.tries);
+                    info!("{who}: address={address} epoch={epoch} tryCount={}", self.tries);
                 }
                 self.forget();
                 self.tries += 1;
@@ -307,7 +302,7 @@ impl ReadThread {
         let sent = self.shared.connected(&mut self.notifier, timeout).and_then(|notifier| statements.notify(notifier));
         if let Err(why) = sent {
             // The other servers also poll the log.
-            debug!(target: LOG_TARGET, "the other servers were not told of new entries: {why}");
+            debug!("the other servers were not told of new entries: {why}");
             self.notifier = None;
         }
     }
@@ -347,7 +342,7 @@ impl ReadThread {
             Err(why) => {
                 // A single failure is usual after the database has restarted.
                 let level = if self.failures > 0 && is_logged(self.failures) { Level::Warn } else { Level::Debug };
-                log!(target: LOG_TARGET, level, "the log was not read: {why}");
+                log!(level, "the log was not read: {why}");
                 (self.connection, self.failures) = (None, self.failures + 1);
                 Input::NotRead
             }
@@ -394,7 +389,7 @@ impl ReadThread {
             Ok(state) => Ok(Input::Snapshot(meta, Arc::new(state))),
             // A newer one took its place meanwhile, or it is damaged: it is read again.
             Err(why) => {
-                warn!(target: LOG_TARGET, "the snapshot at {} cannot be read: {why}", meta.index);
+                warn!("the snapshot at {} cannot be read: {why}", meta.index);
                 Ok(Input::NotRead)
             }
         }

@@ -346,7 +346,7 @@ fn signals_become_inputs_and_a_reload_needs_no_readiness() {
     assert!(logs.install());
     let mut rig = RigParts::new();
     rig.parts.signals = Some(signals);
-    rig.parts.hands.reloader = Some(Reloader::new(source, in_force));
+    rig.parts.hands.reloader = Some(Reloader::new(source.into(), in_force));
     std::fs::write(&file, "name = \"b\"\ndata_dir = \"/x\"\n[limits]\nrpc_max_conns_per_client = 77\n").unwrap();
     // The signal came before the loop began.
     let rig = rig.start();

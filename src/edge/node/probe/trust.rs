@@ -20,8 +20,6 @@ use crate::edge::storage::files::read_start;
 use crate::wire::chain_only::signature_methods;
 use crate::wire::pem;
 
-const LOG_TARGET: &str = "holdfast::edge::node";
-
 /// The bundles of the system's CAs on Debian, Red Hat, SUSE and Alpine. The first that can be read counts.
 const SYSTEM_BUNDLES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
@@ -75,7 +73,7 @@ impl CheckTls {
 fn named_by_environment() -> Vec<PathBuf> {
     let file = env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty()).map(PathBuf::from);
     if let Some(path) = file.as_deref().filter(|path| fs::File::open(path).is_err()) {
-        log::warn!(target: LOG_TARGET, "SSL_CERT_FILE cannot be read, so checks do not trust its CAs: path={}", secret::path(path));
+        log::warn!("SSL_CERT_FILE cannot be read, so checks do not trust its CAs: path={}", secret::path(path));
     }
     let folders = env::var_os("SSL_CERT_DIR").unwrap_or_default();
     let entries = env::split_paths(&folders).flat_map(fs::read_dir).flatten().flatten().take(CA_FILES_MAX);

@@ -39,6 +39,11 @@ fn newest(folder: &Path) -> PathBuf {
     files.filter(|path| path.extension().is_some_and(|kind| kind == "raftlog")).max().unwrap()
 }
 
+fn entries_behind(log: &mut RaftEngineLog, index: Index, term: Term) -> Result<Vec<LogEntry>, String> {
+    let last = log.last_behind(index, term)?;
+    log.fetch(&(Index(index.0 + 1)..=last), None)
+}
+
 #[test]
 fn each_log_operation_survives_reopening() {
     let folder = tempfile::tempdir().unwrap();
@@ -83,8 +88,8 @@ fn a_log_begins_anew_behind_a_snapshot() {
     assert_eq!(read(folder.path(), 3), Ok((vec![entry(4, 5), entry(5, 5)], hard_state(5, 3))));
 
     let mut log = RaftEngineLog::open(before.path()).unwrap();
-    assert_eq!(log.entries_behind(Index(3), Term(1)), Ok(vec![entry(4, 1)]), "the same entry: the log goes on");
-    assert_eq!(log.entries_behind(Index(3), Term(4)), Ok(vec![]), "another one");
+    assert_eq!(entries_behind(&mut log, Index(3), Term(1)), Ok(vec![entry(4, 1)]), "the same entry: the log goes on");
+    assert_eq!(entries_behind(&mut log, Index(3), Term(4)), Ok(vec![]), "another one");
     persist(&mut log, &[entry(4, 5)], None);
     drop(log);
     assert_eq!(read(before.path(), 3), Ok((vec![entry(4, 5)], hard_state(1, 1))));
@@ -226,7 +231,7 @@ fn erasure_removes_dropped_entries_from_both_queues_and_survives_a_crash_at_each
         let finish_in_a_copy = || {
             let copy = copy(folder.path());
             let mut log = RaftEngineLog::open(copy.path()).unwrap();
-            assert_eq!(log.entries_behind(Index(up_to), Term(1)).unwrap(), kept[..kept.len() - 1]);
+            assert_eq!(entries_behind(&mut log, Index(up_to), Term(1)).unwrap(), kept[..kept.len() - 1]);
             log.compact(Index(up_to)).unwrap();
             log.erase(Index(up_to)).unwrap();
             persist(&mut log, &entries[6..], None);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{FileType, fstat};
 
-use super::{Audit, LOG_TARGET};
+use super::Audit;
 use crate::edge::sys::panics::lock;
 
 /// Time after which the unwritten lines are copied. The relay's unit leaves only one second after a full drain.
@@ -36,7 +36,7 @@ impl Audit {
         let is_kept = lines.is_empty() || fallback.is_some_and(|to| copy(lines, to, began + WAIT_MAX));
         if !self.ends_by(began + if is_kept { WAIT_MAX } else { WAIT_WITHOUT_COPY_MAX }) {
             let outcome = if is_kept { "the file may lack its last lines" } else { "its last lines may be lost" };
-            log::error!(target: LOG_TARGET, "audit log has stalled: {outcome}");
+            log::error!("audit log has stalled: {outcome}");
         }
     }
 
@@ -63,7 +63,7 @@ fn discards_standard_error() -> bool {
 
 /// Returns whether the lines were written in time. Standard error may have stalled too.
 fn copy(lines: Vec<u8>, mut to: impl Write + Send + 'static, deadline: Instant) -> bool {
-    log::error!(target: LOG_TARGET, "audit log has stalled: its unwritten lines go to standard error");
+    log::error!("audit log has stalled: its unwritten lines go to standard error");
     let (done, ended) = crossbeam_channel::bounded(1);
     let thread = thread::Builder::new().name("audit-rest".to_owned());
     thread.spawn(move || done.send(to.write_all(&lines).is_ok())).is_ok() && ended.recv_deadline(deadline) == Ok(true)

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-use super::LOG_TARGET;
 use super::status::Status;
 use crate::edge::sys::receive::{next_message, next_message_within};
 
@@ -97,7 +96,7 @@ fn run(
             counts.failed_syncs.fetch_add(1, Ordering::AcqRel);
             status.lost.fetch_add(count, Ordering::Relaxed);
             if !is_failing {
-                log::error!(target: LOG_TARGET, "audit log not synced: error=\"{error}\"");
+                log::error!("audit log not synced: error=\"{error}\"");
             }
         }
         is_failing = result.is_err();

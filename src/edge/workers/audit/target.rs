@@ -11,7 +11,6 @@ use std::thread::JoinHandle;
 
 use rustix::fs::{AtFlags, StatxFlags, statx};
 
-use super::LOG_TARGET;
 use super::status::Status;
 use super::syncer::{OnSynced, Syncer};
 use crate::edge::storage::files::{sync, sync_name};
@@ -48,7 +47,7 @@ impl AuditFile {
                 Err(error) if is_awaited => return Err(error),
                 Err(_) if std::mem::replace(&mut has_warned, true) => {}
                 Err(error) => {
-                    log::warn!(target: LOG_TARGET, "directory of the audit log not synced: error=\"{error}\"")
+                    log::warn!("directory of the audit log not synced: error=\"{error}\"")
                 }
             }
             Ok(())
@@ -155,7 +154,7 @@ impl Target {
         if let Err(error) = &result
             && self.was_written != Some(false)
         {
-            log::error!(target: LOG_TARGET, "audit log not written: error=\"{error}\"");
+            log::error!("audit log not written: error=\"{error}\"");
         }
         self.was_written = Some(result.is_ok());
         let whole = memchr::memrchr(b'\n', written).map_or(0, |end| end + 1);
@@ -187,7 +186,7 @@ impl Target {
             let explain =
                 |error| io::Error::other(format!("the file was deleted, and cannot be created again: {error}"));
             self.replace_file().map_err(explain)?;
-            log::warn!(target: LOG_TARGET, "audit log was deleted, continuing in a new file");
+            log::warn!("audit log was deleted, continuing in a new file");
         }
         Ok(())
     }
@@ -197,7 +196,7 @@ impl Target {
         if self.is_file()
             && let Err(error) = self.replace_file()
         {
-            log::error!(target: LOG_TARGET, "audit log not reopened, still writing to the old file: error=\"{error}\"");
+            log::error!("audit log not reopened, still writing to the old file: error=\"{error}\"");
         }
     }
 
@@ -218,7 +217,7 @@ impl Target {
         if self.has_backlog() {
             let lines = self.status.backlog.lines();
             self.status.lost.fetch_add(memchr::memchr_iter(b'\n', &lines).count() as u64, Ordering::Relaxed);
-            log::error!(target: LOG_TARGET, "audit log not written: its unwritten lines go to standard error");
+            log::error!("audit log not written: its unwritten lines go to standard error");
             // There is no other place for the lines, or for an error.
             let _ = fallback.write_all(&lines);
             self.status.backlog.remove(lines.len());

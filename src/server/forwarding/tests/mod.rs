@@ -405,8 +405,8 @@ fn a_node_is_looked_for_at_all_other_servers() {
 fn a_consistent_read_waits_until_this_replica_has_caught_up() {
     let mut rig = follower(2);
     let body = GenericRequest { query: query_options() }.to_bytes();
-    let patch = crate::forward::patch::Patch { consistent: true, ..Default::default() };
-    let body = crate::forward::patch::patched(&body, &patch).unwrap();
+    let patch = crate::wire::patch::Patch { consistent: true, ..Default::default() };
+    let body = crate::wire::patch::patched(&body, &patch).unwrap();
     let conn = rig.call("Status.Peers", &crate::wire::msgpack::Raw(body.into()));
     assert!(rig.received(conn).is_empty() && in_flight(&rig.server.forwarding).is_empty());
     let id = rig.server.calls.ids().next().unwrap();

@@ -10,7 +10,6 @@ use crate::api::auth::certificates::{CertificatePolicy, Provenance, Role};
 use crate::api::service::agentless::{CATALOG_DEREGISTER, DeregisterRequest, NOT_LOCAL};
 use crate::api::{Caller, ProvenNode, quotas::Quotas};
 use crate::base::network::Network;
-use crate::forward::patch::{Patch, text_at};
 use crate::forward::servers::Neighbour;
 use crate::server::conns::StreamUse;
 use crate::server::context::ServerContext;
@@ -21,6 +20,7 @@ use crate::wire::caller::CallerNote;
 use crate::wire::class::with_status;
 use crate::wire::entry::catalog::CatalogRemoval;
 use crate::wire::msgpack::Raw;
+use crate::wire::patch::{Patch, text_at};
 use crate::wire::proxy;
 use crate::wire::rpc::RequestHead;
 

@@ -14,11 +14,11 @@ use crate::base::health::Condition;
 use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::forward::outbound::{OutboundRequest, Ticket};
-use crate::forward::patch::{Patch, patched};
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::tables::calls::{ActiveCall, Calls, Step};
 use crate::wire::class::{Class, ErrorCode, ErrorKind};
+use crate::wire::patch::{Patch, patched};
 
 use super::GRACE;
 

@@ -44,6 +44,7 @@ pub(in crate::server) struct Room {
 }
 
 impl Room {
+    #[cfg(test)]
     pub(super) const UNLIMITED: Room = Room { bytes: u64::MAX, current_bytes: 0, server: String::new() };
 
     /// Returns what the current state leaves of the usable part of a server's `memory_bytes`.

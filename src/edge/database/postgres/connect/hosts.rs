@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use log::info;
 
-use super::super::LOG_TARGET;
 use super::super::libpq::{Connection, Error, Instance};
 use super::url::{Host, Url};
 use crate::edge::sys::panics::lock;
@@ -120,7 +119,7 @@ fn adopt(url: &str, mut found: Primary, host: &Host) -> Arc<Instance> {
     match primaries.get(url) {
         Some(last) if last.started == found.started => found.instance = Arc::clone(&last.instance),
         Some(last) => {
-            info!(target: LOG_TARGET, "the database has restarted or failed over: primary=\"{}\"", host.label());
+            info!("the database has restarted or failed over: primary=\"{}\"", host.label());
             last.instance.replace();
         }
         None => {}

@@ -59,12 +59,6 @@ impl<K: Ord + Copy> Timers<K> {
         self.entries.len()
     }
 
-    /// True when no deadline is set.
-    #[cfg(test)]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.entries.is_empty()
-    }
-
     /// Forgets every deadline.
     pub(crate) fn clear(&mut self) {
         self.entries.clear();

@@ -169,12 +169,6 @@ impl<T> Table<T> {
         self.open
     }
 
-    /// Whether no connection is open.
-    #[cfg(test)]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.open == 0
-    }
-
     /// Whether closed connections have bytes to send.
     pub(crate) fn has_parting(&self) -> bool {
         !self.lingering.is_empty()

@@ -1,7 +1,7 @@
 //! Decides from one check whether an idle pooled connection can be reused.
 //!
 //! The decision is a pure function, shared by the event loop (which reads continuously and decides from its state) and
-//! the blocking client (which makes one non-blocking read before it sends). Rules: R3.1 to R3.7. It follows
+//! the blocking client (which makes one non-blocking read before it sends). Rules: R3.1 to R3.6. It follows
 //! `conncheck.go` of go-sql-driver/mysql, except that TLS and yamux control traffic does not count as unsolicited data.
 
 use std::time::Duration;
@@ -101,7 +101,7 @@ pub(crate) fn verdict(look: CheckResult) -> Result<(), DeadReason> {
 mod tests {
     use super::*;
 
-    // R3.1, R3.4, R3.5, R3.7
+    // R3.1, R3.4, R3.5
     #[test]
     fn tls_and_yamux_control_bytes_do_not_mark_a_connection_dead() {
         let tls = |closed, data| CheckResult::Bytes(IdleBytes::Tls { closed, data });

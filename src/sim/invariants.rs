@@ -58,12 +58,6 @@ impl Invariants {
     pub(super) fn members(&self, host: HostNumber) -> Option<&Membership> {
         self.beliefs.get(&host).map(|belief| &belief.members)
     }
-
-    /// Returns the number of clusters that were bootstrapped.
-    #[cfg(test)]
-    pub(crate) fn clusters(&self) -> usize {
-        self.clusters.len()
-    }
 }
 
 impl SimContext {

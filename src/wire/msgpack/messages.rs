@@ -48,12 +48,6 @@ impl Messages {
         self.held.len() - self.used
     }
 
-    /// Whether there are no unconsumed bytes.
-    #[cfg(test)]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
     /// Discards all buffered bytes.
     pub(crate) fn clear(&mut self) {
         *self = Messages::default();

@@ -23,10 +23,7 @@ pub use decode::{Decoder, Kind};
 pub use encode::Encoder;
 pub(crate) use encode::{owned, shared};
 pub(crate) use messages::Messages;
-pub use msg::{Bytes, Msg, Raw};
-// The expansion of `wire_structs!` names these.
-#[doc(hidden)]
-pub use msg::{Fields, decode_struct};
+pub use msg::{Bytes, Fields, Msg, Raw, decode_struct};
 pub(crate) use msg::{SharedBytes, charge_copy};
 pub(crate) use scan::{Scan, Scanner};
 #[cfg(feature = "core")]

@@ -1,5 +1,8 @@
 //! Splits and writes the short ASCII texts of every request, for which `str`'s searchers and `fmt` are slow to set up.
 
+#[cfg(feature = "core")]
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+
 /// Like [`str::split_once`], for an ASCII separator.
 #[cfg(feature = "core")]
 #[inline]
@@ -21,27 +24,29 @@ fn around(text: &str, at: usize) -> Option<(&str, &str)> {
 /// Decodes the percent escapes of a part of a URL (RFC 3986 section 2.1). Returns `None` for an invalid escape.
 #[cfg(feature = "core")]
 pub(crate) fn percent_decoded(text: &str) -> Option<Vec<u8>> {
-    let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.bytes());
-    while let Some(byte) = rest.next() {
-        let mut digit = || char::from(rest.next()?).to_digit(16);
-        bytes.push(if byte == b'%' { u8::try_from(digit()? << 4 | digit()?).ok()? } else { byte });
-    }
-    Some(bytes)
+    // The library would keep an invalid escape as it is. Each valid one makes the text two bytes shorter.
+    let bytes: Vec<u8> = percent_decode_str(text).collect();
+    (bytes.len() + 2 * text.matches('%').count() == text.len()).then_some(bytes)
 }
 
 /// Percent-encodes the bytes that no part of a URL may have: spaces, control characters and those beyond ASCII.
 #[cfg(feature = "core")]
 pub(crate) fn percent_encoded(bytes: &[u8]) -> String {
-    let encode =
-        |byte: &u8| if byte.is_ascii_graphic() { char::from(*byte).to_string() } else { format!("%{byte:02X}") };
-    bytes.iter().map(encode).collect()
+    const NOT_GRAPHIC: &AsciiSet = &CONTROLS.add(b' ');
+    percent_encode(bytes, NOT_GRAPHIC).collect()
 }
 
 /// Percent-encodes a segment of a URL's path.
 #[cfg(feature = "core")]
 pub(crate) fn path_segment(name: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    name.bytes().map(|byte| if is_plain(byte) { char::from(byte).into() } else { format!("%{byte:02X}") }).collect()
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+    percent_encode(name.as_bytes(), RESERVED).collect()
+}
+
+/// Gives a text whose lines all end in CR the usual line endings, so that a comment does not swallow the rest of it.
+#[cfg(feature = "core")]
+pub(crate) fn with_line_feeds(text: String) -> String {
+    if text.contains('\n') { text } else { text.replace('\r', "\n") }
 }
 
 /// Appends a number in decimal digits.
@@ -56,6 +61,14 @@ pub(crate) fn push_decimal(out: &mut Vec<u8>, number: usize) {
 #[cfg(all(test, feature = "core"))]
 mod tests {
     use super::*;
+
+    #[test]
+    fn invalid_percent_escapes_are_refused() {
+        assert_eq!(percent_decoded("a%2f%25%FF"), Some(b"a/%\xff".to_vec()));
+        for text in ["%", "a%2", "%zz", "%%41", "%+1", "%41%"] {
+            assert_eq!(percent_decoded(text), None, "{text}");
+        }
+    }
 
     #[test]
     fn the_results_are_those_of_the_standard_library() {

@@ -1,8 +1,15 @@
-//! Decodes text files as editors and other programs save them: UTF-8 or UTF-16, with or without a byte-order mark.
+//! Decodes text files: UTF-8, or UTF-16 with a byte-order mark.
 
 use std::fmt;
+use std::io::{self, BufRead};
 
-/// An error for a file that is neither UTF-8 nor UTF-16.
+use encoding_rs::{Decoder, DecoderResult, UTF_8};
+
+/// Size of the text that a [`TextStream`] decodes at a time, in bytes.
+const PIECE_BYTES: usize = 16 * 1024;
+const MALFORMED: &str = "a character is not in UTF-8: save the file in that encoding";
+
+/// An error for a file that is not text in one of the encodings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EncodingError {
     /// Line of the first invalid character, counted from 1.
@@ -11,70 +18,118 @@ pub(crate) struct EncodingError {
 
 impl fmt::Display for EncodingError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a character is not in UTF-8: save the file in that encoding")
+        f.write_str(MALFORMED)
     }
 }
 
-/// The text of a file, without its byte-order mark.
+/// Returns the text of a file, without its byte-order mark.
 ///
 /// # Errors
-/// The file is neither in UTF-8 nor in UTF-16.
-pub(crate) fn read(bytes: Vec<u8>) -> Result<String, EncodingError> {
-    let unit: fn([u8; 2]) -> u16 = match bytes.as_slice() {
-        // A byte-order mark, or a zero byte in the first character, indicates UTF-16.
-        [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => u16::from_be_bytes,
-        _ => return narrow(bytes),
-    };
-    let (mut text, (pairs, rest)) = (String::new(), bytes.as_chunks::<2>());
-    let whole = char::decode_utf16(pairs.iter().copied().map(unit)).all(|c| c.map(|c| text.push(c)).is_ok());
-    if whole && rest.is_empty() { Ok(unmarked(text)) } else { Err(EncodingError { line: 1 + lines(text.as_bytes()) }) }
-}
-
-fn narrow(bytes: Vec<u8>) -> Result<String, EncodingError> {
-    String::from_utf8(bytes).map(unmarked).map_err(|error| {
-        let good = error.as_bytes().get(..error.utf8_error().valid_up_to()).unwrap_or_default();
-        EncodingError { line: 1 + lines(good) }
-    })
-}
-
-/// Strips the byte-order mark, and converts CR-only line endings to LF so that a comment does not swallow the whole
-/// file.
-fn unmarked(mut text: String) -> String {
-    if text.starts_with('\u{feff}') {
-        text.remove(0);
+/// The file is malformed, or has a NUL, which would let UTF-16 without a mark pass for another secret.
+pub(crate) fn read(bytes: &[u8]) -> Result<String, EncodingError> {
+    let mut decoder = UTF_8.new_decoder();
+    let room = decoder.max_utf8_buffer_length_without_replacement(bytes.len()).expect("the file fits into memory");
+    let mut text = String::with_capacity(room);
+    let (result, _) = decoder.decode_to_string_without_replacement(bytes, &mut text, true);
+    match text.find('\0').or((result != DecoderResult::InputEmpty).then_some(text.len())) {
+        Some(at) => Err(EncodingError { line: 1 + text[..at].matches('\n').count() }),
+        None => Ok(text),
     }
-    if text.contains('\r') && !text.contains('\n') { text.replace('\r', "\n") } else { text }
 }
 
-fn lines(text: &[u8]) -> usize {
-    text.iter().filter(|byte| **byte == b'\n').count()
+/// Decodes a file of any length to UTF-8, byte by byte.
+pub(crate) struct TextStream<R> {
+    input: R,
+    /// `None` once the input has ended, or has been found malformed.
+    decoder: Option<Decoder>,
+    is_malformed: bool,
+    piece: String,
+    /// Offset of the next byte in `piece`.
+    at: usize,
+}
+
+impl<R: BufRead> TextStream<R> {
+    pub(crate) fn new(input: R) -> TextStream<R> {
+        let piece = String::with_capacity(PIECE_BYTES);
+        TextStream { input, decoder: Some(UTF_8.new_decoder()), is_malformed: false, piece, at: 0 }
+    }
+
+    /// Returns the next byte of the text, or `None` at its end.
+    ///
+    /// # Errors
+    /// The input fails, or is malformed at this place.
+    pub(crate) fn next_byte(&mut self) -> io::Result<Option<u8>> {
+        while self.at == self.piece.len() {
+            if self.is_malformed {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, MALFORMED));
+            }
+            let Some(decoder) = &mut self.decoder else { return Ok(None) };
+            let bytes = self.input.fill_buf()?;
+            self.piece.clear();
+            self.at = 0;
+            let (result, used) = decoder.decode_to_string_without_replacement(bytes, &mut self.piece, bytes.is_empty());
+            self.is_malformed = matches!(result, DecoderResult::Malformed(..));
+            if bytes.is_empty() {
+                self.decoder = None;
+            }
+            self.input.consume(used);
+        }
+        self.at += 1;
+        Ok(Some(self.piece.as_bytes()[self.at - 1]))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn editor_encodings_are_decoded_and_invalid_text_is_located() {
-        let text = "a = \"gr\u{fc}n\"\r\nb = \"\u{1f40e}\"\n";
-        let le: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let be: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
-        let marked = |mark: &[u8], text: &[u8]| [mark, text].concat();
-        for bytes in [
-            text.as_bytes().to_vec(),
-            marked(&[0xef, 0xbb, 0xbf], text.as_bytes()),
-            marked(&[0xff, 0xfe], &le),
-            marked(&[0xfe, 0xff], &be),
-            le.clone(),
-            be,
-        ] {
-            assert_eq!(read(bytes.clone()), Ok(text.to_owned()), "{bytes:x?}");
+    /// Reads a file whole, and as a stream in pieces of several sizes. Returns the text, or the line of the error.
+    fn read_both_ways(bytes: &[u8]) -> Result<String, usize> {
+        let whole = read(bytes).map_err(|error| error.line);
+        for piece_bytes in [1, 3, 4 * PIECE_BYTES] {
+            let (mut stream, mut text) = (TextStream::new(io::BufReader::with_capacity(piece_bytes, bytes)), vec![]);
+            let end =
+                std::iter::from_fn(|| stream.next_byte().transpose()).try_for_each(|it| it.map(|it| text.push(it)));
+            let text = String::from_utf8(text).unwrap();
+            let line = 1 + text.matches('\n').count();
+            assert_eq!(end.map(|()| text).map_err(|_| line), whole, "{piece_bytes}");
         }
-        assert_eq!(read(Vec::new()), Ok(String::new()));
-        assert_eq!(read(b"# a\rb\r".to_vec()), Ok("# a\nb\n".to_owned()));
-        assert_eq!(read(b"a\nb\ngr\xfcn\n".to_vec()), Err(EncodingError { line: 3 }));
-        assert_eq!(read(le[..le.len() - 1].to_vec()), Err(EncodingError { line: 2 }), "half a character");
-        assert_eq!(read(vec![0xff, 0xfe, b'a', 0, 0, 0xdc, b'b', 0]), Err(EncodingError { line: 1 }), "half a pair");
+        whole
+    }
+
+    fn utf16(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(unit).collect()
+    }
+
+    #[test]
+    fn utf8_and_marked_utf16_are_decoded() {
+        for text in ["", "a", &"a = \"gr\u{fc}n\"\r\nb = \"\u{1f40e}\"\n".repeat(2000)] {
+            let marked = format!("\u{feff}{text}");
+            for bytes in
+                [text.into(), utf16(&marked, u16::to_le_bytes), utf16(&marked, u16::to_be_bytes), marked.into()]
+            {
+                assert_eq!(read_both_ways(&bytes).as_deref(), Ok(text));
+            }
+        }
+    }
+
+    #[test]
+    fn malformed_text_is_an_error_with_its_line() {
+        for (bytes, line) in [
+            (&b"a\nb\ngr\xfcn\n"[..], 3),
+            (b"a\n\xc3", 2),
+            (b"\xef\xbb", 1),
+            (b"\xff\xfea\0\n\0b", 2),
+            (b"\xff\xfea\0\0\xdcb\0", 1),
+        ] {
+            assert_eq!(read_both_ways(bytes), Err(line), "{bytes:x?}");
+        }
+    }
+
+    #[test]
+    fn utf16_without_a_mark_is_not_guessed() {
+        for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+            assert_eq!(read(&utf16("s3cret", unit)), Err(EncodingError { line: 1 }));
+        }
     }
 }

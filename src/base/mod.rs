@@ -1,5 +1,5 @@
 //! Utilities shared by all modules: time, timers, backoff, IDs, hosts and networks, randomness, checksums, collections,
-//! metrics, spelling suggestions and text encodings.
+//! metrics, shell quoting and text encodings.
 //!
 //! Nothing here reads a clock, a socket, a file or the environment.
 
@@ -7,6 +7,7 @@ pub(crate) mod ascii;
 pub(crate) mod backoff;
 pub(crate) mod bounded;
 pub(crate) mod crc32c;
+#[cfg(feature = "core")]
 pub(crate) mod encoding;
 #[cfg(feature = "core")]
 pub(crate) mod health;
@@ -14,6 +15,7 @@ mod histogram;
 pub(crate) mod host;
 pub(crate) mod id;
 pub(crate) mod metric;
+#[cfg(feature = "core")]
 pub(crate) mod network;
 #[cfg(feature = "core")]
 pub(crate) mod panics;

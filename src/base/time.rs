@@ -8,7 +8,10 @@ use std::fmt;
 use std::ops::{Add, AddAssign, Sub};
 use std::time::Duration;
 
-use time::{Date, Month, Time, UtcDateTime};
+use time::format_description::BorrowedFormatItem;
+use time::format_description::well_known::Rfc3339;
+use time::macros::format_description;
+use time::{OffsetDateTime, UtcDateTime};
 
 /// Seconds from the start of year 1, where Go's binary time format counts from, to the Unix epoch.
 pub(crate) const GO_EPOCH_SECONDS: i64 = 62_135_596_800;
@@ -72,8 +75,11 @@ impl fmt::Display for Instant {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WallTime(i64);
 
-/// Months as HTTP writes them.
-const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
+/// ISO 8601's basic form.
+const BASIC: &[BorrowedFormatItem<'_>] = format_description!("[year][month][day]T[hour][minute][second]Z");
+/// IMF-fixdate (RFC 9110 section 5.6.7).
+const HTTP: &[BorrowedFormatItem<'_>] =
+    format_description!("[weekday repr:short], [day] [month repr:short] [year] [hour]:[minute]:[second] GMT");
 
 impl WallTime {
     /// From nanoseconds since the Unix epoch.
@@ -101,43 +107,40 @@ impl WallTime {
         format_rfc3339(self.unix_seconds(), self.subsec_nanos())
     }
 
+    /// Reads a time in RFC 3339.
+    pub(crate) fn from_rfc3339(text: &str) -> Option<WallTime> {
+        OffsetDateTime::parse(text, &Rfc3339).ok()?.unix_timestamp_nanos().try_into().ok().map(WallTime)
+    }
+
     /// Formats the time in ISO 8601's basic form, in whole seconds and UTC: `20261122T031500Z`. These strings sort
     /// chronologically.
     pub(crate) fn basic_utc(self) -> String {
-        format_rfc3339(self.unix_seconds(), 0).replace(['-', ':'], "")
+        self.format(BASIC)
     }
 
     /// Reads what [`WallTime::basic_utc`] writes; `None` for any other text.
     pub(crate) fn from_basic_utc(text: &str) -> Option<WallTime> {
-        let digits = text.get(..8).zip(text.get(9..15)).filter(|_| text.len() == 16);
-        let (date, time) = digits.filter(|_| text.get(8..9) == Some("T") && text.ends_with('Z'))?;
-        if !date.bytes().chain(time.bytes()).all(|byte| byte.is_ascii_digit()) {
-            return None;
-        }
-        let number = |digits: &str| digits.parse::<u8>().ok();
-        let month = Month::try_from(number(&date[4..6])?).ok()?;
-        let date = Date::from_calendar_date(date[..4].parse().ok()?, month, number(&date[6..])?).ok()?;
-        let time = Time::from_hms(number(&time[..2])?, number(&time[2..4])?, number(&time[4..])?).ok()?;
-        UtcDateTime::new(date, time).unix_timestamp().checked_mul(1_000_000_000).map(WallTime)
+        WallTime::parse(text, BASIC)
     }
 
-    /// Formats the time as an HTTP date (IMF-fixdate, RFC 9110 section 5.6.7): `Sun, 06 Nov 1994 08:49:37 GMT`.
+    /// Formats the time as an HTTP date: `Sun, 06 Nov 1994 08:49:37 GMT`.
     pub(crate) fn http_date(self) -> String {
-        const DAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
-        let utc = UtcDateTime::from_unix_timestamp(self.unix_seconds()).expect("a WallTime is between 1677 and 2262");
-        let ((year, month, day), (hour, minute, second)) = (utc.to_calendar_date(), utc.as_hms());
-        let day_name = DAYS[usize::from(utc.weekday().number_days_from_monday())];
-        let month_name = MONTHS[usize::from(u8::from(month)) - 1];
-        format!("{day_name}, {day:02} {month_name} {year:04} {hour:02}:{minute:02}:{second:02} GMT")
+        self.format(HTTP)
     }
 
     /// Reads what [`WallTime::http_date`] writes; `None` for any other text.
     pub(crate) fn from_http_date(text: &str) -> Option<WallTime> {
-        let mut words = text.split(' ').skip(1);
-        let (day, month, year, time) = (words.next()?, words.next()?, words.next()?, words.next()?);
-        let month = MONTHS.iter().position(|name| *name == month)? + 1;
-        let found = WallTime::from_basic_utc(&format!("{year}{month:02}{day}T{}Z", time.replace(':', "")))?;
-        (found.http_date() == text).then_some(found)
+        WallTime::parse(text, HTTP)
+    }
+
+    fn format(self, form: &[BorrowedFormatItem<'_>]) -> String {
+        let utc = UtcDateTime::from_unix_timestamp(self.unix_seconds()).expect("a WallTime is between 1677 and 2262");
+        utc.format(form).expect("a time has every part of our forms")
+    }
+
+    fn parse(text: &str, form: &[BorrowedFormatItem<'_>]) -> Option<WallTime> {
+        let nanos = UtcDateTime::parse(text, form).ok()?.unix_timestamp_nanos();
+        Some(WallTime(nanos.try_into().ok()?)).filter(|time| time.format(form) == text)
     }
 }
 

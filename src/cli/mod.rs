@@ -48,7 +48,6 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 
 use crate::base::host::{not_an_address, socket_path, split_address};
-use crate::base::suggest::edit_distance;
 use crate::base::{encoding, secret};
 use crate::bench;
 use crate::cli::args::{CaCommand, Cli, Command, ConsulCommand, Global, ProfileCommand};
@@ -284,7 +283,7 @@ fn suggestion<'a>(typed: &str, known: impl Iterator<Item = &'a str>, list_comman
     let typed = typed.to_lowercase();
     let scored = known.filter_map(|name| {
         let lower = name.to_lowercase();
-        let edits = edit_distance(&typed, &lower);
+        let edits = strsim::levenshtein(&typed, &lower);
         (edits <= EDITS_MAX.min(typed.len() / 2) || lower.starts_with(&typed)).then_some((edits, name))
     });
     scored.min().map_or_else(|| format!("see \"{list_command}\""), |(_, name)| format!("did you mean {name:?}?"))
@@ -426,7 +425,7 @@ fn unreadable(file: &Path, error: io::Error) -> Failure {
 /// # Errors
 /// As [`read_bytes`], and fails if the content is not text.
 pub(crate) fn read_input(file: &Path) -> Result<String, Failure> {
-    encoding::read(read_bytes(file)?)
+    encoding::read(&read_bytes(file)?)
         .map_err(|wrong| Failure::Usage(format!("{}:{}: {wrong}", file.display(), wrong.line)))
 }
 

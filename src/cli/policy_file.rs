@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use crate::base::ascii::with_line_feeds;
 use crate::cli::{Failure, input_name, read_input};
 use crate::wire::hcl::MAX_TEXT_BYTES;
 
@@ -10,7 +11,7 @@ use crate::wire::hcl::MAX_TEXT_BYTES;
 /// # Errors
 /// Fails if the input cannot be read, is too long, has no rules, or is JSON with comments.
 pub(super) fn read(file: &Path) -> Result<String, Failure> {
-    let rules = read_input(file)?;
+    let rules = with_line_feeds(read_input(file)?);
     match fault(&rules) {
         Some(why) => Err(Failure::in_file(input_name(file), why)),
         None => Ok(rules),

@@ -6,8 +6,6 @@ mod definition;
 
 use std::time::Duration;
 
-use crate::base::suggest::edit_distance;
-
 use super::{CONSUL_VALUE_BYTES_MAX, VARIABLE_BYTES_MAX};
 
 pub use self::definition::{Key, Kind, Unsupported, WhenUnset};
@@ -474,10 +472,10 @@ pub(crate) fn is_table(name: &str) -> bool {
 /// gets the right suggestion.
 pub(crate) fn nearest(name: &str) -> &'static str {
     let distance = |known: &str| {
-        let whole = edit_distance(name, known);
+        let whole = strsim::levenshtein(name, known);
         match (name.rsplit('.').next(), known.rsplit('.').next()) {
             // Only where the last part says something: short ones are near to anything.
-            (Some(ours), Some(theirs)) if ours.len() > 4 => whole.min(edit_distance(ours, theirs) + 1),
+            (Some(ours), Some(theirs)) if ours.len() > 4 => whole.min(strsim::levenshtein(ours, theirs) + 1),
             _ => whole,
         }
     };

@@ -414,8 +414,8 @@ fn typeset(line: &str) -> Option<String> {
         '\u{2010}'..='\u{2015}' | '\u{2212}' => Some("a dash: write a hyphen, -"),
         _ => None,
     };
-    // A mark at the beginning of a file is read, and comments may hold anything.
-    let line = line.trim_start_matches('\u{feff}').split('#').next().unwrap_or_default();
+    // Comments may hold anything.
+    let line = line.split('#').next().unwrap_or_default();
     let (at, what) = line.chars().enumerate().find_map(|(at, c)| Some((at, named(c)?)))?;
     Some(format!("character {} is {what}", at + 1))
 }

@@ -141,6 +141,7 @@ impl<'a> Parser<'a> {
     fn skip_blank(&mut self) -> Parsed<()> {
         loop {
             let rest = self.rest();
+            // Stored policies may have a byte-order mark, which is therefore part of the grammar.
             let blank = rest.len() - rest.trim_start_matches([' ', '\t', '\r', '\n', '\u{feff}']).len();
             self.pos += blank;
             let rest = self.rest();

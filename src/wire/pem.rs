@@ -4,9 +4,8 @@
 //! This module never opens a file, and its errors never quote the input: they give the cause, the line and the remedy.
 //! Source: RFC 7468; RFC 1421 section 4.6 for encrypted keys; OpenSSL's `pem.h` for the block labels.
 //!
-//! Unambiguous deviations are accepted: a byte-order mark, UTF-16, and line breaks that are missing or escaped as
-//! `\n`, as is common in environment variables and CI secrets. Anything that would silently drop a certificate is an
-//! error.
+//! Line breaks may be missing or written as `\n`, as is common in environment variables and CI secrets. Anything that
+//! would silently drop a certificate is an error.
 
 mod blocks;
 mod der;

@@ -7,7 +7,8 @@
 use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor};
-use time::{Date, Month};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use crate::api::answer::TOO_MANY_ITEMS;
 use crate::base::time::GO_EPOCH_SECONDS;
@@ -63,7 +64,7 @@ pub(super) fn decode<T: Msg>(fields: Fields, body: &[u8]) -> Result<T, String> {
         return Err("Request body is empty".to_owned());
     }
     let mut e = Encoder { out: Vec::with_capacity(body.len()) };
-    let mut json = serde_json::Deserializer::from_slice(strip_bom(body));
+    let mut json = serde_json::Deserializer::from_slice(body);
     let seed = Seed { shape: Shape::Struct(fields), guard: None, quiet: false, depth: 0, e: &mut e };
     seed.deserialize(&mut json).map_err(|error| error.to_string())?;
     decode_transcoded(&e.out)
@@ -75,7 +76,7 @@ pub(super) fn decode<T: Msg>(fields: Fields, body: &[u8]) -> Result<T, String> {
 /// The problem and its position, but never the offending value, which may be a secret.
 pub(super) fn decode_whole<T: Msg>(shape: Shape, text: &[u8]) -> Result<T, String> {
     let mut e = Encoder::new();
-    let mut json = serde_json::Deserializer::from_slice(strip_bom(text));
+    let mut json = serde_json::Deserializer::from_slice(text);
     let seed = Seed { shape, guard: None, quiet: true, depth: 0, e: &mut e };
     seed.deserialize(&mut json).and_then(|()| json.end()).map_err(|error| error.to_string())?;
     decode_transcoded(&e.out)
@@ -84,11 +85,6 @@ pub(super) fn decode_whole<T: Msg>(shape: Shape, text: &[u8]) -> Result<T, Strin
 fn decode_transcoded<T: Msg>(msgpack: &[u8]) -> Result<T, String> {
     let decoded = T::decode(&mut Decoder::new(msgpack).within_own_size());
     decoded.map_err(|error| if error.is_over_budget() { TOO_MANY_ITEMS.to_owned() } else { error.to_string() })
-}
-
-/// Strips the byte order mark that some editors write.
-fn strip_bom(text: &[u8]) -> &[u8] {
-    text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text)
 }
 
 /// Transcodes one JSON value of the given shape into the encoder.
@@ -299,50 +295,9 @@ fn field(fields: Fields, key: &str) -> Option<(&'static str, Shape)> {
 
 /// Converts an RFC 3339 time to Go's binary form, in UTC.
 pub(crate) fn go_time_of(text: &str) -> Option<Vec<u8>> {
-    let (date, rest) = text.split_at_checked(10)?;
-    let (day_time, rest) = rest.strip_prefix(['T', 't'])?.split_at_checked(8)?;
-    let [year, month, day] = numbers(date, "-", [4, 2, 2])?;
-    let [hour, minute, second] = numbers(day_time, ":", [2, 2, 2])?;
-    let (nanos, zone) = match rest.strip_prefix('.') {
-        None => (0, rest),
-        Some(rest) => {
-            let (digits, zone) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len()));
-            let nine = format!("{digits:0<9}");
-            (if digits.is_empty() { None } else { nine.get(..9)?.parse::<u32>().ok() }?, zone)
-        }
-    };
-    let offset_minutes = match zone {
-        "Z" | "z" => 0,
-        _ => {
-            let sign = if zone.strip_prefix('+').is_some() { 1 } else { -1 };
-            let [hours, minutes] = numbers(zone.strip_prefix(['+', '-'])?, ":", [2, 2])?;
-            if hours > 23 || minutes > 59 {
-                return None;
-            }
-            sign * (hours * 60 + minutes)
-        }
-    };
-    if year == 0 {
-        return None;
-    }
-    // The casts lose nothing: the year has four digits and the others two.
-    let date = Date::from_calendar_date(year as i32, Month::try_from(month as u8).ok()?, day as u8).ok()?;
-    let local = date.with_hms(hour as u8, minute as u8, second as u8).ok()?;
-    let seconds = local.assume_utc().unix_timestamp() + GO_EPOCH_SECONDS - offset_minutes * 60;
-    let mut bytes = vec![1];
-    bytes.extend(seconds.to_be_bytes());
-    bytes.extend(nanos.to_be_bytes());
-    bytes.extend([0xff, 0xff]);
-    Some(bytes)
-}
-
-/// Parses fixed-width decimal numbers joined by `separator`, and rejects anything else.
-fn numbers<const N: usize>(text: &str, separator: &str, digits: [usize; N]) -> Option<[i64; N]> {
-    let mut values = [0; N];
-    let mut parts = text.split(separator);
-    for (value, digits) in values.iter_mut().zip(digits) {
-        let part = parts.next().filter(|part| part.len() == digits && part.bytes().all(|b| b.is_ascii_digit()))?;
-        *value = part.parse().ok()?;
-    }
-    if parts.next().is_some() { None } else { Some(values) }
+    // The library takes any character between the date and the time.
+    let is_go_time = |time: &OffsetDateTime| time.year() > 0 && matches!(text.get(10..11), Some("T" | "t"));
+    let time = OffsetDateTime::parse(text, &Rfc3339).ok().filter(is_go_time)?;
+    let seconds = time.unix_timestamp() + GO_EPOCH_SECONDS;
+    Some([&[1][..], &seconds.to_be_bytes(), &time.nanosecond().to_be_bytes(), &[0xff, 0xff]].concat())
 }

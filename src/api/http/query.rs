@@ -7,7 +7,6 @@ use std::borrow::Cow;
 
 use crate::api::answer::DEFAULT_NAMESPACE;
 use crate::base::ascii::{percent_decoded, split_at_byte};
-use crate::base::suggest::edit_distance;
 use crate::base::time::parse_go_duration;
 use crate::wire::body::query::WriteRequest;
 use crate::wire::http::HttpRequest;
@@ -221,7 +220,7 @@ fn resembles(name: &str, known: &str) -> bool {
         name.chars().filter(|c| c.is_alphanumeric()).map(|c| c.to_ascii_lowercase())
     }
     let [bytes, known_bytes] = [name, known].map(|name| letters(name).map(char::len_utf8).sum::<usize>());
-    let distance = || edit_distance(&String::from_iter(letters(name)), &String::from_iter(letters(known)));
+    let distance = || strsim::levenshtein(&String::from_iter(letters(name)), &String::from_iter(letters(known)));
     letters(name).eq(letters(known)) || (known_bytes > 3 && bytes.abs_diff(known_bytes) <= 1 && distance() == 1)
 }
 

@@ -1,7 +1,6 @@
 //! Validates the instances of a publication, derives their IDs, and describes what its token may publish.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -133,11 +132,7 @@ pub(crate) fn instance_id(
 ) -> String {
     let owner = given_id.map_or_else(|| node_id.to_owned(), |given_id| format!("{node_id}\0{given_id}"));
     let sum = digest(&SHA256, format!("{owner}\0{namespace}\0{name}\0{address}\0{port}").as_bytes());
-    let mut id = format!("{name}-");
-    for byte in sum.as_ref().iter().take(ID_DIGEST_BYTES) {
-        let _ = write!(id, "{byte:02x}");
-    }
-    id
+    format!("{name}-{}", hex::encode(&sum.as_ref()[..ID_DIGEST_BYTES]))
 }
 
 /// Truncates the reason of a failed check, and replaces its control characters: it may quote the checked program.

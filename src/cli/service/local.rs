@@ -79,7 +79,7 @@ pub(in crate::cli) fn run(
 
 /// Whether the usual way, with the machine profile or without a token, shows the service `name`, or all if it is empty.
 fn is_permitted(mut context: Context, global: &Global, namespace: &str, name: &str) -> Result<bool, Failure> {
-    let is_connected = match profile_use::apply_or_machine(global, false, &mut context) {
+    let is_connected = match profile_use::apply_or_machine(global, &mut context) {
         Ok(true) => true,
         Ok(false) => region::use_servers(global, &mut context) == Ok(None),
         // The machine has a server too, which takes no caller without a profile.
@@ -127,7 +127,7 @@ impl Port {
     }
 
     fn instances(&self, name: &str) -> Result<Vec<CheckedInstance>, Failure> {
-        let escaped = name.bytes().map(|byte| format!("%{byte:02X}")).collect::<Vec<_>>().concat();
+        let escaped = percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC);
         let rows: Vec<Value> = self.get(&format!("health/service/{escaped}"))?;
         // Consul's API matches names in any letter case.
         Ok(rows.iter().filter(|row| row["Service"]["Service"] == name).map(instance).collect())

@@ -51,13 +51,9 @@ pub(super) fn read(text: &str) -> Result<Parsed, String> {
     let at = |rest: &str, why: &str| {
         format!("line {}: {why}", text.get(..text.len() - rest.len()).unwrap_or_default().matches('\n').count() + 1)
     };
-    if let Some(rest) = text.find('\0').and_then(|place| text.get(place..)) {
-        return Err(at(rest, "there is a NUL character: save the file in UTF-8"));
-    }
     let (mut parsed, mut rest) = (Parsed::default(), text.as_str());
     loop {
-        // Files that were joined have a byte-order mark in the middle.
-        rest = rest.trim_start_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
+        rest = rest.trim_start();
         if rest.is_empty() {
             return if parsed.items.is_empty() { Err(EMPTY.to_owned()) } else { Ok(parsed) };
         }
@@ -309,7 +305,7 @@ mod tests {
             ("K=\"one\ntwo\\n\\\"\\\\\\$\"\n", "one\ntwo\n\"\\$"),
             ("K=\"C:\\Users\\web\"\n", "C:\\Users\\web"),
             ("K=\"C:\\\\new\\n\"\n", "C:\\new\n"),
-            ("K=old\n\u{feff}K=new\n", "new"),
+            ("K=old\nK=new\n", "new"),
         ] {
             for text in [text.to_owned(), text.replace('\n', "\r\n")] {
                 assert_eq!(read(&text).unwrap().items, one("K", value), "{text:?}");
@@ -363,7 +359,7 @@ mod tests {
             ("A=\"C:\\temp\\new\"\n", "backslashes"),
             ("A=\u{201c}s3cret\u{201d}\n", "typographic"),
             ("A=$'s3cret\\n'\n", "plain quotes"),
-            ("A=1\nB\0=s3cret", "line 2: there is a NUL"),
+            ("A=1\n\u{feff}B=s3cret", "line 2: expected NAME=VALUE"),
             ("# s3cret\n", "empty"),
             ("A=1\nB=-Da=1,\\\n-Db=s3cret\n", "line 2: a backslash does not continue"),
             ("A=1 \\\n  B=s3cret\n", "line 1: a backslash does not continue"),

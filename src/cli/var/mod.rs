@@ -25,6 +25,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
+use crate::base::ascii::with_line_feeds;
 use crate::base::time::format_rfc3339;
 use crate::cli::args::{Global, PutArgs, VarCommand};
 use crate::cli::namespace;
@@ -217,7 +218,7 @@ fn wanted(args: &PutArgs) -> Result<PutSpec, Failure> {
 
 /// Reads the input file of `var put`, as a `.env` file if `is_env` is set or if it looks like one.
 fn read_spec(file: &Path, is_env: bool) -> Result<Spec, Failure> {
-    let text = read_input(file)?;
+    let text = with_line_feeds(read_input(file)?);
     let name = input_name(file).display();
     let wrong = |why: String| Failure::Usage(format!("{name}: {why}"));
     if !is_env && !spec::is_dotenv(&file.file_name().unwrap_or_default().to_string_lossy(), &text) {

@@ -46,7 +46,7 @@ fn period_start(at: WallTime, period: Duration, offset: Duration) -> i128 {
 /// and a tenth of it allows for timers that fire a little early or late.
 fn decide(record: Option<&str>, now: WallTime, period: Duration, offset: Option<Duration>) -> Verdict {
     let Some(record) = record else { return Verdict::Due };
-    let Some(last) = parse(record) else { return Verdict::BadRecord };
+    let Some(last) = WallTime::from_rfc3339(record) else { return Verdict::BadRecord };
     let distance = Duration::from_nanos(now.unix_nanos().abs_diff(last.unix_nanos()));
     let is_recent = match offset {
         Some(offset) if last <= now => period_start(last, period, offset) == period_start(now, period, offset),
@@ -60,15 +60,6 @@ fn decide(record: Option<&str>, now: WallTime, period: Duration, offset: Option<
     } else {
         Verdict::Due
     }
-}
-
-/// Parses the output of [`WallTime::rfc3339`].
-fn parse(text: &str) -> Option<WallTime> {
-    let text = text.strip_suffix('Z')?;
-    let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
-    let whole = WallTime::from_basic_utc(&format!("{}Z", whole.replace(['-', ':'], "")))?;
-    let nanos: u32 = format!("{fraction:0<9}").parse().ok().filter(|_| fraction.len() <= 9)?;
-    whole.unix_nanos().checked_add(nanos.into()).map(WallTime::from_unix_nanos)
 }
 
 /// Returns the time at which this run begins, or `None` if it is to be skipped. The lock has just been acquired.
@@ -153,15 +144,19 @@ mod tests {
         ] {
             let [last, now] = [last, now].map(|time| format!("2026-03-{time}Z"));
             let [period, offset] = [days * 24, offset_hours].map(|hours: u64| Duration::from_secs(hours * 3600));
-            let wanted = if is_due { Verdict::Due } else { Verdict::Skip(parse(&last).unwrap()) };
-            assert_eq!(decide(Some(&last), parse(&now).unwrap(), period, Some(offset)), wanted, "{last} {now}");
+            let wanted = if is_due { Verdict::Due } else { Verdict::Skip(WallTime::from_rfc3339(&last).unwrap()) };
+            assert_eq!(
+                decide(Some(&last), WallTime::from_rfc3339(&now).unwrap(), period, Some(offset)),
+                wanted,
+                "{last} {now}"
+            );
         }
     }
 
     #[test]
     fn a_run_is_due_after_nine_tenths_of_the_period() {
         let record = "2026-03-01T03:00:00.25Z";
-        let last = parse(record).unwrap();
+        let last = WallTime::from_rfc3339(record).unwrap();
         assert_eq!(last.rfc3339(), record);
         let day = Duration::from_secs(24 * 3600);
         let after = |nanos: i64| decide(Some(record), WallTime::from_unix_nanos(last.unix_nanos() + nanos), day, None);

@@ -12,7 +12,6 @@ use toml::de::DeValue;
 
 use super::{COMMAND_LINE, Reader, SET_LINE, Set, Values};
 use crate::base::service::{self, CONFIGURED_CHECKS_MAX, Definition, SERVICES_PER_NODE_MAX, Source};
-use crate::base::suggest::edit_distance;
 use crate::config::check::{Checked, check, check_text, wrong_type};
 use crate::config::keys::{self, Key, Kind, Unsupported, WhenUnset};
 use crate::config::node::consul::ConsulFiles;
@@ -270,7 +269,7 @@ fn advice(name: &str, known: &[&str], key: &str) -> String {
     if CHECK_KEYS.contains(&key) {
         return format!("the nearest known name is {CHECK}.{key}");
     }
-    let nearest = known.iter().min_by_key(|known| edit_distance(key, known)).copied().unwrap_or_default();
+    let nearest = known.iter().min_by_key(|known| strsim::levenshtein(key, known)).copied().unwrap_or_default();
     format!("the nearest known name is {name}.{nearest}")
 }
 

@@ -180,7 +180,7 @@ impl Credentials {
 /// The file cannot be read. The message names it.
 pub(crate) fn read_text(path: &Path) -> Result<Option<String>, String> {
     match read_start(path, pem::FILE_BYTES_MAX) {
-        Ok(bytes) => crate::base::encoding::read(bytes).map(Some).map_err(|why| format!("{}: {why}", path.display())),
+        Ok(bytes) => crate::base::encoding::read(&bytes).map(Some).map_err(|why| format!("{}: {why}", path.display())),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(unusable("reading", path, &error)),
     }

@@ -6,6 +6,7 @@ use std::{fs, io};
 
 use super::exposure;
 use crate::agent::files;
+use crate::base::ascii::with_line_feeds;
 use crate::base::service::CheckDefinition;
 use crate::base::{encoding, secret};
 use crate::config::consul::ConsulSources;
@@ -90,7 +91,7 @@ fn read_consul_file(path: &Path, node_name: &str) -> (PathBuf, Result<Parts, Unu
 
 /// Returns the text of one of Consul's files.
 pub(crate) fn read_consul_text(path: &Path) -> Result<String, String> {
-    encoding::read(read_bytes(path)?).map_err(|wrong| format!("line {}: {wrong}", wrong.line))
+    encoding::read(&read_bytes(path)?).map(with_line_feeds).map_err(|wrong| format!("line {}: {wrong}", wrong.line))
 }
 
 /// Gives an enabled node the services of the directory, in order of file name. One of Consul's files that cannot be
@@ -155,7 +156,7 @@ fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
 fn read_text(path: &Path) -> Result<String, String> {
     let name = path.display();
     let bytes = read_bytes(path).map_err(|error| format!("{name}: {error}"))?;
-    encoding::read(bytes).map_err(|wrong| format!("{name}:{}: {wrong}", wrong.line))
+    encoding::read(&bytes).map_err(|wrong| format!("{name}:{}: {wrong}", wrong.line))
 }
 
 #[cfg(test)]

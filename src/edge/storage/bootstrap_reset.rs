@@ -51,7 +51,7 @@ fn index_in(path: &Path) -> Result<Option<u64>, String> {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
         Err(error) => return Err(format!("the server's user cannot read it (os error {})", os_code(&error))),
     };
-    let index = encoding::read(bytes).ok().and_then(|text| text.trim().parse().ok()).filter(|index| *index > 0);
+    let index = encoding::read(&bytes).ok().and_then(|text| text.trim().parse().ok()).filter(|index| *index > 0);
     index.map(Some).ok_or_else(|| "it must contain only the reset index".to_owned())
 }
 

@@ -130,7 +130,7 @@ fn read_given(path: &Path) -> Result<KeyFile, String> {
             &"it is encrypted: use what \"holdfast operator secret show --wrapping-key FILE DATA_DIR\" prints",
         ));
     }
-    let text = encoding::read(bytes).map_err(|error| wrong(&error))?;
+    let text = encoding::read(&bytes).map_err(|error| wrong(&error))?;
     from_text(text.trim()).ok_or_else(|| {
         format!(
             "cluster.secret_file: {shown}: it does not hold a cluster's secret, or not all of it: write into it what \

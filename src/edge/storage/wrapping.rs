@@ -43,7 +43,7 @@ impl WrappingKeys {
     /// The file is unreadable, is empty or has a short key. The message names it.
     pub(crate) fn read(path: &Path) -> Result<WrappingKeys, String> {
         let wrong = |why: &dyn std::fmt::Display| format!("wrapping key file {}: {why}", secret::path(path));
-        let text = encoding::read(fs::read(path).map_err(|error| wrong(&error))?).map_err(|error| wrong(&error))?;
+        let text = encoding::read(&fs::read(path).map_err(|error| wrong(&error))?).map_err(|error| wrong(&error))?;
         WrappingKeys::parse(&text).map_err(|why| wrong(&why))
     }
 

@@ -165,7 +165,7 @@ impl ConfigSource {
         let text = match &self.file {
             Some(path) => {
                 let bytes = fs::read(path).map_err(|error| vec![format!("{name}: {error}")])?;
-                encoding::read(bytes).map_err(|wrong| vec![format!("{name}:{}: {wrong}", wrong.line)])?
+                encoding::read(&bytes).map_err(|wrong| vec![format!("{name}:{}: {wrong}", wrong.line)])?
             }
             None => String::new(),
         };
@@ -290,10 +290,9 @@ pub(crate) fn relay_settings(config: &RelayConfig) -> Result<Relay, String> {
 pub(in crate::edge) fn read_token(key: &str, path: &Path, bytes_max: u64) -> Result<Token, String> {
     let wrong = |why: &str| format!("{key} = {:?}: {why}", secret::path(path));
     let bytes = read_start(path, bytes_max + 1).map_err(|error| wrong(&error.to_string()))?;
-    let length = bytes.len();
-    let text = encoding::read(bytes).map_err(|error| wrong(&error.to_string()))?;
+    let text = encoding::read(&bytes).map_err(|error| wrong(&error.to_string()))?;
     let token = text.trim();
-    if token.is_empty() || length as u64 > bytes_max || token.contains(char::is_whitespace) {
+    if token.is_empty() || bytes.len() as u64 > bytes_max || token.contains(char::is_whitespace) {
         return Err(wrong("must hold a token's secret and nothing else"));
     }
     Ok(Token(token.to_owned()))

@@ -4,7 +4,6 @@
 //! module reports such a key together with the nearest known one. It never looks at values. Source: Nomad
 //! `acl/policy.go`.
 
-use crate::base::suggest::edit_distance;
 use crate::wire::hcl::{self, Item, Value};
 
 /// Maximum number of misspelt keys in one error message.
@@ -81,7 +80,7 @@ pub(super) fn normalize(text: &str, items: &mut [Item]) -> Option<String> {
 
 fn describe_unknown(text: &str, block: Block, item: &Item) -> String {
     let key = item.keys.first().map(String::as_str).unwrap_or_default();
-    let distance = |known: &str| edit_distance(&key.to_lowercase(), known);
+    let distance = |known: &str| strsim::levenshtein(&key.to_lowercase(), known);
     let nearest = block.iter().map(|(known, _)| *known).min_by_key(|known| distance(known)).unwrap_or_default();
     format!("line {}: {key:?}: unknown key; the nearest known one is {nearest}", hcl::line_of(text, item))
 }

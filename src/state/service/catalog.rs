@@ -191,8 +191,7 @@ fn remove_from(list: &mut CheckList, id: &str) {
 /// The digest covers whether the instance has an address of its own, which is stored nowhere else.
 fn instance_id(node_id: &str, given_id: &str, service: &str, has_address: bool) -> Arc<str> {
     let sum = digest(&SHA256, format!("{node_id}\0{given_id}\0{has_address}").as_bytes());
-    let digits = sum.as_ref().iter().take(ID_DIGEST_BYTES).map(|byte| format!("{byte:02x}"));
-    [service.to_owned(), "-".to_owned()].into_iter().chain(digits).collect::<String>().into()
+    format!("{service}-{}", hex::encode(&sum.as_ref()[..ID_DIGEST_BYTES])).into()
 }
 
 /// A registration that adds no object. Only the texts of its checks can grow, up to their limits.

@@ -46,8 +46,8 @@ fn spoilt(pem: &str) -> Vec<(&'static str, Vec<u8>)> {
     [
         ("as it is", pem.to_owned()),
         ("written as \\n", pem.replace('\n', "\\n")),
-        ("written as \\\\r\\\\n", pem.replace('\n', "\\\\r\\\\n")),
-        ("in JSON", format!("{{\"key\": {}}}", serde_json::to_string(pem).unwrap().replace('/', "\\/"))),
+        ("written as \\r\\n", pem.replace('\n', "\\r\\n")),
+        ("in JSON", format!("{{\"key\": {}}}", serde_json::to_string(pem).unwrap())),
         ("no line breaks", pem.replace('\n', "")),
         ("spaces", pem.replace('\n', " ")),
         ("Windows", pem.replace('\n', "\r\n")),
@@ -57,7 +57,7 @@ fn spoilt(pem: &str) -> Vec<(&'static str, Vec<u8>)> {
     ]
     .map(|(how, text)| (how, text.into_bytes()))
     .into_iter()
-    .chain([("UTF-16", utf16(pem))])
+    .chain([("UTF-16", utf16(pem)), ("after Latin-1", [b"# M\xfcller\n", pem.as_bytes()].concat())])
     .collect()
 }
 

@@ -3,12 +3,17 @@
 //! Consul 1.7.3 redirects every request for an unclean path. Here only reads are redirected: Go's client repeats a
 //! redirected write as a GET, and a recursive delete of `app/$UNSET/` must not become one of `app/`.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
 use crate::api::http::HttpInfo;
 use crate::api::http::reply::text_reply;
 use crate::api::http::routes::cleaned;
 use crate::wire::body::kv::KvRedirect;
 use crate::wire::http::{HttpReply, HttpRequest};
 
+/// The characters of a key that a redirect escapes.
+const ESCAPED: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b':');
 /// Maximum length of a word of a route, in bytes. It is less than that of a token.
 const WORD_BYTES_MAX: usize = 24;
 
@@ -18,13 +23,7 @@ pub(super) fn alternative(key: &str, query: &str) -> Option<KvRedirect> {
         return None;
     }
     let clean = cleaned(&format!("/{key}"))?.split_off(1);
-    let mut path = "/v1/kv/".to_owned();
-    for byte in clean.bytes() {
-        match byte.is_ascii_alphanumeric() || b"/-._~:".contains(&byte) {
-            true => path.push(char::from(byte)),
-            false => path.push_str(&format!("%{byte:02X}")),
-        }
-    }
+    let path = format!("/v1/kv/{}", utf8_percent_encode(&clean, ESCAPED));
     (clean != key).then(|| KvRedirect { key: clean, location: with_query(path, query) })
 }
 

@@ -3,7 +3,6 @@
 use std::sync::LazyLock;
 
 use super::{NOMAD_ONLY, patterns};
-use crate::base::suggest::edit_distance;
 
 /// Maximum number of mistyped characters in a path.
 const TYPOS_MAX: usize = 2;
@@ -42,8 +41,8 @@ fn corrected(typed: &[&str], pattern: &str) -> Option<(usize, String)> {
                 if segment.len().abs_diff(wanted.len()) > allowed {
                     return None;
                 }
-                typos +=
-                    Some(edit_distance(&segment.to_ascii_lowercase(), wanted)).filter(|found| *found <= allowed)?;
+                typos += Some(strsim::levenshtein(&segment.to_ascii_lowercase(), wanted))
+                    .filter(|found| *found <= allowed)?;
                 path.push(wanted);
             }
         }

@@ -44,7 +44,7 @@ impl Source {
         let (path, text) = (Path::new(&value), value.to_string_lossy());
         // The name of a file that is yet to be written may have a hash or a UUID in it.
         let is_name = text.ends_with(".json") && !text.contains(['\n', '"']);
-        let start: String = digits(&text).take(START_DIGITS).collect();
+        let start: String = digits(&text).chars().take(START_DIGITS).collect();
         let begins_profile =
             is_json(&text) || (start.len() == START_DIGITS && decode(&start).is_some_and(|start| is_json(&start)));
         let is_content = !is_name && (begins_profile || secret::is_content(path)) && !path.exists();
@@ -61,8 +61,8 @@ impl Source {
             Source::File(path) => return Profile::read(path),
             Source::Content(value) => value,
         };
-        let text = if is_json(value) { Some(value.clone()) } else { decode(value) };
-        let profile: Option<Profile> = text.and_then(|text| serde_json::from_str(unmarked(&text)).ok());
+        let text = Some(plain(value)).filter(|text| is_json(text)).or_else(|| decode(value));
+        let profile: Option<Profile> = text.and_then(|text| serde_json::from_str(&text).ok());
         let profile = profile.ok_or_else(|| {
             Failure::Usage(format!(
                 "{VARIABLE} is neither the name of a file nor a whole profile, plain or in base64; its {} characters \
@@ -98,32 +98,30 @@ impl fmt::Display for Source {
     }
 }
 
-fn unmarked(text: &str) -> &str {
-    text.trim_start().trim_start_matches('\u{feff}').trim_start()
+/// Decodes a value as the file that it was copied from.
+fn plain(value: &str) -> String {
+    encoding::read(value.as_bytes()).unwrap_or_default()
 }
 
 /// Whether a text begins like a JSON object with a field.
 fn is_json(text: &str) -> bool {
-    let rest = unmarked(text).strip_prefix('{').map(str::trim_start);
+    let text = plain(text);
+    let rest = text.trim_start().strip_prefix('{').map(str::trim_start);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('"'))
 }
 
 /// Returns the digits of Base64 in either alphabet, without line breaks and padding.
-fn digits(text: &str) -> impl Iterator<Item = char> {
-    unmarked(text).chars().filter(|c| !c.is_whitespace() && *c != '=').map(|c| match c {
-        '-' => '+',
-        '_' => '/',
-        other => other,
-    })
+fn digits(text: &str) -> String {
+    plain(text).replace(|c: char| c.is_whitespace() || c == '=', "").replace('-', "+").replace('_', "/")
 }
 
 fn decode(text: &str) -> Option<String> {
-    encoding::read(STANDARD_NO_PAD.decode(digits(text).collect::<String>()).ok()?).ok()
+    encoding::read(&STANDARD_NO_PAD.decode(digits(text)).ok()?).ok()
 }
 
 /// Whether a text begins like a profile that holdfast has written, plain or in Base64.
 pub(in crate::cli) fn is_content(text: &str) -> bool {
-    let start: String = digits(text).take(4 * START_DIGITS).collect();
+    let start: String = digits(text).chars().take(4 * START_DIGITS).collect();
     let is_profile = |text: &str| is_json(text) && text.contains("\"format\"");
     is_profile(text) || decode(&start).is_some_and(|start| is_profile(&start))
 }

@@ -120,8 +120,7 @@ impl<R: BufRead> Reader<R> {
             }
             _ => {}
         }
-        let text = Text::new(input).map_err(|error| error.to_string())?;
-        let mut reader = Reader { text, checksum: Checksum::new() };
+        let mut reader = Reader { text: Text::new(input), checksum: Checksum::new() };
         match reader.value::<Header>().map(|header| header.holdfast_export) {
             Ok(FORMAT) => Ok(reader),
             Ok(other) => Err(format!("its format is {other}, and this version reads {FORMAT}: use a later holdfast")),
@@ -138,7 +137,7 @@ impl<R: BufRead> Reader<R> {
         value.map_err(|error| match self.text.line {
             line if error.is_eof() => format!("line {line}: the file is truncated: export it again"),
             line if error.is_io() => format!("line {line}: {}", std::io::Error::from(error)),
-            line => format!("line {line}: the file is damaged: this is not a record of an export in UTF-8 or UTF-16"),
+            line => format!("line {line}: the file is damaged: this is not a record of an export"),
         })
     }
 
@@ -198,8 +197,9 @@ mod tests {
         let (indented, crlf) = (FIRST.lines().map(indent).collect::<String>(), FIRST.replace('\n', "\r\n"));
         for text in [FIRST.trim_end(), &crlf, &FIRST.replace('\n', "\r"), &format!("\u{feff}{crlf}"), &indented] {
             assert_eq!(read(text.as_bytes()), records, "{text}");
+            let marked = format!("\u{feff}{}", text.trim_start_matches('\u{feff}'));
             for unit in [u16::to_le_bytes, u16::to_be_bytes] {
-                assert_eq!(read(&text.encode_utf16().flat_map(unit).collect::<Vec<_>>()), records, "{text}");
+                assert_eq!(read(&marked.encode_utf16().flat_map(unit).collect::<Vec<_>>()), records, "{text}");
             }
         }
     }

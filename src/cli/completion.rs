@@ -11,7 +11,7 @@ use clap_complete::Shell;
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate};
 use clap_complete::env::{CompleteEnv, Shells};
 
-use crate::cli::args::{Cli, Global, SERVER_ID};
+use crate::cli::args::{Cli, Global};
 use crate::cli::{Context, Failure, follow, node, output, server, service, settings, token};
 use crate::wire::body::namespace::NamespaceListResponse;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
@@ -88,7 +88,9 @@ fn names_of(command: &str, argument: &str) -> Option<Names> {
         ("node status", "id") | (_, "node") => Some(Names::Nodes),
         ("service list", "prefix") | (_, "service") => Some(Names::Services),
         ("service delete", "instance") => Some(Names::ServiceInstances),
-        (_, SERVER_ID) | ("monitor", "server") | ("operator debug", "servers") => Some(Names::Servers),
+        // These have an address or a flag of that name.
+        ("operator relay move" | "join-token" | "tls cert", "server") => None,
+        (_, "server") | ("operator debug", "servers") => Some(Names::Servers),
         ("operator raft remove-peer" | "operator raft transfer-leadership", "id") => Some(Names::ServerIds),
         ("events", "topic") => Some(Names::Topics),
         (command, "path" | "paths" | "prefix") if command.starts_with("var ") => Some(Names::Variables),
@@ -116,7 +118,7 @@ fn context(line: &[String]) -> Result<Context, Failure> {
     let file = |flag| value(line, flag).map(PathBuf::from);
     let global = Global {
         address: text("--address"),
-        region: text("--region").unwrap_or_else(|| "global".to_owned()),
+        region: text("--region"),
         ca_file: file("--ca-file"),
         cert_file: file("--cert-file"),
         key_file: file("--key-file"),
@@ -129,7 +131,7 @@ fn context(line: &[String]) -> Result<Context, Failure> {
     let mut context = Context {
         settings: settings(&global)?,
         token: token(global.token_file.as_deref())?,
-        region: global.region.clone(),
+        region: global.region_or_default().to_owned(),
         json: false,
         allows_stale: false,
         interactive: None,
@@ -139,8 +141,7 @@ fn context(line: &[String]) -> Result<Context, Failure> {
         is_terminal: false,
         shows_progress: false,
     };
-    let names_region = text("--region").is_some();
-    if !super::profile_use::apply_or_machine(&global, names_region, &mut context)? && !names_region {
+    if !super::profile_use::apply_or_machine(&global, &mut context)? && global.region.is_none() {
         super::region::use_servers(&global, &mut context)?;
     }
     Ok(context)
@@ -248,6 +249,7 @@ mod tests {
             ("service delete", Names::ServiceInstances),
             ("monitor", Names::Nodes),
             ("monitor", Names::Servers),
+            ("operator drain", Names::Servers),
             ("operator debug", Names::Servers),
             ("operator raft remove-peer", Names::ServerIds),
             ("operator raft transfer-leadership", Names::ServerIds),

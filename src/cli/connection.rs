@@ -88,7 +88,7 @@ impl Connection {
         let versions = tls_versions(&self.global);
         if versions.is_some()
             && versions != self.tls_versions
-            && let Ok(loaded) = settings(&Global { region: self.scope.region.clone(), ..self.global.clone() })
+            && let Ok(loaded) = settings(&Global { region: Some(self.scope.region.clone()), ..self.global.clone() })
         {
             self.client = Client::new(Settings { tls: loaded.tls, ..self.settings_from(0) });
             self.tls_versions = versions;

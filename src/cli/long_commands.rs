@@ -42,7 +42,7 @@ fn step(command: &Command) -> Option<&'static str> {
             OperatorCommand::Recover { .. } => "Reading the data directory",
             OperatorCommand::Snapshot(SnapshotCommand::Inspect { .. }) => "Checking the snapshot",
             OperatorCommand::Keyring(KeyringCommand::Rotate { .. }) => "Distributing the new key",
-            OperatorCommand::Raft(RaftCommand::TransferLeadership { .. }) => "Transferring leadership",
+            OperatorCommand::Raft(RaftCommand::TransferLeadership(_)) => "Transferring leadership",
             _ => return None,
         },
         _ => return None,

@@ -44,7 +44,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::error::ErrorKind;
-use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 
 use crate::base::host::{not_an_address, socket_path, split_address};
@@ -76,9 +75,7 @@ pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &
     };
     let (as_json, given) = (cli.global.json, given_secrets::of(&matches));
     crate::console::never_repeat(&given);
-    let names_region = matches.value_source("region") == Some(ValueSource::CommandLine);
-    let choice = target::Choice::of(&matches);
-    let outcome = given_secrets::check(&matches).and_then(|()| execute(cli, names_region, &choice, out, &mut detail));
+    let outcome = given_secrets::check(&matches).and_then(|()| execute(cli, out, &mut detail));
     match outcome.and_then(|exit| Ok(out.flush().map(|()| exit)?)) {
         Ok(exit) => exit,
         Err(failure) => {
@@ -138,13 +135,7 @@ fn report_usage(error: &clap::Error, line: &[OsString], out: &mut dyn Write, err
 }
 
 /// Runs the command. If it fails, `detail` receives what the servers can tell about the cause.
-fn execute(
-    mut cli: Cli,
-    names_region: bool,
-    choice: &target::Choice,
-    out: &mut dyn Write,
-    detail: &mut Option<String>,
-) -> Result<Exit, Failure> {
+fn execute(mut cli: Cli, out: &mut dyn Write, detail: &mut Option<String>) -> Result<Exit, Failure> {
     check_profile_is_file(&cli.command)?;
     let mut context = Context {
         interactive: None,
@@ -157,32 +148,32 @@ fn execute(
             _ => settings(&cli.global)?,
         },
         token: token(cli.global.token_file.as_deref())?,
-        region: cli.global.region.clone(),
+        region: cli.global.region_or_default().to_owned(),
         json: cli.global.json,
         allows_stale: cli.command.allows_stale(),
         is_terminal: io::stdout().is_terminal(),
         shows_progress: io::stderr().is_terminal(),
     };
-    if let (Command::Service(command), false) = (&cli.command, names_region)
+    if let (Command::Service(command), None) = (&cli.command, &cli.global.region)
         && let Some(exit) = service::local::run(&context, &cli.global, out, command)?
     {
         return Ok(exit);
     }
     let calls_server = region::calls_server(&cli.command);
-    let unreached = connect(&cli, names_region, choice, &mut context).inspect_err(|failure| {
+    let unreached = connect(&cli, &mut context).inspect_err(|failure| {
         *detail = is_unanswered(failure, false).then(|| about_address(&cli.global, &context));
     })?;
     let lacks_profile = calls_server && !context.has_profile;
     let is_bench = matches!(cli.command, Command::Bench(_));
     context.interactive = (!is_bench).then(|| Arc::new(Interactive::new(&context.region)));
-    let selected = target::select(&mut context, &mut cli.command, choice);
+    let selected = target::select(&mut context, &mut cli.command);
     let mut watched = long_commands::Output::new(&context, &cli.command, out);
     let out: &mut dyn Write = &mut watched;
     let outcome = match cli.command {
         _ if selected.is_err() => selected.map(|()| Exit::Done),
-        Command::Status => status::run(&context, out),
-        Command::Ui { print } if choice.serve_port.is_some() => ui::serve(&context, &cli.global, out, choice, print),
-        Command::Ui { print } => ui::run(&context, out, print),
+        Command::Status { .. } => status::run(&context, out),
+        Command::Ui(args) if args.serve => ui::serve(&context, &cli.global, out, &args),
+        Command::Ui(args) => ui::run(&context, out, args.print),
         Command::Node(command) => node::run(&context, out, &command),
         Command::Service(command) => service::run(&context, out, &command),
         Command::Var(command) => var::run(&context, &cli.global, out, &command),
@@ -191,14 +182,14 @@ fn execute(
         Command::Namespace(command) => namespace::run(&context, out, &command),
         Command::Events(args) => follow::events(&context, &cli.global, out, &args),
         Command::Monitor(args) => follow::monitor(&context, &cli.global, out, &args),
-        Command::Server(command) => server::run(&context, out, command),
+        Command::Server(command) => server::run(&context, out, &command),
         Command::Session(command) => session::run(&context, out, &command),
         Command::Operator(command) => operator::run(&context, out, &command),
         Command::Init(args) => enrolment::init::run(&mut context, out, &args),
         Command::Join(args) => enrolment::join::run(&context, out, &args),
         Command::JoinToken(args) => enrolment::admin::join_token(&context, out, &args),
         Command::Enrolment(command) => enrolment::admin::enrolment(&mut context, out, &command),
-        Command::Ca(command) => enrolment::rotation::ca(&mut context, (&cli.global, names_region), out, &command),
+        Command::Ca(command) => enrolment::rotation::ca(&mut context, &cli.global, out, &command),
         Command::Profile(command) => profile::run(&context, out, &command),
         Command::Tls(command) => tls::run(&context, out, &command),
         Command::Consul(command) => consul::run(&context, out, &command),
@@ -225,17 +216,11 @@ fn execute(
 
 /// Gives `context` the servers, the credentials and the region of a command. Returns the failure that has left the
 /// region unknown, if the command is to run all the same.
-fn connect(
-    cli: &Cli,
-    names_region: bool,
-    choice: &target::Choice,
-    context: &mut Context,
-) -> Result<Option<Failure>, Failure> {
+fn connect(cli: &Cli, context: &mut Context) -> Result<Option<Failure>, Failure> {
     let calls_server = region::calls_server(&cli.command);
-    let is_for_agent = concerns_agent(&cli.command) && !choice.names_server();
-    let apply = if is_for_agent { profile_use::apply } else { profile_use::apply_or_machine };
-    let has_profile = calls_server && apply(&cli.global, names_region, context)?;
-    if names_region {
+    let apply = if concerns_agent(&cli.command) { profile_use::apply } else { profile_use::apply_or_machine };
+    let has_profile = calls_server && apply(&cli.global, context)?;
+    if cli.global.region.is_some() {
         region::check_named(context, &cli.command)?;
     } else if calls_server && !has_profile {
         // `var lock` may wait for the servers, and then asks again.
@@ -323,7 +308,7 @@ fn settings(global: &Global) -> Result<Settings, Failure> {
             let name = match server_name.as_deref() {
                 Some(args::ANY_NAME) => ServerName::Any,
                 Some(name) => ServerName::Expect(name.to_owned()),
-                None => ServerName::Expect(format!("server.{}.nomad", global.region)),
+                None => ServerName::Expect(format!("server.{}.nomad", global.region_or_default())),
             };
             Some(client::load_tls(&TlsFiles { ca_file, own }, &name).map_err(|error| Failure::Usage(error.0))?)
         }

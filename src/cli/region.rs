@@ -72,7 +72,7 @@ pub(super) fn of_server(global: &Global) -> Result<(String, Settings, Option<Fai
     let Reached { region, address, failure } =
         request_region(settings(&Global { tls_server_name, ..global.clone() })?)?;
     let in_name = if region.is_empty() { DEFAULT } else { &region }.to_owned();
-    Ok((region, settings(&Global { region: in_name, address: Some(address), ..global.clone() })?, failure))
+    Ok((region, settings(&Global { region: Some(in_name), address: Some(address), ..global.clone() })?, failure))
 }
 
 /// Asks the first reachable server or relay for its region. Sends no token.
@@ -110,7 +110,9 @@ fn request_region(settings: Settings) -> Result<Reached, Failure> {
 /// Also fails if the process does not answer.
 pub(super) fn check_named(context: &Context, command: &Command) -> Result<(), Failure> {
     use OperatorCommand::{Connections, Drain, Relay};
-    if context.region != DEFAULT || !matches!(command, Command::Operator(Connections | Drain | Relay { .. })) {
+    if context.region != DEFAULT
+        || !matches!(command, Command::Operator(Connections { .. } | Drain { .. } | Relay { .. }))
+    {
         return Ok(());
     }
     match request_region(context.settings.clone())?.region.as_str() {

@@ -20,9 +20,9 @@ use crate::wire::body::status::{Member, ServerMembersResponse};
 ///
 /// # Errors
 /// Fails if a call fails.
-pub(crate) fn run(context: &Context, out: &mut dyn Write, command: ServerCommand) -> Result<Exit, Failure> {
+pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &ServerCommand) -> Result<Exit, Failure> {
     match command {
-        ServerCommand::Members => members(context, out),
+        ServerCommand::Members { .. } => members(context, out),
         ServerCommand::Health => health(context, out),
     }
 }

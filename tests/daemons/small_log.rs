@@ -126,6 +126,8 @@ pub fn run_if_child() {
     let (sender, notices) = crossbeam_channel::bounded(16);
     let snapshots = dir.snapshots;
     let thread = spawn(ConsensusParts {
+        local: None,
+        lease: None,
         replica: Box::new(replica),
         log: Box::new(dir.log),
         write_snapshot: Arc::new(move |meta, state| snapshots.write(meta, state)),

@@ -6,9 +6,6 @@ use clap::Subcommand;
 
 use crate::cli::args::AccessArgs;
 
-/// Stands for a value that is not given. No argument can contain this character.
-pub(crate) const NO_VALUE: &str = "\0";
-
 /// The subcommands of `holdfast kv`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum KvCommand {
@@ -76,8 +73,8 @@ pub(crate) enum KvCommand {
         key: String,
         /// The value, @FILE for the content of a file, or "-" for standard input; optional for a lock, and at a terminal
         /// for a new key
-        #[arg(value_name = "VALUE", default_value = NO_VALUE, hide_default_value = true, allow_negative_numbers = true)]
-        value: String,
+        #[arg(value_name = "VALUE", allow_negative_numbers = true)]
+        value: Option<String>,
     },
     /// List keys
     #[command(visible_alias = "ls")]

@@ -22,7 +22,7 @@ mod run;
 mod server;
 mod session;
 mod tls;
-pub(super) mod ui;
+mod ui;
 mod var;
 mod var_data;
 mod var_history;
@@ -38,17 +38,16 @@ pub(crate) use self::enrolment::{
     ProfileCommand, RevokedAgents,
 };
 pub(crate) use self::kv::KvCommand;
-pub(crate) use self::kv::NO_VALUE;
 pub(crate) use self::node::{NodeCommand, ServiceCommand};
 pub(crate) use self::operator::{
-    DebugArgs, KeyringCommand, OperatorCommand, RaftCommand, RelayCommand, SecretCommand, SnapshotCommand,
+    DebugArgs, KeyringCommand, OperatorCommand, PeerArgs, RaftCommand, RelayCommand, SecretCommand, SnapshotCommand,
 };
 pub(crate) use self::run::{ExecArgs, WatchArgs};
 pub(crate) use self::server::ServerCommand;
-use self::server::{READS, server_option};
-pub(crate) use self::server::{SERVER_ID, YES_ID};
+use self::server::{READS, server_name};
 pub(crate) use self::session::SessionCommand;
 pub(crate) use self::tls::{CaArgs, CertArgs, CrlArgs, Signer, TlsCommand};
+pub(crate) use self::ui::UiArgs;
 pub(crate) use self::var::{LockArgs, LockCommand, PutArgs, VarCommand};
 pub(crate) use self::var_data::{EditArgs, ExportArgs, ImportArgs};
 pub(crate) use self::var_history::{HistoryArgs, UndoArgs};
@@ -124,8 +123,8 @@ pub(crate) struct Global {
     #[arg(long, global = true, value_name = "HOST:PORT,...")]
     pub address: Option<String>,
     /// Region that the request is for [default: that of the server; "global" for new certificates]
-    #[arg(long, global = true, value_name = "NAME", default_value = "global", hide_default_value = true)]
-    pub region: String,
+    #[arg(long, global = true, value_name = "NAME")]
+    pub region: Option<String>,
     /// Connect with TLS and trust the CA certificates in this PEM file [default: HOLDFAST_CA_FILE]
     #[arg(long, global = true, value_name = "FILE")]
     pub ca_file: Option<PathBuf>,
@@ -150,19 +149,25 @@ pub(crate) struct Global {
     pub json: bool,
 }
 
+impl Global {
+    /// Returns the region of `--region`, or else the default of servers.
+    pub(crate) fn region_or_default(&self) -> &str {
+        self.region.as_deref().unwrap_or(super::region::DEFAULT)
+    }
+}
+
 /// The commands of `holdfast`.
 #[derive(Clone, Debug, PartialEq, Subcommand)]
 pub(crate) enum Command {
     /// Show the servers, the leader, the nodes, and the services that are down
-    #[command(after_help = "Example: holdfast status --server hf2", arg = server_option(READS))]
-    Status,
-    /// Print the address of the server's web page, and open it in a browser
-    #[command(after_help = "Example: holdfast ui --serve", arg = server_option(READS), args = ui::serve_options())]
-    Ui {
-        /// Print the address, and open no browser
-        #[arg(long)]
-        print: bool,
+    #[command(after_help = "Example: holdfast status --server hf2")]
+    Status {
+        #[arg(long, value_name = "NAME", value_parser = server_name(), help = READS)]
+        server: Option<String>,
     },
+    /// Print the address of the server's web page, and open it in a browser
+    #[command(after_help = "Example: holdfast ui --serve")]
+    Ui(UiArgs),
     /// Show, drain and remove nodes, the machines of the fleet
     #[command(subcommand)]
     Node(NodeCommand),

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::ArgPredicate;
-use clap::{Arg, ArgAction, Args, Subcommand};
+use clap::{Args, Subcommand};
 
 use super::NO_FILE;
-use super::server::{CHANGES, READS, SERVER_ID, YES_ID, server_option};
+use super::server::{CHANGES, READS, server_name};
 use crate::base::time;
 use crate::config::Assignment;
 
@@ -27,15 +27,20 @@ pub(crate) enum RelayCommand {
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum OperatorCommand {
     /// List a server's connections: remote address, protocol, TLS, certificate, node
-    #[command(after_help = "Example: holdfast operator connections --json | jq length", arg = server_option(READS))]
-    Connections,
+    #[command(after_help = "Example: holdfast operator connections --json | jq length")]
+    Connections {
+        #[arg(long, value_name = "NAME", value_parser = server_name(), help = READS)]
+        server: Option<String>,
+    },
     /// Show the heaviest clients of the last five minutes by calls, bytes and refusals
     #[command(after_help = "Example: holdfast operator top --limit 3")]
-    #[command(arg = server_option("Count only at this server, given by name, by ID or as \"leader\" [default: all]"))]
     Top {
         /// Number of rows in each list, at most 50
         #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u8).range(1..=50))]
         limit: u8,
+        /// Count only at this server, given by name, by ID or as "leader" [default: all]
+        #[arg(long, value_name = "NAME", value_parser = server_name())]
+        server: Option<String>,
     },
     /// Show a relay's calls and streams, and their servers; works only on the relay's machine
     #[command(after_help = "Example: holdfast --address 127.0.0.1:4647 operator relay")]
@@ -45,12 +50,20 @@ pub(crate) enum OperatorCommand {
         command: Option<RelayCommand>,
     },
     /// Shut down a server or a relay after it has answered the requests in progress
-    #[command(after_help = "Example: holdfast operator drain --server hf2", arg = server_option(CHANGES))]
-    #[command(arg = Arg::new(YES_ID).long("yes").action(ArgAction::SetTrue).help("Do not ask about the quorum"))]
-    Drain,
+    #[command(after_help = "Example: holdfast operator drain --server hf2")]
+    Drain {
+        #[arg(long, value_name = "NAME", value_parser = server_name(), help = CHANGES)]
+        server: Option<String>,
+        /// Do not ask about the quorum
+        #[arg(long)]
+        yes: bool,
+    },
     /// Make a server or a relay read its configuration and certificates again, and fail if it refuses them
-    #[command(after_help = "Example: holdfast operator reload --server hf2", arg = server_option(CHANGES))]
-    Reload,
+    #[command(after_help = "Example: holdfast operator reload --server hf2")]
+    Reload {
+        #[arg(long, value_name = "NAME", value_parser = server_name(), help = CHANGES)]
+        server: Option<String>,
+    },
     /// Show the health of the servers
     #[command(after_help = "Example: holdfast operator health || echo unhealthy")]
     Health,
@@ -116,22 +129,29 @@ pub(crate) enum RaftCommand {
     #[command(after_help = "Example: holdfast operator raft list-peers")]
     ListPeers,
     /// Remove a server that is permanently gone
-    #[command(after_help = "Example: holdfast operator raft remove-peer hf2", arg = server_option("The same as ID"))]
-    RemovePeer {
-        /// ID, name or RPC address of the server; required without --server
-        #[arg(value_name = "ID", required = false, required_unless_present = SERVER_ID, conflicts_with = SERVER_ID)]
-        #[arg(default_value_if(SERVER_ID, ArgPredicate::IsPresent, ""))]
-        id: String,
-    },
+    #[command(after_help = "Example: holdfast operator raft remove-peer hf2")]
+    RemovePeer(PeerArgs),
     /// Make another server the leader
     #[command(after_help = "Example: holdfast operator raft transfer-leadership hf2")]
-    #[command(arg = server_option("The same as ID"))]
-    TransferLeadership {
-        /// ID, name or RPC address of the server; required without --server
-        #[arg(value_name = "ID", required = false, required_unless_present = SERVER_ID, conflicts_with = SERVER_ID)]
-        #[arg(default_value_if(SERVER_ID, ArgPredicate::IsPresent, ""))]
-        id: String,
-    },
+    TransferLeadership(PeerArgs),
+}
+
+/// The member of the Raft configuration that a command concerns.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub(crate) struct PeerArgs {
+    /// ID, name or RPC address of the server; required without --server
+    #[arg(value_name = "ID", required_unless_present = "server", conflicts_with = "server")]
+    pub id: Option<String>,
+    /// The same as ID
+    #[arg(long, value_name = "NAME", value_parser = server_name())]
+    pub server: Option<String>,
+}
+
+impl PeerArgs {
+    /// Returns the ID, name or address, from either argument.
+    pub(crate) fn member(&self) -> &str {
+        self.id.as_deref().or(self.server.as_deref()).unwrap_or_default()
+    }
 }
 
 /// The subcommands of `holdfast operator snapshot`.
@@ -139,11 +159,12 @@ pub(crate) enum RaftCommand {
 pub(crate) enum SnapshotCommand {
     /// Save a snapshot to a file; it does not contain the key ring
     #[command(after_help = "Example: holdfast operator snapshot save /var/backups/holdfast.snap")]
-    #[command(arg = server_option(READS))]
     Save {
         /// Take the snapshot from the server of --server, even if it is slightly behind
         #[arg(long)]
         stale: bool,
+        #[arg(long, value_name = "NAME", value_parser = server_name(), help = READS)]
+        server: Option<String>,
         /// File to write, or "-" for standard output
         #[arg(value_name = "FILE")]
         file: PathBuf,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 
 use crate::base::time;
-use crate::cli::args::{AccessArgs, NO_VALUE};
+use crate::cli::args::AccessArgs;
 
 /// Arguments that `holdfast var exec` and `holdfast var watch` share.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
@@ -79,8 +79,8 @@ pub(crate) struct WatchArgs {
     #[arg(long, value_name = "NAME", default_value = "default")]
     pub namespace: String,
     /// Item whose value the file is to contain
-    #[arg(long, value_name = "KEY", default_value = NO_VALUE, hide_default_value = true)]
-    pub item: String,
+    #[arg(long, value_name = "KEY")]
+    pub item: Option<String>,
     /// Write all items as a .env file
     #[arg(long, conflicts_with = "item")]
     pub env: bool,

@@ -112,7 +112,7 @@ impl Machine {
 
     /// Runs file operations as the service's user.
     pub(super) fn as_user<T: Send>(&self, work: impl FnOnce() -> Result<T, String> + Send) -> Result<T, Failure> {
-        as_user(self.user, work).map_err(Failure::Other)
+        as_user(self.user, &[], work).map_err(Failure::Other)
     }
 
     /// Returns the enrolment, if the machine has one.

@@ -38,21 +38,17 @@ pub(in crate::cli) fn in_use(context: &Context) -> Option<ProfileInUse> {
 ///
 /// # Errors
 /// The profile cannot be read, or the cluster no longer accepts it.
-pub(in crate::cli) fn apply(global: &Global, names_region: bool, context: &mut Context) -> Result<bool, Failure> {
-    apply_from(chosen(), global, names_region, context)
+pub(in crate::cli) fn apply(global: &Global, context: &mut Context) -> Result<bool, Failure> {
+    apply_from(chosen(), global, context)
 }
 
 /// Like [`apply`], with the machine profile for a caller who has chosen nothing else.
 ///
 /// # Errors
 /// Also fails if that profile is another machine's.
-pub(in crate::cli) fn apply_or_machine(
-    global: &Global,
-    names_region: bool,
-    context: &mut Context,
-) -> Result<bool, Failure> {
+pub(in crate::cli) fn apply_or_machine(global: &Global, context: &mut Context) -> Result<bool, Failure> {
     let source = if is_left_to_machine(global, context) { choice::readable()?.map(Source::File) } else { chosen() };
-    apply_from(source, global, names_region, context)
+    apply_from(source, global, context)
 }
 
 /// Whether the caller has no profile, and has given no address, TLS option or token.
@@ -79,12 +75,7 @@ fn disabled_by(global: &Global) -> Option<&'static str> {
     sources.into_iter().find_map(given)
 }
 
-fn apply_from(
-    source: Option<Source>,
-    global: &Global,
-    names_region: bool,
-    context: &mut Context,
-) -> Result<bool, Failure> {
+fn apply_from(source: Option<Source>, global: &Global, context: &mut Context) -> Result<bool, Failure> {
     if is_disabled(global) {
         return Ok(false);
     }
@@ -98,7 +89,7 @@ fn apply_from(
         let text = choice::with_readers("this server takes only callers with a certificate, and you have no profile");
         return if has_enrolled_server() { Err(Failure::Usage(format!("{text}; {NEW_PROFILE}"))) } else { Ok(false) };
     }
-    if names_region {
+    if global.region.is_some() {
         context.region = region;
     }
     if !token.is_empty() {

@@ -31,16 +31,12 @@ enum Caller<'a> {
 
 impl<'a> Caller<'a> {
     /// Sets up `context` in the usual way. If that gives no access, or if `dir` names a server, uses that server's key.
-    fn connect(
-        context: &mut Context,
-        (global, names_region): (&'a Global, bool),
-        dir: Option<&Path>,
-    ) -> Result<Caller<'a>, Failure> {
+    fn connect(context: &mut Context, global: &'a Global, dir: Option<&Path>) -> Result<Caller<'a>, Failure> {
         if dir.is_some() {
             return Ok(Caller::Root(Box::new(OwnServer::in_dir(dir, context)?)));
         }
-        let failure = match profile_use::apply(global, names_region, context) {
-            Ok(false) if names_region => return Ok(Caller::Usual(global)),
+        let failure = match profile_use::apply(global, context) {
+            Ok(false) if global.region.is_some() => return Ok(Caller::Usual(global)),
             Ok(false) => return region::use_servers(global, context)?.map_or(Ok(Caller::Usual(global)), Err),
             Ok(true) => match read_authority(context) {
                 Err(Failure::Call(error)) if error.answer().is_none() => Failure::Call(error),
@@ -49,14 +45,17 @@ impl<'a> Caller<'a> {
             Err(failure) => failure,
         };
         // The server's key is of no use in another region.
-        let own = OwnServer::of_caller(context, names_region.then_some(&*global.region))?;
+        let own = OwnServer::of_caller(context, global.region.as_deref())?;
         own.map(|own| Caller::Root(Box::new(own))).ok_or(failure)
     }
 
     /// Renews the caller's profile, if it has one.
     fn follow(&mut self, context: &mut Context) -> Result<(), Failure> {
         match self {
-            Caller::Usual(global) => profile_use::apply(global, true, context).map(drop),
+            Caller::Usual(global) => {
+                let region = context.region.clone();
+                profile_use::apply(global, context).map(|_| context.region = region)
+            }
             Caller::Root(own) => own.renew_profile(),
         }
     }
@@ -74,13 +73,13 @@ impl<'a> Caller<'a> {
     }
 }
 
-/// Runs a `ca` subcommand. `options` are the global ones, and whether they name the region.
+/// Runs a `ca` subcommand.
 ///
 /// # Errors
 /// A call fails, or a running server does not follow the new CA.
 pub(in crate::cli) fn ca(
     context: &mut Context,
-    options: (&Global, bool),
+    global: &Global,
     out: &mut dyn Write,
     command: &CaCommand,
 ) -> Result<Exit, Failure> {
@@ -91,7 +90,7 @@ pub(in crate::cli) fn ca(
     };
     let lifetime_secs = lifetime_secs(*certificate_lifetime)?.unwrap_or(0);
     let mut caller =
-        if *compromised { Caller::connect(context, options, dir.as_deref())? } else { Caller::Usual(options.0) };
+        if *compromised { Caller::connect(context, global, dir.as_deref())? } else { Caller::Usual(global) };
     let request = AuthorityRequest { lifetime_secs, is_compromised: *compromised, write: context.write() };
     let generation = |context: &Context| read_authority(context).ok().map(|present| present.generation);
     let before = compromised.then(|| generation(context)).flatten();

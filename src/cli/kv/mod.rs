@@ -52,7 +52,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KvCommand) -
             Ok(Exit::Done)
         }
         KvCommand::Put { check_index, flags, base64, acquire, session, yes, key, value, .. } => {
-            let value = write::value_of(context, value, *base64)?;
+            let value = value.as_ref().map(|typed| write::value_of(context, typed, *base64)).transpose()?;
             let verb = match (session, check_index) {
                 (Some(_), _) if *acquire => KvVerb::Lock,
                 (Some(_), _) => KvVerb::Unlock,

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use serde_json::json;
 
 use crate::api::kv::encoding::decode_value;
-use crate::cli::args::NO_VALUE;
 use crate::cli::{Context, Exit, Failure, output, read_bytes};
 use crate::wire::body::kv::{KvEntry, KvListRequest, KvOperation, KvWriteRequest, KvWriteResponse};
 use crate::wire::entry::kv::KvVerb;
@@ -16,10 +15,9 @@ use crate::wire::msgpack::Bytes;
 use super::read::{missing, names, none_under, pages, peek, resolve_prefix};
 use super::{confirm, hint, keys, operation, shows_hints, warn, warn_of_slash};
 
-/// Returns the bytes that the argument VALUE stands for, or `None` if it was left out.
-pub(super) fn value_of(context: &Context, typed: &str, is_base64: bool) -> Result<Option<Vec<u8>>, Failure> {
+/// Returns the bytes that the argument VALUE stands for.
+pub(super) fn value_of(context: &Context, typed: &str, is_base64: bool) -> Result<Vec<u8>, Failure> {
     let bytes = match typed.strip_prefix('@').or((typed == "-").then_some(typed)) {
-        None if typed == NO_VALUE => return Ok(None),
         None => typed.into(),
         // Text that does not look like a file's name may be a secret that begins with @.
         Some(file) if file != "-" && !file.contains(['/', '.']) && !Path::new(file).exists() => {
@@ -33,10 +31,10 @@ pub(super) fn value_of(context: &Context, typed: &str, is_base64: bool) -> Resul
         hint(context, "the input for the value is empty");
     }
     if !is_base64 {
-        return Ok(Some(bytes));
+        return Ok(bytes);
     }
     let text: Vec<u8> = bytes.into_iter().filter(|byte| !byte.is_ascii_whitespace()).collect();
-    decode_value(&text).map(Some).ok_or_else(|| Failure::Usage("the value is not in base64".to_owned()))
+    decode_value(&text).ok_or_else(|| Failure::Usage("the value is not in base64".to_owned()))
 }
 
 fn attempt(context: &Context, op: KvOperation) -> Result<KvWriteResponse, Failure> {

@@ -33,8 +33,8 @@ use crate::wire::msgpack::{Msg, Raw};
 /// Returns the subcommand's failure.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &OperatorCommand) -> Result<Exit, Failure> {
     match command {
-        OperatorCommand::Connections => connections(context, out),
-        OperatorCommand::Top { limit } => top::run(context, out, *limit),
+        OperatorCommand::Connections { .. } => connections(context, out),
+        OperatorCommand::Top { limit, .. } => top::run(context, out, *limit),
         OperatorCommand::Relay { command: None } => relay(context, out),
         OperatorCommand::Relay { command: Some(RelayCommand::Move { server }) } => {
             let request = RelayMoveRequest { server: server.clone(), query: context.query() };
@@ -42,7 +42,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &OperatorComm
             let text = format!("Moving calls, streams and nodes away from {}", output::clean(server));
             context.print(out, &json!({ "left": server }), &text)
         }
-        OperatorCommand::Drain => {
+        OperatorCommand::Drain { .. } => {
             change::<Raw>(context, "Holdfast.Drain")?;
             let text = "Shutting down: the process finishes the requests in progress and exits.";
             context.print(
@@ -51,7 +51,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &OperatorComm
                 &target::labelled(context, text),
             )
         }
-        OperatorCommand::Reload => reload(context, out),
+        OperatorCommand::Reload { .. } => reload(context, out),
         OperatorCommand::Health => server::health(context, out),
         OperatorCommand::Raft(command) => raft(context, out, command),
         OperatorCommand::Recover { yes, data_dir } => recover::run(context, out, data_dir, *yes),
@@ -171,14 +171,16 @@ fn raft(context: &Context, out: &mut dyn Write, command: &RaftCommand) -> Result
                 ]
             })
         }
-        RaftCommand::RemovePeer { id } => {
-            let request = RaftPeerByIdRequest { id: id.clone(), write: context.write() };
+        RaftCommand::RemovePeer(peer) => {
+            let id = peer.member();
+            let request = RaftPeerByIdRequest { id: id.to_owned(), write: context.write() };
             client.call::<_, Raw>("Operator.RaftRemovePeerByID", &request)?;
             context.print(out, &json!({ "name": id }), &format!("Removed {}", output::clean(id)))
         }
-        RaftCommand::TransferLeadership { id } => {
+        RaftCommand::TransferLeadership(peer) => {
+            let id = peer.member();
             // An id has no colon, an address always has one.
-            let (id, address) = if id.contains(':') { ("", id.as_str()) } else { (id.as_str(), "") };
+            let (id, address) = if id.contains(':') { ("", id) } else { (id, "") };
             let request = RaftPeerRequest { id: id.to_owned(), address: address.to_owned(), write: context.write() };
             let reply: LeadershipTransferResponse = client.call("Operator.TransferLeadershipToPeer", &request)?;
             for warning in server::audit_warnings(&client, &GenericRequest { query: context.query() }) {

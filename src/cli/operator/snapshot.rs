@@ -43,7 +43,7 @@ const PIECE_BYTES: usize = 64 * 1024;
 /// Fails if a call fails, a file cannot be read or written, or the archive is invalid.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &SnapshotCommand) -> Result<Exit, Failure> {
     match command {
-        SnapshotCommand::Save { stale, file } => save(context, out, *stale, file),
+        SnapshotCommand::Save { stale, file, .. } => save(context, out, *stale, file),
         SnapshotCommand::Inspect { file } => inspect(context, out, file),
         SnapshotCommand::Restore { force, file } => restore(context, out, *force, file),
     }

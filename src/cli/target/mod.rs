@@ -8,11 +8,8 @@ pub(super) mod table;
 
 use std::sync::Arc;
 
-use clap::ArgMatches;
-
-use crate::cli::args::ui::{SERVE_ID, SERVE_PORT_ID};
 use crate::cli::args::{
-    Command, MonitorArgs, OperatorCommand, RaftCommand, SERVER_ID, ServerCommand, SnapshotCommand, YES_ID,
+    Command, MonitorArgs, OperatorCommand, PeerArgs, RaftCommand, ServerCommand, SnapshotCommand, UiArgs,
 };
 use crate::cli::{Context, Failure, output};
 use crate::client::Error;
@@ -25,69 +22,41 @@ use crate::wire::body::status::ServerRow;
 
 use self::table::{Route, Table};
 
-/// The options that [`Command`] has no fields for, since its variants are part of the released API.
-#[derive(Debug, PartialEq)]
-pub(super) struct Choice {
-    /// The value of `--server`.
-    server: Option<String>,
-    /// Whether `operator drain` has `--yes`.
-    yes: bool,
-    /// The port of `ui --serve`, which is 0 for a free one.
-    pub(super) serve_port: Option<u16>,
-}
-
-impl Choice {
-    pub(super) fn names_server(&self) -> bool {
-        self.server.is_some()
-    }
-
-    /// Reads the options from a whole command line.
-    pub(super) fn of(mut matches: &ArgMatches) -> Choice {
-        while let Some((_, inner)) = matches.subcommand() {
-            matches = inner;
-        }
-        Choice {
-            server: matches.try_get_one::<String>(SERVER_ID).ok().flatten().cloned(),
-            yes: matches.try_get_one::<bool>(YES_ID).ok().flatten() == Some(&true),
-            serve_port: (matches.try_get_one::<bool>(SERVE_ID).ok().flatten() == Some(&true))
-                .then(|| matches.try_get_one::<u16>(SERVE_PORT_ID).ok().flatten().copied().unwrap_or(0)),
-        }
-    }
-}
-
 /// Binds `context` to the server that `command` concerns, or writes that server's ID into the command if the called
 /// server passes it on. Does nothing for other commands.
 ///
 /// # Errors
 /// The server is unknown, does not answer or has to be named, or the user has declined a drain.
-pub(super) fn select(context: &mut Context, command: &mut Command, choice: &Choice) -> Result<(), Failure> {
+pub(super) fn select(context: &mut Context, command: &mut Command) -> Result<(), Failure> {
     use OperatorCommand::{Connections, Drain, Raft, Reload, Snapshot, Top};
-    let named = choice.server.as_deref();
     match command {
-        Command::Status => for_reading(context, named, Route::Any).map(drop),
-        Command::Ui { .. } | Command::Server(ServerCommand::Members) => {
-            for_reading(context, named, Route::Any).map(|_| announce(context, named))
+        Command::Status { server } | Command::Operator(Top { server: server @ Some(_), .. }) => {
+            for_reading(context, server.as_deref(), Route::Any).map(drop)
         }
-        Command::Operator(Top { .. }) if named.is_some() => for_reading(context, named, Route::Any).map(drop),
-        Command::Operator(Connections) => {
-            if !for_reading(context, named, Route::Any)? {
+        Command::Ui(UiArgs { server, .. }) | Command::Server(ServerCommand::Members { server }) => {
+            for_reading(context, server.as_deref(), Route::Any).map(|_| announce(context, server.as_deref()))
+        }
+        Command::Operator(Connections { server }) => {
+            if !for_reading(context, server.as_deref(), Route::Any)? {
                 bind_called(context)?;
             }
-            announce(context, named);
+            announce(context, server.as_deref());
             Ok(())
         }
-        Command::Operator(Snapshot(SnapshotCommand::Save { stale: true, .. })) => for_snapshot(context, named),
-        Command::Operator(Snapshot(SnapshotCommand::Save { .. })) if named.is_some() => {
+        Command::Operator(Snapshot(SnapshotCommand::Save { stale: true, server, .. })) => {
+            for_snapshot(context, server.as_deref())
+        }
+        Command::Operator(Snapshot(SnapshotCommand::Save { server: Some(_), .. })) => {
             Err(Failure::Usage("--server needs --stale, since the leader provides the snapshot otherwise".to_owned()))
         }
-        Command::Operator(Reload) => for_changing(context, named),
-        Command::Operator(Drain) => {
+        Command::Operator(Reload { server }) => for_changing(context, server.as_deref()),
+        Command::Operator(Drain { server, yes }) => {
             let unbound = context.clone();
-            for_changing(context, named)?;
-            if choice.yes { Ok(()) } else { quorum::confirm_drain(&unbound, context) }
+            for_changing(context, server.as_deref())?;
+            if *yes { Ok(()) } else { quorum::confirm_drain(&unbound, context) }
         }
-        Command::Operator(Raft(RaftCommand::RemovePeer { id } | RaftCommand::TransferLeadership { id })) => {
-            for_peer(context, named, id)
+        Command::Operator(Raft(RaftCommand::RemovePeer(peer) | RaftCommand::TransferLeadership(peer))) => {
+            for_peer(context, peer)
         }
         Command::Monitor(args) if args.node.is_empty() => for_monitor(context, args),
         _ => Ok(()),
@@ -204,14 +173,13 @@ fn for_changing(context: &mut Context, named: Option<&str>) -> Result<(), Failur
 }
 
 /// Replaces the name of a member by its ID. An ID or address that is not in the table is left for the leader to judge.
-fn for_peer(context: &Context, named: Option<&str>, id: &mut String) -> Result<(), Failure> {
-    let table = if named.is_some() { Some(Table::needed(context)?) } else { Table::fetch(context)? };
-    let Some(table) = table else { return Ok(()) };
-    let text = named.unwrap_or(id);
-    if named.is_some() || table.has(text) {
-        let row = table.find(text)?;
-        remark(context, named.is_some(), "server", &row.name, &row.address);
-        id.clone_from(&row.id);
+fn for_peer(context: &Context, peer: &mut PeerArgs) -> Result<(), Failure> {
+    let is_named = peer.server.is_some();
+    let table = if is_named { Some(Table::needed(context)?) } else { Table::fetch(context)? };
+    if let Some(table) = table.filter(|table| is_named || table.has(peer.member())) {
+        let row = table.find(peer.member())?;
+        remark(context, is_named, "server", &row.name, &row.address);
+        peer.id = Some(row.id.clone());
     }
     Ok(())
 }

@@ -19,7 +19,7 @@ use serde_json::json;
 
 use self::stand_in::StandIn;
 use self::upstream::Upstream;
-use crate::cli::args::Global;
+use crate::cli::args::{Global, UiArgs};
 use crate::cli::connection::Connection;
 use crate::cli::output;
 use crate::cli::server::{is_responder, tag};
@@ -67,14 +67,8 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, only_print: bool) -> R
 }
 
 /// Serves the page on loopback, and presents its URL like [`run`]. Returns only when the profile is revoked.
-pub(super) fn serve(
-    context: &Context,
-    global: &Global,
-    out: &mut dyn Write,
-    choice: &target::Choice,
-    only_print: bool,
-) -> Result<Exit, Failure> {
-    let port = choice.serve_port.unwrap_or(0);
+pub(super) fn serve(context: &Context, global: &Global, out: &mut dyn Write, args: &UiArgs) -> Result<Exit, Failure> {
+    let port = args.port.unwrap_or(0);
     let unbound = |error| Failure::Other(format!("cannot listen on 127.0.0.1:{port}: {error}; see --port"));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(unbound)?;
     let local = listener.local_addr().map_err(unbound)?;
@@ -86,7 +80,7 @@ pub(super) fn serve(
     }
     let tls = |connection: &Connection| connection.client().settings().tls.clone().filter(|_| page.speaks_tls);
     let upstream = Arc::new(Upstream::new(page.address.clone(), tls(&connection)));
-    let follows_servers = !page.is_of_relay && !choice.names_server();
+    let follows_servers = !page.is_of_relay && args.server.is_none();
     if follows_servers {
         upstream.update(&members(connection.client(), context.query())?);
     }
@@ -96,7 +90,7 @@ pub(super) fn serve(
     let stand_in = StandIn::new(&context.token, random.map_err(Failure::Other)?.into_iter().flatten());
     proxy::start(listener, Arc::clone(&upstream), stand_in)
         .map_err(|error| Failure::Other(format!("cannot start a thread: {error}")))?;
-    present(context, out, &url, only_print)?;
+    present(context, out, &url, args.print)?;
     out.flush()?;
     if !context.json {
         log_line(&format!("serving {} at {local}; stop with Ctrl-C", page.url()));

@@ -129,7 +129,7 @@ pub(super) fn recursive(
         let conflicts = calls.apply(&ops)?;
         let locked = counted.iter().zip(&conflicts).filter(|(_, conflict)| conflict.is_some());
         for (state, var) in locked.map(|(var, _)| ("locked", *var)).chain(later.into_iter().map(|var| ("new", var))) {
-            report.line(state, namespace, &var.path);
+            report.line(state, namespace, &var.path, &[]);
             kept += 1;
         }
         removed += conflicts.iter().filter(|conflict| conflict.is_none()).count() as u64;

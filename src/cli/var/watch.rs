@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::base::backoff::Backoff;
 use crate::base::time::{Instant, format_duration};
-use crate::cli::args::{AccessArgs, Global, NO_VALUE, WatchArgs};
+use crate::cli::args::{AccessArgs, Global, WatchArgs};
 use crate::cli::connection::Connection;
 use crate::cli::private_file::access;
 use crate::cli::var::changes::{self, Items, Problem, Reading};
@@ -62,10 +62,10 @@ enum Format<'a> {
 
 impl<'a> Format<'a> {
     fn of(args: &'a WatchArgs, is_json: bool) -> Result<Format<'a>, Failure> {
-        match (args.env, is_json) {
-            _ if args.item != NO_VALUE => Ok(Format::Item(&args.item)),
-            (true, false) => Ok(Format::Env(&args.allow)),
-            (false, true) => Ok(Format::Json),
+        match (&args.item, args.env, is_json) {
+            (Some(item), ..) => Ok(Format::Item(item)),
+            (None, true, false) => Ok(Format::Env(&args.allow)),
+            (None, false, true) => Ok(Format::Json),
             _ => {
                 Err(Failure::Usage("say what the file is to contain, with one of --item, --env and --json".to_owned()))
             }

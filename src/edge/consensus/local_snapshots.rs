@@ -11,7 +11,7 @@ use crate::state::State;
 
 /// The snapshots on the data disk.
 #[derive(Clone)]
-pub(in crate::edge) struct LocalSnapshots {
+pub struct LocalSnapshots {
     pub(in crate::edge) files: SnapshotFiles,
     /// `cluster.min_free_space`, bytes.
     pub(in crate::edge) floor_bytes: u64,

@@ -48,7 +48,7 @@ type Answer = Result<Input, String>;
 pub(crate) type SnapshotWriter = dyn Fn(&SnapshotMeta, &State) -> Result<(), String> + Send + Sync;
 
 /// Channels to and from the database threads.
-pub(crate) struct LeaseChannel {
+pub struct LeaseChannel {
     /// Sends a request without blocking.
     pub ask: Box<dyn Fn(lease::Output) + Send>,
     /// Replies to the requests.
@@ -63,6 +63,10 @@ pub struct ConsensusParts {
     pub log: Box<dyn Log + Send>,
     /// Writes one snapshot, on a thread of its own.
     pub write_snapshot: Arc<SnapshotWriter>,
+    /// The snapshots on this server's disk. With them, a snapshot that does not fit is postponed instead of fatal.
+    pub local: Option<LocalSnapshots>,
+    /// The way to the database, for an engine that leads by a lease.
+    pub lease: Option<LeaseChannel>,
     /// Bounded channel of commands. The sender handles a full channel.
     pub commands: Receiver<ConsensusCommand>,
     /// Bounded channel of all other inputs for the replica, in order. It is drained before `commands`. `never()` for a
@@ -84,25 +88,20 @@ pub struct ConsensusParts {
 /// # Errors
 /// The thread cannot be spawned.
 pub fn spawn(parts: ConsensusParts) -> io::Result<JoinHandle<()>> {
-    spawn_with(parts, None)
-}
-
-/// Starts the thread like [`spawn`], optionally for an engine that leads by a lease in a database.
-///
-/// # Errors
-/// As [`spawn`].
-pub(crate) fn spawn_with(parts: ConsensusParts, lease: Option<LeaseChannel>) -> io::Result<JoinHandle<()>> {
-    spawn_on(parts, lease, None)
-}
-
-/// Starts the thread like [`spawn_with`]. With `local`, a snapshot that does not fit is postponed instead of fatal.
-pub(super) fn spawn_on(
-    parts: ConsensusParts,
-    lease: Option<LeaseChannel>,
-    local: Option<LocalSnapshots>,
-) -> io::Result<JoinHandle<()>> {
     Builder::new().name("consensus".to_owned()).spawn(move || {
-        let ConsensusParts { mut replica, log, write_snapshot, commands, inputs, root, notices, wake, clock } = parts;
+        let ConsensusParts {
+            mut replica,
+            log,
+            write_snapshot,
+            local,
+            lease,
+            commands,
+            inputs,
+            root,
+            notices,
+            wake,
+            clock,
+        } = parts;
         if local.as_ref().is_some_and(|local| secret_markers::exist(local.files.data_dir())) {
             replica.handle_input(clock.now(), clock.wall(), raft::Input::SecretsMarked.into());
         }

@@ -390,6 +390,8 @@ fn start_consensus(
         replica,
         log,
         write_snapshot,
+        local: local.clone(),
+        lease,
         commands: receiver,
         inputs,
         root: current_state.clone(),
@@ -397,8 +399,7 @@ fn start_consensus(
         wake: Box::new(move || waker.ring()),
         clock: Box::new(clock),
     };
-    let thread =
-        consensus::spawn_on(parts, lease, local.clone()).map_err(|error| format!("the consensus thread: {error}"))?;
+    let thread = consensus::spawn(parts).map_err(|error| format!("the consensus thread: {error}"))?;
     Ok(Some(Consensus {
         commands,
         channel: Some(channel),

@@ -6,19 +6,12 @@ use std::thread;
 use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
-/// Runs `work` on a thread that has given up root for this user and group. Without one, runs it as the caller.
+/// Runs `work` on a thread that has given up root for this user, group and supplementary groups. Without a user,
+/// runs it as the caller.
 ///
 /// # Errors
 /// The user cannot be changed, or `work` has failed.
 pub(crate) fn as_user<T: Send>(
-    user: Option<(u32, u32)>,
-    work: impl FnOnce() -> Result<T, String> + Send,
-) -> Result<T, String> {
-    as_member(user, &[], work)
-}
-
-/// Like [`as_user`], with these supplementary groups.
-pub(crate) fn as_member<T: Send>(
     user: Option<(u32, u32)>,
     groups: &[u32],
     work: impl FnOnce() -> Result<T, String> + Send,

@@ -84,8 +84,8 @@ pub(crate) fn is_in_packaged_folder(path: &Path) -> bool {
 /// `work` has failed.
 pub(crate) fn as_owner<T: Send>(dir: &Path, work: impl FnOnce() -> Result<T, String> + Send) -> Result<T, String> {
     let owner = fs::metadata(dir).ok().filter(|meta| geteuid().is_root() && meta.uid() != 0);
-    let reaches = |user: &(u32, u32)| as_user(Some(*user), || Ok(dir.exists())) == Ok(true);
-    as_user(owner.map(|meta| (meta.uid(), meta.gid())).filter(reaches), work)
+    let reaches = |user: &(u32, u32)| as_user(Some(*user), &[], || Ok(dir.exists())) == Ok(true);
+    as_user(owner.map(|meta| (meta.uid(), meta.gid())).filter(reaches), &[], work)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use crate::config::consul::ConsulTls;
 use crate::config::{Config, Overrides};
 use crate::edge::consul::values::quoted;
 use crate::edge::node::services_dir;
-use crate::edge::sys::as_user::as_member;
+use crate::edge::sys::as_user::as_user;
 use crate::edge::sys::service_user::{self, GROUPS, USERS};
 use crate::edge::tls::load;
 
@@ -42,7 +42,7 @@ impl Machine {
         let of_unit = self.unit.map(|unit| unit.setting("SupplementaryGroups")).unwrap_or_default();
         let id_of = |name: &str| service_user::id_of(GROUPS, name).or(name.parse().ok());
         groups.extend(of_unit.split_whitespace().filter_map(id_of));
-        as_member(self.user, &groups, || Ok(work())).map_err(Failure::Other)
+        as_user(self.user, &groups, || Ok(work())).map_err(Failure::Other)
     }
 
     /// Returns the entries of a directory, if the agent will be able to read all that it needs of them.

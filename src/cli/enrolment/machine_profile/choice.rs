@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use crate::base::suggest::shell_path;
 use crate::cli::Failure;
-use crate::cli::args::{Command, OperatorCommand, ServerCommand};
+use crate::cli::args::{Command, OperatorCommand, ServerCommand, UiArgs};
 
 use super::{AccessDir, GROUP, JOIN_AGAIN};
 
@@ -14,9 +14,10 @@ pub(in crate::cli) fn concerns_agent(command: &Command) -> bool {
     use OperatorCommand::{Connections, Drain, Health, Relay, Reload};
     matches!(
         command,
-        Command::Ui { .. }
+        Command::Ui(UiArgs { server: None, .. })
             | Command::Server(ServerCommand::Health)
-            | Command::Operator(Connections | Drain | Health | Relay { .. } | Reload)
+            | Command::Operator(Health | Relay { .. })
+            | Command::Operator(Connections { server: None } | Drain { server: None, .. } | Reload { server: None })
     )
 }
 

@@ -157,7 +157,7 @@ impl Import<'_> {
             }
             let is_initial = State::new().namespace(&name).is_some_and(|new| new.description == stored.description);
             if !stored_meta.is_empty() || !(stored.description.is_empty() || is_initial) {
-                self.report.line("kept", &name, "");
+                self.report.line("kept", &name, "", &[]);
                 return Ok(());
             }
         }
@@ -176,7 +176,7 @@ impl Import<'_> {
                 Err(error) => return Err(error.into()),
             }
         }
-        self.report.line(if stored.is_some() { "replace" } else { "create" }, &name, "");
+        self.report.line(if stored.is_some() { "replace" } else { "create" }, &name, "", &[]);
         Ok(())
     }
 
@@ -218,7 +218,7 @@ impl Import<'_> {
                 Outcome::Differs => "differs",
                 Outcome::Locked => "locked",
             };
-            self.report.line_with_loss(state, &record.namespace, &record.path, &removed);
+            self.report.line(state, &record.namespace, &record.path, &removed);
         }
         self.report.progress.add(records.len());
         Ok(())

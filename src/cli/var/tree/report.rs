@@ -28,12 +28,8 @@ impl<'a> Report<'a> {
     }
 
     /// Names a variable, or a namespace if `path` is empty, with one word for its state.
-    pub(in crate::cli::var) fn line(&mut self, state: &str, namespace: &str, path: &str) {
-        self.line_with_loss(state, namespace, path, &[]);
-    }
-
-    /// Like [`Report::line`], with the names of the items that a replacement removes.
-    pub(in crate::cli::var) fn line_with_loss(&mut self, state: &str, namespace: &str, path: &str, removed: &[String]) {
+    /// `removed` has the names of the items that a replacement removes.
+    pub(in crate::cli::var) fn line(&mut self, state: &str, namespace: &str, path: &str, removed: &[String]) {
         let text = if self.json {
             let before = if self.has_lines { "," } else { JSON_START };
             let mut row = json!({ "state": state, "namespace": namespace, "path": path });

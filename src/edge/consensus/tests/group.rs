@@ -117,6 +117,8 @@ fn start(replica: Box<dyn Replica + Send>, log: Box<dyn Log + Send>, capacity: u
     let (sender, notices) = unbounded();
     let clock = HandClock::default();
     let parts = ConsensusParts {
+        local: None,
+        lease: None,
         replica,
         log,
         write_snapshot: Arc::new(|_, _| Ok(())),
@@ -388,6 +390,8 @@ fn flood(command: &Command, together: usize, most: usize) {
     }
     commands.send(ConsensusCommand::Stop).unwrap();
     let parts = ConsensusParts {
+        local: None,
+        lease: None,
         replica: Box::new(Recorder { seen: Arc::clone(&seen), channel }),
         log: HangingLog::default().boxed(),
         write_snapshot: Arc::new(|_, _| Ok(())),

@@ -45,6 +45,8 @@ fn start(recovered: Recovered, log: Box<dyn Log + Send>, write_snapshot: Arc<Sna
     let (commands, inbox) = bounded(64);
     let (sender, notices) = unbounded();
     let parts = ConsensusParts {
+        local: None,
+        lease: None,
         replica: Box::new(replica),
         log,
         write_snapshot,

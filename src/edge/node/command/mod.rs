@@ -28,7 +28,7 @@ use super::exposure;
 use super::secrets::{SEARCHED_BYTES_MAX, Secrets};
 use crate::base::service::{CHECKS_PER_OWNER_MAX, CONFIGURED_CHECKS_MAX, OUTPUT_BYTES_MAX, shown_program};
 use crate::base::time::format_duration;
-use crate::edge::sys::as_user::as_member;
+use crate::edge::sys::as_user::as_user;
 use crate::edge::sys::panics::lock;
 use crate::edge::sys::service_user::{self, ServiceUser};
 use crate::edge::workers::resolver::STACK_BYTES;
@@ -220,7 +220,7 @@ fn supervise(job: &Job, output: &mut Vec<u8>) -> Result<Option<ExitStatus>, Stri
     // A process has the user and the groups of the thread that starts it.
     let ids = user.as_ref().and_then(|user| Some((user.uid, *user.gids.first()?)));
     let groups = user.as_ref().map_or(&[][..], |user| &user.gids);
-    let (mut child, mut reader) = as_member(ids, groups, || start().map_err(unstarted))?;
+    let (mut child, mut reader) = as_user(ids, groups, || start().map_err(unstarted))?;
     let ended = wait(&mut child, &mut reader, job, output);
     drop(guard);
     // The output has not ended if the command has left a process behind.

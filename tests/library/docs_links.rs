@@ -9,11 +9,6 @@ use regex::Regex;
 
 use crate::docs_pages::{pages, read};
 
-/// References that rely on an alias. They are in texts that holdfast writes to a machine and later compares, so a change
-/// would make an installed file look foreign or out of date.
-const INSTALLED_TEXTS: [&str; 2] =
-    ["packaging/resolver: holdfast-discovery(7)", "src/cli/enrolment/config_file.rs: holdfast-backup(7)"];
-
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
@@ -115,7 +110,7 @@ fn plain(text: &str) -> String {
     PATTERNS.iter().fold(text.to_owned(), |text, (pattern, new)| pattern.replace_all(&text, *new).into_owned())
 }
 
-/// Returns the references of a text to pages and sections that do not exist. An alias does not count as a page.
+/// Returns the references of a text to pages and sections that do not exist.
 fn dangling(text: &str, pages: &BTreeMap<String, String>) -> Vec<String> {
     static REFERENCE: LazyLock<Regex> = LazyLock::new(|| {
         Regex::new(r#"(?:"([A-Z][^"]{1,60})" in |[Ss]ee ([A-Z][A-Z ]+) in )?(holdfast[a-z.-]*\([1578]\))"#).unwrap()
@@ -137,7 +132,6 @@ fn every_page_and_section_that_is_named_exists() {
             broken.extend(dangling(&text, &pages).into_iter().map(|reference| format!("{path}: {reference}")));
         }
     }
-    broken.retain(|reference| !INSTALLED_TEXTS.contains(&reference.as_str()));
     assert!(broken.is_empty(), "{broken:#?}");
 }
 

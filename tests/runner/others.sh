@@ -23,8 +23,7 @@ pages() {
     if has mandoc && has lowdown; then
         rm -rf "$target/man"
         check packaging/manual "$target/man"
-        # An alias is only a request to read another page.
-        for page in "$target"/man/man?/*; do grep -q '^\.so ' "$page" || check mandoc -T lint -W warning "$page"; done
+        for page in "$target"/man/man?/*; do check mandoc -T lint -W warning "$page"; done
     else skip 'missing: mandoc or lowdown: THE MAN PAGES WERE NOT CHECKED'; fi
     for page in man/*.md; do
         grep -rqF "${page#man/}" tests/package tests/consul/move || fail "no script types the commands of $page"

@@ -3,8 +3,7 @@
 //! This layer only does the framing; the owner decides who may send what. Nomad's raft uses the same first byte. Such a
 //! peer is dropped because its first bytes decode to an invalid frame length.
 //!
-//! Bulk frames travel in fragments if the peer understands them (`bulk.rs`), so that heartbeats and votes do not wait
-//! for a large entry.
+//! Bulk frames travel in fragments (`bulk.rs`), so that heartbeats and votes do not wait for a large entry.
 
 mod bulk;
 
@@ -33,8 +32,6 @@ pub(super) struct RaftLink {
     /// Decoder of the frames that arrive in fragments.
     bulk_frames: Frames,
     bulk: BulkSender,
-    /// Whether the peer's hello announced that it understands fragments.
-    takes_fragments: bool,
     /// Whether the owner has accepted the peer as a member.
     is_trusted: bool,
     deadline: Instant,
@@ -48,7 +45,6 @@ impl RaftLink {
             frames: Frames::default(),
             bulk_frames: Frames::after_hello(),
             bulk: BulkSender::default(),
-            takes_fragments: false,
             is_trusted: false,
             deadline: now + LINK_IDLE,
             over: false,
@@ -83,12 +79,7 @@ impl RaftLink {
                     self.fail(layer_cx, "an acknowledgement of no fragment");
                 }
             }
-            frame => {
-                if let RaftFrame::Hello(hello) = &frame {
-                    self.takes_fragments |= hello.takes_fragments;
-                }
-                layer_cx.events.push_back(Event::Raft(Box::new(frame)));
-            }
+            frame => layer_cx.events.push_back(Event::Raft(Box::new(frame))),
         }
     }
 
@@ -151,7 +142,7 @@ impl RaftLink {
         if self.over || layer_cx.waiting_bytes + self.bulk.queued_bytes() > cap {
             return false;
         }
-        let sent = if frame.is_bulk() && self.is_trusted && self.takes_fragments {
+        let sent = if frame.is_bulk() && self.is_trusted {
             let is_queued = self.bulk.push(frame);
             self.send_fragments(layer_cx);
             is_queued

@@ -111,7 +111,7 @@ pub enum RaftFrame {
         /// [`SecretFile::number`].
         number: u64,
     },
-    /// A piece of the sender's stream of bulk frames. Sent only to a server whose hello has [`Hello::takes_fragments`].
+    /// A piece of the sender's stream of bulk frames.
     Fragment {
         /// The next bytes of the stream, in which frames are encoded as they are on the link itself.
         bytes: Vec<u8>,
@@ -168,9 +168,9 @@ pub struct Rules {
     pub variables_max_bytes: u64,
     /// `locks.min_ttl`, milliseconds.
     pub locks_min_ttl_ms: u64,
-    /// `consul.namespace`; empty for the default, and from a build without that key.
+    /// `consul.namespace`; empty for the default.
     pub consul_namespace: String,
-    /// `consul.max_value_size`; 0 from a build without that key.
+    /// `consul.max_value_size`, bytes.
     pub consul_max_value_bytes: u64,
     /// Whether `consul.default_policy` is `allow`.
     pub consul_allows: bool,
@@ -195,19 +195,19 @@ pub struct Hello {
     pub regions: Vec<(String, Vec<String>)>,
     /// Whether the sender was removed from the Raft configuration and asks not to be added again.
     pub removed: bool,
-    /// Random challenge for [`RaftFrame::Proof`]. Empty from a build that does not support proofs.
+    /// Random challenge for [`RaftFrame::Proof`].
     pub challenge: KeyFile,
-    /// The sender's cluster-wide settings. `None` from a build that does not send them.
+    /// The sender's cluster-wide settings.
     pub rules: Option<Rules>,
-    /// Tag of the newest log command that the sender can apply. 0 from a build that does not send it.
+    /// Tag of the newest log command that the sender can apply.
     pub newest_command: u64,
-    /// The entries that the sender knows other servers to have stored. Empty from a build that does not send it.
+    /// The entries that the sender knows other servers to have stored.
     pub acknowledged: Vec<Acknowledged>,
-    /// The servers that the sender has been linked to at its present address. Empty from a build that does not send it.
+    /// The servers that the sender has been linked to at its present address.
     pub met: Vec<MetServer>,
-    /// Whether the sender understands [`RaftFrame::Fragment`]. False from a build that does not send it.
+    /// Always true, because version 0.1.3 sends no [`RaftFrame::Fragment`] otherwise.
     pub takes_fragments: bool,
-    /// The sender's effective `limits.memory`. 0 from a build that does not send it.
+    /// The sender's effective `limits.memory`.
     pub memory_bytes: u64,
 }
 
@@ -272,14 +272,13 @@ pub struct Beat {
     pub(crate) digest_index: u64,
     /// Digests of the sender's state tables at `digest_index`.
     pub digest: Vec<u8>,
-    /// The sender's free disk space. `None` if unknown, or from a build that does not send it.
+    /// The sender's free disk space. `None` if unknown.
     pub disk: Option<DiskStatus>,
-    /// The sender's health conditions. Empty from a build that does not send them.
+    /// The sender's health conditions.
     pub conditions: Vec<HealthCondition>,
-    /// The sender's wall clock, in nanoseconds since the Unix epoch. 0 from a build that does not send it.
+    /// The sender's wall clock, in nanoseconds since the Unix epoch.
     pub(crate) wall: i64,
-    /// The newest timeline of the database that the sender knows. `None` without a database, or from a build that does
-    /// not send it.
+    /// The newest timeline of the database that the sender knows. `None` without a database.
     pub(crate) timeline: Option<Timeline>,
     /// Raft IDs of the servers that the sender, as the leader, does not add because their memory limit is too low.
     pub(crate) too_small: Vec<u64>,

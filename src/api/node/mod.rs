@@ -12,4 +12,4 @@ pub(super) mod registration;
 pub(crate) mod silence;
 mod size;
 pub(crate) mod to_node;
-mod version;
+pub(crate) mod version;

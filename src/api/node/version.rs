@@ -1,4 +1,4 @@
-//! Compares agent versions as go-version does: by numbers first, with a pre-release before its release.
+//! Compares the versions of agents and servers as go-version does: by numbers first, with a pre-release before its release.
 
 use std::cmp::Ordering;
 
@@ -7,6 +7,9 @@ pub(in crate::api) const CALLS: &str = "0.8.0-rc1";
 
 /// The least version whose agents take a signed identity (Nomad `nomad/node_endpoint.go`).
 pub(super) const IDENTITY: &str = "1.11.0-beta.1";
+
+/// The oldest release of holdfast that this one works with.
+pub(crate) const OLDEST_PEER: &str = "0.1.3";
 
 /// Maximum length of a version in bytes.
 const MAX_BYTES: usize = 64;
@@ -32,6 +35,18 @@ pub(in crate::api) fn compare(version: &str, other: &str) -> Option<Ordering> {
 /// Whether `version` is `least` or later; false for what is no version.
 pub(super) fn at_least(version: &str, least: &str) -> bool {
     compare(version, least).is_some_and(Ordering::is_ge)
+}
+
+/// Whether `version` is a release of holdfast before [`OLDEST_PEER`]; false for what is no version.
+pub(crate) fn is_outdated(version: &str) -> bool {
+    compare(version, OLDEST_PEER).is_some_and(Ordering::is_lt)
+}
+
+/// Whether a node's version is that of a holdfast agent before [`OLDEST_PEER`]. Nomad's agents never are.
+pub(crate) fn is_outdated_agent(node_version: &str) -> bool {
+    // A word may follow the agent's own version, as in `1.10.0+holdfast.0.1.2.summarized`.
+    let own = node_version.split_once("+holdfast.").map(|(_, own)| own);
+    own.is_some_and(|own| is_outdated(own.trim_end_matches(|c: char| !c.is_ascii_digit())))
 }
 
 fn parse(text: &str) -> Option<Version<'_>> {

@@ -94,11 +94,10 @@ fn a_link_has_limits() {
     }
 }
 
-/// An established link between members, whose acceptor may or may not understand fragments.
-fn trusted_link(takes_fragments: bool) -> Pair {
+/// An established link between members.
+fn trusted_link() -> Pair {
     let mut pair = link(10_000);
-    let hello = RaftFrame::Hello(Box::new(Hello { takes_fragments, ..Hello::default() }));
-    assert!(pair.server.conn.send_raft(Instant::ZERO, &hello));
+    assert!(pair.server.conn.send_raft(Instant::ZERO, &hello("server")));
     pair.server.settle();
     pair.carry();
     pair.dialler.conn.trust_link();
@@ -113,27 +112,23 @@ fn append(index: u64, bytes: usize) -> RaftFrame {
 }
 
 #[test]
-fn a_heartbeat_overtakes_appends_unless_the_peer_lacks_fragments() {
-    for takes_fragments in [true, false] {
-        let mut pair = trusted_link(takes_fragments);
-        let heartbeat = RaftFrame::Message(Box::new(RaftMessage { kind: 8, ..RaftMessage::default() }));
-        let mut frames = vec![append(1, 900_000), append(2, 10), heartbeat];
-        assert!(frames.iter().all(|frame| pair.dialler.conn.send_raft(Instant::ZERO, frame)));
-        assert_eq!(pair.dialler.conn.to_send().len() < 40_000, takes_fragments, "bytes ahead of the heartbeat");
-        pair.dialler.settle();
-        pair.carry();
-        frames.rotate_right(usize::from(takes_fragments));
-        assert!(pair.server.frames_of_link() == frames, "takes_fragments={takes_fragments}");
-    }
+fn a_heartbeat_overtakes_appends() {
+    let mut pair = trusted_link();
+    let heartbeat = RaftFrame::Message(Box::new(RaftMessage { kind: 8, ..RaftMessage::default() }));
+    let mut frames = vec![append(1, 900_000), append(2, 10), heartbeat];
+    assert!(frames.iter().all(|frame| pair.dialler.conn.send_raft(Instant::ZERO, frame)));
+    assert!(pair.dialler.conn.to_send().len() < 40_000, "bytes ahead of the heartbeat");
+    pair.dialler.settle();
+    pair.carry();
+    frames.rotate_right(1);
+    assert!(pair.server.frames_of_link() == frames);
 }
 
 #[test]
 fn a_link_that_is_full_of_appends_takes_heartbeats() {
-    for takes_fragments in [true, false] {
-        let conn = &mut trusted_link(takes_fragments).dialler.conn;
-        assert_eq!((0..20).filter(|_| conn.send_raft(Instant::ZERO, &append(1, 1 << 20))).count(), 8);
-        assert!(conn.send_raft(Instant::ZERO, &RaftFrame::Beat(Beat::default())));
-    }
+    let conn = &mut trusted_link().dialler.conn;
+    assert_eq!((0..20).filter(|_| conn.send_raft(Instant::ZERO, &append(1, 1 << 20))).count(), 8);
+    assert!(conn.send_raft(Instant::ZERO, &RaftFrame::Beat(Beat::default())));
 }
 
 #[test]
@@ -156,9 +151,9 @@ fn misplaced_fragments_end_a_link() {
     let fragment = |bytes| RaftFrame::Fragment { bytes, wants_ack: false };
     for (mut pair, frame, error) in [
         (link(1000), fragment(encoded(&append(1, 1))), "a fragment before the handshake"),
-        (trusted_link(true), fragment(encoded(&hello("inner"))), "no append or snapshot"),
-        (trusted_link(true), fragment(vec![0xff; 4]), "within fragments: raft frame, byte 0: frame is too large"),
-        (trusted_link(true), RaftFrame::FragmentAck, "an acknowledgement of no fragment"),
+        (trusted_link(), fragment(encoded(&hello("inner"))), "no append or snapshot"),
+        (trusted_link(), fragment(vec![0xff; 4]), "within fragments: raft frame, byte 0: frame is too large"),
+        (trusted_link(), RaftFrame::FragmentAck, "an acknowledgement of no fragment"),
     ] {
         pair.server.bytes(&encoded(&frame));
         assert!(pair.server.is_closed() && pair.server.fields()[0].contains(error), "{:?}", pair.server.fields());

@@ -6,15 +6,11 @@
 
 use crate::base::time::Instant;
 use crate::consensus::{Leadership, Notice, Output};
-use crate::wire::entry::server::split_build;
-use crate::wire::entry::{Command, Entry, NEWEST_COMMAND};
+use crate::wire::entry::{Command, Entry};
 use crate::wire::raft::Timeline;
 
 use super::history::{DatabaseStatus, Fault, Memory};
 use super::{LeaseReplica, Role, io};
-
-/// Maximum number of barriers that take the place of lost entries while a member cannot apply a raise.
-const PADDING_MAX: u64 = 65_536;
 
 /// A replica's knowledge of the history beyond the entries that it has applied.
 #[derive(Debug, Default)]
@@ -135,29 +131,18 @@ impl LeaseReplica {
         }
     }
 
-    /// Returns the tag of the newest command that every other member is recorded as supporting.
-    fn newest_common_command(&self) -> u64 {
-        let newest = |replica: u64| {
-            let record = self.applier.state().servers().find(|record| record.replica == replica);
-            record.map_or(0, |record| split_build(&record.build).1)
-        };
-        let others = self.members.iter().filter(|member| **member != self.id);
-        others.map(|member| newest(member.0)).min().unwrap_or(NEWEST_COMMAND)
-    }
-
     /// Returns the index that the API index has yet to exceed, if any.
     fn pending_floor(&self) -> Option<u64> {
         let Continuity { seen, floor, raised, .. } = self.continuity;
         Some(seen.max(floor)).filter(|floor| *floor > self.api_index().max(raised))
     }
 
-    /// Queues the raise of the API index, if this replica leads and one is due and possible.
+    /// Queues the raise of the API index, if this replica leads and one is due.
     pub(super) fn raise_index(&mut self) {
         let Some(floor) = self.pending_floor().filter(|_| self.role == Role::Leading) else { return };
         let (time_unix_nanos, min_index) = (self.applier.state().time_unix_nanos(), floor.saturating_add(1));
-        let Some(command) = Command::raise_index(min_index, self.newest_common_command()) else { return };
         self.continuity.raised = floor;
-        let entry = Entry { time_unix_nanos, session: None, command };
+        let entry = Entry { time_unix_nanos, session: None, command: Command::IndexSkip { min_index } };
         self.tail.push(self.epoch, 0, entry.encode());
         self.applier.notify(Notice::Warning(format!(
             "the database was promoted or restored, or has lost entries; indexes and fences continue higher: from={} \
@@ -166,21 +151,10 @@ impl LeaseReplica {
         )));
     }
 
-    /// Queues the entries with which a new epoch continues above the floor.
+    /// Queues the raise with which a new epoch continues above the floor.
     pub(super) fn continue_indexes(&mut self) {
         self.continuity.forget_raise();
         self.raise_index();
-        if self.pending_floor().is_none() {
-            return;
-        }
-        let padding = self.lost_index().saturating_sub(self.api_index()).min(PADDING_MAX);
-        (0..padding).for_each(|_| self.push_barrier());
-        self.applier.notify(Notice::Warning(format!(
-            "the database may have lost entries, and fences may repeat until all members run this version: \
-             seen={} next={}",
-            self.continuity.seen,
-            self.api_index() + padding + 1
-        )));
     }
 
     /// Tells the server of a change in the view of the database.

@@ -1,8 +1,7 @@
 //! The handshake of a raft link: both sides identify themselves, then prove that they belong to the cluster.
 //!
 //! A handshake takes four frames: the dialler's hello, the acceptor's hello, the dialler's proof, the acceptor's proof.
-//! A link is used only once the other side is admitted. A build without proofs sends only a hello and is checked on
-//! that alone.
+//! A link is used only once the other side is admitted.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +16,7 @@ use crate::wire::class::server::{DUPLICATE, LinkRefusal, NO_PROOF};
 use crate::wire::entry::NEWEST_COMMAND;
 use crate::wire::raft::{Hello, KeyFile, RaftFrame, ServerHello};
 
+use super::floor;
 use super::forks::contradicting;
 use super::identity::Verdict;
 use super::links::LinkKind;
@@ -109,9 +109,6 @@ impl PeerMachine {
         // Create our challenge before recording theirs: the proofs sign both sides' first hellos.
         let answer = if is_incoming { Some(self.hello(conn)) } else { None };
         let is_first = self.proofs.hear(conn, hello);
-        if hello.challenge.0.is_empty() {
-            return self.admit_or_refuse(now, conn, kind, hello);
-        }
         match answer {
             _ if !is_first => {}
             Some(own) => self.send(conn, RaftFrame::Hello(Box::new(bare(own, hello)))),
@@ -214,7 +211,7 @@ impl PeerMachine {
     }
 
     fn objection(&self, hello: &Hello) -> Option<String> {
-        self.peer_table.refusal_reason(hello, VERSION, self.bootstrap.cluster_id())
+        self.peer_table.refusal_reason(hello, VERSION, self.bootstrap.cluster_id()).or_else(|| floor::objection(hello))
     }
 
     fn refuse(&mut self, now: Instant, conn: ConnId, is_incoming: bool, hello: &Hello, why: String) {

@@ -9,6 +9,7 @@ mod clocks;
 mod database;
 mod digest;
 mod entries;
+mod floor;
 mod forks;
 mod handshake;
 mod identity;

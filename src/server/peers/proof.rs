@@ -54,7 +54,7 @@ struct Handshake {
 impl Handshake {
     /// Returns the bytes that the dialler, or else the acceptor, signs on this link.
     fn text(&self, by_dialler: bool) -> Option<Vec<u8>> {
-        let other = self.other.as_ref().filter(|other| !other.challenge.is_empty())?;
+        let other = self.other.as_ref()?;
         let (dialler, acceptor) = if self.is_dialled { (&self.own, other) } else { (other, &self.own) };
         let mut text = b"holdfast: a server of the cluster, ".to_vec();
         text.push(if by_dialler { b'd' } else { b'a' });
@@ -213,7 +213,7 @@ impl Proofs {
                 challenge: hello.challenge.0.clone(),
             });
         }
-        if !hello.challenge.0.is_empty() && (is_first || handshake.waits.is_some()) {
+        if is_first || handshake.waits.is_some() {
             handshake.waits = Some(Box::new(hello.clone()));
         }
         is_first
@@ -231,7 +231,7 @@ impl Proofs {
         self.handshakes.remove(&conn);
     }
 
-    /// Returns this server's proof for a link, or `None` if the other side sent no challenge.
+    /// Returns this server's proof for a link, or `None` before the other side's hello.
     pub(super) fn own_proof(&self, conn: ConnId) -> Option<Vec<u8>> {
         let handshake = self.handshakes.get(&conn)?;
         let text = handshake.text(handshake.is_dialled)?;
@@ -245,17 +245,9 @@ impl Proofs {
         Some(self.handshakes.get(&conn)?.other.as_ref()?.challenge.clone())
     }
 
-    /// Returns the challenge that this server sent on a link, or an empty one if the other side does not support
-    /// proofs.
+    /// Returns the challenge that this server sent on a link.
     pub(super) fn own_challenge(&self, conn: ConnId) -> Vec<u8> {
-        let handshake = self.handshakes.get(&conn).filter(|_| self.knows_proofs(conn));
-        handshake.map(|handshake| handshake.own.challenge.clone()).unwrap_or_default()
-    }
-
-    /// Whether the other side of a link supports proofs, and therefore secrets.
-    pub(super) fn knows_proofs(&self, conn: ConnId) -> bool {
-        let other = self.handshakes.get(&conn).and_then(|handshake| handshake.other.as_ref());
-        other.is_some_and(|other| !other.challenge.is_empty())
+        self.handshakes.get(&conn).map(|handshake| handshake.own.challenge.clone()).unwrap_or_default()
     }
 
     fn shown(&self, conn: ConnId) -> ProvedSecret {

@@ -9,7 +9,6 @@ use std::cmp::Reverse;
 
 use crate::api::{ServerEntry, ServerStatus};
 use crate::server::context::ServerContext;
-use crate::wire::body::kv::DEFAULT_VALUE_BYTES;
 use crate::wire::raft::Rules;
 
 use super::Peers;
@@ -23,12 +22,8 @@ fn strictness(rules: &Rules) -> (bool, bool, &str, Reverse<u64>, u64, Reverse<u6
         &rules.consul_namespace,
         Reverse(rules.variables_max_bytes),
         rules.locks_min_ttl_ms,
-        Reverse(value_bytes(rules)),
+        Reverse(rules.consul_max_value_bytes),
     )
-}
-
-fn value_bytes(rules: &Rules) -> u64 {
-    rules.consul_max_value_bytes.max(DEFAULT_VALUE_BYTES as u64)
 }
 
 /// Returns a message that names the setting in which a server accepts more than another.
@@ -44,7 +39,7 @@ fn difference((name, own): (&str, &Rules), (other, others): (&str, &Rules)) -> S
     } else if own.variables_max_bytes != others.variables_max_bytes {
         ("variables.max_size", own.variables_max_bytes.to_string(), others.variables_max_bytes.to_string())
     } else if own.locks_min_ttl_ms == others.locks_min_ttl_ms {
-        ("consul.max_value_size", value_bytes(own).to_string(), value_bytes(others).to_string())
+        ("consul.max_value_size", own.consul_max_value_bytes.to_string(), others.consul_max_value_bytes.to_string())
     } else {
         ("locks.min_ttl", format!("{}ms", own.locks_min_ttl_ms), format!("{}ms", others.locks_min_ttl_ms))
     };
@@ -80,7 +75,7 @@ impl Peers {
         let machine = &self.machine;
         let rules_of = |id: &str| match machine.peer_table.peer(id) {
             _ if id == cx.settings.server_id => Some(&machine.rules),
-            peer => peer?.hello.as_ref()?.rules.as_ref(),
+            peer => Some(&peer?.hello.as_ref()?.rules),
         };
         let voters = entries.iter().filter(|entry| entry.voter && entry.is_member);
         let count = voters.clone().count();
@@ -154,7 +149,7 @@ mod tests {
         assert!(text.contains("its acl.enabled is false, that of s2 is true"), "{text}");
         assert!(difference(("s1", large), ("s2", strict)).contains("variables.max_size is 200"));
         let [usual, raised] = [1 << 19, 1 << 20].map(|bytes| Rules { consul_max_value_bytes: bytes, ..strict.clone() });
-        assert!(strictness(&usual) == strictness(strict) && strictness(&raised) < strictness(strict));
+        assert!(strictness(&raised) < strictness(&usual));
         assert!(difference(("s1", &raised), ("s2", strict)).contains("consul.max_value_size is 1048576"));
         let named = Rules { consul_namespace: "db".to_owned(), ..large.clone() };
         assert_eq!(stricter(strict, &[voter("b", &named, true)], 3).map(|other| other.name), Some("b"));

@@ -122,10 +122,8 @@ impl PeerMachine {
     }
 
     fn give_secret(&mut self, conn: ConnId) {
-        if self.proofs.knows_proofs(conn) {
-            let file = self.proofs.kept().clone();
-            self.send(conn, RaftFrame::Secret(Box::new(file)));
-        }
+        let file = self.proofs.kept().clone();
+        self.send(conn, RaftFrame::Secret(Box::new(file)));
     }
 
     /// Handles a secret file from a member: stores a newer one, acknowledges an equal one, and answers an older one
@@ -152,9 +150,7 @@ impl PeerMachine {
         let number = self.proofs.kept().number;
         self.prove_again();
         for conn in self.links.usable() {
-            if self.proofs.knows_proofs(conn) {
-                self.send(conn, RaftFrame::SecretKept { number });
-            }
+            self.send(conn, RaftFrame::SecretKept { number });
         }
         self.check_soon(now);
     }

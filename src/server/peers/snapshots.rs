@@ -39,9 +39,6 @@ const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
 /// Delays before a snapshot is offered again to a replica that has refused one.
 const AFTER_REFUSAL: Delays = Duration::from_secs(2)..=Duration::from_secs(16);
-/// Time after a refusal in which a receiver ignores offers. A released leader repeats a refused offer at once, and an
-/// ignored one after [`STALLED`].
-const IGNORES_OFFERS: Duration = Duration::from_millis(500);
 /// A receiver's error while its disk has no space for a snapshot.
 const NO_SPACE: &str = "the disk has no room for a snapshot";
 
@@ -62,8 +59,6 @@ pub(in crate::server) struct Transfers {
     /// Whether the last transfer failed because a chunk could not be stored. The next offer is then ignored, which delays
     /// the leader's retry by [`STALLED`].
     backs_off: bool,
-    /// Time at which this replica last refused a snapshot for lack of space.
-    refused_at: Option<Instant>,
     actions: VecDeque<TransferAction>,
 }
 
@@ -317,7 +312,7 @@ impl Transfers {
         }
         let is_new = self.receiving.as_ref().is_none_or(|one| one.transfer != transfer);
         if !links.has_space() || (is_new && self.lacks_space) {
-            return self.refuse(now, links, conn, transfer);
+            return self.refuse(links, conn, transfer);
         }
         if std::mem::take(&mut self.backs_off) {
             return self.forget();
@@ -348,7 +343,7 @@ impl Transfers {
         let (number, bytes, last) = chunk;
         if !links.has_space() {
             // The log needs the space that the chunks take.
-            return self.refuse(now, links, conn, transfer);
+            return self.refuse(links, conn, transfer);
         }
         if number != one.next || one.ended || bytes.len() > CHUNK_BYTES_MAX {
             return;
@@ -387,11 +382,9 @@ impl Transfers {
     }
 
     /// Gives up a transfer for lack of space, and tells its sender.
-    fn refuse(&mut self, now: Instant, links: &mut impl LinkSender, conn: ConnId, transfer: u64) {
+    fn refuse(&mut self, links: &mut impl LinkSender, conn: ConnId, transfer: u64) {
         self.forget();
-        if self.refused_at.replace(now).is_none_or(|at| now.since(at) >= IGNORES_OFFERS) {
-            links.send(conn, &RaftFrame::SnapshotDone { transfer, error: NO_SPACE.to_owned() });
-        }
+        links.send(conn, &RaftFrame::SnapshotDone { transfer, error: NO_SPACE.to_owned() });
     }
 
     fn forget(&mut self) {

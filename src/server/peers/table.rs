@@ -48,11 +48,11 @@ pub(in crate::server) struct HelloInfo {
     pub(in crate::server) bootstrap_expect: u64,
     pub(in crate::server) founders: Vec<String>,
     pub(in crate::server) removed: bool,
-    /// The server's acceptance rules; `None` if its build does not report them.
-    pub(in crate::server) rules: Option<Rules>,
-    /// Number of the newest command that the server can apply; 0 if its build does not report it.
+    /// The server's acceptance rules.
+    pub(in crate::server) rules: Rules,
+    /// Number of the newest command that the server can apply.
     pub(in crate::server) newest_command: u64,
-    /// The server's `limits.memory`; 0 if its build does not report it.
+    /// The server's `limits.memory`.
     pub(super) memory_bytes: u64,
 }
 
@@ -151,7 +151,7 @@ impl PeerTable {
             bootstrap_expect: hello.bootstrap_expect,
             founders: hello.founders.clone(),
             removed: hello.removed,
-            rules: hello.rules.clone(),
+            rules: hello.rules.clone().unwrap_or_default(),
             newest_command: hello.newest_command,
             memory_bytes: hello.memory_bytes,
         });

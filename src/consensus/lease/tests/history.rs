@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::consensus::lease::history::{DatabaseStatus, Fault, Memory};
-use crate::wire::entry::NEWEST_COMMAND;
 use crate::wire::entry::server::{ServerRecord, recorded_build};
 use crate::wire::raft::Timeline;
 
@@ -116,21 +115,17 @@ fn a_replica_that_finds_its_entry_lost_reports_the_index_and_ends() {
 
 #[test]
 fn a_new_holder_continues_above_the_index_that_it_remembers() {
-    let record = |newest| {
-        let build = recorded_build("1.0.0", newest, 0);
-        Command::ServerUpsert(ServerRecord { id: "other".to_owned(), replica: OTHER.0, build, ..Default::default() })
-    };
-    // A member of a released version cannot apply a raise, so barriers take the place of the lost entries.
-    for (newest, is_padded) in [(NEWEST_COMMAND, false), (44, true)] {
-        let mut rig = Rig::with_log(Memory { index: 39, ..Memory::default() }, &[ME, OTHER], vec![record(newest)]);
-        rig.read();
-        rig.claimed(others(false));
-        assert_eq!(rig.lost, 39, "reported before the lease is taken");
-        rig.win(2);
-        let state = rig.replica.root();
-        assert!(state.api_index().0 > 39);
-        assert_eq!(state.api_index() == state.index(), is_padded);
-    }
+    // The record of a member that has not returned since an upgrade holds nothing back.
+    let build = recorded_build("0.1.0", 44, 0);
+    let record = ServerRecord { id: "other".to_owned(), replica: OTHER.0, build, ..Default::default() };
+    let memory = Memory { index: 39, ..Memory::default() };
+    let mut rig = Rig::with_log(memory, &[ME, OTHER], vec![Command::ServerUpsert(record)]);
+    rig.read();
+    rig.claimed(others(false));
+    assert_eq!(rig.lost, 39, "reported before the lease is taken");
+    rig.win(2);
+    let state = rig.replica.root();
+    assert!(state.api_index().0 > 39 && state.index().0 < 39);
 }
 
 #[test]

@@ -26,8 +26,6 @@ struct Host {
     /// The voters that its log begins with.
     voters: Option<Vec<ReplicaId>>,
     lines: Vec<String>,
-    /// Whether the server's build predates proofs.
-    is_old: bool,
 }
 
 /// An event in transit to a server.
@@ -63,20 +61,6 @@ fn address_of(n: usize) -> String {
     format!("10.0.0.{n}:4647")
 }
 
-/// A frame as a build without proofs sends it and reads it.
-fn of_before(frame: RaftFrame) -> RaftFrame {
-    match frame {
-        RaftFrame::Hello(hello) => {
-            let hello = Hello { challenge: KeyFile::default(), rules: None, newest_command: 0, ..*hello };
-            RaftFrame::Hello(Box::new(hello))
-        }
-        RaftFrame::Proof { .. } | RaftFrame::Secret(_) | RaftFrame::SecretKept { .. } => {
-            panic!("an older build ends the link for a frame that it does not know")
-        }
-        frame => frame,
-    }
-}
-
 impl Net {
     fn new(count: usize, expect: u64, seed: u64) -> Net {
         let join: Vec<String> = (0..count).map(address_of).collect();
@@ -91,14 +75,7 @@ impl Net {
                 seed: seed ^ n as u64,
                 ..settings()
             };
-            Host {
-                settings,
-                machine: None,
-                file: ClusterFile::default(),
-                voters: None,
-                lines: Vec::new(),
-                is_old: false,
-            }
+            Host { settings, machine: None, file: ClusterFile::default(), voters: None, lines: Vec::new() }
         };
         Net {
             now: Instant::ZERO,
@@ -177,8 +154,6 @@ impl Net {
                     let Some((dialler, _, acceptor)) = self.ends.get(&(conn.0 / 2)) else { continue };
                     let to = if conn.0 % 2 == 0 { *acceptor } else { *dialler };
                     let own = n;
-                    let is_old = self.hosts[n].is_old || self.hosts[to].is_old;
-                    let frame = if is_old { of_before(frame) } else { frame };
                     if !self.is_cut(own, to) {
                         // The other end's name of the connection differs in its last bit.
                         self.schedule(n, Parcel::Frame { conn: conn.0 ^ 1, to, frame: Box::new(frame) });

@@ -5,6 +5,7 @@
 
 mod basics;
 mod changes;
+mod floor;
 mod health;
 mod identity;
 mod joining;

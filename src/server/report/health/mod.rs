@@ -10,6 +10,7 @@
 mod database;
 mod lag;
 pub(in crate::server) mod outages;
+mod outdated_agents;
 mod public_certificate;
 pub(in crate::server) mod symptoms;
 

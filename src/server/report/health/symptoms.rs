@@ -22,6 +22,7 @@ use crate::wire::enrolment::RESTORE_CA_KEY;
 
 use super::GRACE;
 use super::lag::Lag;
+use super::outdated_agents::OutdatedAgents;
 
 pub(super) const SHUTTING_DOWN: &str = "shutting_down";
 const WRITES_STALLED: &str = "writes_stalled";
@@ -78,6 +79,7 @@ pub(in crate::server) struct Observations {
     /// Whether the database has stopped answering.
     pub(in crate::server) lacks_database: bool,
     pub(in crate::server) lag: Lag,
+    outdated_agents: OutdatedAgents,
     /// Whether the last reload was refused.
     pub(in crate::server) has_refused_reload: bool,
     /// Validity periods: of this server's certificate, then of its chain and the CAs.
@@ -157,6 +159,7 @@ impl Observations {
         certain.extend(super::public_certificate::conditions(&self.tls.public, cx.ctx.wall.unix_seconds()));
         certain.extend(large_state(cx.current_state.load().bytes_about()));
         certain.extend(liveness::condition(&cx.current_state.load()));
+        certain.extend(self.outdated_agents.check(&cx.current_state.load()));
         certain.extend(self.audit(cx.now, cx.settings.enforces_audit));
         certain.extend(subjects.relay.iter().flat_map(|relay| relay.agent.faults(cx.now, subjects.forwarding)));
         if self.has_refused_reload {
@@ -178,6 +181,8 @@ impl Observations {
         symptoms.extend(full_quota(cx).map(|full| Symptom::IfLasting(full.name, full)));
         symptoms.extend(subjects.keys.iter().flatten().map(|keys| Symptom::IfLasting(keys.name, keys.clone())));
         symptoms.extend(subjects.peers.clock_condition().map(|clocks| Symptom::IfLasting(clocks.name, clocks)));
+        let outdated = subjects.peers.outdated_condition(&cx.current_state.load());
+        symptoms.extend(outdated.map(|servers| Symptom::IfLasting(servers.name, servers)));
         symptoms.extend(self.database(cx));
         if let Some(relay) = subjects.relay {
             symptoms.extend(subjects.lookups.condition(cx.now).map(Symptom::Certain));

@@ -1,19 +1,16 @@
-//! Tests that the members of a cluster bootstrapped by a build without proofs can be upgraded one by one without losing
-//! a link.
+//! Tests of the cluster's secret, and of its proof on links.
 
 use std::time::Duration;
 
 use super::*;
 
-/// Three members, whose builds know no proofs.
-fn old_cluster(seed: u64) -> Net {
+/// Three stopped members that have no secret yet.
+fn cluster_without_secret(seed: u64) -> Net {
     let mut net = Net::new(4, 3, seed);
     let ids: Vec<String> = (0..3).map(id_of).collect();
     for n in 0..3 {
-        net.hosts[n].is_old = true;
         net.hosts[n].file.cluster_id = cluster_id_of(&ids);
         net.hosts[n].voters = Some((0..3).map(|n| ReplicaId(100 + n)).collect());
-        net.start(n);
     }
     net
 }
@@ -25,10 +22,8 @@ impl Net {
         while self.now < until {
             let at = Duration::from_nanos(self.now.as_nanos()) + Duration::from_millis(250);
             self.run(at);
-            if !self.hosts[leader].is_old {
-                self.hosts[leader].machine.as_mut().unwrap().look_at_secret(4);
-                self.take(leader);
-            }
+            self.hosts[leader].machine.as_mut().unwrap().look_at_secret(4);
+            self.take(leader);
         }
     }
 
@@ -45,34 +40,8 @@ impl Net {
 }
 
 #[test]
-fn servers_are_replaced_in_any_order_and_then_have_a_secret() {
-    for (seed, order) in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]].into_iter().enumerate() {
-        let mut net = old_cluster(seed as u64);
-        net.lead(0, Duration::from_secs(3));
-        net.assert_linked(&[0, 1, 2]);
-        for n in order {
-            net.kill(n);
-            net.hosts[n].is_old = false;
-            net.start(n);
-            net.lead(seed % 3, Duration::from_secs(6));
-            net.assert_linked(&[0, 1, 2]);
-        }
-        let kept = net.kept(0).clone();
-        assert!(kept.is_strict && (0..3).all(|n| *net.kept(n) == kept), "{order:?} {kept:?}");
-        // An old build under a member's name is nobody now.
-        net.kill(1);
-        net.hosts[1].is_old = true;
-        net.start(1);
-        net.lead(0, Duration::from_secs(6));
-        net.assert_linked(&[0, 2]);
-    }
-}
-
-#[test]
 fn returning_member_gets_the_secret_and_an_impostor_does_not() {
-    let mut net = old_cluster(7);
-    (0..3).for_each(|n| net.kill(n));
-    (0..3).for_each(|n| net.hosts[n].is_old = false);
+    let mut net = cluster_without_secret(7);
     net.start(0);
     net.start(1);
     net.lead(0, Duration::from_secs(5));

@@ -36,6 +36,5 @@ mod session_checks;
 mod sessions;
 mod slow_disks;
 mod space;
-mod stored_secrets;
 mod top;
 mod unlisting;

@@ -1,23 +1,28 @@
-//! Compatibility with earlier releases on both engines: mixed-version clusters, and opening a release's data. Clients
-//! must not notice a rolling upgrade under load.
+//! Compatibility with earlier releases on both engines: a rolling upgrade from the latest release, which clients must
+//! not notice, the opening of its data, and the refusal of an older server.
 
+use std::io::Write;
+use std::net::TcpListener;
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use crate::rig::cluster::clock::YEAR;
+use crate::rig::cli::{self, Ran};
 use crate::rig::cluster::load::Work;
-use crate::rig::cluster::secured::until_whole;
-use crate::rig::cluster::{Cluster, Load, Server, Shape};
+use crate::rig::cluster::{Cluster, Load, Shape};
+use crate::rig::consul::Consul;
+use crate::rig::dns::until_dig;
 use crate::rig::nodes::{id, registration};
+use crate::rig::peer::Peer;
 #[cfg(feature = "postgres")]
 use crate::rig::postgres::Postgres;
 use crate::rig::rpc::call_once;
-use crate::rig::{Setup, eventually, json, released, require, throughout, until};
+use crate::rig::{Daemon, HttpClient, Setup, eventually, json, own_address, released, require, until};
 
 /// The longest allowed interruption of service. It far exceeds a leader election, to allow for a busy test machine.
 const GAP_MAX: Duration = Duration::from_secs(10);
-/// Long enough for a leader to correct the calendar (the cluster's wall-clock time) several times.
-const CORRECTION_TIME: Duration = Duration::from_secs(2);
+/// The frame with which a server of 0.1.2 that has no cluster yet begins a link.
+const OLD_HELLO: &[u8] = include_bytes!("../released/hello-0.1.2");
+const REMEDY: &str = "older than holdfast 0.1.3: go through 0.1.3 first, or upgrade all servers together";
 
 /// Starts a server with this program, or with the one under test.
 fn run(cluster: &mut Cluster, at: usize, program: Option<&Path>) {
@@ -33,8 +38,61 @@ fn restart(cluster: &mut Cluster, load: &Load, at: usize, program: Option<&Path>
     cluster.until_ready();
 }
 
-/// Writes a variable and registers a node through each server, and checks that every server gets both.
-fn assert_all_serve(cluster: &Cluster, load: &Load, step: u64) {
+/// Starts an agent of this program, or of the one under test.
+fn start_agent(cluster: &Cluster, name: &str, program: Option<&Path>) -> Daemon {
+    let servers: Vec<String> = (0..cluster.servers.len()).map(|at| cluster.address(at).to_string()).collect();
+    let setup = Setup::new("").program(program);
+    let state = setup.folder().join("state");
+    let config = format!(
+        "role = 'relay'\nname = '{name}'\nrelay.servers = {servers:?}\nnode.enabled = true\nnode.state_dir = {state:?}\n\
+         listen.consul = '127.0.0.1:0'\nlisten.dns = '127.0.0.1:0'"
+    );
+    setup.config(&config).start()
+}
+
+/// Registers a service and locks a key at each agent, and checks that every agent finds both.
+fn assert_agents_serve(agents: &[Daemon], step: u64) {
+    for (nth, via) in agents.iter().enumerate() {
+        let (name, consul) = (format!("s{step}-{nth}"), Consul::of(via).ready());
+        let check = json!({ "TTL": "1h", "Status": "passing" });
+        let service = json!({ "Name": name, "Address": "192.0.2.7", "Port": 80, "Check": check });
+        assert_eq!(consul.request("PUT", "agent/service/register", service.to_string()).status, 200);
+        until_dig(via, &name, Ok(vec![7]));
+        let session = consul.session(r#"{"TTL": "1h"}"#);
+        assert!(consul.put(&format!("{name}?acquire={session}"), "held"));
+        for agent in agents {
+            until_dig(agent, &name, Ok(vec![7]));
+            assert_eq!(Consul::of(agent).entry(&name)["Session"], session);
+        }
+    }
+}
+
+/// Runs the common commands of the released `holdfast`, and of the one under test, at each server.
+fn assert_commands_work(cluster: &Cluster, step: u64) {
+    for via in cluster.running() {
+        let programs = [cli::program_at(&released::latest().with_file_name("holdfast")), cli::program()];
+        for (nth, program) in programs.iter().enumerate() {
+            let holdfast = |line: &str| {
+                let mut command = cli::program_at(Path::new(program.get_program()));
+                command.env("HOLDFAST_RPC_ADDR", cluster.daemon(via).rpc.to_string()).args(line.split(' '));
+                Ran::of(command.output().unwrap()).ok()
+            };
+            let path = format!("commands/{step}/{via}/{nth}");
+            holdfast(&format!("var put {path} k=kept"));
+            holdfast(&format!("var put --force {path} k=wrong"));
+            holdfast(&format!("var undo {path}"));
+            assert_eq!(holdfast(&format!("var get --item k {path}")).trim_end(), "kept");
+            holdfast(&format!("kv put {path} value"));
+            assert_eq!(holdfast(&format!("kv get {path}")).trim_end(), "value");
+            assert!(holdfast("service list").contains(&format!("s{step}-0")));
+            assert!(holdfast("node list").contains("released"));
+        }
+    }
+}
+
+/// Writes a variable and registers a node through each server, and checks that every server gets both. Then checks the
+/// agents and the command line of both versions.
+fn assert_all_serve(cluster: &Cluster, load: &Load, agents: &[Daemon], step: u64) {
     load.until_more(50);
     for via in cluster.running() {
         let mark = 100 * step + via as u64;
@@ -47,6 +105,8 @@ fn assert_all_serve(cluster: &Cluster, load: &Load, step: u64) {
             assert_eq!(call_once(cluster.daemon(held).rpc, "Node.GetNode", &query).ok()["Node"]["ID"], node);
         }
     }
+    assert_agents_serve(agents, step);
+    assert_commands_work(cluster, step);
 }
 
 /// Upgrades a cluster of released servers under load. Each version leads the other on the way: `make_leader` gives the
@@ -54,29 +114,24 @@ fn assert_all_serve(cluster: &Cluster, load: &Load, step: u64) {
 fn upgrade(mut cluster: Cluster, make_leader: impl FnOnce(&mut Cluster, &Load, usize)) {
     cluster.until_ready();
     let load = Load::start(&cluster, Work::through(&cluster.running()));
-    load.until_more(50);
+    let agents = [start_agent(&cluster, "released", Some(&released::latest())), start_agent(&cluster, "new", None)];
+    assert_all_serve(&cluster, &load, &agents, 0);
 
     let first = cluster.running_but(cluster.until_leader())[0];
     restart(&mut cluster, &load, first, None);
-    assert_all_serve(&cluster, &load, 1);
+    assert_all_serve(&cluster, &load, &agents, 1);
 
     make_leader(&mut cluster, &load, first);
-    assert_all_serve(&cluster, &load, 2);
-
-    let var = |cluster: &Cluster, at: usize, line: &str| {
-        cluster.daemon(at).holdfast(&["var", "--json"].into_iter().chain(line.split(' ')).collect::<Vec<_>>()).json()
-    };
-    var(&cluster, first, "put undone k=lost");
-    var(&cluster, first, "put --force undone k=kept");
-    assert_eq!(var(&cluster, first, "history undone")["versions"].as_array().unwrap().len(), 1);
+    assert_all_serve(&cluster, &load, &agents, 2);
 
     for (at, step) in cluster.running_but(first).into_iter().zip(3..) {
         restart(&mut cluster, &load, at, None);
-        assert_all_serve(&cluster, &load, step);
+        assert_all_serve(&cluster, &load, &agents, step);
     }
-    var(&cluster, first, "put --force undone k=wrong");
-    var(&cluster, first, "undo undone");
-    assert_eq!(var(&cluster, first, "get undone")["items"]["k"], "kept", "the history begins with the replaced value");
+    for agent in &agents {
+        until_dig(agent, "s0-0", Ok(vec![7]));
+        assert!(Consul::of(agent).entry("s0-0")["Session"].is_string(), "a lock from before the upgrade is held");
+    }
 
     let report = load.finish();
     eprintln!("{}", report.line("upgrade"));
@@ -122,108 +177,10 @@ fn a_cluster_on_postgres_is_upgraded_server_by_server_under_load() {
     });
 }
 
-/// Stops a host's server and starts this version on its data.
-fn upgrade_host(cluster: &mut Cluster, at: usize) {
-    cluster.servers[at].stop();
-    cluster.servers[at].setup = cluster.servers[at].setup.clone().program(None);
-    cluster.run(at);
-    until_whole(&cluster.servers);
-}
-
-/// Writes until all servers have computed a digest at the same new index, and asserts that the digests are equal.
-#[track_caller]
-fn assert_digests_agree(hosts: &[Server]) {
-    let digest = |host: &Server| {
-        let stats = &host.get("/v1/agent/self")?["stats"]["holdfast"];
-        Ok((stats["digest_index"].as_str().unwrap().parse::<u64>().unwrap(), stats["digest"].clone()))
-    };
-    let digests = || hosts.iter().map(digest).collect::<Result<Vec<_>, String>>();
-    let before = until("the digests", digests).iter().map(|(index, _)| *index).max().unwrap();
-    let after = until("new digests at one index", || {
-        hosts[0].put("calendar/filler")?;
-        let all = digests()?;
-        require(all.iter().all(|(index, _)| *index > before && *index == all[0].0), &all).map(|()| all)
-    });
-    assert!(after.iter().all(|digest| *digest == after[0]), "{after:?}");
-}
-
-/// Moves the cluster's calendar a year ahead with a write under a wrong clock, on a release that cannot correct it.
-/// Then upgrades the servers one at a time.
-fn upgrade_spoiled(mut cluster: Cluster) {
-    let program = released::before_calendar_correction();
-    for host in &mut cluster.servers {
-        host.setup = host.setup.clone().program(Some(&program));
-    }
-    cluster.shape.cluster.insert_str(0, "digest_entries = 5\n");
-    cluster.fake_clocks();
-    cluster.bootstrap();
-    cluster.set_clocks_ahead(YEAR);
-    // The first writes may still get the right date.
-    let spoiled = until("a write under the wrong clock", || {
-        let var = cluster.servers[0].put("calendar/spoiled")?;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs().cast_signed();
-        require(var["ModifyTime"].as_i64().unwrap() / 1_000_000_000 > now + YEAR / 2, &var).map(|()| var)
-    });
-    cluster.set_clocks_ahead(0);
-    // The cluster's time does not advance without a leader, so it is only roughly a year ahead.
-    let assert_spoiled = |host: &Server| {
-        let var = until("a write", || host.put("calendar/dated"));
-        assert!(var["ModifyTime"].as_i64() >= spoiled["ModifyTime"].as_i64(), "the calendar was corrected early");
-    };
-    assert_spoiled(&cluster.servers[0]);
-    (0..2).for_each(|at| upgrade_host(&mut cluster, at));
-    assert_spoiled(&cluster.servers[0]);
-
-    // After their restart, the upgraded servers have never heard from the released one.
-    cluster.servers[2].stop();
-    cluster.servers[..2].iter_mut().for_each(|host| host.daemon = None);
-    (0..2).for_each(|at| cluster.run(at));
-    assert_spoiled(&cluster.servers[0]);
-    throughout(CORRECTION_TIME, || assert_spoiled(&cluster.servers[0]));
-    let lock = |cluster: &Cluster, verb| {
-        until("a call on a lock", || cluster.servers[0].lock(verb, "own/lock", "6f1c2a34-9d0b-4e57-8a21-3c5d7e9f0b12"))
-    };
-    cluster.snapshot("save").ok();
-    lock(&cluster, "acquire");
-    let refusal = cluster.snapshot("restore").failed(1);
-    assert!(refusal.contains("all servers must run this version first"), "{refusal}");
-    lock(&cluster, "release");
-
-    // The released server cannot get past an entry with a command that it does not know.
-    cluster.run(2);
-    until_whole(&cluster.servers);
-    throughout(CORRECTION_TIME, || assert_spoiled(&cluster.servers[0]));
-    assert_digests_agree(&cluster.servers);
-
-    upgrade_host(&mut cluster, 2);
-    let host = &cluster.servers[0];
-    until("the calendar to be corrected", || {
-        let var = host.put("calendar/dated")?;
-        require(var["ModifyTime"].as_i64() < spoiled["ModifyTime"].as_i64(), var)
-    });
-    host.assert_dates_ahead(0);
-    host.assert_token_stays(&host.token_with_ttl());
-    assert_eq!(until("a read", || host.get("/v1/var/calendar/spoiled")), spoiled);
-    assert_digests_agree(&cluster.servers);
-}
-
-#[test]
-#[ignore = "needs an earlier release"]
-fn a_spoiled_calendar_is_corrected_once_the_last_server_is_upgraded() {
-    upgrade_spoiled(Cluster::secured());
-}
-
-#[cfg(feature = "postgres")]
-#[test]
-#[ignore = "needs an earlier release"]
-fn a_spoiled_calendar_on_postgres_is_corrected_once_the_last_server_is_upgraded() {
-    upgrade_spoiled(Cluster::secured().on_postgres());
-}
-
 /// Kills a released server after a write, and reads it from this version.
-fn assert_data_is_opened(previous: &Path, config: &str) {
+fn assert_data_is_opened(config: &str) {
     let setup = Setup::new(config).filter("info");
-    let daemon = setup.clone().program(Some(previous)).start();
+    let daemon = setup.clone().program(Some(&released::latest())).start();
     daemon.holdfast(&["var", "put", "app/db", "user=web"]).ok();
     drop(daemon);
     let daemon = setup.start();
@@ -233,35 +190,62 @@ fn assert_data_is_opened(previous: &Path, config: &str) {
 // R6.20
 #[test]
 #[ignore = "needs an earlier release"]
-fn data_directory_of_earlier_releases_opens() {
-    for program in [released::latest(), released::before_calendar_correction()] {
-        assert_data_is_opened(&program, "");
-    }
+fn data_directory_of_the_latest_release_opens() {
+    assert_data_is_opened("");
 }
 
 // R6.20
 #[cfg(feature = "postgres")]
 #[test]
 #[ignore = "needs an earlier release"]
-fn database_of_earlier_releases_opens() {
-    for program in [released::latest(), released::before_calendar_correction()] {
-        let database = Postgres::start();
-        assert_data_is_opened(&program, &database.tables(""));
+fn database_of_the_latest_release_opens() {
+    assert_data_is_opened(&Postgres::start().tables(""));
+}
+
+/// Has a server with this configuration dial a server of 0.1.2, and then be dialled by it.
+fn assert_old_hello_is_refused(config: impl Fn(&str) -> String) {
+    let old = TcpListener::bind(own_address()).unwrap();
+    old.set_nonblocking(true).unwrap();
+    let server = Setup::new(&config(&format!("join = ['{}']", old.local_addr().unwrap()))).without_leader().start();
+    let (mut dialled, _) = eventually("a dial", || old.accept().ok());
+    dialled.write_all(OLD_HELLO).unwrap();
+    assert!(server.log.until(REMEDY).contains("refused a server: name=old "));
+
+    for _ in 0..3 {
+        let mut link = Peer::dial(server.rpc);
+        link.write(&[&[2], OLD_HELLO].concat());
+        assert!(link.read_to_end().ends_with(REMEDY.as_bytes()));
     }
+    assert_eq!(server.log.count(REMEDY), 1);
+}
+
+// R6.19
+#[test]
+fn a_hello_of_0_1_2_is_refused_with_the_remedy() {
+    assert_old_hello_is_refused(|join| format!("[cluster]\nbootstrap_expect = 2\n{join}"));
+}
+
+// R6.19
+#[cfg(feature = "postgres")]
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_hello_of_0_1_2_is_refused_with_the_remedy_on_postgres() {
+    let database = Postgres::start();
+    assert_old_hello_is_refused(|join| database.tables(join));
 }
 
 #[test]
-#[ignore = "needs an earlier release"]
-fn a_released_server_is_not_added_to_a_cluster_whose_data_it_cannot_read() {
-    let mut cluster = Cluster::three();
-    let is_converted = |at: usize| cluster.daemon(at).log.count("secrets are stored as digests") > 0;
-    eventually("the conversion", || (0..3).any(is_converted).then_some(()));
-    let leader = cluster.until_leader();
-    let late = cluster.more();
-    run(&mut cluster, late, Some(&released::before_secret_digests()));
-    cluster.daemon(leader).log.until("a server is not added until it is upgraded to this version: name=s4");
-    assert_eq!(cluster.peers(leader).len(), 3);
-    cluster.kill(late);
-    run(&mut cluster, late, None);
-    eventually("a fourth member", || (cluster.peers(leader).len() == 4).then_some(()));
+fn health_names_an_agent_of_0_1_2_and_stays_ok() {
+    let server = Daemon::start("");
+    for (nth, version) in [(1, "1.10.0+holdfast.0.1.2"), (2, "1.10.0+holdfast.0.1.3"), (3, "1.1.2")] {
+        let mut request = registration(&id(nth));
+        request["Node"]["Name"] = json!(format!("web{nth}"));
+        request["Node"]["Attributes"]["nomad.version"] = json!(version);
+        call_once(server.rpc, "Node.Register", &request).ok();
+    }
+    until("the notice", || {
+        let health = HttpClient::dial(server.http).get("/v1/holdfast/health").json();
+        let cause = "a version before 0.1.3 runs on 1 of the agents: web1";
+        require(health["Conditions"][0]["Cause"] == cause && health["Status"] == "ok", health)
+    });
 }

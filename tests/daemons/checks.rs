@@ -11,9 +11,7 @@ use crate::discovery::{NXDOMAIN, PORTS, put, register};
 use crate::node_agent::{config, start_agent};
 use crate::rig::consul::Consul;
 use crate::rig::dns::{dig, until_dig};
-use crate::rig::{
-    Daemon, HttpClient, Setup, Value, eventually, json, own_address, quiet_for, released, require, until, within,
-};
+use crate::rig::{Daemon, HttpClient, Value, eventually, json, quiet_for, require, until};
 
 /// An HTTP server that answers every request with the same status, and with the request as its body.
 struct Site {
@@ -138,31 +136,4 @@ fn a_ttl_that_ran_out_while_the_agent_was_dead_is_critical_at_its_start() {
     let checks = Consul::of(&agent).get("agent/checks").json();
     assert_eq!([&checks["service:i/1"]["Status"], &checks["service:i/2"]["Status"]], ["critical", "passing"]);
     until_dig(&agent, "web", Ok(vec![2]));
-}
-
-#[test]
-#[ignore = "needs an earlier release"]
-fn a_released_server_follows_all_checks_and_shows_them_after_its_upgrade() {
-    let setup = Setup::new("").rpc(&own_address().to_string());
-    let (mut server, ([_app, db, disk], lines)) =
-        (setup.clone().program(Some(&released::before_checks())).start(), sites_and_lines());
-    let agent = start_agent(&server, &lines);
-    for site in [&db, &disk] {
-        until_dig(&agent, "web", Ok(vec![1]));
-        site.set(503);
-        until_dig(&agent, "web", NXDOMAIN);
-        site.set(200);
-    }
-    assert!(agent.log.until("the servers refuse a service").contains("service=cron"));
-    assert!(put(&Consul::of(&agent), "service/register", json!({ "Name": "a" }), 400).contains("until all servers"));
-
-    until_dig(&agent, "web", Ok(vec![1]));
-    server.kill();
-    let server = setup.start();
-    // The agent retries publishing its checks within 30 seconds.
-    within(Duration::from_secs(45), "the checks and the service without a port", || {
-        assert_eq!(dig(&agent, "web"), Ok(vec![1]));
-        let shown = server.holdfast(&["node", "status", "n1"]).out;
-        require(shown.contains("/db ") && shown.contains("/disk ") && shown.contains("cron"), shown)
-    });
 }

@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::first_minute::{token_with, with_acls};
 use crate::rig::cli::Ran;
-use crate::rig::{Daemon, Setup, Value, json, released};
+use crate::rig::{Daemon, Value, json};
 
 fn var(daemon: &Daemon, line: &str) -> Ran {
     var_as(daemon, "", line)
@@ -205,11 +205,4 @@ fn keeps_no_history(daemon: &Daemon, cause: &str) {
 #[test]
 fn the_commands_say_that_history_is_off() {
     keeps_no_history(&Daemon::start("variables.history_versions = 0").with_keys(), "variables.history_");
-}
-
-#[test]
-#[ignore = "needs an earlier release"]
-fn the_commands_say_that_the_server_is_too_old() {
-    let daemon = Setup::new("").program(Some(&released::before_history())).start().with_keys();
-    keeps_no_history(&daemon, "newer than holdfast 0.1.2");
 }

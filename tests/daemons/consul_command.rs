@@ -4,7 +4,7 @@ use std::fs;
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use crate::rig::consul::Consul;
 use crate::rig::daemon::{Log, program};
 use crate::rig::dns::until_dig;
-use crate::rig::{Daemon, HttpClient, Setup, eventually, json, own_address};
+use crate::rig::{Daemon, HttpClient, Setup, eventually, json, own_address, require, until};
 
 const KEY: &str = "-encrypt=YSBnb3NzaXAga2V5IGZvciB0aGVzZSB0ZXN0cyAzMmI=";
 
@@ -164,4 +164,50 @@ fn a_new_server_leaves_consuls_data_alone() {
     let agent = start(own_address(), dir.path(), &["-server", "-bootstrap", "--set", "consul.start_empty=true"]);
     Consul::of(&agent).ready();
     assert_eq!(fs::read(dir.path().join("raft/raft.db")).unwrap(), b"Consul's");
+}
+
+/// Starts a server and a client on what `tests/released/volumes/make` wrote, at other addresses.
+fn assert_volumes_open(archive: &Path) {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path()).status().unwrap().success());
+    let start = |name: &str, flags: &[&str]| {
+        let acl = "-hcl=acl { enabled = true default_policy = \"deny\" }";
+        start(own_address(), &dir.path().join(name), &[&[KEY, acl, "-node", name], flags].concat())
+    };
+    let server = start("server", &["-server", "-bootstrap"]);
+    let client = start("client", &[&format!("-retry-join={}", server.rpc)]);
+    let [at_server, at_client] = [&server, &client].map(|daemon| Consul::of(daemon).with_token("root").ready());
+
+    let reader = at_client.with_token("6f1c2a34-9d0b-4e57-8a21-3c5d7e9f0b12");
+    assert_eq!(reader.get("kv/app/plain?raw").text(), "a value");
+    assert_eq!((&reader.entry("app/plain")["Flags"], reader.get("kv/other").status), (&json!(42), 403));
+    let held = reader.entry("app/held");
+    assert_eq!(at_client.renew(held["Session"].as_str().unwrap()), 200);
+
+    for (consul, node, name) in [(&at_server, "server", "shop"), (&at_client, "client", "cart")] {
+        // The TTL of the check has run out since.
+        assert_eq!(consul.request("PUT", &format!("agent/check/pass/of-{name}"), "").status, 200);
+        let rows = until(name, || {
+            let rows = at_server.get(&format!("health/service/{name}?passing")).json();
+            require(rows.as_array().unwrap().len() == 1, &rows).map(|()| rows)
+        });
+        let identity = fs::read_to_string(dir.path().join(node).join("holdfast/agent/node-identity")).unwrap();
+        assert!(rows[0]["Node"]["Node"] == node && identity.contains(rows[0]["Node"]["ID"].as_str().unwrap()));
+        assert_eq!(
+            (&rows[0]["Service"]["Tags"][0], &rows[0]["Service"]["Meta"]["of"]),
+            (&json!("fixture"), &json!(name))
+        );
+    }
+    assert_eq!(at_client.get("agent/checks").json()["_service_maintenance:mail"]["Notes"], "of the fixture");
+    assert_eq!(at_server.get("catalog/nodes").json().as_array().unwrap().len(), 2, "no node has a new identity");
+}
+
+// R6.20
+#[test]
+fn the_volumes_of_each_release_open_with_their_keys_and_registrations() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/volumes");
+    let latest = &include_str!("../released/commit")[..7];
+    assert!(folder.join(format!("{latest}.tar.gz")).exists(), "run tests/released/volumes/make {latest}");
+    let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    files.filter(|file| file.extension().is_some_and(|it| it == "gz")).for_each(|file| assert_volumes_open(&file));
 }

@@ -1,12 +1,13 @@
 //! The format of the data directory: what an earlier version wrote is read, what a later one wrote is left alone
-//! (R6.20). The directories were made by `tests/data_dirs/make`.
+//! (R6.20). The directories were made by `tests/data_dirs/make` and `tests/released/unconverted/make`.
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use crate::rig::cluster::clock::unix_seconds;
 use crate::rig::consul::{Consul, LISTEN};
-use crate::rig::{Daemon, HttpClient, Setup, Value, eventually, json};
+use crate::rig::{Daemon, HttpClient, Setup, Value, eventually, hex, json, require, until};
 
 /// What `tests/data_dirs/make` wrote.
 const TOKEN_FILE: &str = "fixture-token";
@@ -24,9 +25,13 @@ fn kept() -> Vec<String> {
 }
 
 fn unpacked(version: &str, config: &str) -> Setup {
+    unpacked_from(&format!("data_dirs/{version}"), config)
+}
+
+fn unpacked_from(name: &str, config: &str) -> Setup {
     let setup = Setup::new(config);
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/data_dirs/{version}.tar.gz"));
-    assert!(fs::metadata(&archive).unwrap().len() < 100_000, "{version}");
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/{name}.tar.gz"));
+    assert!(fs::metadata(&archive).unwrap().len() < 100_000, "{name}");
     let status = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(setup.folder()).status().unwrap();
     assert!(status.success());
     setup
@@ -178,4 +183,62 @@ fn the_conversion_leaves_no_token_in_any_file_even_after_a_crash() {
     eventually("the removal", || (!marker.exists()).then_some(()));
     assert_eq!(files_with(token), "");
     holds_everything(&daemon, token, "a584293");
+}
+
+/// Starts a server on what `tests/released/unconverted/make` wrote. Its secrets must keep working and vanish from the
+/// store, whose bytes `stored` returns in hexadecimal digits, and its calendar must be corrected.
+fn assert_converted(setup: &Setup, stored: impl Fn() -> String) {
+    let text = fs::read_to_string(setup.folder().join("secrets")).unwrap();
+    let [token, session, lock]: [&str; 3] = text.lines().collect::<Vec<_>>().try_into().unwrap();
+    let secrets = [hex(token.as_bytes()), session.split_once(':').unwrap().1.to_owned(), hex(lock.as_bytes())];
+    let readable = || {
+        let stored = stored();
+        secrets.iter().filter(|secret| stored.contains(*secret)).count()
+    };
+    assert_eq!(readable(), secrets.len(), "the search finds what the release has stored");
+
+    let daemon = setup.start();
+    until("the old secrets to go", || require(readable() == 0, readable()));
+    let with_token = format!("X-Nomad-Token: {token}");
+    let call = |method: &str, target: &str, headers: &[&str], body: Value| {
+        until(target, || {
+            let (headers, body) = ([&[with_token.as_str()], headers].concat(), body.to_string());
+            let response = HttpClient::dial(daemon.http).request(method, target, &headers, body.as_bytes());
+            require(response.status == 200, response.text()).map(|()| response.json())
+        })
+    };
+    let in_session = [&format!("X-Holdfast-Session: {session}"), "X-Holdfast-Sequence: 1"];
+    let repeated = call("PUT", "/v1/var/app/locked?lock-acquire", &in_session, json!({ "Lock": { "TTL": "1h" } }));
+    assert_eq!(repeated["Lock"]["ID"], lock);
+    call("PUT", "/v1/var/app/locked?lock-renew", &[], json!({ "Lock": { "ID": lock } }));
+
+    let seconds_ahead = |var: &Value| var["ModifyTime"].as_i64().unwrap() / 1_000_000_000 - unix_seconds();
+    let spoiled = call("GET", "/v1/var/app/db", &[], Value::Null);
+    assert!(spoiled["Items"]["user"] == "alice" && seconds_ahead(&spoiled) > 1 << 30, "{spoiled}");
+    let new = call("PUT", "/v1/var/app/new", &[], json!({ "Items": { "k": "v" } }));
+    assert!(seconds_ahead(&new).abs() < 60, "{new}");
+    assert_eq!(readable(), 0);
+}
+
+// R6.20
+#[test]
+fn stored_secrets_and_a_spoiled_calendar_are_converted() {
+    let setup = unpacked_from("released/unconverted/raft", "[acl]\nenabled = true\n[cluster]");
+    assert_converted(&setup, || {
+        let folders = ["raft", "snapshots"].map(|name| fs::read_dir(setup.data_dir().join(name)).unwrap());
+        folders.into_iter().flatten().map(|file| hex(&fs::read(file.unwrap().path()).unwrap_or_default())).collect()
+    });
+}
+
+// R6.20
+#[cfg(feature = "postgres")]
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn the_first_schema_with_stored_secrets_and_a_spoiled_calendar_is_converted() {
+    let database = crate::rig::postgres::Postgres::start();
+    let setup =
+        unpacked_from("released/unconverted/postgres", &format!("[acl]\nenabled = true\n{}", database.tables("")));
+    database.script("holdfast", "hf", &fs::read_to_string(setup.folder().join("dump.sql")).unwrap(), &[]);
+    let rows = "SELECT entry FROM holdfast.log UNION ALL SELECT bytes FROM holdfast.snapshot_part";
+    assert_converted(&setup, || database.sql(rows));
 }

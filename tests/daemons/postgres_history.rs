@@ -550,22 +550,12 @@ fn a_server_waits_for_the_log_while_tables_are_restored_one_by_one() {
 #[test]
 #[ignore = "needs an earlier release"]
 fn released_and_current_servers_share_the_tables() {
-    share_the_tables_with(&released::latest());
-}
-
-#[test]
-#[ignore = "needs an earlier release"]
-fn servers_of_the_first_schema_and_current_ones_share_the_tables() {
-    share_the_tables_with(&released::before_calendar_correction());
-}
-
-fn share_the_tables_with(released: &Path) {
     let database = Postgres::start();
-    let [mut first, mut second] = pair_of(Some(released), [&database.url(), &database.url()]);
+    let [mut first, mut second] = pair_of(Some(&released::latest()), [&database.url(), &database.url()]);
     write(&first, "released");
     second.stop();
     let mut second = second.setup.clone().program(None).start();
-    // The released server restarts on the migrated tables, and reads the entries of the current one.
+    // The released server restarts, and reads the entries of the current one.
     first.stop();
     write(&second, "mixed");
     let mut first = first.setup.start();
@@ -586,6 +576,5 @@ fn share_the_tables_with(released: &Path) {
         reads(server, "released?stale");
         reads(server, "released-again?stale");
     }
-    // The raise follows once every member supports it.
-    eventually("the raise", || (fence(&first) > 1 << 24).then_some(()));
+    assert!(fence(&first) > 1 << 24, "both versions keep the raise");
 }

@@ -38,6 +38,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("8e1abdd", 95),
     ("command-96", 96),
     ("command-100", 100),
+    ("f9873aa", 100),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

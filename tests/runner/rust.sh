@@ -83,14 +83,8 @@ over_postgres() {
 # shellcheck disable=SC2086
 doc_tests() { rust_tests doc cargo test --locked $HOLDFAST_FEATURES --doc; }
 
-# Builds the programs of tests/rig/released.rs ahead of their tests, which report it if that fails.
-released_programs() {
-    local commit
-    [ -n "${HOLDFASTD_PREVIOUS:-}" ] || quietly "$rust_limit" tests/released/build
-    sed -n 's/^ *build("\([0-9a-f]*\)")$/\1/p' tests/rig/released.rs | sort -u | while read -r commit; do
-        quietly "$rust_limit" tests/released/build "$commit"
-    done
-}
+# Builds the programs of the latest release ahead of their tests, which report it if that fails.
+released_programs() { [ -n "${HOLDFASTD_PREVIOUS:-}" ] || quietly "$rust_limit" tests/released/build; }
 
 # Fails for each test that has not run exactly once. A skipped test has run, and is named at the end.
 audit() {

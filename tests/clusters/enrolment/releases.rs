@@ -136,16 +136,7 @@ fn upgrade(machine: &mut Machine) {
 #[test]
 #[ignore = "needs an earlier release"]
 fn a_cluster_from_init_and_its_agent_are_upgraded_machine_by_machine() {
-    upgrade_machine_by_machine(&released::latest(), true);
-}
-
-#[test]
-#[ignore = "needs an earlier release"]
-fn permissions_for_machines_wait_for_the_upgrade_of_the_last_server() {
-    upgrade_machine_by_machine(&released::before_machine_permissions(), false);
-}
-
-fn upgrade_machine_by_machine(release: &Path, has_machine_permissions: bool) {
+    let release = &released::latest();
     let fleet = Fleet::default();
     let (hf1, made) = released_machine(release, &fleet, "hf1", &["init"]);
     hf1.log().until(SERVING);
@@ -167,16 +158,7 @@ fn upgrade_machine_by_machine(release: &Path, has_machine_permissions: bool) {
         web.until_found(step);
     };
     assert_all_work(&web, "released");
-    let guest = web.dir().join("guest.json");
-    let limited = [
-        &["join-token", "--agent", "--ephemeral"][..],
-        &["profile", "create", "--admin", "--ttl", "1h", "--out", guest.to_str().unwrap(), "guest"],
-    ];
     for at in [2, 0, 1] {
-        // `--ephemeral` and `--ttl` are refused while any server runs a release that would ignore them.
-        for line in limited.iter().filter(|_| !has_machine_permissions) {
-            assert!(fleet.holdfast(line).failed(1).contains("upgrade or remove the older ones"));
-        }
         upgrade(&mut servers[at]);
         servers[at].log().until(SERVING);
         fleet.until_voters(3);
@@ -192,7 +174,7 @@ fn upgrade_machine_by_machine(release: &Path, has_machine_permissions: bool) {
     let granting = fleet.token(&["--agent", "--ephemeral", "--policy", policy.as_str().unwrap()]);
     join("image", &granting.into()).until_found("released");
     let image = fleet.enrolments().into_iter().find(|row| row["name"] == "image").unwrap();
-    assert!(image["ephemeral"] == true && image["machine_profile"].is_null() != has_machine_permissions, "{image}");
+    assert!(image["ephemeral"] == true && !image["machine_profile"].is_null(), "{image}");
 
     upgrade(&mut web);
     assert_all_work(&web, "upgraded");

@@ -14,7 +14,8 @@ use crate::base::service::{CheckStatus, Definition, Program, Source, service_of_
 use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::wire::body::health::HealthCondition;
-use crate::wire::body::node_agent::{AgentFields, AgentHeartbeatReply, Claimant, NodePingRequest};
+use crate::wire::body::node_agent::{Claimant, NodePingRequest};
+use crate::wire::body::node_call::{AgentFields, NodeUpdateResponse};
 use crate::wire::body::registration::{OwnRights, token_digest};
 use crate::wire::entry::check::printable;
 use crate::wire::msgpack::Msg;
@@ -28,8 +29,6 @@ use super::step::{Action, Channel, Step, UNAVAILABLE};
 
 /// Time after which a lookup of the address that has not been answered is repeated.
 const LOOKUP_LIMIT: Duration = Duration::from_secs(10);
-/// Delay of a registration that only changes [`HostInfo::is_summarized`]. A reviving heartbeat is due sooner.
-const MARK_DELAY: Duration = Duration::from_millis(100);
 /// Maximum length of the message about a file that a health condition quotes, in bytes.
 const FAULT_BYTES_MAX: usize = 220;
 
@@ -43,9 +42,8 @@ struct Host {
 }
 
 impl Host {
-    fn info(&self, publisher: &Publisher) -> Option<HostInfo<'_>> {
-        let is_summarized = publisher.is_summarized;
-        Some(HostInfo { settings: &self.settings, setup: &self.setup, address: self.address?, is_summarized })
+    fn info(&self) -> Option<HostInfo<'_>> {
+        Some(HostInfo { settings: &self.settings, setup: &self.setup, address: self.address? })
     }
 }
 
@@ -85,9 +83,6 @@ impl Agent {
 
     /// Returns the agent with the permissions that an earlier process has stored.
     pub(crate) fn with_permissions(mut self, stored: Option<Permissions>) -> Agent {
-        // Permissions arrive with the first publication whose checks are stored, or marked as omitted.
-        self.publisher.is_summarized =
-            self.host.settings.has_run_before && stored.is_none() && self.has_instance_checks();
         self.publisher.permissions = stored;
         self
     }
@@ -271,7 +266,7 @@ impl Agent {
             step.actions.push(Action::FindAddress);
         }
         self.checks.ask_about_alias(step, &self.host.settings.region, self.host.setup.service_token.as_ref());
-        let Some(info) = self.host.info(&self.publisher) else { return };
+        let Some(info) = self.host.info() else { return };
         self.registration.on_due(step, info);
         if self.registration.is_holder() {
             self.publisher.on_due(step, info, &self.checks);
@@ -345,11 +340,11 @@ impl Agent {
         if channel == Channel::Alias && self.checks.on_alias_answer(step, result) {
             self.publisher.on_health_changed();
         }
-        let Some(info) = self.host.info(&self.publisher) else { return };
+        let Some(info) = self.host.info() else { return };
         match channel {
             Channel::Node => {
                 if self.registration.awaits_heartbeat()
-                    && let Some(reply) = result.ok().and_then(|body| AgentHeartbeatReply::from_bytes(body).ok())
+                    && let Some(reply) = result.ok().and_then(|body| NodeUpdateResponse::from_bytes(body).ok())
                 {
                     self.publisher.on_revision(reply.services_revision);
                 }
@@ -365,24 +360,20 @@ impl Agent {
                 self.publisher.on_answer(step, result);
                 self.checks.set_refused(&self.publisher.refused_ids);
                 self.registration.on_published(step, result.map(drop));
-                self.publisher.is_summarized &= self.has_instance_checks();
-                if self.publisher.is_summarized != info.is_summarized {
-                    self.registration.on_info_changed(step.now + MARK_DELAY);
-                }
             }
         }
     }
 
     /// Answers a machine that asks for the holder of the node. Returns `None` if this machine is not the holder.
     pub(crate) fn on_claim(&mut self, step: &mut Step<'_>, claimant: &Claimant) -> Option<Claimant> {
-        let info = self.host.info(&self.publisher).filter(|_| self.registration.is_holder())?;
+        let info = self.host.info().filter(|_| self.registration.is_holder())?;
         self.registration.on_claim(step, info, claimant);
         Some(info.claimant())
     }
 
     /// Tells the servers that the agent is stopping.
     pub(crate) fn announce_stop(&self, step: &mut Step<'_>) {
-        if let Some(info) = self.host.info(&self.publisher) {
+        if let Some(info) = self.host.info() {
             self.registration.leave(step, info);
         }
     }
@@ -433,10 +424,6 @@ impl Agent {
         let of_services = self.publisher.delay().filter(|_| self.publisher.fault().is_none());
         let of_services = of_services.filter(|it| is_unexplained || has_begun(it.name));
         of_node.filter(|it| can_call || has_begun(it.name)).into_iter().chain(of_services).collect()
-    }
-
-    fn has_instance_checks(&self) -> bool {
-        self.instances().iter().any(|instance| !instance.checks.is_empty())
     }
 
     fn has_services_to_publish(&self) -> bool {

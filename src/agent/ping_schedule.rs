@@ -13,8 +13,6 @@ use crate::wire::body::node_agent::{PING_INTERVAL, PING_INTERVAL_MAX, SLACK_MAX}
 const HEDGE_AFTER: Duration = Duration::from_millis(500);
 /// Number of attempts of a round after which the next ones follow at [`PING_INTERVAL`].
 const QUICK_ATTEMPTS: usize = 20;
-/// Pause after a server has refused the method, because it is older.
-const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(10);
 /// Number of rounds from which the quality of the link is judged.
 const ROUNDS_KEPT: usize = 32;
 /// Delay of an answer from which a packet may have been lost, which TCP needs 200 ms to repair. Shorter ones come from
@@ -102,11 +100,6 @@ impl PingSchedule {
         if self.round.is_some_and(|round| round.since == sent_at) {
             self.on_refused();
         }
-    }
-
-    /// Notes that a server does not know pings. No agent is unlisted for its silence while that server is a member.
-    pub(crate) fn on_unsupported(&mut self, now: Instant) {
-        (self.round, self.next_at) = (None, now + UNSUPPORTED_PAUSE);
     }
 
     /// Returns the time that the leader should wait for this agent beyond `heartbeat.unlist_after`.

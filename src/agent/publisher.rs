@@ -15,9 +15,9 @@ use crate::base::service::{CheckStatus, Program};
 use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::wire::body::health::HealthCondition;
-use crate::wire::body::node_agent::{AgentPublicationReply, PublishedChecks, RegisteredService};
+use crate::wire::body::node_agent::{PublishedChecks, RegisteredService};
 use crate::wire::body::registration::OwnRights;
-use crate::wire::body::service::{PublishedService, RefusedService};
+use crate::wire::body::service::{PublishedService, RefusedService, ServicePublishResponse};
 use crate::wire::class::{Class, ErrorKind};
 use crate::wire::entry::check::{CheckList, NodeReport};
 use crate::wire::msgpack::{Msg, Raw};
@@ -73,8 +73,6 @@ pub(super) struct Publisher {
     has_sent_checks: bool,
     /// Whether the last publication had a token other than the agent's. Only a publication shows that it is revoked.
     has_sent_tokens: bool,
-    /// Whether the stored instances may lack their checks because an older server or agent has written them.
-    pub(super) is_summarized: bool,
     /// Whether the servers had no room for a part of the last publication's checks.
     lacks_room: bool,
     pub(super) token: ServiceToken,
@@ -89,8 +87,8 @@ pub(super) struct Publisher {
     pub(super) refused_ids: Vec<String>,
 }
 
-/// Returns whether an instance passes, and the reason if not, for servers that store no checks. It has no result while
-/// one of its checks or the node's has none, unless another is critical.
+/// Returns whether an instance passes, and the reason if not, which holds also if its checks are not stored. It has
+/// no result while one of its checks or the node's has none, unless another is critical.
 fn summary(own: &CheckList, of_node: &CheckList) -> (Option<bool>, String) {
     if own.worst().max(of_node.worst()) == CheckStatus::Critical {
         return (Some(false), own.failure(false).or_else(|| of_node.node_failure()).unwrap_or_default());
@@ -214,19 +212,14 @@ impl Publisher {
     /// Handles the result of the publication in flight.
     pub(super) fn on_answer(&mut self, step: &mut Step<'_>, result: Result<&[u8], &Refusal>) {
         let Some(sent) = self.in_flight.take() else { return };
-        match decode::<AgentPublicationReply>(result) {
+        match decode::<ServicePublishResponse>(result) {
             Ok(answer) => {
-                if self.token.on_reply(step, &answer) {
-                    self.on_health_changed();
-                }
+                self.token.on_verdict(step, answer.token_refusal.as_deref());
                 self.remember(step, &answer.own_rights);
                 let has_checks = answer.stores_checks || !self.has_sent_checks;
-                let has_stored_none = !has_checks && answer.own_rights.is_nil();
-                self.is_summarized = has_stored_none && (self.is_summarized || !answer.lacks_room);
                 self.note_room(step, answer.lacks_room && !has_checks);
-                let reply = answer.reply;
-                self.revision = self.revision.max(reply.meta.index);
-                self.on_published(step, &sent, &reply.refused, has_checks);
+                self.revision = self.revision.max(answer.meta.index);
+                self.on_published(step, &sent, &answer.refused, has_checks);
             }
             Err(error) => self.on_error(step, &sent, error),
         }
@@ -254,7 +247,7 @@ impl Publisher {
         }
     }
 
-    /// `has_checks` is false if the servers have stored only each instance's summary, being too old or short of space.
+    /// `has_checks` is false if the servers have stored only each instance's summary, being short of space.
     fn on_published(&mut self, step: &mut Step<'_>, sent: &[String], refused: &[RefusedService], has_checks: bool) {
         if self.error.take().is_some() && !sent.is_empty() {
             step.log(Level::Info, "the services are published again".to_owned());
@@ -310,15 +303,14 @@ impl Publisher {
 
     /// Returns the condition that will last until an operator acts, if any.
     pub(super) fn fault(&self) -> Option<Condition> {
-        if matches!(self.error, Some(Refusal { kind: ErrorKind::UnknownMethod | ErrorKind::NeedsUpgrade, .. })) {
+        if matches!(self.error, Some(Refusal { kind: ErrorKind::NeedsUpgrade, .. })) {
             let cause = "the services wait for the upgrade of the servers";
             return Some(Condition::degraded(UNPUBLISHED, cause, "upgrade all servers to the version of this relay"));
         }
         (!self.refused.is_empty()).then(|| {
             let cause = format!("the servers refuse {} of this machine's services", self.refused.len());
-            let remedy = "see the log for their reason: they lack memory or disk space, are too old for a service \
-                          without a port, or node.token_file or the registering token lacks submit-job or a service \
-                          rule in the namespace";
+            let remedy = "see the log for their reason: they lack memory or disk space, or node.token_file or the \
+                          registering token lacks submit-job or a service rule in the namespace";
             Condition::degraded("services_refused", cause, remedy)
         })
     }

@@ -10,10 +10,9 @@ use crate::base::service::Definition;
 use crate::conn::Refusal;
 use crate::state::node::NodeStatus;
 use crate::wire::body::node_agent::{
-    AGENT_VERSION, AgentFields, AgentHeartbeat, AgentPublication, AgentRegistration, BOOT_ID, Claimant,
-    NodeHolderRequest, PINGS, PublishedChecks, RegisteredService, SUMMARIZED,
+    AGENT_VERSION, BOOT_ID, Claimant, NodeHolderRequest, PINGS, PublishedChecks, RegisteredService,
 };
-use crate::wire::body::node_call::{NodeArgument, NodeHead, NodeRegisterRequest, NodeUpdateStatusRequest};
+use crate::wire::body::node_call::{AgentFields, NodeArgument, NodeHead, NodeRegisterRequest, NodeUpdateStatusRequest};
 use crate::wire::body::query::{QueryOptions, WriteRequest};
 use crate::wire::body::service::{PublishedService, ServicePublishRequest};
 use crate::wire::class::Class;
@@ -80,8 +79,6 @@ pub(crate) struct HostSettings {
     pub(crate) version: String,
     pub(crate) http_port: u16,
     pub(crate) has_https: bool,
-    /// Whether an earlier process with this state directory has reached the servers.
-    pub(crate) has_run_before: bool,
 }
 
 /// All that the agent says about its machine.
@@ -90,8 +87,6 @@ pub(super) struct HostInfo<'a> {
     pub(super) settings: &'a HostSettings,
     pub(super) setup: &'a NodeSetup,
     pub(super) address: IpAddr,
-    /// Whether the servers may have only the summaries of the checks. Consul's API then shows those as checks.
-    pub(super) is_summarized: bool,
 }
 
 impl HostInfo<'_> {
@@ -107,10 +102,10 @@ impl HostInfo<'_> {
     }
 
     fn node(self) -> OwnNode {
-        let HostInfo { settings, setup, address, is_summarized } = self;
+        let HostInfo { settings, setup, address } = self;
         let mut attributes = setup.attributes.clone();
         let own = [
-            ("nomad.version", [NOMAD_VERSION, if is_summarized { SUMMARIZED } else { "" }].concat()),
+            ("nomad.version", NOMAD_VERSION.to_owned()),
             (AGENT_VERSION, settings.version.clone()),
             (PINGS, "true".to_owned()),
             (BOOT_ID, setup.boot_id.clone()),
@@ -143,8 +138,8 @@ impl HostInfo<'_> {
     /// Returns the body of Node.Register.
     pub(super) fn registration(self, token: &str, takes_over: bool) -> Arc<[u8]> {
         let node = NodeArgument { head: None, raw: Raw(self.node().to_shared()) };
-        let request = NodeRegisterRequest { node, write: self.write(token), ..NodeRegisterRequest::default() };
-        AgentRegistration { request, agent: AgentFields { takes_over, ..self.agent() } }.to_shared()
+        let agent = AgentFields { takes_over, ..self.agent() };
+        NodeRegisterRequest { node, write: self.write(token), agent, ..NodeRegisterRequest::default() }.to_shared()
     }
 
     /// Returns the body of Node.UpdateStatus.
@@ -153,9 +148,10 @@ impl HostInfo<'_> {
             node_id: self.setup.id.clone(),
             status: NodeStatus::Ready.as_str().to_owned(),
             write: self.write(&self.setup.secret.0),
+            agent: AgentFields { leaving, ..self.agent() },
             ..NodeUpdateStatusRequest::default()
         };
-        AgentHeartbeat { request, agent: AgentFields { leaving, ..self.agent() } }.to_shared()
+        request.to_shared()
     }
 
     pub(super) fn claimant(self) -> Claimant {
@@ -182,8 +178,12 @@ impl HostInfo<'_> {
             service_token,
             services,
             write: self.write(&self.setup.secret.0),
+            agent: self.agent(),
+            stale,
+            new_token,
+            registered,
+            checks: Some(checks),
         };
-        AgentPublication { stale, new_token, registered, checks: Some(checks), request, agent: self.agent() }
-            .to_shared()
+        request.to_shared()
     }
 }

@@ -3,7 +3,6 @@
 mod aliases;
 mod checks;
 mod node;
-mod upgrade;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,10 +19,8 @@ use crate::base::service::{Check, CheckStatus, Probe, REASON_BYTES_MAX, Service}
 use crate::base::service::{Definition, Program, Source};
 use crate::base::time::{Instant, WallTime};
 use crate::conn::Refusal;
-use crate::wire::body::node_agent::{
-    AgentHeartbeat, AgentPublication, AgentPublicationReply, AgentRegistration, Claimant, NODE_HELD,
-};
-use crate::wire::body::node_call::NodeUpdateResponse;
+use crate::wire::body::node_agent::{Claimant, NODE_HELD};
+use crate::wire::body::node_call::{NodeRegisterRequest, NodeUpdateResponse, NodeUpdateStatusRequest};
 use crate::wire::body::service::{PublishedService, RefusedService, ServicePublishRequest, ServicePublishResponse};
 use crate::wire::msgpack::Msg;
 
@@ -96,7 +93,7 @@ struct Rig {
 
 impl Rig {
     fn new(setup: NodeSetup) -> Rig {
-        let published = Some(Ok(AgentPublicationReply { stores_checks: true, ..Default::default() }.to_bytes()));
+        let published = Some(Ok(ServicePublishResponse { stores_checks: true, ..Default::default() }.to_bytes()));
         Rig {
             agent: Agent::new(Instant::ZERO, HostSettings::default(), Arc::new(setup), Checks::default()),
             now: Instant::ZERO,
@@ -193,11 +190,11 @@ impl Rig {
             .collect()
     }
 
-    fn registrations(&self) -> Vec<AgentRegistration> {
+    fn registrations(&self) -> Vec<NodeRegisterRequest> {
         self.sent(REGISTER)
     }
 
-    fn heartbeats(&self) -> Vec<AgentHeartbeat> {
+    fn heartbeats(&self) -> Vec<NodeUpdateStatusRequest> {
         self.sent(HEARTBEAT)
     }
 
@@ -225,7 +222,7 @@ fn a_new_process_keeps_the_stored_health_until_a_probe_has_passed() {
     let mut rig = Rig::new(setup());
     rig.probe = None;
     rig.run(seconds(1));
-    let node = rig.registrations().remove(0).request.node.head.unwrap();
+    let node = rig.registrations().remove(0).node.head.unwrap();
     assert_eq!((node.status.as_str(), node.http_addr.as_str()), ("ready", "10.0.0.7:0"));
     assert_eq!((rig.healths(), rig.has_session, rig.conditions()), (vec![None], true, vec![]));
     rig.step(|agent, step| agent.on_probed(step, 1, PASSED));
@@ -330,7 +327,7 @@ fn refusals_are_retried_with_backoff_and_logged_once() {
     let partial = Some(Ok(ServicePublishResponse { refused, ..Default::default() }.to_bytes()));
     for (method, answer, condition) in [
         (PUBLISH, partial, "services_refused"),
-        (PUBLISH, Some(Err("rpc: can't find method Holdfast.ServicePublish")), "services_unpublished"),
+        (PUBLISH, Some(Err("all servers must run this version first")), "services_unpublished"),
         (REGISTER, Some(Err("Permission denied")), "node_not_registered"),
     ] {
         let mut rig = Rig::new(setup());
@@ -341,7 +338,7 @@ fn refusals_are_retried_with_backoff_and_logged_once() {
         assert_eq!(rig.agent.faults(rig.now)[0].name, condition);
         assert_eq!(rig.log.iter().filter(|line| line.contains("error=") || line.contains("reason=")).count(), 1);
         // The quota of new nodes counts each ID once.
-        assert!(rig.registrations().iter().all(|sent| sent.request.node.head.as_ref().unwrap().id == "node"));
+        assert!(rig.registrations().iter().all(|sent| sent.node.head.as_ref().unwrap().id == "node"));
         rig.recover();
         rig.run(seconds(30));
         assert_eq!(rig.conditions(), [""; 0]);
@@ -365,26 +362,19 @@ fn a_shortage_is_logged_once_and_delays_a_failed_check_only_briefly() {
 }
 
 #[test]
-fn with_older_servers_a_new_token_is_tried_and_given_up_if_refused() {
+fn a_new_token_replaces_the_one_in_use_only_when_the_servers_accept_it() {
     let mut rig = Rig::settled();
-    let last_token = |rig: &Rig| rig.sent::<ServicePublishRequest>(PUBLISH).pop().unwrap().service_token;
-    rig.agent.configure(rig.now, Arc::new(NodeSetup { service_token: Some(Token("new".into())), ..setup() }));
-    rig.run(seconds(600));
-    assert_eq!(last_token(&rig), "new");
-    rig.agent.configure(rig.now, Arc::new(NodeSetup { service_token: Some(Token("typo".into())), ..setup() }));
-    rig.run(Duration::ZERO);
-    rig.answers.insert(PUBLISH, None);
-    rig.run(seconds(1));
-    assert_eq!(last_token(&rig), "typo");
-    rig.recover();
-    let refused = vec![RefusedService::default()];
-    rig.answer(Channel::Services, Ok(ServicePublishResponse { refused, ..Default::default() }.to_bytes()));
-    rig.run(seconds(1));
-    assert_eq!((last_token(&rig), rig.conditions()), ("new".into(), vec!["node_token_refused"]));
-    let refused = vec![RefusedService::default()];
-    rig.answers.insert(PUBLISH, Some(Ok(ServicePublishResponse { refused, ..Default::default() }.to_bytes())));
-    rig.run(seconds(60));
-    assert_eq!(last_token(&rig), "typo", "the previous token has stopped working");
+    for (token, verdict, offered, conditions) in
+        [("new", "", None, &[][..]), ("typo", "it is unknown", Some("typo"), &["node_token_refused"])]
+    {
+        let reply = ServicePublishResponse { token_refusal: Some(verdict.into()), ..Default::default() };
+        rig.answers.insert(PUBLISH, Some(Ok(reply.to_bytes())));
+        rig.agent.configure(rig.now, Arc::new(NodeSetup { service_token: Some(Token(token.into())), ..setup() }));
+        rig.run(seconds(60));
+        let last = rig.sent::<ServicePublishRequest>(PUBLISH).pop().unwrap();
+        assert_eq!((&*last.service_token, last.new_token.as_deref()), ("new", offered));
+        assert_eq!(rig.conditions(), conditions);
+    }
 }
 
 #[test]

@@ -1,13 +1,11 @@
 //! Replaces the service token after a reload, unless the servers refuse the new one.
 //!
-//! A publication carries both tokens and the servers choose, so that no instance is unlisted for a trial. Older
-//! servers see only one token, so with them the new one is tried in a publication of its own.
+//! A publication carries both tokens and the servers choose, so that no instance is unlisted for a trial.
 
 use log::Level;
 
 use crate::base::health::Condition;
 use crate::base::secret::Token;
-use crate::wire::body::node_agent::AgentPublicationReply;
 
 use super::step::Step;
 use super::token_trial::TokenTrial;
@@ -20,16 +18,7 @@ pub(super) struct ServiceToken {
     /// `None` before the first publication.
     in_use: Option<Token>,
     /// The configured token as of the last publication, if it differs.
-    trial: TokenTrial<Test>,
-}
-
-/// The state of a trial with older servers.
-#[derive(Debug, Default)]
-struct Test {
-    /// Whether the next reply is theirs to the new token.
-    is_running: bool,
-    /// The positions of the instances that they refused with the token in use, before the last trial.
-    refused_before: Vec<u64>,
+    trial: TokenTrial<()>,
 }
 
 impl ServiceToken {
@@ -40,36 +29,18 @@ impl ServiceToken {
         if self.trial.candidate().is_none_or(|(new, _)| *new != configured) {
             self.trial.begin(configured, in_use);
         }
-        let new = self.trial.candidate();
-        let first = new.filter(|(_, test)| test.is_running).map_or(&*in_use, |(new, _)| new);
-        (first.0.clone(), new.map(|(new, _)| new.0.clone()))
+        (in_use.0.clone(), self.trial.candidate().map(|(new, ())| new.0.clone()))
     }
 
-    /// Handles the servers' verdict. Returns whether the set must be published again at once.
-    pub(super) fn on_reply(&mut self, step: &mut Step<'_>, reply: &AgentPublicationReply) -> bool {
-        let is_refused = self.trial.is_refused();
-        let Some((_, test)) = self.trial.candidate_mut() else { return false };
-        let (refused, was_running) = (&reply.reply.refused, std::mem::take(&mut test.is_running));
-        let lost = refused.iter().find(|one| !test.refused_before.contains(&one.position));
-        let reason = match reply.token_refusal.as_deref() {
-            _ if was_running => lost.map(|one| one.reason.as_str()),
-            Some(verdict) => Some(verdict).filter(|reason| !reason.is_empty()),
-            // A trial that fails removes instances for a moment, so it is repeated only if the old token loses some.
-            None => {
-                test.is_running = !is_refused || lost.is_some();
-                test.refused_before = refused.iter().map(|one| one.position).collect();
-                return test.is_running;
-            }
-        };
-        let Some(reason) = reason else {
+    /// Handles the servers' verdict on the new token: the reason for its refusal, or an empty text.
+    pub(super) fn on_verdict(&mut self, step: &mut Step<'_>, verdict: Option<&str>) {
+        let Some(reason) = verdict.filter(|_| self.trial.candidate().is_some()) else { return };
+        if reason.is_empty() {
             step.log(Level::Info, "the new token of node.token_file is in use".to_owned());
-            self.in_use = self.trial.accept().map(|(token, _)| token);
-            return false;
-        };
-        if self.trial.refuse(reason) {
+            self.in_use = self.trial.accept().map(|(token, ())| token);
+        } else if self.trial.refuse(reason) {
             step.log(Level::Error, format!("{KEPT}: reason={reason:?}"));
         }
-        was_running
     }
 
     /// Returns the condition while the servers refuse the new token.

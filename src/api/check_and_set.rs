@@ -1,7 +1,7 @@
 //! Holdfast.PolicyCas, Holdfast.RoleCas, Holdfast.NamespaceCas and their `DeleteCas` counterparts.
 //!
 //! Each takes the arguments of Nomad's method, with exactly one object, and `CheckIndex`. Nomad's handler authorizes and
-//! validates the write. They are methods of their own because an older server would ignore a new field.
+//! validates the write. They are methods of their own because Nomad's servers would ignore a new field.
 
 use crate::state::State;
 use crate::wire::body::query::WriteRequest;
@@ -79,7 +79,7 @@ fn single_write(command: Command) -> Option<ObjectWrite> {
     Some(match command {
         Command::AclUpsertPolicies { policies } => ObjectWrite::PutPolicy(Box::new(only(policies)?)),
         Command::AclDeletePolicies { names } => ObjectWrite::DeletePolicy(only(names)?),
-        Command::AclUpsertRoles { roles } => ObjectWrite::PutRole(Box::new(only(roles)?)),
+        Command::AclWriteRoles { roles } => ObjectWrite::PutRole(Box::new(only(roles)?)),
         Command::AclDeleteRoles { ids } => ObjectWrite::DeleteRole(only(ids)?),
         Command::NamespaceUpsert { namespaces } => ObjectWrite::PutNamespace(Box::new(only(namespaces)?)),
         Command::NamespaceDelete { names } => ObjectWrite::DeleteNamespace(only(names)?),

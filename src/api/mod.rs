@@ -316,30 +316,10 @@ pub struct Ctx {
     /// Session ID and sequence number of the current write. A generated lock ID derives from them, so a retry gets the
     /// same.
     pub stamp: Option<Arc<WriteStamp>>,
-    /// The cluster's ID, disclosed only to servers; empty until the cluster is bootstrapped.
-    pub cluster_id: Arc<str>,
-    /// Credentials of the servers linked to this one, by server ID; empty for a server whose build has no passes.
+    /// Credentials of the servers linked to this one, by server ID. None is empty.
     pub passes: Arc<BTreeMap<String, SessionKey>>,
     /// Signs node identities, once there is a key.
     pub signer: Option<Arc<auth::identity::Signer>>,
-    /// Whether a member may run a build that reads the registration index of a node identity only from a claim of its own.
-    pub has_older_members: bool,
-    /// Whether all members can store the instances that programs register.
-    pub supports_registrations: bool,
-    /// Whether all members can store the results of checks, and services without a port.
-    pub supports_checks: bool,
-    /// Whether all members know the command that keeps the names of enrolled machines unique.
-    pub supports_unique_names: bool,
-    /// Whether all members know the terms of join tokens, and profiles that expire.
-    pub supports_terms: bool,
-    /// Whether all members know batches of writes.
-    pub supports_batches: bool,
-    /// Whether all members know guarded commands.
-    pub supports_guards: bool,
-    /// Whether every member knows Consul's tokens, and with them the block `keys` of policies.
-    pub supports_consul_acls: bool,
-    /// Whether every member knows the history of variables.
-    pub supports_history: bool,
     /// The previous signing key.
     pub older_signer: Option<Arc<auth::identity::Signer>>,
     /// Encrypts and decrypts the items of variables, once there is a key.
@@ -397,18 +377,8 @@ impl Ctx {
             heartbeat_ttl: Duration::ZERO,
             seed: 0,
             stamp: None,
-            cluster_id: "".into(),
             passes: Arc::default(),
             signer: None,
-            has_older_members: false,
-            supports_registrations: false,
-            supports_checks: false,
-            supports_unique_names: false,
-            supports_terms: false,
-            supports_batches: false,
-            supports_guards: false,
-            supports_consul_acls: false,
-            supports_history: false,
             older_signer: None,
             sealer: None,
             acl_bootstrap_reset: None,

@@ -75,14 +75,9 @@ pub(super) fn address_of(request: &Request<'_>) -> String {
     format!("address {}", request.caller.peer.ip().to_canonical())
 }
 
-/// Whether the request comes from a server that is linked to this one. A server whose build has no passes can only
-/// present the cluster's ID, which is accepted only while some member lacks support for passes.
+/// Whether the request comes from a server that is linked to this one.
 fn is_server(args: &SessionOpenRequest, ctx: &Ctx) -> bool {
-    match ctx.passes.get(&args.server_id) {
-        Some(pass) if !pass.0.is_empty() => same_secret_bytes(&pass.0, &args.pass.0),
-        Some(_) => !ctx.cluster_id.is_empty() && args.cluster_id == *ctx.cluster_id,
-        None => false,
-    }
+    ctx.passes.get(&args.server_id).is_some_and(|pass| same_secret_bytes(&pass.0, &args.pass.0))
 }
 
 /// Generates an unguessable session key.
@@ -204,9 +199,8 @@ mod tests {
     #[test]
     fn opening_a_server_session_requires_that_servers_own_key() {
         let mut world = World::new();
-        world.ctx.cluster_id = "known to many".into();
         let pass = |byte: u8| SessionKey(vec![byte; 32]);
-        let passes = [("s1", pass(1)), ("s2", pass(2)), ("older", SessionKey::default())];
+        let passes = [("s1", pass(1)), ("s2", pass(2))];
         world.ctx.passes = Arc::new(passes.map(|(id, pass)| (id.to_owned(), pass)).into());
         for (server_id, cluster_id, pass, opens) in [
             ("s1", "known to many", SessionKey::default(), false),
@@ -214,8 +208,6 @@ mod tests {
             ("s1", "", pass(1), true),
             ("nobody", "known to many", pass(1), false),
             ("nobody", "known to many", SessionKey::default(), false),
-            ("older", "known to many", SessionKey::default(), true),
-            ("older", "", SessionKey::default(), false),
         ] {
             let (server_id, cluster_id) = (server_id.to_owned(), cluster_id.to_owned());
             let request = SessionOpenRequest { server_id, cluster_id, pass, ..SessionOpenRequest::default() };

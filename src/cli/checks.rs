@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use crate::base::service::CheckStatus;
 use crate::cli::output;
 use crate::wire::body::health::HealthCondition;
-use crate::wire::body::node_agent::ShownCheck;
-use crate::wire::body::service::health::MAINTENANCE;
+use crate::wire::body::service::HealthCheck;
+use crate::wire::body::service::MAINTENANCE;
 use crate::wire::entry::check::kind;
 
 /// Prints a titled table whose first columns, with the headings `first`, say whose each item is. Prints nothing without
@@ -35,14 +35,14 @@ fn print<'a, T: 'a, const N: usize>(
 pub(super) fn print_checks<'a>(
     out: &mut dyn Write,
     first: &[&str],
-    checks: impl Iterator<Item = (Vec<String>, &'a ShownCheck)>,
+    checks: impl Iterator<Item = (Vec<String>, &'a HealthCheck)>,
 ) -> io::Result<()> {
     let layout = ("Checks", first, ["Check", "Target", "Status", "Output"]);
     print(out, layout, checks, |one| [&one.name, &one.target, shown_status(one), &one.output])
 }
 
 /// Returns the word for a check's status. A maintenance is stored as a critical check.
-fn shown_status(check: &ShownCheck) -> &str {
+fn shown_status(check: &HealthCheck) -> &str {
     let is_maintenance = check.kind == kind::MAINTENANCE && check.status == CheckStatus::Critical.as_str();
     if is_maintenance { MAINTENANCE } else { &check.status }
 }
@@ -57,8 +57,8 @@ pub(super) fn print_conditions<'a>(
     print(out, layout, conditions, |one| [&one.name, &one.severity, &one.cause, &one.remedy].map(String::as_str))
 }
 
-pub(super) fn checks_json(checks: &[ShownCheck]) -> Value {
-    let row = |one: &ShownCheck| {
+pub(super) fn checks_json(checks: &[HealthCheck]) -> Value {
+    let row = |one: &HealthCheck| {
         json!({
             "id": one.id, "name": one.name, "type": one.kind, "target": one.target, "status": one.status,
             "output": one.output, "of_node": one.is_of_node,

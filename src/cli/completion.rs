@@ -168,7 +168,7 @@ fn known(context: &Context, names: Names, word: &str, line: &[String]) -> Result
         }
         Names::Services => {
             let (services, _) = service::summaries(context, namespace, word)?;
-            let named: BTreeSet<&str> = services.iter().map(|one| &*one.summary.service_name).collect();
+            let named: BTreeSet<&str> = services.iter().map(|one| &*one.service_name).collect();
             named.into_iter().filter(|name| is_word(name)).map(CompletionCandidate::new).collect()
         }
         Names::ServiceInstances => {
@@ -177,7 +177,7 @@ fn known(context: &Context, names: Names, word: &str, line: &[String]) -> Result
             let mut by_id: BTreeMap<&str, String> = BTreeMap::new();
             for one in &instances {
                 let what = by_id.entry(service::shown_id(one)).and_modify(|what| "on several nodes".clone_into(what));
-                what.or_insert_with(|| service::address(&one.instance));
+                what.or_insert_with(|| service::address(one));
             }
             by_id.iter().filter(|(id, _)| is_word(id)).map(|(id, what)| described(id, what)).collect()
         }

@@ -18,8 +18,7 @@ use crate::console::log_line;
 use crate::state::events::{TOPIC_ACL_POLICY, TOPIC_ACL_TOKEN, TOPIC_NODE, TOPIC_SERVICE, TOPIC_VARIABLE};
 use crate::wire::body::agent::MonitorRequest;
 use crate::wire::body::event::{EventStreamRequest, means_from_now};
-use crate::wire::body::status::ServersRequest;
-use crate::wire::enrolment::EnrolledServers;
+use crate::wire::body::status::{ServersRequest, ServersResponse};
 use crate::wire::msgpack::Msg;
 use crate::wire::streaming::{EventStreamWrapper, StreamErrWrapper, StreamError};
 
@@ -95,8 +94,8 @@ fn index_after(document: &[u8]) -> Option<i64> {
 
 /// Returns the index at which a stream of new events continues if it is lost before its first one.
 fn index_after_now(context: &Context) -> Option<i64> {
-    let request = ServersRequest { known: 0, query: context.query() };
-    let reply: EnrolledServers = context.client().call("Holdfast.Servers", &request).ok()?;
+    let request = ServersRequest { known: 0, query: context.query(), ..Default::default() };
+    let reply: ServersResponse = context.client().call("Holdfast.Servers", &request).ok()?;
     i64::try_from(reply.index).ok().filter(|last| *last > 0).map(|last| last.saturating_add(1))
 }
 

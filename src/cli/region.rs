@@ -8,8 +8,8 @@ use crate::cli::args::{
 };
 use crate::cli::{Context, Failure, environment, settings};
 use crate::client::{self, Client, Settings};
+use crate::wire::body::health::HealthResponse;
 use crate::wire::body::query::GenericRequest;
-use crate::wire::body::relay::ProcessHealth;
 
 /// The region of servers that are configured with none.
 pub(super) const DEFAULT: &str = "global";
@@ -85,9 +85,9 @@ pub(super) fn of_server(global: &Global) -> Result<(String, Settings, Option<Fai
 fn request_region(settings: Settings) -> Result<Reached, Failure> {
     let (client, began) = (Client::new(settings), Instant::now());
     let request = GenericRequest::default();
-    let region = match client.call::<_, ProcessHealth>("Holdfast.Health", &request) {
+    let region = match client.call::<_, HealthResponse>("Holdfast.Health", &request) {
         Ok(process) if !process.region.is_empty() => process.region,
-        // Older servers and Nomad's do not say. If they know only one region, it is theirs.
+        // Nomad's servers do not say. If they know only one region, it is theirs.
         Ok(_) | Err(client::Error::Answered { .. } | client::Error::Malformed(_)) => {
             let known: Vec<String> = client.call("Region.List", &request).unwrap_or_default();
             <[String; 1]>::try_from(known).map_or_else(|_| DEFAULT.to_owned(), |[only]| only)

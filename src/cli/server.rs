@@ -194,7 +194,7 @@ pub(super) fn audit_warnings(client: &Client, request: &GenericRequest) -> Vec<S
     failing.map(|(server, condition)| condition_text(server, condition)).collect()
 }
 
-/// Returns the conditions of all servers. There are none from an older server.
+/// Returns the conditions of all servers. There are none from Nomad's.
 fn conditions(client: &Client, request: &GenericRequest) -> Vec<HealthResponse> {
     let reply = client.call::<_, ServerConditionsResponse>("Holdfast.ServerConditions", request);
     reply.map(|reply| reply.servers).unwrap_or_default()

@@ -13,7 +13,7 @@ use crate::cli::{Context, Exit, Failure, diagnosis, enrolment, service};
 use crate::client;
 use crate::client::Client;
 use crate::console::log_line;
-use crate::wire::body::node_drain::{ListedNodes, SilenceRequest};
+use crate::wire::body::node_call::{NodeListFields, NodeListRequest, NodeListResponse};
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::status::{
     DataFill, DataFillRequest, DataFillResponse, Member, RaftStatsResponse, ServerMembersResponse,
@@ -79,7 +79,8 @@ fn has_two_servers(members: &[Member]) -> bool {
 fn fetch_overview(context: &Context) -> Result<Overview, Failure> {
     let client = context.client();
     let request = GenericRequest { query: context.query() };
-    let of_nodes = SilenceRequest { wants_silence: true, query: context.query() };
+    let of_nodes =
+        NodeListRequest { query: context.query(), list: NodeListFields { fields: None, wants_silence: true } };
     let of_data = DataFillRequest { wants_data: true, query: context.query() };
     let leader = part(&client, "Status.Leader", &request)?;
     let stats: Part<DataFillResponse> = part(&client, "Status.RaftStats", &of_data)?;
@@ -93,7 +94,7 @@ fn fetch_overview(context: &Context) -> Result<Overview, Failure> {
         warnings: warnings(&client, &request),
         services: service::overview::Overview::fetch(context, &client),
         // This call comes last, because only the last denial is explained.
-        nodes: part::<ListedNodes>(&client, "Node.List", &of_nodes)?.map(|list| count(&list)),
+        nodes: part::<NodeListResponse>(&client, "Node.List", &of_nodes)?.map(|list| count(&list)),
     })
 }
 
@@ -105,7 +106,7 @@ fn part<R: Msg>(client: &Client, method: &str, request: &impl Msg) -> Result<Par
     }
 }
 
-fn count(list: &ListedNodes) -> BTreeMap<String, usize> {
+fn count(list: &NodeListResponse) -> BTreeMap<String, usize> {
     let mut by_status = BTreeMap::new();
     for node in &list.nodes {
         *by_status.entry(node.shown_status().to_owned()).or_insert(0) += 1;

@@ -7,8 +7,8 @@ use std::time::Instant;
 use crate::client::Core;
 use crate::client::error::Error;
 use crate::client::transport::pool::PooledLink;
+use crate::wire::body::health::HealthResponse;
 use crate::wire::body::query::GenericRequest;
-use crate::wire::body::relay::ProcessHealth;
 use crate::wire::msgpack::Msg;
 
 /// Number of connections to other processes after which the search for the wanted one ends.
@@ -24,8 +24,8 @@ pub(crate) struct Process {
 
 impl Process {
     /// Returns the process that has sent a reply to `Holdfast.Health`.
-    pub(crate) fn of(reply: &ProcessHealth) -> Process {
-        Process { name: reply.health.name.clone(), is_relay: reply.relay.is_some() }
+    pub(crate) fn of(reply: &HealthResponse) -> Process {
+        Process { name: reply.name.clone(), is_relay: reply.relay.is_some() }
     }
 
     pub(crate) fn role(&self) -> &'static str {
@@ -71,5 +71,5 @@ fn identify(lease: &mut PooledLink<'_>, deadline: Instant) -> Result<Process, Er
     let link = lease.link().ok_or_else(|| Error::NotSent("no connection".to_owned()))?;
     // The numbers of calls begin at 1.
     let reply = link.call("Holdfast.Health", &GenericRequest::default().to_bytes(), 0, deadline).outcome?;
-    ProcessHealth::from_bytes(&reply).map(|reply| Process::of(&reply)).map_err(|why| Error::Malformed(why.to_string()))
+    HealthResponse::from_bytes(&reply).map(|reply| Process::of(&reply)).map_err(|why| Error::Malformed(why.to_string()))
 }

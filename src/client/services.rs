@@ -3,12 +3,11 @@
 use crate::client::error::Error;
 use crate::client::scope::{Caller, Scope, all_pages};
 use crate::client::watch::Watch;
-use crate::wire::body::query::{GenericRequest, QueryMeta, QueryOptions};
+use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::service::{
     ServiceByNameRequest, ServiceByNameResponse, ServiceInstance, ServiceInstancesRequest, ServiceInstancesResponse,
     ServiceRegistration, ServiceSummariesResponse, ServiceSummary,
 };
-use crate::wire::msgpack::Msg;
 
 /// The services of one namespace, accessed through a client or a session.
 ///
@@ -47,18 +46,10 @@ impl<C: Caller> Services<C> {
     /// # Errors
     /// Returns the same errors as [`Caller::call`], and an error if the server returns the same page repeatedly.
     pub fn list(&self, prefix: &str) -> Result<Vec<ServiceSummary>, Error> {
-        self.list_as(prefix, |reply: ServiceSummariesResponse| (reply.services, reply.meta))
-    }
-
-    /// Like [`Services::list`]. `split` returns the rows of a reply.
-    pub(crate) fn list_as<R: Msg, T>(
-        &self,
-        prefix: &str,
-        split: impl Fn(R) -> (Vec<T>, QueryMeta),
-    ) -> Result<Vec<T>, Error> {
         all_pages(&QueryOptions { prefix: prefix.to_owned(), ..self.scope.query() }, |query| {
-            let (rows, meta) = split(self.caller.call("Holdfast.ServiceSummaries", &GenericRequest { query })?);
-            Ok((rows, meta.next_token))
+            let reply: ServiceSummariesResponse =
+                self.caller.call("Holdfast.ServiceSummaries", &GenericRequest { query })?;
+            Ok((reply.services, reply.meta.next_token))
         })
     }
 
@@ -80,22 +71,15 @@ impl<C: Caller> Services<C> {
     /// # Errors
     /// Returns the same errors as [`Services::list`].
     pub fn health(&self, name: &str) -> Result<Vec<ServiceInstance>, Error> {
-        self.select(name, "", &self.scope.query(), |reply: ServiceInstancesResponse| (reply.instances, reply.meta))
+        self.select(name, "", &self.scope.query())
     }
 
     /// Returns the instances that match `query`, and that belong to the service and the node unless these are empty.
-    /// `split` returns the rows of a reply.
-    pub(crate) fn select<R: Msg, T>(
-        &self,
-        name: &str,
-        node: &str,
-        query: &QueryOptions,
-        split: impl Fn(R) -> (Vec<T>, QueryMeta),
-    ) -> Result<Vec<T>, Error> {
+    pub(crate) fn select(&self, name: &str, node: &str, query: &QueryOptions) -> Result<Vec<ServiceInstance>, Error> {
         all_pages(query, |query| {
             let request = ServiceInstancesRequest { service_name: name.to_owned(), node_id: node.to_owned(), query };
-            let (rows, meta) = split(self.caller.call("Holdfast.ServiceInstances", &request)?);
-            Ok((rows, meta.next_token))
+            let reply: ServiceInstancesResponse = self.caller.call("Holdfast.ServiceInstances", &request)?;
+            Ok((reply.instances, reply.meta.next_token))
         })
     }
 

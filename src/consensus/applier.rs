@@ -170,11 +170,6 @@ impl Applier {
 
     // Proposals.
 
-    /// Sets whether this replica may write [`Command::CalendarSet`].
-    pub(crate) fn allow_calendar(&mut self, is_allowed: bool) {
-        self.calendar.is_allowed = is_allowed;
-    }
-
     /// Timestamps and encodes proposals, and rejects those that exceed a limit. If their dates would differ from `wall`,
     /// an entry that sets the calendar precedes them.
     ///

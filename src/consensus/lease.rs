@@ -266,7 +266,6 @@ impl Replica for LeaseReplica {
             Input::Applied(result) => self.on_applied(now, result),
             Input::ReadIndex { id } => self.read_index(now, id),
             Input::Transfer { id, to } => self.transfer(now, id, to),
-            Input::MaySetCalendar(may) => self.applier.allow_calendar(may),
             Input::Timeout => self.on_timeout(now),
             Input::Stop => self.stop(now),
             Input::Lease(input) => self.on_lease_input(now, input),

@@ -172,7 +172,6 @@ impl Replica for MemoryReplica {
             Input::SnapshotWritten { index } => self.snapshot_written(index),
             Input::ReadIndex { id } => self.applier.notify(Notice::ReadReady { id, ok: self.leadership.ready }),
             Input::Transfer { id, .. } => self.reject(id),
-            Input::MaySetCalendar(may) => self.applier.allow_calendar(may),
             Input::Timeout => {
                 self.tail.on_due(now);
                 self.applier.expire(now);

@@ -91,8 +91,6 @@ pub enum Input {
         /// The new leader, or `None` for the most up-to-date member.
         to: Option<ReplicaId>,
     },
-    /// Says whether every member supports [`Command::CalendarSet`], so that the replica may write it as the leader.
-    MaySetCalendar(bool),
     /// A deadline may be due.
     Timeout,
     /// The server is shutting down: stop leading and resolve as many proposals as possible.

@@ -442,7 +442,6 @@ impl Replica for RaftReplica {
             consensus::Input::Applied(result) => self.on_applied(now, result),
             consensus::Input::ReadIndex { id } => self.read(now, id),
             consensus::Input::Transfer { id, to } => self.transfer(now, id, to),
-            consensus::Input::MaySetCalendar(may) => self.applier.allow_calendar(may),
             consensus::Input::Timeout => {
                 self.release_appends(now);
                 self.tick(now);

@@ -287,9 +287,14 @@ impl SimContext {
 
     /// Reads a host's wall clock.
     pub(crate) fn wall(&self, host: HostNumber) -> WallTime {
-        let nanos = i64::try_from(self.now.as_nanos()).unwrap_or(i64::MAX);
         let offset = self.sites.get(host).map_or(0, |host| host.calendar_offset);
-        WallTime::from_unix_nanos(EPOCH_UNIX_NANOS.saturating_add(nanos).saturating_add(offset))
+        WallTime::from_unix_nanos(self.true_wall().unix_nanos().saturating_add(offset))
+    }
+
+    /// Reads a wall clock that nobody has set.
+    pub(crate) fn true_wall(&self) -> WallTime {
+        let nanos = i64::try_from(self.now.as_nanos()).unwrap_or(i64::MAX);
+        WallTime::from_unix_nanos(EPOCH_UNIX_NANOS.saturating_add(nanos))
     }
 
     /// Reads a host's monotonic clock.

@@ -2,7 +2,6 @@
 //! epoch, and certificates are PEM.
 
 use crate::wire::body::query::{QueryMeta, QueryOptions, WriteMeta, WriteRequest};
-use crate::wire::body::status::ServersResponse;
 use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::msgpack::Bytes;
 use crate::wire_structs;
@@ -95,7 +94,7 @@ wire_structs! {
         join_token: String = "JoinToken",
         /// The IDs of the members, for a server.
         member_ids: Vec<String> = "MemberIDs",
-        /// Whether the server has looked for the request's join token, which version 0.1.1 does not.
+        /// Whether the server has looked for the request's join token. Version 0.1.3 reads this.
         has_checked_token: bool = "CheckedToken",
         /// Whether the cluster lists the request's join token, whatever its status.
         lists_token: bool = "ListsToken",
@@ -166,10 +165,9 @@ wire_structs! {
         founder: String = "Founder",
         /// Whether the servers keep the certificates of a CA that could not sign its successor.
         is_in_handover: bool = "Handover",
-        /// Whether all members know the permissions of machines, ephemeral agents and profiles that expire. Version
-        /// 0.1.1 would ignore the fields of a request that ask for these.
+        /// Always true. Without it, the command line of 0.1.3 refuses to give machines permissions or an expiry.
         supports_terms: bool = "SupportsTerms",
-        /// Whether all members know the block `keys` of policies. Version 0.1.2 would ignore a request for it.
+        /// Always true. Without it, the command line of 0.1.3 refuses to grant Consul's keys.
         supports_keys: bool = "SupportsKeys",
         ..meta: QueryMeta,
     }
@@ -261,28 +259,10 @@ wire_structs! {
         enrolments: Vec<EnrolmentStub> = "Enrolments",
         ..meta: QueryMeta,
     }
-    /// Argument of Holdfast.Servers that also asks which server holds an enrolment.
-    pub struct HolderRequest {
-        /// The enrolment's ID, or the start of that.
-        enrolment: String = "Enrolment",
-        ..query: QueryOptions,
-    }
     /// Argument of a read that the receiving server answers itself, once it has caught up with the leader.
     pub struct ConsistentRequest {
         /// Always true.
         is_consistent: bool = "Consistent",
         ..query: QueryOptions,
-    }
-    /// Reply of Holdfast.Servers, with the fields that a cluster with its own CA adds.
-    pub struct EnrolledServers {
-        /// Generation of the CA; 0 from any other cluster.
-        generation: u64 = "CAGeneration",
-        /// RPC addresses of the servers that have a vote.
-        voters: Vec<String> = "Voters",
-        /// ID of the server about which a [`HolderRequest`] has asked; empty for none.
-        holder: String = "Holder",
-        /// The API index that the server has reached; 0 from version 0.1.1.
-        index: u64 = "Index",
-        ..table: ServersResponse,
     }
 }

@@ -48,8 +48,6 @@ use self::var::{LockName, ReencryptedVar, VarApply};
 /// Version of the encoding, the first value of each entry.
 pub(crate) const ENTRY_VERSION: u64 = 1;
 
-pub(crate) use self::codec::is_known_to;
-
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
@@ -191,7 +189,7 @@ commands! {
         /// Names of the policies.
         names: Vec<String>,
     },
-    /// Adds or replaces roles (ACL.UpsertRoles).
+    /// Adds or replaces roles. Only earlier releases propose it.
     21 "ACLRolesUpsertRequestType" AclUpsertRoles {
         /// Complete roles. Indexes are set from the entry.
         roles: Vec<AclRole>,
@@ -235,8 +233,8 @@ commands! {
     28 "RestoreRequestType" RestoreBegin(body: RestoreBegin),
     /// Adds bytes to the restore in progress.
     29 "RestoreRequestType" RestoreChunk(body: RestoreChunk),
-    /// Finishes the restore by replacing the state with the snapshot. Proposed only while a member may not support
-    /// [`Command::RestoreFinish`].
+    /// Finishes the restore by replacing the state with the snapshot. Proposed only with a wrong checksum, to drop
+    /// an abandoned restore.
     30 "RestoreRequestType" RestoreEnd(body: RestoreEnd),
     /// Adds a key to the keyring and makes it the active key for signing and encryption (Keyring.Rotate).
     31 "RootKeyMetaUpsertRequestType" RootKeyAdd(body: RootKey),
@@ -328,7 +326,7 @@ commands! {
     },
     /// Applies one operation to Consul's keys (Holdfast.KVApply).
     50 "KVSRequestType" KvApply(body: KvOp),
-    /// Applies operations to Consul's keys, all or none (Holdfast.KVTxn).
+    /// Applies operations to Consul's keys, all or none. Only earlier releases propose it.
     51 "KVSRequestType" KvTxn {
         /// The operations in order. Each sees the effects of the earlier ones.
         ops: Vec<KvOp>,
@@ -382,12 +380,13 @@ commands! {
         /// Least API index of this entry.
         min_index: u64,
     },
-    /// Like [`Command::AclUpsertRoles`], but refused if a role that it updates has been deleted.
+    /// Like [`Command::AclUpsertRoles`], but refused if a role that it updates has been deleted (ACL.UpsertRoles).
     64 "ACLRolesUpsertRequestType" AclWriteRoles {
         /// The roles. Those with a CreateIndex are updates.
         roles: Vec<AclRole>,
     },
-    /// Records the liveness of node agents, which unlists their instances or lists them again.
+    /// Records the liveness of node agents, which unlists their instances or lists them again. Only earlier releases
+    /// propose it.
     65 "NodeLivenessRequestType" LivenessSet {
         /// The agents whose liveness has changed.
         updates: Vec<liveness::LivenessUpdate>,
@@ -397,7 +396,7 @@ commands! {
         /// The expected ModifyIndex of each node, by ID.
         nodes: BTreeMap<String, u64>,
     },
-    /// Like `LivenessSet`, also for agents that send only heartbeats.
+    /// Like `LivenessSet`, also for agents that send only heartbeats. Only earlier releases propose it.
     67 "NodeLivenessRequestType" LivenessSetAny {
         /// The agents whose liveness has changed.
         updates: Vec<liveness::LivenessUpdate>,
@@ -411,7 +410,7 @@ commands! {
         /// ID of the node whose loss ends the session, if any.
         node_id: Option<Arc<str>>,
     },
-    /// Like [`Command::KvTxn`], but may also read keys, and reports every operation that fails.
+    /// Like [`Command::KvTxn`], but may also read keys, and reports every operation that fails (Holdfast.KVTxn).
     70 "KVSRequestType" KvTransact {
         /// The operations in order. Each sees the effects of the earlier ones.
         ops: Vec<KvOp>,
@@ -448,7 +447,7 @@ commands! {
         /// ID of the token.
         id: String,
     },
-    /// Enrols a key, and counts the use of its join token (Holdfast.Enrol).
+    /// Enrols a key, and counts the use of its join token. Only earlier releases propose it.
     78 "EnrolmentRequestType" Enrol {
         /// The enrolment. Its time is set from the entry.
         enrolment: Box<Enrolment> as boxed,
@@ -462,7 +461,7 @@ commands! {
         /// ID of the enrolment.
         id: String,
     },
-    /// Like [`Command::Enrol`], and ends the enrolments that have the new one's role and name.
+    /// Like [`Command::Enrol`], and ends the enrolments that have the new one's role and name (Holdfast.Enrol).
     81 "EnrolmentRequestType" EnrolReplacing {
         /// The enrolment. Its time is set from the entry.
         enrolment: Box<Enrolment> as boxed,

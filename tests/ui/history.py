@@ -143,20 +143,16 @@ def history_with_few_rights(page: Browser, server: Server) -> list[str]:
     return [answer('/v1/', 403)]
 
 
-def without_history(page: Browser, server: Server) -> None:
-    """The page promises no versions while history is off, or while a server is too old for it."""
-    old = '''const real = fetch;
-        window.fetch = async (path, options) => path.includes('/holdfast/history')
-            ? new Response("rpc: can't find method Holdfast.VariableHistory", { status: 500 }) : real(path, options);'''
+def without_history(page: Browser, _: Server) -> None:
+    """The page promises no versions while history is off."""
     off = Server(settings='[variables]\nhistory_versions = 0\n')
     try:
-        for one, script, reason in (server, old, 'History begins when'), (off, '', 'history_versions'):
-            one.put('history/plain', FIRST)
-            one.open(page, '/ui/variables/var/history/plain', script=script)
-            page.see(reason)
-            page.until('return document.querySelector("#link").textContent === "Live"')
-            page.click('button', 'Delete …')
-            page.see('Its items are deleted permanently.')
+        off.put('history/plain', FIRST)
+        off.open(page, '/ui/variables/var/history/plain')
+        page.see('history_versions')
+        page.until('return document.querySelector("#link").textContent === "Live"')
+        page.click('button', 'Delete …')
+        page.see('Its items are deleted permanently.')
     finally:
         page.open('about:blank')
         off.stop()

@@ -1,9 +1,9 @@
 //! Decides whether a program may make its call: by the servers' verdict, or by what the agent knows without them.
 
 use crate::agent::machine::Agent;
-use crate::base::service::{Definition, check_name, fits_configuration};
+use crate::base::service::Definition;
 use crate::state::acl::rules::published_by_rules;
-use crate::wire::body::registration::{Registration, ServiceRights, action, token_digest};
+use crate::wire::body::registration::{ServiceRights, action, token_digest};
 use crate::wire::class::{PERMISSION_DENIED, with_status};
 
 use super::edits;
@@ -28,19 +28,6 @@ pub(crate) struct Peer {
     /// Whether `consul.open` applies, so that only the token decides.
     pub(crate) is_open: bool,
     pub(crate) has_acls: bool,
-}
-
-/// Returns what a registration has that the servers of version 0.1.1 refuse, if anything.
-fn novelty(registration: &Registration) -> Option<&'static str> {
-    let Registration { name, port, tags, meta, extras, .. } = registration;
-    [
-        (*port == 0, "Port is needed"),
-        (check_name(name).is_err(), "Name must be a DNS label"),
-        (!fits_configuration(tags, meta), "Tags and Meta have the limits of node.service"),
-        (extras.is_unresolved, "a host name in Address must resolve"),
-    ]
-    .into_iter()
-    .find_map(|(applies, rule)| applies.then_some(rule))
 }
 
 impl ProgramCall {
@@ -110,9 +97,6 @@ impl ProgramCall {
             let more = if losers.is_empty() { "" } else { ", and for the instance that has a check with this CheckID" };
             return Err(with_status(403, format_args!("{PERMISSION_DENIED}: the token needs {rule}{more}")));
         }
-        if let Some(rule) = novelty(&self.request.registration).filter(|_| is_new && !rights.takes_no_port) {
-            return Err(with_status(400, format_args!("{rule} until all servers run this version")));
-        }
         if let Some(obstacle) = rights.obstacle.clone().filter(|_| is_new) {
             return Err(obstacle);
         }
@@ -170,7 +154,6 @@ impl ProgramCall {
             reads_node: is_known,
             writes_node: !self.has_agents_token(agent),
             is_consul_token: false,
-            takes_no_port: true,
             is_drained: own.is_drained,
             obstacle: None,
             ..ServiceRights::default()

@@ -191,11 +191,7 @@ fn edited(
                 if check.alias_node.eq_ignore_ascii_case(machine.name) {
                     OWN_NODE.clone_into(&mut check.alias_node);
                 }
-                let check = check_of(&check);
-                if check.is_remote_alias() && rights.is_some_and(|rights| !rights.takes_no_port) {
-                    return Err(invalid("AliasNode must name this node until all servers run this version"));
-                }
-                put(&mut checks, check)?;
+                put(&mut checks, check_of(&check))?;
             }
         }
         action::REMOVE_CHECK => checks.retain(|check| check.id != *id),

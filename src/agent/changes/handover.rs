@@ -95,7 +95,7 @@ impl Handover {
     ) -> Result<(), String> {
         let Registration { id, namespace, token, accessor, .. } = one.clone();
         let machine = edits::Machine { name, configured: (configured.len(), configured.iter().map(Usage::of).sum()) };
-        let rights = ServiceRights { namespace, accessor, takes_no_port: true, ..ServiceRights::default() };
+        let rights = ServiceRights { namespace, accessor, ..ServiceRights::default() };
         let registrant = if id.is_empty() { one.maintenance_registrant.as_str() } else { "" };
         let file = configured.iter().find(|file| file.registered_id() == Some(&id));
         let file = file.map(|file| Definition { namespace: rights.namespace.clone(), ..file.clone() });

@@ -113,10 +113,7 @@ impl Rig {
                 Some((_, CallStep::Ask(_))) if !self.has_leader => {}
                 Some((id, CallStep::Ask(question))) => {
                     self.questions += 1;
-                    self.changes.on_rights(
-                        id,
-                        ServiceRights { writable: question.names, takes_no_port: true, ..Default::default() },
-                    );
+                    self.changes.on_rights(id, ServiceRights { writable: question.names, ..Default::default() });
                 }
                 None => {}
             }

@@ -13,7 +13,7 @@ fn check(name: &str, url: &str) -> CheckDefinition {
 
 impl Rig {
     fn last_checks(&self) -> PublishedChecks {
-        self.sent::<AgentPublication>(PUBLISH).pop().unwrap().checks.unwrap()
+        self.sent::<ServicePublishRequest>(PUBLISH).pop().unwrap().checks.unwrap()
     }
 }
 
@@ -51,8 +51,7 @@ fn checks_are_published_again_until_the_servers_store_them() {
     rig.calls.clear();
     rig.recover();
     rig.run(seconds(31));
-    // The node is then registered without its mark, and a publication follows every registration.
-    assert_eq!((rig.published().len(), rig.registrations().len()), (2, 1));
+    assert_eq!((rig.published().len(), rig.registrations().len()), (1, 0));
 }
 
 #[test]

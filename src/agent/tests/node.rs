@@ -9,7 +9,7 @@ fn a_lost_node_is_registered_again_with_its_secret_and_its_services() {
     rig.fail(HEARTBEAT, "node not found");
     let published = rig.published().len();
     rig.run(seconds(10));
-    let tokens: Vec<String> = rig.registrations().into_iter().map(|sent| sent.request.write.auth_token).collect();
+    let tokens: Vec<String> = rig.registrations().into_iter().map(|sent| sent.write.auth_token).collect();
     assert_eq!(tokens, ["introduction", SECRET]);
     assert_eq!(rig.published().len(), published + 1);
 }
@@ -21,7 +21,7 @@ fn a_node_that_is_down_is_revived_only_after_its_health_is_current() {
     rig.answers.extend([(REGISTER, ttl(Duration::ZERO)), (PUBLISH, None)]);
     rig.run(seconds(5));
     assert_eq!((rig.healths(), rig.heartbeats().len()), (vec![Some(false)], 0));
-    assert_eq!(rig.sent::<AgentPublication>(PUBLISH)[0].stale, [0]);
+    assert_eq!(rig.sent::<ServicePublishRequest>(PUBLISH)[0].stale, [0]);
     rig.answer(Channel::Services, Ok(ServicePublishResponse::default().to_bytes()));
     rig.run(Duration::ZERO);
     assert_eq!(rig.heartbeats().len(), 1);
@@ -112,7 +112,7 @@ fn only_a_process_without_a_successor_says_that_it_leaves() {
         let Rig { agent, mut rng, now, .. } = Rig::settled();
         let mut step = Step { now, wall: WallTime::default(), rng: &mut rng, actions: Vec::new() };
         assert_eq!(agent.stop(&mut step, leaves).due(), None);
-        let is_leaving = |action: &Action| matches!(action, Action::Call { body, .. } if AgentHeartbeat::from_bytes(body).unwrap().agent.leaving);
+        let is_leaving = |action: &Action| matches!(action, Action::Call { body, .. } if NodeUpdateStatusRequest::from_bytes(body).unwrap().agent.leaving);
         assert_eq!(step.actions.iter().map(is_leaving).collect::<Vec<_>>(), vec![true; usize::from(leaves)]);
     }
 }

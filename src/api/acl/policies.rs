@@ -71,20 +71,10 @@ fn faults(policy: &AclPolicy, ctx: &Ctx) -> Vec<String> {
     if !is_name(&policy.name) {
         faults.push(format!("invalid name '{}'", policy.name.chars().take(2 * MAX_NAME_BYTES).collect::<String>()));
     }
-    match Rules::parse(&policy.rules) {
-        // An older server would ignore the block, and with it the policy's service blocks.
-        Ok(rules) if rules.has_keys_block() && !ctx.supports_consul_acls => {
-            faults.push("a keys block needs this version on all servers".to_owned());
-        }
-        Ok(rules) if rules.grants_history() && !ctx.supports_history => {
-            faults.push("the capability history needs this version on all servers".to_owned());
-        }
-        Ok(_) => {}
-        Err(why) => {
-            let why = consul::equivalent(&policy.rules, &ctx.server.consul_namespace)
-                .map_or(why, |rules| format!("{IN_CONSULS_LANGUAGE}; the equivalent is:\n{rules}"));
-            faults.push(format!("failed to parse rules: {why}"));
-        }
+    if let Err(why) = Rules::parse(&policy.rules) {
+        let why = consul::equivalent(&policy.rules, &ctx.server.consul_namespace)
+            .map_or(why, |rules| format!("{IN_CONSULS_LANGUAGE}; the equivalent is:\n{rules}"));
+        faults.push(format!("failed to parse rules: {why}"));
     }
     faults.extend(description_error(&policy.description));
     faults.extend(job_faults(&policy.job_acl));

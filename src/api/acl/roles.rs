@@ -49,7 +49,7 @@ pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) ->
         }
     }
     let finish = Finish::AclRoles(roles.iter().map(|role| role.id.clone()).collect());
-    Ok(Outcome::Propose { command: Command::AclUpsertRoles { roles }, finish })
+    Ok(Outcome::Propose { command: Command::AclWriteRoles { roles }, finish })
 }
 
 /// Validates a role and fills in the fields that the server generates.

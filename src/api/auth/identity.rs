@@ -71,20 +71,14 @@ impl Signer {
         self.key.public_key().as_ref()
     }
 
-    /// Signs an identity for a node, valid from `now` for [`IDENTITY_TTL_SECONDS`]. The token's ID derives from `seed`.
-    pub fn sign(&self, node: &Node, region: &str, now: WallTime, seed: u64) -> String {
-        self.sign_for(node, region, now, IDENTITY_TTL_SECONDS, seed)
-    }
-
-    /// Like [`Signer::sign`], with a lifetime of `lasts` seconds.
-    pub(crate) fn sign_for(&self, node: &Node, region: &str, now: WallTime, lasts: i64, seed: u64) -> String {
+    /// Signs an identity for a node, valid from `now` for `lasts` seconds. The token's ID derives from `seed`.
+    pub fn sign(&self, node: &Node, region: &str, now: WallTime, lasts: i64, seed: u64) -> String {
         self.token(&Signer::claims(node, region, now, lasts, seed))
     }
 
-    /// Like [`Signer::sign_for`], and caches the token as verified, since the node will present it to this server.
+    /// Like [`Signer::sign`], and caches the token as verified, since the node will present it to this server.
     pub(in crate::api) fn sign_and_remember(&self, node: &Node, lasts: i64, state: &State, ctx: &Ctx) -> String {
-        let mut claims = Signer::claims(node, &ctx.server.region, ctx.wall, lasts, ctx.seed);
-        claims.registered = ctx.has_older_members.then_some(node.create_index);
+        let claims = Signer::claims(node, &ctx.server.region, ctx.wall, lasts, ctx.seed);
         let token = self.token(&claims);
         if let Ok(key) = self.public_key().try_into() {
             let claims = Arc::new(IdentityClaims::new(Some(self.key_id().into()), claims));
@@ -200,9 +194,8 @@ struct Claims {
     #[serde(rename = "nomad_node_pool", default)]
     node_pool: String,
     sub: String,
-    /// The registration index, where earlier builds write and read it. This build has it in `jti`, and adds this claim
-    /// only while a member may run such a build.
-    #[serde(rename = "holdfast_registered", default, skip_serializing_if = "Option::is_none")]
+    /// The registration index in identities that early releases have issued. All others have it in `jti`.
+    #[serde(rename = "holdfast_registered", default, skip_serializing)]
     registered: Option<u64>,
 }
 

@@ -68,9 +68,6 @@ pub(in crate::api) fn create_join_token(request: &Request<'_>, state: &State, ct
         EnrolledRole::Agent if namespace != "*" && state.namespace(namespace).is_none() => {
             return Err(coded(400, format_args!("there is no namespace {namespace:?}")));
         }
-        EnrolledRole::Agent if args.grants_keys && !ctx.supports_consul_acls => {
-            return Err(coded(400, "access to Consul's keys needs this version on all servers"));
-        }
         EnrolledRole::Agent => {
             let policy = agent_policy(namespace, &args.services, &ctx.server.consul_namespace, args.grants_keys);
             Some(policy.map_err(|why| coded(400, why))?)
@@ -240,15 +237,14 @@ pub(in crate::api) fn read_authority(request: &Request<'_>, state: &State, ctx: 
     let (authorities, generation) = (present.trusted(ctx.wall.unix_seconds()), present.generation);
     let founder = state.founder().map(|row| row.id.clone()).unwrap_or_default();
     let (servers, is_in_handover) = (server_addresses(ctx), present.handover(ctx.wall.unix_seconds()).is_some());
-    let (supports_terms, supports_keys) = (ctx.supports_terms, ctx.supports_consul_acls);
     Ok(body(&AuthorityResponse {
         authorities,
         generation,
         servers,
         founder,
         is_in_handover,
-        supports_terms,
-        supports_keys,
+        supports_terms: true,
+        supports_keys: true,
         meta,
     }))
 }

@@ -136,7 +136,7 @@ pub(super) fn enrol(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerR
         Some(token) if token.expiration_time.is_some() => {
             admin::propose(Command::ExpiringProfileEnrol { enrolment: Box::new(new), token: Box::new(token) })
         }
-        token => propose_enrolment(new, token, (replaces, former_key), state, ctx),
+        token => propose_enrolment(new, token, (replaces, former_key), state),
     }
 }
 
@@ -151,22 +151,13 @@ fn propose_enrolment(
     token: Option<AclToken>,
     (replaces, former_key): (Vec<String>, Option<String>),
     state: &State,
-    ctx: &Ctx,
 ) -> HandlerResult {
     let is_other_machine = |id: &&String| {
         Some(*id) != former_key.as_ref() && state.enrolment(id).is_some_and(|row| !row.has_node_of(&new))
     };
-    let mut replaced: Vec<String> = replaces.iter().filter(is_other_machine).cloned().collect();
+    let replaced: Vec<String> = replaces.iter().filter(is_other_machine).cloned().collect();
     let (enrolment, token) = (Box::new(new), token.map(Box::new));
-    let command = if ctx.supports_unique_names {
-        Command::EnrolReplacing { enrolment, token, replaces }
-    } else {
-        // During an upgrade the older command must do, which ends only a server of exactly the same name.
-        let ended = state.server_enrolled_as(&enrolment.name).map(|row| &row.id);
-        replaced.retain(|id| Some(id) == ended);
-        state.check_plain_enrolment(&enrolment, ctx.wall.unix_seconds()).map_err(|why| coded(TOO_EARLY, why))?;
-        Command::Enrol { enrolment, token }
-    };
+    let command = Command::EnrolReplacing { enrolment, token, replaces };
     if replaced.is_empty() {
         return Ok(Outcome::Propose { command, finish: Finish::WriteMeta });
     }

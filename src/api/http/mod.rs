@@ -270,23 +270,9 @@ fn with_session_fields(plan: Plan, request: &HttpRequest) -> PlanResult {
     }
 }
 
-/// Renders a call's result as an HTTP response.
-pub(crate) fn render(view: &RenderOptions, result: &ReplyResult) -> HttpReply {
-    render_warned(view, result, "")
-}
-
-/// Like [`render()`], with a `warning` (empty for none) that `/v1/agent/health` adds to the server's own conditions.
-pub(crate) fn render_warned(view: &RenderOptions, result: &ReplyResult, warning: &str) -> HttpReply {
-    render_coded(view, result, None, warning)
-}
-
-/// Like [`render_warned`], for an error whose code may be known.
-pub(crate) fn render_coded(
-    view: &RenderOptions,
-    result: &ReplyResult,
-    code: Option<ErrorCode>,
-    warning: &str,
-) -> HttpReply {
+/// Renders a call's result as an HTTP response. Without a `code`, that of an error is derived from its text.
+/// `/v1/agent/health` adds the `warning`, unless it is empty, to the server's own conditions.
+pub(crate) fn render(view: &RenderOptions, result: &ReplyResult, code: Option<ErrorCode>, warning: &str) -> HttpReply {
     let mut reply = match result {
         ReplyResult::Body(body) => render::body(view, body, warning)
             .unwrap_or_else(|error| text_reply(500, &format!("the reply cannot be shown: {error}"))),

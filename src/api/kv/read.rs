@@ -12,10 +12,9 @@ use crate::state::State;
 use crate::state::acl::rules::VarCapability;
 use crate::state::kv::KvRow;
 use crate::state::watch::{PREFIX_BYTES_MAX, WatchKey};
-use crate::wire::body::kv::batch::{BATCH_KEYS_MAX, KvBatchRequest, join_replies};
+use crate::wire::body::kv::batch::{BATCH_KEYS_MAX, join_replies};
 use crate::wire::body::kv::{KvListRequest, KvReadRequest, KvReadResponse, KvRedirect};
 use crate::wire::body::query::QueryMeta;
-use crate::wire::msgpack::{Decoder, Kind};
 
 use super::{Permissions, check_key, open};
 
@@ -33,13 +32,9 @@ const BATCH_BYTES_MAX: u64 = 48 * 1024;
 
 /// Holdfast.KVRead. An existing key's index is its own ModifyIndex: Patroni takes any other for a change of leader.
 pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let KvBatchRequest { other_keys, first: args } = match Decoder::new(request.body).kind() {
-        // Fields without names have the order of a single read.
-        Ok(Kind::Array) => KvBatchRequest { other_keys: Vec::new(), first: arguments(request)? },
-        _ => arguments(request)?,
-    };
+    let args: KvReadRequest = arguments(request)?;
     let permissions = Permissions::of(&args.query.auth_token, state, ctx)?;
-    if let Some(replies) = read_batch(&args, &other_keys, &permissions, state, ctx) {
+    if let Some(replies) = read_batch(&args, &args.other_keys, &permissions, state, ctx) {
         return Ok(Outcome::Reply(Reply::of(ReplyResult::Body(join_replies(&replies)))));
     }
     let may_read = |key: &str| permissions.allow(key, VarCapability::Read);

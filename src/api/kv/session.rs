@@ -25,7 +25,7 @@ use crate::wire::body::kv::{
     KvSessionAgent, KvSessionCreateRequest, KvSessionCreateResponse, KvSessionNodeRequest, KvSessionReadRequest,
     KvSessionRequest, KvSessionStub, KvSessionsResponse,
 };
-use crate::wire::body::node_agent::AgentFields;
+use crate::wire::body::node_call::AgentFields;
 use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions, WriteMeta};
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::{KvSessionChecks, KvSessionSpec, SERF_HEALTH};
@@ -62,7 +62,7 @@ pub(super) fn check_id(id: &str) -> Result<(), String> {
 /// Holdfast.KVSessionCreate and Holdfast.KVSessionCreateChecked. Requires the permission to write some key or, from
 /// Consul's policies, the sessions of the node.
 ///
-/// The second name is for requests with checks, which an older server must refuse rather than ignore.
+/// The second name is for requests with checks.
 pub(in crate::api) fn create(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KvSessionCreateRequest = arguments(request)?;
     let Permissions { access, namespace } = Permissions::of(&args.write.auth_token, state, ctx)?;
@@ -86,8 +86,7 @@ pub(in crate::api) fn create(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     access.require(writes_keys || is_by_node)?;
     let checks = args.checks.filter(|checks| checks.ids().next().is_some());
     let checks = checks.map(|checks| located(checks, &args.node, node, state, ctx)).transpose()?;
-    // Beside servers that store no checks, the refusal of the command names the cause.
-    if let Some(checks) = checks.as_ref().filter(|_| ctx.supports_checks) {
+    if let Some(checks) = &checks {
         // Consul's policies let a session name every check of its node.
         let is_own_node = state.node(&checks.node_id).is_some_and(|it| it.name.eq_ignore_ascii_case(&node_name));
         require_readable(checks, (!is_by_node || !is_own_node).then_some(&access.acl), namespace, state)?;
@@ -218,9 +217,7 @@ pub(in crate::api) fn destroy(request: &Request<'_>, state: &State, ctx: &Ctx) -
         let mut deleted = state.kv_held_by(&session.spec.id).take_while(|_| session.spec.deletes);
         permissions.access.require(permissions.may_use(session, state))?;
         permissions.access.require(deleted.all(|key| permissions.allow_through(key, VarCapability::Destroy)))?;
-        if ctx.supports_guards {
-            command = state.guard(command);
-        }
+        command = state.guard(command);
     }
     Ok(Outcome::Propose { command, finish: Finish::WriteMeta })
 }

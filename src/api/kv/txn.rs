@@ -13,7 +13,6 @@ use crate::wire::body::kv::{
     KvWriteResponse, MAX_KEY_BYTES, MAX_TXN_OPS,
 };
 use crate::wire::body::operator::WriteOnly;
-use crate::wire::body::query::WriteMeta;
 use crate::wire::class::{OUTCOME_UNKNOWN, without_prefixes};
 use crate::wire::entry::Command;
 use crate::wire::entry::kv::{KvOp, KvVerb};
@@ -64,10 +63,7 @@ pub(in crate::api) fn write(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
         ops.push(prepare(verb, requested, &permissions, state, ctx)?);
     }
     check_quota(&ops, state, ctx)?;
-    // The server replaces the older command with the newer one if every member supports that.
-    let command =
-        if ops.iter().any(|op| op.verb.reads()) { Command::KvTransact { ops } } else { Command::KvTxn { ops } };
-    Ok(Outcome::Propose { command, finish: Finish::KvWrite })
+    Ok(Outcome::Propose { command: Command::KvTransact { ops }, finish: Finish::KvWrite })
 }
 
 /// Holdfast.KVTxnRead. Like a list, `get-tree` omits the keys that the caller may not read.
@@ -123,7 +119,8 @@ pub(super) fn finish(outcome: &KvResults, index: Index, ctx: &Ctx) -> HandlerRes
     let bare = |error: &KvTxnError| KvTxnError { what: without_prefixes(&error.what).to_owned(), ..*error };
     let errors: Vec<KvTxnError> = outcome.errors.iter().map(bare).collect();
     let outcome = KvTxnOutcome { results, error: errors.first().cloned() };
-    Ok(body(&KvWriteResponse { applied: errors.is_empty(), errors, outcome, meta: WriteMeta { index: index.0 } }))
+    let applied = errors.is_empty();
+    Ok(body(&KvWriteResponse { errors, outcome, ..KvWriteResponse::of(index.0, applied) }))
 }
 
 /// Whether the caller of a replay may, with its present permissions, read all that a stored result has read.

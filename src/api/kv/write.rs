@@ -13,7 +13,7 @@ use crate::api::{Ctx, Request};
 use crate::state::acl::rules::VarCapability;
 use crate::state::var::usage::VarUsage;
 use crate::state::{ApplyResult, State};
-use crate::wire::body::kv::merged::{BatchOffer, MergedRequest, MergedResponse};
+use crate::wire::body::kv::merged::{MergedRequest, MergedResponse};
 use crate::wire::body::kv::{KvOperation, KvTxnOutcome, KvWriteRequest, KvWriteResponse};
 use crate::wire::body::query::{WriteMeta, WriteRequest};
 use crate::wire::class::without_prefixes;
@@ -164,7 +164,7 @@ pub(super) fn prepare(
     if !requested.value.0.is_empty() || !may_compare {
         let cipher = ctx.sealer.as_deref().ok_or(NO_KEY_RING)?;
         let seed = if may_compare { 0 } else { state.api_index().0 + 1 };
-        op.sealed = Some(cipher.encrypt_value_with(seed, key, &requested.value.0)?);
+        op.sealed = Some(cipher.encrypt_value(seed, key, &requested.value.0)?);
         // Only equal bytes tell the state that a value is unchanged, and those differ between keyring keys.
         if may_compare && state.signing_keys().len() > 1 {
             // A short request must not make the event loop decrypt large values.
@@ -218,6 +218,5 @@ pub(in crate::api) fn finish(resolved: &Resolved, ctx: &Ctx) -> HandlerResult {
     if let Some(error) = &mut outcome.error {
         error.what = without_prefixes(&error.what).to_owned();
     }
-    let reply = KvWriteResponse { applied: !resolved.result.is_refusal(), errors: Vec::new(), outcome, meta };
-    Ok(if ctx.supports_batches { body(&BatchOffer { takes_batches: true, reply }) } else { body(&reply) })
+    Ok(body(&KvWriteResponse { outcome, ..KvWriteResponse::of(meta.index, !resolved.result.is_refusal()) }))
 }

@@ -8,8 +8,7 @@ use std::sync::Arc;
 use crate::base::id::Index;
 use crate::state::State;
 use crate::state::node::{Node, NodeStatus};
-use crate::wire::body::node_agent::{AgentHeartbeat, AgentHeartbeatReply};
-use crate::wire::body::node_call::{NodeServerInfo, NodeUpdateResponse};
+use crate::wire::body::node_call::{NodeServerInfo, NodeUpdateResponse, NodeUpdateStatusRequest};
 use crate::wire::class::{ErrorKind, HEARTBEAT_NOT_RESET};
 use crate::wire::entry::Command;
 
@@ -28,7 +27,7 @@ pub(in crate::api) const NODE_NOT_FOUND: HandlerError = HandlerError::fixed(Erro
 
 /// Node.UpdateStatus.
 pub(in crate::api) fn update_status(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let AgentHeartbeat { request: args, agent } = arguments(request)?;
+    let args: NodeUpdateStatusRequest = arguments(request)?;
     require_tls_name(request, ctx)?;
     if args.node_id.is_empty() {
         return Err("missing node ID for client status update".into());
@@ -44,8 +43,8 @@ pub(in crate::api) fn update_status(request: &Request<'_>, state: &State, ctx: &
     };
     let shown = PresentedToken::new(token);
     require_proof(prove(node, &shown, request.caller, state, ctx))?;
-    require_holder(node, &agent)?;
-    if agent.leaving {
+    require_holder(node, &args.agent)?;
+    if args.agent.leaving {
         return Ok(body_with(&servers_reply(node, state, ctx), vec![Effect::ShortenHeartbeat(node.id.clone())]));
     }
     let sign =
@@ -100,10 +99,7 @@ fn reply(node: &Node, direct: bool, sign: bool, index: Index, state: &State, ctx
     if node.status == NodeStatus::Down {
         effects.push(Effect::ClearHeartbeat(node.id.clone()));
     }
-    Ok(match state.services_revision(&node.id) {
-        0 => body_with(&reply, effects),
-        services_revision => body_with(&AgentHeartbeatReply { services_revision, reply }, effects),
-    })
+    Ok(body_with(&NodeUpdateResponse { services_revision: state.services_revision(&node.id), ..reply }, effects))
 }
 
 /// Builds the reply to a registration or a heartbeat, and its effects. Unless the node is down, it gets a TTL and its

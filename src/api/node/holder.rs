@@ -6,7 +6,8 @@
 
 use crate::state::State;
 use crate::state::node::{Node, NodeStatus};
-use crate::wire::body::node_agent::{AgentFields, BOOT_ID, NODE_HELD, NodeHolderRequest};
+use crate::wire::body::node_agent::{BOOT_ID, NODE_HELD, NodeHolderRequest};
+use crate::wire::body::node_call::AgentFields;
 use crate::wire::class::ErrorKind;
 use crate::wire::msgpack::Msg;
 use crate::wire::patch::text_at;

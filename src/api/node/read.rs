@@ -11,15 +11,14 @@ use crate::state::State;
 use crate::state::node::Node;
 use crate::state::watch::WatchKey;
 use crate::wire::body::node_call::{
-    NodeHeardResponse, NodeItemFields, NodeListFields, NodeListItem, NodeListRequest, NodeSpecificRequest,
-    SingleNodeResponse,
+    NodeHeardResponse, NodeItemFields, NodeListFields, NodeListItem, NodeListRequest, NodeListResponse,
+    NodeSpecificRequest, SingleNodeResponse,
 };
-use crate::wire::body::node_drain::{Drained, ListedNode, ListedNodes, Silence, SilenceRequest};
 use crate::wire::body::node_pool::NodePoolNodesRequest;
 use crate::wire::body::query::QueryOptions;
 use crate::wire::class::{ErrorKind, with_status};
 use crate::wire::entry::liveness::Contact;
-use crate::wire::msgpack::{Decoder, Msg, Raw, owned, shared};
+use crate::wire::msgpack::{Decoder, Raw, owned, shared};
 
 use crate::api::answer::{
     HandlerError, HandlerResult, aged, arguments, blocking_on_part, body, malformed, nanos, query_meta,
@@ -49,7 +48,7 @@ pub(in crate::api) fn get_node(request: &Request<'_>, state: &State, ctx: &Ctx) 
     let has_changed = |seen| state.nodes_changed(&args.node_id, seen);
     blocking_on_part(request, ctx, &args.query, (index, has_changed), keys, |meta| {
         let meta = aged(meta, ctx.health_unrecorded_for);
-        let node = node.map_or_else(Raw::default, |node| Raw(shared(|e| node.encode_with(&drained(node, state), e))));
+        let node = node.map_or_else(Raw::default, |node| Raw(shared(|e| node.encode_shown(drained(node, state), e))));
         Ok(body(&SingleNodeResponse { node, meta }))
     })
 }
@@ -99,17 +98,16 @@ fn list_some(
         let mut meta = aged(meta, ctx.health_unrecorded_for);
         let (nodes, next) = page(state, query, pool, filter.as_ref())?;
         meta.next_token = next;
-        let shows_silence = state.agent_count(Contact::Heard) < state.agents().len()
-            && SilenceRequest::from_bytes(request.body).is_ok_and(|asked| asked.wants_silence);
+        let shows_silence = list.wants_silence && state.agent_count(Contact::Heard) < state.agents().len();
         let listed = |node: &Arc<Node>| {
-            let silence = if shows_silence { silence(node, state) } else { Silence::default() };
-            ListedNode { item: item(node, &fields), drained: drained(node, state), silence }
+            let silence = shows_silence.then(|| silence(node, state)).flatten();
+            NodeListItem { is_drained: drained(node, state), silence, ..item(node, &fields) }
         };
         // An entry is mostly far smaller than its node, so the node's weight would refuse too much.
         if state.weight() > SMALL_LIST_BYTES {
             check_list(nodes.iter().map(|node| listed_bytes(node, &fields)), state, ctx)?;
         }
-        Ok(body(&ListedNodes { nodes: nodes.into_iter().map(listed).collect(), meta }))
+        Ok(body(&NodeListResponse { nodes: nodes.into_iter().map(listed).collect(), meta }))
     })
 }
 
@@ -131,14 +129,14 @@ fn page<'a>(
 }
 
 /// Says whether a node is drained, where its other fields leave that open.
-fn drained(node: &Node, state: &State) -> Drained {
+fn drained(node: &Node, state: &State) -> Option<bool> {
     let is_open = !node.eligible && node.drain.is_none() && node.last_drain.is_some();
-    Drained { is_drained: is_open.then(|| state.is_drained(node)) }
+    is_open.then(|| state.is_drained(node))
 }
 
 /// Says whether the agent of a ready node is not heard.
-fn silence(node: &Node, state: &State) -> Silence {
-    Silence { word: state.agent(&node.id).and_then(|agent| super::silence::word(node, agent)).map(str::to_owned) }
+fn silence(node: &Node, state: &State) -> Option<String> {
+    state.agent(&node.id).and_then(|agent| super::silence::word(node, agent)).map(str::to_owned)
 }
 
 /// Returns the size in JSON of the parts of a node's list entry that the agent chooses.
@@ -178,6 +176,8 @@ fn item(node: &Arc<Node>, fields: &NodeItemFields) -> NodeListItem {
         last_drain: node.last_drain.clone(),
         create_index: node.create_index,
         modify_index: node.modify_index,
+        is_drained: None,
+        silence: None,
     }
 }
 

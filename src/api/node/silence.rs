@@ -4,8 +4,8 @@
 use crate::state::State;
 use crate::state::liveness::AgentLiveness;
 use crate::state::node::{Node, NodeStatus};
-use crate::wire::body::node_drain::{SilentNode, SilentNodes};
 use crate::wire::body::query::GenericRequest;
+use crate::wire::body::silent_nodes::{SilentNode, SilentNodes};
 use crate::wire::entry::liveness::Contact;
 use crate::wire::msgpack::Msg;
 

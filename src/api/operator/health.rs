@@ -6,23 +6,13 @@ use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
 use crate::state::State;
 use crate::wire::body::health::{HealthCondition, HealthResponse, ServerConditionsResponse};
 use crate::wire::body::query::GenericRequest;
-use crate::wire_structs;
-
-wire_structs! {
-    /// A server's reply to Holdfast.Health.
-    pub struct OwnHealth {
-        /// The server's region, which the CLI uses if its user names none.
-        region: String = "Region",
-        ..health: HealthResponse,
-    }
-}
 
 /// Holdfast.Health: this server's conditions. It needs no token, since load balancers have none, and since tokens
 /// cannot be checked reliably on a server that is unwell.
 pub(in crate::api) fn own(request: &Request<'_>, _: &State, ctx: &Ctx) -> HandlerResult {
     arguments::<GenericRequest>(request)?;
     let health = response(&ctx.server.name, Some(&ctx.conditions));
-    Ok(body(&OwnHealth { region: ctx.server.region.clone(), health }))
+    Ok(body(&HealthResponse { region: ctx.server.region.clone(), ..health }))
 }
 
 /// Holdfast.ServerConditions: the conditions of all servers, from their heartbeats. It needs no leader.
@@ -50,5 +40,5 @@ fn response(name: &str, conditions: Option<&[HealthCondition]>) -> HealthRespons
         Some(_) => "degraded",
     };
     let conditions = conditions.unwrap_or_default().to_vec();
-    HealthResponse { name: name.to_owned(), status: status.to_owned(), conditions }
+    HealthResponse { name: name.to_owned(), status: status.to_owned(), conditions, ..HealthResponse::default() }
 }

@@ -16,10 +16,8 @@ use crate::wire::body::status::{
     DataFill, DataFillRequest, DataFillResponse, Member, NodeConnQueryResponse, RaftStatsResponse,
     ServerMembersResponse, ServerRow, ServersRequest, ServersResponse,
 };
-use crate::wire::enrolment::EnrolledServers;
 use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::msgpack::{Bytes, Msg};
-use crate::wire::patch::text_at;
 
 use super::raft::{full_name, members as members_of};
 use crate::api::answer::{HandlerResult, arguments, body, query_meta};
@@ -178,6 +176,7 @@ pub(in crate::api) fn servers(request: &Request<'_>, state: &State, ctx: &Ctx) -
                 alive: server.status == ServerStatus::Alive && !is_cut_off(server),
             })
             .collect(),
+        ..ServersResponse::default()
     };
     reply.mark = fnv::extend(fnv::OFFSET_BASIS, &reply.to_bytes());
     let generation = state.authorities().filter(|_| ctx.server.is_enrolled).map(|present| present.generation);
@@ -191,11 +190,11 @@ pub(in crate::api) fn servers(request: &Request<'_>, state: &State, ctx: &Ctx) -
     }
     let Some(generation) = generation else { return Ok(body(&reply)) };
     let voters = ctx.servers.iter().filter(|server| server.voter).map(|server| server.rpc_addr.clone()).collect();
-    let asked = text_at(request.body, &["Enrolment"]).filter(|start| !start.is_empty());
+    let asked = Some(&*args.enrolment).filter(|start| !start.is_empty());
     let row = asked.and_then(|start| state.enrolments_from(start).next().filter(|row| row.id.starts_with(start)));
     let holder =
         row.filter(|row| row.role == EnrolledRole::Server).map(|row| row.machine_id.clone()).unwrap_or_default();
-    Ok(body(&EnrolledServers { generation, voters, holder, index: state.api_index().0, table: reply }))
+    Ok(body(&ServersResponse { generation, voters, holder, index: state.api_index().0, ..reply }))
 }
 
 /// Region.List: a bare list of names.

@@ -160,7 +160,7 @@ pub(in crate::api) fn admit_operator(
 }
 
 /// Limits an action that [`admit_operator`] has allowed to the nodes and services that it saw, unless the caller may
-/// change all. No release that lacks guards has nodes without an agent.
+/// change all.
 pub(in crate::api) fn guard_operator(
     request: &Request<'_>,
     access: &Authorization,
@@ -169,7 +169,7 @@ pub(in crate::api) fn guard_operator(
     ctx: &Ctx,
 ) -> Command {
     let may_change_all = access.acl.management && admit(request, access, ctx).is_ok();
-    if ctx.supports_guards && !may_change_all { state.guard(command) } else { command }
+    if may_change_all { command } else { state.guard(command) }
 }
 
 fn require_no_agent(name: &str, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {

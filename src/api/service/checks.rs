@@ -10,7 +10,8 @@ use crate::config::node::url::CheckUrl;
 use crate::state::State;
 use crate::state::acl::rules::Acl;
 use crate::state::service::{Instance, Status};
-use crate::wire::body::node_agent::{CheckedInstance, ShownCheck, ShownHealth};
+use crate::wire::body::node_agent::ShownHealth;
+use crate::wire::body::service::{HealthCheck, ServiceInstance};
 use crate::wire::class::server::says_instance_is_refused;
 use crate::wire::entry::check::{CheckList, CheckRecord};
 use crate::wire::entry::service::InstanceDetails;
@@ -101,11 +102,11 @@ impl<'a> CheckRow<'a> {
         to_value(|out| self.push(false, out))
     }
 
-    fn shown(self) -> ShownCheck {
+    fn shown(self) -> HealthCheck {
         let [kind, target, status, output] =
             [self.record.kind, self.record.target, self.status(), self.record.output].map(str::to_owned);
         let (id, name) = (self.id().into_owned(), self.name().into_owned());
-        ShownCheck { id, name, kind, target, status, output, is_of_node: self.owner.is_none() }
+        HealthCheck { id, name, kind, target, status, output, is_of_node: self.owner.is_none() }
     }
 }
 
@@ -177,7 +178,7 @@ pub(super) fn node_health(node_id: &str, state: &State) -> ShownHealth {
     })
 }
 
-/// Writes an instance as a [`CheckedInstance`]. `stands_in` is as in [`Instance::health`]. A caller that may not read
+/// Writes an instance as a [`ServiceInstance`]. `stands_in` is as in [`Instance::health`]. A caller that may not read
 /// nodes gets only the names and the statuses of the node's checks.
 pub(super) fn encode_checked(instance: &Instance, stands_in: bool, acl: &Acl, state: &State, e: &mut Encoder) {
     let mut health = node_health(&instance.node.id, state);
@@ -186,7 +187,7 @@ pub(super) fn encode_checked(instance: &Instance, stands_in: bool, acl: &Acl, st
         health.checks.iter_mut().for_each(|check| (check.target, check.output) = Default::default());
     }
     health.checks.splice(..0, instance.own_checks().map(|record| CheckRow::of_instance(instance, record).shown()));
-    e.map(CheckedInstance::COUNT);
+    e.map(ServiceInstance::COUNT);
     instance.encode_health_fields(stands_in, e);
     health.encode_fields(e);
     let none = InstanceDetails::default();

@@ -12,20 +12,20 @@ use crate::base::service::{names_node, service_of_long_id};
 use crate::state::State;
 use crate::state::acl::rules::JobCapability;
 use crate::state::service::{Instance, NOT_FOUND};
-use crate::wire::body::node_agent::InstanceDeletion;
+use crate::wire::body::service::ServiceDeleteRequest;
 use crate::wire::entry::Command;
 use crate::wire::entry::service::InstanceName;
 
 /// ServiceRegistration.DeleteByID. The node restores the instance with its next publish, if it still has it.
 pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: InstanceDeletion = arguments(request)?;
-    let access = access(&args.request.write.auth_token, state, ctx)?;
-    let namespace = namespace_or_default(&args.request.write.namespace);
+    let args: ServiceDeleteRequest = arguments(request)?;
+    let access = access(&args.write.auth_token, state, ctx)?;
+    let namespace = namespace_or_default(&args.write.namespace);
     let capabilities = [JobCapability::DeleteServiceRegistration, JobCapability::SubmitJob];
     let has_capability = capabilities.into_iter().any(|wanted| access.acl.allows_jobs(namespace, wanted));
     let caller = access.node(state);
     let may_search = has_capability || caller.is_some() || access.acl.publishes_service(namespace, &args.service_name);
-    let instance = match with_long_id(namespace, &args.request.id, state) {
+    let instance = match with_long_id(namespace, &args.id, state) {
         Some(instance) if is_on(instance, &args.node) => Some(instance),
         _ if may_search => with_given_id(namespace, &args, state)?,
         _ => None,
@@ -60,11 +60,11 @@ fn with_long_id<'a>(namespace: &str, id: &str, state: &'a State) -> Option<&'a I
 /// Returns the instance of the request's service that its user has given the ID, and refuses to choose among several.
 fn with_given_id<'a>(
     namespace: &str,
-    InstanceDeletion { service_name, node, request }: &InstanceDeletion,
+    ServiceDeleteRequest { id, service_name, node, .. }: &ServiceDeleteRequest,
     state: &'a State,
 ) -> Result<Option<&'a Instance>, HandlerError> {
     let all = state.service(namespace, service_name).into_iter().flat_map(|service| state.instances_of(service));
-    let mut found = all.filter(|it| it.consul_id() == request.id && is_on(it, node));
+    let mut found = all.filter(|it| it.consul_id() == id && is_on(it, node));
     match (found.next(), found.next()) {
         (only, None) => Ok(only),
         _ if node.is_empty() => Err(coded(409, "several nodes have an instance with this ID: name the node too")),

@@ -99,7 +99,7 @@ pub(super) fn spec_of(
     } else {
         check_name(&service.name).and_then(|()| check_tags(&service.tags))?;
     }
-    // An instance whose host name has no address is published without one, so that older servers refuse it.
+    // An instance whose host name has no address is published without one.
     let of_node = node.http_addr.parse::<SocketAddr>().ok().filter(|_| extras.is_some_and(|it| it.is_unresolved));
     let address = of_node.map_or_else(|| parse_address(&service.address), |at| Ok(at.ip()))?.to_string();
     let port = u16::try_from(service.port).map_err(|_| "the port must be from 0 to 65535")?;

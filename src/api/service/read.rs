@@ -18,11 +18,10 @@ use crate::state::service::{Instance, Scope, Service, instance_key, service_key}
 use crate::wire::body::node_agent::NodeChecksResponse;
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::{GenericRequest, QueryMeta, QueryOptions};
-use crate::wire::body::service::health::{
-    CountedService, CountedServicesResponse, ServiceHealth, ServiceHealthResponse,
-};
+use crate::wire::body::service::health::{ServiceHealth, ServiceHealthResponse};
 use crate::wire::body::service::{
-    NamespaceServices, ServiceByNameRequest, ServiceInstancesRequest, ServiceListResponse, ServiceStub, ServiceSummary,
+    NamespaceServices, ServiceByNameRequest, ServiceInstancesRequest, ServiceListResponse, ServiceStub,
+    ServiceSummariesResponse, ServiceSummary,
 };
 use crate::wire::json::var::{JSON_ROWS_MAX, LIST_AS_JSON};
 use crate::wire::msgpack::{Encoder, Fields, Msg, owned, shared};
@@ -267,7 +266,7 @@ pub(in crate::api) fn summaries(request: &Request<'_>, state: &State, ctx: &Ctx)
         let rows = page::in_order(&query, rows, |service| key_of(service) > first);
         let (rows, next) = page::page(&query, rows, |row| page::passes(filter.as_ref(), || summary(row).to_bytes()))?;
         meta.next_token = next.map_or_else(String::new, |next| token_of(&key_of(next)));
-        Ok(body(&CountedServicesResponse { services: rows.into_iter().map(summary).collect(), meta }))
+        Ok(body(&ServiceSummariesResponse { services: rows.into_iter().map(summary).collect(), meta }))
     })
 }
 
@@ -294,15 +293,15 @@ pub(in crate::api) fn health(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     })
 }
 
-fn summary(service: &Service) -> CountedService {
-    let summary = ServiceSummary {
+fn summary(service: &Service) -> ServiceSummary {
+    ServiceSummary {
         namespace: copy(&service.namespace),
         service_name: copy(&service.name),
         listed: service.counts.healthy() as u64,
         unlisted: service.counts.unhealthy() as u64,
         tags: service.tags.keys().map(|tag| copy(tag)).collect(),
-    };
-    CountedService { summary, states: service.states() }
+        states: service.states(),
+    }
 }
 
 /// Builds a reply with a list of instances in `field`, without copying them first.

@@ -1,7 +1,7 @@
 //! Decides which of the check results in a publication the servers store.
 //!
-//! Each instance also has a summary of its checks and of its node's, which is all that older servers store. So an
-//! instance has the right status even if its checks are left out, as they are if they would grow during a shortage.
+//! Each instance also has a summary of its checks and of its node's. So an instance has
+//! the right status even if its checks are left out, as they are if they would grow during a shortage.
 
 use std::collections::BTreeMap;
 
@@ -93,7 +93,7 @@ fn settled(published: &CheckList, before: Option<(&CheckList, bool)>, owner: Opt
 /// The part of a publication's checks that the servers store.
 #[derive(Clone, Debug, PartialEq)]
 pub enum StoredChecks {
-    /// The agent or a server is too old for checks.
+    /// The publication has no checks.
     None,
     /// The servers have room only for failures and removals.
     NoRoom,
@@ -110,8 +110,7 @@ pub(super) struct Results<'a> {
     state: &'a State,
     /// The node's checks, each with a status.
     of_node: CheckList,
-    /// Whether checks can be stored at all, and whether they may grow.
-    can_store: bool,
+    /// Whether the checks may grow.
     may_grow: bool,
     /// Whether the disk is so full that checks may only fail or go.
     only_worsens: bool,
@@ -124,10 +123,9 @@ pub(super) struct Results<'a> {
 
 impl<'a> Results<'a> {
     pub(super) fn new(published: &'a PublishedChecks, node_id: &str, state: &'a State, ctx: &Ctx) -> Results<'a> {
-        let can_store = ctx.supports_checks;
         let may_grow = ctx.instance_reserve.is_none() && ctx.growth_refusal.is_none();
         let mut of_node = CheckList::default();
-        if can_store && !published.node.checks.is_empty() {
+        if !published.node.checks.is_empty() {
             let kept = || state.instances_on(node_id).filter(|stored| keeps_health(stored, published.is_stale, state));
             let still_count =
                 kept().next().is_some() || (!published.is_stale && state.instances_on(node_id).next().is_none());
@@ -139,11 +137,10 @@ impl<'a> Results<'a> {
             published,
             state,
             of_node,
-            can_store,
             may_grow,
             only_worsens: ctx.refusal_scope == RefusalScope::Changed,
             records: 0,
-            is_complete: can_store,
+            is_complete: true,
             by_instance: BTreeMap::new(),
         }
     }
@@ -151,7 +148,6 @@ impl<'a> Results<'a> {
     /// Returns the part of the checks that is stored. `rights` is `None` for an agent that sends no checks.
     pub(super) fn stored(&self, rights: Option<impl FnOnce() -> Raw>) -> StoredChecks {
         match rights {
-            _ if !self.can_store => StoredChecks::None,
             _ if self.only_worsens => StoredChecks::NoRoom,
             None => StoredChecks::None,
             Some(rights) if self.is_complete => StoredChecks::All(rights()),
@@ -187,7 +183,7 @@ impl<'a> Results<'a> {
     /// Returns the checks of the instance at a position of the publication, each with a status. Returns `None` if the
     /// agent has sent only the summary, or the servers can store no more.
     pub(super) fn settle(&mut self, position: u64, stored: Option<&Instance>) -> Option<CheckList> {
-        let published = self.published.instances.get(usize::try_from(position).ok()?).filter(|_| self.can_store)?;
+        let published = self.published.instances.get(usize::try_from(position).ok()?)?;
         self.records += published.iter().count();
         let before = stored.filter(|stored| keeps_health(stored, self.published.is_stale, self.state));
         let before = before.map(|stored| (&stored.checks, stored.passes_checks()));
@@ -202,9 +198,6 @@ impl<'a> Results<'a> {
     /// Returns what is stored of an instance's settled checks, and whether that is worth a write.
     pub(super) fn fit_instance(&mut self, checks: Option<CheckList>, stored: Option<&Instance>) -> (CheckList, bool) {
         let none = CheckList::default();
-        if !self.can_store {
-            return (none, false);
-        }
         let (checks, stored) = (checks.unwrap_or_default(), stored.map_or(&none, |it| &it.checks));
         let worst = checks.iter().filter(|record| !record.is_maintenance()).filter_map(|record| record.status).max();
         let (fitted, differs) = self.fitted(checks, stored, INSTANCE);
@@ -231,9 +224,6 @@ impl<'a> Results<'a> {
     pub(super) fn report(&mut self, node_id: &str) -> Option<NodeReport> {
         let (none, state) = (NodeReport::default(), self.state);
         let old = state.node_report(node_id).unwrap_or(&none);
-        if !self.can_store {
-            return None;
-        }
         let (checks, differs) = self.fitted(self.of_node.clone(), &old.checks, None);
         let mut conditions = HealthCondition::bounded(&self.published.node.conditions);
         if !self.may_grow {

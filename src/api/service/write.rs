@@ -18,9 +18,9 @@ use crate::state::State;
 use crate::state::node::Node;
 use crate::state::service::{Instance, ServiceUsage};
 use crate::state::weight::Row;
-use crate::wire::body::node_agent::{AgentPublication, AgentPublicationReply, PublishedChecks, RegisteredService};
+use crate::wire::body::node_agent::{PublishedChecks, RegisteredService};
 use crate::wire::body::query::WriteMeta;
-use crate::wire::body::service::{PublishedService, RefusedService, ServicePublishResponse};
+use crate::wire::body::service::{PublishedService, RefusedService, ServicePublishRequest, ServicePublishResponse};
 use crate::wire::class::server::{CHANGE_REFUSED, REGISTRANT_DENIED, TOKEN_REMEDY};
 use crate::wire::entry::Command;
 use crate::wire::entry::check::CheckList;
@@ -34,8 +34,6 @@ use super::results::{Results, StoredChecks, all_failed, keeps_health};
 pub(super) const NAMESPACE_MAX: ServiceUsage = ServiceUsage { instances: 200_000, tag_bytes: 64 << 20 };
 /// Maximum number of characters of a namespace that an error quotes.
 const QUOTED_CHARS_MAX: usize = 128;
-/// The reason for refusing a registration while a member cannot store it.
-pub(super) const UNSUPPORTED: &str = "all servers must run this version first";
 const UNKNOWN_TOKEN: &str = "the node's token is unknown, deleted or expired";
 
 /// The namespace and name of a service, and the ID that a program has registered it under.
@@ -50,17 +48,27 @@ type Grant = Result<Authorization, AuthError>;
 
 /// Holdfast.ServicePublish. An unchanged set writes nothing, and its reply has the index 0.
 pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let AgentPublication { request: args, agent, stale, new_token, mut registered, checks } = arguments(request)?;
+    let ServicePublishRequest {
+        node_id,
+        service_token,
+        services,
+        write,
+        agent,
+        stale,
+        new_token,
+        mut registered,
+        checks,
+    } = arguments(request)?;
     require_tls_name(request, ctx)?;
-    let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
-    require_proof(prove(node, &PresentedToken::new(&args.write.auth_token), request.caller, state, ctx))?;
+    let node = state.node(&node_id).ok_or(NODE_NOT_FOUND)?;
+    require_proof(prove(node, &PresentedToken::new(&write.auth_token), request.caller, state, ctx))?;
     require_holder(node, &agent)?;
     registered.iter_mut().for_each(|one| one.service.namespace.clone_from(&ctx.server.consul_namespace));
     registered.iter_mut().take(SERVICES_PER_NODE_MAX).for_each(|one| keep_last_address(one, node, state));
-    let old = identify_for_consul(&args.service_token, state, ctx);
+    let old = identify_for_consul(&service_token, state, ctx);
     let of_files = registered.iter().filter(|one| one.is_of_file).map(|one| &one.service);
     let (grant, token_refusal) = match new_token.as_ref().map(|token| identify_for_consul(token, state, ctx)) {
-        Some(new) => match shortfall(&new, &old, args.services.iter().chain(of_files), ctx) {
+        Some(new) => match shortfall(&new, &old, services.iter().chain(of_files), ctx) {
             Some(reason) => (old, Some(reason)),
             None => (new, Some(String::new())),
         },
@@ -69,7 +77,7 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     let (stale, has_checks, checks) = (BTreeSet::from_iter(stale), checks.is_some(), checks.unwrap_or_default());
     let compare = |reserve| {
         let mut difference = Difference::new(node, grant.clone(), reserve, &checks, state, ctx);
-        let refused = difference.add_all(&args.services, &registered, &stale);
+        let refused = difference.add_all(&services, &registered, &stale);
         (difference, refused)
     };
     let (mut difference, mut refused) = compare(None);
@@ -88,7 +96,7 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     let report = difference.results.report(&node.id).map(Box::new);
     let (details, checks) =
         (std::mem::take(&mut difference.details), std::mem::take(&mut difference.results.by_instance));
-    let token = new_token.filter(|_| token_refusal.as_deref() == Some("")).unwrap_or(args.service_token);
+    let token = new_token.filter(|_| token_refusal.as_deref() == Some("")).unwrap_or(service_token);
     let rights = || own_rights(&token, grant.as_ref().ok(), node, state, ctx);
     let stored = difference.results.stored(has_checks.then_some(rights));
     let update = difference.into_update();
@@ -120,14 +128,13 @@ pub(in crate::api) fn finish_publish(
     stored: &StoredChecks,
     index: Index,
 ) -> HandlerResult {
-    let reply = ServicePublishResponse { refused: refused.to_vec(), meta: WriteMeta { index: index.0 } };
-    let answer = AgentPublicationReply { token_refusal, reply, ..AgentPublicationReply::default() };
+    let (refused, meta) = (refused.to_vec(), WriteMeta { index: index.0 });
+    let answer = ServicePublishResponse { refused, meta, token_refusal, ..ServicePublishResponse::default() };
     Ok(match stored.clone() {
-        StoredChecks::None if answer.token_refusal.is_none() => body(&answer.reply),
         StoredChecks::None => body(&answer),
-        StoredChecks::NoRoom => body(&AgentPublicationReply { lacks_room: true, ..answer }),
-        StoredChecks::Partial(own_rights) => body(&AgentPublicationReply { lacks_room: true, own_rights, ..answer }),
-        StoredChecks::All(own_rights) => body(&AgentPublicationReply { stores_checks: true, own_rights, ..answer }),
+        StoredChecks::NoRoom => body(&ServicePublishResponse { lacks_room: true, ..answer }),
+        StoredChecks::Partial(own_rights) => body(&ServicePublishResponse { lacks_room: true, own_rights, ..answer }),
+        StoredChecks::All(own_rights) => body(&ServicePublishResponse { stores_checks: true, own_rights, ..answer }),
     })
 }
 
@@ -201,8 +208,7 @@ impl<'a> Difference<'a> {
         let mut bytes = 0;
         for (position, one) in (configured.len() as u64..).zip(registered) {
             let RegisteredService { id, meta, extras, token, is_of_file, service } = one;
-            // The optional fields wait until every server stores them.
-            let extras = extras.clone().filter(|it| !it.is_empty() && self.ctx.supports_checks).map(Box::new);
+            let extras = extras.clone().filter(|it| !it.is_empty()).map(Box::new);
             let texts = service.tags.iter().chain(meta.keys()).chain(meta.values());
             bytes += texts.map(String::len).sum::<usize>() + extras.as_ref().map_or(0, |it| it.tagged_bytes());
             // A file's own token counts where the node's does not suffice.
@@ -251,9 +257,6 @@ impl<'a> Difference<'a> {
         }
         let stored = self.state.instance(&spec.name).map(Arc::as_ref);
         let former = stored.or_else(|| self.take_vacated(&spec, details.as_ref()));
-        if spec.port == 0 && stored.is_none() && !self.ctx.supports_checks {
-            return Err(format!("for a service without a port, {UNSUPPORTED}"));
-        }
         let checks = self.results.settle(position, stored);
         if service.passing.is_none() || is_stale {
             match (&checks, stored.filter(|stored| keeps_health(stored, is_stale, self.state))) {
@@ -319,9 +322,6 @@ impl<'a> Difference<'a> {
         };
         if let Some(reason) = self.ctx.growth_refusal.as_deref().filter(|_| former.is_none_or(is_in_scope)) {
             return Err(reason.to_owned());
-        }
-        if details.is_some() && !self.ctx.supports_registrations {
-            return Err(UNSUPPORTED.to_owned());
         }
         let meta_bytes = details.or_else(|| stored?.details.as_deref()).map_or(0, InstanceDetails::meta_bytes);
         let instances = usize::from(former.is_none());

@@ -177,7 +177,7 @@ fn a_node_reads_its_pool_and_drains_itself() {
             assert_eq!(world.call_as(secret, method, &ask).error(), DENIED, "{method}");
         }
     }
-    let drained_by = |command: &Command| match command {
+    let drained_by = |command: &Command| match if let Command::Guarded(it) = command { &it.command } else { command } {
         Command::NodeUpdateDrain { accessor_id, .. } => Some(accessor_id.clone()),
         _ => None,
     };

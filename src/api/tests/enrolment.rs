@@ -22,7 +22,7 @@ fn cluster() -> World {
     let mut world = World::new();
     let info =
         ServerInfo { is_enrolled: true, acl_enabled: true, verify_tls_names: true, ..(*world.ctx.server).clone() };
-    (world.ctx.server, world.ctx.supports_unique_names) = (Arc::new(info), true);
+    world.ctx.server = Arc::new(info);
     world.write(Command::AuthorityReplace(new_authority(None, 600, SECONDS, 0, 1).unwrap()));
     for role in [EnrolledRole::Agent, EnrolledRole::Server] {
         let policy = crate::api::enrolment::admin::agent_policy("default", &[], "default", false).unwrap();

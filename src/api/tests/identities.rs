@@ -79,14 +79,6 @@ fn claims_of(token: &str) -> serde_json::Map<String, serde_json::Value> {
 }
 
 #[test]
-fn the_claim_that_older_servers_read_is_added_while_one_is_a_member() {
-    let (mut world, _) = signing("2.0.5");
-    world.ctx.has_older_members = true;
-    let reply: NodeUpdateResponse = world.call("Node.Register", &[("Node", node_map(NODE, SECRET, "2.0.5"))]).body();
-    assert_eq!(claims_of(&reply.signed_identity.unwrap())["holdfast_registered"], 2);
-}
-
-#[test]
 fn identities_of_either_form_are_valid_for_their_registration_only() {
     let (mut world, reply) = signing("2.0.5");
     let current = reply.signed_identity.unwrap();
@@ -138,11 +130,12 @@ fn identities_are_checked() {
     let (signed, signature) = token.rsplit_once('.').unwrap();
     let (header, _) = signed.split_once('.').unwrap();
     let now = world.ctx.wall;
-    let stranger = signer_of(KEY, 2).sign(&node, "global", now, 1);
-    let unknown = signer_of("other-key", 2).sign(&node, "global", now, 1);
-    let gone = world.ctx.signer.as_ref().unwrap().sign(&node, "global", WallTime::from_unix_nanos(0), 1);
+    let stranger = signer_of(KEY, 2).sign(&node, "global", now, IDENTITY_TTL_SECONDS, 1);
+    let unknown = signer_of("other-key", 2).sign(&node, "global", now, IDENTITY_TTL_SECONDS, 1);
+    let gone =
+        world.ctx.signer.as_ref().unwrap().sign(&node, "global", WallTime::from_unix_nanos(0), IDENTITY_TTL_SECONDS, 1);
     let soon = WallTime::from_unix_nanos(NOW + 3_600_000_000_000);
-    let early = world.ctx.signer.as_ref().unwrap().sign(&node, "global", soon, 1);
+    let early = world.ctx.signer.as_ref().unwrap().sign(&node, "global", soon, IDENTITY_TTL_SECONDS, 1);
     for (token, error) in [
         (stranger, "Permission denied"),
         (format!("{signed}."), "Permission denied"),
@@ -160,7 +153,7 @@ fn identities_are_checked() {
     // A node that was removed: its identity still makes it register again, a forged one does not.
     world.call("Node.Deregister", &[("NodeID", text(NODE))]);
     assert_eq!(world.call("Node.UpdateStatus", &heartbeat(NODE, "ready", &token)).error(), "node not found");
-    let forged = signer_of(KEY, 2).sign(&node, "global", now, 1);
+    let forged = signer_of(KEY, 2).sign(&node, "global", now, IDENTITY_TTL_SECONDS, 1);
     assert_eq!(world.call("Node.UpdateStatus", &heartbeat(NODE, "ready", &forged)).error(), "Permission denied");
 }
 
@@ -170,7 +163,7 @@ fn cached_identity_does_not_validate_similar_forgeries() {
     let (world, reply) = signing("2.0.5");
     let token = reply.signed_identity.unwrap();
     let node = Arc::clone(world.state.node(NODE).unwrap());
-    let another = world.ctx.signer.as_ref().unwrap().sign(&node, "elsewhere", world.ctx.wall, 2);
+    let another = world.ctx.signer.as_ref().unwrap().sign(&node, "elsewhere", world.ctx.wall, IDENTITY_TTL_SECONDS, 2);
     let (signed, signature) = token.rsplit_once('.').unwrap();
     let (other_text, _) = another.rsplit_once('.').unwrap();
     // The same id of a key, and another key.
@@ -199,7 +192,7 @@ fn identity_or_key_dated_next_year_does_not_block_renewal() {
     let (world, _) = signing("2.0.5");
     let (signer, node, now) = (world.ctx.signer.as_deref().unwrap(), world.state.node(NODE).unwrap(), world.ctx.wall);
     let shifted = |nanos: i64| WallTime::from_unix_nanos(now.unix_nanos() + nanos);
-    let token = signer.sign(node, "global", shifted(YEAR), 2);
+    let token = signer.sign(node, "global", shifted(YEAR), IDENTITY_TTL_SECONDS, 2);
     let identity = Identity::parse(&token).unwrap();
     assert_eq!(identity.check(&world.state, None, now), Verification::Expired, "its node may get another");
     assert!(identity.is_due(Some(node), &world.state, None, now));
@@ -211,7 +204,7 @@ fn identity_or_key_dated_next_year_does_not_block_renewal() {
 fn authenticated_node_with_an_invalid_identity_gets_a_new_one() {
     let (mut world, _) = signing("2.0.5");
     let node = Arc::clone(world.state.node(NODE).unwrap());
-    let forged = signer_of(KEY, 2).sign(&node, "global", world.ctx.wall, 1);
+    let forged = signer_of(KEY, 2).sign(&node, "global", world.ctx.wall, IDENTITY_TTL_SECONDS, 1);
     beat(&mut world, SECRET);
     let good = beat(&mut world, &forged).signed_identity.unwrap();
     assert_eq!(beat(&mut world, &good).signed_identity, None);

@@ -193,7 +193,6 @@ fn session_is_usable_by_its_creator_or_a_writer_of_all_its_keys() {
 #[test]
 fn the_end_of_anothers_session_spares_a_key_that_was_locked_meanwhile() {
     let (mut world, token) = world_with_rules(&[("a/*", &["write"])]);
-    world.ctx.supports_guards = true;
     let id = world.session_as(ROOT, "", 0);
     assert!(world.kv("lock", "a/1", "", &id));
     let before = world.state.clone();

@@ -15,7 +15,7 @@ use crate::base::service::Extras;
 use crate::state::events::{Event, Payload};
 use crate::state::service::Scope;
 use crate::wire::body::namespace::Namespace;
-use crate::wire::body::node_agent::{AgentPublication, AgentPublicationReply, RegisteredService};
+use crate::wire::body::node_agent::RegisteredService;
 use crate::wire::body::query::WriteRequest;
 use crate::wire::body::service::*;
 use crate::wire::entry::service::{InstanceName, InstanceSpec, ServicesUpdate};
@@ -68,6 +68,7 @@ impl World {
             service_token: token.to_owned(),
             services: services.to_vec(),
             write: WriteRequest { auth_token: SECRET.to_owned(), ..WriteRequest::default() },
+            ..ServicePublishRequest::default()
         };
         self.call_bytes(PUBLISH, &request.to_bytes()).body()
     }
@@ -168,7 +169,6 @@ fn bad_instances_are_refused_one_by_one() {
     let at = |address: &str| PublishedService { address: address.to_owned(), ..service("web", 80, &[]) };
     for (bad, reason) in [
         (service("a b", 80, &[]), "a name has"),
-        (service("web", 0, &[]), "for a service without a port, all servers"),
         (service("web", 65_536, &[]), "the port must"),
         (service("web", 81, &[""]), "tag 1 must"),
         (at("0.0.0.0"), "0.0.0.0 is not"),
@@ -232,24 +232,6 @@ fn an_instance_that_may_not_grow_is_unlisted_and_the_others_follow_their_checks(
     world.ctx.refusal_scope = RefusalScope::New;
     world.publish(&changed);
     assert_eq!(world.listed("", &[]), [format!("default/api:b,{long}"), "default/db:replica".to_owned()]);
-}
-
-#[test]
-fn a_registration_that_a_member_cannot_store_does_not_hide_a_failed_check() {
-    let mut world = World::with_node().for_services();
-    world.publish(&[service("web", 80, &[])]);
-    let request = ServicePublishRequest {
-        node_id: NODE.to_owned(),
-        services: vec![failing("x", service("web", 80, &[]))],
-        write: WriteRequest { auth_token: SECRET.to_owned(), ..WriteRequest::default() },
-        ..ServicePublishRequest::default()
-    };
-    let registered =
-        vec![RegisteredService { id: "db".to_owned(), service: service("db", 1, &[]), ..Default::default() }];
-    let request = AgentPublication { registered, request, ..AgentPublication::default() };
-    let refused = world.call_bytes(PUBLISH, &request.to_bytes()).body::<ServicePublishResponse>().refused;
-    assert!(matches!(&refused[..], [one] if one.position == 1 && one.reason.contains("this version")), "{refused:?}");
-    assert_eq!((world.listed("", &[]).len(), world.instances(&[]).len()), (0, 1));
 }
 
 #[test]
@@ -449,8 +431,8 @@ fn a_new_token_of_the_node_must_publish_the_instances_of_its_files() {
             ServicePublishRequest { node_id: NODE.into(), service_token: ROOT.into(), write, ..Default::default() };
         let (id, token, service) = ("db".to_owned(), ROOT.to_owned(), service("db", 1, &[]));
         let registered = vec![RegisteredService { id, token, is_of_file, service, ..Default::default() }];
-        let request = AgentPublication { registered, request, new_token: Some(narrow.clone()), ..Default::default() };
-        let reply = world.call_bytes(PUBLISH, &request.to_bytes()).body::<AgentPublicationReply>();
+        let request = ServicePublishRequest { registered, new_token: Some(narrow.clone()), ..request };
+        let reply = world.call_bytes(PUBLISH, &request.to_bytes()).body::<ServicePublishResponse>();
         assert_eq!(reply.token_refusal.unwrap().contains("lacks the permission"), is_of_file);
     }
 }
@@ -458,7 +440,6 @@ fn a_new_token_of_the_node_must_publish_the_instances_of_its_files() {
 #[test]
 fn an_instance_of_a_file_keeps_its_address_until_its_restarted_agent_has_one() {
     let mut world = World::with_node().for_services();
-    (world.ctx.supports_registrations, world.ctx.supports_checks) = (true, true);
     for (host, address, passing, listed) in [
         ("a.example", "192.0.2.1", Some(true), &["192.0.2.1"][..]),
         ("a.example", "", None, &["192.0.2.1"]),
@@ -470,8 +451,8 @@ fn an_instance_of_a_file_keeps_its_address_until_its_restarted_agent_has_one() {
         let extras = Some(Extras { host: host.into(), is_unresolved: address.is_empty(), ..Extras::default() });
         let service = PublishedService { address: address.into(), passing, ..service("web", 1, &[]) };
         let one = RegisteredService { id: "web".into(), extras, is_of_file: true, service, ..Default::default() };
-        let request = AgentPublication { registered: vec![one], request, ..Default::default() };
-        world.call_bytes(PUBLISH, &request.to_bytes()).body::<AgentPublicationReply>();
+        let request = ServicePublishRequest { registered: vec![one], ..request };
+        world.call_bytes(PUBLISH, &request.to_bytes()).body::<ServicePublishResponse>();
         assert_eq!(world.web(&[]).services.iter().map(|it| &*it.address).collect::<Vec<_>>(), listed, "{host}");
     }
 }

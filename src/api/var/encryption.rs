@@ -164,19 +164,9 @@ impl VariableCipher {
         Ok(EncryptedItems { key_id: Arc::clone(&self.active), bytes: SharedBytes(bytes.into()) })
     }
 
-    /// Encrypts the value of a Consul key. With a fixed seed the nonce is a keyed digest of the key and the value, so
-    /// the state can tell from equal bytes that a write changes nothing.
-    pub(crate) fn encrypt_value(&self, key: &str, plain: &[u8]) -> Result<EncryptedItems, DecryptError> {
-        self.encrypt_value_with(0, key, plain)
-    }
-
-    /// Encrypts the value of a Consul key to bytes that differ for each seed.
-    pub(crate) fn encrypt_value_with(
-        &self,
-        seed: u64,
-        key: &str,
-        plain: &[u8],
-    ) -> Result<EncryptedItems, DecryptError> {
+    /// Encrypts the value of a Consul key, to bytes that differ for each seed. With the seed 0 the nonce is a keyed digest
+    /// of the key and the value, so the state can tell from equal bytes that a write changes nothing.
+    pub(crate) fn encrypt_value(&self, seed: u64, key: &str, plain: &[u8]) -> Result<EncryptedItems, DecryptError> {
         self.seal(KV_NAMESPACE, key, seed, plain)
     }
 

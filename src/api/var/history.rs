@@ -92,12 +92,10 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
 }
 
 fn why_off(ctx: &Ctx) -> &'static str {
-    if !ctx.server.keeps_history {
-        "history is turned off by variables.history_versions or variables.history_time"
-    } else if !ctx.supports_history {
-        "history begins when all servers run this version"
-    } else {
+    if ctx.server.keeps_history {
         ""
+    } else {
+        "history is turned off by variables.history_versions or variables.history_time"
     }
 }
 
@@ -208,9 +206,6 @@ pub(in crate::api) fn erase(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
     }
     if !is_prefix && namespace == ALL_NAMESPACES {
         return Err(coded(400, "only a prefix can be erased in all namespaces"));
-    }
-    if !ctx.supports_history && state.version_count() == 0 {
-        return Err(coded(400, format_args!("there is nothing to erase: {}", why_off(ctx))));
     }
     Ok(Outcome::Propose { command: Command::HistoryErase { namespace, path, is_prefix }, finish: Finish::WriteMeta })
 }

@@ -11,7 +11,7 @@ const HOST_BYTES_MAX: usize = 255;
 /// The optional fields of an instance that was registered through Consul's API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Extras {
+pub struct Extras {
     /// The host name that was given as the address, if any.
     pub(crate) host: String,
     /// Whether `host` has no address. The instance then carries that of its node, which nobody may be given.

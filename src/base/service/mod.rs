@@ -301,8 +301,3 @@ pub(crate) fn check_meta(meta: &BTreeMap<String, String>, tags: &[String]) -> Re
     }
     if meta.contains_key("") { Err("a key must not be empty".to_owned()) } else { Ok(()) }
 }
-
-/// Whether tags and metadata are within the limits of a configured instance.
-pub(crate) fn fits_configuration(tags: &[String], meta: &BTreeMap<String, String>) -> bool {
-    check_tags(tags).is_ok() && meta_bytes(meta, tags) <= ALL_TAGS_BYTES_MAX
-}

@@ -179,7 +179,7 @@ pub(crate) enum SnapshotCommand {
     /// Replace all stored data with a snapshot
     #[command(after_help = "Example: holdfast operator snapshot restore /var/backups/holdfast.snap")]
     Restore {
-        /// Restore even if keys are missing, or if locks would be dropped because a server runs 0.1.0
+        /// Restore even if keys are missing
         #[arg(long)]
         force: bool,
         /// Snapshot file, or "-" for standard input

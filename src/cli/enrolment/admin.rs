@@ -36,12 +36,6 @@ pub(super) fn write(context: &Context, method: &str, request: &impl Msg) -> Resu
     Ok(context.client().call::<_, GenericResponse>(method, request)?.meta.index)
 }
 
-/// Refuses a feature that a server of an earlier version would ignore.
-pub(super) fn require_terms(cluster: &AuthorityResponse, feature: &str) -> Result<(), Failure> {
-    let text = format!("{feature} needs version 0.1.2 on all servers; upgrade or remove the older ones first");
-    if cluster.supports_terms { Ok(()) } else { Err(Failure::Other(text)) }
-}
-
 /// Returns the one of the `known` IDs that a join token, or the start of its ID, selects. An error does not repeat
 /// `typed`, since that may be a secret.
 pub(super) fn join_token_id<'a>(typed: &str, known: impl Iterator<Item = &'a String>) -> Result<String, Failure> {
@@ -69,14 +63,6 @@ pub(super) fn make_join_token(
 ) -> Result<JoinToken, Failure> {
     let mut cluster = read_authority(context)?;
     let grants_profile = !request.policies.is_empty() || !request.roles.is_empty();
-    if grants_profile || request.is_ephemeral {
-        require_terms(&cluster, "a token with --policy, --role or --ephemeral")?;
-    }
-    if request.grants_keys && !cluster.supports_keys {
-        return Err(Failure::Other(
-            "--consul-keys needs this version on all servers; upgrade the older ones first".into(),
-        ));
-    }
     // A joining machine tries the servers in turn, and would wait for one that is lost.
     cluster.servers.sort_by_key(|address| context.settings.addresses().first() != Some(&address.as_str()));
     let (authority, _) = inspect_first(&cluster.authorities).map_err(Failure::Other)?;

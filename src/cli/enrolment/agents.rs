@@ -95,9 +95,6 @@ pub(super) fn revoke(
     first: &String,
     args: &RevokedAgents,
 ) -> Result<Exit, Failure> {
-    if args.unseen.is_some() {
-        admin::require_terms(&admin::read_authority(context)?, "--unseen")?;
-    }
     let (listed, again) = (Listed::read(context)?, &mut None);
     let mut rows = listed.to_revoke(first, args)?;
     for row in &rows {
@@ -140,7 +137,6 @@ pub(super) fn grant(context: &Context, out: &mut dyn Write, args: &GrantArgs) ->
     let agents = rows.iter().map(|row| row.id.clone()).collect();
     let is_of_token = |row: &&EnrolmentStub| row.machine_profile.as_ref().is_some_and(|it| it.join_token == join_token);
     rows.extend(listed.agents.iter().filter(is_of_token));
-    admin::require_terms(&admin::read_authority(context)?, "this command")?;
     let (policies, roles) = (args.policy.clone(), args.role.clone());
     let request = GrantRequest { join_token, agents, policies, roles, write: context.write() };
     let index = admin::write(context, "Holdfast.EnrolmentGrant", &request)?;

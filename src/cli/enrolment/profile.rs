@@ -172,9 +172,6 @@ pub(super) fn make_administrator(machine: &Machine, path: &Path) -> Result<Profi
 /// Enrols a profile for somebody else, with the addresses in `fixed` if there are any.
 fn create(context: &Context, name: &str, request: EnrolRequest, fixed: &[String]) -> Result<Profile, Failure> {
     let cluster = admin::read_authority(context)?;
-    if request.ttl_secs != 0 {
-        admin::require_terms(&cluster, "--ttl")?;
-    }
     // The caller may reach the servers only through a tunnel. Without a profile, its address may be a relay's.
     let own = context.settings.addresses().into_iter().map(str::to_owned);
     let mut servers: Vec<String> = own.collect();

@@ -5,8 +5,7 @@
 use crate::cli::Failure;
 use crate::client::{Client, Settings};
 use crate::edge::enrolment::store::Credentials;
-use crate::wire::body::status::ServersRequest;
-use crate::wire::enrolment::EnrolledServers;
+use crate::wire::body::status::{ServersRequest, ServersResponse};
 
 use super::machine::{Machine, Plan};
 use super::profile_use;
@@ -16,8 +15,8 @@ const NO_MAJORITY: &str = "the cluster has no majority without this server's dat
 
 /// Refuses unless the cluster of `held`, which the server is to join, has a leader and a majority without it.
 pub(super) fn check_joined(machine: &Machine, held: &Credentials, plan: &Plan) -> Result<(), Failure> {
-    let is_spare = |mut replies: Vec<EnrolledServers>| {
-        replies.retain(|reply| !reply.table.leader.is_empty());
+    let is_spare = |mut replies: Vec<ServersResponse>| {
+        replies.retain(|reply| !reply.leader.is_empty());
         is_majority(&replies)
     };
     if other_voters(machine, held, plan)?.is_none_or(is_spare) {
@@ -38,16 +37,16 @@ pub(super) fn check_left(machine: &Machine, held: &Credentials, plan: &Plan) -> 
     Err(Failure::Other(format!(
         "this server's former cluster still answers, and has no majority without this server's data; {}start its \
          missing servers, or stop all its servers to give it up",
-        if replies.iter().any(|reply| !reply.table.leader.is_empty()) { "remove this server from it, " } else { "" }
+        if replies.iter().any(|reply| !reply.leader.is_empty()) { "remove this server from it, " } else { "" }
     )))
 }
 
-fn is_majority(replies: &[EnrolledServers]) -> bool {
+fn is_majority(replies: &[ServersResponse]) -> bool {
     replies.iter().map(|reply| reply.voters.len()).max().is_some_and(|voters| replies.len() * 2 > voters)
 }
 
 /// Returns the replies of the other voters that answer, or `None` if this server has no cluster's data.
-fn other_voters(machine: &Machine, held: &Credentials, plan: &Plan) -> Result<Option<Vec<EnrolledServers>>, Failure> {
+fn other_voters(machine: &Machine, held: &Credentials, plan: &Plan) -> Result<Option<Vec<ServersResponse>>, Failure> {
     if !machine.is_configured() || !machine.has_cluster() {
         return Ok(None);
     }
@@ -55,7 +54,7 @@ fn other_voters(machine: &Machine, held: &Credentials, plan: &Plan) -> Result<Op
     let ask = |address: &String| {
         let client =
             Client::new(Settings { tls: Some(tls.clone()), waits_for_leader: false, ..Settings::new(address) });
-        let reply: EnrolledServers = client.call("Holdfast.Servers", &ServersRequest::default()).ok()?;
+        let reply: ServersResponse = client.call("Holdfast.Servers", &ServersRequest::default()).ok()?;
         reply.voters.contains(address).then_some(reply)
     };
     let others = held.record.servers.iter().filter(|address| !machine.is_own_address(address, plan));

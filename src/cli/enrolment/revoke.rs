@@ -14,11 +14,10 @@ use crate::wire::body::acl::WhoAmIResponse;
 use crate::wire::body::health::HealthResponse;
 use crate::wire::body::operator::RaftPeerByIdRequest;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire::body::status::ServerRow;
+use crate::wire::body::status::{ServerRow, ServersRequest, ServersResponse};
 use crate::wire::class::server::says_change_is_in_progress;
 use crate::wire::enrolment::{
-    ConsistentRequest, EnrolledServers, EnrolmentListResponse, EnrolmentStub, HolderRequest, JoinTokenListResponse,
-    RevokeRequest,
+    ConsistentRequest, EnrolmentListResponse, EnrolmentStub, JoinTokenListResponse, RevokeRequest,
 };
 use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::msgpack::{Msg, Raw};
@@ -101,11 +100,11 @@ pub(super) fn run(context: &mut Context, out: &mut dyn Write, argument: &str) ->
     let wanted = Wanted::parse(argument);
     // This call has no token, since any server may get it.
     let enrolment = wanted.id_start().filter(|_| wanted.allows(EnrolledRole::Server)).unwrap_or_default().to_owned();
-    let request = HolderRequest { enrolment, query: anonymous(context) };
-    let EnrolledServers { holder, table, .. } = context.client().call("Holdfast.Servers", &request)?;
+    let request = ServersRequest { known: 0, enrolment, query: anonymous(context) };
+    let ServersResponse { holder, servers: members, .. } = context.client().call("Holdfast.Servers", &request)?;
     let is_named = |server: &&ServerRow| server.id == holder || wanted.is_name_of(server, &context.region);
-    let named: Vec<&ServerRow> = table.servers.iter().filter(is_named).collect();
-    named.iter().for_each(|server| avoid(context, server, &table.servers));
+    let named: Vec<&ServerRow> = members.iter().filter(is_named).collect();
+    named.iter().for_each(|server| avoid(context, server, &members));
 
     let all = read::<EnrolmentListResponse>(context, "Holdfast.EnrolmentList")?.enrolments;
     // A machine's configuration may give it another name than it was enrolled under.
@@ -118,8 +117,8 @@ pub(super) fn run(context: &mut Context, out: &mut dyn Write, argument: &str) ->
         return Err(Failure::Other("there is no such enrolment; see \"holdfast enrolment list\"".to_owned()));
     }
     let is_revoked = |server: &&ServerRow| rows.iter().any(|row| row.machine_id == server.id);
-    let servers: Vec<&ServerRow> = table.servers.iter().filter(is_revoked).collect();
-    servers.iter().filter(|server| !named.contains(server)).for_each(|server| avoid(context, server, &table.servers));
+    let servers: Vec<&ServerRow> = members.iter().filter(is_revoked).collect();
+    servers.iter().filter(|server| !named.contains(server)).for_each(|server| avoid(context, server, &members));
     // The caller can revoke nothing after its own profile.
     let own = read::<WhoAmIResponse>(context, "ACL.WhoAmI")?.identity.and_then(|it| it.acl_token);
     rows.sort_by_key(|row| own.as_ref().is_some_and(|token| token.accessor_id == row.accessor_id));

@@ -31,7 +31,7 @@ pub(super) struct Format {
 }
 
 pub(super) fn read(context: &Context, key: &str) -> Result<Option<KvEntry>, Error> {
-    let request = KvReadRequest { key: key.to_owned(), redirect: None, query: context.fresh_query() };
+    let request = KvReadRequest { key: key.to_owned(), query: context.fresh_query(), ..KvReadRequest::default() };
     Ok(context.client().call::<_, KvReadResponse>("Holdfast.KVRead", &request)?.entries.pop())
 }
 

@@ -13,7 +13,7 @@ use crate::cli::args::NodeCommand;
 use crate::cli::diagnosis::warn_if_outdated;
 use crate::cli::server::yes_no;
 use crate::cli::{Context, Exit, Failure, output};
-use crate::wire::body::node_drain::ListedNode;
+use crate::wire::body::node_call::NodeListItem;
 
 /// Runs a `node` subcommand.
 ///
@@ -34,7 +34,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &NodeCommand)
     }
 }
 
-fn print_list(context: &Context, out: &mut dyn Write, nodes: &[ListedNode]) -> Result<Exit, Failure> {
+fn print_list(context: &Context, out: &mut dyn Write, nodes: &[NodeListItem]) -> Result<Exit, Failure> {
     let head = ["ID", "Name", "Address", "Datacenter", "Pool", "Class", "Version", "Drain", "Eligibility", "Status"];
     // Use short IDs if they are unique. The list is sorted, so duplicates are adjacent.
     let apart = nodes.windows(2).all(|pair| match pair {
@@ -58,25 +58,25 @@ fn print_list(context: &Context, out: &mut dyn Write, nodes: &[ListedNode]) -> R
 }
 
 /// Returns the text of the column Drain. A drain ends at once without allocations, and leaves the node ineligible.
-fn drain_text(is_draining: bool, node: &ListedNode) -> String {
+fn drain_text(is_draining: bool, node: &NodeListItem) -> String {
     match &node.last_drain {
         Some(last) if !is_draining && is_drained(node) => output::clean(&last.status),
         _ => yes_no(is_draining),
     }
 }
 
-/// Whether a past drain is still in effect. Nomad and earlier versions do not say, so there the last drain counts.
-fn is_drained(node: &ListedNode) -> bool {
+/// Whether a past drain is still in effect. Nomad's servers do not say, so there the last drain counts.
+fn is_drained(node: &NodeListItem) -> bool {
     let is_complete = node.last_drain.as_ref().is_some_and(|last| last.status == "complete");
-    node.scheduling_eligibility == "ineligible" && node.drained.is_drained.unwrap_or(is_complete)
+    node.scheduling_eligibility == "ineligible" && node.is_drained.unwrap_or(is_complete)
 }
 
-fn stub_json(node: &ListedNode) -> Value {
+fn stub_json(node: &NodeListItem) -> Value {
     json!({
         "id": node.id, "name": node.name, "address": node.address, "datacenter": node.datacenter,
         "node_pool": node.node_pool, "node_class": node.node_class, "version": node.version, "drain": node.drain,
         "eligibility": node.scheduling_eligibility, "status": node.status,
         "status_description": node.status_description, "create_index": node.create_index,
-        "modify_index": node.modify_index, "silence": node.silence.word,
+        "modify_index": node.modify_index, "silence": node.silence,
     })
 }

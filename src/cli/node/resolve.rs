@@ -5,7 +5,7 @@ use std::io::Write;
 use crate::base::uuid::UUID_BYTES;
 use crate::cli::node::print_list;
 use crate::cli::{Context, Failure, suggestion};
-use crate::wire::body::node_drain::{ListedNode, ListedNodes, SilenceRequest};
+use crate::wire::body::node_call::{NodeListFields, NodeListItem, NodeListRequest, NodeListResponse};
 use crate::wire::body::query::QueryOptions;
 
 /// The use that a command makes of the node.
@@ -29,8 +29,8 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    fn of(node: &ListedNode) -> Target {
-        Target { id: node.id.clone(), name: node.name.clone(), silence: node.silence.word.clone() }
+    fn of(node: &NodeListItem) -> Target {
+        Target { id: node.id.clone(), name: node.name.clone(), silence: node.silence.clone() }
     }
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn resolve(context: &Context, out: &mut dyn Write, text: &str, purpos
     };
     let mut named = if is_whole_id && !found.is_empty() { Vec::new() } else { with_name(context, &query, text)? };
     // A machine that was rebuilt leaves a dead node of its name behind. Only Nomad has the second status.
-    let is_alive = |node: &ListedNode| !matches!(node.status.as_str(), "down" | "disconnected");
+    let is_alive = |node: &NodeListItem| !matches!(node.status.as_str(), "down" | "disconnected");
     if purpose != Purpose::Remove && named.iter().any(is_alive) {
         named.retain(is_alive);
     }
@@ -90,15 +90,21 @@ fn is_id_char(c: char) -> bool {
     c.is_ascii_hexdigit() || c == '-'
 }
 
-fn list(context: &Context, query: QueryOptions) -> Result<Vec<ListedNode>, Failure> {
-    Ok(context.client().call::<_, ListedNodes>("Node.List", &SilenceRequest { wants_silence: true, query })?.nodes)
+fn list(context: &Context, query: QueryOptions) -> Result<Vec<NodeListItem>, Failure> {
+    Ok(context
+        .client()
+        .call::<_, NodeListResponse>(
+            "Node.List",
+            &NodeListRequest { query, list: NodeListFields { fields: None, wants_silence: true } },
+        )?
+        .nodes)
 }
 
-fn with_name(context: &Context, query: &QueryOptions, name: &str) -> Result<Vec<ListedNode>, Failure> {
+fn with_name(context: &Context, query: &QueryOptions, name: &str) -> Result<Vec<NodeListItem>, Failure> {
     if name.is_empty() {
         return Ok(Vec::new());
     }
-    // The filter only saves transfer. It is left out for a name that would need quoting, and old servers ignore it.
+    // The filter only saves transfer. It is left out for a name that would need quoting, and old Nomad servers ignore it.
     let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
     let filter = if is_plain { format!("Name == \"{name}\"") } else { String::new() };
     let mut nodes = list(context, QueryOptions { filter, ..query.clone() })?;
@@ -110,7 +116,7 @@ fn with_name(context: &Context, query: &QueryOptions, name: &str) -> Result<Vec<
 ///
 /// Nomad servers accept only whole bytes of hexadecimal digits, so the server gets the longest such prefix, and the
 /// rest is compared here.
-pub(crate) fn with_prefix(context: &Context, query: &QueryOptions, prefix: &str) -> Result<Vec<ListedNode>, Failure> {
+pub(crate) fn with_prefix(context: &Context, query: &QueryOptions, prefix: &str) -> Result<Vec<NodeListItem>, Failure> {
     let prefix = prefix.to_ascii_lowercase();
     if let Some(odd) = prefix.chars().find(|c| !is_id_char(*c)) {
         return Err(Failure::Usage(format!(

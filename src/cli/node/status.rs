@@ -12,9 +12,9 @@ use crate::cli::{Context, Exit, Failure, checks, output, service};
 use crate::client::body::Node;
 use crate::client::{Client, Error, Settings};
 use crate::wire::body::node::{NodeEvent, go_time_unix_nanos, go_zero_time};
-use crate::wire::body::node_agent::{CheckedInstance, NodeChecksResponse, ShownHealth};
-use crate::wire::body::node_call::{NodeHeardResponse, NodeSpecificRequest, SingleNodeResponse};
-use crate::wire::body::node_drain::ListedNode;
+use crate::wire::body::node_agent::{NodeChecksResponse, ShownHealth};
+use crate::wire::body::node_call::{NodeHeardResponse, NodeListItem, NodeSpecificRequest, SingleNodeResponse};
+use crate::wire::body::service::ServiceInstance;
 use crate::wire::class::client::display_text;
 use crate::wire::entry::catalog::AGENTLESS;
 use crate::wire::msgpack::{Bytes, Msg};
@@ -29,9 +29,9 @@ struct Extras {
     /// The word for an agent that is not heard.
     silence: Option<String>,
     /// The fields that [`Node`] lacks.
-    listed: ListedNode,
+    listed: NodeListItem,
     /// `None` if the servers cannot list the services of a node.
-    services: Option<Result<Vec<CheckedInstance>, Error>>,
+    services: Option<Result<Vec<ServiceInstance>, Error>>,
     /// The checks of the node itself and the conditions of its agent; `None` if the servers store neither.
     health: Option<Result<ShownHealth, Error>>,
     /// `None` if the node is not ready, or has no statistics.
@@ -59,7 +59,7 @@ pub(super) fn run(context: &Context, out: &mut dyn Write, text: &str) -> Result<
         heartbeat: (heartbeat.last_heartbeat > 0)
             .then(|| time::format_rfc3339(heartbeat.last_heartbeat / 1_000_000_000, 0)),
         silence: silence.filter(|_| node.status == "ready"),
-        listed: ListedNode::from_bytes(&reply.node.0).unwrap_or_default(),
+        listed: NodeListItem::from_bytes(&reply.node.0).unwrap_or_default(),
         services: Some(service::of_node(context, &id)).filter(is_supported),
         health: Some(health.map(|reply| reply.health)).filter(is_supported),
         stats: (node.status == "ready" && has_agent(&node)).then(stats).flatten().filter(is_supported),
@@ -102,7 +102,7 @@ fn print_node(out: &mut dyn Write, node: &Node, extras: &Extras) -> Result<(), F
     match &extras.services {
         Some(Ok(instances)) if !instances.is_empty() => {
             writeln!(out, "\nServices")?;
-            let with_namespace = instances.iter().any(|one| one.instance.registration.namespace != "default");
+            let with_namespace = instances.iter().any(|one| one.registration.namespace != "default");
             service::print_instances(out, instances, with_namespace, &[service::SERVICE, service::ID])?;
         }
         Some(Err(error)) => print_unavailable(out, "Services", error)?,
@@ -137,9 +137,9 @@ fn print_health(out: &mut dyn Write, extras: &Extras) -> std::io::Result<()> {
         None => return Ok(()),
     };
     let mut all: Vec<_> = own.checks.iter().map(|check| (vec!["(node)".to_owned(), "-".to_owned()], check)).collect();
-    for one @ CheckedInstance { health, instance, .. } in extras.services.iter().flatten().flatten() {
-        let owner = vec![service::SERVICE.1(one), output::clean(&service::address(instance))];
-        all.extend(health.checks.iter().filter(|check| !check.is_of_node).map(|check| (owner.clone(), check)));
+    for one in extras.services.iter().flatten().flatten() {
+        let owner = vec![service::SERVICE.1(one), output::clean(&service::address(one))];
+        all.extend(one.checks.iter().filter(|check| !check.is_of_node).map(|check| (owner.clone(), check)));
     }
     checks::print_checks(out, &["Service", "Instance"], all.into_iter())?;
     checks::print_conditions(out, &[], own.conditions.iter().map(|one| (Vec::new(), one)))

@@ -71,10 +71,9 @@ fn change<R: Msg>(context: &Context, method: &str) -> Result<R, Failure> {
 
 fn reload(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
     let reply: ReloadResponse = change(context, "Holdfast.Reload")?;
-    let text = match (reply.reloaded, reply.needs_restart.as_slice()) {
-        (false, _) => "A reload has begun. This version of the server reports the result only in its log.".to_owned(),
-        (true, []) => "Reloaded.".to_owned(),
-        (true, keys) => format!("Reloaded. These changes need a restart: {}", output::clean(&keys.join(", "))),
+    let text = match reply.needs_restart.as_slice() {
+        [] => "Reloaded.".to_owned(),
+        keys => format!("Reloaded. These changes need a restart: {}", output::clean(&keys.join(", "))),
     };
     let value =
         json!({ "reloaded": reply.reloaded, "needs_restart": reply.needs_restart, "server": target::name(context) });

@@ -17,7 +17,7 @@ use crate::console::log_line;
 use crate::state::snapshot::summary::{first_pass, summarize_once};
 use crate::wire::archive;
 use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotRestoreResponse, SnapshotSaveResponse};
-use crate::wire::class::client::says_restore_is_unknown;
+use crate::wire::class::Class;
 use crate::wire::json::push_base64;
 use crate::wire::msgpack::{Bytes, Msg};
 use crate::wire::streaming::{StreamErrWrapper, StreamError};
@@ -31,9 +31,6 @@ const BUSY_TIME_MAX: Duration = Duration::from_secs(300);
 /// Bounds of the pause between those attempts. It doubles, because each attempt makes the server compress its state.
 const BUSY_PAUSE_MIN: Duration = Duration::from_secs(1);
 const BUSY_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// Warning for a restore by a leader that checks nothing.
-const UNCHECKED: &str = "the leader runs 0.1.0: it has not checked that it has the snapshot's keys, and \
-                         has replaced locks and fences too";
 /// Size of one chunk of a transfer.
 const PIECE_BYTES: usize = 64 * 1024;
 
@@ -200,7 +197,7 @@ fn restore(context: &Context, out: &mut dyn Write, force: bool, file: &Path) -> 
     let reply = stream.next(PACKING_TIME_MAX);
     progress.end();
     let SnapshotRestoreResponse { warnings, result } = restore_result(reply, sent)?;
-    for warning in warnings.unwrap_or_else(|| vec![UNCHECKED.to_owned()]) {
+    for warning in warnings.unwrap_or_default() {
         log_line(&format!("warning: {}", output::clean(&warning)));
     }
     context.done(out, "Restored", &file.display().to_string(), result.meta.index)
@@ -221,7 +218,7 @@ fn restore_result(
     let reply =
         SnapshotRestoreResponse::from_bytes(&reply).map_err(|why| unknown(Error::Malformed(why.to_string())))?;
     let text = &reply.result.error_msg;
-    if says_restore_is_unknown(text) {
+    if Class::of_text(text) == Class::OutcomeUnknown {
         return Err(unknown(Error::System(text.clone())));
     }
     refused(&reply.result).map(|()| reply)
@@ -254,7 +251,6 @@ mod tests {
         let late = || Error::Deadline { sent: true };
         for (reply, sent, exit) in [
             (answer("outcome unknown: the leader was lost after the write was sent"), Ok(()), Exit::OutcomeUnknown),
-            (answer("leadership lost: it is unknown whether the snapshot was restored"), Ok(()), Exit::OutcomeUnknown),
             (answer("leadership lost while restoring the snapshot: nothing was changed"), Ok(()), Exit::Failed),
             (Ok(None), Ok(()), Exit::OutcomeUnknown),
             (Err(late()), Ok(()), Exit::OutcomeUnknown),

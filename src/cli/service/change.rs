@@ -10,10 +10,11 @@ use crate::base::service::names_node;
 use crate::cli::{Context, Exit, Failure, output};
 use crate::client::Error;
 use crate::client::body::Node;
-use crate::wire::body::node_agent::{CheckedInstance, InstanceDeletion, MaintenanceRequest};
+use crate::wire::body::node_agent::MaintenanceRequest;
 use crate::wire::body::node_call::{NodeSpecificRequest, SingleNodeResponse};
 use crate::wire::body::query::{GenericResponse, QueryOptions, WriteRequest};
 use crate::wire::body::service::ServiceDeleteRequest;
+use crate::wire::body::service::ServiceInstance;
 use crate::wire::class::ErrorKind;
 use crate::wire::entry::catalog::AGENTLESS;
 use crate::wire::msgpack::Msg;
@@ -22,10 +23,10 @@ use super::{ALL_NAMESPACES, Column, NODE, instances_by, print_instances, select,
 
 /// Maximum number of instances that are offered as a choice.
 const CHOICES_MAX: usize = 20;
-const NODE_ID: Column = ("Node ID", |one| output::clean(&one.instance.registration.node_id));
+const NODE_ID: Column = ("Node ID", |one| output::clean(&one.registration.node_id));
 
-fn has_id(one: &CheckedInstance, id: &str) -> bool {
-    one.given_id == id || one.instance.registration.id == id
+fn has_id(one: &ServiceInstance, id: &str) -> bool {
+    one.given_id == id || one.registration.id == id
 }
 
 /// Removes the instance `id` of the service `name`. `node` is empty for any node.
@@ -38,7 +39,7 @@ pub(super) fn delete(
     if namespace == ALL_NAMESPACES {
         return Err(Failure::Usage("--namespace must name the one namespace of the instance".to_owned()));
     }
-    // Older servers delete by the long ID alone, so find it here. A token may be allowed to delete but not to read.
+    // Nomad's servers delete by the long ID alone, so find it here. A token may be allowed to delete but not to read.
     let of_leader = QueryOptions { namespace: namespace.to_owned(), ..context.fresh_query() };
     let found = match instances_by(context, name, &of_leader) {
         Ok(all) if all.is_empty() => return Err(unknown(context, namespace, name)),
@@ -47,14 +48,14 @@ pub(super) fn delete(
         Err(_) => None,
     };
     let write = WriteRequest { namespace: namespace.to_owned(), ..context.write() };
-    let exact = found.as_ref().map_or(id, |one| &one.instance.registration.id);
-    let request = ServiceDeleteRequest { id: exact.to_owned(), write };
-    let request = InstanceDeletion { service_name: name.to_owned(), node: node.to_owned(), request };
+    let exact = found.as_ref().map_or(id, |one| &one.registration.id);
+    let request =
+        ServiceDeleteRequest { id: exact.to_owned(), service_name: name.to_owned(), node: node.to_owned(), write };
     let reply: GenericResponse = context.client().call("ServiceRegistration.DeleteByID", &request)?;
     context.done(out, "Removed instance", id, reply.meta.index)?;
-    if !context.json && found.as_ref().is_none_or(|one| !is_agentless(context, &one.instance.registration.node_id)) {
+    if !context.json && found.as_ref().is_none_or(|one| !is_agentless(context, &one.registration.node_id)) {
         writeln!(out, "The instance returns only if an agent still has it.")?;
-        if let Some(one) = found.filter(|one| !one.instance.node_name.is_empty()) {
+        if let Some(one) = found.filter(|one| !one.node_name.is_empty()) {
             let (node, id) = (NODE.1(&one), path_segment(&one.given_id));
             let or = if id.is_empty() { id } else { format!(", or send it PUT /v1/agent/service/deregister/{id}") };
             writeln!(out, "To make the agent of {node} forget the instance, remove it from that agent's files{or}")?;
@@ -67,13 +68,12 @@ pub(super) fn delete(
 fn choose(
     context: &Context,
     out: &mut dyn Write,
-    mut all: Vec<CheckedInstance>,
+    mut all: Vec<ServiceInstance>,
     (name, id, node): (&str, &str, &str),
-) -> Result<CheckedInstance, Failure> {
-    let is_on_node =
-        |one: &CheckedInstance| names_node(node, &one.instance.node_name, &one.instance.registration.node_id);
+) -> Result<ServiceInstance, Failure> {
+    let is_on_node = |one: &ServiceInstance| names_node(node, &one.node_name, &one.registration.node_id);
     all.retain(|one| has_id(one, id) && (node.is_empty() || is_on_node(one)));
-    let nodes = all.iter().map(|one| &one.instance.registration.node_id).collect::<BTreeSet<_>>().len();
+    let nodes = all.iter().map(|one| &one.registration.node_id).collect::<BTreeSet<_>>().len();
     if nodes > 1 {
         if !context.json {
             print_instances(out, &all[..all.len().min(CHOICES_MAX)], false, &[NODE, NODE_ID])?;
@@ -84,7 +84,7 @@ fn choose(
              give the {what} of one with --node"
         )));
     }
-    all.into_iter().max_by_key(|one| one.instance.registration.id == id).ok_or_else(|| {
+    all.into_iter().max_by_key(|one| one.registration.id == id).ok_or_else(|| {
         let place = if node.is_empty() { String::new() } else { format!(" on the node {node:?}") };
         Failure::Other(format!("the service {name:?} has no instance {id:?}{place}; see \"holdfast service info\""))
     })
@@ -105,14 +105,11 @@ pub(super) fn maintenance(
     mut request: MaintenanceRequest,
 ) -> Result<Exit, Failure> {
     let one = meant_instance(context, &request, id)?;
-    if let Some(own) = one.as_ref().map(|one| &one.instance.registration) {
+    if let Some(own) = one.as_ref().map(|one| &one.registration) {
         (request.service_name, request.port) = (own.service_name.clone(), u16::try_from(own.port).unwrap_or(0));
     }
     let reply: Result<GenericResponse, Error> = context.client().call("Holdfast.ServiceMaintenance", &request);
     reply.map_err(|error| match error.kind() {
-        ErrorKind::UnknownMethod => {
-            Failure::Other("the server runs a version without maintenance: upgrade all servers".to_owned())
-        }
         ErrorKind::NoPathToNode => {
             Failure::Other(format!("the agent of node {node:?} is not connected: start it, or drain the node"))
         }
@@ -139,14 +136,14 @@ fn meant_instance(
     context: &Context,
     MaintenanceRequest { node_id, service_name, port, enable, query, .. }: &MaintenanceRequest,
     id: Option<&str>,
-) -> Result<Option<CheckedInstance>, Failure> {
+) -> Result<Option<ServiceInstance>, Failure> {
     let query = QueryOptions { namespace: query.namespace.clone(), ..context.fresh_query() };
     let all = match id {
         Some(_) => select(context, service_name, node_id, &query)?,
         // A whole service needs neither a leader nor the permission to read it.
         None => select(context, "", node_id, &QueryOptions { allow_stale: true, ..query }).unwrap_or_default(),
     };
-    if id.is_none() && (*port != 0 || all.iter().any(|one| one.instance.registration.service_name == *service_name)) {
+    if id.is_none() && (*port != 0 || all.iter().any(|one| one.registration.service_name == *service_name)) {
         return Ok(None);
     }
     let Some(one) = all.iter().find(|one| has_id(one, id.unwrap_or(service_name))) else {
@@ -155,10 +152,10 @@ fn meant_instance(
         return id.map_or(Ok(None), |id| Err(Failure::Other(missing(id))));
     };
     // An agent keeps an operator's maintenance by the name and the port.
-    let own = &one.instance.registration;
-    let mut others = all.iter().filter(|other| other.instance.registration.id != own.id);
+    let own = &one.registration;
+    let mut others = all.iter().filter(|other| other.registration.id != own.id);
     match others.find(|other| {
-        let other = &other.instance.registration;
+        let other = &other.registration;
         other.service_name == own.service_name && [0, other.port].contains(&own.port)
     }) {
         Some(other) => Err(Failure::Other(format!(

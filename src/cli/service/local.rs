@@ -15,16 +15,15 @@ use crate::cli::enrolment::profile_use;
 use crate::cli::{Context, Exit, Failure, output, region, suggestion, web};
 use crate::console::log_line;
 use crate::wire::body::catalog::SERVERS_SERVICE;
-use crate::wire::body::node_agent::{CheckedInstance, CheckedInstancesResponse, ShownCheck, ShownHealth};
 use crate::wire::body::query::QueryOptions;
 use crate::wire::body::service::{
-    DRAINING, FAILING, NODE_DOWN, PASSING, ServiceInstance, ServiceInstancesRequest, ServiceRegistration,
-    ServiceSummary,
+    DRAINING, FAILING, HealthCheck, MAINTENANCE, NODE_DOWN, PASSING, ServiceInstance, ServiceInstancesRequest,
+    ServiceInstancesResponse, ServiceRegistration, ServiceSummary, WARNING,
 };
-use crate::wire::class::client::{IN_MAINTENANCE, says_drained};
+use crate::wire::class::client::{IN_MAINTENANCE, says_drained, says_maintenance};
 use crate::wire::entry::kv::SERF_HEALTH;
 
-use super::{ALL_NAMESPACES, print_info, print_list, query, state};
+use super::{ALL_NAMESPACES, print_info, print_list, query};
 
 /// The name under which Consul's API shows its only namespace.
 const NAMESPACE: &str = "default";
@@ -65,7 +64,7 @@ pub(in crate::cli) fn run(
         for name in known.iter().filter(|name| name.starts_with(prefix)) {
             let instances = port.instances(name)?;
             services.push(summary(name, &instances));
-            notable.extend(instances.into_iter().filter(|one| state(one) != PASSING));
+            notable.extend(instances.into_iter().filter(|one| one.state != PASSING));
         }
         return print_list(context, out, namespace, (&services, true), notable).map(Some);
     }
@@ -89,7 +88,7 @@ fn is_permitted(mut context: Context, global: &Global, namespace: &str, name: &s
     let query = QueryOptions { per_page: 1, ..query(&context, namespace) };
     let request = ServiceInstancesRequest { service_name: name.to_owned(), node_id: String::new(), query };
     Ok(is_connected
-        && match context.client().call::<_, CheckedInstancesResponse>("Holdfast.ServiceInstances", &request) {
+        && match context.client().call::<_, ServiceInstancesResponse>("Holdfast.ServiceInstances", &request) {
             // A list of all namespaces is filtered, and never denied.
             Ok(reply) => namespace != ALL_NAMESPACES || !reply.instances.is_empty(),
             Err(error) => !error.kind().is_denial(),
@@ -126,7 +125,7 @@ impl Port {
         (!all.is_empty()).then(|| all.into_keys().filter(|name| name != SERVERS_SERVICE).collect())
     }
 
-    fn instances(&self, name: &str) -> Result<Vec<CheckedInstance>, Failure> {
+    fn instances(&self, name: &str) -> Result<Vec<ServiceInstance>, Failure> {
         let escaped = percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC);
         let rows: Vec<Value> = self.get(&format!("health/service/{escaped}"))?;
         // Consul's API matches names in any letter case.
@@ -143,7 +142,7 @@ fn items(value: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// Converts a row of `/v1/health/service`.
-fn instance(row: &Value) -> CheckedInstance {
+fn instance(row: &Value) -> ServiceInstance {
     let (node, service) = (&row["Node"], &row["Service"]);
     let registration = ServiceRegistration {
         id: text(&service["ID"]),
@@ -163,22 +162,25 @@ fn instance(row: &Value) -> CheckedInstance {
     let shown = |check: &Value| {
         let [id, name, kind, status, output, owner] =
             ["CheckID", "Name", "Type", "Status", "Output", "ServiceID"].map(|field| text(&check[field]));
-        ShownCheck { id, name, kind, target: String::new(), status, output, is_of_node: owner.is_empty() }
+        HealthCheck { id, name, kind, target: String::new(), status, output, is_of_node: owner.is_empty() }
     };
-    let checks = items(&row["Checks"]).map(shown).filter(|check| check.id != SERF_HEALTH).collect();
+    let checks: Vec<_> = items(&row["Checks"]).map(shown).filter(|check| check.id != SERF_HEALTH).collect();
     let (status, reason) = health(&row["Checks"]);
-    CheckedInstance {
-        state: String::new(),
+    let state = match status {
+        PASSING if checks.iter().any(|check| check.status == CheckStatus::Warning.as_str()) => WARNING,
+        FAILING if says_maintenance(&reason) => MAINTENANCE,
+        status => status,
+    };
+    ServiceInstance {
+        node_name: text(&node["Node"]),
+        status: status.to_owned(),
+        state: state.to_owned(),
+        reason,
         given_id: registration.id.clone(),
         meta: serde_json::from_value(service["Meta"].clone()).unwrap_or_default(),
-        health: ShownHealth { checks, conditions: Vec::new() },
-        instance: ServiceInstance {
-            node_name: text(&node["Node"]),
-            status: status.to_owned(),
-            reason,
-            since: 0,
-            registration,
-        },
+        checks,
+        registration,
+        ..ServiceInstance::default()
     }
 }
 
@@ -196,14 +198,15 @@ fn health(checks: &Value) -> (&'static str, String) {
     ranked.min().map_or((PASSING, String::new()), |(_, status, reason)| (status, reason))
 }
 
-fn summary(name: &str, instances: &[CheckedInstance]) -> ServiceSummary {
-    let listed = instances.iter().filter(|one| one.instance.status == PASSING).count();
-    let tags: BTreeSet<&String> = instances.iter().flat_map(|one| &one.instance.registration.tags).collect();
+fn summary(name: &str, instances: &[ServiceInstance]) -> ServiceSummary {
+    let listed = instances.iter().filter(|one| one.status == PASSING).count();
+    let tags: BTreeSet<&String> = instances.iter().flat_map(|one| &one.registration.tags).collect();
     ServiceSummary {
         namespace: NAMESPACE.to_owned(),
         service_name: name.to_owned(),
         listed: listed as u64,
         unlisted: (instances.len() - listed) as u64,
         tags: tags.into_iter().cloned().collect(),
+        ..ServiceSummary::default()
     }
 }

@@ -18,11 +18,9 @@ use crate::cli::diagnosis::warn_if_outdated;
 use crate::cli::node::resolve::{Purpose, resolve};
 use crate::cli::{Context, Exit, Failure, checks, diagnosis, namespace, output, suggestion};
 use crate::client::{Client, Error, Scope, Services};
-use crate::wire::body::node_agent::{CheckedInstance, CheckedInstancesResponse, MaintenanceRequest, ShownCheck};
+use crate::wire::body::node_agent::MaintenanceRequest;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire::body::service::health::{CountedService, CountedServicesResponse, MAINTENANCE, WARNING};
-use crate::wire::body::service::{FAILING, PASSING, ServiceInstance, ServiceListResponse, ServiceSummary};
-use crate::wire::class::client::says_maintenance;
+use crate::wire::body::service::{MAINTENANCE, PASSING, ServiceInstance, ServiceListResponse, ServiceSummary, WARNING};
 use crate::wire::class::{ErrorKind, unknown_method};
 
 const ALL_NAMESPACES: &str = "*";
@@ -68,7 +66,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &ServiceComma
     };
     outcome.map_err(|failure| match failure {
         Failure::Call(error) if is_unsupported(&error) => {
-            Failure::Other("the server runs a version without services: upgrade all servers".to_owned())
+            Failure::Other("the server lacks this call: it is not holdfast's".to_owned())
         }
         other => other,
     })
@@ -99,17 +97,11 @@ pub(super) fn summaries(
     context: &Context,
     namespace: &str,
     prefix: &str,
-) -> Result<(Vec<CountedService>, bool), Error> {
-    match handle(context, namespace).list_as(prefix, |reply: CountedServicesResponse| (reply.services, reply.meta)) {
-        Err(error) if is_nomad(&error) => {
-            Ok((nomad_summaries(context, namespace, prefix)?.into_iter().map(uncounted).collect(), false))
-        }
+) -> Result<(Vec<ServiceSummary>, bool), Error> {
+    match handle(context, namespace).list(prefix) {
+        Err(error) if is_nomad(&error) => Ok((nomad_summaries(context, namespace, prefix)?, false)),
         listed => Ok((listed?, true)),
     }
-}
-
-fn uncounted(summary: ServiceSummary) -> CountedService {
-    CountedService { summary, ..CountedService::default() }
 }
 
 fn nomad_summaries(context: &Context, namespace: &str, prefix: &str) -> Result<Vec<ServiceSummary>, Error> {
@@ -127,17 +119,16 @@ fn nomad_summaries(context: &Context, namespace: &str, prefix: &str) -> Result<V
     Ok(all)
 }
 
-fn select(context: &Context, name: &str, node: &str, query: &QueryOptions) -> Result<Vec<CheckedInstance>, Error> {
-    let split = |reply: CheckedInstancesResponse| (reply.instances, reply.meta);
-    handle(context, &query.namespace).select(name, node, query, split)
+fn select(context: &Context, name: &str, node: &str, query: &QueryOptions) -> Result<Vec<ServiceInstance>, Error> {
+    handle(context, &query.namespace).select(name, node, query)
 }
 
 /// Returns all instances of a service. Those from Nomad have no status.
-pub(super) fn instances(context: &Context, namespace: &str, name: &str) -> Result<Vec<CheckedInstance>, Error> {
+pub(super) fn instances(context: &Context, namespace: &str, name: &str) -> Result<Vec<ServiceInstance>, Error> {
     instances_by(context, name, &QueryOptions { allow_stale: true, ..query(context, namespace) })
 }
 
-fn instances_by(context: &Context, name: &str, query: &QueryOptions) -> Result<Vec<CheckedInstance>, Error> {
+fn instances_by(context: &Context, name: &str, query: &QueryOptions) -> Result<Vec<ServiceInstance>, Error> {
     match select(context, name, "", query) {
         Err(error) if is_nomad(&error) => {}
         listed => return listed,
@@ -146,30 +137,26 @@ fn instances_by(context: &Context, name: &str, query: &QueryOptions) -> Result<V
     // Nomad finds no instances in the namespace `*`, so ask in each namespace that has the service.
     for service in nomad_summaries(context, &query.namespace, name)?.iter().filter(|one| one.service_name == name) {
         let listed = handle(context, &service.namespace).instances(name)?;
-        let plain = listed.into_iter().map(|registration| ServiceInstance { registration, ..Default::default() });
-        all.extend(plain.map(|instance| CheckedInstance { instance, ..Default::default() }));
+        all.extend(listed.into_iter().map(|registration| ServiceInstance { registration, ..Default::default() }));
     }
     Ok(all)
 }
 
 /// Returns the instances on a node, in all namespaces that the token may read.
-pub(super) fn of_node(context: &Context, node_id: &str) -> Result<Vec<CheckedInstance>, Error> {
+pub(super) fn of_node(context: &Context, node_id: &str) -> Result<Vec<ServiceInstance>, Error> {
     select(context, "", node_id, &query(context, ALL_NAMESPACES))
 }
 
 fn list(context: &Context, out: &mut dyn Write, namespace: &str, prefix: &str) -> Result<Exit, Failure> {
     let (services, has_counts) = summaries(context, namespace, prefix)?;
-    let has_warnings = services.iter().any(|service| service.states.warning > 0);
     let mut notable = Vec::new();
     if services.is_empty() {
         warn_of_empty_list(context, namespace);
-    } else if has_warnings || services.iter().any(|service| service.summary.unlisted > 0) {
-        // An older server counts no warnings, and lacks the field `State`.
-        let filter = format!("{} != \"{PASSING}\"", if has_warnings { "State" } else { "Status" });
+    } else if services.iter().any(|service| service.unlisted > 0 || service.states.warning > 0) {
+        let filter = format!("State != \"{PASSING}\"");
         let query = QueryOptions { prefix: prefix.to_owned(), filter, ..query(context, namespace) };
         notable = select(context, "", "", &query)?;
     }
-    let services: Vec<_> = services.into_iter().map(|service| service.summary).collect();
     print_list(context, out, namespace, (&services, has_counts), notable)
 }
 
@@ -179,9 +166,9 @@ fn print_list(
     out: &mut dyn Write,
     namespace: &str,
     (services, has_counts): (&[ServiceSummary], bool),
-    notable: Vec<CheckedInstance>,
+    notable: Vec<ServiceInstance>,
 ) -> Result<Exit, Failure> {
-    let (warning, unhealthy): (Vec<_>, Vec<_>) = notable.into_iter().partition(|one| state(one) == WARNING);
+    let (warning, unhealthy): (Vec<_>, Vec<_>) = notable.into_iter().partition(|one| one.state == WARNING);
     if context.json {
         output::json(out, &list_json(services, has_counts, [&unhealthy, &warning]))?;
         return Ok(Exit::Done);
@@ -205,11 +192,11 @@ fn print_list(
     Ok(Exit::Done)
 }
 
-fn list_json(services: &[ServiceSummary], has_counts: bool, unhealthy_and_warning: [&[CheckedInstance]; 2]) -> Value {
+fn list_json(services: &[ServiceSummary], has_counts: bool, unhealthy_and_warning: [&[ServiceInstance]; 2]) -> Value {
     let mut by_service: BTreeMap<(&str, &str), [Vec<Value>; 2]> = BTreeMap::new();
     for (nth, instances) in unhealthy_and_warning.into_iter().enumerate() {
         for one in instances {
-            let own = &one.instance.registration;
+            let own = &one.registration;
             by_service.entry((&own.namespace, &own.service_name)).or_default()[nth].push(instance_json(one));
         }
     }
@@ -242,7 +229,7 @@ fn print_info(
     context: &Context,
     out: &mut dyn Write,
     namespace: &str,
-    instances: &[CheckedInstance],
+    instances: &[ServiceInstance],
 ) -> Result<Exit, Failure> {
     if context.json {
         output::json(out, &instances.iter().map(instance_json).collect())?;
@@ -254,15 +241,15 @@ fn print_info(
 }
 
 /// Prints the checks of instances, and once for each of their nodes its checks and its agent's conditions.
-fn print_health(out: &mut dyn Write, instances: &[CheckedInstance]) -> io::Result<()> {
+fn print_health(out: &mut dyn Write, instances: &[ServiceInstance]) -> io::Result<()> {
     let (mut nodes, mut all_checks, mut conditions) = (BTreeSet::new(), Vec::new(), Vec::new());
-    for one @ CheckedInstance { health, instance, .. } in instances {
-        let (node, is_first) = (NODE.1(one), nodes.insert(&instance.registration.node_id));
-        for check in health.checks.iter().filter(|check| is_first || !check.is_of_node) {
+    for instance in instances {
+        let (node, is_first) = (NODE.1(instance), nodes.insert(&instance.registration.node_id));
+        for check in instance.checks.iter().filter(|check| is_first || !check.is_of_node) {
             let owner = if check.is_of_node { "(node)".to_owned() } else { output::clean(&address(instance)) };
             all_checks.push((vec![node.clone(), owner], check));
         }
-        conditions.extend(health.conditions.iter().filter(|_| is_first).map(|one| (vec![node.clone()], one)));
+        conditions.extend(instance.conditions.iter().filter(|_| is_first).map(|one| (vec![node.clone()], one)));
     }
     checks::print_checks(out, &["Node", "Instance"], all_checks.into_iter())?;
     checks::print_conditions(out, &["Node"], conditions.into_iter())
@@ -273,7 +260,6 @@ fn unknown(context: &Context, namespace: &str, name: &str) -> Failure {
     warn_of_empty_list(context, namespace);
     warn_if_outdated(context);
     let (all, _) = summaries(context, ALL_NAMESPACES, "").unwrap_or_default();
-    let all: Vec<_> = all.into_iter().map(|one| one.summary).collect();
     let is_here = |one: &&ServiceSummary| namespace == ALL_NAMESPACES || one.namespace == namespace;
     let hint = match all.iter().find(|one| one.service_name == name && !is_here(one)) {
         Some(other) => format!("did you mean --namespace {:?}?", other.namespace),
@@ -284,29 +270,29 @@ fn unknown(context: &Context, namespace: &str, name: &str) -> Failure {
 }
 
 /// The heading of a column, and the function that returns its escaped cell.
-pub(super) type Column = (&'static str, fn(&CheckedInstance) -> String);
+pub(super) type Column = (&'static str, fn(&ServiceInstance) -> String);
 
-pub(super) const SERVICE: Column = ("Service", |one| output::clean(&one.instance.registration.service_name));
-const NAMESPACE: Column = ("Namespace", |one| output::clean(&one.instance.registration.namespace));
+pub(super) const SERVICE: Column = ("Service", |one| output::clean(&one.registration.service_name));
+const NAMESPACE: Column = ("Namespace", |one| output::clean(&one.registration.namespace));
 pub(super) const ID: Column = ("ID", |one| output::clean(shown_id(one)));
-const TAGS: Column = ("Tags", |one| tags_cell(&one.instance.registration.tags));
-const NODE: Column = ("Node", |one| match one.instance.node_name.as_str() {
-    "" => output::or_dash(&output::short_id(&one.instance.registration.node_id)),
+const TAGS: Column = ("Tags", |one| tags_cell(&one.registration.tags));
+const NODE: Column = ("Node", |one| match one.node_name.as_str() {
+    "" => output::or_dash(&output::short_id(&one.registration.node_id)),
     name => output::clean(name),
 });
 /// The last columns of every table of instances.
 const HEALTH: [Column; 4] = [
-    ("Address", |one| output::clean(&address(&one.instance))),
-    ("Status", |one| output::or_dash(state(one))),
+    ("Address", |one| output::clean(&address(one))),
+    ("Status", |one| output::or_dash(&one.state)),
     // The servers know when an instance became healthy, but not when its warning began.
-    ("Since", |one| since(&one.instance).filter(|_| state(one) != WARNING).unwrap_or_else(|| "-".to_owned())),
+    ("Since", |one| since(one).filter(|_| one.state != WARNING).unwrap_or_else(|| "-".to_owned())),
     ("Reason", |one| output::or_dash(&reason(one))),
 ];
 
 /// Prints a table of instances: their namespace if wanted, the columns `first`, then address and health.
 pub(super) fn print_instances(
     out: &mut dyn Write,
-    instances: &[CheckedInstance],
+    instances: &[ServiceInstance],
     with_namespace: bool,
     first: &[Column],
 ) -> io::Result<()> {
@@ -317,46 +303,30 @@ pub(super) fn print_instances(
     output::table(out, &rows)
 }
 
-pub(super) fn instance_json(
-    checked @ CheckedInstance { instance: one, health, given_id, meta, .. }: &CheckedInstance,
-) -> Value {
-    let own = &one.registration;
+pub(super) fn instance_json(one: &ServiceInstance) -> Value {
+    let ServiceInstance { registration: own, state, given_id, meta, .. } = one;
     json!({
         "id": own.id, "namespace": own.namespace, "service": own.service_name, "address": own.address,
         "port": own.port, "tags": own.tags, "node_id": own.node_id, "node_name": one.node_name,
         "datacenter": own.datacenter, "status": (!one.status.is_empty()).then_some(&one.status),
-        "state": Some(state(checked)).filter(|state| !state.is_empty()), "maintenance": state(checked) == MAINTENANCE,
+        "state": (!state.is_empty()).then_some(state), "maintenance": state == MAINTENANCE,
         "given_id": (!given_id.is_empty()).then_some(given_id), "meta": meta,
         "reason": one.reason, "since": since(one), "create_index": own.create_index, "modify_index": own.modify_index,
-        "checks": checks::checks_json(&health.checks), "agent_conditions": checks::conditions_json(&health.conditions),
+        "checks": checks::checks_json(&one.checks), "agent_conditions": checks::conditions_json(&one.conditions),
     })
 }
 
 /// Returns the ID that the user has given an instance, or else its long ID.
-pub(super) fn shown_id(one: &CheckedInstance) -> &str {
-    if one.given_id.is_empty() { &one.instance.registration.id } else { &one.given_id }
-}
-
-/// Returns the state of an instance, which is derived here if the server has sent none. Empty for one from Nomad.
-fn state(one: &CheckedInstance) -> &str {
-    match one.instance.status.as_str() {
-        _ if !one.state.is_empty() => &one.state,
-        PASSING if warning_check(one).is_some() => WARNING,
-        FAILING if says_maintenance(&one.instance.reason) => MAINTENANCE,
-        status => status,
-    }
-}
-
-fn warning_check(one: &CheckedInstance) -> Option<&ShownCheck> {
-    one.health.checks.iter().find(|check| check.status == CheckStatus::Warning.as_str())
+pub(super) fn shown_id(one: &ServiceInstance) -> &str {
+    if one.given_id.is_empty() { &one.registration.id } else { &one.given_id }
 }
 
 /// Returns the reason for the state of an instance. That of a warning is the first line of the check's output.
-fn reason(one: &CheckedInstance) -> String {
-    match warning_check(one).filter(|_| one.instance.reason.is_empty()) {
+fn reason(one: &ServiceInstance) -> String {
+    match one.checks.iter().find(|check| one.reason.is_empty() && check.status == CheckStatus::Warning.as_str()) {
         Some(check) if check.is_of_node => format!("node check {}", check.name),
         Some(check) => check.output.lines().next().unwrap_or(&check.name).to_owned(),
-        None => one.instance.reason.clone(),
+        None => one.reason.clone(),
     }
 }
 

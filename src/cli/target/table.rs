@@ -5,10 +5,9 @@ use std::time::Duration;
 use crate::cli::{Context, Failure, output};
 use crate::client::Error;
 use crate::client::bound::Process;
+use crate::wire::body::health::HealthResponse;
 use crate::wire::body::query::GenericRequest;
-use crate::wire::body::relay::ProcessHealth;
-use crate::wire::body::status::{ServerRow, ServersRequest};
-use crate::wire::enrolment::EnrolledServers;
+use crate::wire::body::status::{ServerRow, ServersRequest, ServersResponse};
 
 /// Time limit for a request whose failure does not end the command.
 pub(super) const PROBE_TIME_MAX: Duration = Duration::from_secs(2);
@@ -24,7 +23,7 @@ pub(in crate::cli) enum Route {
 
 /// The servers that the called process knows.
 pub(in crate::cli) struct Table {
-    pub(super) servers: EnrolledServers,
+    pub(super) servers: ServersResponse,
     region: String,
     /// The process that has answered first.
     called: Process,
@@ -51,21 +50,22 @@ impl Table {
 
     fn request(context: &Context) -> Result<Table, Error> {
         let client = context.client();
-        let health: ProcessHealth = client.call("Holdfast.Health", &GenericRequest::default())?;
+        let health: HealthResponse = client.call("Holdfast.Health", &GenericRequest::default())?;
         if !health.region.is_empty() && !context.region.is_empty() && health.region != context.region {
             let own = &health.region;
             return Err(Error::answered(format!("No path to region: this reaches only the servers of {own:?}")));
         }
-        let servers = client.call("Holdfast.Servers", &ServersRequest { known: 0, query: context.query() })?;
+        let servers = client
+            .call("Holdfast.Servers", &ServersRequest { known: 0, query: context.query(), ..Default::default() })?;
         Ok(Table { servers, region: context.region.clone(), called: Process::of(&health) })
     }
 
     pub(super) fn rows(&self) -> &[ServerRow] {
-        &self.servers.table.servers
+        &self.servers.servers
     }
 
     pub(super) fn leader(&self) -> Option<&ServerRow> {
-        self.rows().iter().find(|row| row.address == self.servers.table.leader)
+        self.rows().iter().find(|row| row.address == self.servers.leader)
     }
 
     pub(super) fn only(&self) -> Option<&ServerRow> {
@@ -149,10 +149,10 @@ pub(super) fn single<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
 /// Binds a context to a server at one address, if it answers there.
 fn probe(context: &Context, row: &ServerRow, address: &str, limit: Duration) -> Result<Context, String> {
     let bound = super::bound(context, Process { name: row.name.clone(), is_relay: false }, address);
-    let reply = bound.client().call_within::<_, EnrolledServers>("Holdfast.Servers", &ServersRequest::default(), limit);
+    let reply = bound.client().call_within::<_, ServersResponse>("Holdfast.Servers", &ServersRequest::default(), limit);
     // From another network, the advertised address may lead to a namesake in another cluster.
     let is_same = |other: &ServerRow| other.id == row.id;
-    match reply.map_err(|error| error.to_string())?.table.servers {
+    match reply.map_err(|error| error.to_string())?.servers {
         rows if rows.iter().any(is_same) || rows.iter().all(|other| other.name != row.name) => Ok(bound),
         _ => Err(format!("another server with that name answers at {address}")),
     }
@@ -170,9 +170,9 @@ mod tests {
             address: format!("host:{nth}"),
             alive: true,
         };
-        let mut servers = EnrolledServers::default();
-        servers.table.servers = ["a", "twin", "twin", "b"].into_iter().enumerate().map(row).collect();
-        servers.table.leader = "host:3".to_owned();
+        let mut servers = ServersResponse::default();
+        servers.servers = ["a", "twin", "twin", "b"].into_iter().enumerate().map(row).collect();
+        servers.leader = "host:3".to_owned();
         let called = Process { name: "a".to_owned(), is_relay: true };
         let table = Table { servers, region: "east".to_owned(), called };
         for (text, id) in [("a", "id0"), ("a.east", "id0"), ("id1", "id1"), ("host:2", "id2"), ("leader", "id3")] {

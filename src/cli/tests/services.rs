@@ -3,10 +3,9 @@
 use serde_json::json;
 
 use super::*;
-use crate::wire::body::node_agent::{CheckedInstance, CheckedInstancesResponse, ShownCheck};
 use crate::wire::body::service::{
-    NamespaceServices, ServiceByNameRequest, ServiceByNameResponse, ServiceInstance, ServiceListResponse,
-    ServiceRegistration, ServiceStub, ServiceSummariesResponse, ServiceSummary,
+    NamespaceServices, ServiceByNameRequest, ServiceByNameResponse, ServiceListResponse, ServiceRegistration,
+    ServiceStub,
 };
 
 #[test]
@@ -35,53 +34,6 @@ fn nomads_services_are_shown_without_health() {
     let listed: Vec<Value> = serde_json::from_str(&run(&["service", "ls", "--json", "w"])).unwrap();
     assert_eq!((listed.len(), &listed[0]["healthy"]), (1, &Value::Null));
     assert!(run(&["service", "info", "web"]).contains("[::1]:80  -"));
-}
-
-#[test]
-fn an_older_server_is_named_as_the_cause() {
-    let address = fleet();
-    for line in [&["service", "ls"][..], &["service", "info", "web"], &["service", "rm", "web", "a"]] {
-        let (exit, _, err) = holdfast(&[line, &["--address", &address]].concat());
-        assert!(exit == Exit::Failed && err.contains("a version without services"), "{line:?}: {err}");
-    }
-    let (exit, out, _) = holdfast(&["node", "status", IDS[0], "--address", &address]);
-    assert!(exit == Exit::Done && !out.contains("Unavailable"), "{out}");
-}
-
-/// Starts a server of version 0.1.2 without a leader. Its list of services has the page token `next`.
-fn released_server(next: &'static str) -> String {
-    serve(None, move |method, _| match method {
-        "Holdfast.ServiceSummaries" => {
-            let one = |name: &str| ServiceSummary { service_name: name.into(), unlisted: 1, ..Default::default() };
-            let meta = QueryMeta { next_token: next.into(), ..QueryMeta::default() };
-            reply(&ServiceSummariesResponse { services: vec![one("cart"), one("pay\u{1b}")], meta })
-        }
-        "Holdfast.ServiceInstances" => {
-            let one = |name: &str, status: &str, reason: &str| {
-                let registration = ServiceRegistration { service_name: name.into(), ..Default::default() };
-                let (status, reason) = (status.into(), reason.into());
-                let instance = ServiceInstance { status, reason, registration, ..Default::default() };
-                CheckedInstance { instance, ..Default::default() }
-            };
-            let mut instances = vec![one("cart", "failing", "in maintenance"), one("web", "passing", "")];
-            instances[1].health.checks.push(ShownCheck { status: "warning".into(), ..Default::default() });
-            reply(&CheckedInstancesResponse { instances, meta: QueryMeta::default() })
-        }
-        _ => FakeAction::RefuseAndClose("rpc: can't find method X"),
-    })
-}
-
-#[test]
-fn the_health_of_services_is_derived_from_an_older_servers_lists() {
-    let address = released_server("");
-    let out = holdfast(&["status", "--address", &address]).1;
-    for part in ["2: 1 unavailable, 1 in maintenance", "pay\\u{1b}  1 failing", "lacks read-job", "out of date"] {
-        assert!(out.contains(part) && !out.contains("incomplete"), "{part}: {out}");
-    }
-    let all: Value =
-        serde_json::from_str(&holdfast(&["service", "info", "--json", "web", "--address", &address]).1).unwrap();
-    assert_eq!([&all[0]["state"], &all[1]["state"]], ["maintenance", "warning"]);
-    assert!(holdfast(&["status", "--address", &released_server("endless")]).1.contains("incomplete"));
 }
 
 #[test]

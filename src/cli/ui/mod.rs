@@ -29,9 +29,9 @@ use crate::client::{self, Client};
 use crate::console::log_line;
 use crate::edge::sys::entropy;
 use crate::wire::body::acl::OneTimeTokenUpsertResponse;
+use crate::wire::body::health::HealthResponse;
 use crate::wire::body::operator::WriteOnly;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire::body::relay::ProcessHealth;
 use crate::wire::body::status::ServerMembersResponse;
 use crate::wire::class::ErrorKind;
 
@@ -110,8 +110,8 @@ pub(super) fn serve(context: &Context, global: &Global, out: &mut dyn Write, arg
 
 /// Returns the place of the page of the server or relay that answers.
 fn find(context: &Context, servers: &Client) -> Result<Page, Failure> {
-    // Older servers lack the method, and any other failure shows in the next call.
-    let process = servers.call::<_, ProcessHealth>("Holdfast.Health", &GenericRequest { query: context.query() });
+    // Nomad's servers lack the method, and any other failure shows in the next call.
+    let process = servers.call::<_, HealthResponse>("Holdfast.Health", &GenericRequest { query: context.query() });
     let Some(relay) = process.ok().and_then(|process| process.relay) else { return server_page(context, servers) };
     let url = output::clean(&relay.ui);
     let Some((scheme, rest)) = url.split_once("://") else {

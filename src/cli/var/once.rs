@@ -168,7 +168,7 @@ mod tests {
         // The servers' clock was set back: a little, or by more than can be waited out.
         assert_eq!([after(-1_000_000_000), after(-limit)], [Verdict::Skip(last), Verdict::BadRecord]);
         assert_eq!(decide(None, last, day, None), Verdict::Due);
-        for wrong in ["", "yesterday", "2026-03-01T03:00:00+01:00", "2026-03-01T03:00:00.1234567891Z"] {
+        for wrong in ["", "yesterday", "2026-03-01", "2026-02-30T03:00:00Z"] {
             assert_eq!(decide(Some(wrong), last, day, None), Verdict::BadRecord, "{wrong}");
         }
     }

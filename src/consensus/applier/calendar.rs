@@ -1,7 +1,7 @@
 //! Keeps the dates of a leader's entries close to its wall clock, by setting the offset from log time to the calendar.
 //!
 //! Until the first offset is set, log time is the calendar, and jumps forward to the wall clock while no lock is held.
-//! Every build understands that, and it covers a restart. It cannot cover a clock that is set back or downtime with a
+//! That covers a restart. It cannot cover a clock that is set back or downtime with a
 //! lock held. Once an offset is set, log time only measures durations.
 
 use crate::base::time::WallTime;
@@ -14,8 +14,6 @@ const TOLERANCE: u64 = 1_000_000_000;
 /// The leader's view of the calendar offset.
 #[derive(Debug, Default)]
 pub(super) struct Calendar {
-    /// Whether every member supports the command that sets the offset.
-    pub(super) is_allowed: bool,
     /// The last offset that this leader has put into the log, which may not be applied yet.
     written: Option<i64>,
 }
@@ -25,15 +23,15 @@ impl Calendar {
         self.written.or(state.calendar_offset())
     }
 
-    /// Returns whether log time may jump from `time` to the wall clock. A large step is left to the offset if possible,
+    /// Returns whether log time may jump from `time` to the wall clock. A large step is left to the offset,
     /// because only that can be undone.
     pub(super) fn lets_log_time_jump(&self, state: &State, wall: WallTime, time: i64) -> bool {
-        self.offset(state).is_none() && !(self.is_allowed && wall.unix_nanos().saturating_sub(time) > LARGE_STEP)
+        self.offset(state).is_none() && wall.unix_nanos().saturating_sub(time) <= LARGE_STEP
     }
 
     /// Returns the offset to write before the next entry, if the log time `time` would not be dated `wall` without it.
     pub(super) fn correct(&mut self, state: &State, wall: WallTime, time: i64) -> Option<i64> {
-        let current = self.offset(state).or(self.is_allowed.then_some(0))?;
+        let current = self.offset(state).unwrap_or(0);
         let offset = wall.unix_nanos().saturating_sub(time);
         (offset.abs_diff(current) > TOLERANCE).then(|| *self.written.insert(offset))
     }

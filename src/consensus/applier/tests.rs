@@ -227,7 +227,6 @@ fn write_at(applier: &mut Applier, seconds: u64, wall: i64, command: Command) ->
 #[test]
 fn dates_follow_a_clock_that_is_set_a_year_ahead_and_back_while_log_time_does_not() {
     let mut applier = new();
-    applier.allow_calendar(true);
     for (seconds, error, entries) in
         [(0, 0, 1), (1, YEAR, 2), (2, YEAR, 1), (3, 0, 2), (4, 600 * SECOND, 2), (5, -YEAR, 2)]
     {
@@ -238,23 +237,11 @@ fn dates_follow_a_clock_that_is_set_a_year_ahead_and_back_while_log_time_does_no
 }
 
 #[test]
-fn a_spoiled_log_recovers_once_every_member_supports_the_calendar() {
-    let mut applier = new();
-    write_at(&mut applier, 0, NOW + YEAR, Command::Noop);
-    assert_eq!(write_at(&mut applier, 1, NOW, Command::Noop), 1);
-    assert_eq!((applier.state.newest_command(), applier.state.date_unix_nanos()), (0, NOW + YEAR + SECOND));
-    applier.allow_calendar(true);
-    write_at(&mut applier, 2, NOW, Command::Noop);
-    assert_eq!(applier.state.date_unix_nanos(), NOW);
-}
-
-#[test]
 fn writes_after_downtime_are_dated_now_with_or_without_a_lock() {
     for (command, entries) in [(lock(), 2), (Command::Noop, 1)] {
         let mut applier = new();
         write_at(&mut applier, 0, NOW, command);
         let mut restarted = Applier::new(applier.state.clone(), &limits());
-        restarted.allow_calendar(true);
         restarted.begin_term(Instant::ZERO, None);
         assert_eq!(write_at(&mut restarted, 0, NOW + 100 * SECOND, Command::Noop), entries);
         assert_eq!(restarted.state.date_unix_nanos(), NOW + 100 * SECOND);
@@ -265,7 +252,6 @@ fn writes_after_downtime_are_dated_now_with_or_without_a_lock() {
 #[test]
 fn the_calendar_is_set_once_and_again_if_that_entry_is_withdrawn() {
     let mut applier = new();
-    applier.allow_calendar(true);
     write_at(&mut applier, 0, NOW, Command::Noop);
     assert_eq!([1, 2].map(|id| stamp(&mut applier, NOW - YEAR, vec![proposal(id, 0)]).len()), [2, 1]);
     applier.withdraw(Index(2), &Resolution::NotLeader);

@@ -1,7 +1,6 @@
 //! The file in `node.state_dir` with the services that programs have registered, and the facts about Consul's files.
 //!
-//! Format 1 has one optional `check` for each service, and format 2 a list `checks`. Format 1 is written while it can
-//! express all services, so that a return to version 0.1.1 works unless that would drop a check.
+//! Format 1 has one optional `check` for each service, and format 2 a list `checks`. Only format 2 is written.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -15,7 +14,7 @@ use crate::agent::io::{FileMemory, Permissions};
 use crate::edge::storage::files::unusable;
 use crate::edge::sys::{clock, service_file};
 use crate::server::io::Registrations;
-use crate::wire::body::registration::{RegisteredCheck, Registration};
+use crate::wire::body::registration::Registration;
 
 const FILE: &str = "registrations.json";
 const FORMAT: u32 = 2;
@@ -27,7 +26,6 @@ pub(super) struct Stored {
     format: u32,
     node_id: String,
     services: Vec<Registration>,
-    /// Version 0.1.1 ignores this field, as it does Consul's files.
     #[serde(default, skip_serializing_if = "FileMemory::is_empty")]
     files: FileMemory,
 }
@@ -48,34 +46,14 @@ pub(super) fn read(state_dir: &Path) -> Result<Option<Stored>, String> {
     stored.map(Some).ok_or_else(|| format!("{} is damaged or from a newer version; {remedy}", path.display()))
 }
 
-fn services_in(file: &mut Value) -> impl Iterator<Item = &mut serde_json::Map<String, Value>> {
-    file.get_mut("services").and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_object_mut)
-}
-
 fn from_format_1(mut file: Value) -> Value {
-    for service in services_in(&mut file) {
+    let services = file.get_mut("services").and_then(Value::as_array_mut).into_iter().flatten();
+    for service in services.filter_map(Value::as_object_mut) {
         if let Some(check) = service.remove("check") {
             service.insert("checks".to_owned(), [check].into_iter().filter(|check| !check.is_null()).collect());
         }
     }
     file
-}
-
-fn to_format_1(mut file: Value) -> Value {
-    for service in services_in(&mut file) {
-        let check = service.remove("checks").and_then(|mut checks| checks.as_array_mut()?.pop());
-        service.insert("check".to_owned(), check.into());
-    }
-    file
-}
-
-/// Whether version 0.1.1 would check the service, and publish its address, as this version does.
-fn fits_format_1(service: &Registration) -> bool {
-    let is_known = |it: &RegisteredCheck| {
-        !it.is_alias() && !it.tcp_uses_tls && [&it.grpc, &it.method, &it.body].iter().all(|it| it.is_empty())
-    };
-    let has_known_check = service.checks.len() <= 1 && service.checks.iter().all(is_known);
-    has_known_check && !service.id.is_empty() && !service.extras.is_unresolved
 }
 
 /// Returns the registrations of a node, each TTL check with its last renewal. Those of another node, as on a clone, are
@@ -101,10 +79,7 @@ pub(in crate::edge) fn load(state_dir: &Path, node_id: &str, is_successor: bool)
 /// Replaces the file and syncs it.
 pub(super) fn save(state_dir: &Path, node_id: String, all: Registrations) -> Result<(), String> {
     let services: Vec<_> = all.0.services.into_iter().map(Arc::unwrap_or_clone).collect();
-    let format = if services.iter().all(fits_format_1) { 1 } else { FORMAT };
-    let stored = Stored { format, node_id, services, files: all.0.files };
-    let file = serde_json::to_value(stored).map_err(|error| error.to_string())?;
-    write_json(&state_dir.join(FILE), &if format == 1 { to_format_1(file) } else { file })
+    write_json(&state_dir.join(FILE), &Stored { format: FORMAT, node_id, services, files: all.0.files })
 }
 
 /// Gives the registrations that were made with the secret `old` another token: a secret and its accessor.
@@ -192,26 +167,19 @@ mod tests {
     }
 
     #[test]
-    fn format_2_is_written_only_while_format_1_would_drop_a_check() {
+    fn format_2_is_read_and_written() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join(FILE);
         std::fs::write(&path, include_bytes!("../../../tests/released/node/registrations-2")).unwrap();
-        let mut all = load(folder.path(), "n", false).unwrap();
+        let all = load(folder.path(), "n", false).unwrap();
         assert_eq!(
             (all.0.services[0].checks.len(), all.0.services[0].extras.weights, &*all.0.services[1].id),
             (2, Some([3, 1]), "")
         );
         let of_node = &all.0.services[1].checks;
         assert_eq!((&*of_node[1].alias_token, of_node[2].tcp_uses_tls), ("t", true));
-        let written = |all: &Registrations| -> Value {
-            save(folder.path(), "n".to_owned(), all.clone()).unwrap();
-            assert!(load(folder.path(), "n", false).unwrap() == *all);
-            serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap()
-        };
-        all.0.services.pop();
-        assert_eq!(written(&all)["format"], 2);
-        Arc::make_mut(&mut all.0.services[0]).checks.pop();
-        let file = written(&all);
-        assert_eq!((&file["format"], &file["services"][0]["check"]["id"]), (&1.into(), &"c".into()));
+        save(folder.path(), "n".to_owned(), all.clone()).unwrap();
+        assert!(load(folder.path(), "n", false).unwrap() == all);
+        assert_eq!(serde_json::from_slice::<Value>(&std::fs::read(&path).unwrap()).unwrap()["format"], 2);
     }
 }

@@ -212,7 +212,7 @@ impl StreamContext<'_> {
             self.http.shared = Some(cached);
             return;
         }
-        let Some(reply) = self.guarded(conn, |_| paths::render_coded(&view, result, Some(code), warning)) else {
+        let Some(reply) = self.guarded(conn, |_| paths::render(&view, result, Some(code), warning)) else {
             return;
         };
         self.note_registration(conn, &reply);

@@ -9,7 +9,8 @@ use crate::api::auth::stored::for_log;
 use crate::api::outcome::{Finish, ReplyResult, Resolved};
 use crate::base::id::CallId;
 use crate::consensus::{Proposal, Resolution};
-use crate::state::ApplyResult;
+use crate::server::context::consensus_queue::{ConsensusQueue, OwnProposal};
+use crate::state::{ApplyResult, State};
 use crate::wire::class::LEADERSHIP_LOST;
 use crate::wire::entry::Command;
 use crate::wire::entry::var::VarOpKind;
@@ -97,4 +98,23 @@ fn log_lock_result(outputs: &mut Outputs, finish: &Finish, resolved: &Resolved) 
     let not = if resolved.result.is_refusal() { "not " } else { "" };
     let text = format!("lock {not}{what}: namespace={namespace} path={path:?} index={}", resolved.index);
     outputs.log(Level::Debug, text);
+}
+
+/// Proposes the entries that must precede a write in the log.
+pub(in crate::server) fn propose_prerequisites(
+    writes: &mut ConsensusQueue,
+    state: &State,
+    write: &Command,
+    finish: &Finish,
+) {
+    // No crash may come between the removal of a key and its record.
+    if let Command::RootKeyDelete { key_id } = write {
+        writes.propose_own(Command::KeysRetire { key_ids: vec![key_id.clone()] }, OwnProposal::Other);
+    }
+    if state.needs_fence_exemption(write) {
+        writes.propose_own(Command::FencesExemptHeld, OwnProposal::Other);
+    }
+    if matches!(finish, Finish::KvWrite) && !state.keeps_kv_tombstones() {
+        writes.propose_own(Command::KvTombstonesStart, OwnProposal::Other);
+    }
 }

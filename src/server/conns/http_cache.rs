@@ -74,7 +74,7 @@ impl HttpState {
 
 /// Renders a call's reply as an HTTP response, compressed if requested. Runs on the handler pool.
 pub(in crate::server) fn render_response(view: &RenderOptions, result: &ReplyResult) -> HttpReply {
-    compress(&mut Compressor::default(), paths::render(view, result), view.gzip)
+    compress(&mut Compressor::default(), paths::render(view, result, None, ""), view.gzip)
 }
 
 /// Like [`render_response`], on the event loop. Returns `None` after a panic.

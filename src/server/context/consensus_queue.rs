@@ -50,8 +50,6 @@ pub(in crate::server) struct ConsensusQueue {
     unresolved: BTreeMap<CallId, Instant>,
     /// Time at which a proposal was last applied.
     applied_at: Instant,
-    /// The last value sent as [`consensus::Input::MaySetCalendar`].
-    may_set_calendar: bool,
 }
 
 impl ConsensusQueue {
@@ -91,13 +89,6 @@ impl ConsensusQueue {
     /// Queues an input other than a proposal for the consensus thread.
     pub(in crate::server) fn send_input(&mut self, input: consensus::Input) {
         self.inputs.push(input);
-    }
-
-    /// Tells the consensus thread whether it may set the calendar, if that has changed.
-    pub(in crate::server) fn allow_calendar(&mut self, is_allowed: bool) {
-        if std::mem::replace(&mut self.may_set_calendar, is_allowed) != is_allowed {
-            self.send_input(consensus::Input::MaySetCalendar(is_allowed));
-        }
     }
 
     /// Queues a Raft message for the consensus thread. Consecutive messages are batched into one input.

@@ -20,7 +20,7 @@ use crate::server::peers::PeerEvent;
 use crate::server::peers::keyring::KeyManager;
 use crate::server::tasks;
 use crate::state::node::NodeStatus;
-use crate::wire::entry::{Command, CommandTag};
+use crate::wire::entry::Command;
 
 impl Server {
     pub(super) fn on_peer_event(&mut self, now: Instant, news: PeerEvent) {
@@ -69,19 +69,6 @@ impl Server {
             self.ctx.passes = passes.into();
         }
         self.check_space(now);
-        let support = self.peers.check_all_support(&self.current_state.load(), CommandTag::CalendarSet as u64);
-        self.writes.allow_calendar(support.is_ok());
-        // Every release that knows this command also finds the registration index in the ID of a node identity.
-        self.ctx.has_older_members = support.is_err();
-        let supports = |tag| self.peers.check_all_support(&self.current_state.load(), tag as u64).is_ok();
-        self.ctx.supports_registrations = supports(CommandTag::ServicesRegister);
-        self.ctx.supports_checks = supports(CommandTag::ServicesCheck);
-        self.ctx.supports_unique_names = supports(CommandTag::EnrolReplacing);
-        self.ctx.supports_terms = supports(CommandTag::EnrolmentsDepart);
-        self.ctx.supports_batches = supports(CommandTag::KvBatch);
-        self.ctx.supports_guards = supports(CommandTag::Guarded);
-        self.ctx.supports_consul_acls = supports(CommandTag::ConsulAclWrite);
-        self.ctx.supports_history = supports(CommandTag::HistoryReseal);
         self.note_standing(now);
         let address = self.peers.leader_rpc_addr(context!(self, now));
         if *self.ctx.leader_rpc_addr != *address {

@@ -6,8 +6,8 @@ use crate::server::Server;
 use crate::server::budget::history::{room_in_memory, room_on_disks};
 use crate::server::tasks::history::Retention;
 use crate::state::State;
+use crate::wire::entry::Command;
 use crate::wire::entry::history::{HistoryLimits, VersionTerms, Versioned};
-use crate::wire::entry::{Command, CommandTag};
 
 impl Server {
     fn history_limits(&self, state: &State) -> HistoryLimits {
@@ -28,18 +28,14 @@ impl Server {
             .then(|| Retention { time: self.settings.history_time, bytes_max: self.history_limits(state).bytes })
     }
 
-    /// Wraps a write to variables so that it makes versions, if every member supports that.
+    /// Wraps a write to variables so that it makes versions, unless the history is off.
     pub(super) fn with_history(&self, state: &State, command: Command, finish: &Finish) -> Command {
         let write = match finish {
             Finish::VarApply(write) => Some(&**write),
             Finish::VarTxn(writes) => writes.first(),
             _ => None,
         };
-        // A member that cannot read the versions in the state is of no use already.
-        let is_supported = || {
-            state.version_count() > 0 || self.peers.check_all_support(state, CommandTag::HistoryReseal as u64).is_ok()
-        };
-        let Some(write) = write.filter(|_| self.ctx.server.keeps_history && is_supported()) else { return command };
+        let Some(write) = write.filter(|_| self.ctx.server.keeps_history) else { return command };
         let terms = VersionTerms { author: write.author.clone(), limits: self.history_limits(state) };
         Command::Versioned(Versioned { command: Box::new(command), terms })
     }

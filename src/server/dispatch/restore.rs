@@ -17,7 +17,6 @@ use crate::server::context::context;
 use crate::server::io::Work;
 use crate::server::tasks::restore::plan::Target;
 use crate::server::tasks::restore::{RestoreAction, RestoreResult, Restored, Unpacked};
-use crate::wire::entry::CommandTag;
 
 impl Server {
     /// Continues a restore whose archive has been validated, if the cluster can take it.
@@ -28,17 +27,10 @@ impl Server {
             self.space.check_restore(&self.ctx.servers, self.settings.replica.0, unpacked.state.len() as u64)?;
             Ok(unpacked)
         });
-        let support = self.peers.check_all_support(&state, CommandTag::RestoreFinish as u64);
         let (cipher, name) = (self.ctx.sealer.clone(), self.settings.name.clone());
         let clocks_disagree = self.peers.clock_condition().is_some();
-        let target = Target {
-            state: &state,
-            wall: self.ctx.wall,
-            clocks_disagree,
-            support,
-            cipher: cipher.as_deref(),
-            leader: &name,
-        };
+        let target =
+            Target { state: &state, wall: self.ctx.wall, clocks_disagree, cipher: cipher.as_deref(), leader: &name };
         self.restores.on_unpacked(id, run, result, &target);
     }
 

@@ -110,8 +110,7 @@ impl Server {
         if !self.budget.claim_kv_reads(context!(self, now), id, &state, &command) {
             return Next::Wait;
         }
-        self.peers.propose_prerequisites(&mut self.writes, &state, &command, &finish);
-        let command = self.peers.newest_form(&state, command);
+        proposing::propose_prerequisites(&mut self.writes, &state, &command, &finish);
         self.lock_queue.note_write(id, &command);
         let command = self.with_history(&state, command, &finish);
         proposing::propose(context!(self, now), id, command, finish);

@@ -24,7 +24,7 @@ use crate::server::tasks::{self, TaskAction, TaskContext, WritePurpose};
 use crate::state::events::{Event, NODE_DRAIN, NODE_ELIGIBILITY, Payload, TOPIC_NODE};
 use crate::state::node::NodeStatus;
 use crate::wire::class::with_status;
-use crate::wire::entry::{Command, CommandTag};
+use crate::wire::entry::Command;
 
 use super::settle::Stage;
 
@@ -34,12 +34,10 @@ impl Server {
         let state = self.current_state.load_full();
         let newest_key = state.signing_keys().last().map(|key| key.key_id.as_str());
         let active_key = self.ctx.sealer.as_ref().map(|cipher| &**cipher.active_id());
-        let supports = |tag: CommandTag| self.peers.check_all_support(&state, tag as u64).is_ok();
         let watches_agents = matches!(input, tasks::Input::Due { .. })
             && self.leader.leads_with_lease(now)
             && self.space.takes_deletions()
-            && !self.shutdown.is_stopping()
-            && supports(CommandTag::LivenessSet);
+            && !self.shutdown.is_stopping();
         // Nothing may expire while its renewal would be refused.
         let is_ready = self.leader.known.ready && self.space.takes_renewals();
         let moment = TaskContext {
@@ -51,12 +49,9 @@ impl Server {
             has_leader: self.leader.is_another() || (self.leader.known.is_self && is_ready),
             is_ready,
             watches_agents,
-            supports_unconfirmed: watches_agents && supports(CommandTag::LivenessSetUnconfirmed),
             has_acl: self.settings.acl_enabled,
             retention: self.retention(&state),
             may_reencrypt: self.ctx.is_leader && active_key == newest_key,
-            conversion: (self.leader.known.is_self && !state.stores_digests())
-                .then(|| self.peers.check_all_support(&state, CommandTag::WithSecrets as u64)),
         };
         self.tasks.handle_input(&moment, input);
     }
@@ -109,11 +104,7 @@ impl Server {
         }
         let state = self.current_state.load();
         self.tasks.heartbeat_expiry.heartbeats.reset(now, node_id, ttl, passed_on);
-        let needs_row = || {
-            state.services_revision(node_id) > 0
-                && state.agent(node_id).is_none()
-                && self.peers.check_all_support(&state, CommandTag::LivenessSetAny as u64).is_ok()
-        };
+        let needs_row = || state.services_revision(node_id) > 0 && state.agent(node_id).is_none();
         if (state.is_pingless(node_id) || needs_row())
             && state.node(node_id).is_some_and(|node| node.status == NodeStatus::Ready && !node.sends_pings())
         {
@@ -174,8 +165,7 @@ impl Server {
         // While the log is read from a database, the state goes through its past and may need keys that are long gone.
         let is_current = !self.settings.shares_log || self.leader.database.is_readable;
         let correction = self.keys.files.compare(now, &state, self.ctx.sealer.as_ref().filter(|_| is_current));
-        let is_supported = || self.peers.check_all_support(&state, CommandTag::KeysRetire as u64).is_ok();
-        if let Some(key_ids) = self.keys.files.take_unrecorded(self.ctx.is_leader, is_supported) {
+        if let Some(key_ids) = self.keys.files.take_unrecorded(self.ctx.is_leader) {
             self.writes.propose_own(Command::KeysRetire { key_ids }, OwnProposal::Other);
         }
         let Some(correction) = correction else { return };

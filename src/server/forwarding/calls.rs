@@ -191,9 +191,7 @@ impl Forwarding {
                 let is_from_leader = matches!(attempt.destination, Destination::Leader);
                 let Some(active) = cx.calls.active(id) else { return Next::Wait };
                 self.write_batches.on_reply(active, took);
-                if is_from_leader {
-                    self.merged.on_reply(active, &body);
-                }
+                if is_from_leader {}
                 let body = for_client(cx.settings, active.query.method, body);
                 let body = if is_lookup(&active.query) {
                     let confirmed = active.last_reply.take().filter(|_| *body == *UNCHANGED);

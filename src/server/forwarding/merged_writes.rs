@@ -19,7 +19,7 @@ use crate::forward::outbound::Stage;
 use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{ActiveCall, Call, Destination, Origin, Phase, Step, Written};
 use crate::server::tables::parked::Query;
-use crate::wire::body::kv::merged::{KV_APPLY, KV_BATCH, Mergeable, MergedResponse, offers_batches, single_reply};
+use crate::wire::body::kv::merged::{KV_APPLY, KV_BATCH, Mergeable, MergedResponse, single_reply};
 use crate::wire::class::server::says_batch_is_void;
 use crate::wire::class::{ErrorCode, OUTCOME_UNKNOWN};
 use crate::wire::entry::kv::BATCH_WRITES_MAX;
@@ -57,22 +57,14 @@ impl Group {
     }
 }
 
-/// The batches in progress, and the leader's readiness to take more.
+/// The batches in progress, and the end of a pause without any.
 #[derive(Debug, Default)]
 pub(in crate::server) struct MergedWrites {
     members: BTreeMap<CallId, Vec<CallId>>,
-    is_offered: bool,
-    paused_until: Instant,
+    pub(super) paused_until: Instant,
 }
 
 impl MergedWrites {
-    /// Notes the leader's reply to a call.
-    pub(super) fn on_reply(&mut self, active: &ActiveCall, reply: &[u8]) {
-        if active.query.method.name == KV_APPLY {
-            self.is_offered = offers_batches(reply);
-        }
-    }
-
     /// Handles the end of a batch. Resumes the members that still wait.
     pub(in crate::server) fn on_ended(
         &mut self,
@@ -95,7 +87,7 @@ impl MergedWrites {
             ReplyResult::Error(_) | ReplyResult::BadArguments(_) => None,
         };
         if outcome.is_none() && batch.answered_remotely {
-            (self.is_offered, self.paused_until) = (false, cx.now + PAUSE);
+            self.paused_until = cx.now + PAUSE;
         }
         for (nth, member) in (0..).zip(&members) {
             let Some(active) = cx.calls.active(*member) else { continue };
@@ -128,8 +120,8 @@ impl Forwarding {
         id: CallId,
         groups: &mut Vec<Group>,
     ) -> bool {
-        let MergedWrites { members, is_offered, paused_until } = &self.merged;
-        let active = cx.calls.active(id).filter(|_| *is_offered && *paused_until <= cx.now);
+        let MergedWrites { members, paused_until } = &self.merged;
+        let active = cx.calls.active(id).filter(|_| *paused_until <= cx.now);
         let active = active.filter(|active| active.query.method.name == KV_APPLY && active.stamp.is_none());
         let Some(query) = active.map(|active| active.query.clone()) else { return false };
         let Some(write) = Mergeable::of(&query.body) else { return false };

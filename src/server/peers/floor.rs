@@ -10,22 +10,20 @@
 use crate::api::node::version::{OLDEST_PEER, is_outdated};
 use crate::base::health::Condition;
 use crate::state::State;
-use crate::wire::entry::CommandTag;
 use crate::wire::entry::server::split_build;
 use crate::wire::raft::Hello;
 
 use super::Peers;
-
-/// The newest command of [`OLDEST_PEER`]. Builds from before that release bear its number too, and lack commands.
-const OLDEST_PEER_COMMAND: u64 = CommandTag::HistoryReseal as u64;
+use super::support::SUPPORTED_BY_ALL;
 
 fn remedy() -> String {
     format!("go through {OLDEST_PEER} first, or upgrade all servers together")
 }
 
-/// Returns the reason, if any, to refuse the server that sent `hello` for its version.
+/// Returns the reason, if any, to refuse the server that sent `hello` for its version. Builds from before a release bear
+/// its number too, and lack commands.
 pub(super) fn objection(hello: &Hello) -> Option<String> {
-    (is_outdated(&hello.server.build) || hello.newest_command < OLDEST_PEER_COMMAND)
+    (is_outdated(&hello.server.build) || hello.newest_command < SUPPORTED_BY_ALL)
         .then(|| format!("it is older than holdfast {OLDEST_PEER}: {}", remedy()))
 }
 

@@ -124,14 +124,9 @@ impl KeyFiles {
     }
 
     /// Returns the removed keys that a leader should record now, for the servers that did not see them go.
-    /// `is_supported` says whether every member knows the command.
-    pub(in crate::server) fn take_unrecorded(
-        &mut self,
-        leads: bool,
-        is_supported: impl FnOnce() -> bool,
-    ) -> Option<Vec<String>> {
+    pub(in crate::server) fn take_unrecorded(&mut self, leads: bool) -> Option<Vec<String>> {
         self.is_recording &= leads;
-        let is_due = leads && !self.is_recording && !self.unrecorded.is_empty() && is_supported();
+        let is_due = leads && !self.is_recording && !self.unrecorded.is_empty();
         self.is_recording |= is_due;
         is_due.then(|| self.unrecorded.iter().cloned().collect())
     }

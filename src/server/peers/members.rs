@@ -21,7 +21,7 @@ use crate::state::State;
 use crate::wire::body::operator::AutopilotConfig;
 use crate::wire::class::server::REMOVED;
 use crate::wire::entry::server::{ServerRecord, recorded_build};
-use crate::wire::entry::{Command, NEWEST_COMMAND, is_known_to};
+use crate::wire::entry::{Command, NEWEST_COMMAND};
 use crate::wire::raft::{RaftFrame, ServerHello};
 
 use super::PeerEvent;
@@ -95,7 +95,7 @@ fn former_self<'a>(voters: &[&'a ServerRecord], name: &str, address: &str) -> Op
 
 /// Whether a server's build can read a state.
 fn can_read(peer: &Peer, state: &State) -> bool {
-    peer.hello.as_ref().is_some_and(|hello| is_known_to(hello.newest_command, state.newest_command()))
+    peer.hello.as_ref().is_some_and(|hello| hello.newest_command >= state.newest_command())
 }
 
 fn record_of(server: &ServerHello, newest_command: u64, memory_bytes: u64) -> ServerRecord {

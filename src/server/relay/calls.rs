@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use crate::forward::servers::{Neighbour, Servers};
+use crate::wire::body::health::RelayInfo;
 use crate::wire::body::operator::{AgentSelfResponse, RelayMoveRequest, RelayResponse, RelayServer};
-use crate::wire::body::relay::RelayInfo;
 use crate::wire::class::with_status;
 use crate::wire::msgpack::Msg;
 

@@ -413,7 +413,7 @@ impl Discovery {
             let query = QueryOptions { region: String::new(), ..query };
             OutboundRequest::call("Status.Peers", GenericRequest { query }.to_shared())
         } else {
-            OutboundRequest::call("Holdfast.Servers", ServersRequest { known, query }.to_shared())
+            OutboundRequest::call("Holdfast.Servers", ServersRequest { known, query, ..Default::default() }.to_shared())
         };
         let deadline = self.watches[nth].limit().map(|limit| Deadline::at(cx.now + limit));
         let ticket = forwarding.call(cx, &to, Purpose::Table(nth), outgoing, deadline);

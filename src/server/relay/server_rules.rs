@@ -21,9 +21,9 @@ use crate::forward::outbound::OutboundRequest;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::io::{Output, Settings, Token};
+use crate::wire::body::health::HealthResponse;
 use crate::wire::body::operator::AgentSelfResponse;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire::body::relay::ProcessHealth;
 use crate::wire::class::{Class, ErrorKind};
 use crate::wire::msgpack::Msg;
 use crate::wire::patch::{Patch, patched};
@@ -56,7 +56,7 @@ enum Question {
     Origins,
     /// The servers' own region, after they have refused the relay's.
     Region,
-    /// All regions that the servers know. Nomad's and older servers tell no more without a token.
+    /// All regions that the servers know. Nomad's servers tell no more without a token.
     Regions,
 }
 
@@ -165,7 +165,7 @@ impl ServerRules {
         let question = std::mem::take(&mut self.question);
         let acls = match result {
             _ if question == Question::Region => {
-                let health = result.ok().and_then(|body| ProcessHealth::from_bytes(&body).ok());
+                let health = result.ok().and_then(|body| HealthResponse::from_bytes(&body).ok());
                 return match health.filter(|health| !health.region.is_empty()) {
                     Some(health) => self.on_wrong_region(cx, vec![health.region]),
                     None => self.ask_next(cx.now, Question::Regions),

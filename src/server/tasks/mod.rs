@@ -61,16 +61,12 @@ pub(super) struct TaskContext<'a> {
     pub(super) is_ready: bool,
     /// Whether this server answers the pings of agents, and may write what follows from them.
     pub(super) watches_agents: bool,
-    /// Whether every member supports unconfirmed instances. Set only together with `watches_agents`.
-    pub(super) supports_unconfirmed: bool,
     /// Whether ACLs are enabled.
     pub(super) has_acl: bool,
     /// The limits of the history of variables, if there are versions and this server may remove them.
     pub(super) retention: Option<Retention>,
     /// Whether this server serves as the leader and encrypts with the newest key.
     pub(super) may_reencrypt: bool,
-    /// On a leader whose state has secrets in place of digests: whether every member supports their conversion.
-    pub(super) conversion: Option<Result<(), String>>,
 }
 
 impl TaskContext<'_> {

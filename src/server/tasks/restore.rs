@@ -280,20 +280,10 @@ impl Restores {
     ) {
         let is_its = |restore: &&mut Restore| matches!(restore.phase, Phase::Unpacking(its) if its == run);
         let Some(restore) = self.current.as_mut().filter(is_its) else { return };
-        let planned = result.map_err(|text| (500, text)).and_then(|unpacked| {
-            let plan = Plan::new(&unpacked, target, restore.force).map_err(refusal)?;
+        let planned = result.map_err(|text| (500, text)).map(|unpacked| {
+            let plan = Plan::new(&unpacked, target);
             let Unpacked { state, sha256, .. } = Arc::unwrap_or_clone(unpacked);
-            Ok(Writing {
-                id,
-                state,
-                freed_bytes: 0,
-                sha256,
-                plan,
-                begun: false,
-                offset: 0,
-                in_flight: 0,
-                ending: false,
-            })
+            Writing { id, state, freed_bytes: 0, sha256, plan, begun: false, offset: 0, in_flight: 0, ending: false }
         });
         let writing = match planned {
             Ok(writing) => writing,

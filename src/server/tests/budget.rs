@@ -224,7 +224,13 @@ fn begin_publication(rig: &mut Rig, is_passing: bool, tags: usize) -> ConnId {
     };
     let services = vec![service("web", 1, is_passing), service("db", tags, true)];
     let write = WriteRequest { auth_token: node_id(0), ..write() };
-    let request = ServicePublishRequest { node_id: node_id(0), service_token: ROOT.into(), services, write };
+    let request = ServicePublishRequest {
+        node_id: node_id(0),
+        service_token: ROOT.into(),
+        services,
+        write,
+        ..Default::default()
+    };
     rig.call("Holdfast.ServicePublish", &request)
 }
 

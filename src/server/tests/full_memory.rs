@@ -10,7 +10,7 @@ use crate::api::memory::state_bytes;
 use crate::server::budget::state::StateMemory;
 use crate::server::context::space::refused_from;
 use crate::server::io::{Listener, Settings};
-use crate::wire::body::node_agent::{AgentPublication, RegisteredService};
+use crate::wire::body::node_agent::RegisteredService;
 use crate::wire::body::query::WriteRequest;
 use crate::wire::body::service::{PublishedService, ServicePublishRequest, ServicePublishResponse};
 use crate::wire::entry::Command;
@@ -82,8 +82,7 @@ impl Full {
         let write = WriteRequest { auth_token: node_id(0), ..write() };
         let request = ServicePublishRequest { node_id: node_id(0), write, ..Default::default() };
         let registered = services.iter().map(registered).collect();
-        let conn =
-            self.rig.call("Holdfast.ServicePublish", &AgentPublication { request, registered, ..Default::default() });
+        let conn = self.rig.call("Holdfast.ServicePublish", &ServicePublishRequest { registered, ..request });
         let refused = self.rig.answer::<ServicePublishResponse>(conn).unwrap().refused;
         refused.iter().map(|one| one.position).collect()
     }

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use super::restores::{force, leader};
 use super::rig::{Log, Rig, query_options, write};
-use crate::base::id::ReplicaId;
-use crate::consensus::{Membership, Notice};
+use crate::consensus::Notice;
 use crate::server::io::Input;
 use crate::state::{State, snapshot};
 use crate::wire::body::keyring::{KeyringDeleteRequest, KeyringListResponse};
@@ -56,13 +55,10 @@ impl Rig {
 }
 
 /// Returns a leader that has rotated its key, and the ID of the first key.
-fn rotated(has_older_member: bool) -> (Rig, String) {
+fn rotated() -> (Rig, String) {
     let mut rig = Rig::new();
     let old = rig.newest();
     rig.rotate(false);
-    let learners = has_older_member.then_some(ReplicaId(99)).into_iter().collect();
-    let members = Membership { voters: vec![rig.server.settings.replica], learners, ..Membership::default() };
-    rig.feed(Input::Notices(vec![Notice::Members(members)]));
     (rig, old)
 }
 
@@ -148,7 +144,7 @@ fn re_encryption_whose_jobs_are_refused_is_reported() {
 
 #[test]
 fn a_server_that_never_saw_the_removal_sets_aside_that_key_and_no_other() {
-    let (mut rig, old) = rotated(false);
+    let (mut rig, old) = rotated();
     let mut files = rig.keys.clone();
     files.insert(UNLISTED_KEY.to_owned(), [9; 32]);
     rig.remove_key(&old);
@@ -160,18 +156,8 @@ fn a_server_that_never_saw_the_removal_sets_aside_that_key_and_no_other() {
 }
 
 #[test]
-fn beside_an_older_member_a_removal_is_recorded_only_after_the_upgrade() {
-    let (mut rig, old) = rotated(true);
-    rig.remove_key(&old);
-    assert!(!rig.holds_key(&old) && rig.proposed.iter().all(|command| command.tag() <= 44));
-    let members = Membership { voters: vec![rig.server.settings.replica], ..Membership::default() };
-    rig.feed(Input::Notices(vec![Notice::Members(members)]));
-    assert!(rig.current_state.load().is_key_removed(&old));
-}
-
-#[test]
 fn a_removed_key_that_arrives_or_is_loaded_late_does_not_return() {
-    let (mut rig, old) = rotated(false);
+    let (mut rig, old) = rotated();
     rig.wanted.push_back((Some(old.clone()), false));
     let late_load = rig.answer_keys();
     rig.remove_key(&old);
@@ -184,7 +170,7 @@ fn a_removed_key_that_arrives_or_is_loaded_late_does_not_return() {
 
 #[test]
 fn a_write_that_lands_after_the_removal_of_its_key_stays_readable() {
-    let (mut rig, old) = rotated(false);
+    let (mut rig, old) = rotated();
     let sealed = Some(rig.sealer(&old).seal("default", "late", 1, b"x").unwrap());
     rig.remove_key(&old);
     let op = VarOp { namespace: "default".into(), path: "late".into(), sealed, ..VarOp::default() };
@@ -195,7 +181,7 @@ fn a_write_that_lands_after_the_removal_of_its_key_stays_readable() {
 
 #[test]
 fn a_forced_restore_puts_back_the_removed_key_that_it_needs() {
-    let mut rig = leader(false);
+    let mut rig = leader();
     let old = rig.newest();
     rig.put("a", &old, b"x");
     let archive = rig.save();
@@ -210,7 +196,7 @@ fn a_forced_restore_puts_back_the_removed_key_that_it_needs() {
 
 #[test]
 fn a_file_that_cannot_be_renamed_is_reported_and_retried() {
-    let (mut rig, old) = rotated(false);
+    let (mut rig, old) = rotated();
     rig.is_read_only = true;
     rig.remove_key(&old);
     assert!(rig.reports("removed_key_present"));

@@ -40,7 +40,7 @@ pub(super) fn with_acls_and(settings: Settings) -> Rig {
     let mut rig = with_settings(Settings { acl_enabled: true, ..settings });
     let token =
         AclToken { accessor_id: node_id(99), secret_id: ROOT.into(), kind: "management".into(), ..Default::default() };
-    rig.apply(Command::AclBootstrap { token: Box::new(token), reset_index: 0 });
+    rig.apply_and_notify(Command::AclBootstrap { token: Box::new(token), reset_index: 0 });
     rig
 }
 

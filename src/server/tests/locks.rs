@@ -311,7 +311,7 @@ fn with_acl() -> Rig {
         global: true,
         ..AclToken::default()
     };
-    rig.apply(Command::AclUpsertTokens { tokens: vec![token] });
+    rig.apply_and_notify(Command::AclUpsertTokens { tokens: vec![token] });
     rig
 }
 

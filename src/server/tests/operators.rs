@@ -262,8 +262,8 @@ fn saved_snapshot_is_restored() {
         let reply = rig.restore(&saved, frame_bytes);
         assert_eq!((reply.error_code, reply.error_msg.as_str()), (0, ""));
         let state = rig.current_state.load_full();
-        assert_eq!(reply.meta.index, state.index().0);
-        assert!(reply.meta.index > before.0 + 4, "in several entries");
+        assert_eq!(reply.meta.index, state.api_index().0);
+        assert!(state.index().0 > before.0 + 4, "in several entries");
         assert!(state.var("default", "later").is_none() && state.var("default", "many/29").is_some());
         assert_eq!(state.scheduler_config().scheduler_algorithm, "spread");
     }

@@ -105,10 +105,10 @@ fn a_created_token_is_shown_again_only_to_a_management_token() {
     let first: Raw = fixture.numbered(1, "ACL.UpsertTokens", &new_token(&root)).unwrap();
     assert_eq!(fixture.numbered(1, "ACL.UpsertTokens", &new_token(&root)), Ok(first));
     for token in [narrow.as_str(), ""] {
-        for request in [Raw(new_token(token).to_bytes().into()), too_many_tokens(token)] {
-            let refusal = fixture.numbered::<Raw>(1, "ACL.UpsertTokens", &request).unwrap_err();
-            assert!(refusal.starts_with(OUTCOME_UNKNOWN), "{refusal}");
-        }
+        let refusal = fixture.numbered::<Raw>(1, "ACL.UpsertTokens", &new_token(token)).unwrap_err();
+        assert!(refusal.starts_with(OUTCOME_UNKNOWN), "{refusal}");
+        let refusal = fixture.numbered::<Raw>(1, "ACL.UpsertTokens", &too_many_tokens(token)).unwrap_err();
+        assert!(refusal.ends_with("was another one"), "{refusal}");
         let refusal = fixture.numbered::<Raw>(1, "ACL.Bootstrap", &WriteOnly { write: with(token) }).unwrap_err();
         assert!(refusal.ends_with("was another one"), "{refusal}");
     }

@@ -6,8 +6,7 @@ use super::large_calls::{roomy, with_settings};
 use super::operators::{frame, last_frame};
 use super::rig::{Rig, query_options, write};
 use crate::api::outcome::EventFilter;
-use crate::base::id::ReplicaId;
-use crate::consensus::{Leadership, Membership, Notice};
+use crate::consensus::{Leadership, Notice};
 use crate::server::io::{Input, Settings};
 use crate::server::streams::events::Next;
 use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotRestoreResponse};
@@ -21,12 +20,10 @@ use crate::wire::msgpack::{Msg, SharedBytes};
 const FOREIGN_KEY: &str = "ffffffff-0000-4000-8000-000000000000";
 const NO_ITEMS: &[u8] = b"\x80";
 
-/// Returns a leader that knows the members: itself, and perhaps a learner that it has never heard from.
-pub(super) fn leader(has_silent_member: bool) -> Rig {
+/// Returns a leader that knows the members.
+pub(super) fn leader() -> Rig {
     let mut rig = Rig::new();
-    let learners = has_silent_member.then_some(ReplicaId(99)).into_iter().collect();
-    let members = Membership { voters: vec![rig.server.settings.replica], learners, ..Membership::default() };
-    rig.feed(Input::Notices(vec![Notice::Members(members)]));
+    super::stored_secrets::learn_members(&mut rig);
     rig
 }
 
@@ -53,7 +50,7 @@ fn has(rig: &Rig, path: &str) -> bool {
 
 #[test]
 fn a_restore_needs_the_keys_of_its_variables() {
-    let (mut rig, archive) = (leader(false), foreign_archive());
+    let (mut rig, archive) = (leader(), foreign_archive());
     rig.put("ours", &rig.newest(), NO_ITEMS);
     for wrong_key in [None, Some([8; 32])] {
         rig.keys.extend(wrong_key.map(|seed| (FOREIGN_KEY.to_owned(), seed)));
@@ -68,7 +65,7 @@ fn a_restore_needs_the_keys_of_its_variables() {
 
 #[test]
 fn a_forced_restore_warns_and_a_reload_loads_keys_that_were_copied_in() {
-    let mut rig = leader(false);
+    let mut rig = leader();
     assert!(force(&mut rig, &foreign_archive())[0].contains(FOREIGN_KEY));
     assert!(rig.lines.iter().any(|line| line.contains("cannot be read until") && line.contains(FOREIGN_KEY)));
     rig.keys.insert(FOREIGN_KEY.to_owned(), [9; 32]);
@@ -79,23 +76,8 @@ fn a_forced_restore_warns_and_a_reload_loads_keys_that_were_copied_in() {
 }
 
 #[test]
-fn beside_a_member_of_unknown_version_a_restore_that_would_drop_a_lock_must_be_forced() {
-    let mut rig = leader(true);
-    let archive = rig.save();
-    assert_eq!(rig.restore(&archive, 1000).error_msg, "");
-    let (kind, lock_id) = (VarOpKind::LockAcquire, "holder".to_owned());
-    let op =
-        VarOp { kind, lock_id, namespace: "default".into(), path: "lock".into(), ttl: 1 << 40, ..VarOp::default() };
-    rig.apply(Command::VarApply(VarApply { ops: vec![op] }));
-    let refusal = rig.restore(&archive, 1000).error_msg;
-    assert!(refusal.contains("replica 99 has not been seen to run it") && has(&rig, "lock"), "{refusal}");
-    assert!(force(&mut rig, &archive)[0].starts_with("fences are those of the snapshot"));
-    assert!(!has(&rig, "lock") && rig.proposed.iter().all(|command| command.tag() <= 44));
-}
-
-#[test]
 fn a_snapshot_that_is_dated_in_the_future_is_restored_a_warning() {
-    let mut rig = leader(false);
+    let mut rig = leader();
     let sound = rig.save();
     rig.apply(Command::CalendarSet { offset: 3_600_000_000_000 });
     let postdated = rig.save();
@@ -121,7 +103,7 @@ fn a_restore_that_exceeds_the_memory_never_reaches_the_log() {
 // R1.95
 #[test]
 fn a_restore_wakes_the_watcher_of_a_variable_that_goes_back() {
-    let mut rig = leader(false);
+    let mut rig = leader();
     rig.put("a", &rig.newest(), NO_ITEMS);
     let archive = rig.save();
     rig.put("a", &rig.newest(), NO_ITEMS);
@@ -135,7 +117,7 @@ fn a_restore_wakes_the_watcher_of_a_variable_that_goes_back() {
 
 #[test]
 fn a_new_leader_drops_the_chunks_of_an_unfinished_restore() {
-    let mut rig = leader(false);
+    let mut rig = leader();
     rig.apply(Command::RestoreBegin(RestoreBegin { id: 7, total_bytes: 100 }));
     let known = rig.server.leader.known.clone();
     let next = Leadership { term: crate::base::id::Term(known.term.0 + 1), ..known };
@@ -145,7 +127,7 @@ fn a_new_leader_drops_the_chunks_of_an_unfinished_restore() {
 
 #[test]
 fn the_watcher_of_a_lost_write_wakes_after_a_restart_and_its_index_never_falls() {
-    let mut before = leader(false);
+    let mut before = leader();
     before.put("a", &before.newest(), NO_ITEMS);
     let kept = before.current_state.load().api_index().0;
     before.apply(Command::IndexSkip { min_index: 1 << 40 });
@@ -165,7 +147,7 @@ fn the_watcher_of_a_lost_write_wakes_after_a_restart_and_its_index_never_falls()
 #[test]
 fn the_subscriber_of_the_last_lost_write_gets_a_gap_after_a_restart() {
     for raise in [Command::IndexSkip { min_index: 1000 }, Command::IndexRaise { min_index: 1000 }] {
-        let mut before = leader(false);
+        let mut before = leader();
         before.put("a", &before.newest(), NO_ITEMS);
         before.apply(raise);
         let mut rig = Rig::on((**before.current_state.load()).clone(), before.keys.clone());

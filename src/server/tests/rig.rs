@@ -144,10 +144,17 @@ impl Rig {
     }
 
     pub(in crate::server) fn with(settings: Settings, state: State, keys: BTreeMap<String, [u8; 32]>) -> Rig {
+        let mut rig = Rig::idle(settings, state, keys);
+        rig.lead(2);
+        rig
+    }
+
+    /// A server that knows no leader yet.
+    pub(super) fn idle(settings: Settings, state: State, keys: BTreeMap<String, [u8; 32]>) -> Rig {
         let current_state = Arc::new(ArcSwap::from_pointee(state));
         let now = Instant::ZERO + Duration::from_secs(1);
         let server = Server::new(settings, Arc::clone(&current_state), now, WallTime::from_unix_nanos(START));
-        let mut rig = Rig {
+        Rig {
             server,
             current_state,
             now,
@@ -170,9 +177,7 @@ impl Rig {
             held_jobs: None,
             deaf: None,
             log_lag: Duration::ZERO,
-        };
-        rig.lead(2);
-        rig
+        }
     }
 
     pub(in crate::server) fn new() -> Rig {

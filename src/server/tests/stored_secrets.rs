@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::large_bodies::{request, response};
 use super::large_calls::roomy;
 use super::restores::force;
-use super::rig::{Log, Rig};
+use super::rig::{Log, Rig, settings};
 use crate::consensus::{Membership, Notice};
 use crate::server::io::{Input, Settings};
 use crate::state::secret::digest_of;
@@ -15,10 +15,13 @@ use crate::wire::body::session::SessionKey;
 use crate::wire::entry::var::{EncryptedItems, VarApply, VarOp};
 use crate::wire::entry::{Command, Entry};
 
-/// Returns a leader that does not know its members, and so does not convert.
+/// Returns a leader that does not convert before [`convert`].
 fn leader_on(state: State, rig: Option<&Rig>) -> Rig {
     let keys = rig.map(|rig| rig.keys.clone()).unwrap_or_default();
-    Rig::with(Settings { acl_enabled: true, audit: false, ..roomy() }, state, keys)
+    let mut leader = Rig::idle(Settings { acl_enabled: true, audit: false, ..roomy() }, state, keys);
+    leader.server.tasks.conversion.is_off = true;
+    leader.lead(2);
+    leader
 }
 
 pub(super) fn learn_members(rig: &mut Rig) {
@@ -27,7 +30,7 @@ pub(super) fn learn_members(rig: &mut Rig) {
 }
 
 fn convert(rig: &mut Rig) {
-    learn_members(rig);
+    rig.server.tasks.conversion.is_off = false;
     rig.lead(3);
 }
 
@@ -147,7 +150,6 @@ fn without_keys(rig: &Rig) -> Rig {
 fn secrets_from_before_and_after_the_conversion_work_and_are_in_no_snapshot_or_entry() {
     let (mut rig, root, old) = unconverted();
     assert_eq!(old.found_in(&saved(&rig)), 4);
-    assert!(rig.lines.iter().any(|line| line.contains("secrets stay readable")), "{:?}", rig.lines);
     rig.proposed.clear();
     convert(&mut rig);
     let new = Secrets::create(&mut rig, &root, "new");
@@ -205,7 +207,7 @@ fn secrets_are_encrypted_although_a_variable_cannot_be() {
     rig.lead(3);
     rig.wait(std::time::Duration::from_secs(1));
     assert!(rig.server.tasks.reencryption.condition().is_some());
-    learn_members(&mut rig);
+    rig.server.tasks.conversion.is_off = false;
     assert_eq!(old.renew(&mut rig, 3, &old.lock), 200);
     rig.wait(std::time::Duration::from_secs(1));
     assert_eq!(old.found_in(&saved(&rig)), 0);
@@ -234,7 +236,10 @@ fn an_archive_from_before_the_conversion_is_converted_when_it_is_restored() {
     let (rig, root, old) = unconverted();
     let mut target = Rig::on(State::new(), rig.keys.clone());
     convert(&mut target);
-    let archive = Rig::on(State::clone(&rig.current_state.load()), rig.keys.clone()).save();
+    let mut source = Rig::idle(settings(), State::clone(&rig.current_state.load()), rig.keys.clone());
+    source.server.tasks.conversion.is_off = true;
+    source.lead(2);
+    let archive = source.save();
     force(&mut target, &archive);
     let encode = |command| Entry { time_unix_nanos: 0, session: None, command }.encode();
     assert_eq!(old.found_in(&Vec::from_iter(target.proposed.drain(..).flat_map(encode))), 0);

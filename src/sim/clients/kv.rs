@@ -139,7 +139,7 @@ impl KvRequest {
                     allow_stale: *needs_no_leader,
                     ..options(*min, 0, "")
                 };
-                let body = KvReadRequest { key: (*key).to_owned(), redirect: None, query }.to_bytes();
+                let body = KvReadRequest { key: (*key).to_owned(), query, ..KvReadRequest::default() }.to_bytes();
                 ("Holdfast.KVRead", patched(&body, &Patch { consistent: true, ..Patch::default() }).unwrap_or(body))
             }
             KvRequest::Read { key, min } => {
@@ -149,7 +149,7 @@ impl KvRequest {
                     let query = QueryOptions { prefix: key, ..query };
                     ("Holdfast.KVList", KvListRequest { query, ..KvListRequest::default() }.to_bytes())
                 } else {
-                    ("Holdfast.KVRead", KvReadRequest { key, redirect: None, query }.to_bytes())
+                    ("Holdfast.KVRead", KvReadRequest { key, query, ..KvReadRequest::default() }.to_bytes())
                 }
             }
         }

@@ -80,9 +80,10 @@ impl ServiceRequest {
             ServiceRequest::Read { name: None, min, wait_nanos } => {
                 ("ServiceRegistration.List", GenericRequest { query: options(*min, *wait_nanos, "") }.to_bytes())
             }
-            ServiceRequest::Delete(id) => {
-                ("ServiceRegistration.DeleteByID", ServiceDeleteRequest { id: id.clone(), write }.to_bytes())
-            }
+            ServiceRequest::Delete(id) => (
+                "ServiceRegistration.DeleteByID",
+                ServiceDeleteRequest { id: id.clone(), write, ..Default::default() }.to_bytes(),
+            ),
             ServiceRequest::Catalog(request) => request.encode(write),
         }
     }

@@ -183,8 +183,9 @@ impl Process {
     }
 
     fn hand_in(&mut self, cx: &mut SimContext, input: Input) {
-        let (shown, wall) = (cx.clock(self.site), cx.wall(self.site));
-        self.writer.replica.handle_input(shown, wall, input);
+        let is_set = cx.sites.get(self.site).is_some_and(|site| site.calendar_offset != 0);
+        let wall = if is_set && cx.fault(Mutant::KeepCalendar, 100) { cx.true_wall() } else { cx.wall(self.site) };
+        self.writer.replica.handle_input(cx.clock(self.site), wall, input);
     }
 
     /// Performs the replica's outputs. Returns false if the thread blocks on the disk or has ended.

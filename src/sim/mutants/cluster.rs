@@ -60,7 +60,6 @@ impl ClusterMutants {
                     cx.faults_done += 1;
                     index.0 = 0;
                 }
-                Input::MaySetCalendar(may) if cx.fault(Mutant::KeepCalendar, 100) => *may = false,
                 Input::Raft(raft::Input::Messages(messages)) => {
                     for message in messages.iter_mut().filter(|one| one.kind == APPEND) {
                         let change = message.entries.iter().rev().find(|entry| entry.kind != NORMAL);

@@ -122,7 +122,7 @@ pub enum Mutant {
     IgnoreLoss,
     /// A restore ends with the command that drops live locks and keeps the snapshot's indexes.
     PlainRestore,
-    /// A leader never sets the calendar.
+    /// A leader ignores that its wall clock has been set.
     KeepCalendar,
     /// A leader whose lease is over answers parked queries at their deadlines all the same.
     StaleAtDeadline,

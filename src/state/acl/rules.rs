@@ -112,15 +112,6 @@ impl Rules {
         self.refused.as_deref()
     }
 
-    pub(crate) fn has_keys_block(&self) -> bool {
-        self.namespaces.iter().any(|rule| rule.keys.is_some())
-    }
-
-    pub(crate) fn grants_history(&self) -> bool {
-        let paths = self.namespaces.iter().flat_map(|rule| rule.variables.iter().flatten());
-        paths.flat_map(|path| &path.capabilities).any(|capability| capability == "history")
-    }
-
     fn read(text: &str, keys: KeyMatching) -> Parsed<Rules> {
         if text.is_empty() {
             return Ok(Rules::default());

@@ -9,7 +9,6 @@ use crate::wire::body::acl::AclToken;
 use crate::wire::class::NOT_ENROLLED;
 use crate::wire::entry::enrolment::{EnrolledRole, Enrolment, JoinTokenRecord};
 
-use super::names::name_is_taken;
 use super::{absorb, seconds};
 
 /// Number of enrolments in force from which agents are refused. Twice as many rows, revoked ones included, do the same.
@@ -162,31 +161,6 @@ impl State {
         Ok(())
     }
 
-    /// Checks the rules that `Enrol` has for the name and the node of an agent.
-    ///
-    /// # Errors
-    /// The reason why it is refused, with the remedy.
-    pub(crate) fn check_plain_enrolment(&self, new: &Enrolment, now: i64) -> Result<(), String> {
-        if new.role != EnrolledRole::Agent {
-            return Ok(());
-        }
-        if let Some(former) = self.agent_of(&new.machine_id).filter(|row| self.is_running_agent(row)) {
-            return Err(former.node_in_use());
-        }
-        let is_starting = |row: &Enrolment| {
-            row.role == EnrolledRole::Agent
-                && row.revoked_at.is_none()
-                && row.name.eq_ignore_ascii_case(&new.name)
-                && row.machine_id != new.machine_id
-                && row.is_recent(now)
-                && self.node(&row.machine_id).is_none()
-        };
-        if self.enrolments().any(is_starting) {
-            return Err(name_is_taken(&new.name));
-        }
-        self.check_name_is_free(&new.name, true, |id| id == new.machine_id)
-    }
-
     /// Returns the enrolment that is bound to a node. There is at most one.
     pub(crate) fn agent_of(&self, node_id: &str) -> Option<&Enrolment> {
         self.enrolments().find(|row| row.role == EnrolledRole::Agent && row.machine_id == node_id)
@@ -195,20 +169,6 @@ impl State {
     /// Returns the enrolment that a new server of this name replaces.
     pub(crate) fn server_enrolled_as(&self, name: &str) -> Option<&Enrolment> {
         self.enrolments().find(|row| row.role == EnrolledRole::Server && row.revoked_at.is_none() && row.name == name)
-    }
-
-    /// Applies `Enrol`. A repetition changes nothing. A new key replaces the one that an agent's node, or a server of
-    /// that name, had before.
-    pub(in crate::state) fn enrol(&mut self, at: EntryPosition, new: &Enrolment, token: Option<&AclToken>) -> Applied {
-        if self.enrolment(&new.id).is_some() {
-            return self.enrolment_in_force(&new.id).map_or_else(refused, |_| Applied::default());
-        }
-        let now = seconds(at);
-        if let Err(why) = self.check_new_key(new, now).and_then(|()| self.check_plain_enrolment(new, now)) {
-            return refused(why);
-        }
-        let namesake = self.server_enrolled_as(&new.name).filter(|_| new.role == EnrolledRole::Server);
-        self.admit(at, new, token, namesake.map(|row| row.id.clone()).as_slice())
     }
 
     /// Applies `EnrolReplacing`. A repetition changes nothing.
@@ -232,7 +192,13 @@ impl State {
     }
 
     /// Stores a new enrolment and its ACL token. Ends the enrolments in `replaces`, and the former one of its node.
-    fn admit(&mut self, at: EntryPosition, new: &Enrolment, token: Option<&AclToken>, replaces: &[String]) -> Applied {
+    pub(super) fn admit(
+        &mut self,
+        at: EntryPosition,
+        new: &Enrolment,
+        token: Option<&AclToken>,
+        replaces: &[String],
+    ) -> Applied {
         let mut applied = self.acl.upsert_tokens(at, token.map_or(&[], std::slice::from_ref));
         if applied.result.is_refusal() {
             return applied;

@@ -15,6 +15,7 @@ pub(super) mod details;
 mod grants;
 mod names;
 mod origin;
+mod replay;
 pub(super) mod rows;
 
 use std::sync::Arc;

@@ -7,6 +7,7 @@
 
 pub(super) mod batches;
 pub(super) mod checks;
+mod replay;
 mod restore;
 pub(super) mod rows;
 mod sessions;

@@ -13,7 +13,6 @@ pub(super) mod table;
 use std::sync::Arc;
 
 use crate::wire::body::node::{DrainStrategy, LastDrain, NodeEvent};
-use crate::wire::body::node_drain::Drained;
 use crate::wire::json::to_json;
 use crate::wire::msgpack::{Decoder, Encoder, Msg};
 
@@ -195,10 +194,13 @@ impl Node {
         self.encode_map(e, false, 0);
     }
 
-    /// Like [`Node::encode`], with the field that says whether the node is drained.
-    pub(crate) fn encode_with(&self, drained: &Drained, e: &mut Encoder) {
-        self.encode_map(e, false, drained.count());
-        drained.encode_if_set(e);
+    /// Writes the node for Node.GetNode, with the field that says whether it is drained unless that is `None`.
+    pub(crate) fn encode_shown(&self, is_drained: Option<bool>, e: &mut Encoder) {
+        self.encode_map(e, false, usize::from(is_drained.is_some()));
+        if let Some(is_drained) = is_drained {
+            e.str("HoldfastDrained");
+            e.bool(is_drained);
+        }
     }
 
     /// Appends the whole node as a JSON object, as event streams carry it: fields in the order of their names, times

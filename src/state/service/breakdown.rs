@@ -1,6 +1,6 @@
 //! Counts the instances of a service by the state that people see.
 
-use crate::wire::body::service::health::StateCounts;
+use crate::wire::body::service::StateCounts;
 
 use super::{Counts, Instance, Service, Status};
 

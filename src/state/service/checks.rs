@@ -68,11 +68,6 @@ impl Reports {
 }
 
 impl State {
-    /// Whether the checks of an agent have ever been stored.
-    pub(crate) fn has_stored_checks(&self) -> bool {
-        self.services.reports.index > Index(0)
-    }
-
     /// Returns a node's checks and the conditions of its agent, unless it has neither.
     pub(crate) fn node_report(&self, node_id: &str) -> Option<&NodeReport> {
         self.services.reports.by_node.get(node_id).map(Arc::as_ref)

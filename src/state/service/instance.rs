@@ -6,8 +6,8 @@ use crate::base::service::{CheckStatus, Extras};
 use crate::state::node::table::{DRAIN, MARKED_INELIGIBLE};
 use crate::state::node::{Node, NodeStatus};
 use crate::state::weight::Weight;
-use crate::wire::body::service::health::{MAINTENANCE, WARNING};
 use crate::wire::body::service::{DRAINING, FAILING, NODE_DOWN, PASSING, ServiceRegistration};
+use crate::wire::body::service::{MAINTENANCE, WARNING};
 use crate::wire::class::client::says_maintenance;
 use crate::wire::entry::check::{CheckList, CheckRecord};
 use crate::wire::entry::liveness::Contact;
@@ -49,7 +49,7 @@ impl Status {
 pub(crate) enum Kept {
     #[default]
     No,
-    /// The instance stays listed. Only the commands that a leader writes beside older servers do this.
+    /// The instance stays listed. Only the commands in `replay` do this.
     Listed(u64),
     /// The instance is not listed, but a lookup without a live instance returns it.
     Unconfirmed(u64),
@@ -162,6 +162,11 @@ impl Weight for Instance {
 }
 
 impl Instance {
+    /// Returns whether the instance is listed without being kept.
+    pub(crate) fn is_live(&self) -> bool {
+        self.is_listed() && self.kept == Kept::No
+    }
+
     /// Returns the ID that Consul's API shows.
     pub(crate) fn consul_id(&self) -> &str {
         self.details.as_ref().map_or(&*self.spec.name.id, |details| &details.id)
@@ -293,7 +298,7 @@ impl Instance {
         self.encode_registration_fields(e);
     }
 
-    /// Writes the fields of a `ServiceInstance`, with the instance's [`Instance::health`].
+    /// Writes the first fields of a `ServiceInstance`, with the instance's [`Instance::health`].
     pub(crate) fn encode_health_fields(&self, stands_in: bool, e: &mut Encoder) {
         let (status, reason) = self.health(stands_in);
         let texts = [("NodeName", &*self.node.name), ("Status", status.as_str()), ("Reason", reason)];

@@ -2,7 +2,7 @@
 //!
 //! An instance is *listed* while neither it nor its node has a critical check, and the node is ready, heard and
 //! not drained. Nomad's methods
-//! return only listed instances; `unconfirmed` and `kept` have the exceptions for a mass silence. Events follow the
+//! return only listed instances; `unconfirmed` has the exceptions for a mass silence. Events follow the
 //! *plain* lookup of a service, which has no tag and no filter.
 //!
 //! **Invariants:** an instance's node and namespace exist; its view of the node is current; every [`Publisher`] has
@@ -13,8 +13,8 @@ pub(crate) mod catalog;
 pub(super) mod checks;
 pub(super) mod details;
 mod instance;
-mod kept;
 mod lookup_cache;
+mod replay;
 pub(super) mod rows;
 mod scope;
 pub(super) mod unconfirmed;
@@ -165,6 +165,12 @@ pub(crate) fn instance_key(name: &InstanceName) -> String {
 }
 
 impl Services {
+    /// Returns all instances of the service to which `name` belongs.
+    fn siblings<'a>(&'a self, name: &InstanceName) -> impl Iterator<Item = &'a Arc<Instance>> + use<'a> {
+        let prefix = service_key(&name.namespace, &name.service) + "\0";
+        self.instances.rows_under(&prefix, &prefix)
+    }
+
     /// Adds an instance whose key is free, and counts it. It shares its names and tags with the service.
     fn insert(&mut self, index: Index, key: Arc<str>, mut instance: Instance) -> Arc<Instance> {
         let name = instance.spec.name.clone();

@@ -20,7 +20,7 @@ pub(crate) const NOT_FOUND: &str = "service registration not found";
 const OUTDATED: &str = "the node's instances or their namespaces changed meanwhile; publish them again";
 
 /// The changes of one entry to the instances.
-struct Change<'a> {
+pub(super) struct Change<'a> {
     services: &'a mut Services,
     at: EntryPosition,
     scopes: BTreeSet<Scope>,
@@ -32,7 +32,7 @@ struct Change<'a> {
 }
 
 impl<'a> Change<'a> {
-    fn new(services: &'a mut Services, at: EntryPosition) -> Change<'a> {
+    pub(super) fn new(services: &'a mut Services, at: EntryPosition) -> Change<'a> {
         Change {
             services,
             at,
@@ -147,7 +147,7 @@ impl<'a> Change<'a> {
     }
 
     /// Brings the instances of a node up to date with it and its agent. `kept` returns that field of an instance.
-    fn follow(&mut self, node: &Node, contact: Contact, kept: impl Fn(&str, &Instance) -> Kept) {
+    pub(super) fn follow(&mut self, node: &Node, contact: Contact, kept: impl Fn(&str, &Instance) -> Kept) {
         let Some(mut publisher) = self.services.publishers.row(&node.id).cloned() else { return };
         let checks = publisher.node.checks.clone();
         let view = NodeView::of(node, publisher.node.is_drained).with(contact).with_checks(checks);
@@ -207,7 +207,7 @@ impl<'a> Change<'a> {
     }
 
     /// Adds the changes to the other effects of the entry.
-    fn finish(mut self, mut applied: Applied) -> Applied {
+    pub(super) fn finish(mut self, mut applied: Applied) -> Applied {
         self.report_unconfirmed();
         for scope in &self.scopes {
             applied.touched.keys.push(scope.watch_key());
@@ -293,21 +293,6 @@ impl State {
         change.remove(&key);
         let others = publisher.keys.iter().filter(|other| ***other != *key).cloned().collect();
         change.set_keys(Arc::clone(&publisher.node), others);
-        change.finish(Applied::default())
-    }
-
-    /// Updates the instances of the nodes whose liveness has been set.
-    pub(in crate::state) fn follow_liveness(
-        &mut self,
-        at: EntryPosition,
-        updates: &[(Arc<Node>, &LivenessUpdate)],
-    ) -> Applied {
-        let kept = self.services.keepable(&updates.iter().map(|(_, update)| *update).collect::<Vec<_>>());
-        let mut change = Change::new(&mut self.services, at);
-        for (node, update) in updates {
-            let listed = Kept::Listed(update.heard_index);
-            change.follow(node, update.contact, |key, _| if kept.contains(key) { listed } else { Kept::No });
-        }
         change.finish(Applied::default())
     }
 

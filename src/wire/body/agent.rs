@@ -33,7 +33,7 @@ wire_structs! {
     }
     /// Reply of Holdfast.Reload.
     pub struct ReloadResponse {
-        /// Whether the new configuration is in force. Older servers reply before they know, and leave this out.
+        /// Whether the new configuration is in force.
         reloaded: bool = "Reloaded",
         /// The changed keys that take effect only after a restart.
         needs_restart: Vec<String> = "NeedsRestart",

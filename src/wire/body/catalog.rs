@@ -14,7 +14,7 @@ pub(crate) const CATALOG: &str = "Holdfast.Catalog";
 pub(crate) const SERVERS_SERVICE: &str = "consul";
 
 /// The field with which the leader identifies the contents of a reply, and in which a request names the reply that its
-/// sender still has. Only the leader interprets the value. An older server neither sets nor reads it.
+/// sender still has. Only the leader interprets the value.
 pub(crate) const VERSION: &str = "Version";
 /// The whole reply to a request that has named the current [`VERSION`].
 pub(crate) const UNCHANGED: &[u8] = b"\x81\xa9Unchanged\xc3";
@@ -40,8 +40,7 @@ pub(crate) mod view {
 
     /// The name for which [`MEMBERS`] has only the servers.
     pub(crate) const WAN: &str = "wan";
-    /// The end of the view in a request that has `NodeMeta`. It makes an older server refuse the request, instead of
-    /// ignoring that field.
+    /// The end of the view in a request from version 0.1.3 that has `NodeMeta`. It means nothing.
     pub(crate) const BY_NODE_META: &str = "?node-meta";
 
     /// Returns a view without [`BY_NODE_META`].
@@ -74,7 +73,7 @@ wire_structs! {
         datacenter: String = "Datacenter",
         /// The zone in which DNS follows host names; empty for the default.
         domain: String = "Domain",
-        /// The metadata that a node must have. See [`view::BY_NODE_META`].
+        /// The metadata that a node must have.
         node_meta: BTreeMap<String, String> = "NodeMeta",
         /// See [`VERSION`]. It is added when the request is forwarded.
         version: Vec<u64> = "Version",
@@ -151,10 +150,10 @@ pub(crate) struct Endpoint<'a> {
 
 /// The reply of [`view::ENDPOINTS`]: query metadata, and in `Endpoints` the address, port and tags of each instance in
 /// one flat list. `Unconfirmed`, if present, is the number of unconfirmed instances at the end of that list.
-/// An older agent answers with them beside the live ones, so the list has only those that some question needs.
+/// The list has only those that some question needs.
 ///
 /// `Weights` has a weight for each instance of that list, unless all are 1. The instances without an address are in
-/// [`Hosts`], which an older agent skips, and which is the first field if it is present.
+/// [`Hosts`], which is the first field if it is present.
 #[derive(Default)]
 pub(crate) struct Endpoints<'a> {
     /// The live instances that have an address, with their encoded tags, sorted.

@@ -5,7 +5,6 @@ use crate::wire_structs;
 wire_structs! {
     /// One thing that is wrong with a server. holdfast-health(7) lists the conditions.
     #[derive(Eq)]
-    #[non_exhaustive]
     pub struct HealthCondition {
         /// Stable name in snake case. Later versions may add names.
         name: String = "Name",
@@ -17,7 +16,6 @@ wire_structs! {
         remedy: String = "Remedy",
     }
     /// The health of one server or relay, which is also the reply of Holdfast.Health.
-    #[non_exhaustive]
     pub struct HealthResponse {
         /// Name of the server, without the region.
         name: String = "Name",
@@ -25,9 +23,21 @@ wire_structs! {
         status: String = "Status",
         /// The conditions, the worst first.
         conditions: Vec<HealthCondition> = "Conditions",
+        + {
+            /// The region of the process; empty in a list of servers.
+            region: String = "Region",
+            /// The description of a relay; `None` for a server.
+            relay: Option<RelayInfo> = "Relay",
+        }
+    }
+    /// The description of a relay.
+    pub struct RelayInfo {
+        /// URL of the relay's web UI; empty if that is switched off.
+        ui: String = "UI",
+        /// Whether the servers behind the relay are Nomad's.
+        fronts_nomad: bool = "FrontsNomad",
     }
     /// Reply of Holdfast.ServerConditions.
-    #[non_exhaustive]
     pub struct ServerConditionsResponse {
         /// Every server of the region, as it last reported to the server that answers.
         servers: Vec<HealthResponse> = "Servers",

@@ -55,6 +55,10 @@ wire_structs! {
         /// The alternative if the key is missing.
         redirect: Option<KvRedirect> = "Redirect",
         ..query: QueryOptions,
+        + {
+            /// The keys of a forwarder's other callers; see [`batch`].
+            other_keys: Vec<String> = "OtherKeys",
+        }
     }
 
     /// Arguments of Holdfast.KVList. The prefix is that of the query options.
@@ -120,9 +124,11 @@ wire_structs! {
 
     /// Reply of Holdfast.KVApply and Holdfast.KVTxn.
     pub struct KvWriteResponse {
+        /// Always true. A forwarder of 0.1.3 sends batches only after a reply that begins with this field.
+        takes_batches: bool = "TakesBatches",
         /// Whether the conditions held, so that the operations took effect.
         applied: bool = "Applied",
-        /// All operations that failed. Empty while a server of an earlier version is a member.
+        /// All operations that failed. Empty for the result of a `KvTxn` entry, which has only the first.
         errors: Vec<KvTxnError> = "Errors",
         ..outcome: KvTxnOutcome,
         ..meta: WriteMeta,
@@ -236,5 +242,12 @@ wire_structs! {
         /// The sessions, ordered by ID.
         sessions: Vec<KvSessionStub> = "Sessions",
         ..meta: QueryMeta,
+    }
+}
+
+impl KvWriteResponse {
+    /// Returns the reply to a write without results.
+    pub(crate) fn of(index: u64, applied: bool) -> KvWriteResponse {
+        KvWriteResponse { takes_batches: true, applied, meta: WriteMeta { index }, ..KvWriteResponse::default() }
     }
 }

@@ -31,6 +31,17 @@ wire_structs! {
         /// The status that the node reports for itself.
         status: String = "Status",
     }
+    /// The fields that holdfast's own agent adds to its writes.
+    pub struct AgentFields {
+        + {
+            /// The boot ID of the agent's machine; empty from any other agent.
+            boot_id: String = "HoldfastBootID",
+            /// In a registration: the holder of the node has not answered, so this machine replaces it.
+            takes_over: bool = "HoldfastTakesOver",
+            /// In a heartbeat or ping: the agent is stopping, so the node is down unless another process follows soon.
+            leaving: bool = "HoldfastLeaving",
+        }
+    }
     /// Arguments of Node.Register.
     pub struct NodeRegisterRequest {
         /// The node.
@@ -40,6 +51,7 @@ wire_structs! {
         /// Set between servers.
         create_node_pool: bool = "CreateNodePool",
         ..write: WriteRequest,
+        ..agent: AgentFields,
     }
     /// Arguments of Node.UpdateStatus.
     pub struct NodeUpdateStatusRequest {
@@ -56,6 +68,7 @@ wire_structs! {
         /// Seconds since the Unix epoch; 0 for the time of the entry.
         updated_at: i64 = "UpdatedAt",
         ..write: WriteRequest,
+        ..agent: AgentFields,
     }
     /// Arguments of Node.Deregister.
     pub struct NodeDeregisterRequest {
@@ -88,6 +101,10 @@ wire_structs! {
     pub struct NodeListFields {
         /// `nil` for none.
         fields: Option<NodeItemFields> = "Fields",
+        + {
+            /// Whether [`NodeListItem::silence`] is wanted. It changes without the index of the nodes.
+            wants_silence: bool = "HoldfastSilence",
+        }
     }
     /// Arguments of Node.List.
     pub struct NodeListRequest {
@@ -201,6 +218,11 @@ wire_structs! {
         /// A JSON Web Token, when there is a new one.
         signed_identity: Option<String> = "SignedIdentity",
         ..meta: QueryMeta,
+        + {
+            /// In the reply to a heartbeat: index of the last change to the node's instances; 0 if it has none. An agent
+            /// publishes again if it did not make that change.
+            services_revision: u64 = "HoldfastServicesRevision",
+        }
     }
     /// Reply of Node.UpdateDrain and UpdateEligibility.
     pub struct NodeChangeResponse {
@@ -264,6 +286,12 @@ wire_structs! {
         create_index: u64 = "CreateIndex",
         /// Index of the last modification.
         modify_index: u64 = "ModifyIndex",
+        + {
+            /// For an ineligible node with a past drain: whether a drain has begun since the node was last eligible.
+            is_drained: Option<bool> = "HoldfastDrained",
+            /// On request: `silent` or `stopped`, for a node that is ready although its agent sends no pings.
+            silence: Option<String> = "HoldfastSilence",
+        }
     }
     /// Reply of Node.List.
     pub struct NodeListResponse {
@@ -284,6 +312,14 @@ wire_structs! {
         /// None.
         allocs: Option<Vec<Raw>> = "Allocs",
         ..meta: QueryMeta,
+    }
+}
+
+#[cfg(feature = "server")]
+impl NodeListItem {
+    /// Returns the status for people, in which the agent's silence takes the place of `ready`.
+    pub(crate) fn shown_status(&self) -> &str {
+        self.silence.as_deref().unwrap_or(&self.status)
     }
 }
 

@@ -187,14 +187,12 @@ wire_structs! {
         ..write: WriteRequest,
     }
     /// Arguments of Operator.SnapshotRestore.
-    #[non_exhaustive]
     pub struct SnapshotRestoreRequest {
-        /// Whether to restore although keys are missing, or a member's version is not known. An extension.
+        /// Whether to restore although keys are missing. An extension.
         force: bool = "Force",
         ..write: WriteRequest,
     }
     /// Reply of Operator.SnapshotRestore.
-    #[non_exhaustive]
     pub struct SnapshotRestoreResponse {
         /// The harm that a successful restore may have done. An extension: `None` from a leader that does not check.
         warnings: Option<Vec<String>> = "Warnings",

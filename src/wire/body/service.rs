@@ -6,8 +6,13 @@
 #[cfg(feature = "core")]
 pub(crate) mod health;
 
+use std::collections::BTreeMap;
+
+use crate::wire::msgpack::Raw;
 use crate::wire_structs;
 
+use super::health::HealthCondition;
+use super::node_call::AgentFields;
 use super::query::{QueryMeta, QueryOptions, WriteMeta, WriteRequest};
 
 /// Status of an instance that is listed.
@@ -18,6 +23,10 @@ pub const FAILING: &str = "failing";
 pub const NODE_DOWN: &str = "node-down";
 /// Status of an instance whose node has been drained.
 pub const DRAINING: &str = "draining";
+/// State of an instance that is listed although a check warns.
+pub const WARNING: &str = "warning";
+/// State of an instance that an operator or its program has taken out of use.
+pub const MAINTENANCE: &str = "maintenance";
 
 wire_structs! {
     /// An instance of a service, as Nomad's API has it.
@@ -89,9 +98,33 @@ wire_structs! {
 
     /// Arguments of ServiceRegistration.DeleteByID.
     pub struct ServiceDeleteRequest {
-        /// ID of the instance.
+        /// ID of the instance, or the one that its user has given it.
         id: String = "ID",
         ..write: WriteRequest,
+        + {
+            /// The service in which to look for an ID that a user has given.
+            service_name: String = "HoldfastServiceName",
+            /// The name or ID of the instance's node; empty for any.
+            node: String = "HoldfastNode",
+        }
+    }
+
+    /// A check of an instance or of a node, with its last result.
+    pub struct HealthCheck {
+        /// Identifies the check on its node.
+        id: String = "ID",
+        /// Name of the check.
+        name: String = "Name",
+        /// The type of the check, such as `http` or `ttl`.
+        kind: String = "Type",
+        /// What the check probes, such as a URL.
+        target: String = "Target",
+        /// `passing`, `warning` or `critical`.
+        status: String = "Status",
+        /// The output of the last probe.
+        output: String = "Output",
+        /// Whether the check belongs to the node, and so counts for all its instances.
+        is_of_node: bool = "OfNode",
     }
 
     /// An instance with its health.
@@ -104,6 +137,17 @@ wire_structs! {
         reason: String = "Reason",
         /// Time at which the status began, in nanoseconds since the Unix epoch.
         since: i64 = "Since",
+        /// The status, refined by [`WARNING`] and [`MAINTENANCE`].
+        state: String = "State",
+        /// The ID that the user has given the instance, which is unique only on its node; empty for none.
+        given_id: String = "GivenID",
+        /// Metadata of the instance.
+        meta: BTreeMap<String, String> = "Meta",
+        /// The checks of the instance, then those of its node. The latter have a target and an output only for a caller
+        /// who may read nodes.
+        checks: Vec<HealthCheck> = "Checks",
+        /// The conditions of the node's agent, for a caller who may read nodes.
+        conditions: Vec<HealthCondition> = "Conditions",
         ..registration: ServiceRegistration,
     }
 
@@ -123,6 +167,21 @@ wire_structs! {
         ..meta: QueryMeta,
     }
 
+    /// Numbers of instances by state. All but `warning` add up to the number of those that are not listed.
+    #[derive(Copy)]
+    pub struct StateCounts {
+        /// Instances that are listed although a check warns.
+        warning: u64 = "Warning",
+        /// Instances with a critical check.
+        failing: u64 = "Failing",
+        /// Instances in maintenance.
+        maintenance: u64 = "Maintenance",
+        /// Instances whose node is not ready, or whose agent is silent.
+        node_down: u64 = "NodeDown",
+        /// Instances on drained nodes.
+        draining: u64 = "Draining",
+    }
+
     /// A service with the number of its instances.
     pub struct ServiceSummary {
         /// Namespace of the service.
@@ -135,6 +194,7 @@ wire_structs! {
         unlisted: u64 = "Unlisted",
         /// The tags of all instances.
         tags: Vec<String> = "Tags",
+        ..states: StateCounts,
     }
 
     /// Reply of Holdfast.ServiceSummaries, whose arguments are the query options. The namespace may be `*`.
@@ -173,6 +233,20 @@ wire_structs! {
         /// All instances of the node.
         services: Vec<PublishedService> = "Services",
         ..write: WriteRequest,
+        ..agent: AgentFields,
+        + {
+            /// Positions of the instances whose check has no result and whose stored health is from before an outage or a
+            /// reboot. They are sent as failing.
+            stale: Vec<u64> = "HoldfastStale",
+            /// A token that the servers use instead of the service token, unless it permits less.
+            new_token: Option<String> = "HoldfastNewToken",
+            /// The instances that programs have registered at holdfast's agent. Their positions follow those of `services`.
+            #[doc(hidden)]
+            registered: Vec<super::node_agent::RegisteredService> = "HoldfastRegistered" if feature = "core",
+            /// The checks of holdfast's agent, which `Passing` and `Reason` of each instance sum up.
+            #[doc(hidden)]
+            checks: Option<super::node_agent::PublishedChecks> = "HoldfastChecks" if feature = "core",
+        }
     }
 
     /// An instance that was not published.
@@ -188,5 +262,16 @@ wire_structs! {
         /// The instances that were refused. The others are published.
         refused: Vec<RefusedService> = "Refused",
         ..meta: WriteMeta,
+        + {
+            /// The reason why the new token was not used; empty if it was. `None` if the request had none.
+            token_refusal: Option<String> = "HoldfastTokenRefusal",
+            /// Whether the servers have stored the checks in full, rather than each instance's summary.
+            stores_checks: bool = "HoldfastStoresChecks",
+            /// Whether only a lack of room has kept them from that.
+            lacks_room: bool = "HoldfastLacksRoom",
+            /// The encoded `OwnRights` of the service token, if the servers have stored the checks or marked them as omitted.
+            #[doc(hidden)]
+            own_rights: Raw = "HoldfastOwnRights",
+        }
     }
 }

@@ -94,7 +94,7 @@ wire_structs! {
         name: String = "Name",
         /// The id of the server whose own session it is; empty for a client's.
         server_id: String = "ServerID",
-        /// For a server's session: its cluster ID, checked by servers that do not require a pass.
+        /// Ignored.
         cluster_id: String = "ClusterID",
         /// For a server's session: the secret that the leader gave this server when admitting it.
         pass: SessionKey = "Pass",

@@ -51,6 +51,10 @@ wire_structs! {
         /// once.
         known: u64 = "Known",
         ..query: QueryOptions,
+        + {
+            /// The ID of an enrolment, or the start of that, whose [`ServersResponse::holder`] is wanted.
+            enrolment: String = "Enrolment",
+        }
     }
     /// A server, as Holdfast.Servers lists it.
     pub struct ServerRow {
@@ -73,6 +77,16 @@ wire_structs! {
         leader: String = "Leader",
         /// All servers of the region.
         servers: Vec<ServerRow> = "Servers",
+        + {
+            /// Generation of the cluster's own CA; 0 without one.
+            generation: u64 = "CAGeneration",
+            /// With an own CA: the RPC addresses of the servers that have a vote.
+            voters: Vec<String> = "Voters",
+            /// With an own CA: the ID of the server that holds [`ServersRequest::enrolment`].
+            holder: String = "Holder",
+            /// With an own CA: the index that the server has reached.
+            index: u64 = "Index",
+        }
     }
     /// Reply of Status.RaftStats.
     pub struct RaftStatsResponse {
@@ -84,21 +98,18 @@ wire_structs! {
         last_index: u64 = "LastIndex",
     }
     /// Argument of Status.RaftStats that can ask for a [`DataFill`].
-    #[non_exhaustive]
     pub struct DataFillRequest {
         /// Whether the field is wanted. Without it, the reply is Nomad's.
         wants_data: bool = "HoldfastData",
         ..query: QueryOptions,
     }
     /// Reply of Status.RaftStats to a [`DataFillRequest`].
-    #[non_exhaustive]
     pub struct DataFillResponse {
-        /// The size of the data; `None` from Nomad, and from holdfast up to 0.1.1.
+        /// The size of the data; `None` from Nomad.
         data: Option<DataFill> = "HoldfastData",
         ..raft: RaftStatsResponse,
     }
     /// The memory that the stored data takes, and that it may take.
-    #[non_exhaustive]
     pub struct DataFill {
         /// Estimated memory of the data.
         bytes: u64 = "Bytes",

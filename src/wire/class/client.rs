@@ -78,14 +78,6 @@ pub(crate) fn says_first_hop_has_no_leader(text: &str) -> bool {
     text == NO_LEADER
 }
 
-/// Returns whether the error of a restore leaves its outcome unknown.
-#[cfg(feature = "core")]
-pub(crate) fn says_restore_is_unknown(text: &str) -> bool {
-    // A leader of an earlier version does not begin this error with the words of its class.
-    without_prefixes(text).starts_with(OUTCOME_UNKNOWN)
-        || text.ends_with("it is unknown whether the snapshot was restored")
-}
-
 /// Returns the cause that an error gives for an unknown outcome.
 pub(crate) fn cause_of_unknown_outcome(text: &str) -> &str {
     let bare = without_prefixes(text);

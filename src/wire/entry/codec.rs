@@ -3,16 +3,7 @@
 
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result};
 
-use super::{Command, CommandTag, skip_fields};
-
-/// Tag of the newest command in the builds that do not announce one.
-const NEWEST_UNANNOUNCED: u64 = CommandTag::FencesForget as u64;
-
-/// Returns whether a build that announced `newest` can apply the command with the tag `command`. `newest` is 0 for a
-/// build that announced nothing.
-pub(crate) fn is_known_to(newest: u64, command: u64) -> bool {
-    command <= newest.max(NEWEST_UNANNOUNCED)
-}
+use super::{Command, skip_fields};
 
 /// Defines [`Command`], [`CommandTag`], `NEWEST_COMMAND` and the codec from a table with one row per command.
 ///
@@ -38,7 +29,7 @@ macro_rules! commands {
             $($variant = $tag,)*
         }
 
-        /// Tag of the newest command that this build can apply. Servers announce it to each other: see [`is_known_to`].
+        /// Tag of the newest command that this build can apply. Servers announce it to each other.
         pub const NEWEST_COMMAND: u64 = codec::newest_tag(&[$($tag),*]);
 
         impl Command {
@@ -91,7 +82,7 @@ macro_rules! commands {
 }
 pub(super) use commands;
 
-/// Returns the last tag. Fails the build unless the tags count up from 0: [`is_known_to`] assumes that a build knows
+/// Returns the last tag. Fails the build unless the tags count up from 0: servers assume that a build knows
 /// every tag up to its newest.
 pub(super) const fn newest_tag(tags: &[u64]) -> u64 {
     let mut nth = 0;

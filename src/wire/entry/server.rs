@@ -36,11 +36,11 @@ wire_structs! {
 #[cfg(feature = "core")]
 const SEPARATOR: &str = "+command.";
 
-/// Separates the version from the memory limit, which earlier builds take for a part of the version.
+/// Separates the version from the memory limit.
 #[cfg(feature = "core")]
 const MEMORY_SEPARATOR: &str = "+memory.";
 
-/// The newest command that a member of unknown build is assumed to support, as released builds assume it too.
+/// The newest command of a build whose record names none.
 #[cfg(feature = "core")]
 pub(crate) const ASSUMED: u64 = super::CommandTag::OneTimeTokensExpire as u64;
 

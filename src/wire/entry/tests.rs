@@ -15,8 +15,6 @@ use crate::wire::msgpack::{Bytes, Msg, SharedBytes};
 fn the_newest_command_is_the_one_with_the_highest_number() {
     assert!(Command::empty(NEWEST_COMMAND).is_some());
     assert!((NEWEST_COMMAND + 1..NEWEST_COMMAND + 1000).all(|tag| Command::empty(tag).is_none()));
-    let newest = Command::OneTimeTokensExpire.tag();
-    assert!(is_known_to(0, Command::Noop.tag()) && !is_known_to(0, newest) && is_known_to(NEWEST_COMMAND, newest));
 }
 
 fn texts() -> impl Strategy<Value = BTreeMap<String, String>> {

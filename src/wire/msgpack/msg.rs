@@ -39,9 +39,13 @@ pub trait Msg: Sized {
 
 /// Field-level access to a struct, so that it can be flattened into another, like an embedded struct in Go.
 pub trait Fields: Default {
-    /// Number of fields, including those of embedded structs.
+    /// Number of fields, including those of embedded structs, but no extensions.
     const COUNT: usize;
-    /// Writes every field with its name, in declaration order.
+    /// Returns the number of extensions that are set, including those of embedded structs.
+    fn extension_count(&self) -> usize {
+        0
+    }
+    /// Writes every field with its name, in declaration order, and the extensions that are set.
     fn encode_fields(&self, e: &mut Encoder);
     /// Reads the value of the field named `key`. Returns false and reads nothing if there is no such field.
     ///
@@ -214,6 +218,9 @@ impl<T: Msg> Msg for BTreeMap<String, T> {
 /// Declares structs with Go's msgpack encoding. List the fields in declaration order with their wire names, then,
 /// each after `..`, the structs whose fields are flattened into the same map (Go's embedding).
 ///
+/// *Extensions* come last, in `+ { }`. They are written only if they differ from their default, so that a message without
+/// them has Nomad's bytes, and they have no place in the array form. `if` after a wire name gives a `cfg` condition.
+///
 /// ```
 /// holdfast::wire_structs! {
 ///     /// Metadata of a reply.
@@ -240,6 +247,7 @@ macro_rules! wire_structs {
         pub struct $name:ident {
             $($(#[$field_meta:meta])* $field:ident: $type:ty = $key:literal,)*
             $(..$(#[$flat_meta:meta])* $flat:ident: $flat_type:ty,)*
+            $(+ { $($(#[$extra_meta:meta])* $extra:ident: $extra_type:ty = $extra_key:literal $(if $when:meta)?,)* })?
         }
     )*) => {$(
         $(#[$meta])*
@@ -252,11 +260,26 @@ macro_rules! wire_structs {
                 #[doc = "Fields that are flattened into the same map."]
                 pub $flat: $flat_type,
             )*
+            $($($(#[$extra_meta])* $(#[cfg($when)])? pub $extra: $extra_type,)*)?
         }
 
         impl $crate::wire::msgpack::Fields for $name {
             const COUNT: usize = 0 $(+ { let _ = $key; 1 })*
                 $(+ <$flat_type as $crate::wire::msgpack::Fields>::COUNT)*;
+
+            #[inline]
+            #[allow(unused_mut)]
+            fn extension_count(&self) -> usize {
+                let mut count = 0;
+                $(count += $crate::wire::msgpack::Fields::extension_count(&self.$flat);)*
+                $($(
+                    $(#[cfg($when)])?
+                    if self.$extra != <$extra_type>::default() {
+                        count += 1;
+                    }
+                )*)?
+                count
+            }
 
             fn encode_fields(&self, _e: &mut $crate::wire::msgpack::Encoder) {
                 $(
@@ -264,6 +287,13 @@ macro_rules! wire_structs {
                     $crate::wire::msgpack::Msg::encode(&self.$field, _e);
                 )*
                 $($crate::wire::msgpack::Fields::encode_fields(&self.$flat, _e);)*
+                $($(
+                    $(#[cfg($when)])?
+                    if self.$extra != <$extra_type>::default() {
+                        _e.str($extra_key);
+                        $crate::wire::msgpack::Msg::encode(&self.$extra, _e);
+                    }
+                )*)?
             }
 
             fn set_field(
@@ -282,10 +312,17 @@ macro_rules! wire_structs {
                         return Ok(true);
                     }
                 )*
+                $($(
+                    $(#[cfg($when)])?
+                    if key == $extra_key.as_bytes() {
+                        self.$extra = $crate::wire::msgpack::Msg::decode(_d)?;
+                        return Ok(true);
+                    }
+                )*)?
                 Ok(false)
             }
 
-            #[allow(unused_assignments, unused_mut)]
+            #[allow(unused_assignments, unused_mut, unused_variables)]
             fn set_nth(
                 &mut self,
                 nth: usize,
@@ -313,7 +350,8 @@ macro_rules! wire_structs {
 
         impl $crate::wire::msgpack::Msg for $name {
             fn encode(&self, e: &mut $crate::wire::msgpack::Encoder) {
-                e.map(<$name as $crate::wire::msgpack::Fields>::COUNT);
+                let extensions = $crate::wire::msgpack::Fields::extension_count(self);
+                e.map(<$name as $crate::wire::msgpack::Fields>::COUNT + extensions);
                 $crate::wire::msgpack::Fields::encode_fields(self, e);
             }
 

@@ -389,7 +389,7 @@ fn fuzzed_identities_do_not_authenticate() {
     let signer = Arc::new(Signer::new("key-1", pkcs8.as_ref()).unwrap());
     ctx.signer = Some(signer.clone());
     let node = state.node(&nodes::node_id(1)).unwrap();
-    let token = signer.sign(node, "global", WallTime::from_unix_nanos(1_795_261_300_000_000_000), 7);
+    let token = signer.sign(node, "global", WallTime::from_unix_nanos(1_795_261_300_000_000_000), 86_400, 7);
     let method = holdfast::internal::api::method("Node.UpdateStatus").unwrap();
     let caller = server::caller();
     let run = |token: String| {

@@ -73,7 +73,7 @@ impl ConsulRequest<'_> {
         let node_meta: BTreeMap<_, _> = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
         let arguments = CatalogRequest {
             version: Vec::new(),
-            view: [view, if node_meta.is_empty() { "" } else { view::BY_NODE_META }].concat(),
+            view: view.to_owned(),
             name: name.to_owned(),
             instance: String::new(),
             tags: values("tag").filter(|_| takes_tags).map(str::to_owned).collect(),

@@ -111,7 +111,7 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
         ConsulRendering::Applied => json(200, KvWriteResponse::from_bytes(body)?.applied.to_string()),
         ConsulRendering::Txn => {
             let KvWriteResponse { errors, outcome, .. } = Msg::from_bytes(body)?;
-            // A server of an earlier version reports only the first error.
+            // The result of a `KvTxn` entry has only the first error.
             txn(&outcome.results, if errors.is_empty() { outcome.error.as_slice() } else { &errors })
         }
         ConsulRendering::TxnRead => {

@@ -121,7 +121,7 @@ const NODES: JsonStyle =
 /// JSON style of Consul's keys: a value is always in base64.
 const KV_ENTRIES: JsonStyle = JsonStyle { bytes: &["Value"], ..JsonStyle::PUBLIC };
 
-/// Renders the reply of a successful call. For `warning`, see [`super::render_warned`].
+/// Renders the reply of a successful call. For `warning`, see [`super::render()`].
 ///
 /// # Errors
 /// The reply does not have the method's reply type.
@@ -187,7 +187,6 @@ pub(super) fn error(view: &RenderOptions, text: &str, code: ErrorCode) -> HttpRe
             text_reply(403, "Permission denied")
         }
         _ if unknown.is_some_and(nomad::lacks_extension) => text_reply(501, nomad::NO_EXTENSIONS),
-        _ if unknown.is_some_and(lacks_check_and_set) => text_reply(501, OLDER_LEADER),
         _ => error_reply(text, code),
     };
     // R8.7: a retry may soon succeed.
@@ -196,15 +195,6 @@ pub(super) fn error(view: &RenderOptions, text: &str, code: ErrorCode) -> HttpRe
         reply.headers.push(("Retry-After", view.retry_after_seconds.to_string()));
     }
     reply
-}
-
-/// Text of the response to a check-and-set that the leader does not know.
-const OLDER_LEADER: &str = "all servers must run this version first, and the leader runs an earlier one";
-
-/// Whether a server that lacks this method, or its whole service, lacks the check-and-set of policies, roles and
-/// namespaces.
-fn lacks_check_and_set((method, lacks_service): (&str, bool)) -> bool {
-    !lacks_service && method.starts_with("Holdfast.") && method.ends_with("Cas")
 }
 
 /// The encoding of nil.

@@ -1,7 +1,7 @@
 //! Routes for check-and-set of policies, roles and namespaces, below `/v1/holdfast`.
 //!
-//! The routes take the bodies of Nomad's routes and require `cas`. They have paths of their own because Nomad and older
-//! servers ignore `cas` on Nomad's paths.
+//! The routes take the bodies of Nomad's routes and require `cas`. They have paths of their own because Nomad's
+//! servers ignore `cas` on their paths.
 
 use crate::api::check_and_set::Guard;
 use crate::wire::body::acl::{AclPolicy, AclRole};

@@ -57,7 +57,7 @@ fn write_key(ask: &RouteRequest<'_>, verb: KvVerb) -> PlanResult {
 /// Plans the read of a list with the entry of `key`, which is empty if there is none.
 fn read_key(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    let arguments = KvReadRequest { key: ask.query.text("key"), redirect: None, query: ask.read()? };
+    let arguments = KvReadRequest { key: ask.query.text("key"), query: ask.read()?, ..KvReadRequest::default() };
     ask.call("Holdfast.KVRead", &arguments, Rendering::List("Entries"))
 }
 

@@ -60,7 +60,10 @@ fn list_fields(ask: &RouteRequest<'_>) -> Result<NodeListFields, Refusal> {
             Err(refusal(400, &text))
         }
     };
-    Ok(NodeListFields { fields: Some(NodeItemFields { resources: wanted("resources")?, os: wanted("os")? }) })
+    Ok(NodeListFields {
+        fields: Some(NodeItemFields { resources: wanted("resources")?, os: wanted("os")? }),
+        wants_silence: false,
+    })
 }
 
 fn of_node(ask: &RouteRequest<'_>, node_id: &str) -> Result<NodeSpecificRequest, Refusal> {

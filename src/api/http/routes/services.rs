@@ -1,6 +1,6 @@
 //! Routes for services and their instances.
 
-use crate::wire::body::node_agent::{InstanceDeletion, MaintenanceRequest};
+use crate::wire::body::node_agent::MaintenanceRequest;
 use crate::wire::body::service::health::SERVICE_HEALTH;
 use crate::wire::body::service::{ServiceDeleteRequest, ServiceInstancesRequest};
 
@@ -38,8 +38,8 @@ fn list(ask: &RouteRequest<'_>) -> PlanResult {
 /// DELETE `/v1/service/:name/:id`. As in Nomad, the name is ignored for a long ID.
 fn delete(ask: &RouteRequest<'_>) -> PlanResult {
     ask.only(&["DELETE"])?;
-    let request = ServiceDeleteRequest { id: ask.part(1).to_owned(), write: ask.write() };
-    let arguments = InstanceDeletion { service_name: ask.part(0).to_owned(), node: ask.query.text("node"), request };
+    let (service_name, id) = (ask.part(0).to_owned(), ask.part(1).to_owned());
+    let arguments = ServiceDeleteRequest { id, service_name, node: ask.query.text("node"), write: ask.write() };
     ask.call("ServiceRegistration.DeleteByID", &arguments, Rendering::Empty(MetaHeaders::Write))
 }
 

@@ -145,7 +145,7 @@ fn health_fails_only_when_the_server_is_unavailable() {
     assert_eq!(both, text_shown(500, json, &[]));
     // R8.17: what is wrong though there is a leader.
     let result = ReplyResult::Body(degraded.to_bytes().into());
-    let warned = render_warned(&view_of("GET /v1/agent/health", ""), &result, "s1 refuses writes");
+    let warned = render(&view_of("GET /v1/agent/health", ""), &result, None, "s1 refuses writes");
     let json = r#"{"server":{"message":"full; s1 refuses writes","ok":true}}"#;
     assert_eq!((warned.status, String::from_utf8(warned.body).unwrap().as_str()), (200, json));
     assert_eq!(answered("GET /readyz", "", &well), text_shown(200, "ok", &[]));

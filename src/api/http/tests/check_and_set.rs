@@ -33,12 +33,3 @@ fn the_guard_is_required_and_the_path_names_the_object() {
         ("GET /v1/holdfast/policy/a", "", 405, "Invalid method"),
     ]);
 }
-
-#[test]
-fn an_older_leader_is_named_as_the_cause() {
-    for (line, body, method, _) in CALLS {
-        let error = ReplyResult::Error(format!("rpc error: rpc: can't find method {method}"));
-        let reply = shown(render(&view_of(line, body), &error));
-        assert!(reply.status == 501 && reply.body.starts_with("all servers must run this version first"), "{reply:?}");
-    }
-}

@@ -297,7 +297,7 @@ fn cors_is_allowed_where_nomad_allows_it() {
             match from(line, headers) {
                 Plan::Call { view, .. } => {
                     assert_eq!(view.cors, cors && !headers.is_empty(), "{line}");
-                    let reply = shown(render(&view, &ReplyResult::Error("x".to_owned())));
+                    let reply = shown(render(&view, &ReplyResult::Error("x".to_owned()), None, ""));
                     assert_eq!(reply.headers.ends_with(&allowed.map(str::to_owned)), view.cors, "{line}");
                 }
                 Plan::Reply(reply) => assert_eq!(shown(reply), empty_shown(404, &[]), "{line}"),

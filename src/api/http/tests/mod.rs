@@ -143,12 +143,12 @@ pub(super) fn view_of(line: &str, body: &str) -> RenderOptions {
 
 /// Renders the response to a request whose method returns this reply.
 pub(super) fn answered(line: &str, body: &str, result: &impl Msg) -> Shown {
-    shown(render(&view_of(line, body), &ReplyResult::Body(Arc::from(result.to_bytes()))))
+    shown(render(&view_of(line, body), &ReplyResult::Body(Arc::from(result.to_bytes())), None, ""))
 }
 
 /// Renders the response to a request whose method fails.
 pub(super) fn failed(line: &str, body: &str, text: &str) -> Shown {
-    shown(render(&view_of(line, body), &ReplyResult::Error(text.to_owned())))
+    shown(render(&view_of(line, body), &ReplyResult::Error(text.to_owned()), None, ""))
 }
 
 pub(super) const READ: [&str; 3] = ["X-Nomad-Index: 7", "X-Nomad-LastContact: 1500", "X-Nomad-KnownLeader: true"];
@@ -314,14 +314,17 @@ fn every_view_renders_any_reply_or_error() {
             for bytes in
                 [&b"\xc0"[..], b"\x80", b"", b"\xc1", b"\x81\xa4Data\x91\x05", b"\x91\xa1x", b"\x81\xa5Index\xa1x"]
             {
-                let reply = render(&view, &ReplyResult::Body(Arc::from(bytes)));
+                let reply = render(&view, &ReplyResult::Body(Arc::from(bytes)), None, "");
                 assert!(
                     reply.status == 200 || !reply.headers.is_empty() || reply.body.is_empty(),
                     "{view:?} {bytes:02x?}"
                 );
             }
             for text in ["", "RPC Error:: 404,x", "No cluster leader", "Permission denied", "\u{0}\r\n"] {
-                assert!(render(&view, &ReplyResult::Error(text.to_owned())).status >= 400, "{view:?} {text:?}");
+                assert!(
+                    render(&view, &ReplyResult::Error(text.to_owned()), None, "").status >= 400,
+                    "{view:?} {text:?}"
+                );
             }
         }
     }
@@ -389,7 +392,7 @@ proptest! {
     #[test]
     fn rendering_arbitrary_reply_bytes_never_panics(bytes in prop::collection::vec(prop_oneof![any::<u8>(), 0x80u8..0xa4], 0..60), nth: prop::sample::Index) {
         let views = every_view();
-        let _ = render(nth.get(&views), &ReplyResult::Body(Arc::from(bytes)));
+        let _ = render(nth.get(&views), &ReplyResult::Body(Arc::from(bytes)), None, "");
     }
 
     #[test]

@@ -29,7 +29,7 @@ fn encode_json(value: &Value, e: &mut Encoder) {
 }
 
 fn rendered(line: &str, body: Vec<u8>) -> Value {
-    serde_json::from_slice(&render(&view_of(line, ""), &ReplyResult::Body(body.into())).body).unwrap()
+    serde_json::from_slice(&render(&view_of(line, ""), &ReplyResult::Body(body.into()), None, "").body).unwrap()
 }
 
 fn rendered_json(line: &str, reply: &Value) -> Value {
@@ -109,5 +109,5 @@ fn unsupported_requests_get_501() {
     let fenced = plan(&request("PUT /v1/var/a", r#"{"Items":{"k":"v"},"Fence":7}"#), &info);
     assert!(matches!(&fenced, Plan::Reply(reply) if reply.status == 501), "{fenced:?}");
     let unknown = ReplyResult::Error("rpc error: rpc: can't find service Holdfast.LockList".to_owned());
-    assert_eq!(render(&view_of("GET /v1/holdfast/locks", ""), &unknown).status, 501);
+    assert_eq!(render(&view_of("GET /v1/holdfast/locks", ""), &unknown, None, "").status, 501);
 }

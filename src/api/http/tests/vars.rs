@@ -206,7 +206,7 @@ fn a_page_token_of_any_name_survives_its_header() {
     for token in [" a.b", "a.b ", "a\r\n\t.b", "é.b", "hex:61.b", "hex:61"] {
         let meta = crate::wire::body::query::QueryMeta { next_token: token.to_owned(), ..meta() };
         let body = VariablesListResponse { data: vec![], meta }.to_shared();
-        let reply = render(&view_of("GET /v1/vars", ""), &ReplyResult::Body(body));
+        let reply = render(&view_of("GET /v1/vars", ""), &ReplyResult::Body(body), None, "");
         let (_, value) = reply.headers.iter().find(|(name, _)| *name == "X-Nomad-NextToken").unwrap();
         assert!(value.bytes().all(|byte| byte.is_ascii_graphic()), "{value:?}");
         let (_, arguments) = called(&plan_of(&format!("GET /v1/vars?next_token={value}"), ""));
@@ -227,7 +227,7 @@ fn lists_are_never_null_and_have_next_pages() {
     assert_eq!(page, json_shown(200, "[]", &[&READ[..], &["X-Nomad-NextToken: default.b"]].concat()));
     // As a Go peer writes an empty list, and never in contact with a leader (R1.83).
     let body = b"\x83\xa4Data\xc0\xabLastContact\xd3\x7f\xff\xff\xff\xff\xff\xff\xff\xabKnownLeader\xc2";
-    let never = shown(render(&view_of("GET /v1/vars?stale", ""), &ReplyResult::Body(Arc::from(&body[..]))));
+    let never = shown(render(&view_of("GET /v1/vars?stale", ""), &ReplyResult::Body(Arc::from(&body[..])), None, ""));
     let heads = ["X-Nomad-Index: 0", "X-Nomad-LastContact: 9223372036854", "X-Nomad-KnownLeader: false"];
     assert_eq!(never, json_shown(200, "[]", &heads));
 }

@@ -135,8 +135,7 @@ node { policy = "read" }
 
 /** Writes or deletes a policy by check-and-set. Says its new index, or null if it no longer has `index`. */
 async function writePolicy(method, name, index, body) {
-	const reply = await call(method, `/v1/holdfast/policy/${encodeURIComponent(name)}?cas=${index}`, { body, accept: [404, 409] });
-	if (reply.status === 404) throw new Error('Nothing was changed: the server that answered runs an earlier version. Finish the upgrade first.');
+	const reply = await call(method, `/v1/holdfast/policy/${encodeURIComponent(name)}?cas=${index}`, { body, accept: [409] });
 	return reply.status === 409 ? null : reply.index;
 }
 

@@ -105,7 +105,7 @@ export async function call(method, path, options = {}) {
 				: leaderless ? `${LEADERLESS}${method === 'GET' ? '' : ' Nothing was changed.'}`
 					: isUnknownMethod ? 'The servers run a version that lacks this. Upgrade them.'
 						: `The server answered: ${(data?.Error ?? (text || `status ${status}`)).replace(/\.?\s*$/, '.')}`;
-		throw new Refused(status, message, { data, isLeaderless: leaderless, isUnknownMethod });
+		throw new Refused(status, message, { data, isLeaderless: leaderless });
 	}
 	const header = name => reply.headers.get(`X-Nomad-${name}`);
 	return { data, status, index: Number(header('Index')) || 0, next: header('NextToken') ?? '', isStale: header('KnownLeader') === 'false' };

@@ -109,7 +109,7 @@ function isAgentless(one) {
 /** Whether a drain is running, or has ended and left the node ineligible. A node without allocations drains at once. */
 function isDrained(one) {
 	if (one.Drain || one.SchedulingEligibility !== 'ineligible') return Boolean(one.Drain);
-	// Nomad and earlier versions do not say, so there the last drain counts.
+	// Nomad does not say, so there the last drain counts.
 	return one.HoldfastDrained ?? one.LastDrain?.Status === 'complete';
 }
 

@@ -6,8 +6,6 @@ import { isNomad } from './services/instances.js';
 /** @typedef {{ ID: string, Name: string, Silence: string, Since: number }} SilentNode */
 
 const POLL_MS = 2000;
-/** The pause after servers have answered that they are too old. */
-const UPGRADE_MS = 60000;
 
 /**
  * Keeps up with the silent nodes. A poll asks for one row, and for the others only if the index has changed.
@@ -24,17 +22,14 @@ export function watchSilence(signal, { prefix = '', most = 0 }, onNodes) {
 	whileShown(signal, async (/** @type {AbortSignal} */ turn) => {
 		/** @param {number} rows */
 		const page = rows => read(`/v1/holdfast/silent-nodes?prefix=${encodeURIComponent(prefix)}&per_page=${rows}`, { signal: turn });
-		const first = await page(1).catch(error => {
-			if (!error.isUnknownMethod) throw error;
-			return null;
-		});
-		if ((first?.index ?? 0) !== seen) {
-			const reply = first?.next ? await page(most) : first;
+		const first = await page(1);
+		if (first.index !== seen) {
+			const reply = first.next ? await page(most) : first;
 			turn.throwIfAborted();
-			seen = reply?.index ?? 0;
-			onNodes(reply?.data ?? []);
+			seen = reply.index;
+			onNodes(reply.data ?? []);
 		}
-		await pause(first ? POLL_MS : UPGRADE_MS, turn);
+		await pause(POLL_MS, turn);
 	}, () => {
 		seen = -1;
 		onNodes(null);

@@ -60,11 +60,10 @@ pub(in crate::api) fn rights(request: &Request<'_>, state: &State, ctx: &Ctx) ->
         let asked = names.iter().take(2 * SERVICES_PER_NODE_MAX);
         asked.filter(|name| allows(&access.acl, namespace, name)).cloned().collect()
     };
-    let obstacle = match state.namespace(namespace) {
-        None => Some(format!("consul.namespace {namespace:?} does not exist; create it")),
-        Some(_) if ctx.supports_registrations => None,
-        Some(_) => Some(super::write::UNSUPPORTED.to_owned()),
-    };
+    let obstacle = state
+        .namespace(namespace)
+        .is_none()
+        .then(|| format!("consul.namespace {namespace:?} does not exist; create it"));
     let node = state.node(&node_id);
     Ok(body(&ServiceRights {
         namespace: namespace.clone(),
@@ -79,7 +78,7 @@ pub(in crate::api) fn rights(request: &Request<'_>, state: &State, ctx: &Ctx) ->
         allows_by_default: ctx.server.acl_enabled && ctx.server.consul_allows,
         has_consul_tokens: state.consul_acl().views_from("").next().is_some(),
         is_consul_token: access.has_consul_token(state),
-        takes_no_port: ctx.supports_checks,
+        takes_no_port: true,
         is_drained: node.is_some_and(|node| state.is_drained(node)),
         obstacle,
         misdirected: (asked == action::DEREGISTER).then(|| misdirected(&id, &node_id, &access, state, ctx)).flatten(),
@@ -100,9 +99,8 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     }
     let is_full = !matches!(view, view::SERVICE | view::SERVICE_HEALTH);
     let (reads_nodes, writes_nodes) = (access.acl.node_read(), access.acl.node_write());
-    let stores_checks = ctx.supports_checks || state.has_stored_checks();
     let (acl, datacenter) = (&access.acl, &*args.datacenter);
-    let writer = Writer { state, datacenter, acl, reads_nodes, writes_nodes, is_full, stores_checks };
+    let writer = Writer { state, datacenter, acl, reads_nodes, writes_nodes, is_full };
     let filter = page::filter(&args.query)?;
     let catalog = Catalog { args: &args, view, state, ctx, access: &access, namespace, filter, writer };
     let watched = catalog.watched();

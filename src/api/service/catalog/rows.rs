@@ -71,7 +71,7 @@ pub(super) enum Row<'a> {
     Member(Machine<'a>, bool),
 }
 
-/// The end of the version of the released agent that publishes no checks, but only whether an instance passes.
+/// The end of the version of an agent whose instances are stored without checks, only as passing or failing.
 const SUMMARIZING_AGENT: &str = "+holdfast.0.1.1";
 
 /// Writes rows for one caller.
@@ -86,8 +86,6 @@ pub(super) struct Writer<'a> {
     /// Whether rows have their indexes, and the tagged addresses that only repeat others. The lists of a service's
     /// instances lack them, because every change sends such a list to each of its watchers.
     pub(super) is_full: bool,
-    /// False until all servers of an upgraded cluster can store checks.
-    pub(super) stores_checks: bool,
 }
 
 impl<'a> Writer<'a> {
@@ -105,8 +103,7 @@ impl<'a> Writer<'a> {
     /// Whether an instance on this machine may have checks of which only the summary is stored.
     pub(super) fn has_only_summary(self, instance: &Instance, machine: impl FnOnce() -> Machine<'a>) -> bool {
         let says_so = |version: &str| version.ends_with(SUMMARIZING_AGENT) || version.ends_with(SUMMARIZED);
-        instance.checks.is_empty()
-            && machine().node.is_some_and(|it| (!self.stores_checks && has_agent(it)) || says_so(&it.version))
+        instance.checks.is_empty() && machine().node.is_some_and(|it| says_so(&it.version))
     }
 
     pub(super) fn push(self, row: Row<'a>, out: &mut impl RowOutput) {

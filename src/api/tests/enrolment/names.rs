@@ -52,7 +52,6 @@ fn of_two_servers_that_pass_the_leaders_check_together_only_the_first_is_enrolle
 #[test]
 fn namesakes_from_before_the_upgrade_keep_their_enrolments_and_can_get_new_keys() {
     let mut world = cluster();
-    world.ctx.supports_unique_names = false;
     let key = connect_as_agent(&mut world);
     world.register(NODE, SECRET);
     world.write(Command::NodeUpdateStatus {
@@ -63,8 +62,12 @@ fn namesakes_from_before_the_upgrade_keep_their_enrolments_and_can_get_new_keys(
         identity_signing_key_id: String::new(),
         expected_modify_index: None,
     });
-    assert!(claim(&mut world, "agent", THIRD, 700).body::<EnrolResponse>().replaced.is_empty());
-    world.ctx.supports_unique_names = true;
+    // The command of early releases lets a second machine take the name.
+    let before = world.state.clone();
+    claim(&mut world, "agent", THIRD, 700).body::<EnrolResponse>();
+    let Some(Command::EnrolReplacing { enrolment, token, .. }) = world.written.pop() else { panic!("not enrolled") };
+    world.state = before;
+    assert!(!world.write(Command::Enrol { enrolment, token }).result.is_refusal());
     assert!(claim(&mut world, "agent", THIRD, 710).body::<EnrolResponse>().replaced.is_empty());
     renew(&mut world, &key).body::<IssuedCertificate>();
     assert!(matches!(world.register(NODE, SECRET), CallResult::Body(_)));

@@ -7,7 +7,7 @@ use crate::api::auth::owner::Owner;
 use crate::api::auth::stored::for_log;
 use crate::wire::body::acl::AclTokenListResponse;
 use crate::wire::body::consul_acl::*;
-use crate::wire::entry::{CommandTag, is_known_to};
+use crate::wire::entry::CommandTag;
 
 const APP: &str = "key_prefix \"app/\" { policy = \"write\" }";
 const ACCESSOR: &str = "acce5500-c0c0-0000-0000-000000000001";
@@ -204,20 +204,6 @@ fn a_read_selects_several_objects_by_their_ids() {
 }
 
 #[test]
-fn a_keys_block_is_refused_until_all_servers_know_it() {
-    let mut world = acl_world();
-    let rules = "namespace \"default\" {\n keys {\n path \"a\" { capabilities = [\"read\"] }\n }\n}";
-    for (method, name) in [("ACL.UpsertPolicies", "one"), ("Holdfast.PolicyCas", "two")] {
-        let policies = acl_world::list(&[texts(&[("Name", name), ("Rules", rules)])]);
-        let arguments = [("Policies", policies), ("CheckIndex", number(0))];
-        world.ctx.supports_consul_acls = false;
-        assert!(world.call_as(ROOT, method, &arguments).error().contains("on all servers"));
-        world.ctx.supports_consul_acls = true;
-        assert!(matches!(world.call_as(ROOT, method, &arguments), CallResult::Body(_)));
-    }
-}
-
-#[test]
 fn a_secret_is_stored_only_encrypted_and_belongs_to_one_holder() {
     let mut world = world_with_token();
     let saved: Vec<u8> = snapshot::write(&world.state).flatten().collect();
@@ -329,8 +315,8 @@ fn earlier_builds_can_read_the_state_until_the_first_write() {
         [&*built_in.policies[0].id, &built_in.tokens[0].accessor_id],
         [MANAGEMENT_POLICY_ID, ANONYMOUS_ACCESSOR]
     );
-    assert!(is_known_to(earlier, world.state.newest_command()));
+    assert!(earlier >= world.state.newest_command());
     let weight = world.state.weight();
     world.copy(of_policy(policy(APP)));
-    assert!(!is_known_to(earlier, world.state.newest_command()) && world.state.weight() > weight);
+    assert!(earlier < world.state.newest_command() && world.state.weight() > weight);
 }

@@ -25,8 +25,8 @@ impl World {
         let reply = match plan(&HttpRequest { method, path, query, headers, body, upload: false }, info) {
             Plan::Reply(reply) => reply,
             Plan::Call { method, body, view, .. } => match self.call_bytes(method.name, &body) {
-                CallResult::Body(bytes) => render(&view, &ReplyResult::Body(bytes.into())),
-                other => render(&view, &ReplyResult::Error(other.error().to_owned())),
+                CallResult::Body(bytes) => render(&view, &ReplyResult::Body(bytes.into()), None, ""),
+                other => render(&view, &ReplyResult::Error(other.error().to_owned()), None, ""),
             },
             _ => panic!("{line} is no call"),
         };
@@ -249,7 +249,6 @@ fn an_operator_needs_what_the_catalog_needs() {
 /// Runs each of an operator's actions on the node `NODE`, and applies its command only after `overtake` has changed the
 /// state. Returns for each whether it was refused.
 fn are_refused_after(mut world: World, token: &str, overtake: impl Fn(&mut World)) -> [bool; 4] {
-    world.ctx.supports_guards = true;
     let before = world.state.clone();
     let fields = [
         ("NodeID", text(NODE)),

@@ -9,9 +9,7 @@ use crate::state::snapshot;
 use crate::state::weight::Row;
 use crate::wire::body::catalog::{CATALOG, CatalogRequest, CatalogResponse, UNCHANGED, VERSION, view};
 use crate::wire::body::health::HealthCondition;
-use crate::wire::body::node_agent::{
-    AgentPublicationReply, CheckedInstancesResponse, NodeChecksResponse, PublishedChecks, ShownHealth,
-};
+use crate::wire::body::node_agent::{NodeChecksResponse, PublishedChecks, ShownHealth};
 use crate::wire::body::query::QueryOptions;
 use crate::wire::entry::check::{CheckList, CheckRecord, NodeReport, kind};
 use crate::wire::msgpack::Raw;
@@ -33,34 +31,38 @@ fn list(results: Results<'_>) -> CheckList {
 }
 
 /// Returns the publication of one instance of `web`, with the summary that an agent would send.
-fn publication(own: Results<'_>, of_node: Results<'_>) -> AgentPublication {
+fn publication(own: Results<'_>, of_node: Results<'_>) -> ServicePublishRequest {
     let statuses = || own.iter().chain(of_node).map(|(status, _)| *status);
     let fails = statuses().any(|status| status == Some(Critical));
     let passing = (fails || statuses().all(|status| status.is_some())).then_some(!fails);
     let write = WriteRequest { auth_token: SECRET.to_owned(), ..WriteRequest::default() };
     let services = vec![PublishedService { passing, ..service("web", 80, &[]) }];
-    let request = ServicePublishRequest { node_id: NODE.to_owned(), service_token: ROOT.to_owned(), services, write };
     let node = NodeReport { checks: list(of_node), conditions: Vec::new() };
     let checks = Some(PublishedChecks { instances: vec![list(own)], node, is_stale: false });
-    AgentPublication { request, checks, ..AgentPublication::default() }
+    ServicePublishRequest {
+        node_id: NODE.to_owned(),
+        service_token: ROOT.to_owned(),
+        services,
+        write,
+        checks,
+        ..Default::default()
+    }
 }
 
 fn world() -> World {
-    let mut world = World::with_node().for_services();
-    world.ctx.supports_checks = true;
-    world
+    World::with_node().for_services()
 }
 
 impl World {
     /// Returns whether the publication wrote an entry, and whether its checks are stored in full.
-    fn send(&mut self, publication: &AgentPublication) -> (bool, bool) {
-        let answer: AgentPublicationReply = self.call_bytes(PUBLISH, &publication.to_bytes()).body();
-        assert_eq!(answer.reply.refused, []);
+    fn send(&mut self, publication: &ServicePublishRequest) -> (bool, bool) {
+        let answer: ServicePublishResponse = self.call_bytes(PUBLISH, &publication.to_bytes()).body();
+        assert_eq!(answer.refused, []);
         self.state.check_service_invariants();
         let restarted = snapshot::read(&snapshot::write(&self.state).flatten().collect::<Vec<u8>>()).unwrap();
         restarted.check_service_invariants();
         assert!(restarted == self.state && restarted.bytes_about() == self.state.bytes_about());
-        (answer.reply.meta.index > 0, answer.stores_checks)
+        (answer.meta.index > 0, answer.stores_checks)
     }
 
     fn report(&mut self, own: Results<'_>, of_node: Results<'_>) -> bool {
@@ -69,9 +71,9 @@ impl World {
 
     /// Returns the instance's status, and then the status and the output of each check.
     fn shown(&mut self) -> String {
-        let one = self.call_as(ROOT, INSTANCES, &[]).body::<CheckedInstancesResponse>().instances.remove(0);
-        let checks = one.health.checks.iter().map(|check| format!(" {}:{}", check.status, check.output));
-        one.instance.status + &checks.collect::<String>()
+        let one = self.call_as(ROOT, INSTANCES, &[]).body::<ServiceInstancesResponse>().instances.remove(0);
+        let checks = one.checks.iter().map(|check| format!(" {}:{}", check.status, check.output));
+        one.status + &checks.collect::<String>()
     }
 
     fn node_health(&mut self) -> ShownHealth {
@@ -126,14 +128,13 @@ fn the_leader_confirms_a_reply_only_while_it_would_send_the_same() {
 #[test]
 fn the_checks_of_a_refused_instance_stay_and_fail() {
     let mut world = World::with_acls().for_services();
-    world.ctx.supports_checks = true;
     let valid = publication(&[(Some(Passing), ""), (Some(Warning), "slow")], &[]);
     world.send(&valid);
     let mut refused = valid.clone();
-    refused.request.service_token.clear();
+    refused.service_token.clear();
     for writes in [true, false] {
-        let answer: AgentPublicationReply = world.call_bytes(PUBLISH, &refused.to_bytes()).body();
-        assert_eq!(answer.reply.meta.index > 0, writes);
+        let answer: ServicePublishResponse = world.call_bytes(PUBLISH, &refused.to_bytes()).body();
+        assert_eq!(answer.meta.index > 0, writes);
         assert_eq!(world.shown().matches(" critical:the node has no token").count(), 2);
     }
     world.send(&valid);
@@ -165,24 +166,15 @@ fn a_check_without_a_result_keeps_the_stored_one_and_a_new_one_unlists_nothing()
     assert_eq!(world.shown(), "passing passing: passing:", "a recovery waits for another check's result");
 
     let mut after_reboot = publication(&[(None, "")], &[(None, "")]);
-    (after_reboot.stale, after_reboot.request.services[0].passing) = (vec![0], Some(false));
+    (after_reboot.stale, after_reboot.services[0].passing) = (vec![0], Some(false));
     after_reboot.checks.as_mut().unwrap().is_stale = true;
     world.send(&after_reboot);
     assert_eq!(world.shown(), format!("failing{}", " critical:the check has no result yet".repeat(2)));
 }
 
 #[test]
-fn older_servers_and_agents_keep_only_the_summary() {
+fn a_publication_without_checks_removes_the_stored_ones() {
     let mut world = world();
-    world.ctx.supports_checks = false;
-    world.report(&[(Some(Passing), "")], &[]);
-    assert_eq!(world.consul_health(true)[0]["Checks"][1]["Status"], "passing");
-    assert_eq!(world.send(&publication(&[(Some(Passing), "")], &[(Some(Critical), "full")])), (true, false));
-    assert!(matches!(world.written.last(), Some(Command::ServicesUpdate(_))));
-    assert_eq!(world.shown(), "failing critical:the check fails");
-    assert!(world.publish_with(ROOT, &[service("cron", 0, &[])]).refused[0].reason.contains("without a port"));
-
-    world.ctx.supports_checks = true;
     assert_eq!(world.send(&publication(&[(Some(Passing), "")], &[(Some(Critical), "full")])), (true, true));
     assert_eq!(world.shown(), "failing passing: critical:full");
     world.publish(&[service("web", 80, &[]), service("cron", 0, &[])]);
@@ -221,8 +213,8 @@ fn an_instance_from_the_reserve_has_the_summary_of_its_checks() {
         assert_eq!((&checks[1]["Status"], &checks[2]), (&json!(status.as_str()), &Value::Null));
         assert_eq!(checks[1]["Output"], output);
         assert_eq!(world.shown(), if status == Critical { "failing critical:the check fails" } else { "passing" });
-        let repeated: AgentPublicationReply = world.call_bytes(PUBLISH, &body).body();
-        assert_eq!((repeated.reply.meta.index, repeated.lacks_room, repeated.own_rights.is_nil()), (0, true, false));
+        let repeated: ServicePublishResponse = world.call_bytes(PUBLISH, &body).body();
+        assert_eq!((repeated.meta.index, repeated.lacks_room, repeated.own_rights.is_nil()), (0, true, false));
     }
 }
 
@@ -280,7 +272,7 @@ fn omitted_checks_keep_their_warning_while_they_have_no_result() {
 fn a_critically_full_disk_stores_each_failure_and_removal_once_and_no_recovery() {
     let (mut world, up, down) = (world(), (Some(Passing), ""), (Some(Critical), "dead"));
     let mut first = publication(&[up; 4], &[up]);
-    first.request.services[0].tags = vec!["a".into(), "b".into()];
+    first.services[0].tags = vec!["a".into(), "b".into()];
     world.send(&first);
     (world.ctx.refusal_scope, world.ctx.growth_refusal) = (RefusalScope::Changed, Some("full".into()));
     for (own, of_node, reason, shown) in [
@@ -291,11 +283,11 @@ fn a_critically_full_disk_stores_each_failure_and_removal_once_and_no_recovery()
         ([up, up, up], down, "node", "failing critical: critical: critical: critical:"),
     ] {
         let mut sent = publication(&own, &[of_node]);
-        sent.request.services[0].reason = reason.to_owned();
-        sent.request.services[0].tags = vec!["a".into(), "b".into()];
-        sent.request.services[0].tags.rotate_left(usize::from(!reason.is_empty()));
-        let answers = [(); 2].map(|()| world.call_bytes(PUBLISH, &sent.to_bytes()).body::<AgentPublicationReply>());
-        assert_eq!((answers.map(|it| it.reply.meta.index > 0), world.shown().as_str()), ([true, false], shown));
+        sent.services[0].reason = reason.to_owned();
+        sent.services[0].tags = vec!["a".into(), "b".into()];
+        sent.services[0].tags.rotate_left(usize::from(!reason.is_empty()));
+        let answers = [(); 2].map(|()| world.call_bytes(PUBLISH, &sent.to_bytes()).body::<ServicePublishResponse>());
+        assert_eq!((answers.map(|it| it.meta.index > 0), world.shown().as_str()), ([true, false], shown));
     }
 }
 
@@ -332,7 +324,7 @@ fn conditions_wake_only_the_queries_that_show_them_and_go_with_their_node() {
     let scopes = [Scope::node(NODE), Scope::all("default", "web"), Scope::listed("default", "web")];
     assert_eq!(scopes.map(|scope| world.state.services_changed(&scope, seen)), [true, true, false]);
 
-    publication.request.services.clear();
+    publication.services.clear();
     world.send(&publication);
     assert_eq!(world.node_health().conditions, conditions);
     world.write(Command::NodeDeregister { node_ids: vec![NODE.into()] });
@@ -372,14 +364,14 @@ fn an_instance_moves_with_its_checks_during_a_shortage() {
     let (mut world, mut publication) = (world(), publication(&[(Some(Warning), "slow")], &[]));
     world.send(&publication);
     world.ctx.growth_refusal = Some("full".into());
-    publication.request.services[0].address = "192.0.2.2".to_owned();
+    publication.services[0].address = "192.0.2.2".to_owned();
     assert_eq!((world.send(&publication), world.shown().as_str()), ((true, true), "passing warning:slow"));
     let addresses: Vec<_> = world.state.instances_on(NODE).map(|it| &*it.spec.address).collect();
     assert_eq!(addresses, ["192.0.2.2"]);
     let own = &mut publication.checks.as_mut().unwrap().instances[0];
     *own = CheckList::of(own.iter().map(|record| CheckRecord { target: "http://a.much.longer.example/", ..record }));
     assert_eq!((world.send(&publication), world.shown().as_str()), ((true, false), "passing warning:"));
-    let second = [service("web", 80, &[]), publication.request.services.remove(0)];
+    let second = [service("web", 80, &[]), publication.services.remove(0)];
     assert_eq!(world.publish_with("", &second).refused, [RefusedService { position: 0, reason: "full".to_owned() }]);
 }
 
@@ -388,7 +380,7 @@ fn a_refused_move_unlists_the_instance_until_there_is_room() {
     let (mut world, mut publication) = (world(), publication(&[(Some(Passing), "")], &[]));
     world.send(&publication);
     let old = world.state.instances_on(NODE).next().unwrap().spec.address.clone();
-    publication.request.services[0].address = "192.0.2.2".to_owned();
+    publication.services[0].address = "192.0.2.2".to_owned();
     world.ctx.refusal_scope = RefusalScope::Changed;
     for (refusal, expected) in
         [(Some("full"), (&*old, false)), (Some("full"), (&*old, false)), (None, ("192.0.2.2", true))]
@@ -409,7 +401,7 @@ fn a_refused_move_gives_back_the_reserve_that_its_retry_needs() {
     let mut part = Part::new("nodes", 0);
     part.take(&claims, usize::MAX, Default::default()).unwrap();
     world.ctx.instance_reserve = Some(InstanceReserve { refusal: "full".into(), part, allows_exchange: true });
-    publication.request.services[0].address = "192.0.2.2".to_owned();
+    publication.services[0].address = "192.0.2.2".to_owned();
     let (publish, body) = (method("Holdfast.ServicePublish").unwrap(), publication.to_bytes());
     for (disk_refusal, kept) in [(Some("full"), 1), (None, 0)] {
         (world.ctx.refusal_scope, world.ctx.growth_refusal) = (RefusalScope::New, disk_refusal.map(Into::into));

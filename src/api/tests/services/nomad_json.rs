@@ -30,7 +30,8 @@ fn compare_lists(world: &mut World) {
             let plain = without_zeros_and(&body, [LIST_AS_JSON]).unwrap();
             let [direct, converted] = [body, plain].map(|body| world.call_bytes(method.name, &body).body::<Raw>().0);
             assert!(has_field(&direct, LIST_AS_JSON) && !has_field(&converted, LIST_AS_JSON));
-            let [direct, converted] = [direct, converted].map(|reply| render(&view, &ReplyResult::Body(reply)));
+            let [direct, converted] =
+                [direct, converted].map(|reply| render(&view, &ReplyResult::Body(reply), None, ""));
             assert_eq!(direct, converted, "{}?{}", request.path, request.query);
         }
     }

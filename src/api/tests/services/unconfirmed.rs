@@ -6,9 +6,8 @@ use super::*;
 use crate::state::service::Status;
 use crate::wire::body::catalog::{CATALOG, CatalogRequest, CatalogResponse, Endpoints, view};
 use crate::wire::body::query::QueryOptions;
-use crate::wire::body::service::health::{
-    CountedService, CountedServicesResponse, SERVICE_HEALTH, ServiceHealthResponse,
-};
+use crate::wire::body::service::health::{SERVICE_HEALTH, ServiceHealthResponse};
+use crate::wire::body::service::{ServiceSummariesResponse, ServiceSummary};
 use crate::wire::entry::liveness::{Contact, LivenessUpdate};
 use crate::wire::msgpack::Decoder;
 
@@ -133,8 +132,8 @@ fn nomad_lookup_returns_unconfirmed_instances_only_without_a_live_match() {
 fn own_list_and_counts_show_unconfirmed_instances_as_passing_only_without_a_live_match() {
     let mut world = blue_is_silent();
     let counts = |world: &mut World| {
-        let CountedService { summary, states } =
-            world.call(SUMMARIES, &[]).body::<CountedServicesResponse>().services.remove(0);
+        let summary @ ServiceSummary { states, .. } =
+            world.call(SUMMARIES, &[]).body::<ServiceSummariesResponse>().services.remove(0);
         assert_eq!(states.node_down + states.failing, summary.unlisted);
         (summary.listed, summary.unlisted, [Status::Passing, Status::NodeDown].map(|it| world.state.instance_count(it)))
     };
@@ -159,7 +158,6 @@ fn own_list_and_counts_show_unconfirmed_instances_as_passing_only_without_a_live
 #[test]
 fn consul_health_shows_unconfirmed_instances_as_passing_only_without_a_live_match() {
     let mut world = blue_is_silent();
-    world.ctx.supports_checks = true;
     for (request, shown) in [
         (health(true, &[], ""), "C"),
         (health(false, &[], ""), "abCd"),

@@ -63,7 +63,8 @@ fn a_list_in_json_is_the_same_as_one_converted_from_msgpack() {
             let direct: Raw = world.call_bytes("Variables.List", &body).body();
             let converted: Raw = list(&mut world, &QueryOptions::from_bytes(&body).unwrap()).body();
             assert!(has_field(&direct.0, LIST_AS_JSON) && !has_field(&converted.0, LIST_AS_JSON));
-            let [direct, converted] = [direct, converted].map(|reply| render(&view, &ReplyResult::Body(reply.0)));
+            let [direct, converted] =
+                [direct, converted].map(|reply| render(&view, &ReplyResult::Body(reply.0), None, ""));
             assert_eq!(direct, converted, "{}", request.query);
             bodies.push(String::from_utf8(direct.body).unwrap());
         }

@@ -11,8 +11,7 @@ use crate::wire::body::acl::{AclPolicySetRequest, AclPolicySetResponse, AclToken
 use crate::wire::body::health::HealthResponse;
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire::body::status::ServersRequest;
-use crate::wire::enrolment::EnrolledServers;
+use crate::wire::body::status::{ServersRequest, ServersResponse};
 use crate::wire::msgpack::Raw;
 use crate::wire::patch;
 
@@ -37,10 +36,10 @@ impl Join<'_> {
 
     /// Returns this server's own table of servers, if that names a leader. The others may still count a former server
     /// at its address.
-    fn own_table(&self, held: &Credentials) -> Option<EnrolledServers> {
-        let reply: EnrolledServers =
+    fn own_table(&self, held: &Credentials) -> Option<ServersResponse> {
+        let reply: ServersResponse =
             self.own_process(held)?.call("Holdfast.Servers", &ServersRequest::default()).ok()?;
-        (!reply.table.leader.is_empty()).then_some(reply)
+        (!reply.leader.is_empty()).then_some(reply)
     }
 
     /// Whether the process runs and reaches a leader, in which case it keeps its enrolment current by itself.

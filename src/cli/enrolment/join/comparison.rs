@@ -126,10 +126,11 @@ impl Join<'_> {
 
     /// Returns the failure for a join token that the cluster, which has sent this reply, does not recognize.
     fn foreign_token(&self, issued: &IssuedCertificate) -> Failure {
-        // Only the leader of this version is sure to know the founder that a token of this version names.
-        let is_certain = issued.is_from_leader && issued.has_checked_token;
+        // Only the leader is sure to know the founder that a token names.
         let text = match &self.token {
-            Some(token) if is_certain && !token.founder.is_empty() => "is enrolled in another cluster than the token's",
+            Some(token) if issued.is_from_leader && !token.founder.is_empty() => {
+                "is enrolled in another cluster than the token's"
+            }
             _ => "does not know the token's CA, which is another cluster's or has been replaced",
         };
         let effect = if self.machine.is_server { ", which sets its data aside" } else { "" };
@@ -142,7 +143,7 @@ impl Join<'_> {
     /// Checks that the cluster counts this server, which has data, among its members.
     fn check_membership(&self, held: &Credentials, issued: &IssuedCertificate) -> Result<(), Failure> {
         let Some(id) = self.machine.server_id()? else { return Ok(()) };
-        // A server of version 0.1.1 names no members.
+        // A server that has just started may not know the members yet.
         let is_member = |issued: &IssuedCertificate| issued.member_ids.is_empty() || issued.member_ids.contains(&id);
         let is_added = || self.renew(held).ok().filter(|(_, issued)| issued.is_from_leader && is_member(issued));
         if is_member(issued) || (self.machine.is_running() && wait_within(ADMISSION_WAIT, is_added).is_some()) {

@@ -204,7 +204,8 @@ impl Inheritance {
             Some(tokens) => self.check_tokens(tokens, &cluster)?,
             None if self.has_acls || join.plan.agent.lent[0] != Lent::Agents => {}
             None => {
-                let request = KvReadRequest { key: TRIAL_NAME.to_owned(), redirect: None, query: query(held, &own) };
+                let request =
+                    KvReadRequest { key: TRIAL_NAME.to_owned(), query: query(held, &own), ..KvReadRequest::default() };
                 if cluster.ask::<Raw>("Holdfast.KVRead", &request)?.is_none() {
                     warn(NO_KEYS);
                 }

@@ -251,7 +251,7 @@ impl Join<'_> {
             Failure::Other(why) => failed(&why),
             failure => failure,
         })?;
-        let accessor = self.check_acl_token(held, &new)?.map_err(|_| failed(&"the leader runs an earlier version"))?;
+        let accessor = self.check_acl_token(held, &new)?.map_err(|why| failed(&why))?;
         machine.stop()?;
         machine.as_user(|| registrations::replace_token(&machine.data_dir, &old, (&new, &accessor)))?;
         machine.install(held, Some(&new))?;

@@ -15,10 +15,10 @@ use crate::client::{self, Client, Settings, TlsSettings};
 use crate::edge::enrolment::call::EnrolmentClient;
 use crate::edge::sys::clock;
 use crate::server::io::{RenewalError, RenewalErrorKind};
+use crate::wire::body::health::HealthResponse;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire::body::relay::ProcessHealth;
-use crate::wire::body::status::ServersRequest;
-use crate::wire::enrolment::{EnrolledServers, RenewRequest};
+use crate::wire::body::status::{ServersRequest, ServersResponse};
+use crate::wire::enrolment::RenewRequest;
 
 use super::super::explained;
 use super::super::profile::Profile;
@@ -74,7 +74,7 @@ struct Times {
 
 /// The reply of one server to the request for the members.
 struct Listing {
-    reply: EnrolledServers,
+    reply: ServersResponse,
     /// The client whose only address has answered.
     client: Client,
     /// The value of [`Held::replacements`] for the key that has asked.
@@ -85,19 +85,19 @@ impl Listing {
     /// Whether a server has answered that is not in its own list. One that has been removed may still know the leader,
     /// and its address must not be taken for a tunnel's.
     fn is_from_former_member(&self) -> bool {
-        let rows = &self.reply.table.servers;
-        let is_other = |own: ProcessHealth| own.relay.is_none() && rows.iter().all(|row| row.name != own.health.name);
+        let rows = &self.reply.servers;
+        let is_other = |own: HealthResponse| own.relay.is_none() && rows.iter().all(|row| row.name != own.name);
         rows.iter().all(|row| row.address != self.client.address())
             && self.client.call("Holdfast.Health", &GenericRequest::default()).is_ok_and(is_other)
     }
 }
 
 /// Returns the members' addresses, unless the server knows no leader. Such a server may have been removed long ago.
-fn members(reply: &EnrolledServers) -> Option<Vec<String>> {
-    let mut members: Vec<String> = reply.table.servers.iter().map(|server| server.address.clone()).collect();
+fn members(reply: &ServersResponse) -> Option<Vec<String>> {
+    let mut members: Vec<String> = reply.servers.iter().map(|server| server.address.clone()).collect();
     members.sort();
     members.dedup();
-    (!reply.table.leader.is_empty() && !members.is_empty()).then_some(members)
+    (!reply.leader.is_empty() && !members.is_empty()).then_some(members)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -356,7 +356,7 @@ impl ProfileInUse {
             thread::sleep(QUERY_PAUSE);
             let max_query_time = i64::try_from(CHANGE_WAIT.as_nanos()).unwrap_or(i64::MAX);
             let query = QueryOptions { max_query_time, ..QueryOptions::default() };
-            let request = ServersRequest { known: listing.reply.table.mark, query };
+            let request = ServersRequest { known: listing.reply.mark, query, ..Default::default() };
             // Servers add up to a sixteenth to the wait.
             let limit = CHANGE_WAIT + CHANGE_WAIT / 16 + LIST_WAIT;
             let Ok(reply) = listing.client.call_within("Holdfast.Servers", &request, limit) else { break };

@@ -11,7 +11,7 @@ use crate::client::Client;
 use crate::wire::body::query::GenericResponse;
 use crate::wire::body::var::history::EraseRequest;
 
-use super::{explained, fetch, no_history};
+use super::{fetch, no_history};
 
 const OUT_OF_REACH: &str =
     "Earlier snapshots still have the versions, and so has the servers' log until it is compacted";
@@ -19,12 +19,12 @@ const OUT_OF_REACH: &str =
 /// Erases the history at a path, or with `recursive` at every path that begins with it. Returns the index.
 fn erase(context: &Context, client: &Client, (namespace, path): (&str, &str), recursive: bool) -> Result<u64, Failure> {
     let request = EraseRequest { path: path.to_owned(), recursive, write: write(context, namespace) };
-    Ok(client.call::<_, GenericResponse>("Holdfast.VariableHistoryErase", &request).map_err(explained)?.meta.index)
+    Ok(client.call::<_, GenericResponse>("Holdfast.VariableHistoryErase", &request)?.meta.index)
 }
 
 pub(super) fn one(context: &Context, out: &mut dyn Write, namespace: &str, path: &str) -> Result<Exit, Failure> {
     let client = context.client();
-    let history = fetch(context, &client, (namespace, path), true).map_err(explained)?;
+    let history = fetch(context, &client, (namespace, path), true)?;
     let index = erase(context, &client, (namespace, path), false)?;
     let (mut value, text) = confirmation("Erased the history of", (namespace, path), index);
     let count = history.versions.iter().filter(|one| !one.current).count();

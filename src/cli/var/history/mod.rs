@@ -22,7 +22,6 @@ use crate::wire::body::var::history::{
     VersionRequest,
 };
 use crate::wire::body::var::{Variable, VariablesReadResponse};
-use crate::wire::class::ErrorKind;
 
 use self::words::{ago, who};
 
@@ -65,17 +64,6 @@ fn fetch(
     Ok(client.call::<_, HistoryResponse>("Holdfast.VariableHistory", &request)?.history)
 }
 
-/// Converts the error of one of the history's methods, which an older server does not have.
-fn explained(error: Error) -> Failure {
-    if error.kind() != ErrorKind::UnknownMethod {
-        return error.into();
-    }
-    Failure::Other(
-        "this cluster keeps no history of variables: that begins once all servers are newer than holdfast 0.1.2"
-            .to_owned(),
-    )
-}
-
 /// Reads one version with its items.
 ///
 /// # Errors
@@ -87,7 +75,7 @@ pub(super) fn read_version(
     version: u64,
 ) -> Result<Variable, Failure> {
     let request = VersionRequest { path: path.to_owned(), version, query: query(context, namespace) };
-    let reply: VariablesReadResponse = client.call("Holdfast.VariableVersion", &request).map_err(explained)?;
+    let reply: VariablesReadResponse = client.call("Holdfast.VariableVersion", &request)?;
     let Some(var) = reply.data else {
         return Err(no_version(&fetch(context, client, (namespace, path), true)?, version));
     };
@@ -147,7 +135,7 @@ fn no_history(context: &Context, history: &VariableHistory) -> Failure {
 }
 
 fn show(context: &Context, out: &mut dyn Write, namespace: &str, path: &str) -> Result<Exit, Failure> {
-    let history = fetch(context, &context.client(), (namespace, path), false).map_err(explained)?;
+    let history = fetch(context, &context.client(), (namespace, path), false)?;
     if history.versions.is_empty() {
         return Err(no_history(context, &history));
     }
@@ -195,7 +183,7 @@ fn list_deleted(context: &Context, out: &mut dyn Write, namespace: &str, prefix:
     let query = QueryOptions { prefix, per_page: PAGE_ITEMS, ..query(context, namespace) };
     let mut request = GenericRequest { query };
     loop {
-        let page: DeletedListResponse = client.call("Holdfast.VariablesDeleted", &request).map_err(explained)?;
+        let page: DeletedListResponse = client.call("Holdfast.VariablesDeleted", &request)?;
         all.extend(page.deleted);
         if page.meta.next_token.is_empty() {
             break;

@@ -12,7 +12,7 @@ use crate::wire::body::var::Variable;
 use crate::wire::body::var::history::{CREATED, VariableHistory, VariableVersion};
 
 use super::words::{difference, is_removal, is_repetition};
-use super::{explained, fetch, no_history, no_version, one_path, read_version};
+use super::{fetch, no_history, no_version, one_path, read_version};
 
 /// Runs `var undo`.
 pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &UndoArgs) -> Result<Exit, Failure> {
@@ -23,7 +23,7 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Un
     let (client, place) = (context.client(), (namespace, path.as_str()));
     let refused = |why: &str| Failure::Other(format!("{path} was not restored: {why} (namespace {namespace})"));
 
-    let history = fetch(context, &client, place, false).map_err(explained)?;
+    let history = fetch(context, &client, place, false)?;
     let index = history.modify_index;
     if !history.may_read {
         return Err(refused("the token lacks the capability \"history\" on this path; see holdfast-policy(5)"));

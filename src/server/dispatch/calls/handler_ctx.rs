@@ -53,9 +53,6 @@ impl RunValues {
 impl Server {
     /// Returns the values for a run: a new seed and, for a call, its stamp and a new TTL if it is a heartbeat.
     pub(in crate::server::dispatch) fn run_values(&mut self, call: Option<CallId>) -> RunValues {
-        if *self.ctx.cluster_id != *self.peers.machine.cluster_id() {
-            self.ctx.cluster_id = self.peers.machine.cluster_id().into();
-        }
         if self.ctx.is_leader {
             self.ctx.last_contact = Duration::ZERO;
         }

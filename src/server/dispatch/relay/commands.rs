@@ -13,7 +13,6 @@ use crate::server::tables::calls::{Call, Origin, Phase};
 use crate::server::tables::parked::Query;
 use crate::wire::body::health::HealthResponse;
 use crate::wire::body::query::GenericResponse;
-use crate::wire::body::relay::ProcessHealth;
 use crate::wire::class::{ErrorKind, with_status};
 use crate::wire::msgpack::Msg;
 
@@ -75,7 +74,7 @@ impl Server {
                 let ReplyResult::Body(body) = &reply.result else { return Ok(reply) };
                 let health = HealthResponse::from_bytes(body).map_err(|error| error.to_string())?;
                 let relay = Some(calls::info(&self.settings, &self.forwarding));
-                ProcessHealth { relay, region: self.settings.region.clone(), health }.to_shared()
+                HealthResponse { relay, ..health }.to_shared()
             }
             RelayRequest::AgentSelf => {
                 calls::agent_self(&self.settings, &self.forwarding, relay.server_rules.has_acls()).to_shared()

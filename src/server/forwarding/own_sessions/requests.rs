@@ -26,7 +26,7 @@ impl Forwarding {
         self.outbound.under_way().any(|(purpose, ..)| *purpose == Purpose::LastClose)
     }
 
-    /// Sends the next session request to the leader, without waiting for the result. The cluster's ID and `pass` prove
+    /// Sends the next session request to the leader, without waiting for the result. `pass` proves
     /// to the leader that the request comes from a server.
     pub(in crate::server) fn send_session_action(&mut self, cx: &mut ServerContext<'_>, ctx: &Ctx, pass: SessionKey) {
         let Some(action) = self.stamps.actions.pop_front() else { return };
@@ -64,7 +64,7 @@ impl Forwarding {
                     name: cx.settings.name.clone(),
                     // A relay is a client like others.
                     server_id: if relay.is_some() { String::new() } else { cx.settings.server_id.clone() },
-                    cluster_id: ctx.cluster_id.to_string(),
+                    cluster_id: String::new(),
                     pass,
                     write,
                 };

@@ -7,7 +7,7 @@ use super::*;
 use crate::server::context::Next;
 use crate::server::io::Listener;
 use crate::server::tests::rig::Log;
-use crate::wire::body::kv::merged::{BatchOffer, KV_APPLY, KV_BATCH, Mergeable, MergedRequest, MergedResponse};
+use crate::wire::body::kv::merged::{KV_APPLY, KV_BATCH, Mergeable, MergedRequest, MergedResponse};
 use crate::wire::body::kv::{KvOperation, KvWriteRequest, KvWriteResponse};
 use crate::wire::entry::Command;
 use crate::wire::msgpack::{Bytes, Raw};
@@ -37,13 +37,10 @@ fn send(rig: &mut Rig, requests: &[(&str, KvWriteRequest)]) -> Vec<ConnId> {
     conns
 }
 
-/// Returns a pair whose forwarder has just seen many callers. With three voters, two are of an older version.
-fn busy(via: Via, voters: u64) -> Pair {
-    let mut pair =
-        Pair::with_leader(via, own_sessions::leader_with(Settings { audit: true, ..pair::of_cluster() }, voters));
+/// Returns a pair whose forwarder has just seen many callers.
+fn busy(via: Via) -> Pair {
+    let mut pair = Pair::with_leader(via, own_sessions::leader_with(Settings { audit: true, ..pair::of_cluster() }, 1));
     pair.entry().server.settings.relay.iter_mut().for_each(|relay| relay.replay_bytes = 1 << 20);
-    // This shows that the other voters know keys.
-    pair.leader.apply_and_notify(Command::KvTombstonesStart);
     send(pair.entry(), &vec![(HOST, request("set", "first", 1)); 40]);
     pair.exchange();
     pair.leader.proposed.clear();
@@ -72,9 +69,9 @@ fn each_write_of_a_batch_has_the_index_result_and_audit_line_that_it_has_alone()
     let writes = [("cas", "a"), ("cas", "a"), ("set", "b"), ("delete-cas", "b"), ("set", "c"), ("delete", "c")];
     for via in [Via::Follower, Via::Relay] {
         let [alone, merged] = [vec![1; 6], vec![6]].map(|expected| {
-            let mut pair = busy(via, 1);
+            let mut pair = busy(via);
             if expected.len() > 1 {
-                pair.entry().server.forwarding.merged = Default::default();
+                pair.entry().server.forwarding.merged.paused_until = pair.entry().now + Duration::from_secs(60);
             }
             let conns = send(pair.entry(), &writes.map(|(verb, key)| (HOST, request(verb, key, 1))));
             let results = results(&mut pair, &conns);
@@ -94,15 +91,14 @@ fn a_batch_takes_a_limited_amount_of_plain_writes_from_one_address_and_token() {
     let mut with_token = request("set", "a", 1);
     with_token.write.auth_token = "other".into();
     let beside = |other| [creations(2, 1), vec![other]].concat();
-    for (voters, writes, expected) in [
-        (1, creations(70, 1), vec![64, 6]),
-        (1, creations(6, 3_000), vec![4, 2]),
-        (1, beside((HOST, with_token)), vec![2, 1]),
-        (1, beside(("192.0.2.8", request("set", "a", 1))), vec![2, 1]),
-        (1, beside((HOST, request("delete-tree", "a", 0))), vec![2, 1]),
-        (3, creations(3, 1), vec![1; 3]),
+    for (writes, expected) in [
+        (creations(70, 1), vec![64, 6]),
+        (creations(6, 3_000), vec![4, 2]),
+        (beside((HOST, with_token)), vec![2, 1]),
+        (beside(("192.0.2.8", request("set", "a", 1))), vec![2, 1]),
+        (beside((HOST, request("delete-tree", "a", 0))), vec![2, 1]),
     ] {
-        let mut pair = busy(Via::Follower, voters);
+        let mut pair = busy(Via::Follower);
         let conns = send(pair.entry(), &writes);
         assert!(results(&mut pair, &conns).into_iter().all(|result| result.unwrap().1));
         assert_eq!(entries(&pair), expected);
@@ -112,7 +108,7 @@ fn a_batch_takes_a_limited_amount_of_plain_writes_from_one_address_and_token() {
 
 #[test]
 fn a_refused_write_does_not_fail_the_others_and_pauses_the_batches() {
-    let mut pair = busy(Via::Follower, 1);
+    let mut pair = busy(Via::Follower);
     let conns = send(pair.entry(), &["a", "\n", "b"].map(|key| (HOST, request("set", key, 1))));
     pair.exchange();
     send(pair.entry(), &creations(30, 1));
@@ -124,7 +120,7 @@ fn a_refused_write_does_not_fail_the_others_and_pauses_the_batches() {
 #[test]
 fn a_batch_whose_reply_is_lost_is_applied_once() {
     for is_committed_late in [false, true] {
-        let mut pair = busy(Via::Relay, 1);
+        let mut pair = busy(Via::Relay);
         pair.leader.log = Log::Waits;
         let conns = send(pair.entry(), &creations(3, 1));
         pair.exchange();
@@ -144,7 +140,7 @@ fn a_batch_whose_reply_is_lost_is_applied_once() {
 
 #[test]
 fn after_a_lost_batch_only_the_writes_whose_callers_still_wait_are_applied() {
-    let mut pair = busy(Via::Follower, 1);
+    let mut pair = busy(Via::Follower);
     pair.leader.log = Log::Waits;
     let conns = send(pair.entry(), &creations(3, 1));
     pair.exchange();
@@ -162,7 +158,7 @@ fn after_a_lost_batch_only_the_writes_whose_callers_still_wait_are_applied() {
 #[test]
 fn a_batch_is_withdrawn_if_a_caller_goes_before_it_is_sent_or_if_all_have_gone() {
     let leave = |pair: &mut Pair, conn| pair.entry().feed(Input::Failed { conn, error: "reset".to_owned() });
-    let mut pair = busy(Via::Follower, 1);
+    let mut pair = busy(Via::Follower);
     pair.cut();
     let conns = send(pair.entry(), &creations(3, 1));
     assert_eq!(pair.entry().server.calls.len(), 4);
@@ -170,14 +166,14 @@ fn a_batch_is_withdrawn_if_a_caller_goes_before_it_is_sent_or_if_all_have_gone()
     assert!(results(&mut pair, &conns[1..]).iter().all(Result::is_ok));
     assert_eq!(entries(&pair), [1, 1]);
 
-    let mut pair = busy(Via::Follower, 1);
+    let mut pair = busy(Via::Follower);
     send(pair.entry(), &creations(3, 1)).into_iter().for_each(|conn| leave(&mut pair, conn));
     assert_eq!(pair.entry().server.calls.len(), 0);
 }
 
 #[test]
 fn the_refusal_of_a_resent_batch_for_another_reason_leaves_its_outcome_unknown() {
-    let mut pair = busy(Via::Follower, 1);
+    let mut pair = busy(Via::Follower);
     let rig = pair.entry();
     let conns = send(rig, &creations(3, 1));
     connect(rig, THIRD);
@@ -200,14 +196,14 @@ fn a_batch_does_not_exceed_the_quota() {
     }
 }
 
-/// Returns a busy follower without a session, to which the leader has offered batches.
+/// Returns a busy follower without a session.
 fn merging_follower() -> Rig {
     let mut rig = follower(2);
     connect(&mut rig, SECOND);
     send(&mut rig, &creations(40, 1));
-    let offer = BatchOffer { takes_batches: true, ..Default::default() }.to_bytes();
+    let reply = KvWriteResponse::default().to_bytes();
     for (_, conn, stream) in in_flight(&rig.server.forwarding) {
-        answer_on(&mut rig, conn, stream, Ok(offer.clone().into()));
+        answer_on(&mut rig, conn, stream, Ok(reply.clone().into()));
     }
     rig
 }
@@ -223,7 +219,7 @@ fn writes_whose_batch_may_have_been_applied_without_a_session_are_not_repeated()
 
 #[test]
 fn a_direct_caller_can_neither_choose_its_ports_nor_exceed_a_batch() {
-    let mut leader = busy(Via::Leader, 1).leader;
+    let mut leader = busy(Via::Leader).leader;
     let one = Mergeable::of(&request("set", "a", 1).to_bytes().into()).unwrap();
     for (verb, count, bytes, lines) in
         [("set", 2, 1, 2), ("set", 0, 1, 1), ("set", 65, 1, 1), ("set", 2, 9_000, 1), ("delete-tree", 2, 0, 1)]
@@ -239,7 +235,7 @@ fn a_direct_caller_can_neither_choose_its_ports_nor_exceed_a_batch() {
 
 #[test]
 fn a_batch_with_malformed_ports_is_refused() {
-    let mut leader = busy(Via::Leader, 1).leader;
+    let mut leader = busy(Via::Leader).leader;
     let one = Mergeable::of(&request("set", "a", 1).to_bytes().into()).unwrap();
     let mut body = one.merged(&one.operation().repeat(2), &[7, 7]).to_vec();
     *body.last_mut().unwrap() = 0xa0;
@@ -249,7 +245,7 @@ fn a_batch_with_malformed_ports_is_refused() {
 
 #[test]
 fn the_reply_to_a_write_of_a_batch_has_all_fields() {
-    let mut pair = busy(Via::Follower, 1);
+    let mut pair = busy(Via::Follower);
     let conns = send(pair.entry(), &creations(2, 1));
     pair.exchange();
     let reply: Raw = pair.entry().answer(conns[0]).unwrap();

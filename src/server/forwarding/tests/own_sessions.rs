@@ -160,20 +160,6 @@ fn a_resent_write_that_a_session_from_before_the_conversion_refuses_gets_a_new_n
     assert_completes(&mut rig, conn);
 }
 
-// R2.31: a server that has run no handler since it began is given one all the same.
-#[test]
-fn new_server_sends_its_cluster_id_when_opening_a_session() {
-    let mut settings = settings();
-    settings.cluster.cluster_id = "the one cluster".to_owned();
-    let mut rig = rig_with(settings);
-    rig.server.ctx.cluster_id = "".into();
-    follow(&mut rig, Some(2));
-    let leader = connect(&mut rig, SECOND);
-    let _ = write(&mut rig);
-    let sent = rig.received(leader);
-    assert!(sent.windows(15).any(|part| part == b"the one cluster"));
-}
-
 // R2.31: a refusal that is about the moment is none: the write waits, and goes with a place.
 #[test]
 fn write_waits_for_a_session_through_temporary_refusals() {
@@ -269,16 +255,6 @@ fn a_registration_that_outlived_its_leadership_is_not_written_twice() {
     assert_eq!((in_flight(&rig.server.forwarding).len(), places(&rig).len()), (1, 1));
     answer(&mut rig, Ok(b"\x80".to_vec()));
     assert!(rig.answer::<NodeUpdateResponse>(conn).is_ok());
-}
-
-#[test]
-fn identities_keep_their_older_form_only_while_a_member_may_be_older() {
-    let has_older = |voters| {
-        let mut rig = leader_of(voters);
-        rig.wait(Duration::from_secs(1));
-        rig.server.ctx.has_older_members
-    };
-    assert_eq!((has_older(1), has_older(3)), (false, true));
 }
 
 // A leader that gives no session serves the write all the same.

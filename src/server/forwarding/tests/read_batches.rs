@@ -9,7 +9,7 @@ use crate::wire::msgpack::Bytes;
 use crate::wire::rpc::RequestHead;
 
 fn request(key: &str) -> KvReadRequest {
-    KvReadRequest { key: key.to_owned(), redirect: None, query: query_options() }
+    KvReadRequest { key: key.to_owned(), query: query_options(), ..KvReadRequest::default() }
 }
 
 /// Sends requests from these addresses within one turn of the event loop.
@@ -97,7 +97,7 @@ fn the_reads_of_a_batch_that_brings_no_replies_are_forwarded_singly() {
         fault(&mut rig, conns[1]);
         assert_eq!(in_flight(&rig.server.forwarding).len(), calls, "{nth}");
         assert!(conns[2..].iter().all(|conn| rig.received(*conn).is_empty()), "{nth}");
-        // Only a leader that declines, as an older one does, causes a pause.
+        // Only a leader that declines causes a pause.
         send(&mut rig, &["c", "d"]);
         assert_eq!(in_flight(&rig.server.forwarding).len() - calls, if nth == 0 { 2 } else { 1 }, "{nth}");
     }

@@ -56,7 +56,7 @@ impl Cluster {
             Purpose::Table(_) if self.rig.server.forwarding.servers.neighbours().is_empty() => {
                 let row = |address: &str| ServerRow { address: address.to_owned(), alive: true, ..Default::default() };
                 let (leader, servers) = (self.leader.to_owned(), SERVERS.map(row).to_vec());
-                ServersResponse { mark: 1, term: 1, leader, servers }.to_bytes()
+                ServersResponse { mark: 1, term: 1, leader, servers, ..Default::default() }.to_bytes()
             }
             Purpose::Liveness => self.leader.to_owned().to_bytes(),
             Purpose::Rules => return Some(Err("Permission denied")),

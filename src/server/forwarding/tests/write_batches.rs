@@ -28,6 +28,8 @@ fn follower_after(callers: usize, took: Duration) -> Rig {
     let mut rig = follower(2);
     connect(&mut rig, SECOND);
     connect(&mut rig, THIRD);
+    // Each write is then a call of its own.
+    rig.server.forwarding.merged.paused_until = rig.now + Duration::from_secs(3600);
     put(&mut rig, writes, 1);
     assert_eq!(sent(&rig), writes);
     rig.now += took;

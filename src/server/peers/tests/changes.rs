@@ -170,27 +170,6 @@ fn a_change_that_is_refused_is_tried_again_later() {
     assert!(world.server(leader).peers.is_member(103), "{:#?}", world.hosts[leader].lines);
 }
 
-// One server after the other is upgraded: what a new version can write waits for the last of them.
-#[test]
-fn nothing_is_written_that_a_member_cannot_apply() {
-    let (mut world, leader) = cluster();
-    let old = (leader + 1) % 3;
-    let (id, name) = (world.hosts[old].settings.server_id.clone(), world.hosts[old].settings.name.clone());
-    let newest = |world: &mut World, newest: u64| {
-        let table = &mut world.hosts[leader].server.as_mut().unwrap().peers.machine.peer_table;
-        table.peer_mut(&id).unwrap().hello.as_mut().unwrap().newest_command = newest;
-    };
-    newest(&mut world, 0);
-    let conn = world.ask(leader, "DELETE", "/v1/node/pool/gpu");
-    world.run(Duration::from_secs(1));
-    let text = format!("all servers must run this version first, and {name} runs an earlier one");
-    assert!(world.received(leader, conn).ends_with(&text), "{}", world.received(leader, conn));
-    newest(&mut world, NEWEST_COMMAND);
-    let conn = world.ask(leader, "DELETE", "/v1/node/pool/gpu");
-    world.run(Duration::from_secs(1));
-    assert!(world.received(leader, conn).ends_with("node pool gpu not found"), "{}", world.received(leader, conn));
-}
-
 #[test]
 fn a_silent_member_supports_a_new_command_only_if_its_record_says_so() {
     let (mut world, leader) = cluster();
@@ -198,12 +177,15 @@ fn a_silent_member_supports_a_new_command_only_if_its_record_says_so() {
     let server = world.hosts[leader].server.as_mut().unwrap();
     server.peers.machine.peer_table.peer_mut(&silent).unwrap().hello = None;
     let mut state = State::clone(&server.current_state.load());
-    assert_eq!(server.peers.check_all_support(&state, NEWEST_COMMAND), Ok(()));
-    // An earlier leader records the version alone.
-    let record = ServerRecord { build: "0.1.0".to_owned(), ..ServerRecord::clone(state.server(&silent).unwrap()) };
+    let record = ServerRecord::clone(state.server(&silent).unwrap());
     let refusal = format!("all servers must run this version first, and {} has not been seen to run it", record.name);
-    let entry = Entry { time_unix_nanos: 0, session: None, command: Command::ServerUpsert(record) };
-    state.apply(Index(state.index().0 + 1), Term(1), &entry);
-    assert_eq!(server.peers.check_all_support(&state, NEWEST_COMMAND), Err(refusal));
-    assert_eq!(server.peers.check_all_support(&state, Command::OneTimeTokensExpire.tag()), Ok(()));
+    let other = world.hosts[(leader + 2) % 3].settings.server_id.clone();
+    let server = world.hosts[leader].server.as_mut().unwrap();
+    server.peers.machine.peer_table.peer_mut(&other).unwrap().hello.as_mut().unwrap().newest_command += 1;
+    assert_eq!(server.peers.check_all_support(&state, NEWEST_COMMAND), Ok(()));
+    assert_eq!(server.peers.check_all_support(&state, NEWEST_COMMAND + 1), Err(refusal));
+    let build = crate::wire::entry::server::recorded_build("1.0.0", NEWEST_COMMAND + 1, 0);
+    let command = Command::ServerUpsert(ServerRecord { build, ..record });
+    state.apply(Index(state.index().0 + 1), Term(1), &Entry { time_unix_nanos: 0, session: None, command });
+    assert_eq!(server.peers.check_all_support(&state, NEWEST_COMMAND + 1), Ok(()));
 }

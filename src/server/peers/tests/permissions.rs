@@ -307,24 +307,3 @@ fn the_audit_log_names_the_caller_wherever_it_asked() {
         assert!(world.logged(leader, "192.0.2.7:4000") && !world.logged(leader, "198.51.100.1"), "{n}");
     }
 }
-
-#[test]
-fn consuls_tokens_wait_for_a_member_that_lacks_their_command() {
-    let (mut world, leader) = regions();
-    let root = AclToken { kind: "management".to_owned(), policies: None, ..narrow() };
-    world.propose(leader, Command::AclUpsertTokens { tokens: vec![root] });
-    world.run(Duration::from_secs(1));
-    let old = world.hosts[(leader + 1) % 3].settings.server_id.clone();
-    let changes = map(&[("Tokens", list(&[map(&[("SecretID", text("any text"))])]))]);
-    let fields =
-        [("Region", text("global")), ("AuthToken", text(NARROW)), ("Mode", text("create")), ("Changes", changes)];
-    let needed = crate::wire::entry::CommandTag::ConsulAclWrite as u64;
-    for newest in [needed - 1, needed] {
-        let table = &mut world.hosts[leader].server.as_mut().unwrap().peers.machine.peer_table;
-        table.peer_mut(&old).unwrap().hello.as_mut().unwrap().newest_command = newest;
-        let conn = world.connect(leader, 1);
-        let error = world.call(leader, conn, "Holdfast.ConsulACLWrite", &map(&fields)).err().unwrap_or_default();
-        assert_eq!(error.contains("all servers must run this version first"), newest < needed, "{error}");
-        assert_eq!(world.server(leader).current_state.load().token_by_secret("any text").is_some(), newest == needed);
-    }
-}

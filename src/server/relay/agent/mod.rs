@@ -99,14 +99,12 @@ fn can_call(forwarding: &Forwarding) -> bool {
 
 fn host_settings(settings: &Settings) -> HostSettings {
     let port = settings.advertise_http.rsplit(':').next().and_then(|port| port.parse().ok());
-    let known_servers = settings.relay.as_ref().and_then(|relay| relay.known_servers.as_ref());
     HostSettings {
         region: settings.region.clone(),
         datacenter: settings.datacenter.clone(),
         version: settings.version.clone(),
         http_port: port.unwrap_or(0),
         has_https: settings.http_security.tls.is_some(),
-        has_run_before: known_servers.is_some_and(|known| !known.ids.is_empty()),
     }
 }
 

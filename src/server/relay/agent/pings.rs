@@ -127,10 +127,6 @@ impl Pings {
             }
             OutboundResult::Answered(Err(refusal)) => match refusal.kind {
                 ErrorKind::NodeNotFound | ErrorKind::NodeHeld => false,
-                ErrorKind::UnknownMethod => {
-                    self.schedule.on_unsupported(now);
-                    return false;
-                }
                 _ => {
                     self.schedule.on_refused();
                     return false;

@@ -73,7 +73,10 @@ impl Discovery {
         let Some((to, at)) = due else { return false };
         *at = None;
         let query = QueryOptions { region: cx.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
-        let request = OutboundRequest::call("Holdfast.Servers", ServersRequest { known: 0, query }.to_shared());
+        let request = OutboundRequest::call(
+            "Holdfast.Servers",
+            ServersRequest { known: 0, query, ..Default::default() }.to_shared(),
+        );
         forwarding.call(cx, to, Purpose::Search, request, Some(Deadline::at(cx.now + REPLY_LIMIT)));
         true
     }

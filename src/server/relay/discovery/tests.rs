@@ -92,7 +92,7 @@ enum Server {
 fn answers(term: u64, leader: &str, alive: &str) -> Server {
     let row = |name| ServerRow { address: format!("{name}:1"), alive: alive.contains(name), ..ServerRow::default() };
     let (mark, servers) = (term * 10 + u64::from(leader.is_empty()), "abcde".chars().map(row).collect());
-    Server::Answers(ServersResponse { mark, term, leader: leader.to_owned(), servers })
+    Server::Answers(ServersResponse { mark, term, leader: leader.to_owned(), servers, ..Default::default() })
 }
 
 /// A relay's discovery among the servers `a` to `e`.
@@ -228,7 +228,13 @@ fn beside_another_cluster() -> (Rig, Vec<Server>) {
     let mut rig = Rig::knowing(&servers);
     rig.discovery.configured.push("f:1".into());
     let row = ServerRow { address: "f:1".to_owned(), alive: true, ..ServerRow::default() };
-    servers.push(Server::Answers(ServersResponse { mark: 1, term: 9, leader: "f:1".to_owned(), servers: vec![row] }));
+    servers.push(Server::Answers(ServersResponse {
+        mark: 1,
+        term: 9,
+        leader: "f:1".to_owned(),
+        servers: vec![row],
+        ..Default::default()
+    }));
     assert_eq!(rig.run(60, &servers), "a:1");
     (rig, servers)
 }

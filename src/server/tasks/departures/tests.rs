@@ -111,10 +111,8 @@ impl Cluster {
                 has_leader: self.has_leader,
                 is_ready: true,
                 watches_agents: false,
-                supports_unconfirmed: false,
                 has_acl: true,
                 may_reencrypt: false,
-                conversion: None,
                 retention: None,
             };
             self.watch.check(&at, &mut actions);

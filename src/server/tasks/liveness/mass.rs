@@ -1,16 +1,13 @@
 //! Mass silence: when many agents fall silent together, the cause is more likely a firewall or a certificate than their
 //! machines. Their instances are then kept as unconfirmed, for `heartbeat.keep_for` at most.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::health::Condition;
 use crate::server::tasks::TaskContext;
 use crate::state::State;
-use crate::state::service::Instance;
 use crate::wire::entry::liveness::Contact;
-use crate::wire::entry::service::InstanceName;
 
 use super::{Agent, LivenessWatch};
 
@@ -115,7 +112,7 @@ impl LivenessWatch {
     /// Holds back the start of a mass silence while more of its agents are about to be overdue. Otherwise lookups would
     /// return only the last of them for a moment.
     pub(super) fn gather(&mut self, at: &TaskContext<'_>, changes: &mut Vec<(Arc<str>, Contact)>) {
-        if !at.supports_unconfirmed || changes.iter().all(|(_, contact)| *contact != Contact::MassSilent) {
+        if changes.iter().all(|(_, contact)| *contact != Contact::MassSilent) {
             self.gathering_since = None;
             return;
         }
@@ -135,45 +132,5 @@ impl LivenessWatch {
         }
         self.remnant.take_if(|(count, _)| *count != silent);
         at.now.since(self.remnant.get_or_insert((silent, at.now)).1) >= REMNANT_WAIT
-    }
-}
-
-/// The tags of a service's instances that outlast a mass silence; `None` if no instance does.
-type SurvivingTags<'a> = Option<BTreeSet<&'a str>>;
-
-/// The services and tags that outlast a mass silence, as far as they have been looked up. While a member does not
-/// support unconfirmed instances, the leader must decide in advance which instances stay listed.
-#[derive(Default)]
-pub(super) struct Survivors<'a> {
-    by_service: BTreeMap<(&'a str, &'a str), SurvivingTags<'a>>,
-    is_anybody_heard: Option<bool>,
-}
-
-impl<'a> Survivors<'a> {
-    /// Returns the listed instances of a node whose service, or one of whose tags, would have no instance left.
-    pub(super) fn irreplaceable(
-        &mut self,
-        watch: &LivenessWatch,
-        at: &TaskContext<'a>,
-        node_id: &str,
-    ) -> Vec<InstanceName> {
-        let is_there = |agent: &Agent| Some(agent.left_at.is_none() && !watch.is_missing(at, agent)?);
-        // An agent about which nothing is known yet probably shares the fate of the others.
-        let is_anybody_heard = || watch.rows(at).any(|(_, agent)| is_there(agent) == Some(true));
-        let others = *self.is_anybody_heard.get_or_insert_with(is_anybody_heard);
-        let survives =
-            |one: &&Arc<Instance>| one.is_live() && watch.agents.get(&one.node.id).and_then(is_there).unwrap_or(others);
-        let state = at.state;
-        let is_irreplaceable = |instance: &&'a Arc<Instance>| {
-            let name = &instance.spec.name;
-            let tags = self.by_service.entry((&name.namespace, &name.service)).or_insert_with(|| {
-                let mut survivors = state.instances_beside(name).filter(survives).peekable();
-                survivors.peek()?;
-                Some(survivors.flat_map(|one| &one.spec.tags).map(|tag| &**tag).collect())
-            });
-            tags.as_ref().is_none_or(|tags| instance.spec.tags.iter().any(|tag| !tags.contains(&**tag)))
-        };
-        let listed = state.instances_on(node_id).filter(|instance| instance.is_listed());
-        listed.filter(is_irreplaceable).map(|instance| instance.spec.name.clone()).collect()
     }
 }

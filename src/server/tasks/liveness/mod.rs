@@ -299,7 +299,7 @@ impl LivenessWatch {
         self.rows(at).filter_map(change).collect()
     }
 
-    /// Returns the agents that need a row. One whose pings have paused, as they do at an older server, gets none.
+    /// Returns the agents that need a row. One whose pings have paused gets none.
     fn arrivals(&mut self, at: &TaskContext<'_>) -> Vec<(Arc<str>, Contact)> {
         self.newcomers.retain(|node_id| {
             if at.state.agent(node_id).is_some() {
@@ -318,24 +318,18 @@ impl LivenessWatch {
 
     fn propose(&mut self, at: &TaskContext<'_>, changes: Vec<(Arc<str>, Contact)>, actions: &mut TaskActions) {
         let (mut updates, mut news, mut size) = (Vec::new(), Vec::new(), 0);
-        let mut survivors = mass::Survivors::default();
-        let mut do_all_ping = true;
-        // Until its first mass silence, the state stays readable for older servers.
-        let mut concerns_mass = at.state.has_mass_silence();
         for (node_id, contact) in changes {
             let before = at.state.agent(&node_id).map_or(Contact::Heard, |row| row.contact);
             let keep = match (before, contact) {
-                (Contact::Heard, Contact::MassSilent) if at.supports_unconfirmed => {
+                (Contact::Heard, Contact::MassSilent) => {
                     let listed = at.state.instances_on(&node_id).filter(|instance| instance.is_listed());
                     listed.map(|instance| instance.spec.name.clone()).collect()
                 }
-                (Contact::Heard, Contact::MassSilent) => survivors.irreplaceable(self, at, &node_id),
                 _ => Vec::new(),
             };
             let (Some(node), Some(agent)) = (at.state.node(&node_id), self.agents.get_mut(&node_id)) else { continue };
-            do_all_ping &= agent.heartbeat_ttl.is_none();
             if contact == Contact::MassSilent {
-                (agent.keep_until, concerns_mass) = (Some(at.now + self.keep_for), true);
+                agent.keep_until = Some(at.now + self.keep_for);
             } else if before == Contact::MassSilent {
                 agent.is_among_many = false;
             }
@@ -350,14 +344,7 @@ impl LivenessWatch {
             }
         }
         self.in_flight = Some(news);
-        let command = if concerns_mass && at.supports_unconfirmed {
-            Command::LivenessSetUnconfirmed { updates }
-        } else if do_all_ping {
-            Command::LivenessSet { updates }
-        } else {
-            Command::LivenessSetAny { updates }
-        };
-        actions.push_back(TaskAction::Propose(command, WritePurpose::Liveness));
+        actions.push_back(TaskAction::Propose(Command::LivenessSetUnconfirmed { updates }, WritePurpose::Liveness));
     }
 
     /// Handles the resolution of an entry. The next sweep repeats whatever was not written.

@@ -33,7 +33,8 @@ struct Fleet {
     /// The fields that all pings share.
     ping: Ping,
     serves: bool,
-    has_older_server: bool,
+    /// Whether the log gets `LivenessSetAny`, as from an earlier release, in place of the proposed command.
+    is_replay: bool,
     /// The agents that send only heartbeats, each with the tenth of its last one.
     pingless: BTreeMap<char, u64>,
     /// The agents whose instance has left the list, in order.
@@ -52,7 +53,7 @@ impl Fleet {
             heard: BTreeSet::new(),
             ping: Ping { may_list: true, ..Ping::default() },
             serves: true,
-            has_older_server: false,
+            is_replay: false,
             pingless: BTreeMap::new(),
             unlisted: String::new(),
             subscribed: BTreeMap::new(),
@@ -84,10 +85,8 @@ impl Fleet {
             is_leader: true,
             is_ready: true,
             watches_agents: self.serves,
-            supports_unconfirmed: !self.has_older_server,
             has_acl: false,
             may_reencrypt: false,
-            conversion: None,
             retention: None,
         };
         work(&mut self.watch, &at)
@@ -96,6 +95,10 @@ impl Fleet {
     /// Applies a command, and checks that a server which has just read a snapshot does the same, and that the events
     /// lead to the results of the plain lookups.
     fn apply(&mut self, command: Command) {
+        let command = match command {
+            Command::LivenessSetUnconfirmed { updates } if self.is_replay => Command::LivenessSetAny { updates },
+            command => command,
+        };
         let entry = Entry { time_unix_nanos: self.date(), session: None, command };
         let index = Index(self.state.index().0 + 1);
         let mut restarted = snapshot::read(&snapshot::write(&self.state).flatten().collect::<Vec<u8>>()).unwrap();

@@ -2,10 +2,8 @@
 
 use super::*;
 use crate::api::service::agentless::{CATALOG_REGISTER, RegisterRequest};
-use crate::base::id::ReplicaId;
 use crate::base::time::WallTime;
-use crate::consensus::{Membership, Notice};
-use crate::server::io::{Input, Listener, Settings};
+use crate::server::io::{Listener, Settings};
 use crate::server::tests::rig::{Log, Rig, node_id, registration, settings, write};
 use crate::state::State;
 use crate::wire::body::node::DrainStrategy;
@@ -38,14 +36,8 @@ fn drain(node: u64) -> Command {
     }
 }
 
-fn set_learners(rig: &mut Rig, learners: Vec<ReplicaId>) {
-    let members = Membership { voters: vec![rig.server.settings.replica], learners, ..Membership::default() };
-    rig.feed(Input::Notices(vec![Notice::Members(members)]));
-}
-
 fn with_down_nodes(count: u64, heartbeat_purge_after: Duration) -> Rig {
     let mut rig = Rig::with(Settings { heartbeat_purge_after, ..settings() }, State::new(), BTreeMap::new());
-    set_learners(&mut rig, Vec::new());
     for node in 1..=count {
         rig.call("Node.Register", &registration(node, "n"));
         rig.apply_and_notify(status(node, "down"));
@@ -62,16 +54,6 @@ fn nodes_after(rig: &mut Rig, seconds: usize) -> usize {
 #[test]
 fn nothing_is_purged_by_default() {
     assert_eq!(nodes_after(&mut with_down_nodes(1, settings().heartbeat_purge_after), 60), 1);
-}
-
-#[test]
-fn an_older_member_delays_the_purge_and_is_logged_once() {
-    let mut rig = with_down_nodes(1, AFTER);
-    set_learners(&mut rig, vec![ReplicaId(99)]);
-    assert_eq!(nodes_after(&mut rig, 30), 1);
-    assert_eq!(rig.lines.iter().filter(|line| line.contains("cannot be purged")).count(), 1);
-    set_learners(&mut rig, Vec::new());
-    assert_eq!(nodes_after(&mut rig, 3), 0);
 }
 
 #[test]
@@ -118,10 +100,8 @@ fn time_counts_at_a_follower_but_not_in_a_pause_or_a_stall() {
                 is_leader: *minute >= following,
                 is_ready: true,
                 watches_agents: false,
-                supports_unconfirmed: false,
                 has_acl: false,
                 may_reencrypt: false,
-                conversion: None,
                 retention: None,
             };
             purge.check(&at, *minute < pause, &mut actions);
@@ -133,17 +113,14 @@ fn time_counts_at_a_follower_but_not_in_a_pause_or_a_stall() {
 }
 
 #[test]
-fn a_node_without_an_agent_waits_for_older_members_and_is_never_down_or_purged() {
+fn a_node_without_an_agent_is_never_down_or_purged() {
     let mut rig = with_down_nodes(0, AFTER);
     let registration = CatalogRegistration { node: "rds".into(), address: "192.0.2.9".into(), ..Default::default() };
     let request = RegisterRequest { definitions: Vec::new(), registration, write: write() };
     let head = RequestHead { seq: 1, service_method: CATALOG_REGISTER.to_owned() };
-    for (learners, is_accepted) in [(vec![ReplicaId(99)], false), (Vec::new(), true)] {
-        set_learners(&mut rig, learners);
-        let conn = rig.accept(Listener::Rpc, "127.0.0.1:4000");
-        rig.say(conn, &[vec![1], head.to_bytes(), request.to_bytes()].concat());
-        assert_eq!(rig.answer::<Raw>(conn).is_ok(), is_accepted);
-    }
+    let conn = rig.accept(Listener::Rpc, "127.0.0.1:4000");
+    rig.say(conn, &[vec![1], head.to_bytes(), request.to_bytes()].concat());
+    rig.answer::<Raw>(conn).unwrap();
     rig.call("Node.Register", &self::registration(1, "n"));
     assert_eq!(nodes_after(&mut rig, 700), 1);
     rig.lead(9);

@@ -23,7 +23,7 @@ pub(super) fn reencrypt(
         if batch.keys.len() == BATCH_VARS || bytes > 0 && bytes + size > BATCH_BYTES {
             break;
         }
-        match cipher.decrypt_value(&row.key, old).and_then(|plain| cipher.encrypt_value(&row.key, &plain)) {
+        match cipher.decrypt_value(&row.key, old).and_then(|plain| cipher.encrypt_value(0, &row.key, &plain)) {
             Ok(sealed) => {
                 bytes += size;
                 batch.keys.push(ReencryptedKey { key: Arc::clone(&row.key), modify_index: row.modify_index, sealed });

@@ -19,8 +19,6 @@ pub(in crate::server) struct Target<'a> {
     pub(in crate::server) state: &'a State,
     pub(in crate::server) wall: WallTime,
     pub(in crate::server) clocks_disagree: bool,
-    /// Whether every member supports [`Command::RestoreFinish`], or why not.
-    pub(in crate::server) support: Result<(), String>,
     /// The keys that the leader has loaded.
     pub(in crate::server) cipher: Option<&'a VariableCipher>,
     /// The leader's name.
@@ -29,8 +27,8 @@ pub(in crate::server) struct Target<'a> {
 
 /// The checks that remain for a restore, and its last command.
 pub(super) struct Plan {
-    /// The least index to continue at, or `None` if the restore ends with [`Command::RestoreEnd`].
-    min_index: Option<u64>,
+    /// The least index to continue at.
+    min_index: u64,
     /// The harm that the restore may do.
     pub(super) warnings: Vec<String>,
     /// The snapshot's keys that are not in use in this cluster.
@@ -40,37 +38,22 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Plans a restore.
-    ///
-    /// # Errors
-    /// Without `force`, fails if the restore would have to drop live locks or lower indexes.
-    pub(super) fn new(snapshot: &Unpacked, target: &Target<'_>, force: bool) -> Result<Plan, String> {
+    pub(super) fn new(snapshot: &Unpacked, target: &Target<'_>) -> Plan {
         let Target { state, wall, cipher, .. } = *target;
-        if let Err(why) = &target.support
-            && !force
-            && (state.lock_count() > 0 || snapshot.index > state.api_index().0)
-        {
-            return Err(format!(
-                "{why}; until then a restore drops the locks that are held and may lower indexes. Upgrade or remove \
-                 that server"
-            ));
-        }
         let is_in_use = |key: &SigningKey| {
             cipher.is_some_and(|cipher| cipher.has(&key.key_id))
                 && state.signing_keys().iter().any(|own| own.key_id == key.key_id)
         };
-        let warning = match &target.support {
-            Err(why) => Some(format!("fences are those of the snapshot, and watchers may miss the restore: {why}")),
-            Ok(()) if is_postdated(snapshot.date, wall) => {
-                Some(doubt("the snapshot is dated after the leader's clock"))
-            }
-            Ok(()) => target.clocks_disagree.then(|| doubt("the servers' clocks disagree")),
+        let warning = match is_postdated(snapshot.date, wall) {
+            true => Some(doubt("the snapshot is dated after the leader's clock")),
+            false => target.clocks_disagree.then(|| doubt("the servers' clocks disagree")),
         };
-        Ok(Plan {
-            min_index: target.support.is_ok().then(|| first_index(snapshot.index, snapshot.date, wall)),
+        Plan {
+            min_index: first_index(snapshot.index, snapshot.date, wall),
             warnings: warning.into_iter().collect(),
             foreign_keys: snapshot.keys.iter().filter(|key| !is_in_use(key)).cloned().collect(),
             leader: target.leader.to_owned(),
-        })
+        }
     }
 
     /// Returns the IDs of the keys whose files [`Plan::check_keys`] needs.
@@ -108,10 +91,7 @@ impl Plan {
 
     /// Returns the command that ends the restore.
     pub(super) fn last_command(&self, end: RestoreEnd) -> Command {
-        match self.min_index {
-            Some(min_index) => Command::RestoreFinish { end, min_index },
-            None => Command::RestoreEnd(end),
-        }
+        Command::RestoreFinish { end, min_index: self.min_index }
     }
 }
 

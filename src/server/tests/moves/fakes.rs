@@ -333,7 +333,7 @@ impl Fakes {
             "Holdfast.Servers" if ServersRequest::from_bytes(&call.body).unwrap().known == 1 => return,
             "Holdfast.Servers" => {
                 let (leader, servers) = (SERVERS[0].to_owned(), SERVERS.map(row).into());
-                ServersResponse { mark: 1, term: 1, leader, servers }.to_bytes()
+                ServersResponse { mark: 1, term: 1, leader, servers, ..Default::default() }.to_bytes()
             }
             "Status.Peers" => Vec::from(SERVERS.map(str::to_owned)).to_bytes(),
             "Status.Leader" => SERVERS[0].to_owned().to_bytes(),

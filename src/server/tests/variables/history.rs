@@ -5,8 +5,6 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::api::portions;
-use crate::base::id::ReplicaId;
-use crate::consensus::{Membership, Notice};
 use crate::server::io::{Input, Listener, Settings};
 use crate::server::tests::large_bodies::{request, response};
 use crate::server::tests::large_calls::{ROOT, roomy, with_acls_and};
@@ -157,19 +155,17 @@ fn earlier_items_and_their_names_need_the_capability_history() {
 }
 
 #[test]
-fn history_waits_for_an_older_member_and_then_keeps_the_value_that_it_replaces() {
+fn the_first_write_with_a_history_keeps_the_value_that_it_replaces() {
     let mut api = Api::new();
-    let voters = vec![api.0.server.settings.replica];
-    let members = Membership { voters, learners: vec![ReplicaId(99)], ..Membership::default() };
-    api.0.feed(Input::Notices(vec![Notice::Members(members)]));
+    let keep_history = |api: &mut Api, keeps_history| {
+        let ctx = &mut api.0.server.ctx;
+        ctx.server = crate::api::ServerInfo { keeps_history, ..(*ctx.server).clone() }.into();
+    };
+    keep_history(&mut api, false);
     api.put("a", json!({ "k": "lost" }));
     let kept = api.put("a", json!({ "k": "kept" }));
     assert_eq!(api.0.current_state.load().history_index().0, 0);
-    assert_eq!(api.history("a")["Off"], "history begins when all servers run this version");
-    let rules = r#"namespace "default" { variables { path "*" { capabilities = ["history"] } } }"#;
-    assert_eq!(api.ask_as(ROOT, "PUT /v1/acl/policy/p", &json!({ "Name": "p", "Rules": rules })), Err(400));
-
-    learn_members(&mut api.0);
+    keep_history(&mut api, true);
     api.put("a", json!({ "k": "wrong" }));
     assert_eq!(api.column("a", "Author"), json!(["token 00000063", ""]));
     assert_eq!(api.items("a", kept), Ok(json!({ "k": "kept" })));
@@ -233,7 +229,7 @@ fn the_oldest_versions_make_room_and_as_much_data_fits_as_without_history() {
 
 #[test]
 fn versions_follow_a_full_rotation_and_come_back_with_their_snapshot() {
-    let mut api = Api(leader(false));
+    let mut api = Api(leader());
     let first = api.put("a", json!({ "k": "first" }));
     let second = api.put("a", json!({ "k": "second" }));
     let old_key = api.0.newest();

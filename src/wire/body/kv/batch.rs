@@ -1,15 +1,14 @@
 //! The form of Holdfast.KVRead with which a forwarder reads the keys of several callers in one call.
 //!
 //! The request has the further field `OtherKeys`. The reply is either a map whose only field, `Replies`, has an ordinary
-//! reply for `Key` and for each other key, or else the ordinary reply for `Key`. An older server always sends the latter.
+//! reply for `Key` and for each other key, or else the ordinary reply for `Key`.
 
 use std::sync::Arc;
 
 use crate::wire::msgpack::{Decoder, Encoder, Msg, shared};
 use crate::wire::patch::{Patch, rewrite};
-use crate::wire_structs;
 
-use super::{KvReadRequest, KvReadResponse};
+use super::KvReadResponse;
 
 pub(crate) const KV_READ: &str = "Holdfast.KVRead";
 /// Maximum number of keys in one call.
@@ -17,14 +16,6 @@ pub(crate) const BATCH_KEYS_MAX: usize = 64;
 
 /// The start of a reply for several keys.
 const REPLIES: &[u8] = b"\x81\xa7Replies";
-
-wire_structs! {
-    /// Arguments of Holdfast.KVRead as a server takes them.
-    pub struct KvBatchRequest {
-        other_keys: Vec<String> = "OtherKeys",
-        ..first: KvReadRequest,
-    }
-}
 
 /// Splits a request whose first field is its key into that key and the encoded other fields.
 pub(crate) fn split_key(request: &[u8]) -> Option<(&[u8], &[u8])> {

@@ -42,21 +42,11 @@ wire_structs! {
         ..meta: WriteMeta,
     }
 
-    /// Reply of Holdfast.KVApply from a leader whose members all support batches.
-    pub struct BatchOffer {
-        takes_batches: bool = "TakesBatches",
-        ..reply: KvWriteResponse,
-    }
-}
-
-/// Whether a reply is a [`BatchOffer`].
-pub(crate) fn offers_batches(reply: &[u8]) -> bool {
-    reply.get(1..).is_some_and(|fields| fields.starts_with(b"\xacTakesBatches\xc3"))
 }
 
 /// Encodes the reply of Holdfast.KVApply for one write of a batch.
 pub(crate) fn single_reply(index: u64, applied: bool) -> Arc<[u8]> {
-    KvWriteResponse { applied, meta: WriteMeta { index }, ..KvWriteResponse::default() }.to_shared()
+    KvWriteResponse::of(index, applied).to_shared()
 }
 
 /// A request of Holdfast.KVApply that a batch may carry.

@@ -1,40 +1,15 @@
-//! The states of instances as people see them, their numbers, and Holdfast.ServiceHealth.
-//!
-//! A state refines a status: a passing instance may have a warning, and a failing one may be in maintenance.
+//! Holdfast.ServiceHealth.
 
 use crate::wire::body::query::QueryMeta;
 use crate::wire_structs;
 
-use super::ServiceSummary;
+use super::{ServiceSummary, StateCounts};
 
 pub(crate) const SERVICE_HEALTH: &str = "Holdfast.ServiceHealth";
-/// State of an instance that is listed although a check warns.
-pub(crate) const WARNING: &str = "warning";
-/// State of an instance that an operator or its program has taken out of use.
-pub(crate) const MAINTENANCE: &str = "maintenance";
 /// Maximum number of services that a [`ServiceHealth`] names.
 pub(crate) const NAMED_SERVICES_MAX: usize = 20;
 
 wire_structs! {
-    /// Numbers of instances. All but `warning` add up to the number of those that are not listed.
-    #[derive(Copy)]
-    pub struct StateCounts {
-        warning: u64 = "Warning",
-        failing: u64 = "Failing",
-        maintenance: u64 = "Maintenance",
-        node_down: u64 = "NodeDown",
-        draining: u64 = "Draining",
-    }
-    /// An item in the reply of Holdfast.ServiceSummaries. Older servers send only the summary.
-    pub struct CountedService {
-        ..summary: ServiceSummary,
-        ..states: StateCounts,
-    }
-    /// Reply of Holdfast.ServiceSummaries.
-    pub struct CountedServicesResponse {
-        services: Vec<CountedService> = "Services",
-        ..meta: QueryMeta,
-    }
     /// The health of many services, in a size that does not depend on their number.
     pub struct ServiceHealth {
         services: u64 = "Services",
@@ -47,7 +22,7 @@ wire_structs! {
         /// Number of the instances on silent nodes that lookups still return. They count as `node_down`.
         unconfirmed: u64 = "Unconfirmed",
         /// The first services without a listed instance, without tags. The unavailable ones come first.
-        without_healthy: Vec<CountedService> = "WithoutHealthy",
+        without_healthy: Vec<ServiceSummary> = "WithoutHealthy",
         /// Whether the caller may not read one of the requested namespaces.
         is_partial: bool = "Partial",
         ..states: StateCounts,
@@ -89,8 +64,8 @@ impl ServiceHealth {
         if place < NAMED_SERVICES_MAX as u64 {
             let unlisted = [failing, maintenance, node_down, draining].into_iter().fold(0, u64::saturating_add);
             let (namespace, service_name) = (namespace.to_owned(), name.to_owned());
-            let summary = ServiceSummary { namespace, service_name, listed, unlisted, tags: Vec::new() };
-            self.without_healthy.insert(place as usize, CountedService { summary, states });
+            let summary = ServiceSummary { namespace, service_name, listed, unlisted, tags: Vec::new(), states };
+            self.without_healthy.insert(place as usize, summary);
             self.without_healthy.truncate(NAMED_SERVICES_MAX);
         }
     }
@@ -107,7 +82,7 @@ mod tests {
             let states = StateCounts { maintenance: 2, node_down: u64::from(nth >= 9_998), ..StateCounts::default() };
             health.add(("default", &nth.to_string()), 0, states);
         }
-        let names: Vec<&str> = health.without_healthy.iter().map(|it| &*it.summary.service_name).collect();
+        let names: Vec<&str> = health.without_healthy.iter().map(|it| &*it.service_name).collect();
         assert_eq!((names.len(), &names[..3]), (NAMED_SERVICES_MAX, &["9998", "9999", "0"][..]));
         assert_eq!((health.unavailable, health.paused, health.states.maintenance), (2, 9_998, 20_000));
     }

@@ -12,7 +12,6 @@ pub const DELETED: &str = "deleted";
 
 wire_structs! {
     /// Arguments of `Holdfast.VariableHistory` (capability `read`).
-    #[non_exhaustive]
     pub struct HistoryRequest {
         /// The variable's path.
         path: String = "Path",
@@ -21,7 +20,6 @@ wire_structs! {
         ..query: QueryOptions,
     }
     /// One version of a variable, without its values.
-    #[non_exhaustive]
     pub struct VariableVersion {
         /// The index of the write.
         version: u64 = "Version",
@@ -45,7 +43,6 @@ wire_structs! {
         more_names: u64 = "MoreNames",
     }
     /// The versions of one variable.
-    #[non_exhaustive]
     pub struct VariableHistory {
         /// The variable's namespace.
         namespace: String = "Namespace",
@@ -61,14 +58,12 @@ wire_structs! {
         off: String = "Off",
     }
     /// Reply of `Holdfast.VariableHistory`.
-    #[non_exhaustive]
     pub struct HistoryResponse {
         /// The history, which may have no versions.
         history: VariableHistory = "History",
         ..meta: QueryMeta,
     }
     /// Arguments of `Holdfast.VariableVersion` (capability `history`), whose reply is that of Variables.Read.
-    #[non_exhaustive]
     pub struct VersionRequest {
         /// The variable's path.
         path: String = "Path",
@@ -77,7 +72,6 @@ wire_structs! {
         ..query: QueryOptions,
     }
     /// A deleted variable of which versions are kept.
-    #[non_exhaustive]
     pub struct DeletedVariable {
         /// The variable's namespace.
         namespace: String = "Namespace",
@@ -91,14 +85,12 @@ wire_structs! {
         author: String = "Author",
     }
     /// Reply of `Holdfast.VariablesDeleted` (arguments: the options of a list).
-    #[non_exhaustive]
     pub struct DeletedListResponse {
         /// In the order of namespace and path.
         deleted: Vec<DeletedVariable> = "Deleted",
         ..meta: QueryMeta,
     }
     /// Arguments of `Holdfast.VariableHistoryErase` (capabilities `history` and `destroy`).
-    #[non_exhaustive]
     pub struct EraseRequest {
         /// The variable's path.
         path: String = "Path",

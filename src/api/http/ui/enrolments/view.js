@@ -8,7 +8,7 @@ import { clock, count, span } from '../words.js';
 import { listing } from './listing.js';
 
 /**
- * Times are in seconds since the Unix epoch. Servers of version 0.1.1 send none of the optional fields.
+ * Times are in seconds since the Unix epoch.
  * @typedef {{ ID: string, Role: 'server' | 'agent' | 'profile', Expires: number, Policies?: string[] | null,
  *   Roles?: string[] | null, Management?: boolean, Ephemeral?: boolean }} Common
  * @typedef {Common & { Name: string, AccessorID: string, JoinToken: string, PresentCA: boolean, Member: boolean,

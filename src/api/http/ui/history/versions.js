@@ -16,8 +16,6 @@ import { historyPath, inWords, itemsOf, restore } from './restore.js';
 /** The pause between two readings while the variable stays the same. Versions expire, or are erased. */
 const POLL_MS = 30000;
 
-const UNSUPPORTED = { ModifyIndex: 0, Versions: [], MayRead: true, Off: 'History begins when all servers run a version that has it.' };
-
 /** @param {Version} version */
 function changeOf(version) {
 	if (version.Change !== 'changed' || !version.Compared) return version.Change;
@@ -59,10 +57,7 @@ export class Versions {
 		/** @type {HTMLElement} */
 		this.el = h('section', { class: 'history' }, h('div', { class: 'title' }, h('h2', null, 'History'), panel.govern(h('div', { class: 'row' }, this.#undo))), panel.el);
 		panel.run(async turn => {
-			const reply = await read(historyPath(path), { signal: turn }).catch(error => {
-				if (!error.isUnknownMethod) throw error;
-				return { data: UNSUPPORTED, isStale: false };
-			});
+			const reply = await read(historyPath(path), { signal: turn });
 			turn.throwIfAborted();
 			this.#history = reply.data;
 			panel.loaded(reply);

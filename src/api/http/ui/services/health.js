@@ -3,7 +3,7 @@
 import { count, plural } from '../words.js';
 
 /**
- * The numbers of instances. Older servers send only the first two, and Nomad servers none.
+ * The numbers of instances. Nomad servers send none.
  * @typedef {{ Listed?: number, Unlisted?: number, Warning?: number, Failing?: number, NodeDown?: number,
  *   Maintenance?: number, Draining?: number }} Counts
  * @typedef {Counts & { ServiceName: string, Namespace: string, Tags: string[] | null }} Service

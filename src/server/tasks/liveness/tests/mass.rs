@@ -1,16 +1,15 @@
-//! Tests of mass silences. Those that loop over [`Fleet::of_both_kinds`] also hold beside an older server.
+//! Tests of mass silences. Those that loop over [`Fleet::of_both_kinds`] also hold for the rules of a replay.
 
 use super::*;
-use crate::wire::entry::CommandTag;
 
 impl Fleet {
-    /// Returns a fleet whose servers all support unconfirmed instances, and one with an older server.
+    /// Returns a fleet with unconfirmed instances, and one whose log has the command that keeps instances listed.
     fn of_both_kinds(instances: &[&str]) -> [Fleet; 2] {
-        [Fleet::of(instances), Fleet::beside_older_server(instances)]
+        [Fleet::of(instances), Fleet::replayed(instances)]
     }
 
-    fn beside_older_server(instances: &[&str]) -> Fleet {
-        Fleet { has_older_server: true, ..Fleet::of(instances) }
+    fn replayed(instances: &[&str]) -> Fleet {
+        Fleet { is_replay: true, ..Fleet::of(instances) }
     }
 
     /// Returns the agents that the plain lookup of a service finds.
@@ -171,27 +170,17 @@ fn firewall_unlists_nothing_and_the_first_agent_to_return_is_preferred() {
 }
 
 #[test]
-fn state_needs_the_new_command_only_after_a_mass_silence_among_upgraded_servers() {
-    let needs_it = |fleet: &Fleet| fleet.state.newest_command() >= CommandTag::LivenessSetUnconfirmed as u64;
-    let mut fleet = Fleet::beside_older_server(&["web"; 4]);
-    assert_eq!([fleet.hear("", 10.0), fleet.hear("abcd", 2.0)], ["abcd", "abcd"]);
-    fleet.has_older_server = false;
-    assert_eq!((&*fleet.hear("abc", 10.0), needs_it(&fleet)), ("abc", false));
-    assert_eq!((&*fleet.hear("", 10.0), needs_it(&fleet)), ("abc", true));
-}
-
-#[test]
-fn mass_silence_outlasts_the_upgrade_of_the_last_server() {
-    let mut fleet = Fleet::beside_older_server(&["web"; 4]);
+fn a_replayed_mass_silence_goes_on_under_a_new_leader() {
+    let mut fleet = Fleet::replayed(&["web"; 4]);
     fleet.hear("", 10.0);
-    fleet.has_older_server = false;
+    fleet.is_replay = false;
     fleet.elect(true);
     assert_eq!([fleet.hear("a", 190.0), fleet.run(6.0)], ["abcd", "a"]);
 }
 
 #[test]
-fn beside_an_older_server_lists_do_not_dip_when_all_agents_are_cut_off_and_come_back() {
-    let mut fleet = Fleet::beside_older_server(&["web v1"; 6]);
+fn replayed_lists_do_not_dip_when_all_agents_are_cut_off_and_come_back() {
+    let mut fleet = Fleet::replayed(&["web v1"; 6]);
     assert_eq!((fleet.hear("", 30.0), fleet.is_degraded()), ("abcdef".into(), true));
     fleet.set_status('b', NodeStatus::Down);
     fleet.elect(true);
@@ -200,15 +189,6 @@ fn beside_an_older_server_lists_do_not_dip_when_all_agents_are_cut_off_and_come_
     fleet.hear("abcde", 40.0);
     fleet.hear("abcdef", 2.0);
     assert_eq!((fleet.unlisted.as_str(), fleet.is_degraded()), ("", false));
-}
-
-#[test]
-fn beside_an_older_server_a_dead_rack_keeps_only_the_services_and_tags_that_run_nowhere_else() {
-    let mut fleet = Fleet::beside_older_server(&["web", "db replica", "web", "db primary", "mail", "db replica"]);
-    assert_eq!((fleet.hear("ab", 4.5), fleet.is_degraded()), ("abde".into(), true));
-    fleet.run(100.0);
-    fleet.elect(true);
-    assert_eq!([fleet.run(95.0), fleet.run(6.0)], ["abde", "ab"]);
 }
 
 #[test]
@@ -268,7 +248,7 @@ fn agents_without_pings_outlast_a_firewall() {
                 assert_eq!([fleet.run(30.0), fleet.hear(all, 5.0)], [all, all]);
                 assert!(!fleet.is_degraded());
                 // An unconfirmed instance of `web` yields to a live one.
-                let may_yield = |agent| agent >= 'c' && !fleet.has_older_server;
+                let may_yield = |agent| agent >= 'c' && !fleet.is_replay;
                 assert!(fleet.unlisted.chars().all(may_yield), "{}", fleet.unlisted);
             }
         }

@@ -1,5 +1,5 @@
-//! Decides when an instance that is [`Kept::Listed`] must yield to another. These rules belong to `LivenessSet` and
-//! `LivenessSetAny`, and must not change; `unconfirmed` has those of their successor.
+//! The rules of `LivenessSet` and `LivenessSetAny`, which only earlier releases propose, and which must not change. They
+//! decide when an instance that is [`Kept::Listed`] must yield to another. `unconfirmed` has the live rules.
 //!
 //! A tag may name a role that only one instance can have, such as `primary`. So an instance is never kept beside one
 //! that has taken one of its tags. A tag that a third, live instance has had all along is no such role.
@@ -7,28 +7,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::state::node::Node;
+use crate::state::table::EntryPosition;
+use crate::state::{Applied, State};
 use crate::wire::entry::liveness::LivenessUpdate;
-use crate::wire::entry::service::InstanceName;
 
-use super::{Instance, Kept, Services, instance_key, service_key};
-
-impl Instance {
-    /// Returns whether the instance is listed without being kept.
-    pub(crate) fn is_live(&self) -> bool {
-        self.is_listed() && self.kept == Kept::No
-    }
-}
+use super::writes::Change;
+use super::{Instance, Kept, Services, instance_key};
 
 impl Services {
-    /// Returns all instances of the service to which `name` belongs.
-    pub(super) fn siblings<'a>(&'a self, name: &InstanceName) -> impl Iterator<Item = &'a Arc<Instance>> + use<'a> {
-        let prefix = service_key(&name.namespace, &name.service) + "\0";
-        self.instances.rows_under(&prefix, &prefix)
-    }
-
     /// Returns the keys of the instances that the updates ask to keep, except those that are not listed or whose tag
     /// has been taken since their agent was last heard.
-    pub(super) fn keepable(&self, updates: &[&LivenessUpdate]) -> BTreeSet<String> {
+    fn keepable(&self, updates: &[&LivenessUpdate]) -> BTreeSet<String> {
         let nodes: BTreeSet<&str> = updates.iter().map(|update| &*update.node_id).collect();
         // By service and tag: the index since which a live instance on another node has had the tag for certain.
         let mut held_since: BTreeMap<(&str, &str), BTreeMap<&str, u64>> = BTreeMap::new();
@@ -80,5 +70,22 @@ impl Services {
             one.spec.tags.iter().any(is_taken) || (one.spec.tags.is_empty() && is_successor && live.is_empty())
         };
         kept.iter().copied().filter(yields).cloned().collect()
+    }
+}
+
+impl State {
+    /// Updates the instances of the nodes whose liveness has been set.
+    pub(in crate::state) fn follow_liveness(
+        &mut self,
+        at: EntryPosition,
+        updates: &[(Arc<Node>, &LivenessUpdate)],
+    ) -> Applied {
+        let kept = self.services.keepable(&updates.iter().map(|(_, update)| *update).collect::<Vec<_>>());
+        let mut change = Change::new(&mut self.services, at);
+        for (node, update) in updates {
+            let listed = Kept::Listed(update.heard_index);
+            change.follow(node, update.contact, |key, _| if kept.contains(key) { listed } else { Kept::No });
+        }
+        change.finish(Applied::default())
     }
 }

@@ -16,6 +16,7 @@ use crate::wire::patch::text_at;
 
 use super::answer::namespace_or_default;
 use super::auth::access::rules_bytes;
+pub(crate) use super::list::filter_cost::{filter_bytes, patterns_bytes};
 use super::outcome::{Finish, Resolved};
 use super::var::read::ALL_NAMESPACES;
 use super::{Access, Method, Weight};

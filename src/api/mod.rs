@@ -51,6 +51,7 @@ pub(crate) use crate::wire::methods::Access;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use crate::api::service::results::StoredChecks;
@@ -320,6 +321,8 @@ pub struct Ctx {
     pub passes: Arc<BTreeMap<String, SessionKey>>,
     /// Signs node identities, once there is a key.
     pub signer: Option<Arc<auth::identity::Signer>>,
+    /// For a job on the handler pool: set once nobody waits for it any more.
+    pub is_abandoned: Option<Arc<AtomicBool>>,
     /// The previous signing key.
     pub older_signer: Option<Arc<auth::identity::Signer>>,
     /// Encrypts and decrypts the items of variables, once there is a key.
@@ -379,6 +382,7 @@ impl Ctx {
             stamp: None,
             passes: Arc::default(),
             signer: None,
+            is_abandoned: None,
             older_signer: None,
             sealer: None,
             acl_bootstrap_reset: None,

@@ -27,7 +27,7 @@ use super::{Ctx, Request};
 pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, state, ctx)?;
-    let filter = page::filter(&args.query)?;
+    let filter = page::filter(&args.query, ctx)?;
     let index = state.namespaces_index().max(access.changed_at(state));
     blocking(request, ctx, &args.query, index, watch_keys, |mut meta| {
         let rows = state.namespaces_from(page::first_key(&args.query)).map(|namespace| &**namespace);

@@ -64,6 +64,8 @@ pub struct ServerEntry {
     pub may_be_foreign: bool,
     /// The server's `limits.memory`, as last reported; 0 if unknown.
     pub memory_bytes: u64,
+    /// Whether the server's state is old, or may be, as last reported.
+    pub is_behind: bool,
 }
 
 /// Name of the health condition of a server whose database does not answer.

@@ -7,7 +7,7 @@ use encoding_rs::{Decoder, DecoderResult, UTF_8};
 
 /// Size of the text that a [`TextStream`] decodes at a time, in bytes.
 const PIECE_BYTES: usize = 16 * 1024;
-const MALFORMED: &str = "a character is not in UTF-8: save the file in that encoding";
+const MALFORMED: &str = "a character is not in UTF-8, or is NUL: save the file as UTF-8 text";
 
 /// An error for a file that is not text in one of the encodings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +69,10 @@ impl<R: BufRead> TextStream<R> {
             self.at = 0;
             let (result, used) = decoder.decode_to_string_without_replacement(bytes, &mut self.piece, bytes.is_empty());
             self.is_malformed = matches!(result, DecoderResult::Malformed(..));
+            if let Some(at) = self.piece.find('\0') {
+                self.piece.truncate(at);
+                self.is_malformed = true;
+            }
             if bytes.is_empty() {
                 self.decoder = None;
             }
@@ -129,7 +133,7 @@ mod tests {
     #[test]
     fn utf16_without_a_mark_is_not_guessed() {
         for unit in [u16::to_le_bytes, u16::to_be_bytes] {
-            assert_eq!(read(&utf16("s3cret", unit)), Err(EncodingError { line: 1 }));
+            assert_eq!(read_both_ways(&utf16("s3cret", unit)), Err(1));
         }
     }
 }

@@ -218,6 +218,8 @@ metrics! {
         "Damaged backups in the directory, as they were last read back; 0 on any but the leader.";
     Connections: Gauge "holdfast.connections" "holdfast_connections" Some("protocol"),
         "Open connections by what they speak.";
+    ConnectionsMax: Gauge "holdfast.connections_max" "holdfast_connections_max" None,
+        "Connections that clients may have open, by limits.memory and the limit on open files.";
     Streams: Gauge "holdfast.streams" "holdfast_streams" None,
         "Open streams of multiplexed connections.";
     Calls: Gauge "holdfast.calls" "holdfast_calls_in_flight" None,

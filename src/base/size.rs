@@ -1,7 +1,24 @@
-//! Formats numbers of bytes.
+//! Formats numbers of bytes, and reads input within a limit.
+
+use std::io::{self, Read};
+
+/// Maximum size of a file with a secret, such as a token or a key.
+pub(crate) const SECRET_FILE_BYTES_MAX: u64 = 64 << 10;
+/// Maximum size of a file that people write, such as a configuration or a policy.
+pub(crate) const TEXT_FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// The units by their number of bits, the largest first.
 const UNITS: [(u32, &str); 3] = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
+
+/// Reads all of `source`, or fails as soon as it has more than `bytes_max` bytes.
+pub(crate) fn read_within(source: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if source.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes)? as u64 > bytes_max {
+        let text = format!("it is larger than the limit of {}", exact(bytes_max));
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, text));
+    }
+    Ok(bytes)
+}
 
 /// Formats a size in the largest unit that it reaches, with one decimal: `1.5 MiB`.
 pub(crate) fn rounded(bytes: u64) -> String {

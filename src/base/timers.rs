@@ -54,6 +54,11 @@ impl<K: Ord + Copy> Timers<K> {
         }
     }
 
+    /// Returns the keys, that of the earliest deadline first.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = K> {
+        self.entries.iter().map(|(_, key)| *key)
+    }
+
     /// Returns the number of pending deadlines.
     pub(crate) fn len(&self) -> usize {
         self.entries.len()

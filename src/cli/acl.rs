@@ -5,10 +5,12 @@ use std::io::Write;
 
 use serde_json::{Value, json};
 
+use crate::base::size::SECRET_FILE_BYTES_MAX;
 use crate::base::uuid::UUID_BYTES;
 use crate::cli::args::{AclCommand, PolicyCommand, RoleCommand, TokenCommand};
+use crate::cli::input;
 use crate::cli::output;
-use crate::cli::{Context, Exit, Failure, policy_file, read_input};
+use crate::cli::{Context, Exit, Failure, policy_file};
 use crate::console::log_line;
 use crate::state::acl::rules::Rules;
 use crate::wire::body::acl::{
@@ -31,7 +33,11 @@ use crate::wire::msgpack::Bytes;
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &AclCommand) -> Result<Exit, Failure> {
     match command {
         AclCommand::Bootstrap { secret_file } => {
-            let secret = secret_file.as_deref().map(read_input).transpose()?.unwrap_or_default();
+            let secret = secret_file
+                .as_deref()
+                .map(|file| input::text(file, SECRET_FILE_BYTES_MAX))
+                .transpose()?
+                .unwrap_or_default();
             // The server would generate a secret, which a script that expects its own would lose.
             if secret_file.is_some() && secret.trim().is_empty() {
                 return Err(Failure::Usage("--secret-file: the input is empty, so nothing was changed".to_owned()));

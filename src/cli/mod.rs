@@ -16,6 +16,7 @@ mod enrolment;
 mod follow;
 mod given_secrets;
 mod help;
+mod input;
 mod kv;
 mod long_commands;
 mod namespace;
@@ -31,23 +32,23 @@ mod service;
 mod session;
 mod status;
 mod target;
+mod text;
 mod tls;
 mod ui;
 mod var;
 
 use std::ffi::OsString;
-use std::fs;
 use std::io;
-use std::io::{IsTerminal, Read, Write};
+use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::error::ErrorKind;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 
 use crate::base::host::{not_an_address, socket_path, split_address};
-use crate::base::{encoding, secret};
+use crate::base::secret;
+use crate::base::size::SECRET_FILE_BYTES_MAX;
 use crate::bench;
 use crate::cli::args::{CaCommand, Cli, Command, ConsulCommand, Global, ProfileCommand};
 use crate::cli::enrolment::machine_profile::choice::{self, concerns_agent};
@@ -340,7 +341,7 @@ fn config_source(file: &Path, set: &[Assignment]) -> ConfigSource {
 fn token(file: Option<&Path>) -> Result<String, Failure> {
     let text = match file {
         None => environment(args::TOKEN_VARIABLE).unwrap_or_default(),
-        Some(file) => read_input(file)?,
+        Some(file) => input::text(file, SECRET_FILE_BYTES_MAX)?,
     };
     let text = text.trim();
     if text.chars().any(char::is_whitespace) {
@@ -348,78 +349,6 @@ fn token(file: Option<&Path>) -> Result<String, Failure> {
         return Err(Failure::Usage(format!("{named}: it must contain only the token, one word")));
     }
     Ok(text.to_owned())
-}
-
-/// Whether standard input has been read. It can be read only once.
-static INPUT_READ: AtomicBool = AtomicBool::new(false);
-
-/// Records that standard input is about to be read.
-///
-/// # Errors
-/// Fails if it was read before.
-fn claim_standard_input() -> Result<(), Failure> {
-    if INPUT_READ.swap(true, Ordering::Relaxed) {
-        return Err(Failure::Usage("standard input is given twice, but can be read only once".to_owned()));
-    }
-    Ok(())
-}
-
-/// Returns the name by which messages refer to an input file, which may be `-`.
-fn input_name(file: &Path) -> &Path {
-    if file.as_os_str() == "-" { Path::new("standard input") } else { file }
-}
-
-/// Reads a file, or standard input for `-`.
-///
-/// # Errors
-/// Fails if the file cannot be read, or if standard input was already read.
-pub(crate) fn read_bytes(file: &Path) -> Result<Vec<u8>, Failure> {
-    if file.as_os_str() != "-" {
-        return fs::read(file).map_err(|error| unreadable(file, error));
-    }
-    claim_standard_input()?;
-    let mut bytes = Vec::new();
-    let read = io::stdin().read_to_end(&mut bytes);
-    read.map(|_| bytes).map_err(|error| Failure::Usage(format!("standard input: {error}")))
-}
-
-/// Opens a file, or standard input for `-`.
-///
-/// # Errors
-/// The file cannot be opened, or standard input is already in use.
-pub(crate) fn open_input(file: &Path) -> Result<Box<dyn Read>, Failure> {
-    if file.as_os_str() != "-" {
-        return Ok(Box::new(fs::File::open(file).map_err(|error| unreadable(file, error))?));
-    }
-    claim_standard_input()?;
-    Ok(Box::new(io::stdin()))
-}
-
-fn unreadable(file: &Path, error: io::Error) -> Failure {
-    match error.kind() {
-        // The user gave the file's content in place of its name.
-        io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename if secret::is_content(file) => {
-            Failure::Usage(format!("{}: write the name of a file, not its content", secret::path(file)))
-        }
-        _ => Failure::in_file(file, error),
-    }
-}
-
-/// Reads a text file, or standard input for `-`, accepting the encodings that editors use.
-///
-/// # Errors
-/// As [`read_bytes`], and fails if the content is not text.
-pub(crate) fn read_input(file: &Path) -> Result<String, Failure> {
-    encoding::read(&read_bytes(file)?)
-        .map_err(|wrong| Failure::Usage(format!("{}:{}: {wrong}", file.display(), wrong.line)))
-}
-
-/// Reads a value from a file, or from standard input for `-`, keeping every byte unchanged.
-///
-/// # Errors
-/// As [`read_input`].
-pub(crate) fn read_value(file: &Path) -> Result<String, Failure> {
-    String::from_utf8(read_bytes(file)?).map_err(|_| Failure::in_file(file, "it is not text (UTF-8)"))
 }
 
 #[cfg(test)]

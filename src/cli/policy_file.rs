@@ -3,7 +3,9 @@
 use std::path::Path;
 
 use crate::base::ascii::with_line_feeds;
-use crate::cli::{Failure, input_name, read_input};
+use crate::base::size::TEXT_FILE_BYTES_MAX;
+use crate::cli::Failure;
+use crate::cli::input;
 use crate::wire::hcl::MAX_TEXT_BYTES;
 
 /// Reads the rules from a file, or from standard input for `-`.
@@ -11,9 +13,9 @@ use crate::wire::hcl::MAX_TEXT_BYTES;
 /// # Errors
 /// Fails if the input cannot be read, is too long, has no rules, or is JSON with comments.
 pub(super) fn read(file: &Path) -> Result<String, Failure> {
-    let rules = with_line_feeds(read_input(file)?);
+    let rules = with_line_feeds(input::text(file, TEXT_FILE_BYTES_MAX)?);
     match fault(&rules) {
-        Some(why) => Err(Failure::in_file(input_name(file), why)),
+        Some(why) => Err(Failure::in_file(input::name(file), why)),
         None => Ok(rules),
     }
 }

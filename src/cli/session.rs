@@ -4,11 +4,13 @@ use std::io::Write;
 
 use serde_json::json;
 
+use crate::base::size::SECRET_FILE_BYTES_MAX;
 use crate::base::time::format_duration;
 use crate::cli::args::SessionCommand;
+use crate::cli::input;
 use crate::cli::output;
 use crate::cli::var::time;
-use crate::cli::{Context, Exit, Failure, read_input};
+use crate::cli::{Context, Exit, Failure};
 use crate::wire::body::query::{GenericRequest, GenericResponse};
 use crate::wire::body::session::{
     KEY_BYTES, SessionKey, SessionListReply, SessionOutcomeReply, SessionOutcomeRequest, SessionRequest, SessionStub,
@@ -27,7 +29,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &SessionComma
             context.done(out, "Closed session", &id.to_string(), reply.meta.index)
         }
         SessionCommand::Outcome { secret_file, id, sequence } => {
-            let key = read_key(&read_input(secret_file)?)?;
+            let key = read_key(&input::text(secret_file, SECRET_FILE_BYTES_MAX)?)?;
             outcome(context, out, key, *id, *sequence)
         }
     }

@@ -100,6 +100,9 @@ impl Events {
                 Err(Error::Deadline { .. }) if left < SILENCE_MAX && self.stream.is_some() => return Ok(None),
                 Err(error) => {
                     self.stream = None;
+                    if is_temporary(&error) {
+                        self.client.prefer_next_server();
+                    }
                     if !is_temporary(&error) || !pauses.wait(deadline) {
                         return Err(error);
                     }

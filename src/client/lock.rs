@@ -189,6 +189,8 @@ impl Claim {
     ) -> Result<Option<Grant>, AcquireError> {
         let AcquirePolicy { clock, always_renews, should_retry, abandon } = policy;
         let give_up = clock() + self.options.wait;
+        // Whether the servers may have granted the lock, as far as their last answer tells.
+        let mut may_hold = false;
         loop {
             let since = boot_now();
             let wait = give_up.since(clock()).min(WAIT_MAX);
@@ -197,26 +199,34 @@ impl Claim {
                 // The time of the grant within the wait is unknown. A renewal gives the TTL a known start.
                 Ok(Some(fence)) => {
                     let since = boot_now();
-                    if let Err(error) = self.renew(caller.client()) {
-                        abandon();
-                        return Err(AcquireError::NotRenewed(error));
-                    }
-                    return Ok(Some(Grant { fence, since }));
+                    let Err(error) = self.renew(caller.client()) else { return Ok(Some(Grant { fence, since })) };
+                    // A stopping server may grant the lock and refuse the renewal. The next attempt gets the same lock.
+                    may_hold = true;
+                    Some(AcquireError::NotRenewed(error))
                 }
-                Ok(None) => None,
-                Err(error) => Some(error),
+                Ok(None) => {
+                    may_hold = false;
+                    None
+                }
+                Err(error) => {
+                    may_hold |= error.is_outcome_unknown();
+                    Some(AcquireError::Failed(error))
+                }
             };
             let is_over = clock() + RETRY >= give_up;
-            match failure {
-                None if is_over => return Ok(None),
-                Some(error) if is_over || !should_retry(&error) => {
-                    if error.is_outcome_unknown() {
-                        abandon();
-                    }
-                    return Err(AcquireError::Failed(error));
+            let goes_on = !is_over
+                && match &failure {
+                    None => true,
+                    Some(AcquireError::NotRenewed(error)) => says_lost(error) || should_retry(error),
+                    Some(AcquireError::Failed(error)) => should_retry(error),
+                };
+            if !goes_on {
+                if may_hold {
+                    abandon();
                 }
-                _ => thread::sleep(RETRY),
+                return failure.map_or(Ok(None), Err);
             }
+            thread::sleep(RETRY);
         }
     }
 

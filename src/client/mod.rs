@@ -308,6 +308,12 @@ impl Client {
         }
         Err(unreachable(&causes))
     }
+
+    /// Begins later calls at the next address, because the present server may be cut off from its cluster.
+    fn prefer_next_server(&self) {
+        let next = self.core.preferred.load(Ordering::Relaxed) + 1;
+        self.core.preferred.store(next.checked_rem(self.core.pool.addresses().len()).unwrap_or(0), Ordering::Relaxed);
+    }
 }
 
 #[cfg(test)]

@@ -224,15 +224,21 @@ impl Conn {
         sent.or_else(|| stream.input()?.granted_len())
     }
 
+    /// Whether a large message is on its way over a connection without streams.
+    pub(crate) fn transfers(&self) -> bool {
+        self.transferred(STREAM).is_some()
+    }
+
     /// Returns the memory that the connection holds for its peer, without granted messages and shared replies.
     pub(crate) fn buffered_bytes(&self) -> usize {
-        match &self.layer {
+        let bytes = match &self.layer {
             Layer::Single(single) => self.outbox.len() + single.held_bytes(),
             Layer::Streams(streams) => self.outbox.len() + streams.buffered_bytes(),
             Layer::Http(http) => self.outbox.len() + http.held_bytes(),
             Layer::Raft(_) => 0,
             _ => self.outbox.len(),
-        }
+        };
+        bytes + self.events.len() * size_of::<super::Event>()
     }
 
     fn stream(&self, id: StreamId) -> Option<&Stream> {

@@ -9,6 +9,7 @@
 //! This file exceeds 500 lines because it holds the whole interface: limits, events and one method per operation.
 
 mod closing;
+pub(crate) mod deferred;
 pub(crate) mod dial;
 pub(crate) mod http;
 pub(crate) mod large;
@@ -326,6 +327,8 @@ pub struct Conn {
     is_in_table: bool,
     /// Time at which bytes last arrived.
     pub(crate) received_at: Instant,
+    /// Whether the owner takes the peer for a server, whose traffic goes before that of clients.
+    pub(crate) is_peer: bool,
     /// Whether the peer has ended TLS because this side's certificate is revoked.
     pub(crate) is_refused_as_revoked: bool,
     /// Whether the PROXY header says that a relay has opened the connection for one of its nodes.
@@ -372,6 +375,7 @@ impl Conn {
             answer_bytes_max: 0,
             is_in_table: false,
             received_at: Instant::ZERO,
+            is_peer: false,
             is_refused_as_revoked: false,
             is_from_relay: false,
         }

@@ -12,6 +12,7 @@ use crate::base::id::ConnId;
 use crate::base::time::Instant;
 use crate::base::timers::Timers;
 
+use super::deferred::{CALLS_A_STEP, Deferred};
 use super::{Conn, Event, Protocol};
 
 /// A socket operation for the owner to perform.
@@ -47,6 +48,8 @@ struct Entry<T> {
     reading: bool,
     /// Whether the connection has been worked on since it was last settled.
     touched: bool,
+    /// Whether the connection waits in [`Deferred`].
+    is_deferred: bool,
 }
 
 /// The unsent bytes of a connection in lingering close.
@@ -80,6 +83,7 @@ pub(crate) struct Table<T> {
     touched: Vec<ConnId>,
     /// Connection whose events are being polled.
     current: Option<ConnId>,
+    deferred: Deferred,
     timers: Timers<ConnId>,
     outputs: VecDeque<Output>,
 }
@@ -92,6 +96,7 @@ impl<T> Default for Table<T> {
             lingering: BTreeMap::new(),
             touched: Vec::new(),
             current: None,
+            deferred: Deferred::default(),
             timers: Timers::default(),
             outputs: VecDeque::new(),
         }
@@ -120,8 +125,16 @@ impl<T> Table<T> {
         if slot >= self.slots.len() {
             self.slots.resize_with(slot + 1, || None);
         }
-        self.slots[slot] =
-            Some(Box::new(Entry { id, conn, own, timer: None, is_timer_early: false, reading: true, touched: true }));
+        self.slots[slot] = Some(Box::new(Entry {
+            id,
+            conn,
+            own,
+            timer: None,
+            is_timer_early: false,
+            reading: true,
+            touched: true,
+            is_deferred: false,
+        }));
         self.open += 1;
         self.touched.push(id);
     }
@@ -179,6 +192,12 @@ impl<T> Table<T> {
         self.slots.iter().flatten().map(|entry| (entry.id, &entry.conn, &entry.own))
     }
 
+    /// All open connections, beginning after the place of `last`, which need not be open.
+    pub(crate) fn iter_after(&self, last: ConnId) -> impl Iterator<Item = (ConnId, &Conn, &T)> {
+        let (before, after) = self.slots.split_at(self.slots.len().min(slot_of(last) + 1));
+        after.iter().chain(before).flatten().map(|entry| (entry.id, &entry.conn, &entry.own))
+    }
+
     /// Returns a connection.
     pub(crate) fn conn(&self, id: ConnId) -> Option<&Conn> {
         self.entry(id).map(|entry| &entry.conn)
@@ -207,6 +226,30 @@ impl<T> Table<T> {
         Some(result)
     }
 
+    /// Begins a step, in which [`Table::poll_event`] returns a limited number of requests.
+    pub(crate) fn begin_step(&mut self) {
+        self.deferred.calls_left = CALLS_A_STEP;
+    }
+
+    /// Whether connections wait for [`Table::resume`].
+    pub(crate) fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
+    }
+
+    /// Whether requests of this connection wait for its turn.
+    pub(crate) fn is_deferred(&self, id: ConnId) -> bool {
+        self.entry(id).is_some_and(|entry| entry.is_deferred)
+    }
+
+    /// Gives the next connection with deferred requests its turn, or with `is_same` the last one again.
+    pub(crate) fn resume(&mut self, is_same: bool) {
+        let Some(id) = self.deferred.pop(is_same) else { return };
+        if let Some(entry) = self.entry_mut(id) {
+            entry.is_deferred = false;
+        }
+        self.work(id, |_| ());
+    }
+
     /// The next event, of any connection. One connection is settled before the next.
     pub(crate) fn poll_event(&mut self) -> Option<(ConnId, Event)> {
         loop {
@@ -223,17 +266,31 @@ impl<T> Table<T> {
 
     /// Returns the next event of one connection. The last event is [`Event::Settled`].
     pub(crate) fn poll_event_of(&mut self, id: ConnId) -> Option<Event> {
-        let entry = self.entry_mut(id)?;
-        if let Some(event) = entry.conn.poll_event() {
-            return Some(event);
+        let entry = self.slots.get_mut(slot_of(id))?.as_deref_mut().filter(|entry| entry.id == id)?;
+        match entry.conn.next_request_cost() {
+            Some(_) if entry.is_deferred => {}
+            Some(_) if self.deferred.calls_left == 0 => {
+                if let Some(large) = entry.conn.take_large_request() {
+                    return Some(large);
+                }
+                entry.is_deferred = true;
+                self.deferred.push(id, entry.conn.is_peer);
+            }
+            cost => {
+                self.deferred.calls_left = self.deferred.calls_left.saturating_sub(cost.unwrap_or(0));
+                if let Some(event) = entry.conn.poll_event() {
+                    return Some(event);
+                }
+            }
         }
         if !std::mem::take(&mut entry.touched) {
             return None;
         }
-        if entry.conn.has_partial_record() {
+        // The replies to the deferred requests can share the record.
+        if entry.conn.has_partial_record() && !entry.is_deferred {
             entry.conn.encrypt();
         }
-        let (wanted, reads) = (entry.conn.poll_timeout(), entry.conn.wants_read());
+        let (wanted, reads) = (entry.conn.poll_timeout(), entry.conn.wants_read() && !entry.is_deferred);
         entry.is_timer_early = entry.conn.protocol() == Protocol::Http
             && entry.timer.is_some_and(|at| wanted.is_none_or(|wanted| at < wanted));
         let timer = if entry.is_timer_early { entry.timer } else { wanted };
@@ -255,9 +312,10 @@ impl<T> Table<T> {
         self.outputs.pop_front()
     }
 
-    /// Returns the time at which to call [`Table::pop_due`], which is no later than the earliest deadline.
+    /// Returns the time at which to call [`Table::pop_due`], which is no later than the earliest deadline. While
+    /// requests are deferred, [`Table::resume`] is due at once.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        self.timers.next()
+        if self.has_deferred() { Some(Instant::ZERO) } else { self.timers.next() }
     }
 
     /// Returns a connection whose deadline is at or before `until`. The caller must call [`Conn::handle_timeout`] on

@@ -460,6 +460,12 @@ impl<P: Clone> Outbound<P> {
         self.calls.get(&ticket).map(|call| &call.stage)
     }
 
+    /// Returns the time of the last byte on the connection that carries a call, if the call was sent.
+    pub(crate) fn received_at<T>(&self, conns: &Table<T>, ticket: Ticket) -> Option<Instant> {
+        let Stage::Sent((conn, _)) = self.stage(ticket)? else { return None };
+        conns.conn(*conn).map(|c| c.received_at)
+    }
+
     /// Whether more of a call's answer has arrived since this was last asked.
     pub(crate) fn answer_has_grown<T>(&mut self, conns: &Table<T>, ticket: Ticket) -> bool {
         let Some(Call { stage: Stage::Sent((conn, stream)), answer_bytes, .. }) = self.calls.get_mut(&ticket) else {

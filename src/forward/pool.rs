@@ -12,6 +12,7 @@ use smallvec::SmallVec;
 use crate::base::backoff::Backoff;
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
+use crate::wire::class::CLOSED_UNANSWERED;
 
 /// Maximum number of yamux sessions per address. Another is dialled only when the existing ones accept no more streams.
 const MAX_SESSIONS: usize = 4;
@@ -197,7 +198,7 @@ impl<W> Pool<W> {
         if session.has_answered || now.since(session.since) >= PROVEN_AFTER {
             place.backoff.reset();
         } else {
-            place.back_off(now, "connection closed before any answer");
+            place.back_off(now, CLOSED_UNANSWERED);
         }
     }
 

@@ -1,11 +1,11 @@
-//! The table of which servers of this region can be reached, by the experience of this process.
+//! The table of which servers can be reached, by the experience of this process.
 //!
 //! A server has *failed* if a call to it was lost or could not be sent, and is then tried last for a while. It is
-//! *silent* if it does not answer probes, and is then not used. Only relays send probes.
+//! *silent* if it does not answer probes.
 //!
-//! A hung server keeps its connections open, and only holdfast's servers report each other's silence. So the relay
-//! probes a server whose answer is late or whose connection fails, and avoids it until it answers again. Nomad's
-//! servers are also probed periodically, and name their leader in the reply.
+//! A hung server keeps its connections open, and other servers report only whether they hear it themselves. So a process
+//! probes a server whose answer is late or whose connection fails. A relay avoids a silent server until it answers again.
+//! Nomad's servers are also probed periodically, and name their leader in the reply.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,22 +56,35 @@ struct Target {
     not_before: Instant,
     /// Time at which the last answered probe was sent.
     alive_at: Instant,
+    /// Time at which that probe was answered.
+    answered_at: Instant,
     /// Probes in a row that failed.
     backoff: Backoff,
-    is_silent: bool,
-    /// Whether a relay's table of servers calls the server alive. Only such servers get new probes.
+    /// Time since which the server is known to be silent.
+    silent_since: Option<Instant>,
+    /// Whether a relay's table of servers calls the server alive.
     is_listed: bool,
+    /// The last time at which something waited for a server that is not listed, if that is recent.
+    awaited_at: Option<Instant>,
     /// The leader that the server named last.
     leader: Arc<str>,
 }
 
 impl Target {
+    fn is_silent(&self) -> bool {
+        self.silent_since.is_some()
+    }
+
+    fn gets_probes(&self) -> bool {
+        self.is_listed || self.awaited_at.is_some()
+    }
+
     fn forget_probes(&mut self) {
         *self = Target { failed_at: self.failed_at, ..Target::default() };
     }
 
     fn want_probe(&mut self, now: Instant) {
-        if self.is_listed && self.probe.is_none() {
+        if self.gets_probes() && self.probe.is_none() {
             let at = now.max(self.not_before);
             self.due = Some(self.due.map_or(at, |due| due.min(at)));
         }
@@ -102,7 +115,10 @@ impl Reachability {
     pub(crate) fn forget_failures(&mut self, now: Instant) {
         self.targets.retain(|_, target| {
             target.failed_at.take_if(|at| now.since(*at) >= FAILURE_MEMORY);
-            target.failed_at.is_some() || target.is_listed || target.probe.is_some()
+            if target.awaited_at.take_if(|at| now.since(*at) >= FAILURE_MEMORY).is_some() && target.probe.is_none() {
+                target.forget_probes();
+            }
+            target.failed_at.is_some() || target.gets_probes() || target.probe.is_some()
         });
     }
 
@@ -116,16 +132,29 @@ impl Reachability {
     pub(crate) fn set_servers(&mut self, now: Instant, listed: &[Neighbour], polls: bool) {
         let alive = || listed.iter().filter(|server| server.is_alive).map(|server| &server.address);
         for (address, target) in &mut self.targets {
-            target.is_listed &= alive().any(|other| other == address);
-            if !target.is_listed && target.probe.is_none() {
+            let is_listed = alive().any(|other| other == address);
+            if is_listed != target.is_listed && target.probe.is_none() {
                 target.forget_probes();
             }
+            target.is_listed &= is_listed;
         }
+        let probes_new = polls || self.has_silent();
         for address in alive() {
             let target = self.targets.entry(Arc::clone(address)).or_default();
-            if !std::mem::replace(&mut target.is_listed, true) && polls {
+            target.awaited_at = None;
+            if !std::mem::replace(&mut target.is_listed, true) && probes_new {
                 target.want_probe(now);
             }
+        }
+    }
+
+    /// Notes that a call or a stream waits for a server, whose last byte arrived at `received_at`.
+    pub(crate) fn note_awaited(&mut self, now: Instant, address: &Arc<str>, received_at: Instant) {
+        let target = self.targets.entry(Arc::clone(address)).or_default();
+        target.awaited_at = (!target.is_listed).then_some(now);
+        // A silent server that sends something is probably back, so its next probe skips the backoff.
+        if target.is_silent() && now.since(received_at) < SILENCE && target.silent_since < Some(received_at) {
+            target.due = target.due.map(|_| now);
         }
     }
 
@@ -157,15 +186,15 @@ impl Reachability {
         polls: bool,
     ) -> Option<bool> {
         let target = self.targets.get_mut(address)?;
-        let (sent_at, was_silent) = (target.probe.take()?, target.is_silent);
-        if !target.is_listed {
+        let (sent_at, was_silent) = (target.probe.take()?, target.is_silent());
+        if !target.gets_probes() {
             target.forget_probes();
             return None;
         }
         let mut is_news = false;
         if let ProbeResult::Answered(leader) = result {
-            (target.backoff, target.is_silent) = (Backoff::default(), false);
-            (target.alive_at, target.not_before) = (sent_at, now + LATE);
+            (target.backoff, target.silent_since) = (Backoff::default(), None);
+            (target.alive_at, target.answered_at, target.not_before) = (sent_at, now, now + LATE);
             if let Some(leader) = leader {
                 is_news = *target.leader != *leader && *self.leader != *leader;
                 target.leader = leader.into();
@@ -174,20 +203,26 @@ impl Reachability {
                 }
             }
         } else {
-            target.is_silent |= result == ProbeResult::TimedOut || target.backoff.failures > 0;
+            if result == ProbeResult::TimedOut || target.backoff.failures > 0 {
+                target.silent_since.get_or_insert(now);
+            }
             target.not_before = target.backoff.next_attempt(now, RETRY_MIN..=RETRY_MAX);
             target.due = Some(target.not_before);
         }
-        let is_silent = target.is_silent;
+        let is_silent = target.is_silent();
+        if is_silent && !was_silent {
+            // The answers of the others show whether there is a better server.
+            self.targets.values_mut().filter(|other| other.is_listed).for_each(|other| other.want_probe(now));
+        }
         if polls {
-            self.plan_polls(now, is_news || (is_silent && !was_silent));
+            self.plan_polls(now, is_news);
         }
         (is_silent != was_silent).then_some(is_silent)
     }
 
     /// Schedules the periodic probes of the servers that answer: soon if `has_changed`, since all may have news.
     fn plan_polls(&mut self, now: Instant, has_changed: bool) {
-        if self.targets.values().all(|target| target.is_silent || target.leader.is_empty()) {
+        if self.targets.values().all(|target| target.is_silent() || target.leader.is_empty()) {
             self.leader = "".into();
         }
         let interval = if self.leader.is_empty() || self.is_silent(&self.leader) { POLL_LEADERLESS } else { POLL };
@@ -198,13 +233,29 @@ impl Reachability {
 
     /// Whether a server has not answered its probes.
     pub(crate) fn is_silent(&self, address: &str) -> bool {
-        self.targets.get(address).is_some_and(|target| target.is_silent)
+        self.silent_since(address).is_some()
     }
 
-    /// Whether there are servers and none of them answers.
+    /// Returns the time since which a server is known to be silent.
+    pub(crate) fn silent_since(&self, address: &str) -> Option<Instant> {
+        self.targets.get(address)?.silent_since
+    }
+
+    /// Whether any server is silent.
+    pub(crate) fn has_silent(&self) -> bool {
+        self.targets.values().any(Target::is_silent)
+    }
+
+    /// Returns the time since which a relay knows that none of its servers answers.
+    pub(crate) fn all_silent_since(&self) -> Option<Instant> {
+        let mut listed = self.targets.values().filter(|target| target.is_listed).map(|target| target.silent_since);
+        let first = listed.next()??;
+        listed.try_fold(first, |latest, since| Some(latest.max(since?)))
+    }
+
+    /// Whether a relay has servers and none of them answers.
     pub(crate) fn are_all_silent(&self) -> bool {
-        let listed = || self.targets.values().filter(|target| target.is_listed);
-        listed().next().is_some() && listed().all(|target| target.is_silent)
+        self.all_silent_since().is_some()
     }
 
     /// Returns the leader that the probed servers name; empty if they name none.
@@ -212,11 +263,14 @@ impl Reachability {
         &self.leader
     }
 
-    /// Returns the table to route by. If no server answers, none is avoided: calls had better wait than fail.
+    /// Returns the table to route by. A silent server is avoided only once another has answered. Until then the fault
+    /// may be the relay's own network, and calls and streams had better wait where they are.
     pub(crate) fn routable(&self, listed: &[Neighbour], leader: &str) -> Vec<Neighbour> {
-        let avoids = !self.are_all_silent();
+        let answering = self.targets.values().filter(|target| target.is_listed && !target.is_silent());
+        let answered_at = answering.map(|target| target.answered_at).max();
         let row = |server: &Neighbour| {
-            let is_avoided = avoids && self.is_silent(&server.address);
+            let silence = self.silent_since(&server.address).zip(answered_at);
+            let is_avoided = silence.is_some_and(|(since, answered_at)| since <= answered_at + LATE);
             let (leads, is_alive) = (*server.address == *leader && !is_avoided, server.is_alive && !is_avoided);
             Neighbour { leads, is_alive, ..server.clone() }
         };

@@ -87,6 +87,8 @@ impl RetryBudget {
     /// Records a failed attempt and returns whether to retry the call. `hold` is the hold timeout.
     pub(crate) fn goes_on(&mut self, now: Instant, hold: Duration, stay: &FailedAttempt) -> bool {
         let began = Instant::ZERO + now.since(Instant::ZERO).saturating_sub(stay.lasted);
+        // A server without a leader holds a call for the time that its forwarder has left.
+        let was_held = |time: Duration| (time..time + HARMLESS_AFTER).contains(&stay.lasted);
         if stay.was_lost {
             if stay.is_light && stay.lasted >= HARMLESS_AFTER {
                 self.losses = 0;
@@ -98,7 +100,7 @@ impl RetryBudget {
         } else if stay.is_awaited
             // The time went into the wait that the caller asked for, unless it matches a hold timeout without a leader.
             && stay.lasted >= HARMLESS_AFTER
-            && (stay.leaderless_since.is_some() || !(hold..hold + HARMLESS_AFTER).contains(&stay.lasted))
+            && (stay.leaderless_since.is_some() || !(was_held(hold) || was_held(self.left(began, hold))))
         {
             self.restart(now, began, stay.leaderless_since);
         } else if stay.leaderless_since.is_some() {
@@ -185,6 +187,13 @@ mod tests {
             assert_eq!(budget.left(at(60), HOLD), Duration::from_secs(1), "{attempt:?}");
             assert!(!budget.goes_on(at(61), HOLD, &attempt), "{attempt:?}");
         }
+    }
+
+    #[test]
+    fn a_server_that_holds_a_query_for_the_rest_of_the_timeout_uses_it_up() {
+        let mut budget = RetryBudget::new(at(0));
+        budget.wait(at(0));
+        assert!(!budget.goes_on(at(5), HOLD, &FailedAttempt { is_awaited: true, ..stay(4) }));
     }
 
     #[test]

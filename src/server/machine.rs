@@ -46,6 +46,14 @@ pub trait Machine {
     fn handshake_stage(&self, _conn: ConnId) -> Option<HandshakeStage> {
         None
     }
+    /// Whether requests wait for [`Input::Resume`].
+    fn has_deferred(&self) -> bool {
+        false
+    }
+    /// Whether a connection leads to another server, so that it must not wait behind those of clients.
+    fn is_peer(&self, _conn: ConnId) -> bool {
+        false
+    }
     /// Returns the deadlines behind [`Machine::poll_timeout`] by name, which helps to find one that keeps firing.
     fn deadlines(&self) -> Vec<(&'static str, Instant)> {
         self.poll_timeout().map(|at| ("all", at)).into_iter().collect()
@@ -92,6 +100,14 @@ impl Machine for Server {
     fn handshake_stage(&self, conn: ConnId) -> Option<HandshakeStage> {
         let (_, sent_bytes) = self.conns.table.conn(conn).filter(|conn| conn.expects_handshake())?.unread();
         Some(if sent_bytes == 0 { HandshakeStage::New } else { HandshakeStage::Begun })
+    }
+
+    fn has_deferred(&self) -> bool {
+        self.conns.table.has_deferred() || self.dns.streams.has_deferred()
+    }
+
+    fn is_peer(&self, conn: ConnId) -> bool {
+        self.conns.table.conn(conn).is_some_and(|conn| conn.is_peer)
     }
 
     fn deadlines(&self) -> Vec<(&'static str, Instant)> {

@@ -15,6 +15,7 @@ use super::clients::sessions::{SessionOp, Stamped};
 use super::clients::variables::{VarReply, VarRequest};
 use super::host::site::HostNumber;
 use super::invariants::Reign;
+use super::samples::Sample;
 
 /// Index of a node in the simulated fleet.
 pub(crate) type NodeNumber = usize;
@@ -380,6 +381,12 @@ pub struct History {
     pub(crate) pauses: Vec<(HostNumber, Instant, Instant)>,
     /// Each setting of a wall clock: the host, the time, and the new offset in nanoseconds.
     pub(crate) calendars: Vec<(HostNumber, Instant, i64)>,
+    /// The state of the world at regular intervals.
+    pub(super) samples: Vec<Sample>,
+    /// The clients that connect only to an agent, and the host of that agent.
+    pub(crate) agent_clients: BTreeMap<usize, HostNumber>,
+    /// Number of hosts that may run a server.
+    pub(crate) servers: usize,
     /// Whether there are several servers.
     pub(crate) is_cluster: bool,
     /// Violations found during the run, such as bytes that no server should send.

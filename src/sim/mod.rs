@@ -15,13 +15,14 @@
 //! | Network, and the lease engine's database | [`network`], `partitions`, [`database`] |
 //! | Clients, their protocol and their workloads | `clients` |
 //! | Machines that run the node agent, and their programs | `agents` |
-//! | Fault injection and repeated scenarios | [`nemesis`], `scenarios`, `operations` |
+//! | Fault injection and repeated scenarios | [`nemesis`], `scenarios`, `bad_days`, `operations` |
 //! | Clusters that form as Consul's do, and the replacement of all servers | [`forming`] |
-//! | Recorded requests and replies, and the reference log | [`history`], `oracle` |
+//! | Recorded requests and replies, and the reference log | [`history`], `samples`, `oracle` |
 //! | Invariants during the run, and checkers after it | `invariants`, [`check`] |
 //! | Mutants, which prove that the checkers can fail | `mutants` |
 
 mod agents;
+mod bad_days;
 pub(crate) mod check;
 pub(crate) mod clients;
 pub(crate) mod context;
@@ -41,6 +42,7 @@ pub(crate) mod options;
 pub(crate) mod oracle;
 pub(crate) mod partitions;
 mod report;
+mod samples;
 pub(crate) mod scenarios;
 mod space_checks;
 pub(crate) mod trace;

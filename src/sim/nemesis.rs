@@ -23,6 +23,9 @@ pub(super) const RECOVERY: Duration = Duration::from_secs(12);
 /// Maximum duration of a fault between servers.
 const LONGEST: Duration = Duration::from_secs(12);
 
+/// The default of `rpc.drain_timeout`.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// A fault that the simulator injects into the cluster.
 #[derive(Clone, Debug)]
 pub enum ClusterNemesis {
@@ -262,6 +265,10 @@ impl World {
                     let life = process.life;
                     if let Some(life) = self.ground.history.lives.get_mut(life) {
                         life.stopping.get_or_insert(now);
+                    }
+                    if self.ground.options.fault == Some(Mutant::WaitOutDrain) {
+                        self.ground.faults_done += 1;
+                        return self.ground.after(DRAIN_TIMEOUT, Event::Nemesis(host, Nemesis::Kill));
                     }
                     self.feed(host, Input::Stop);
                 }

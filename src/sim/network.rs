@@ -154,6 +154,10 @@ pub(crate) struct Network {
     pub(super) busy_until: BTreeMap<HostNumber, Instant>,
     /// The paths on which a proxy accepts connections and closes them at once: from and to.
     pub(super) closing: BTreeSet<(Party, Party)>,
+    /// The paths that drop large packets: from and to.
+    pub(super) narrow: BTreeSet<(Party, Party)>,
+    /// Whether a fault has ended since the last sample.
+    pub(super) was_mended: bool,
 }
 
 impl Network {
@@ -238,7 +242,7 @@ impl SimContext {
         link.bytes += passed;
         let piece = bytes.get(..passed as usize).unwrap_or_default().to_vec();
         let (near, far) = (link.place(from), link.place(from.other()));
-        if self.network.is_cut(near, far) || !self.network.holds_nothing(id, from.other()) {
+        if self.network.drops(near, far, piece.len()) || !self.network.holds_nothing(id, from.other()) {
             return self.hold(id, from.other(), HeldSegment::Bytes(piece));
         }
         let slow = self.network.slow.get(&(near, far)).copied().unwrap_or_default();

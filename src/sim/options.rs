@@ -47,9 +47,9 @@ pub struct Options {
     pub spares: usize,
     /// The way in which the cluster forms, unless all initial servers expect and name each other.
     pub forming: Option<Forming>,
-    /// Number of relays. If there are any, all clients connect through a relay.
+    /// Number of relays. If there are any, all clients but an agent's connect through a relay.
     pub relays: usize,
-    /// Number of machines whose relay runs the node agent. No client connects to them.
+    /// Number of machines whose relay runs the node agent. One of them has two clients of its own.
     pub agents: usize,
     /// The consensus thread does nothing else while it syncs.
     pub disk_blocks: bool,
@@ -408,7 +408,12 @@ impl Options {
             tick: if alone { Duration::from_millis(100) } else { ELECTION_TIMEOUT / 20 },
             election_ticks: if alone { 10 } else { 20 },
             heartbeat_ticks: if alone { 1 } else { 4 },
-            stalled_sync: if alone { Duration::from_secs(10) } else { 2 * ELECTION_TIMEOUT },
+            // The shorter limit would end a server before its hanging disk could mislead anybody.
+            stalled_sync: if alone || self.drill == Some(Scenario::HangDisk) {
+                Duration::from_secs(10)
+            } else {
+                2 * ELECTION_TIMEOUT
+            },
             max_waiting_proposals: 4096,
             max_waiting_bytes: usize::MAX,
         }
@@ -470,7 +475,7 @@ impl Options {
             } else {
                 base.history_time
             },
-            hold_timeout: HOLD_TIMEOUT,
+            hold_timeout: if self.fault == Some(Mutant::LongHold) { 4 * HOLD_TIMEOUT } else { HOLD_TIMEOUT },
             heartbeat_min_ttl: MIN_TTL,
             heartbeat_grace: GRACE,
             heartbeat_failover_ttl: FAILOVER_TTL,

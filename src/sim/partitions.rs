@@ -9,6 +9,9 @@ use super::network::{LinkId, Network, Party, Side};
 /// Minimum time for which TCP retransmits before it gives up.
 const GIVE_UP: Duration = Duration::from_secs(15);
 
+/// The largest packet that a narrow path carries.
+const NARROW_BYTES: usize = 1_400;
+
 /// A segment held back by a partition.
 #[derive(Debug)]
 pub(super) enum HeldSegment {
@@ -34,6 +37,18 @@ impl Network {
     /// Returns whether the path between two parties is cut in either direction.
     pub(crate) fn is_apart(&self, one: Party, other: Party) -> bool {
         self.is_cut(one, other) || self.is_cut(other, one)
+    }
+
+    /// Returns whether a path drops a segment of this size.
+    pub(super) fn drops(&self, from: Party, to: Party, bytes: usize) -> bool {
+        self.is_cut(from, to) || (bytes > NARROW_BYTES && self.narrow.contains(&(from, to)))
+    }
+
+    /// Returns whether the paths between two parties have no fault.
+    pub(super) fn is_sound(&self, one: Party, other: Party) -> bool {
+        let is_faulty =
+            |path| self.slow.contains_key(path) || self.closing.contains(path) || self.narrow.contains(path);
+        !self.is_apart(one, other) && ![(one, other), (other, one)].iter().any(is_faulty)
     }
 
     /// Cuts the path from one party to another, in that direction only.
@@ -89,6 +104,8 @@ impl SimContext {
     pub(crate) fn mend(&mut self, which: impl Fn(Party, Party) -> bool) {
         self.network.cuts.retain(|(from, to)| !which(*from, *to));
         self.network.closing.retain(|(from, to)| !which(*from, *to));
+        self.network.narrow.retain(|(from, to)| !which(*from, *to));
+        self.network.was_mended = true;
         for id in self.network.ids() {
             for to in [Side::Client, Side::Server] {
                 self.release(id, to);
@@ -98,7 +115,7 @@ impl SimContext {
 
     fn release(&mut self, id: LinkId, to: Side) {
         let Some(link) = self.network.links.get(&id) else { return };
-        if self.network.is_cut(link.place(to.other()), link.place(to)) {
+        if self.network.drops(link.place(to.other()), link.place(to), usize::MAX) {
             return;
         }
         let now = self.now;

@@ -56,6 +56,14 @@ pub enum Scenario {
     LargeTransactions,
     /// A relay is told to leave the leader or a follower. Nothing fails, so the checkers excuse no unanswered call.
     MoveRelay,
+    /// All packets of an agent, a relay or a follower are dropped. Runs once per simulation.
+    Silence,
+    /// The large packets between a follower and the other servers are dropped. Runs once per simulation.
+    DropLargePackets,
+    /// A follower's disk hangs. Runs once per simulation.
+    HangDisk,
+    /// A server, a relay or an agent is stopped gracefully while clients wait for locks.
+    Stops,
 }
 
 /// Schedules the repetitions of the simulation's scenario.
@@ -65,10 +73,10 @@ pub(super) fn plan(cx: &mut SimContext) {
     let mut at = Instant::ZERO + FIRST + cx.rng.jitter(EVERY / 2);
     while at + ALONE < end {
         cx.queue.push(at, Event::Cluster(ClusterNemesis::Drill(scenario)));
-        if matches!(scenario, Scenario::ChangeAlone | Scenario::Outage) {
-            return;
-        }
         let every = match scenario {
+            Scenario::ChangeAlone | Scenario::Outage => return,
+            Scenario::Silence | Scenario::DropLargePackets | Scenario::HangDisk => return,
+            Scenario::Stops => 2 * EVERY,
             Scenario::FlipFlop => FLIP_EVERY,
             Scenario::LargeTransactions => LARGE_EVERY,
             _ => EVERY,
@@ -101,6 +109,10 @@ impl World {
             }
             Scenario::ChangeAlone => self.cluster_nemesis(ClusterNemesis::Retire(other)),
             Scenario::Outage => self.outage(leader, other),
+            Scenario::Silence => self.silence(other),
+            Scenario::DropLargePackets => self.drop_large_packets(other),
+            Scenario::HangDisk => self.hang_disk(other),
+            Scenario::Stops => self.stop_one(leader, other),
             Scenario::FailingTargets => self.fail_targets(leader, other),
             Scenario::LargeTransactions => self.send_large_transaction(leader, other),
             Scenario::MoveRelay => {

@@ -10,6 +10,7 @@ use crate::server::io::Input;
 use crate::wire::first_byte::FirstByte;
 
 use super::agents;
+use super::bad_days::CLIENTS_MACHINE;
 use super::check;
 use super::clients::client::{Client, PATIENCE};
 use super::clients::keepers::{Follower, Keeper, Locker, lock_path};
@@ -45,7 +46,7 @@ pub struct World {
     processes: Vec<Option<Process>>,
     /// Cached time of each process's next timer, which is slow to compute. Cleared by events that affect the process.
     timer_cache: Vec<Option<Option<Instant>>>,
-    clients: Vec<Client>,
+    pub(super) clients: Vec<Client>,
     end: Instant,
     broken: bool,
 }
@@ -68,6 +69,7 @@ impl World {
         for host in (0..cx.sites.len()).filter(|host| cx.options.is_relay(*host)) {
             cx.queue.push(Instant::ZERO, Event::Nemesis(host, Nemesis::Start));
         }
+        cx.history.servers = cx.options.servers + cx.options.spares;
         let clients = clients(&mut cx);
         for (number, client) in clients.iter().enumerate() {
             for lane in 0..client.lanes() {
@@ -121,6 +123,7 @@ impl World {
         if at >= self.end || self.broken || self.ground.trace.steps() > self.ground.options.max_steps() {
             return false;
         }
+        self.sample_until(at);
         self.ground.now = self.ground.now.max(at);
         if queued == Some(at) {
             if let Some((_, event)) = self.ground.queue.pop() {
@@ -503,6 +506,15 @@ fn clients(cx: &mut SimContext) -> Vec<Client> {
         clients.push(Client::new(clients.len(), &MUX, ServiceRole::watchers().map(Role::Service).collect()));
         clients.push(Client::new(clients.len(), &ANY, vec![Role::Service(ServiceRole::Operator(None))]));
         clients.push(Client::new(clients.len(), &EVENTS, vec![Role::ServiceSubscriber { from: 0 }]));
+    }
+    if let Some(host) = cx.history.machines.all.get(CLIENTS_MACHINE).map(|machine| machine.host) {
+        let path = lock_path(cx);
+        let mut roles = Vec::from([path; 2].map(|path| Role::Locker(Locker::new(path))));
+        roles.extend([Role::Operator, Role::Watcher { node: None, seen: 0 }]);
+        for (kinds, roles) in [(&MUX[..], roles), (&EVENTS[..], vec![Role::Subscriber { node: None, from: 0 }])] {
+            cx.history.agent_clients.insert(clients.len(), host);
+            clients.push(Client::new(clients.len(), kinds, roles));
+        }
     }
     if cx.options.has_catalog {
         clients.push(Client::new(clients.len(), &ANY, vec![Role::Service(ServiceRole::Catalog)]));

@@ -1,5 +1,5 @@
-//! The complete note about the original caller of a forwarded call: [`CallerInfo`], and fields in the same map that
-//! older servers skip.
+//! The complete note about the original caller of a forwarded call: [`CallerInfo`], and further fields in the same
+//! map.
 
 use ring::digest::{Context, SHA256};
 

@@ -61,6 +61,14 @@ pub(crate) fn says_session_is_full(text: &str) -> bool {
     rest.is_some_and(|(id, rest)| id.parse::<u64>().is_ok() && rest.contains(SESSION_FULL))
 }
 
+/// The error during the backoff after a connection that was accepted and never worked.
+pub(crate) const CLOSED_UNANSWERED: &str = "connection closed before any answer";
+
+/// Whether an error is [`CLOSED_UNANSWERED`], with any prefix.
+pub(crate) fn says_closed_unanswered(text: &str) -> bool {
+    text.ends_with(CLOSED_UNANSWERED)
+}
+
 /// Error text for state that outlived the leadership it was bound to.
 pub(crate) const STALE_BINDING: &str = "stale binding";
 

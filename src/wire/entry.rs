@@ -189,7 +189,7 @@ commands! {
         /// Names of the policies.
         names: Vec<String>,
     },
-    /// Adds or replaces roles. Only earlier releases propose it.
+    /// Adds or replaces roles. Only 0.1.3 and earlier propose it.
     21 "ACLRolesUpsertRequestType" AclUpsertRoles {
         /// Complete roles. Indexes are set from the entry.
         roles: Vec<AclRole>,
@@ -326,7 +326,7 @@ commands! {
     },
     /// Applies one operation to Consul's keys (Holdfast.KVApply).
     50 "KVSRequestType" KvApply(body: KvOp),
-    /// Applies operations to Consul's keys, all or none. Only earlier releases propose it.
+    /// Applies operations to Consul's keys, all or none. Only 0.1.3 and earlier propose it.
     51 "KVSRequestType" KvTxn {
         /// The operations in order. Each sees the effects of the earlier ones.
         ops: Vec<KvOp>,
@@ -349,7 +349,7 @@ commands! {
         /// IDs of the sessions.
         ids: Vec<Arc<str>>,
     },
-    /// Like [`Command::LocksGrace`], for Consul sessions too. Proposed in its place while there are any.
+    /// Like [`Command::LocksGrace`], for Consul sessions too.
     56 "KVSessionRequestType" KvGrace {
         /// Grace period in nanoseconds.
         grace: i64,
@@ -385,7 +385,7 @@ commands! {
         /// The roles. Those with a CreateIndex are updates.
         roles: Vec<AclRole>,
     },
-    /// Records the liveness of node agents, which unlists their instances or lists them again. Only earlier releases
+    /// Records the liveness of node agents, which unlists their instances or lists them again. Only 0.1.3 and earlier
     /// propose it.
     65 "NodeLivenessRequestType" LivenessSet {
         /// The agents whose liveness has changed.
@@ -396,7 +396,7 @@ commands! {
         /// The expected ModifyIndex of each node, by ID.
         nodes: BTreeMap<String, u64>,
     },
-    /// Like `LivenessSet`, also for agents that send only heartbeats. Only earlier releases propose it.
+    /// Like `LivenessSet`, also for agents that send only heartbeats. Only 0.1.3 and earlier propose it.
     67 "NodeLivenessRequestType" LivenessSetAny {
         /// The agents whose liveness has changed.
         updates: Vec<liveness::LivenessUpdate>,
@@ -447,7 +447,7 @@ commands! {
         /// ID of the token.
         id: String,
     },
-    /// Enrols a key, and counts the use of its join token. Only earlier releases propose it.
+    /// Enrols a key, and counts the use of its join token. Only 0.1.3 and earlier propose it.
     78 "EnrolmentRequestType" Enrol {
         /// The enrolment. Its time is set from the entry.
         enrolment: Box<Enrolment> as boxed,
@@ -643,13 +643,6 @@ impl Command {
             | Command::LivenessSetUnconfirmed { updates } => Some(updates),
             _ => None,
         }
-    }
-
-    /// Returns the newest command that raises the API index among those up to the tag `newest`, if there is one.
-    pub(crate) fn raise_index(min_index: u64, newest: u64) -> Option<Command> {
-        [Command::IndexSkip { min_index }, Command::IndexRaise { min_index }]
-            .into_iter()
-            .find(|one| one.tag() <= newest)
     }
 }
 

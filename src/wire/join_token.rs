@@ -1,6 +1,6 @@
 //! The text of a join token, format 1: `hfj1-`, then the fields as a msgpack array and their CRC-32C, in Base64 for URLs.
 //!
-//! The last three fields are optional, and version 0.1.1 ignores them.
+//! The last three fields are optional.
 
 use std::fmt;
 

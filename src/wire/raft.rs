@@ -120,6 +120,13 @@ pub enum RaftFrame {
     },
     /// Confirms that the oldest unconfirmed fragment with `wants_ack` has arrived.
     FragmentAck,
+    /// The callers that wait for locks at the sender, which leads. Sent only if [`Hello::takes_lock_waiters`].
+    LockWaiters {
+        /// The sender's term.
+        term: u64,
+        /// The waiters of all locks, in the order of their arrival.
+        waiters: Vec<LockWaiter>,
+    },
 }
 
 /// The [`RaftMessage::kind`] of an append.
@@ -130,7 +137,7 @@ impl RaftFrame {
     pub(crate) fn is_bulk(&self) -> bool {
         match self {
             RaftFrame::Message(message) => message.kind == APPEND,
-            RaftFrame::SnapshotBegin { .. } | RaftFrame::SnapshotChunk { .. } => true,
+            RaftFrame::SnapshotBegin { .. } | RaftFrame::SnapshotChunk { .. } | RaftFrame::LockWaiters { .. } => true,
             _ => false,
         }
     }
@@ -209,6 +216,17 @@ pub struct Hello {
     pub takes_fragments: bool,
     /// The sender's effective `limits.memory`.
     pub memory_bytes: u64,
+    /// Whether the sender knows [`RaftFrame::LockWaiters`].
+    pub takes_lock_waiters: bool,
+}
+
+/// A caller that waits for a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LockWaiter {
+    /// A hash of the lock's namespace and path.
+    pub(crate) lock: u64,
+    /// A hash that identifies the caller.
+    pub(crate) id: u64,
 }
 
 /// A server that another has been linked to.
@@ -284,6 +302,8 @@ pub struct Beat {
     pub(crate) too_small: Vec<u64>,
     /// The least memory limit that those servers need, in bytes; 0 if there are none.
     pub(crate) needed_memory_bytes: u64,
+    /// Whether the sender's state is old, or may be, so that relays should prefer another server.
+    pub(crate) is_behind: bool,
 }
 
 /// A line of succession of PostgreSQL servers. The promotion of a standby starts the next timeline.

@@ -1,16 +1,36 @@
 //! How many may come: connections of one address, streaming ones among them, and descriptors of the process (R1.2,
 //! R1.5 to R1.12, R1.28).
 
+mod filters;
+mod inodes;
+mod open_files;
+mod turns;
+
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use crate::rig::daemon::{Log, program};
 use crate::rig::peer::Read1;
 use crate::rig::{self, Daemon, Peer, RpcConn, Setup, TIMEOUT, default_deadline, eventually, json, msgpack};
 use rustix::process::Signal;
 
 const LIMIT_26: &str = "[limits]\nrpc_max_conns_per_client = 26\nhttp_max_conns_per_client = 26";
 const REJECTED: &str = "rejecting client for exceeding maximum RPC connections";
+
+/// Starts `holdfastd agent` with a server, in place of a shell that has run `line`.
+fn start_pair(line: &str, dir: &Path, flags: &[&str]) -> Daemon {
+    let (rpc, mut command) = (rig::own_address(), Command::new("sh"));
+    command.args(["-c", &format!("{line} && exec \"$@\""), "sh"]).arg(program().get_program());
+    command.args(["agent", "-server", "-bootstrap", "-node=pair", &format!("-server-port={}", rpc.port())]);
+    command.args(["bind", "client"].map(|name| format!("-{name}={}", rpc.ip()))).arg("-data-dir").arg(dir);
+    command.args(["http", "dns"].map(|name| format!("-{name}-port={}", rig::own_address().port()))).args(flags);
+    let mut child = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let log = Log::read(child.stderr.take().unwrap());
+    Daemon { setup: Setup::new(""), child, log, rpc, http: rpc, start_time: Duration::ZERO }
+}
 
 fn ping(conn: &mut RpcConn) {
     conn.call(0, "Status.Ping", &json!({})).ok();

@@ -9,7 +9,7 @@ use crate::rig::{Worlds, run_briefly, try_few_seeds};
 
 const CLUSTER: Worlds = Worlds {
     seeds: 50,
-    of: |seed| Options::cluster(seed).sometimes_on_small_disks().sometimes_on_slow_links(),
+    of: |seed| Options::cluster(seed).sometimes_on_small_disks().sometimes_on_slow_links().sometimes_on_a_bad_day(),
     with_mutant: Options::planted,
 };
 
@@ -121,4 +121,11 @@ fn ack_before_sync_is_caught() {
 #[ignore = "needs an optimized build"]
 fn lost_event_is_caught() {
     CLUSTER.catch(Mutant::DropEvent);
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
+fn calls_streams_and_stops_that_take_too_long_are_caught() {
+    Worlds { with_mutant: |seed, mutant| Options::cluster(seed).planted_on_a_bad_day(mutant), ..CLUSTER }
+        .catch_delays("server");
 }

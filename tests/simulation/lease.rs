@@ -6,7 +6,11 @@ use holdfast::internal::sim::{Mutant, Options, World};
 
 use crate::rig::{Worlds, run_briefly, try_few_seeds};
 
-const LEASE: Worlds = Worlds { seeds: 60, of: Options::with_database, with_mutant: Options::planted_in_database };
+const LEASE: Worlds = Worlds {
+    seeds: 60,
+    of: |seed| Options::with_database(seed).sometimes_on_a_bad_day(),
+    with_mutant: Options::planted_in_database,
+};
 
 #[test]
 fn a_few_seeds_pass() {

@@ -5,7 +5,11 @@ use holdfast::internal::sim::{Mutant, Options, World};
 
 use crate::rig::{Worlds, run, run_briefly, seeds, try_all, try_few_seeds};
 
-const RELAYED: Worlds = Worlds { seeds: 60, of: Options::relayed, with_mutant: Options::planted_behind_a_relay };
+const RELAYED: Worlds = Worlds {
+    seeds: 60,
+    of: |seed| Options::relayed(seed).sometimes_on_a_bad_day(),
+    with_mutant: Options::planted_behind_a_relay,
+};
 
 #[test]
 fn a_few_seeds_pass() {
@@ -100,4 +104,11 @@ fn a_relay_keeps_its_leader_after_noise_on_its_port() {
 fn a_late_copy_of_a_heartbeat_counts_as_the_first_at_a_new_leader() {
     let report = World::new(Options::relayed(1_798_607_374_005)).run();
     assert!(report.wrongs.is_empty(), "{}", report.wrongs.join("\n"));
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
+fn calls_streams_and_stops_that_take_too_long_are_caught() {
+    Worlds { with_mutant: |seed, mutant| Options::relayed(seed).planted_on_a_bad_day(mutant), ..RELAYED }
+        .catch_delays("relay");
 }

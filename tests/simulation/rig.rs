@@ -226,6 +226,14 @@ impl Worlds {
         });
     }
 
+    /// Asserts that each rule of time catches its mutant. `at` is the kind of process whose stream must be found silent.
+    #[track_caller]
+    pub fn catch_delays(&self, at: &str) {
+        self.catch_with(Mutant::LongHold, 40, &[&["a call has not ended", "cut off"]]);
+        self.catch_with(Mutant::WithholdEvents, 40, &[&[&format!("a stream at a {at} is silent")]]);
+        self.catch_with(Mutant::WaitOutDrain, 40, &[&["a stop still waits", "LockAcquire"]]);
+    }
+
     /// Asserts that a mutant causes each of `findings` within `limit` seeds. A finding is the parts of one violation.
     #[track_caller]
     pub fn catch_with(&self, mutant: Mutant, limit: u64, findings: &[&[&str]]) {

@@ -5,7 +5,8 @@ use holdfast::internal::sim::{Mutant, Options, World};
 
 use crate::rig::{Worlds, run, run_briefly, try_all, try_few_seeds};
 
-const SERVICES: Worlds = Worlds { seeds: 7, of: Options::with_services, with_mutant };
+const SERVICES: Worlds =
+    Worlds { seeds: 7, of: |seed| Options::with_services(seed).sometimes_on_a_bad_day(), with_mutant };
 
 /// Returns options for a fast simulation: it uses the PostgreSQL engine, and kills leaders only if the mutant needs it.
 fn with_mutant(seed: u64, mutant: Mutant) -> Options {
@@ -147,4 +148,15 @@ fn a_watcher_that_misses_a_change_is_caught() {
 #[ignore = "needs an optimized build"]
 fn a_stream_that_misses_a_change_is_caught() {
     catch(Mutant::DropEvent, &[&["services from", "are missing"]]);
+}
+
+// These seeds have no relay but the agents.
+#[test]
+#[ignore = "needs an optimized build"]
+fn calls_streams_and_stops_that_take_too_long_are_caught() {
+    Worlds {
+        with_mutant: |seed, mutant| Options::with_services(7 * seed + 2).planted_on_a_bad_day(mutant),
+        ..SERVICES
+    }
+    .catch_delays("relay");
 }

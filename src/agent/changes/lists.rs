@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::agent::checks::{Instance, Shown};
 use crate::agent::machine::Agent;
-use crate::api::service::catalog::{InstanceRow, filter_object};
+use crate::api::service::catalog::InstanceRow;
 use crate::api::service::checks::{CheckRow, Owner};
 use crate::base::service::{CheckStatus, Definition, Program};
 use crate::state::service::DRAINED;
@@ -19,7 +19,8 @@ pub(super) const REFUSED: &str = "the node agent has this instance, but the serv
     it, or its token has ended or may not publish it, in which case register it with another token; the agent's \
     log says which";
 
-/// Answers a read with the instances and the checks that the caller may see.
+/// Answers a read with the instances and the checks that the caller may see. A filter is applied afterwards, on the
+/// handler pool.
 pub(super) fn render(
     agent: &Agent,
     request: &AgentServiceRequest,
@@ -34,15 +35,11 @@ pub(super) fn render(
     };
     let (visible, wanted) = (agent.instances().iter().filter(is_visible), &request.id);
     let with_id = || visible.clone().find(|one| agent.consul_id(&one.definition) == *wanted);
-    let filtered = |rows: Vec<_>| {
-        let object = filter_object(rows.into_iter(), &request.query.filter);
-        object.map_err(|why| with_status(400, format_args!("filter: {why}")))
-    };
     let found = match &*request.action {
-        action::LIST_SERVICES => filtered(visible.map(|one| service(agent, &one.definition)).collect())?,
+        action::LIST_SERVICES => visible.map(|one| service(agent, &one.definition)).collect(),
         action::LIST_CHECKS => {
             let of_node = node_checks(agent, shown).into_iter().filter(|_| rights.reads_node);
-            filtered(of_node.chain(visible.flat_map(|one| checks(agent, one, refusal(agent, one), shown))).collect())?
+            of_node.chain(visible.flat_map(|one| checks(agent, one, refusal(agent, one), shown))).collect()
         }
         action::READ_SERVICE => {
             let instance = with_id().ok_or_else(|| with_status(404, format_args!("unknown service: {wanted:?}")))?;

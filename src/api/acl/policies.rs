@@ -133,7 +133,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let (args, access) = begin::<GenericRequest>(request, state, ctx, |args| &args.query.auth_token)?;
     access.require(!matches!(access.identity, Identity::Node(_)))?;
     let held = ReadablePolicies::by(&access, state);
-    let filter = page::filter(&args.query)?;
+    let filter = page::filter(&args.query, ctx)?;
     blocking(request, ctx, &args.query, state.policies_index().max(access.changed_at(state)), watch_keys, |mut meta| {
         let rows = state.policies_from(page::first_key(&args.query)).map(|policy| &policy.body);
         let is_visible = |name: &str| held.has(name);

@@ -122,7 +122,7 @@ fn may_read(access: &Authorization, role_id: &str) -> bool {
 /// ACL.ListRoles: the caller's own, or all for management.
 pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (args, access) = begin::<GenericRequest>(request, state, ctx, |args| &args.query.auth_token)?;
-    let filter = page::filter(&args.query)?;
+    let filter = page::filter(&args.query, ctx)?;
     blocking(request, ctx, &args.query, state.roles_index().max(access.changed_at(state)), watch_keys, |mut meta| {
         let rows = state.roles_from(page::first_key(&args.query)).map(|role| &**role);
         let is_visible = |id: &str| may_read(&access, id);

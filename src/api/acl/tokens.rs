@@ -103,7 +103,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let (args, access) = begin::<AclTokenListRequest>(request, state, ctx, |args| &args.query.auth_token)?;
     access.require_management()?;
     check_prefix(&args.query.prefix)?;
-    let filter = page::filter(&args.query)?;
+    let filter = page::filter(&args.query, ctx)?;
     blocking(request, ctx, &args.query, state.all_tokens_index(), watch_keys, |mut meta| {
         let (tokens, next) = page(state, &args, filter.as_ref())?;
         meta.next_token = next;

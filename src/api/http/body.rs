@@ -64,7 +64,7 @@ pub(super) fn decode<T: Msg>(fields: Fields, body: &[u8]) -> Result<T, String> {
         return Err("Request body is empty".to_owned());
     }
     let mut e = Encoder { out: Vec::with_capacity(body.len()) };
-    let mut json = serde_json::Deserializer::from_slice(body);
+    let mut json = serde_json::Deserializer::from_slice(without_mark(body));
     let seed = Seed { shape: Shape::Struct(fields), guard: None, quiet: false, depth: 0, e: &mut e };
     seed.deserialize(&mut json).map_err(|error| error.to_string())?;
     decode_transcoded(&e.out)
@@ -76,7 +76,7 @@ pub(super) fn decode<T: Msg>(fields: Fields, body: &[u8]) -> Result<T, String> {
 /// The problem and its position, but never the offending value, which may be a secret.
 pub(super) fn decode_whole<T: Msg>(shape: Shape, text: &[u8]) -> Result<T, String> {
     let mut e = Encoder::new();
-    let mut json = serde_json::Deserializer::from_slice(text);
+    let mut json = serde_json::Deserializer::from_slice(without_mark(text));
     let seed = Seed { shape, guard: None, quiet: true, depth: 0, e: &mut e };
     seed.deserialize(&mut json).and_then(|()| json.end()).map_err(|error| error.to_string())?;
     decode_transcoded(&e.out)
@@ -85,6 +85,11 @@ pub(super) fn decode_whole<T: Msg>(shape: Shape, text: &[u8]) -> Result<T, Strin
 fn decode_transcoded<T: Msg>(msgpack: &[u8]) -> Result<T, String> {
     let decoded = T::decode(&mut Decoder::new(msgpack).within_own_size());
     decoded.map_err(|error| if error.is_over_budget() { TOO_MANY_ITEMS.to_owned() } else { error.to_string() })
+}
+
+/// Returns a body without the byte-order mark of the file that it came from.
+fn without_mark(body: &[u8]) -> &[u8] {
+    &body[encoding_rs::Encoding::for_bom(body).map_or(0, |(_, bytes)| bytes)..]
 }
 
 /// Transcodes one JSON value of the given shape into the encoder.

@@ -37,8 +37,7 @@ pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
     }
     let op = prepare(verb, requested, &permissions, state, ctx)?;
     check_quota(std::slice::from_ref(&op), state, ctx)?;
-    // Every member supports the newer command if tombstones are kept.
-    let command = if verb == KvVerb::DeleteTree && op.index > 0 && state.keeps_kv_tombstones() {
+    let command = if verb == KvVerb::DeleteTree && op.index > 0 {
         let permitted =
             permissions.access.acl.permitted_prefixes(permissions.namespace, &op.key, VarCapability::Destroy);
         Command::KvDeleteTree { op, permitted }

@@ -5,11 +5,15 @@
 //! `all`. Regular expressions match in time linear in the text, as Nomad's do. Source: go-bexpr `grammar/grammar.peg`,
 //! `evaluate.go`.
 
-use regex::bytes::{Regex, RegexBuilder};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use memchr::memmem;
 
 use crate::wire::msgpack::{Decoder, Kind};
 
 use super::filter_consul::LACKING;
+use super::filter_cost::{Meter, Pattern};
 use super::filter_parse::parse;
 
 /// Longer expressions are refused, bytes.
@@ -17,9 +21,6 @@ pub(super) const MAX_FILTER_BYTES: usize = 16 * 1024;
 
 /// Deeper nesting of parentheses and `not` is refused.
 pub(in crate::api) const MAX_FILTER_DEPTH: usize = 64;
-
-/// A regular expression that takes more memory than this once it is compiled is refused, bytes.
-const MAX_PATTERN_BYTES: usize = 256 * 1024;
 
 /// Fields of a node. A selector may name them even if an older agent omitted them.
 const NODE_FIELDS: &[&str] = &[
@@ -97,12 +98,15 @@ const CONSUL: RowSchema = RowSchema {
     is_consuls: true,
 };
 
-/// An expression.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::api) struct Filter(Expr);
+/// An expression, for one pass over a list.
+#[derive(Debug)]
+pub(in crate::api) struct Filter {
+    expr: Expr,
+    meter: Meter,
+}
 
 /// A part of an expression.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(in crate::api) enum Expr {
     /// True when one of them is.
     Or(Vec<Expr>),
@@ -121,34 +125,8 @@ pub(in crate::api) enum Expr {
     },
 }
 
-/// A compiled regular expression, compared by its source text.
-#[derive(Clone, Debug)]
-pub(in crate::api) struct Pattern(Regex);
-
-impl Pattern {
-    /// Compiles a regular expression.
-    ///
-    /// # Errors
-    /// A one-line message if the expression is invalid or too large.
-    pub(in crate::api) fn parse(text: &str) -> Result<Pattern, String> {
-        let built = RegexBuilder::new(text).size_limit(MAX_PATTERN_BYTES).dfa_size_limit(MAX_PATTERN_BYTES).build();
-        built.map(Pattern).map_err(|error| {
-            let last = error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned();
-            format!("failed to compile regular expression {text:?}: {last}")
-        })
-    }
-}
-
-impl PartialEq for Pattern {
-    fn eq(&self, other: &Pattern) -> bool {
-        self.0.as_str() == other.0.as_str()
-    }
-}
-
-impl Eq for Pattern {}
-
 /// A comparison of a field, with the literal or pattern that it is compared with.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(in crate::api) enum Op {
     /// `==`
     Equal(String),
@@ -166,15 +144,26 @@ impl Filter {
     /// # Errors
     /// A one-line message with the position of the syntax error.
     pub(in crate::api) fn parse(text: &str) -> Result<Filter, String> {
-        parse(text).map(Filter)
+        parse(text).map(|expr| Filter { expr, meter: Meter::default() })
+    }
+
+    /// Makes the filter fail once this flag is set.
+    pub(in crate::api) fn until(mut self, is_abandoned: Option<Arc<AtomicBool>>) -> Filter {
+        self.meter.is_abandoned = is_abandoned;
+        self
+    }
+
+    fn passes(&self, row: &[u8], shape: &RowSchema) -> Result<bool, String> {
+        self.meter.on_row(row.len());
+        evaluate(&self.expr, row, shape, &self.meter)
     }
 
     /// Whether a node passes. `node` is its msgpack form.
     ///
     /// # Errors
-    /// A selector that names no field, or a comparison that the field's kind does not have.
+    /// A selector that names no field, a comparison that the field's kind does not have, or too much work.
     pub(in crate::api) fn matches(&self, node: &[u8]) -> Result<bool, String> {
-        evaluate(&self.0, node, &NODE)
+        self.passes(node, &NODE)
     }
 
     /// Whether a row passes, for rows that omit no fields. `row` is its msgpack form.
@@ -182,21 +171,21 @@ impl Filter {
     /// # Errors
     /// As [`Filter::matches`].
     pub(in crate::api) fn matches_row(&self, row: &[u8]) -> Result<bool, String> {
-        evaluate(&self.0, row, &WHOLE)
+        self.passes(row, &WHOLE)
     }
 
     /// Like [`Filter::matches_row`], for a row of Consul's API, whose metadata may lack any key.
     pub(in crate::api) fn matches_consul_row(&self, row: &[u8]) -> Result<bool, String> {
-        evaluate(&self.0, row, &CONSUL)
+        self.passes(row, &CONSUL)
     }
 }
 
 /// Recurses no deeper than [`MAX_FILTER_DEPTH`] lets an expression nest.
-fn evaluate(expr: &Expr, node: &[u8], shape: &RowSchema) -> Result<bool, String> {
+fn evaluate(expr: &Expr, node: &[u8], shape: &RowSchema, meter: &Meter) -> Result<bool, String> {
     match expr {
         Expr::Or(parts) => {
             for part in parts {
-                if evaluate(part, node, shape)? {
+                if evaluate(part, node, shape, meter)? {
                     return Ok(true);
                 }
             }
@@ -204,24 +193,30 @@ fn evaluate(expr: &Expr, node: &[u8], shape: &RowSchema) -> Result<bool, String>
         }
         Expr::And(parts) => {
             for part in parts {
-                if !evaluate(part, node, shape)? {
+                if !evaluate(part, node, shape, meter)? {
                     return Ok(false);
                 }
             }
             Ok(true)
         }
-        Expr::Not(part) => evaluate(part, node, shape).map(|is| !is),
+        Expr::Not(part) => evaluate(part, node, shape, meter).map(|is| !is),
         Expr::Match { selector, op, negated } => {
             let compare = |found: Selected<'_>| {
+                // A literal is parsed again for each element of a list.
+                if let (Selected::Value(list), Op::In(value)) = (found, op)
+                    && let Ok(Some(len)) = Decoder::new(list).array()
+                {
+                    meter.spend(len.saturating_mul(value.len()))?;
+                }
                 let is = match op {
                     Op::Equal(value) => equal(found, value),
                     Op::In(value) => holds(found, value),
                     Op::Empty => empty(found),
-                    Op::Matches(pattern) => matched(found, pattern),
+                    Op::Matches(pattern) => matched(found, pattern, meter),
                 };
                 is.map(|is| is != *negated)
             };
-            holds_for_any(selector, 0, node, shape, &compare)
+            holds_for_any(selector, 0, node, shape, meter, &compare)
         }
     }
 }
@@ -244,6 +239,7 @@ fn holds_for_any(
     from: usize,
     mut value: &[u8],
     shape: &RowSchema,
+    meter: &Meter,
     compare: &dyn Fn(Selected<'_>) -> Result<bool, String>,
 ) -> Result<bool, String> {
     let wrong =
@@ -259,7 +255,7 @@ fn holds_for_any(
             Kind::Map => key(&mut d, part),
             Kind::Array if shape.is_consuls && part.parse::<usize>().is_err() => {
                 for _ in 0..d.array().map_err(text)?.unwrap_or(0) {
-                    if holds_for_any(selector, at, d.raw().map_err(text)?, shape, compare)? {
+                    if holds_for_any(selector, at, d.raw().map_err(text)?, shape, meter, compare)? {
                         return Ok(true);
                     }
                 }
@@ -269,6 +265,7 @@ fn holds_for_any(
             Kind::Nil => return compare(Selected::Absent),
             _ => return Err(wrong(at, format!("couldn't find key: struct field with name {part:?}"))),
         };
+        meter.spend(d.position() + part.len())?;
         match inner {
             Some(inner) => value = inner,
             None if at == 0 && shape.fields.contains(&part.as_str()) => {
@@ -348,17 +345,17 @@ fn equal(found: Selected<'_>, literal: &str) -> Result<bool, String> {
 }
 
 /// Whether a regular expression matches anywhere in a string field.
-fn matched(found: Selected<'_>, pattern: &Pattern) -> Result<bool, String> {
+fn matched(found: Selected<'_>, pattern: &Pattern, meter: &Meter) -> Result<bool, String> {
     let bytes = match found {
         Selected::Absent => return Ok(false),
-        Selected::Zero => return Ok(pattern.0.is_match(b"")),
+        Selected::Zero => return pattern.is_match(b"", meter),
         Selected::Value(bytes) => bytes,
     };
     let mut d = Decoder::new(bytes);
     let text = |error: crate::wire::msgpack::DecodeError| error.to_string();
     match d.kind().map_err(text)? {
-        Kind::Nil => Ok(pattern.0.is_match(b"")),
-        Kind::Str => Ok(pattern.0.is_match(d.bytes().map_err(text)?)),
+        Kind::Nil => pattern.is_match(b"", meter),
+        Kind::Str => pattern.is_match(d.bytes().map_err(text)?, meter),
         _ => Err("only texts can be matched with a regular expression".to_owned()),
     }
 }
@@ -370,11 +367,7 @@ fn holds(found: Selected<'_>, literal: &str) -> Result<bool, String> {
     let text = |error: crate::wire::msgpack::DecodeError| error.to_string();
     match d.kind().map_err(text)? {
         Kind::Nil => Ok(false),
-        Kind::Str => {
-            let whole = d.bytes().map_err(text)?;
-            let part = literal.as_bytes();
-            Ok(part.is_empty() || whole.windows(part.len()).any(|window| window == part))
-        }
+        Kind::Str => Ok(memmem::find(d.bytes().map_err(text)?, literal.as_bytes()).is_some()),
         Kind::Array => {
             for _ in 0..d.array().map_err(text)?.unwrap_or(0) {
                 if equal(Selected::Value(d.raw().map_err(text)?), literal)? {

@@ -2,7 +2,8 @@
 //!
 //! **Invariant:** recursion is bounded by [`MAX_FILTER_DEPTH`]; `and` and `or` chains make lists, not depth.
 
-use super::filter::{Expr, MAX_FILTER_BYTES, MAX_FILTER_DEPTH, Op, Pattern};
+use super::filter::{Expr, MAX_FILTER_BYTES, MAX_FILTER_DEPTH, Op};
+use super::filter_cost::{PATTERNS_BYTES_MAX, Pattern};
 
 /// Parses an expression.
 ///
@@ -12,7 +13,7 @@ pub(in crate::api) fn parse(text: &str) -> Result<Expr, String> {
     if text.len() > MAX_FILTER_BYTES {
         return Err(format!("expression is too long: {} bytes, {MAX_FILTER_BYTES} is the limit", text.len()));
     }
-    let mut parser = Parser { text, at: 0, depth: 0 };
+    let mut parser = Parser { text, at: 0, depth: 0, pattern_bytes_left: PATTERNS_BYTES_MAX };
     let expr = parser.or()?;
     parser.space();
     if parser.at < text.len() {
@@ -25,6 +26,7 @@ struct Parser<'a> {
     text: &'a str,
     at: usize,
     depth: usize,
+    pattern_bytes_left: usize,
 }
 
 /// One side of a comparison.
@@ -135,7 +137,7 @@ impl<'a> Parser<'a> {
             return self.make(left.selector, Op::In(right.text), negated);
         }
         if self.word("matches") {
-            let pattern = Pattern::parse(&self.operand()?.text)?;
+            let pattern = Pattern::parse(&self.operand()?.text, &mut self.pattern_bytes_left)?;
             return self.make(left.selector, Op::Matches(pattern), negated);
         }
         Err(self.wrong("\"==\", \"!=\", \"in\", \"not in\", \"contains\", \"not contains\", \"matches\" or \"is\""))

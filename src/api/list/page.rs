@@ -7,16 +7,17 @@ use crate::wire::body::query::QueryOptions;
 use crate::wire::msgpack::Msg;
 
 use super::filter::Filter;
+use crate::api::Ctx;
 use crate::api::answer::{HandlerError, coded};
 
 /// Initial capacity of a page, in rows.
 const USUAL_ROWS: usize = 120;
 
 /// Parses the query's filter expression, if it has one.
-pub(in crate::api) fn filter(query: &QueryOptions) -> Result<Option<Filter>, HandlerError> {
+pub(in crate::api) fn filter(query: &QueryOptions, ctx: &Ctx) -> Result<Option<Filter>, HandlerError> {
     match query.filter.trim() {
         "" => Ok(None),
-        text => Filter::parse(text).map(Some).map_err(|error| {
+        text => Filter::parse(text).map(|filter| Some(filter.until(ctx.is_abandoned.clone()))).map_err(|error| {
             coded(400, format_args!("failed to create result paginator: failed to read filter expression: {error}"))
         }),
     }

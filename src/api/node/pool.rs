@@ -46,7 +46,7 @@ const SECOND: i64 = 1_000_000_000;
 pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, state, ctx)?;
-    let filter = page::filter(&args.query)?;
+    let filter = page::filter(&args.query, ctx)?;
     blocking(request, ctx, &args.query, index(state).max(access.changed_at(state)), keys, |mut meta| {
         let built_in = BUILT_IN.iter().map(|(name, what)| (*name, Arc::new(implicit_pool(name, what))));
         let mut pools: BTreeMap<&str, Arc<NodePool>> = built_in.collect();

@@ -89,7 +89,7 @@ fn list_some(
 ) -> HandlerResult {
     let access = access(&query.auth_token, state, ctx)?;
     access.require(pool.is_none_or(|pool| access.acl.reads_node_pool(pool)) && access.acl.node_read())?;
-    let filter = page::filter(query)?;
+    let filter = page::filter(query, ctx)?;
     let fields = list.fields.unwrap_or_default();
     let pool = pool.filter(|pool| *pool != "all");
     let keys = || vec![WatchKey::nodes()];

@@ -39,7 +39,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let GenericRequest { query } = &arguments(request)?;
     let access = access(&query.auth_token, state, ctx)?;
     access.require(access.acl.node_read())?;
-    let filter = page::filter(query)?;
+    let filter = page::filter(query, ctx)?;
     let rows = silent_nodes(state)
         .filter(|(node, ..)| *node.id >= *page::first_key(query) && node.id.starts_with(&query.prefix))
         .map(|(node, agent, word)| SilentNode {

@@ -174,6 +174,7 @@ pub(in crate::api) fn servers(request: &Request<'_>, state: &State, ctx: &Ctx) -
                 name: server.name.clone(),
                 address: server.rpc_addr.clone(),
                 alive: server.status == ServerStatus::Alive && !is_cut_off(server),
+                behind: server.is_behind && server.rpc_addr != leader && !leader.is_empty(),
             })
             .collect(),
         ..ServersResponse::default()

@@ -157,7 +157,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
 pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: ServiceByNameRequest = arguments(request)?;
     let reader = Reader::of_service(&args.service_name, &args.query, state, ctx)?;
-    let (filter, choice) = (page::filter(&args.query)?, Choice::parse(&args.choose)?);
+    let (filter, choice) = (page::filter(&args.query, ctx)?, Choice::parse(&args.choose)?);
     let name = args.service_name.as_str();
     reader.blocking(request, ctx, &Scope::listed(reader.namespace, name), |mut meta| {
         let token = args.query.next_token.as_str();
@@ -201,7 +201,7 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
 pub(in crate::api) fn instances(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let ServiceInstancesRequest { service_name, node_id, query } = arguments(request)?;
     let reader = Reader::of_service(&service_name, &query, state, ctx)?;
-    let filter = page::filter(&query)?;
+    let filter = page::filter(&query, ctx)?;
     let name = Some(service_name.as_str()).filter(|name| !name.is_empty());
     let scope = if node_id.is_empty() { Scope::all(reader.namespace, &service_name) } else { Scope::node(&node_id) };
     reader.blocking(request, ctx, &scope, |mut meta| {
@@ -258,7 +258,7 @@ pub(in crate::api) fn node_checks(request: &Request<'_>, state: &State, ctx: &Ct
 pub(in crate::api) fn summaries(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let GenericRequest { query } = arguments(request)?;
     let reader = Reader::new(&query, state, ctx)?;
-    let filter = page::filter(&query)?;
+    let filter = page::filter(&query, ctx)?;
     let key_of = |service: &Service| service_key(&service.namespace, &service.name);
     reader.blocking(request, ctx, &Scope::all(reader.namespace, ""), |mut meta| {
         let (first, from) = reader.page_keys();

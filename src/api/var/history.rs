@@ -158,7 +158,7 @@ pub(in crate::api) fn list_deleted(request: &Request<'_>, state: &State, ctx: &C
     let args: GenericRequest = arguments(request)?;
     let (query, namespace) = (&args.query, namespace_or_default(&args.query.namespace));
     let access = access(&query.auth_token, state, ctx)?;
-    let filter = page::filter(query)?;
+    let filter = page::filter(query, ctx)?;
     let keys = || vec![WatchKey::vars_under(namespace, &query.prefix)];
     blocking(request, ctx, query, reply_index(state), keys, |mut meta| {
         let (is_all, token) = (namespace == ALL_NAMESPACES, parse_page_token(&query.next_token));

@@ -123,7 +123,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let namespace = namespace_or_default(&query.namespace);
     let access = access(&query.auth_token, state, ctx)?;
     let acl = &access.acl;
-    let filter = page::filter(query)?;
+    let filter = page::filter(query, ctx)?;
     let keys = || vec![WatchKey::vars_under(namespace, &query.prefix)];
     let changes = changes_under(state, query, &access, VarCapability::List);
     blocking_on_part(request, ctx, query, changes, keys, |mut meta| {

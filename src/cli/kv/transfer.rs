@@ -1,28 +1,26 @@
 //! `holdfast kv export` and `import`, in the format of `consul kv export`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
 use std::io::Write;
 use std::iter::{self, Peekable};
 use std::path::Path;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::api::kv::check_key;
-use crate::api::kv::encoding::decode_value;
 use crate::cli::private_file::PrivateFile;
 use crate::cli::progress::Progress;
-use crate::cli::{Context, Exit, Failure, input_name, output, read_input};
-use crate::config::CONSUL_VALUE_BYTES_MAX;
+use crate::cli::{Context, Exit, Failure, output};
 use crate::console::log_line;
 use crate::wire::body::kv::{
     DEFAULT_VALUE_BYTES, KvListRequest, KvOperation, KvWriteRequest, KvWriteResponse, MAX_TXN_OPS,
 };
 use crate::wire::class::{split_status, without_hops};
 use crate::wire::entry::kv::KvVerb;
-use crate::wire::msgpack::Bytes;
 
+use super::entries::{Entries, open};
 use super::read::{none_under, pages};
 use super::unreadable::UnreadableSearch;
 use super::{confirm, keys, operation, warn, warn_of_slash};
@@ -75,19 +73,33 @@ pub(super) fn export(
     Ok(Exit::Done)
 }
 
-/// Validates the whole input, then writes it in transactions.
+/// Validates the whole input, then reads it again and writes it in transactions.
 pub(super) fn import(
     context: &Context,
     out: &mut dyn Write,
-    input: &Path,
+    argument: &Path,
     is_dry: bool,
     asks: bool,
 ) -> Result<Exit, Failure> {
-    let ops = parse(input)?;
-    check_largest(context, &ops)?;
-    let Overwritten { replaced, unreadable } =
-        if is_dry || asks { overwritten(context, &ops)? } else { Overwritten::default() };
-    if ops.is_empty() {
+    let (name, mut source) = open(argument)?;
+    let (mut total, mut largest, mut with_slash) = (0, KvOperation::default(), None);
+    let (hasher, mut digests) = (RandomState::new(), BTreeMap::new());
+    for op in Entries::new(&name, &mut source, "; nothing was imported")? {
+        let op = op?;
+        total += 1;
+        if op.key.starts_with('/') {
+            with_slash.get_or_insert_with(|| op.key.clone());
+        }
+        if is_dry || asks {
+            digests.insert(op.key.as_str().into(), hasher.hash_one((op.flags, &op.value.0)));
+        }
+        if op.value.0.len() > largest.value.0.len() {
+            largest = op;
+        }
+    }
+    check_largest(context, largest)?;
+    let Overwritten { replaced, unreadable } = overwritten(context, &digests, &hasher)?;
+    if total == 0 {
         warn("the input has no keys; the token of its export may lack permissions");
     }
     if let Some(first) = unreadable.first() {
@@ -96,8 +108,6 @@ pub(super) fn import(
             keys(unreadable.len())
         ));
     }
-    let with_slash = ops.iter().find(|op| op.key.starts_with('/')).map(|op| op.key.clone());
-    let (total, mut done, mut index) = (ops.len(), 0, 0);
     if is_dry {
         with_slash.iter().for_each(|key| warn_of_slash(key));
         let lines = replaced.iter().map(|key| format!("differs  {}", output::clean(key)));
@@ -111,17 +121,23 @@ pub(super) fn import(
     }
     let progress = Progress::new(context, "Importing");
     progress.begin_keys("Importing", Some(total as u64));
-    let (client, mut ops) = (context.client(), ops.into_iter().peekable());
+    let (client, mut done, mut index, mut failure) = (context.client(), 0, 0, None);
+    let report_part = |done| {
+        progress
+            .suspend(|| log_line(&format!("the first {done} of {total} keys are imported; importing again is safe")));
+    };
+    let entries = Entries::new(&name, &mut source, "; the file has changed since it was checked")?;
+    let mut ops = entries.map_while(|op| op.map_err(|error| failure = Some(error)).ok()).peekable();
     while ops.peek().is_some() {
-        let batch = next_batch(&mut ops, |op| op);
-        let request = KvWriteRequest { ops: batch, write: context.write() };
-        let reply: KvWriteResponse = client.call("Holdfast.KVTxn", &request).inspect_err(|_| {
-            progress.suspend(|| {
-                log_line(&format!("the first {done} of {total} keys are imported; importing again is safe"))
-            });
-        })?;
+        let request = KvWriteRequest { ops: next_batch(&mut ops, |op| op), write: context.write() };
+        let reply: KvWriteResponse = client.call("Holdfast.KVTxn", &request).inspect_err(|_| report_part(done))?;
         (done, index) = (done + request.ops.len(), reply.meta.index);
         progress.add(request.ops.len());
+    }
+    drop(ops);
+    if let Some(failure) = failure {
+        report_part(done);
+        return Err(failure);
     }
     drop(progress);
     with_slash.iter().for_each(|key| warn_of_slash(key));
@@ -142,26 +158,12 @@ pub(in crate::cli) fn next_batch<T>(
     iter::from_fn(|| items.next_if(&mut fits)).take(MAX_TXN_OPS).collect()
 }
 
-/// Reads the writes from a file or, as `consul kv import` does, from `@FILE` or from the argument itself.
-fn parse(input: &Path) -> Result<Vec<KvOperation>, Failure> {
-    let typed = input.to_str().filter(|_| !input.exists()).unwrap_or_default();
-    let file = typed.strip_prefix('@').map_or(input, Path::new);
-    let (name, text) = match typed.trim_start().starts_with('[') {
-        true => (Path::new("the argument"), typed.to_owned()),
-        false => (input_name(file), read_input(file)?),
-    };
-    let wrong = |why: String| Failure::Usage(format!("{}: {why}; nothing was imported", name.display()));
-    let parsed = serde_json::from_str(&text).map_err(|error| wrong(error.to_string()))?;
-    let Value::Array(items) = parsed else { return Err(wrong("it must be a list of keys".to_owned())) };
-    let numbered = |(item, nth): (Value, usize)| imported(&item).map_err(|why| wrong(format!("entry {nth}: {why}")));
-    items.into_iter().zip(1..).map(numbered).collect()
-}
-
 /// Finds out whether the servers take the largest value, by a write whose condition cannot hold.
-fn check_largest(context: &Context, ops: &[KvOperation]) -> Result<(), Failure> {
-    let large = ops.iter().filter(|op| op.value.0.len() > DEFAULT_VALUE_BYTES);
-    let Some(op) = large.max_by_key(|op| op.value.0.len()) else { return Ok(()) };
-    let ops = vec![KvOperation { value: op.value.clone(), ..operation(KvVerb::Cas, &op.key, Some(u64::MAX)) }];
+fn check_largest(context: &Context, op: KvOperation) -> Result<(), Failure> {
+    if op.value.0.len() <= DEFAULT_VALUE_BYTES {
+        return Ok(());
+    }
+    let ops = vec![KvOperation { value: op.value, ..operation(KvVerb::Cas, &op.key, Some(u64::MAX)) }];
     let request = KvWriteRequest { ops, write: context.write() };
     let Err(error) = context.client().call::<_, KvWriteResponse>("Holdfast.KVApply", &request) else { return Ok(()) };
     Err(match error.refusal().and_then(|text| split_status(without_hops(text))) {
@@ -171,7 +173,6 @@ fn check_largest(context: &Context, ops: &[KvOperation]) -> Result<(), Failure> 
 }
 
 /// The stored keys that an import may change.
-#[derive(Default)]
 struct Overwritten {
     /// The keys that have another value or other flags.
     replaced: Vec<String>,
@@ -179,9 +180,12 @@ struct Overwritten {
     unreadable: Vec<String>,
 }
 
-/// Compares the input with the stored keys. Reads only the top-level folders of the input.
-fn overwritten(context: &Context, ops: &[KvOperation]) -> Result<Overwritten, Failure> {
-    let by_key: BTreeMap<&str, &KvOperation> = ops.iter().map(|op| (op.key.as_str(), op)).collect();
+/// Compares the stored keys with the digests of the input's flags and values. Reads only the input's top-level folders.
+fn overwritten(
+    context: &Context,
+    by_key: &BTreeMap<Box<str>, u64>,
+    hasher: &RandomState,
+) -> Result<Overwritten, Failure> {
     let folders: BTreeSet<&str> = by_key.keys().filter_map(|key| key.split_inclusive('/').next()).collect();
     let (mut replaced, mut unreadable) = (BTreeSet::new(), BTreeSet::new());
     for folder in folders {
@@ -192,7 +196,10 @@ fn overwritten(context: &Context, ops: &[KvOperation]) -> Result<Overwritten, Fa
         pages(context, KvListRequest::default(), folder, |page| {
             for entry in &page.entries {
                 unreadable.remove(&*entry.key);
-                if by_key.get(&*entry.key).is_some_and(|op| op.value != entry.value || op.flags != entry.flags) {
+                if by_key
+                    .get(&*entry.key)
+                    .is_some_and(|digest| *digest != hasher.hash_one((entry.flags, &entry.value.0)))
+                {
                     replaced.insert(entry.key.to_string());
                 }
             }
@@ -200,27 +207,4 @@ fn overwritten(context: &Context, ops: &[KvOperation]) -> Result<Overwritten, Fa
         })?;
     }
     Ok(Overwritten { replaced: replaced.into_iter().collect(), unreadable: unreadable.into_iter().collect() })
-}
-
-/// Converts an entry of an export to a write.
-fn imported(item: &Value) -> Result<KvOperation, String> {
-    let key = item["key"].as_str().ok_or("\"key\" is missing")?;
-    check_key(key, false)?;
-    if ["namespace", "partition"]
-        .iter()
-        .any(|name| item[*name].as_str().is_some_and(|of| !matches!(of, "" | "default")))
-    {
-        return Err(format!("{key:?} is in a Consul namespace or partition, which holdfast does not have"));
-    }
-    let flags = if item["flags"].is_null() { Some(0) } else { item["flags"].as_u64() };
-    let flags = flags.ok_or_else(|| format!("the flags of {key:?} are not a 64-bit number"))?;
-    let value = item["value"].as_str().and_then(|text| decode_value(text.as_bytes()));
-    let value = value.ok_or_else(|| format!("the value of {key:?} is missing or not in base64"))?;
-    if value.len() > CONSUL_VALUE_BYTES_MAX {
-        return Err(format!(
-            "the value of {key:?} has {} bytes, and the limit is {CONSUL_VALUE_BYTES_MAX}",
-            value.len()
-        ));
-    }
-    Ok(KvOperation { value: Bytes(value), flags, ..operation(KvVerb::Set, key, None) })
 }

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use serde_json::json;
 
 use crate::api::kv::encoding::decode_value;
-use crate::cli::{Context, Exit, Failure, output, read_bytes};
+use crate::cli::input;
+use crate::cli::{Context, Exit, Failure, output};
+use crate::config::CONSUL_VALUE_BYTES_MAX;
 use crate::wire::body::kv::{KvEntry, KvListRequest, KvOperation, KvWriteRequest, KvWriteResponse};
 use crate::wire::entry::kv::KvVerb;
 use crate::wire::msgpack::Bytes;
@@ -24,7 +26,7 @@ pub(super) fn value_of(context: &Context, typed: &str, is_base64: bool) -> Resul
             let remedy = "for a value that begins with @, write - and give it on standard input";
             return Err(Failure::Usage(format!("the file named for the value does not exist; {remedy}")));
         }
-        Some(file) => read_bytes(Path::new(file))?,
+        Some(file) => input::bytes(Path::new(file), (1 + u64::from(is_base64)) * CONSUL_VALUE_BYTES_MAX as u64)?,
     };
     if bytes.is_empty() && !typed.is_empty() {
         // The command that should have produced the value may have failed.

@@ -8,10 +8,11 @@ use ring::digest;
 use serde_json::json;
 
 use crate::cli::args::SnapshotCommand;
+use crate::cli::input::{self, Rereadable};
 use crate::cli::output;
 use crate::cli::private_file::PrivateFile;
 use crate::cli::progress::Progress;
-use crate::cli::{Context, Exit, Failure, open_input, read_bytes, target};
+use crate::cli::{Context, Exit, Failure, target};
 use crate::client::Error;
 use crate::console::log_line;
 use crate::state::snapshot::summary::{first_pass, summarize_once};
@@ -125,14 +126,9 @@ fn refused(head: &SnapshotSaveResponse) -> Result<(), Failure> {
     Err(Failure::Other(head.error_msg.clone()))
 }
 
-/// Whether an input cannot be read twice.
-fn is_pipe(file: &Path) -> bool {
-    file.as_os_str() == "-" || !file.is_file()
-}
-
 fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, Failure> {
-    let source = open_input(file)?;
-    let checked = if is_pipe(file) {
+    let source = input::open(file)?;
+    let checked = if input::is_pipe(file) {
         summarize_once(source)
     } else {
         let reopen = || std::fs::File::open(file).map_err(|error| error.to_string());
@@ -164,24 +160,19 @@ fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, 
 }
 
 fn restore(context: &Context, out: &mut dyn Write, force: bool, file: &Path) -> Result<Exit, Failure> {
-    let piped = is_pipe(file).then(|| read_bytes(file)).transpose()?;
-    let open = || -> Result<Box<dyn Read + '_>, Failure> {
-        Ok(match &piped {
-            Some(bytes) => Box::new(bytes.as_slice()),
-            None => open_input(file)?,
-        })
-    };
+    let wrong = |error: &dyn std::fmt::Display| Failure::in_file(input::name(file), error);
+    let mut source = Rereadable::open(file)?;
     let progress = Progress::new(context, "Checking the snapshot");
     // Validate the archive before sending it.
-    let (_, bytes) = archive::scan(open()?, |_| ()).map_err(|error| Failure::in_file(file, error))?;
-    let mut source = open()?;
+    let (_, bytes) = archive::scan(&mut source, |_| ()).map_err(|error| wrong(&error))?;
+    let source = source.rewound().map_err(|error| wrong(&error))?;
     let mut stream = context
         .client()
         .stream("Operator.SnapshotRestore", &SnapshotRestoreRequest { force, write: context.write() })?;
     progress.begin("Uploading", Some(bytes));
     let mut sent = Ok(());
     let mut buffer = vec![0; PIECE_BYTES];
-    while let len @ 1.. = source.read(&mut buffer).map_err(|error| Failure::in_file(file, error))? {
+    while let len @ 1.. = source.read(&mut buffer).map_err(|error| wrong(&error))? {
         let piece = &buffer[..len];
         let frame = StreamErrWrapper { error: None, payload: Some(Bytes(piece.to_vec())) };
         sent = stream.send_within(&frame.to_bytes(), SILENCE_MAX);

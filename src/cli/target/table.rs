@@ -165,14 +165,14 @@ mod tests {
     #[test]
     fn a_server_is_found_only_if_the_text_means_no_other() {
         let row = |(nth, name): (usize, &str)| ServerRow {
+            behind: false,
             id: format!("id{nth}"),
             name: name.to_owned(),
             address: format!("host:{nth}"),
             alive: true,
         };
-        let mut servers = ServersResponse::default();
-        servers.servers = ["a", "twin", "twin", "b"].into_iter().enumerate().map(row).collect();
-        servers.leader = "host:3".to_owned();
+        let servers = ["a", "twin", "twin", "b"].into_iter().enumerate().map(row).collect();
+        let servers = ServersResponse { servers, leader: "host:3".to_owned(), ..ServersResponse::default() };
         let called = Process { name: "a".to_owned(), is_relay: true };
         let table = Table { servers, region: "east".to_owned(), called };
         for (text, id) in [("a", "id0"), ("a.east", "id0"), ("id1", "id1"), ("host:2", "id2"), ("leader", "id3")] {

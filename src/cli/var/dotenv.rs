@@ -61,6 +61,9 @@ pub(super) fn read(text: &str) -> Result<Parsed, String> {
             rest = rest.trim_start_matches(|c| c != '\n' && c != '\r');
             continue;
         }
+        if rest.starts_with('\u{feff}') {
+            return Err(at(rest, "the line begins with a byte-order mark: take it out"));
+        }
         let (name, written) = assignment(rest).ok_or_else(|| at(rest, "expected NAME=VALUE"))?;
         let start = written.trim_start_matches(BLANKS);
         let is_exported =
@@ -359,7 +362,7 @@ mod tests {
             ("A=\"C:\\temp\\new\"\n", "backslashes"),
             ("A=\u{201c}s3cret\u{201d}\n", "typographic"),
             ("A=$'s3cret\\n'\n", "plain quotes"),
-            ("A=1\n\u{feff}B=s3cret", "line 2: expected NAME=VALUE"),
+            ("A=1\n\u{feff}B=s3cret", "line 2: the line begins with a byte-order mark"),
             ("# s3cret\n", "empty"),
             ("A=1\nB=-Da=1,\\\n-Db=s3cret\n", "line 2: a backslash does not continue"),
             ("A=1 \\\n  B=s3cret\n", "line 1: a backslash does not continue"),

@@ -26,14 +26,17 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use crate::base::ascii::with_line_feeds;
+use crate::base::size::{SECRET_FILE_BYTES_MAX, TEXT_FILE_BYTES_MAX};
 use crate::base::time::format_rfc3339;
 use crate::cli::args::{Global, PutArgs, VarCommand};
+use crate::cli::input;
 use crate::cli::namespace;
 use crate::cli::other_store::Other;
 use crate::cli::output;
 use crate::cli::var::spec::Spec;
-use crate::cli::{Context, Exit, Failure, input_name, read_input, read_value};
+use crate::cli::{Context, Exit, Failure};
 use crate::client::{Client, Error};
+use crate::config::VARIABLE_BYTES_MAX;
 use crate::config::VARIABLE_BYTES_MAX as BYTES_MAX;
 use crate::console::log_line;
 use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
@@ -218,8 +221,8 @@ fn wanted(args: &PutArgs) -> Result<PutSpec, Failure> {
 
 /// Reads the input file of `var put`, as a `.env` file if `is_env` is set or if it looks like one.
 fn read_spec(file: &Path, is_env: bool) -> Result<Spec, Failure> {
-    let text = with_line_feeds(read_input(file)?);
-    let name = input_name(file).display();
+    let text = with_line_feeds(input::text(file, TEXT_FILE_BYTES_MAX)?);
+    let name = input::name(file).display();
     let wrong = |why: String| Failure::Usage(format!("{name}: {why}"));
     if !is_env && !spec::is_dotenv(&file.file_name().unwrap_or_default().to_string_lossy(), &text) {
         return spec::read(&text).map_err(wrong);
@@ -256,7 +259,7 @@ fn item(nth: usize, pair: &str) -> Result<(String, String), Failure> {
         let remedy = format!("for a value that begins with @, write {key}=- and give it on standard input");
         return Err(Failure::Usage(format!("the file named for the item {key:?} does not exist; {remedy}")));
     }
-    let value = read_value(Path::new(file))?;
+    let value = input::value(Path::new(file), VARIABLE_BYTES_MAX as u64)?;
     if value.is_empty() {
         // The command that should have produced the value may have failed.
         log_line(&format!("warning: the input for the item {key:?} is empty"));
@@ -273,7 +276,7 @@ fn held_lock(lock_file: Option<&Path>, namespace: &str, path: &str) -> Result<Op
         id => Ok(Some(VariableLock { id: id.to_owned(), ..VariableLock::default() })),
     };
     if let Some(file) = lock_file {
-        return wanted(&read_input(file)?, &file.display().to_string());
+        return wanted(&input::text(file, SECRET_FILE_BYTES_MAX)?, &file.display().to_string());
     }
     let is = |name: &str, value: &str| std::env::var(name).is_ok_and(|held| held == value);
     if is("HOLDFAST_LOCK_PATH", path) && is("HOLDFAST_LOCK_NAMESPACE", namespace) {

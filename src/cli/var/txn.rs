@@ -6,13 +6,17 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use crate::api::http::read_ops;
+use crate::cli::input;
 use crate::cli::var::{dropped, spec, write};
-use crate::cli::{Context, Exit, Failure, output, read_input};
+use crate::cli::{Context, Exit, Failure, output};
 use crate::wire::body::var::{TxnOp, TxnRequest, TxnResponse, VariableLock};
 use crate::wire::entry::var::VarOpKind;
 
+/// Maximum size of the input, whose JSON may be several times as large as the request.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+
 pub(super) fn run(context: &Context, out: &mut dyn Write, namespace: &str, file: &Path) -> Result<Exit, Failure> {
-    let text = read_input(file)?;
+    let text = input::text(file, FILE_BYTES_MAX)?;
     let wrong = |what: String| Failure::in_file(file, what);
     if text.trim().is_empty() {
         return Err(wrong(spec::EMPTY.to_owned()));

@@ -1,6 +1,9 @@
-//! Tests of the errors that lose a lock, and of lock IDs.
+//! Tests of the errors that lose a lock, of acquisitions that a stopping server interrupts, and of lock IDs.
 
 use super::*;
+use crate::client::tests::fake::{FakeAction, reply, serve};
+use crate::client::{Settings, Speech};
+use crate::wire::msgpack::Msg;
 
 // R8.2: that nobody leads, or that a token has ended, does not say that somebody else has the lock.
 #[test]
@@ -30,4 +33,43 @@ fn an_id_is_a_random_uuid() {
             assert_eq!(*byte == b'-', [8, 13, 18, 23].contains(&at), "{id}");
         }
     }
+}
+
+/// Waits for a lock at a server that refuses the first `count` calls of `method` with `error`, and all later ones with
+/// `then`, if there is one. Returns whether the lock was acquired, and the writes that the server has seen.
+fn acquire_despite(
+    (method, count): (&'static str, usize),
+    error: &'static str,
+    then: Option<&'static str>,
+) -> (bool, Vec<VariablesApplyRequest>) {
+    let calls = Arc::new(Mutex::new((0, Vec::new())));
+    let seen = Arc::clone(&calls);
+    let address = serve(None, move |called, body| {
+        let (refused, writes) = &mut *seen.lock().unwrap();
+        writes.extend(VariablesApplyRequest::from_bytes(body).ok().filter(|_| called == "Variables.Apply"));
+        *refused += usize::from(called == method);
+        match if *refused <= count { Some(error) } else { then }.filter(|_| called == method) {
+            Some(error) => FakeAction::Refuse(error),
+            None => reply(&VariablesApplyResponse { result: "ok".to_owned(), ..Default::default() }),
+        }
+    });
+    let client = Client::new(Settings { speech: Speech::Plain, waits_for_leader: false, ..Settings::new(address) });
+    let options = LockOptions { wait: Duration::from_secs(20), ..LockOptions::default() };
+    let guard = Variables::new(&client, Scope::default()).lock("p", options);
+    let writes = calls.lock().unwrap().1.clone();
+    (guard.is_ok_and(|guard| guard.is_some()), writes)
+}
+
+#[test]
+fn a_grant_whose_renewal_is_refused_is_asked_for_again() {
+    let (is_acquired, writes) = acquire_despite(("Variables.RenewLock", 2), "No cluster leader", None);
+    assert!(is_acquired && writes.len() > 1);
+    assert!(writes.iter().all(|write| write.op == "lock-acquire" && write.var == writes[0].var), "{writes:?}");
+}
+
+#[test]
+fn a_lock_that_an_earlier_attempt_may_have_got_is_released() {
+    let (is_acquired, writes) = acquire_despite(("Variables.Apply", 1), "outcome unknown", Some("Permission denied"));
+    let ops: Vec<&str> = writes.iter().map(|write| write.op.as_str()).collect();
+    assert_eq!((is_acquired, ops), (false, vec!["lock-acquire", "lock-acquire", "lock-release"]));
 }

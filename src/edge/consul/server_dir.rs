@@ -4,7 +4,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use crate::edge::storage::files::{DataFolder, SERVER_ID_FILE, read_start, unusable, write_whole};
+use crate::edge::storage::files::{DataFolder, SERVER_ID_FILE, read_whole, unusable, write_whole};
 
 /// The directory of holdfast's data in Consul's.
 pub(super) const OWN_DIR: &str = "holdfast";
@@ -41,7 +41,7 @@ pub(in crate::edge) fn check_no_consul_data(data_dir: &Path) -> Result<(), Strin
 /// There may be a key, but it cannot be read.
 pub(super) fn stored_gossip_key(data_dir: &Path) -> Result<Option<String>, String> {
     let path = data_dir.join(KEYRING);
-    let keys = match read_start(&path, KEYRING_BYTES_MAX) {
+    let keys = match read_whole(&path, KEYRING_BYTES_MAX) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
         read => read.ok().and_then(|bytes| serde_json::from_slice::<Vec<String>>(&bytes).ok()),
     };

@@ -120,6 +120,7 @@ fn run_with(source: &ConfigReader, serve: impl FnOnce(LoadedConfig, Logs) -> Res
         }
     };
     logs.install();
+    super::sys::open_files::raise_limit();
     // A panic is a line of the log like any other, and never waits for whoever reads standard error.
     panic::set_hook(Box::new(|panic| error!("panic: {}", panic.to_string().replace('\n', " "))));
     let reaper = super::sys::processes::reap_orphans().map_err(|error| format!("cannot start a thread: {error}"));

@@ -19,7 +19,6 @@ use crate::consensus::{LogEntry, SnapshotMeta};
 use crate::server::io::ClusterFile;
 use crate::state::State;
 use crate::state::first_index::first_index;
-use crate::wire::entry::server::split_build;
 use crate::wire::entry::{Command, Entry};
 
 use crate::edge::daemon;
@@ -134,9 +133,6 @@ fn plan_unless_empty(data_dir: &Path) -> Result<Option<Plan>, String> {
         warnings.push(text.to_owned());
     }
     let dropped = dropped(&members, replica, &state);
-    if !dropped.is_empty() && index_raise(&state, replica, 0).is_none() {
-        warnings.push("this server is not known to support a raise of the index: fences may repeat".to_owned());
-    }
     let cluster_id = cluster.cluster_id;
     let data_dir = data_dir.to_owned();
     Ok(Some(Plan {
@@ -176,13 +172,6 @@ pub(crate) fn stored_state(data_dir: &Path) -> Result<Option<State>, String> {
     Ok(if has_files { plan_unless_empty(data_dir)?.map(|plan| plan.state) } else { None })
 }
 
-/// Returns the command that raises the index, if the server is recorded as supporting one. It may be older than this
-/// program.
-fn index_raise(state: &State, own: ReplicaId, min_index: u64) -> Option<Command> {
-    let record = state.servers().find(|record| record.replica == own.0)?;
-    Command::raise_index(min_index, split_build(&record.build).1)
-}
-
 fn dropped(members: &Members, own: ReplicaId, state: &State) -> Vec<Dropped> {
     let all = members.voters.iter().map(|id| (*id, true)).chain(members.learners.iter().map(|id| (*id, false)));
     let others = all.filter(|(id, _)| *id != own);
@@ -220,12 +209,11 @@ pub(crate) fn perform(plan: Plan) -> Result<Recovery, String> {
     dir.snapshots.write(&meta, &state)?;
     dir.log.compact(index)?;
     let min_index = first_index(state.api_index().0, state.date_unix_nanos(), clock::wall());
-    if let Some(command) = index_raise(&state, replica, min_index) {
-        // The raise is a log entry, so that the server applies it and tells the clients that wait at a lost index.
-        let data = Entry { time_unix_nanos: state.time_unix_nanos(), session: None, command }.encode();
-        let entries = vec![LogEntry { index: Index(index.0 + 1), term: last_term, kind: 0, data }];
-        dir.log.persist(&Persist { ticket: 0, entries, hard_state: None }).map_err(|error| error.to_string())?;
-    }
+    // The raise is a log entry, so that the server applies it and tells the clients that wait at a lost index.
+    let command = Command::IndexSkip { min_index };
+    let data = Entry { time_unix_nanos: state.time_unix_nanos(), session: None, command }.encode();
+    let entries = vec![LogEntry { index: Index(index.0 + 1), term: last_term, kind: 0, data }];
+    dir.log.persist(&Persist { ticket: 0, entries, hard_state: None }).map_err(|error| error.to_string())?;
     Ok(Recovery { cluster_id, index })
 }
 

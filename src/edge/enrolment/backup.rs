@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use crate::edge::storage::files::read_start;
+use crate::edge::storage::files::read_whole;
 use crate::edge::storage::wrapping::WrappingKeys;
 use crate::edge::workers::keyring;
 use crate::state::enrolment::Authority;
@@ -45,7 +45,7 @@ impl Backup {
     /// One of them is damaged, or the key ring lacks the key that encrypts the CA's key. The message names the file.
     pub(crate) fn read(snapshot_file: &Path, key_ring: &Path, wrapping: &WrappingKeys) -> Result<Backup, String> {
         let wrong = |why: &dyn std::fmt::Display| format!("{}: {why}", snapshot_file.display());
-        let bytes = read_start(snapshot_file, archive::MAX_STATE_BYTES).map_err(|error| wrong(&error))?;
+        let bytes = read_whole(snapshot_file, archive::MAX_STATE_BYTES).map_err(|error| wrong(&error))?;
         let (meta, bytes) = archive::read(&bytes).map_err(|error| wrong(&error))?;
         let state = snapshot::read(&bytes).map_err(|error| wrong(&error))?;
         let keys = keyring::read_keys(key_ring, wrapping)?;

@@ -11,7 +11,7 @@ use std::path::Path;
 use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
 
-use crate::edge::storage::files::{lock_with_retries, read_start, unusable, write_whole};
+use crate::edge::storage::files::{lock_with_retries, read_whole, unusable, write_whole};
 use crate::edge::tls::load::TlsMaterial;
 use crate::server::io::HeldCertificate;
 use crate::wire::certificate::{Validity, enrolment_id, inspect_first, key_pair, names_issuer_among};
@@ -179,7 +179,7 @@ impl Credentials {
 /// # Errors
 /// The file cannot be read. The message names it.
 pub(crate) fn read_text(path: &Path) -> Result<Option<String>, String> {
-    match read_start(path, pem::FILE_BYTES_MAX) {
+    match read_whole(path, pem::FILE_BYTES_MAX) {
         Ok(bytes) => crate::base::encoding::read(&bytes).map(Some).map_err(|why| format!("{}: {why}", path.display())),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(unusable("reading", path, &error)),

@@ -8,6 +8,7 @@ use crate::server::io::Input;
 use crate::server::machine::Machine;
 
 use super::EventLoop;
+use super::slice::Slice;
 
 const DATAGRAMS_PER_TURN: usize = 256;
 /// Size beyond which a question is cut, and so malformed.
@@ -17,7 +18,11 @@ impl<M: Machine> EventLoop<M> {
     /// Reads the datagrams that wait at the listener with this number.
     pub(super) fn receive_datagrams(&mut self, number: usize) {
         let mut buffer = [0; QUESTION_BYTES_MAX];
+        let mut slice = Slice::default();
         for _ in 0..DATAGRAMS_PER_TURN {
+            if !self.has_time(&mut slice) {
+                return;
+            }
             let Some((acceptor, socket)) = self.acceptors.get_mut(number).zip(self.dns_sockets.get(&number)) else {
                 return;
             };

@@ -186,6 +186,9 @@ impl<M: Machine> EventLoop<M> {
     }
 
     fn connect(&mut self, ticket: u64, address: SocketAddr) -> io::Result<ConnId> {
+        if !self.make_room_for_socket() {
+            return Err(rustix::io::Errno::MFILE.into());
+        }
         let stream = TcpStream::connect(address)?;
         listener::set_options(&SockRef::from(&stream))?;
         let conn = self.connections.insert_dialling(stream, ticket);

@@ -15,9 +15,9 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::base::time::{Clock, Instant};
 use crate::edge::net::own_address::machine_addresses;
 use crate::edge::storage::data_dir::part_ids;
-use crate::edge::storage::files::free_bytes;
+use crate::edge::storage::files::{free_bytes, free_inodes};
 use crate::edge::storage::snapshots::SnapshotFiles;
-use crate::server::context::space::disk_status;
+use crate::server::context::space::{disk_status, usable_bytes};
 use crate::server::io::{Input, ProcessStats, TlsStatus};
 use crate::server::machine::Machine;
 use crate::state::State;
@@ -26,6 +26,7 @@ use crate::wire::raft::DiskStatus;
 use super::{EventLoop, Services, Timer};
 use crate::edge::database::DATABASE;
 use crate::edge::net::gateways::default_gateways;
+use crate::edge::sys::open_files::{self, SocketCaps};
 use crate::edge::sys::procfs;
 use crate::edge::workers::logging::Logs;
 
@@ -98,7 +99,8 @@ impl DiskSpace {
         let surplus = || self.snapshots.as_ref().map_or(0, |(files, _)| files.surplus_bytes());
         // A file that is removed between the two figures must count in one of them.
         let before = surplus();
-        let free_bytes = free_bytes(&self.path)?;
+        let was_short = self.read.and_then(|(_, disk)| disk).is_some_and(|disk| disk.is_short);
+        let free_bytes = usable_bytes(free_bytes(&self.path)?, free_inodes(&self.path), self.floor_bytes, was_short);
         let reading = DiskStatus {
             free_bytes,
             floor_bytes: self.floor_bytes,
@@ -106,7 +108,7 @@ impl DiskSpace {
             snapshot_bytes: self.snapshots.as_ref().map_or(0, |(_, state)| state.load().bytes_about()),
             surplus_bytes: surplus().max(before),
         };
-        Some(disk_status(self.read.and_then(|(_, disk)| disk).is_some_and(|disk| disk.is_short), reading))
+        Some(disk_status(was_short, reading))
     }
 }
 
@@ -185,7 +187,13 @@ impl<M: Machine> EventLoop<M> {
         // The port forwarder of a rootless container passes on the questions of outsiders under the container's address.
         let is_open = self.services.reloader.as_ref().is_some_and(|reloader| reloader.config().like_consul.is_open);
         let own_addresses = if needs_gateways && is_open { machine_addresses() } else { Vec::new() };
+        let config = self.services.reloader.as_ref().map(|reloader| reloader.config());
+        let state_dir = config.filter(|config| config.node.enabled).map(|config| &config.node.state_dir);
+        self.caps = SocketCaps::of(open_files::limit(), state_dir.is_some(), config.is_some_and(|it| it.is_half));
+        let own_dir = self.services.disk.as_ref().map(|disk| &disk.path).or(state_dir);
         let stats = ProcessStats {
+            connections_max: Some(self.caps.connections()),
+            free_inodes: own_dir.and_then(|dir| free_inodes(dir)),
             resident_bytes,
             descriptors: procfs::descriptors(),
             certificates: self.services.expiry.facts(),

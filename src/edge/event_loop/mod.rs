@@ -3,8 +3,8 @@
 //!
 //! The loop blocks briefly for the audit log, and otherwise only in the poll, until the next deadline of the state
 //! machine or of its own timers. An idle daemon is woken by its peers, by the watchdog and, if it has certificates, once
-//! an hour. All work in a turn is bounded: the remainder is done in the next turn, after every other source has been
-//! served.
+//! an hour. Each kind of work that clients cause gets a slice of a turn (`slice.rs`). The remainder is done in the next
+//! turn, after every other source has been served.
 //!
 //! This file is slightly over 500 lines. It holds the loop's state and the order of a turn; the steps are in the files
 //! beside it.
@@ -17,6 +17,7 @@ mod perform;
 mod public_certificate;
 mod read_progress;
 mod recursors;
+mod slice;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -43,6 +44,7 @@ use self::gauges::{DiskSpace, TurnTimer};
 use self::public_certificate::PublicWatch;
 use self::read_progress::ReadProgress;
 use self::recursors::RecursorSockets;
+use self::slice::Slice;
 use self::upgrade::Succession;
 use super::consensus::channel::ConsensusChannel;
 use super::consensus::proposals::Proposals;
@@ -53,6 +55,7 @@ use super::net::read_batch::ReadBatch;
 use super::node::NodeWorkers;
 use super::storage::bootstrap_reset::BootstrapReset;
 use super::sys::clock::SystemClock;
+use super::sys::open_files::{self, SocketCaps};
 use super::sys::signals::Signals;
 use super::sys::systemd::Notifier;
 use super::tls::expiry::ExpiryWarnings;
@@ -77,6 +80,8 @@ const FIRST_LISTENER_TOKEN: usize = 2;
 const EVENTS_MAX: usize = 1024;
 /// Messages of each channel in a turn.
 const MESSAGES_PER_TURN: usize = 1024;
+/// Time for which a connection is served before the next one with deferred requests gets its turn.
+const QUANTUM: Duration = Duration::from_micros(250);
 /// Maximum interval between checks of certificate expiry, because the wall clock may be set in between.
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Interval between retries when the service manager's socket is full.
@@ -236,6 +241,9 @@ pub(crate) struct EventLoop<M> {
     public: PublicWatch,
     pub(super) exit: Option<u8>,
     pub(super) reads: ReadBatch,
+    /// Time at which the last input or write began.
+    work_began: Instant,
+    caps: SocketCaps,
 }
 
 impl<M: Machine> EventLoop<M> {
@@ -305,6 +313,8 @@ impl<M: Machine> EventLoop<M> {
             public: PublicWatch::default(),
             exit: None,
             reads: ReadBatch::default(),
+            work_began: Instant::ZERO,
+            caps: SocketCaps::of(open_files::limit(), false, false),
         })
     }
 
@@ -333,7 +343,7 @@ impl<M: Machine> EventLoop<M> {
         self.read_progress.before_poll(now, self.connections.len());
         let busy = self.more_messages
             || !self.follow_ups.is_empty()
-            || self.connections.has_reads()
+            || self.has_reads()
             || self.connections.has_writes()
             || self.has_pending_accepts();
         let timeout = if busy {
@@ -354,6 +364,28 @@ impl<M: Machine> EventLoop<M> {
             self.read_progress.was_quiet(end);
         }
         Ok(())
+    }
+
+    fn has_reads(&self) -> bool {
+        self.connections.has_reads() || !self.reads.is_empty()
+    }
+
+    /// Whether a slice has time for more work. The last bytes of a process are not rationed.
+    fn has_time(&self, slice: &mut Slice) -> bool {
+        slice.allows(self.work_began) || self.exit.is_some()
+    }
+
+    /// Serves the connections whose requests the state machine has deferred, each for about the same time.
+    fn serve_deferred(&mut self) {
+        let (mut slice, mut quantum_end) = (Slice::default(), Instant::ZERO);
+        while self.machine.has_deferred() && slice.allows(self.work_began) {
+            let now = self.clock.now();
+            let is_same = now < quantum_end;
+            if !is_same {
+                quantum_end = now + QUANTUM;
+            }
+            self.feed(Input::Resume { is_same });
+        }
     }
 
     fn has_pending_accepts(&self) -> bool {
@@ -389,8 +421,12 @@ impl<M: Machine> EventLoop<M> {
         // A connection accepted in this turn may already have sent data, which the next poll reports.
         let accepts_pending = self.has_pending_accepts();
         self.accept();
-        if self.read_sockets() {
-            self.read_progress.after_reads(accepts_pending || self.connections.has_reads());
+        let completes_pass = self.read_sockets();
+        self.serve_deferred();
+        if completes_pass && self.machine.has_deferred() {
+            self.read_progress.after_deferring(self.work_began);
+        } else if completes_pass {
+            self.read_progress.after_reads(accepts_pending || self.has_reads(), self.work_began);
         }
         self.fire_timers();
         for _ in 0..self.follow_ups.len() {
@@ -403,7 +439,8 @@ impl<M: Machine> EventLoop<M> {
 
     /// Passes an input to the state machine and performs the resulting outputs.
     pub(super) fn feed(&mut self, input: Input<'_>) {
-        self.machine.handle_input(self.clock.now(), self.clock.wall(), input);
+        self.work_began = self.clock.now();
+        self.machine.handle_input(self.work_began, self.clock.wall(), input);
         self.drain_outputs();
     }
 
@@ -438,19 +475,25 @@ impl<M: Machine> EventLoop<M> {
 
     fn drain_channels(&mut self) {
         self.waker.rearm();
-        let mut taken = 0;
-        while taken < MESSAGES_PER_TURN {
-            let Ok(message) = self.channels.told.try_recv() else { break };
+        let (mut slice, mut taken) = (Slice::default(), 0);
+        self.more_messages = loop {
+            if taken == MESSAGES_PER_TURN || !self.has_time(&mut slice) {
+                break true;
+            }
+            let Ok(message) = self.channels.told.try_recv() else { break false };
             taken += 1;
             self.handle_message(message);
-        }
-        self.more_messages = taken == MESSAGES_PER_TURN;
+        };
         self.drain_notices();
         // A crash later in this turn must not lose the lines of committed writes.
         self.flush_audit();
+        let mut slice = Slice::default();
         for _ in 0..MESSAGES_PER_TURN {
             let Ok(line) = self.channels.log_lines.try_recv() else { return };
             self.feed(Input::LogLine(line));
+            if !self.has_time(&mut slice) {
+                break;
+            }
         }
         self.more_messages = true;
     }

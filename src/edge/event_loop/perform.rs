@@ -38,6 +38,10 @@ impl<M: Machine> EventLoop<M> {
             Output::Flush(conn) => self.connections.queue_write(conn),
             Output::Close { conn, linger, abort } => self.close(conn, linger, abort),
             Output::Datagram { socket, from, to, bytes } => self.send_datagram(socket, from, to, bytes),
+            Output::AskRecursor { ticket, .. } if self.recursors.len() >= self.caps.recursors => {
+                let result = Err("too many queries for the limit on open files".to_owned());
+                self.follow_ups.push_back(Input::FromRecursor { ticket, result });
+            }
             Output::AskRecursor { ticket, to, is_tcp, bytes } => {
                 if let Err(error) = self.recursors.open(self.poll.registry(), ticket, to, is_tcp, bytes) {
                     self.follow_ups.push_back(Input::FromRecursor { ticket, result: Err(error.to_string()) });

@@ -7,11 +7,16 @@
 //! Progress advances in rounds. A round begins before a poll, and ends once a poll has no more events to report and
 //! every socket has been drained. Peers that send without pause cannot prolong it indefinitely.
 
+use std::time::Duration;
+
 use crate::base::time::Instant;
 
 /// Number of passes over all sockets after which a round ends even if some still have data. By then each socket has
 /// delivered more than the kernel usually buffers for it.
 const PASSES_MAX: u32 = 16;
+
+/// Time after which a round ends even so, once every socket has been read in it. Deadlines wait for that.
+const ROUND_MAX: Duration = Duration::from_millis(500);
 
 /// Read progress of one event loop.
 #[derive(Debug, Default)]
@@ -52,10 +57,20 @@ impl ReadProgress {
     }
 
     /// Records a pass in which every waiting socket was read once. `left` is whether there may be more to read.
-    pub(super) fn after_reads(&mut self, left: bool) {
+    pub(super) fn after_reads(&mut self, left: bool, now: Instant) {
+        self.end_pass(now, |passes| !left || passes >= PASSES_MAX);
+    }
+
+    /// Records a pass after which requests still wait for their turns. Their sockets have not been read meanwhile.
+    pub(super) fn after_deferring(&mut self, now: Instant) {
+        self.end_pass(now, |_| false);
+    }
+
+    fn end_pass(&mut self, now: Instant, is_last: impl FnOnce(u32) -> bool) {
         let Some(round) = self.round.as_mut().filter(|round| round.unreported == 0) else { return };
         round.passes += 1;
-        if !left || round.passes >= PASSES_MAX {
+        // The first pass may have begun before the round.
+        if is_last(round.passes) || (round.passes > 1 && now.since(round.began) >= ROUND_MAX) {
             self.read_until = self.read_until.max(round.began);
             self.round = None;
         }
@@ -80,11 +95,11 @@ mod tests {
         let mut progress = ReadProgress::default();
         progress.before_poll(at(1), 10);
         progress.after_poll(3, 1024);
-        progress.after_reads(true);
+        progress.after_reads(true, at(1));
         progress.before_poll(at(2), 10);
         progress.after_poll(1, 1024);
         assert_eq!(progress.read_until(), at(0), "a socket has more still");
-        progress.after_reads(false);
+        progress.after_reads(false, at(1));
         assert_eq!(progress.read_until(), at(1), "later things may have come after the poll");
     }
 
@@ -95,7 +110,7 @@ mod tests {
             assert_eq!(progress.read_until(), at(0));
             progress.before_poll(at(turn), 2_500);
             progress.after_poll(1024, 1024);
-            progress.after_reads(false);
+            progress.after_reads(false, at(1));
         }
         assert_eq!(progress.read_until(), at(1));
     }
@@ -104,13 +119,13 @@ mod tests {
     fn interrupted_poll_does_not_advance_read_progress() {
         let mut progress = ReadProgress::default();
         progress.before_poll(at(1), 10);
-        progress.after_reads(false);
+        progress.after_reads(false, at(1));
         assert_eq!(progress.read_until(), at(0));
         // Input that arrived during the stop is reported and read now.
         for turn in [30, 31] {
             progress.before_poll(at(turn), 10);
             progress.after_poll(5, 1024);
-            progress.after_reads(false);
+            progress.after_reads(false, at(1));
         }
         assert_eq!(progress.read_until(), at(31));
     }
@@ -121,7 +136,7 @@ mod tests {
         progress.before_poll(at(1), 10);
         progress.after_poll(0, 1024);
         progress.was_quiet(at(9));
-        progress.after_reads(false);
+        progress.after_reads(false, at(1));
         assert_eq!(progress.read_until(), at(9));
     }
 
@@ -132,8 +147,19 @@ mod tests {
             assert_eq!(progress.read_until(), at(0));
             progress.before_poll(at(turn), 10);
             progress.after_poll(1, 1024);
-            progress.after_reads(true);
+            progress.after_reads(true, at(1));
         }
+        assert_eq!(progress.read_until(), at(1));
+    }
+
+    #[test]
+    fn deferred_requests_delay_read_progress_by_a_bounded_time() {
+        let mut progress = ReadProgress::default();
+        progress.before_poll(at(1), 10);
+        progress.after_poll(1, 1024);
+        (0..100).for_each(|_| progress.after_deferring(at(1)));
+        assert_eq!(progress.read_until(), at(0));
+        progress.after_deferring(at(1) + ROUND_MAX);
         assert_eq!(progress.read_until(), at(1));
     }
 }

@@ -63,6 +63,10 @@ impl RecursorSockets {
         Ok(())
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
     pub(super) fn close(&mut self, ticket: u64) {
         self.0.remove(&token_of(ticket));
     }

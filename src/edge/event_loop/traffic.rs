@@ -12,9 +12,11 @@ use crate::edge::net::own_address::is_stranger_on_link;
 use crate::server::io::{Input, Listener};
 use crate::server::machine::Machine;
 
+use super::slice::Slice;
 use super::{EventLoop, Timer};
 use crate::edge::net::listener::{Accepted, owner_uid};
 use crate::edge::net::read_batch::{READ_BUFFER_BYTES, ReadBatch};
+use crate::edge::net::read_order::Lane;
 use crate::edge::net::socket::{ReadStep, WriteStep};
 
 /// Connections accepted by each listener in a turn.
@@ -33,12 +35,13 @@ impl<M: Machine> EventLoop<M> {
     pub(in crate::edge) fn accept(&mut self) {
         for number in 0..self.acceptors.len() {
             if self.connections.handshakes.has_space(number) {
-                self.accept_on(number);
+                let mut slice = Slice::default();
+                self.accept_on(number, |this| this.has_time(&mut slice));
             }
         }
     }
 
-    fn accept_on(&mut self, number: usize) {
+    fn accept_on(&mut self, number: usize, mut has_time: impl FnMut(&Self) -> bool) {
         for _ in 0..ACCEPTS_PER_TURN {
             // Feeding an accepted connection may have closed the listeners.
             let Some(acceptor) = self.acceptors.get_mut(number) else { break };
@@ -52,6 +55,9 @@ impl<M: Machine> EventLoop<M> {
                 Accepted::Connection(stream, peer) => {
                     let listener = acceptor.listener;
                     self.admit(number, listener, stream, peer);
+                    if !has_time(self) {
+                        break;
+                    }
                 }
                 Accepted::WouldBlock => break,
                 Accepted::Refused { error, delay } => {
@@ -67,7 +73,7 @@ impl<M: Machine> EventLoop<M> {
     /// Accepts the pending connections before the listeners close, because they may already have sent a call.
     pub(super) fn accept_last(&mut self) {
         self.acceptors.iter_mut().for_each(|acceptor| acceptor.ready = acceptor.udp().is_none());
-        (0..self.acceptors.len()).for_each(|number| self.accept_on(number));
+        (0..self.acceptors.len()).for_each(|number| self.accept_on(number, |_| true));
     }
 
     fn admit(&mut self, number: usize, listener: Listener, stream: TcpStream, peer: SocketAddr) {
@@ -75,6 +81,8 @@ impl<M: Machine> EventLoop<M> {
             return;
         }
         let owner = (listener == Listener::Local).then(|| owner_uid(&stream)).flatten();
+        // The state machine keeps the number of open connections below the cap.
+        self.make_room_for_socket();
         let conn = self.connections.insert(stream);
         if let Some(socket) = self.connections.get_mut(conn) {
             socket.listener = u16::try_from(number).unwrap_or(u16::MAX);
@@ -90,29 +98,77 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
+    /// Cuts lingering closes short, those that would end first, until there is room for another socket. Returns whether
+    /// there is.
+    pub(super) fn make_room_for_socket(&mut self) -> bool {
+        while self.connections.len() >= self.caps.sockets {
+            let lingering = |timer| if let Timer::Linger(conn) = timer { Some(conn) } else { None };
+            let Some(conn) = self.timers.keys().find_map(lingering) else { return false };
+            self.forget(conn);
+        }
+        true
+    }
+
     /// Reads the sockets scheduled for this turn. Returns whether that completes a pass over all waiting sockets,
     /// apart from those within a handshake.
     pub(super) fn read_sockets(&mut self) -> bool {
         let mut batch = mem::take(&mut self.reads);
-        let completes_pass = self.connections.begin_reads();
-        while let Some((conn, share)) = self.connections.next_read() {
-            match self.machine.handshake_stage(conn) {
-                Some(stage) => self.connections.queue_handshake(conn, stage),
-                None => self.read_socket(conn, share, &mut batch),
-            }
-        }
-        self.deliver(&mut batch);
+        self.connections.to_read.begin_turn();
+        self.read_lane(Lane::Peers, &mut batch);
+        self.read_fresh(&mut batch);
+        self.read_lane(Lane::Backlog, &mut batch);
         if !self.connections.handshakes.is_empty() {
             while let Some(conn) = self.connections.next_handshake(self.clock.now()) {
-                self.read_socket(conn, READ_BUFFER_BYTES, &mut batch);
-                self.deliver(&mut batch);
+                self.read_socket(conn, READ_BUFFER_BYTES, &mut batch, false);
             }
         }
         self.reads = batch;
-        completes_pass
+        self.connections.to_read.has_completed_pass()
     }
 
-    fn read_socket(&mut self, conn: ConnId, share: usize, batch: &mut ReadBatch) {
+    fn read_lane(&mut self, lane: Lane, batch: &mut ReadBatch) {
+        let mut slice = Slice::default();
+        while self.connections.to_read.has_due(lane) && self.has_time(&mut slice) {
+            self.read_next(lane, batch);
+        }
+    }
+
+    /// Reads the sockets that have just become readable, in batches. The rest of a batch may wait for the next turn.
+    /// Its sockets can return only through this lane, so their bytes stay in order.
+    fn read_fresh(&mut self, batch: &mut ReadBatch) {
+        let mut slice = Slice::default();
+        loop {
+            while !batch.is_empty() {
+                if !self.has_time(&mut slice) {
+                    return;
+                }
+                let (conn, bytes) = batch.pop();
+                self.deliver(conn, bytes);
+            }
+            if !self.connections.to_read.has_due(Lane::Fresh) {
+                return;
+            }
+            while !batch.is_full() && self.connections.to_read.has_due(Lane::Fresh) {
+                let before = self.work_began;
+                self.read_next(Lane::Fresh, batch);
+                if self.work_began != before && !self.has_time(&mut slice) {
+                    return;
+                }
+            }
+        }
+    }
+
+    fn read_next(&mut self, lane: Lane, batch: &mut ReadBatch) {
+        let Some(conn) = self.connections.next_read(lane) else { return };
+        match self.machine.handshake_stage(conn) {
+            Some(stage) => self.connections.queue_handshake(conn, stage),
+            None => self.read_socket(conn, lane.share_bytes(), batch, lane == Lane::Fresh),
+        }
+    }
+
+    /// Reads up to `share` bytes and delivers them. With `may_wait`, a read that drains the socket joins the batch,
+    /// unless the socket is a peer's, whose next bytes would overtake it in their own lane.
+    fn read_socket(&mut self, conn: ConnId, share: usize, batch: &mut ReadBatch, may_wait: bool) {
         let mut left = share;
         loop {
             let Some(socket) = self.connections.get_mut(conn) else { return };
@@ -126,14 +182,14 @@ impl<M: Machine> EventLoop<M> {
                 // The others first.
                 return self.connections.queue_rest(conn);
             }
-            match socket.read(batch.free_space()) {
+            let buffer = batch.free_space();
+            match socket.read(buffer) {
+                ReadStep::Bytes(count) if may_wait && !socket.readable && !socket.is_peer => {
+                    return batch.add(conn, count);
+                }
                 ReadStep::Bytes(count) => {
                     left = left.saturating_sub(count);
-                    batch.add(conn, count);
-                    // The bytes may pause or close the connection, so it is not read again before they are delivered.
-                    if socket.readable || batch.is_full() {
-                        self.deliver(batch);
-                    }
+                    self.deliver(conn, &buffer[..count]);
                 }
                 ReadStep::Eof => return self.feed(Input::Eof { conn }),
                 ReadStep::Blocked => return,
@@ -142,30 +198,34 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    /// Passes the bytes of a batch to the state machine, except those of connections that have been closed meanwhile.
-    fn deliver(&mut self, batch: &mut ReadBatch) {
-        for (conn, bytes) in batch.drain() {
-            if self.connections.get_mut(conn).is_some_and(|socket| socket.lingering.is_none()) {
-                self.feed(Input::Received { conn, bytes });
-                if self.machine.to_send(conn).len() >= WRITE_AT_ONCE_BYTES {
-                    self.write_socket(conn);
-                }
-            }
+    /// Passes bytes to the state machine, unless their connection has been closed meanwhile.
+    fn deliver(&mut self, conn: ConnId, bytes: &[u8]) {
+        let Some(socket) = self.connections.get_mut(conn).filter(|socket| socket.lingering.is_none()) else { return };
+        socket.is_peer = self.machine.is_peer(conn);
+        self.feed(Input::Received { conn, bytes });
+        if self.machine.to_send(conn).len() >= WRITE_AT_ONCE_BYTES {
+            self.write_socket(conn);
         }
     }
 
     pub(super) fn write_sockets(&mut self) {
-        let list = self.connections.take_writes();
-        for conn in &list {
-            self.write_socket(*conn);
-        }
-        self.connections.reuse(list);
+        let mut list = self.connections.take_writes();
+        let mut slice = Slice::default();
+        list.retain(|conn| {
+            let is_due = self.has_time(&mut slice) || self.connections.get_mut(*conn).is_some_and(|it| it.is_peer);
+            if is_due {
+                self.write_socket(*conn);
+            }
+            !is_due
+        });
+        self.connections.put_back_writes(list);
         // Some lines belong to no reply.
         self.flush_audit();
     }
 
     fn write_socket(&mut self, conn: ConnId) {
         let now = self.clock.now();
+        self.work_began = now;
         let mut left = WRITE_BYTES_PER_TURN;
         loop {
             self.flush_audit();

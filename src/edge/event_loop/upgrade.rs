@@ -97,6 +97,7 @@ fn run(program: &Path, sockets: &[(Listener, OwnedFd)]) -> Result<u32, String> {
     let mut command = Command::new(program);
     command.args(env::args_os().skip(1)).env(SOCKETS, text).stdin(Stdio::null()).stdout(OwnedFd::from(theirs));
     OF_THIS_PROCESS.iter().for_each(|name| _ = command.env_remove(name));
+    crate::edge::sys::open_files::restore_limit_for(&mut command);
     let mut child = command.spawn().map_err(wrong)?;
     // `command` holds the other end, which must be closed here for the successor's exit to be noticed.
     drop(command);

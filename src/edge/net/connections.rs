@@ -15,7 +15,7 @@ use crate::base::time::Instant;
 use crate::server::machine::HandshakeStage;
 
 use super::handshakes::Handshakes;
-use super::read_order::ReadOrder;
+use super::read_order::{Lane, ReadOrder};
 use super::socket::Socket;
 
 /// Tokens below this are not connections.
@@ -28,7 +28,7 @@ pub(in crate::edge) struct Connections {
     /// ID of the connection in each slot. An event's token identifies only the slot.
     ids: Vec<ConnId>,
     /// Connections that may be readable and that the server wants to read.
-    to_read: ReadOrder,
+    pub(in crate::edge) to_read: ReadOrder,
     /// Connections that were due to be read, but are within a TLS handshake.
     pub(in crate::edge) handshakes: Handshakes,
     /// Connections that may have bytes to write.
@@ -112,14 +112,15 @@ impl Connections {
         let wanted = socket.reading || socket.lingering.is_some();
         if socket.dialling.is_none() && socket.readable && wanted && !socket.eof && !socket.queued {
             socket.queued = true;
-            self.to_read.push_fresh(conn);
+            self.to_read.push(if socket.is_peer { Lane::Peers } else { Lane::Fresh }, conn);
         }
     }
 
     /// Requeues a connection that has more to read than its budget allowed.
     pub(in crate::edge) fn queue_rest(&mut self, conn: ConnId) {
-        if self.sockets.get_mut(conn.0).is_some_and(|socket| !mem::replace(&mut socket.queued, true)) {
-            self.to_read.push_backlog(conn);
+        let Some(socket) = self.sockets.get_mut(conn.0) else { return };
+        if !mem::replace(&mut socket.queued, true) {
+            self.to_read.push(if socket.is_peer { Lane::Peers } else { Lane::Backlog }, conn);
         }
     }
 
@@ -164,18 +165,13 @@ impl Connections {
         !self.to_write.is_empty()
     }
 
-    /// See [`ReadOrder::begin_turn`].
-    pub(in crate::edge) fn begin_reads(&mut self) -> bool {
-        self.to_read.begin_turn()
-    }
-
-    /// Returns the next connection to read in this turn, and its budget in bytes.
-    pub(in crate::edge) fn next_read(&mut self) -> Option<(ConnId, usize)> {
-        let (conn, share) = self.to_read.pop()?;
+    /// Returns the next connection of a lane to read in this turn.
+    pub(in crate::edge) fn next_read(&mut self, lane: Lane) -> Option<ConnId> {
+        let conn = self.to_read.pop(lane)?;
         if let Some(socket) = self.sockets.get_mut(conn.0) {
             socket.queued = false;
         }
-        Some((conn, share))
+        Some(conn)
     }
 
     /// Takes all connections queued for writing.
@@ -189,12 +185,11 @@ impl Connections {
         list
     }
 
-    /// Keeps the allocation of `list` for the next turn.
-    pub(in crate::edge) fn reuse(&mut self, mut list: Vec<ConnId>) {
-        if self.to_write.is_empty() {
-            list.clear();
-            self.to_write = list;
-        }
+    /// Queues the connections for which a turn had no time, before those that it has served.
+    pub(in crate::edge) fn put_back_writes(&mut self, mut skipped: Vec<ConnId>) {
+        skipped.retain(|conn| self.sockets.get_mut(conn.0).is_some_and(|it| !mem::replace(&mut it.dirty, true)));
+        skipped.append(&mut self.to_write);
+        self.to_write = skipped;
     }
 
     /// Returns the number of closed connections that still have bytes to write.

@@ -8,5 +8,5 @@ pub(super) mod interfaces;
 pub(crate) mod listener;
 pub(crate) mod own_address;
 pub(super) mod read_batch;
-mod read_order;
+pub(super) mod read_order;
 pub(super) mod socket;

@@ -18,13 +18,15 @@ pub(in crate::edge) struct ReadBatch {
     buffer: Vec<u8>,
     /// The connection of each read, and the end of its bytes in `buffer`.
     reads: Vec<(ConnId, usize)>,
+    /// Number of reads that have been delivered. Their bytes are dropped once all are.
+    delivered: usize,
 }
 
 impl ReadBatch {
-    /// Returns the free space for the next read. The batch must not be full.
+    /// Returns the free space for the next read.
     pub(in crate::edge) fn free_space(&mut self) -> &mut [u8] {
         let start = self.end();
-        self.buffer.resize(BYTES_MAX + READ_BUFFER_BYTES, 0);
+        self.buffer.resize(self.buffer.len().max(start.max(BYTES_MAX) + READ_BUFFER_BYTES), 0);
         &mut self.buffer[start..start + READ_BUFFER_BYTES]
     }
 
@@ -33,15 +35,25 @@ impl ReadBatch {
         self.reads.push((conn, self.end() + count));
     }
 
-    /// Whether the batch must be drained before the next read.
+    /// Whether the batch must be emptied before another read is added.
     pub(in crate::edge) fn is_full(&self) -> bool {
         self.reads.len() >= READS_MAX || self.end() >= BYTES_MAX
     }
 
-    /// Removes the reads, and returns them in order.
-    pub(in crate::edge) fn drain(&mut self) -> impl Iterator<Item = (ConnId, &[u8])> {
-        let (buffer, mut start) = (&self.buffer, 0);
-        self.reads.drain(..).map(move |(conn, end)| (conn, &buffer[std::mem::replace(&mut start, end)..end]))
+    pub(in crate::edge) fn is_empty(&self) -> bool {
+        self.reads.is_empty()
+    }
+
+    /// Removes the oldest read, and returns it. The batch must not be empty.
+    pub(in crate::edge) fn pop(&mut self) -> (ConnId, &[u8]) {
+        let start = self.delivered.checked_sub(1).map_or(0, |before| self.reads[before].1);
+        let (conn, end) = self.reads[self.delivered];
+        self.delivered += 1;
+        if self.delivered == self.reads.len() {
+            self.reads.clear();
+            self.delivered = 0;
+        }
+        (conn, &self.buffer[start..end])
     }
 
     fn end(&self) -> usize {
@@ -66,7 +78,11 @@ mod tests {
                 batch.add(*conn, bytes.len());
             }
             assert_eq!(batch.is_full(), is_full);
-            assert!(batch.drain().eq(reads.iter().map(|(conn, bytes)| (*conn, &bytes[..]))));
+            for (conn, bytes) in &reads {
+                batch.free_space().fill(0xff);
+                assert_eq!(batch.pop(), (*conn, &bytes[..]));
+            }
+            assert!(batch.is_empty());
         }
     }
 }

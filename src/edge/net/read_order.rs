@@ -1,68 +1,90 @@
 //! Schedules the event loop's socket reads (R8.23).
 //!
-//! A socket that has just become readable is read in the same turn, with a small budget that covers a heartbeat or a
-//! typical call. A socket with more data joins the backlog, of which each turn reads a few. Many large requests at once
-//! therefore cause many short turns, instead of one long turn in which the followers hear nothing from their leader.
+//! The sockets of other servers have a lane of their own, which is read first. Any other socket that has just become
+//! readable gets a small share, which covers a heartbeat or a typical call. A socket with more data joins the backlog, of
+//! which each turn reads a few. Many large requests at once therefore cause many short turns, instead of one long turn in
+//! which the followers hear nothing from their leader.
 
 use std::collections::VecDeque;
 
 use crate::base::id::ConnId;
 
-/// Bytes read from a socket that has just become readable.
-const FRESH_BYTES: usize = 64 * 1024;
-/// Bytes read from a socket of the backlog.
-const BACKLOG_BYTES: usize = 256 * 1024;
 /// Sockets of the backlog in a turn.
 const BACKLOG_PER_TURN: usize = 8;
 
-/// The sockets that wait to be read.
+/// A queue of sockets, which has its own slice of each turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::edge) enum Lane {
+    /// The sockets that lead to other servers.
+    Peers,
+    /// Other sockets that have just become readable.
+    Fresh,
+    /// Other sockets that had more data than their share.
+    Backlog,
+}
+
+impl Lane {
+    /// Returns the bytes that are read from a socket before the next one has its turn.
+    pub(in crate::edge) fn share_bytes(self) -> usize {
+        match self {
+            Lane::Fresh => 64 * 1024,
+            Lane::Peers | Lane::Backlog => 256 * 1024,
+        }
+    }
+}
+
 #[derive(Debug, Default)]
-pub(in crate::edge) struct ReadOrder {
-    fresh: VecDeque<ConnId>,
-    backlog: VecDeque<ConnId>,
-    /// Number of sockets from `fresh` still to read in this turn.
-    fresh_due: usize,
-    /// Number of sockets from `backlog` still to read in this turn.
-    backlog_due: usize,
-    /// Sockets that the present pass through the backlog leaves to later turns.
+struct Queue {
+    sockets: VecDeque<ConnId>,
+    /// Number of sockets that may still be read in this turn.
+    due: usize,
+    /// Number of sockets that the present pass has yet to read.
     pass_left: usize,
 }
 
+/// The sockets that wait to be read.
+#[derive(Debug, Default)]
+pub(in crate::edge) struct ReadOrder([Queue; 3]);
+
 impl ReadOrder {
-    /// Queues a socket that has just become readable.
-    pub(super) fn push_fresh(&mut self, conn: ConnId) {
-        self.fresh.push_back(conn);
+    pub(super) fn push(&mut self, lane: Lane, conn: ConnId) {
+        self.0[lane as usize].sockets.push_back(conn);
     }
 
-    /// Queues a socket that had more data than its budget.
-    pub(super) fn push_backlog(&mut self, conn: ConnId) {
-        self.backlog.push_back(conn);
-    }
-
-    /// Selects the sockets for a turn. Returns whether they complete a pass, in which every socket has been read once.
-    pub(super) fn begin_turn(&mut self) -> bool {
-        if self.pass_left == 0 {
-            self.pass_left = self.backlog.len();
+    /// Selects the sockets for a turn. Those for which it has no time are the first of the next turn.
+    pub(in crate::edge) fn begin_turn(&mut self) {
+        let begins_pass = self.has_completed_pass();
+        for queue in &mut self.0 {
+            queue.due = queue.sockets.len();
+            if begins_pass {
+                queue.pass_left = queue.due;
+            }
         }
-        self.fresh_due = self.fresh.len();
-        self.backlog_due = self.pass_left.min(BACKLOG_PER_TURN);
-        self.pass_left -= self.backlog_due;
-        self.pass_left == 0
+        let backlog = &mut self.0[Lane::Backlog as usize];
+        backlog.due = backlog.due.min(BACKLOG_PER_TURN);
     }
 
-    /// Returns the next socket of this turn, and its budget in bytes.
-    pub(in crate::edge) fn pop(&mut self) -> Option<(ConnId, usize)> {
-        if self.fresh_due > 0 {
-            self.fresh_due -= 1;
-            return Some((self.fresh.pop_front()?, FRESH_BYTES));
-        }
-        self.backlog_due = self.backlog_due.checked_sub(1)?;
-        Some((self.backlog.pop_front()?, BACKLOG_BYTES))
+    /// Whether every socket that waited at the start of the pass has been read once.
+    pub(in crate::edge) fn has_completed_pass(&self) -> bool {
+        self.0.iter().all(|queue| queue.pass_left == 0)
+    }
+
+    /// Whether a lane has another socket for this turn.
+    pub(in crate::edge) fn has_due(&self, lane: Lane) -> bool {
+        self.0[lane as usize].due > 0
+    }
+
+    /// Returns the next socket of a lane for this turn.
+    pub(super) fn pop(&mut self, lane: Lane) -> Option<ConnId> {
+        let queue = &mut self.0[lane as usize];
+        queue.due = queue.due.checked_sub(1)?;
+        queue.pass_left = queue.pass_left.saturating_sub(1);
+        queue.sockets.pop_front()
     }
 
     /// Whether no socket waits.
-    pub(in crate::edge) fn is_empty(&self) -> bool {
-        self.fresh.is_empty() && self.backlog.is_empty()
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.iter().all(|queue| queue.sockets.is_empty())
     }
 }
 
@@ -73,16 +95,28 @@ mod tests {
     #[test]
     fn a_fresh_socket_is_read_in_every_turn_and_the_backlog_by_turns() {
         let mut order = ReadOrder::default();
-        (0..20).for_each(|nth| order.push_backlog(ConnId(nth)));
-        for (sockets, completes) in [(0..8, false), (8..16, false), (16..20, true), (0..8, false)] {
-            order.push_fresh(ConnId(99));
-            assert_eq!(order.begin_turn(), completes);
-            assert_eq!(order.pop(), Some((ConnId(99), FRESH_BYTES)));
-            for nth in sockets {
-                assert_eq!(order.pop(), Some((ConnId(nth), BACKLOG_BYTES)));
-                order.push_backlog(ConnId(nth));
+        (0..20).for_each(|nth| order.push(Lane::Backlog, ConnId(nth)));
+        for (sockets, completes) in [(0..8, false), (8..16, false), (16..24, true), (24..32, false)] {
+            order.push(Lane::Fresh, ConnId(99));
+            order.begin_turn();
+            assert_eq!(order.pop(Lane::Fresh), Some(ConnId(99)));
+            for conn in sockets.map(|nth| ConnId(nth % 20)) {
+                assert_eq!(order.pop(Lane::Backlog), Some(conn));
+                order.push(Lane::Backlog, conn);
             }
-            assert_eq!(order.pop(), None);
+            assert_eq!((order.pop(Lane::Backlog), order.has_completed_pass()), (None, completes));
+        }
+    }
+
+    #[test]
+    fn a_peer_passes_the_clients_for_which_earlier_turns_had_no_time() {
+        let mut order = ReadOrder::default();
+        (0..3).for_each(|nth| order.push(Lane::Fresh, ConnId(nth)));
+        for nth in 0..3 {
+            order.push(Lane::Peers, ConnId(99));
+            order.begin_turn();
+            assert_eq!([order.pop(Lane::Peers), order.pop(Lane::Fresh)], [Some(ConnId(99)), Some(ConnId(nth))]);
+            assert_eq!(order.has_completed_pass(), nth == 2);
         }
     }
 }

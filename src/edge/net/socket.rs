@@ -83,6 +83,8 @@ pub(in crate::edge) struct Socket {
     pub(in crate::edge) queued: bool,
     /// Whether the socket is in the write queue.
     pub(super) dirty: bool,
+    /// Whether the connection leads to another server.
+    pub(in crate::edge) is_peer: bool,
     /// Number of the listener that accepted the socket; 0 for one that was dialled.
     pub(in crate::edge) listener: u16,
     /// Ticket of the dial, while the socket is still connecting.
@@ -104,6 +106,7 @@ impl Socket {
             awaits_first_bytes: false,
             queued: false,
             dirty: false,
+            is_peer: false,
             listener: 0,
             dialling: None,
             lingering: None,

@@ -13,6 +13,7 @@ use rustix::io::Errno;
 
 use super::log_store::{FOLDER, LOCK_PAUSE, LOCK_TRIES};
 use super::{direct_read, format};
+use crate::base::size::read_within;
 use crate::edge::sys::{advice, entropy, service_file};
 
 /// The file with the server's id.
@@ -212,6 +213,11 @@ pub(crate) fn read_start(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// Like [`read_start`], but fails if the file has more than `bytes_max` bytes.
+pub(crate) fn read_whole(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    read_within(read_start(path, bytes_max + 1)?.as_slice(), bytes_max)
+}
+
 /// Returns the paths in a directory, in no particular order. The error names the directory.
 pub(in crate::edge) fn list_folder(folder: &Path) -> Result<Vec<PathBuf>, String> {
     let paths = fs::read_dir(folder).and_then(|listing| listing.map(|entry| Ok(entry?.path())).collect());
@@ -233,6 +239,12 @@ pub(in crate::edge) fn lock_with_retries(file: &File, operation: FlockOperation)
 pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
     let found = rustix::fs::statvfs(path).ok()?;
     Some(found.f_bavail.saturating_mul(found.f_frsize))
+}
+
+/// Returns the number of files that this process can still create on the file system of `path`. Returns `None` if that
+/// is unknown or has no limit, as with btrfs.
+pub(in crate::edge) fn free_inodes(path: &Path) -> Option<u64> {
+    rustix::fs::statvfs(path).ok().filter(|found| found.f_files > 0).map(|found| found.f_favail)
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use crate::api::auth::identity::{base64url, from_base64url};
 use crate::base::crc32c::crc32c;
+use crate::base::size::{SECRET_FILE_BYTES_MAX, read_within};
 use crate::base::{encoding, secret};
 use crate::wire::raft::{KeyFile, SecretFile};
 
@@ -124,7 +125,9 @@ pub(crate) fn given(named: Option<&Path>) -> Result<KeyFile, String> {
 fn read_given(path: &Path) -> Result<KeyFile, String> {
     let shown = secret::path(path);
     let wrong = |error: &dyn std::fmt::Display| format!("cluster.secret_file: {shown}: {error}");
-    let bytes = fs::read(path).map_err(|error| wrong(&error))?;
+    let bytes = fs::File::open(path)
+        .and_then(|file| read_within(file, SECRET_FILE_BYTES_MAX))
+        .map_err(|error| wrong(&error))?;
     if bytes.starts_with(super::wrapping::PREFIX) {
         return Err(wrong(
             &"it is encrypted: use what \"holdfast operator secret show --wrapping-key FILE DATA_DIR\" prints",

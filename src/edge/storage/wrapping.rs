@@ -7,6 +7,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::api::var::encryption::{EncryptionKey, VariableCipher};
+use crate::base::size::{SECRET_FILE_BYTES_MAX, read_within};
 use crate::base::{encoding, secret};
 use crate::wire::entry::var::EncryptedItems;
 use crate::wire::msgpack::SharedBytes;
@@ -43,7 +44,8 @@ impl WrappingKeys {
     /// The file is unreadable, is empty or has a short key. The message names it.
     pub(crate) fn read(path: &Path) -> Result<WrappingKeys, String> {
         let wrong = |why: &dyn std::fmt::Display| format!("wrapping key file {}: {why}", secret::path(path));
-        let text = encoding::read(&fs::read(path).map_err(|error| wrong(&error))?).map_err(|error| wrong(&error))?;
+        let bytes = fs::File::open(path).and_then(|file| read_within(file, SECRET_FILE_BYTES_MAX));
+        let text = encoding::read(&bytes.map_err(|error| wrong(&error))?).map_err(|error| wrong(&error))?;
         WrappingKeys::parse(&text).map_err(|why| wrong(&why))
     }
 

@@ -10,6 +10,7 @@ pub(crate) mod clock;
 pub(crate) mod entropy;
 pub(crate) mod exit;
 pub(super) mod memory_limit;
+pub(super) mod open_files;
 pub(crate) mod os;
 pub(super) mod panics;
 pub(super) mod processes;

@@ -1,5 +1,5 @@
 //! System interfaces that need `unsafe`: descriptors inherited from a parent process, the extent map of a file, job
-//! control, the user of a command, and the controls of glibc's allocator.
+//! control, the user and the limits of a command, and the controls of glibc's allocator.
 
 #![allow(unsafe_code)]
 
@@ -15,7 +15,7 @@ use std::process::Command;
 
 use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
 use rustix::net::{AddressFamily, SocketType, sockopt};
-use rustix::process::{DumpableBehavior, Gid, Pid, Signal, Uid, set_dumpable_behavior};
+use rustix::process::{DumpableBehavior, Gid, Pid, Resource, Rlimit, Signal, Uid, set_dumpable_behavior, setrlimit};
 use rustix::thread::{
     CapabilitySet, CapabilitySets, set_capabilities, set_thread_groups, set_thread_res_gid, set_thread_res_uid,
 };
@@ -106,6 +106,12 @@ pub(crate) fn run_as(command: &mut Command, uid: u32, gids: &[u32]) {
     // SAFETY: the closure only makes system calls, and neither allocates nor locks. They change the calling thread,
     // which is the only one that `execve` leaves.
     unsafe { command.pre_exec(change) };
+}
+
+/// Sets a command's limit on open files before it is executed.
+pub(super) fn limit_open_files(command: &mut Command, limit: Rlimit) {
+    // SAFETY: the closure makes one system call, and neither allocates nor locks.
+    unsafe { command.pre_exec(move || Ok(setrlimit(Resource::Nofile, limit)?)) };
 }
 
 /// `struct fiemap` of `linux/fiemap.h`, without its extents.

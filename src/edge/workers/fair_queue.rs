@@ -179,6 +179,7 @@ impl FairQueue {
 fn large_bytes(job: &Job) -> usize {
     let bytes = match &job.work {
         Work::Call { body, .. } | Work::Streaming { body, .. } => body.len(),
+        Work::Filter { json, .. } => json.len(),
         Work::Parse(request) => request.bytes(),
         Work::Finish(write) => write.bytes(),
         Work::Show { .. } | Work::Reseal { .. } | Work::Digest { .. } | Work::Compress(_) | Work::Restore { .. } => 0,

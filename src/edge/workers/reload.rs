@@ -8,6 +8,7 @@ use std::thread;
 
 use rustix::process::geteuid;
 
+use crate::base::size::{TEXT_FILE_BYTES_MAX, read_within};
 use crate::base::{encoding, secret};
 use crate::config::consul::ConsulSources;
 use crate::config::node::NodeConfig;
@@ -21,7 +22,7 @@ use super::keyring::check_wrapping_key;
 use crate::edge::enrolment::store::Record;
 use crate::edge::net::own_address;
 use crate::edge::node::{self, NodeFiles};
-use crate::edge::storage::files::read_start;
+use crate::edge::storage::files::read_whole;
 use crate::edge::storage::secret_file;
 use crate::edge::sys::clock;
 use crate::edge::sys::service_user::ServiceUser;
@@ -164,7 +165,9 @@ impl ConfigSource {
         let name = self.name();
         let text = match &self.file {
             Some(path) => {
-                let bytes = fs::read(path).map_err(|error| vec![format!("{name}: {error}")])?;
+                let bytes = fs::File::open(path)
+                    .and_then(|file| read_within(file, TEXT_FILE_BYTES_MAX))
+                    .map_err(|error| vec![format!("{name}: {error}")])?;
                 encoding::read(&bytes).map_err(|wrong| vec![format!("{name}:{}: {wrong}", wrong.line)])?
             }
             None => String::new(),
@@ -289,10 +292,10 @@ pub(crate) fn relay_settings(config: &RelayConfig) -> Result<Relay, String> {
 /// The file is unreadable or holds anything else. The message never repeats its contents.
 pub(in crate::edge) fn read_token(key: &str, path: &Path, bytes_max: u64) -> Result<Token, String> {
     let wrong = |why: &str| format!("{key} = {:?}: {why}", secret::path(path));
-    let bytes = read_start(path, bytes_max + 1).map_err(|error| wrong(&error.to_string()))?;
+    let bytes = read_whole(path, bytes_max).map_err(|error| wrong(&error.to_string()))?;
     let text = encoding::read(&bytes).map_err(|error| wrong(&error.to_string()))?;
     let token = text.trim();
-    if token.is_empty() || bytes.len() as u64 > bytes_max || token.contains(char::is_whitespace) {
+    if token.is_empty() || token.contains(char::is_whitespace) {
         return Err(wrong("must hold a token's secret and nothing else"));
     }
     Ok(Token(token.to_owned()))

@@ -5,7 +5,7 @@
 
 use std::sync::{Condvar, Mutex, PoisonError};
 
-use crate::api::cost::listed_bytes;
+use crate::api::cost::{filter_bytes, listed_bytes, patterns_bytes};
 use crate::api::outcome::ReplyResult;
 use crate::api::portions;
 use crate::edge::sys::panics::lock;
@@ -38,8 +38,10 @@ pub(super) fn estimate(job: &Job, state: &State) -> usize {
     match &job.work {
         Work::Call { method, body, .. } => {
             let listed = listed_bytes(method, body, state);
-            usize::try_from(listed * REPLY_COPIES as u64).unwrap_or(usize::MAX).max(body.len() * REQUEST_COPIES)
+            let copies = usize::try_from(listed * REPLY_COPIES as u64).unwrap_or(usize::MAX);
+            copies.max(body.len() * REQUEST_COPIES).saturating_add(filter_bytes(body))
         }
+        Work::Filter { json, filter } => json.len() * REQUEST_COPIES + patterns_bytes(filter),
         Work::Streaming { body, .. } => body.len() * REQUEST_COPIES,
         Work::Parse(request) => request.bytes() * REQUEST_COPIES,
         Work::Show { result: ReplyResult::Body(body), .. } => body.len() * REPLY_COPIES,

@@ -4,11 +4,16 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use crate::api::outcome::Outcome;
+use crate::api::outcome::{Outcome, Reply, ReplyResult};
+use crate::api::service::catalog::filter_object;
 use crate::api::{self, Ctx, Request, replay};
 use crate::base::panics::panic_text;
 use crate::state::State;
+use crate::wire::body::catalog::CatalogResponse;
+use crate::wire::class::with_status;
+use crate::wire::msgpack::{Bytes, Msg};
 
 use crate::api::memory::smallest_limit;
 use crate::server::conns::http_cache::render_response;
@@ -45,6 +50,10 @@ pub fn run_job(job: &Job, state: &State) -> JobOutcome {
 }
 
 fn run_work(job: &Job, state: &State) -> JobOutcome {
+    // The loop drops the outcome of an abandoned job.
+    if job.ctx.is_abandoned.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed)) {
+        return JobOutcome::Call(Outcome::Reply(Reply::of(ReplyResult::Error("the caller has gone".to_owned()))));
+    }
     match &job.work {
         Work::Call { method, body, base, last_run } => {
             let request = Request { method: method.name, body, base: *base, caller: &job.caller, last_run: *last_run };
@@ -53,6 +62,13 @@ fn run_work(job: &Job, state: &State) -> JobOutcome {
         Work::Streaming { method, body, base } => {
             let request = Request { method: method.name, body, base: *base, caller: &job.caller, last_run: true };
             JobOutcome::Streaming((method.run)(&request, state, &job.ctx))
+        }
+        Work::Filter { json, filter } => {
+            let result = match filter_object(json, filter, &job.ctx) {
+                Ok(json) => ReplyResult::Body(CatalogResponse { json: Bytes(json), ..Default::default() }.to_shared()),
+                Err(why) => ReplyResult::Error(with_status(400, format_args!("filter: {why}"))),
+            };
+            JobOutcome::Call(Outcome::Reply(Reply::of(result)))
         }
         Work::Parse(request) => request.parse(),
         Work::Finish(write) => JobOutcome::Call(write.reply(state, &job.ctx)),

@@ -92,7 +92,7 @@ pub(in crate::server) fn compress(compressor: &mut Compressor, mut reply: HttpRe
 }
 
 /// Returns a complete encoded response, for a connection that is rejected without reading its request.
-pub(super) fn bare_reply(status: u16, text: &str) -> Vec<u8> {
+pub(in crate::server) fn bare_reply(status: u16, text: &str) -> Vec<u8> {
     let reason = if status == 429 { "Too Many Requests" } else { "Error" };
     format!(
         "HTTP/1.1 {status} {reason}\r\nContent-Type: {TEXT}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{text}",

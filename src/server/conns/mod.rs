@@ -4,6 +4,7 @@
 mod admission;
 mod backpressure;
 mod busy;
+pub(super) mod capacity;
 pub(super) mod dials;
 pub(super) mod http_cache;
 pub(crate) mod limits;
@@ -35,6 +36,7 @@ use crate::wire::first_byte::FirstByte;
 use crate::wire::http::HttpRequest;
 
 use self::busy::BusyStreams;
+use self::capacity::Capacity;
 use self::limits::{ClientKey, ConnCounts, OverLimitConns};
 use self::nodes::NodeConns;
 use self::unread::Unread;
@@ -77,6 +79,8 @@ pub(super) struct ConnInfo {
     /// The key that the connection is counted under; `None` for dialled and local connections.
     client_key: Option<ClientKey>,
     counted_as_streaming: bool,
+    /// Whether the connection has come while its part of the [`Capacity`] was full, and has yet to get a place.
+    is_provisional: bool,
     /// Bytes that streaming calls have queued, in addition to those in the connection's own buffers.
     stream_bytes: usize,
     /// Whether the connection counts towards its client's limit of unread bytes.
@@ -106,6 +110,7 @@ impl ConnInfo {
             busy: BusyStreams::default(),
             client_key: place,
             counted_as_streaming: false,
+            is_provisional: false,
             stream_bytes: 0,
             has_unread: false,
             has_buffers: false,
@@ -138,6 +143,7 @@ pub(super) struct Connections {
     pub(super) nodes: NodeConns,
     /// Whether the server is shutting down, so that new connections are drained at once.
     pub(super) is_draining: bool,
+    pub(super) capacity: Capacity,
     limits: Arc<Limits>,
     /// Maximum size of another server's answer. Receiving one while another is sent takes nearly five times that.
     answer_bytes_max: usize,
@@ -158,6 +164,7 @@ impl Connections {
             table: Table::default(),
             nodes: NodeConns::default(),
             is_draining: false,
+            capacity: Capacity::new(settings.memory_bytes),
             limits: Arc::new(settings.conn.clone()),
             answer_bytes_max: memory::answer_bytes_max(settings.memory_bytes, 0),
             rpc_counts: counts(settings.rpc_max_conns_per_client),
@@ -183,7 +190,8 @@ impl Connections {
     }
 
     /// Adds a connection that this server dialled.
-    pub(super) fn adopt(&mut self, id: ConnId, via: ConnOrigin, peer: SocketAddr, conn: Conn) {
+    pub(super) fn adopt(&mut self, id: ConnId, via: ConnOrigin, peer: SocketAddr, mut conn: Conn) {
+        conn.is_peer = matches!(via, ConnOrigin::Raft(_) | ConnOrigin::Pool(_));
         self.table.insert(id, conn.budgeted(self.answer_bytes_max), ConnInfo::new(via, peer, None));
     }
 
@@ -246,6 +254,7 @@ impl Connections {
 
     /// Removes a connection that has ended, and releases its count and its node binding.
     pub(super) fn remove(&mut self, id: ConnId) -> Option<(Conn, ConnInfo)> {
+        self.end_provisional(id);
         let (conn, info) = self.table.remove(id)?;
         self.release_counts(id, &info);
         if let Some(node) = &info.node {
@@ -470,6 +479,7 @@ impl Connections {
         for (name, count) in by_protocol {
             metrics.set_labelled(Id::Connections, name, count as f64);
         }
+        metrics.set(Id::ConnectionsMax, self.capacity.limit_of(capacity::Rank::Client) as f64);
         metrics.set(Id::Streams, streams as f64);
     }
 }

@@ -27,10 +27,15 @@ pub(in crate::server) struct Leader {
     pub(in crate::server) lax: Option<String>,
     /// Whether others require ACL tokens and this server does not. It then serves nothing and forwards everything.
     pub(in crate::server) is_barred: bool,
-    /// An enrolled server's standing in its cluster.
+    /// An enrolled process's standing in its cluster.
     pub(in crate::server) standing: Standing,
     /// Whether this server has fallen behind the leader for lack of disk space, so that it forwards all reads.
     pub(in crate::server) is_stuck: bool,
+    /// Whether this server has been unable to learn of new entries for the hold timeout. It then serves only the event
+    /// streams that accept stale data.
+    pub(in crate::server) lacks_news: bool,
+    /// Whether this server lacks news or lags, so that relays should prefer another.
+    pub(in crate::server) is_behind: bool,
     /// Whether this server has neither led nor been linked to a leader since it started with a database. That database
     /// may be a copy, which names the original's servers, so this server sends no call and no client to any of them.
     pub(in crate::server) awaits_admission: bool,
@@ -50,12 +55,12 @@ pub(in crate::server) enum InitialToken {
 /// Whether an enrolled server may serve its state. Only that of a member learns of deleted tokens.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::server) enum Standing {
-    /// The server is a member, or is not enrolled.
+    /// The process is a member, an accepted agent, or not enrolled.
     #[default]
     Member,
     /// The server has not been added yet, or has been removed. It forwards every call that needs the state.
     Outside,
-    /// The cluster has refused the server's key. It serves only health and metrics.
+    /// The cluster has refused the key of the server or agent. It serves only health and metrics.
     Revoked,
 }
 

@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 
+/// Time for which a draining process lets other servers end the wait of a call, before it fails the call itself.
+const HAND_BACK_AFTER: Duration = Duration::from_secs(2);
+
 /// The next stage of shutdown to perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server) enum ShutdownAction {
@@ -14,6 +17,8 @@ pub(in crate::server) enum ShutdownAction {
     HandOver,
     /// Stop accepting work, and answer the calls that wait.
     Drain,
+    /// Fail the calls that arrived by this time and still only wait.
+    HandBack(Instant),
     /// Exit the process. `in_time` is false if the drain timed out with work left.
     Exit { status: u8, in_time: bool },
 }
@@ -26,6 +31,8 @@ pub(in crate::server) struct Shutdown {
     /// Leadership is being handed over before the drain, until this time at most.
     handing_over: Option<Instant>,
     draining: Option<Instant>,
+    /// Time of the last look at the calls that wait, once the drain has begun.
+    looked_at: Option<Instant>,
     /// Whether the listeners are being closed, so that connections accepted just before may still be reported.
     closing_listeners: bool,
     ended: bool,
@@ -34,7 +41,7 @@ pub(in crate::server) struct Shutdown {
 impl Shutdown {
     pub(in crate::server) fn new(handing_over: Duration, draining: Duration) -> Shutdown {
         let limits = (handing_over, draining);
-        Shutdown { limits, handing_over: None, draining: None, closing_listeners: false, ended: false }
+        Shutdown { limits, handing_over: None, draining: None, looked_at: None, closing_listeners: false, ended: false }
     }
 
     /// Whether the process is about to stop.
@@ -76,8 +83,18 @@ impl Shutdown {
 
     fn drain(&mut self, now: Instant) -> ShutdownAction {
         self.draining = Some(now + self.limits.1);
-        self.closing_listeners = true;
+        (self.closing_listeners, self.looked_at) = (true, Some(now));
         ShutdownAction::Drain
+    }
+
+    fn hand_back_at(&self) -> Option<Instant> {
+        self.looked_at.filter(|_| !self.ended).map(|at| at + HAND_BACK_AFTER.min(self.limits.1 / 2))
+    }
+
+    /// Returns the action for the calls that still wait, if it is due. It recurs, because calls may arrive late.
+    pub(in crate::server) fn take_hand_back(&mut self, now: Instant) -> Option<ShutdownAction> {
+        self.hand_back_at().filter(|at| *at <= now)?;
+        self.looked_at.replace(now).map(ShutdownAction::HandBack)
     }
 
     /// Notes that every connection accepted before the listeners closed has been reported.
@@ -110,9 +127,11 @@ impl Shutdown {
         is_news.then_some(ShutdownAction::Exit { status, in_time: true })
     }
 
-    /// Returns the times at which to call [`Shutdown::on_due`] and [`Shutdown::on_leader`].
+    /// Returns the times at which to call [`Shutdown::on_due`], [`Shutdown::take_hand_back`] and
+    /// [`Shutdown::on_leader`].
     pub(in crate::server) fn deadlines(&self) -> [(&'static str, Option<Instant>); 2] {
-        let draining = if self.closing_listeners { Some(Instant::ZERO) } else { self.draining };
+        let draining =
+            if self.closing_listeners { Some(Instant::ZERO) } else { self.draining.min(self.hand_back_at()) };
         [("draining", draining), ("handing over", self.handing_over)]
     }
 }

@@ -31,11 +31,19 @@ const RETRY: Duration = Duration::from_secs(5);
 /// Maximum number of entries that a new leader may lag behind, since all writes wait for it to catch up.
 const LAG_MAX: u64 = 1000;
 
+/// Number of free inodes below which a disk is short of space, and from which it is no longer.
+const INODES_SHORT: u64 = 64;
+const INODES_ENOUGH: u64 = 80;
+/// Number of inodes that are kept for elections and small files.
+const INODES_KEPT: u64 = 8;
+
 /// The free space on this server's disk, and the conclusions drawn from that of all servers.
 #[derive(Debug, Default)]
 pub(in crate::server) struct SpaceMonitor {
     /// This server's disk; `None` before the first reading, or if it cannot be measured.
     pub(in crate::server) own: Option<DiskStatus>,
+    /// The free inodes of that disk, or of the one with an agent's state directory, if they have a limit.
+    pub(in crate::server) free_inodes: Option<u64>,
     /// The disk status last sent to the consensus thread.
     reported: Disks,
     /// Whether a snapshot of this server is due and does not fit.
@@ -70,6 +78,19 @@ struct Refusal {
 /// Returns the status of a disk from a reading, with the hysteresis of [`is_short`].
 pub(crate) fn disk_status(was_short: bool, reading: DiskStatus) -> DiskStatus {
     DiskStatus { is_short: is_short(was_short, reading.free_after_snapshot(), reading.floor_bytes), ..reading }
+}
+
+/// Returns the free bytes that count. Space is of no use without a file for it, so the last inodes stand for ever smaller
+/// parts of the floor, and a lack of them takes the same steps as a lack of bytes.
+pub(crate) fn usable_bytes(free_bytes: u64, free_inodes: Option<u64>, floor_bytes: u64, was_short: bool) -> u64 {
+    match free_inodes.filter(|free| floor_bytes > 0 && are_few(*free, was_short)) {
+        Some(inodes) => free_bytes.min(floor_bytes / INODES_ENOUGH * inodes.saturating_sub(INODES_KEPT)),
+        None => free_bytes,
+    }
+}
+
+fn are_few(free_inodes: u64, was_short: bool) -> bool {
+    free_inodes < if was_short { INODES_ENOUGH } else { INODES_SHORT }
 }
 
 /// Returns whether a disk is short of space: from when it falls below the floor until it is a tenth above it again.
@@ -206,6 +227,11 @@ impl SpaceMonitor {
         (disk.shortage(), disk.is_full()) != (before.shortage(), before.is_full())
     }
 
+    /// Returns the number of free inodes, if they are running out.
+    fn few_inodes(&self) -> Option<u64> {
+        self.free_inodes.filter(|free| are_few(*free, self.own.is_some_and(|disk| disk.is_short)))
+    }
+
     /// Returns the status of this server's disk with a snapshot at least as large as the leader's.
     fn once_caught_up(&self, disk: DiskStatus) -> DiskStatus {
         DiskStatus { snapshot_bytes: disk.snapshot_bytes.max(self.leader_snapshot_bytes), ..disk }
@@ -227,6 +253,9 @@ impl SpaceMonitor {
         self.refusal = self
             .lost_storage(servers.all, servers.own.0)
             .or_else(|| refusal(servers.all, servers.own.0, servers.leads));
+        if let Some((inodes, refusal)) = self.few_inodes().zip(self.refusal.as_mut()) {
+            refusal.text.push_str(&format!("; only {inodes} inodes are free, and less space counts for that reason"));
+        }
         if self.refusal.is_some() != was_refused {
             let free = self.own.unwrap_or_default().free_bytes;
             let text = self.refusal.as_ref().map(|refusal| refusal.text.clone());

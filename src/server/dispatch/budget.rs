@@ -1,16 +1,14 @@
 //! Grants memory to connections, streams and paused messages, and refuses those for which there is none.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use crate::api::http::reply::text_reply;
 use crate::api::memory::{answer_bytes_max, state_bytes};
 use crate::api::portions;
 use crate::base::id::{ConnId, StreamId};
 use crate::base::metric::Id;
-use crate::base::network::is_localhost;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
-use crate::conn::report::Cause;
 use crate::conn::{Demand, Protocol};
 use crate::server::Server;
 use crate::server::budget::grant::MessageGrant;
@@ -21,26 +19,12 @@ use crate::server::calls::request_memory::{CALL_BYTES, COPIES};
 use crate::server::conns::{ConnOrigin, StreamUse};
 use crate::server::context::context;
 use crate::server::forwarding::caller_of_stream;
-use crate::server::io::Listener;
 use crate::wire::class::with_status;
 
 /// Size of a request that is received however short memory is, in bytes.
 const REQUEST_BYTES_MIN: usize = 4 * 1024 * 1024;
-/// The least limit of connections, and the divisor that gives the part of it for servers and operators.
-const CONNECTIONS_MIN: usize = 1024;
-const RESERVE_DIVISOR: usize = 32;
-
-/// Returns the number of connections at which clients are refused, and that at which everybody is.
-fn connection_limits(memory_bytes: usize) -> (usize, usize) {
-    let all = (portions::CONNECTIONS.of(memory_bytes) / portions::CONNECTION_BYTES).max(CONNECTIONS_MIN);
-    (all - all / RESERVE_DIVISOR, all)
-}
 
 impl Server {
-    fn connection_count(&self) -> usize {
-        self.conns.table.len() + self.dns.streams.count()
-    }
-
     /// Divides the memory that data and connections leave.
     pub(super) fn resize_budget(&mut self) {
         let state = self.current_state.load_full();
@@ -53,29 +37,6 @@ impl Server {
         self.ctx.taken_bytes = taken_bytes;
         self.conns.uncounted_bytes = portions::FIRST_BYTES.of(self.settings.memory_bytes, taken_bytes);
         self.budget.resize(self.settings.memory_bytes, taken_bytes);
-    }
-
-    /// Whether there is memory for a new connection. The reserve is for this host and the region's servers.
-    pub(super) fn has_room_for_conn(&self, listener: Listener, peer: SocketAddr) -> bool {
-        let (count, (of_clients, all)) = (self.connection_count(), connection_limits(self.settings.memory_bytes));
-        let is_server = || {
-            let advertised = self.ctx.servers.iter().filter_map(|it| it.rpc_addr.parse::<SocketAddr>().ok());
-            // A server that advertises a host name is known by the link to it.
-            let links = self.peers.machine.links.usable().into_iter();
-            let linked = links.filter_map(|conn| self.conns.peer_of(conn).parse::<SocketAddr>().ok());
-            listener == Listener::Rpc
-                && advertised.chain(linked).any(|it| it.ip().to_canonical() == peer.ip().to_canonical())
-        };
-        count < of_clients || (count < all && (listener == Listener::Local || is_localhost(peer.ip()) || is_server()))
-    }
-
-    /// Closes a new connection for which there is no memory.
-    pub(super) fn refuse_conn(&mut self, now: Instant, conn: ConnId, peer: SocketAddr) {
-        let (limit, _) = connection_limits(self.settings.memory_bytes);
-        let text = format!("no memory to spare: limits.memory allows {limit} connections");
-        self.outputs.metrics.count(Id::BudgetRefused);
-        self.outputs.refuse_client(now, peer, Cause::OverBudget, "", format_args!(" error={text:?}"));
-        self.conns.table.refuse(conn, None);
     }
 
     /// Claims the memory of a streaming call, unless it has. Returns `false` if the call has been refused.
@@ -219,13 +180,5 @@ impl Server {
                 self.deny_message(now, (largest, demand), status, &text);
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn ten_thousand_agents_with_two_connections_fit_into_a_gibibyte() {
-        assert!(super::connection_limits(1 << 30).0 > 21_000);
     }
 }

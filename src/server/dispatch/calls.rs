@@ -337,6 +337,9 @@ impl Server {
     /// Passes the resolution of a proposal to the call or the internal task that proposed it.
     pub(super) fn on_resolved(&mut self, now: Instant, id: CallId, resolution: Resolution) {
         self.lock_queue.on_settled(id);
+        if matches!(resolution, Resolution::NotLeader | Resolution::Unknown) {
+            self.lock_queue.order.await_again(now, id);
+        }
         self.writes.on_resolved(now, id, matches!(resolution, Resolution::Applied { .. }));
         if let Resolution::Rejected(text) = &resolution
             && !self.writes.is_own(id)

@@ -26,8 +26,14 @@ impl Server {
     pub(super) fn on_peer_event(&mut self, now: Instant, news: PeerEvent) {
         match news {
             PeerEvent::Servers => self.refresh_servers(now),
-            // A search for a node asks each server once, and would miss one that has just restarted.
-            PeerEvent::Linked(address) => self.forwarding.outbound.end_backoff(&address),
+            PeerEvent::Linked(address) => {
+                // A search for a node asks each server once, and would miss one that has just restarted.
+                self.forwarding.outbound.end_backoff(&address);
+                self.lock_queue.order.resend();
+            }
+            PeerEvent::LockWaiters(term, waiters) => {
+                self.lock_queue.order.on_list(term, self.leader.known.term.0, waiters)
+            }
             PeerEvent::Regions(regions) => self.learn_regions(&regions),
             PeerEvent::Waits(text) => {
                 self.health.observations.waits_for.clone_from(&text);
@@ -50,7 +56,7 @@ impl Server {
     }
 
     /// Refreshes everything derived from the list of servers: the handlers' view, the routes and the leader's address.
-    fn refresh_servers(&mut self, now: Instant) {
+    pub(super) fn refresh_servers(&mut self, now: Instant) {
         if self.leader.awaits_admission && self.peers.is_linked_to_leader(context!(self, now)) {
             self.leader.awaits_admission = false;
         }
@@ -58,7 +64,8 @@ impl Server {
         let (lax, is_barred) = self.peers.compare_rules(context!(self, now), &mut entries);
         self.note_own_rules(lax, is_barred);
         // The table that relays watch also depends on these fields, which the routes do not.
-        let shown = |one: &ServerEntry| (one.lacks_database(), one.is_member || one.voter, one.may_be_foreign);
+        let shown =
+            |one: &ServerEntry| (one.lacks_database(), one.is_behind, one.is_member || one.voter, one.may_be_foreign);
         if !entries.iter().map(shown).eq(self.ctx.servers.iter().map(shown)) {
             self.parking.wake_relays();
         }
@@ -145,11 +152,12 @@ impl Server {
         if news.begins {
             let term = self.leader.known.term;
             self.outputs.log(Level::Info, format!("cluster leadership acquired: term={term}"));
+            self.lock_queue.order.begin(now, term.0);
             self.begin_to_lead(now);
         } else if news.is_about_self && !view.is_self {
             self.outputs.log(Level::Info, "cluster leadership lost".to_owned());
             self.tasks.heartbeat_expiry.heartbeats.clear_all();
-            self.run_lock_waiters(now, false);
+            self.lock_queue.on_leadership_lost(context!(self, now));
             self.tasks.reencryption.stop();
             self.peers.keys.stop_spreading();
             self.peers.transfers(context!(self, now), |sent, _| sent.end_all());

@@ -23,6 +23,7 @@ use crate::server::streams::MoveReason;
 use crate::server::tables::calls::Step;
 use crate::server::usage::logged::RefusalKey;
 use crate::wire::first_byte::FirstByte;
+use crate::wire::patch::text_at;
 
 use super::settle::Stage;
 
@@ -95,7 +96,7 @@ impl Server {
 
     pub(super) fn close_if_endless(&mut self, now: Instant, id: ConnId) {
         let endless = match self.conns.busy(id, StreamId(0)) {
-            Some(StreamUse::Call(call)) => self.calls.is_parked(call) || self.waits_elsewhere(now, call),
+            Some(StreamUse::Call(call)) => self.calls.is_parked(call) || self.is_given_up(now, call),
             Some(StreamUse::Stream(key)) => self.streams.is_endless_reply(key),
             _ => false,
         };
@@ -104,12 +105,16 @@ impl Server {
         }
     }
 
-    /// Returns whether a call may be parked or queued at another server, and did not arrive together with its EOF.
-    fn waits_elsewhere(&mut self, now: Instant, id: CallId) -> bool {
+    /// Returns whether a call may take long, at another server or in its filter, and did not arrive together with its EOF.
+    fn is_given_up(&mut self, now: Instant, id: CallId) -> bool {
         self.calls.active(id).is_some_and(|active| {
-            active.may_wait()
-                && matches!(active.step(), Step::Forwarded(_) | Step::Sharing { .. })
-                && now.since(active.since) >= HALF_CLOSE_DELAY
+            let has_filter = || text_at(&active.query.body, &["Filter"]).is_some_and(|filter| !filter.is_empty());
+            let may_take_long = match active.step() {
+                Step::Forwarded(_) | Step::Sharing { .. } => active.may_wait() || has_filter(),
+                Step::Running { .. } => has_filter(),
+                _ => false,
+            };
+            may_take_long && now.since(active.since) >= HALF_CLOSE_DELAY
         })
     }
 
@@ -119,6 +124,12 @@ impl Server {
     }
 
     pub(super) fn on_event(&mut self, now: Instant, id: ConnId, event: Event) {
+        if self.conns.is_provisional(id) && !self.admit_provisional(now, id, &event) {
+            return;
+        }
+        if let Event::Protocol(protocol) = event {
+            self.note_peer(now, id, protocol);
+        }
         match event {
             Event::Protocol(Protocol::Rpc(FirstByte::Raft)) if self.relay.is_some() => {
                 let Some(peer) = self.conns.caller_of(id).map(|caller| caller.peer) else { return };

@@ -83,6 +83,7 @@ impl Server {
                 servers: if self.settings.has_fixed_servers() { Vec::new() } else { relay.discovery.addresses() },
                 has_leader,
                 is_cut_off,
+                is_turned_away: is_cut_off && relay.discovery.is_turned_away,
                 serves_state: false,
             }
         } else {
@@ -93,6 +94,7 @@ impl Server {
                 servers: members.map(|server| server.rpc_addr.clone()).collect(),
                 has_leader,
                 is_cut_off: !has_leader,
+                is_turned_away: false,
                 serves_state: self.peers.is_member(self.settings.replica.0),
             }
         };
@@ -105,12 +107,14 @@ impl Server {
         self.leader.serves() || self.peers.is_linked_to_leader(context!(self, now))
     }
 
-    /// Brings an enrolled server's standing up to date, and ends the streams and waiting calls that it no longer allows.
+    /// Brings an enrolled process's standing up to date, and ends the streams and waiting calls that it no longer allows.
     pub(super) fn note_standing(&mut self, now: Instant) {
-        let Some(enrolled) = self.enrolled.as_ref().filter(|_| self.relay.is_none()) else { return };
-        // A leader that keeps its link accepts the key, as after a recovery.
-        let standing = if enrolled.renewer.is_refused && !self.reaches_leader(now) {
+        let Some(is_refused) = self.enrolled.as_ref().map(|enrolled| enrolled.renewer.is_refused) else { return };
+        // A cluster that keeps its connections accepts the key, as after a recovery.
+        let standing = if is_refused && self.cluster_view(now).is_cut_off {
             Standing::Revoked
+        } else if self.relay.is_some() {
+            Standing::Member
         } else if self.peers.machine.is_removed() || !self.peers.is_member(self.settings.replica.0) {
             Standing::Outside
         } else {
@@ -122,6 +126,8 @@ impl Server {
         match standing {
             Standing::Member => {}
             Standing::Outside => self.with_streams(now, ServedStreams::end_subscriptions),
+            // The streams of an agent are looking for a server, and get the error at their next attempt.
+            Standing::Revoked if self.relay.is_some() => {}
             Standing::Revoked => {
                 let text = "this server's enrolment is revoked, so it serves only health and metrics";
                 self.outputs.log(Level::Error, text.to_owned());

@@ -36,6 +36,8 @@ impl Server {
     pub(super) fn on_process(&mut self, now: Instant, stats: &ProcessStats) {
         stats::note_process(&mut self.outputs.metrics, stats);
         self.ctx.acl_bootstrap_reset = stats.acl_bootstrap_reset;
+        self.conns.capacity.by_descriptors = stats.connections_max.unwrap_or(usize::MAX);
+        self.space.free_inodes = stats.free_inodes;
         self.dns.recursors.gateways.clone_from(&stats.gateways);
         if std::mem::replace(&mut self.space.is_gone, stats.data_dir_is_gone) != stats.data_dir_is_gone {
             self.check_space(now);

@@ -2,12 +2,14 @@
 
 use crate::base::health::{Condition, Severity};
 use crate::base::time::Instant;
+use crate::forward::route::after_hold;
 use crate::server::Server;
 use crate::server::context::context;
 use crate::server::context::leader::Standing;
 use crate::server::io::Input;
-use crate::server::report::health::symptoms::{Subjects, Symptom};
+use crate::server::report::health::symptoms::{Observations, Subjects, Symptom};
 use crate::server::streams::ServedStreams;
+use crate::server::waiting::holding::loss_limit;
 
 /// The effect of an input on the checks of health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +66,24 @@ impl Server {
         }
     }
 
+    /// Ends the event streams of a server that lacks news, and has the relays told if it is behind.
+    fn note_news(&mut self, now: Instant) {
+        let Observations { news, lag, .. } = &mut self.health.observations;
+        let progress = (self.notified_index, lag.awaits_entries());
+        let limit = loss_limit(&self.settings).max(2 * self.settings.sign_interval);
+        let lacks_news = news.is_lacking(now, limit, &self.leader, progress);
+        let is_behind = lacks_news || lag.behind_since.is_some();
+        self.leader.lacks_news = lacks_news;
+        if lacks_news {
+            let error = after_hold(self.leader.view());
+            self.with_streams(now, |streams, cx| streams.end_current_subscriptions(cx, error));
+        }
+        if std::mem::replace(&mut self.leader.is_behind, is_behind) != is_behind && !self.peers.is_alone() {
+            self.peers.broadcast_status(context!(self, now));
+            self.refresh_servers(now);
+        }
+    }
+
     /// Brings the list of conditions and the unit's status up to date.
     pub(super) fn check_health(&mut self, now: Instant) {
         self.drive_renewal(now);
@@ -82,6 +102,7 @@ impl Server {
         symptoms.extend(self.budget.fill.check(&self.current_state.load(), &self.ctx).map(Symptom::Certain));
         symptoms.extend(self.dns.conditions(now, &self.settings).map(Symptom::Certain));
         symptoms.extend(self.http.registrations.condition(now).map(Symptom::Certain));
+        symptoms.extend(self.capacity_condition().map(Symptom::Certain));
         if let Some(enrolled) = &self.enrolled {
             let mut own = enrolled.renewer.condition();
             if let Some(refusal) = own.take_if(|_| self.leader.standing == Standing::Revoked) {
@@ -92,6 +113,9 @@ impl Server {
             symptoms.extend(conditions.into_iter().flatten().map(|one| Symptom::IfLasting(one.name, one)));
         }
         self.note_lag(now);
+        if self.relay.is_none() {
+            self.note_news(now);
+        }
         let is_busy = self.writes.stalled_since().is_some();
         if self.health.update(now, symptoms, is_busy, &mut self.outputs) {
             self.peers.conditions = self.health.to_wire();

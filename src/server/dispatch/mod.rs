@@ -8,6 +8,7 @@
 
 mod budget;
 mod calls;
+mod capacity;
 mod cluster;
 mod conns;
 mod dns;
@@ -44,7 +45,7 @@ use super::Server;
 use super::context::context;
 use super::dns::Client;
 use super::forwarding::SHARED_A_STEP;
-use super::io::{Input, Listener, Output, Reload};
+use super::io::{Input, Output, Reload};
 use super::lookups::Lookups;
 use super::relay::role::RelayRole;
 use super::report::stats;
@@ -56,6 +57,7 @@ impl Server {
     /// Handles one input. Afterwards, call [`Server::poll_output`] until it returns `None`.
     pub fn handle_input(&mut self, now: Instant, wall: WallTime, input: Input<'_>) {
         let effect = HealthEffect::of(&input);
+        self.conns.table.begin_step();
         self.accept(now, wall, input);
         if effect != HealthEffect::None || self.shutdown.is_draining() {
             self.stages.push_back(Stage::End(effect));
@@ -75,19 +77,11 @@ impl Server {
                 self.on_dns_message(now, Client::Udp { socket, peer, asked }, bytes)
             }
             Input::FromRecursor { ticket, result } => self.dns.on_recursor(context!(self, now), ticket, result),
-            Input::Accepted { conn, listener, peer } if !self.has_room_for_conn(listener, peer) => {
-                self.refuse_conn(now, conn, peer)
-            }
-            Input::Accepted { conn, listener: Listener::Dns, peer } => {
-                self.dns.streams.accept(context!(self, now), conn, peer)
-            }
+            Input::Accepted { conn, listener, peer } => self.on_accepted(now, conn, listener, peer),
             Input::Received { conn, bytes } if self.dns.streams.has(conn) => self.on_dns_bytes(now, conn, bytes),
             Input::Eof { conn } if self.dns.streams.has(conn) => self.dns.streams.end(context!(self, now), conn),
             Input::Failed { conn, .. } if self.dns.streams.has(conn) => {
                 self.dns.streams.close(context!(self, now), conn)
-            }
-            Input::Accepted { conn, listener, peer } => {
-                self.conns.accept(now, &self.settings, &mut self.outputs, (conn, listener, peer))
             }
             Input::OwnerConnected { conn, uid } => self.conns.set_owner_uid(conn, uid),
             Input::Received { conn, bytes } => self.on_received(now, conn, bytes),
@@ -134,6 +128,7 @@ impl Server {
                 stats::dump_metrics(&mut self.outputs);
             }
             Input::Heard(until) => self.stalls.on_input_read(until),
+            Input::Resume { is_same } => self.resume_deferred(now, is_same),
             Input::Timeout => self.on_timeout(now),
             Input::DiskSpace { free_bytes, surplus_bytes } => self.note_space(now, free_bytes, surplus_bytes),
             Input::Process(stats) => self.on_process(now, &stats),
@@ -166,7 +161,7 @@ impl Server {
     }
 
     /// Returns each state machine's deadline by name, which helps to find one that keeps asking for a timeout.
-    pub(super) fn timers(&self) -> [(&'static str, Option<Instant>); 27] {
+    pub(super) fn timers(&self) -> [(&'static str, Option<Instant>); 28] {
         let goes_on = self.streams.has_pending_notifications().then_some(Instant::ZERO);
         let [heartbeats, ends, sessions, versions, reencryption, backups, purge] = self.tasks.deadlines();
         let [links, servers, members, other_keys, snapshots] = self.peers.deadlines();
@@ -202,11 +197,13 @@ impl Server {
             ("node agent", agent),
             purge,
             ("audit log", self.audit_gate.next()),
+            ("order of lock waiters", self.lock_queue.order.next()),
         ]
     }
 
     fn on_timeout(&mut self, now: Instant) {
         self.shutdown.on_due();
+        self.resume_deferred(now, false);
         // Expire deadlines only up to the time by which all input has been read: a reply may be waiting in a socket.
         let read_until = self.stalls.read_until(now);
         while let Some(id) = self.conns.table.pop_due(read_until) {
@@ -223,7 +220,8 @@ impl Server {
         self.keys.on_due(now);
         self.check_key_files(now);
         self.peers.on_due(context!(self, now), read_until);
-        self.drain_after_handover(now);
+        self.on_lock_order_due(now);
+        self.on_shutdown_due(now);
         self.on_audit_due(now, read_until);
         self.forwarding.on_outbound_due(context!(self, now));
     }

@@ -36,6 +36,7 @@ impl Server {
             self.calls.fail(id, after_hold(self.leader.view()));
         }
         while self.with_relay(now, |relay, cx, forwarding| relay.discovery.send_next(cx, forwarding)) == Some(true) {}
+        self.forwarding.check_servers(context!(self, now));
         for key in self.forwarding.due_streams(now) {
             self.forward_stream(now, key, |forwarding, cx, streams| forwarding.on_stream_due(cx, streams, key));
         }
@@ -55,12 +56,10 @@ impl Server {
         }
     }
 
-    /// Has a relay check its servers soon if calls wait for a connection.
+    /// Asks for a check of the other servers if calls wait for a connection.
     pub(super) fn watch_dials(&mut self, now: Instant) {
-        if let Some(relay) = &mut self.relay
-            && self.forwarding.outbound.waiting() > 0
-        {
-            relay.discovery.expect_answer(now);
+        if self.forwarding.outbound.waiting() > 0 {
+            self.forwarding.expect_answer(now);
         }
     }
 
@@ -69,9 +68,7 @@ impl Server {
         match output {
             outbound::Output::Dial(address) => self.dials.dial(&mut self.outputs, ConnOrigin::Pool(address)),
             outbound::Output::Sent(ticket, Purpose::Call(id)) => {
-                if let Some(relay) = &mut self.relay {
-                    relay.discovery.expect_answer(now);
-                }
+                self.forwarding.expect_answer(now);
                 self.forwarding.on_forward_sent(context!(self, now), id, ticket)
             }
             outbound::Output::Sent(..) => {}
@@ -139,6 +136,9 @@ impl Server {
                 self.lookups.on_result(context!(self, now), &mut self.forwarding, (ticket, to), how)
             }
             (Purpose::Confirmation, how) => self.forwarding.on_leader_probed(now, to, how),
+            (Purpose::Liveness, how) if self.relay.is_none() => {
+                _ = self.forwarding.on_probed(context!(self, now), to, how)
+            }
             (Purpose::Probe, how) => self.health.outages.on_probed(now, how.answer().is_ok()),
             (
                 purpose @ (Purpose::Table(_)

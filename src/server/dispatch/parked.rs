@@ -35,10 +35,11 @@ impl Server {
         self.parking.has_work().then_some(Instant::ZERO).or_else(|| self.lapse_at())
     }
 
-    /// Returns the time at which a leader without a lease stops keeping queries. If its consensus thread is stalled, it
+    /// Returns the time at which a leader without a lease stops keeping queries and lock waiters. If its consensus thread is stalled, it
     /// never learns of its successor.
     fn lapse_at(&self) -> Option<Instant> {
-        let keeps_queries = self.leader.known.is_self && !self.leader.has_lapsed && self.parking.parked.waiters() > 0;
+        let has_waiters = || self.parking.parked.waiters() > 0 || self.lock_queue.len() > 0;
+        let keeps_queries = self.leader.known.is_self && !self.leader.has_lapsed && has_waiters();
         keeps_queries.then(|| self.leader.lease + quiet_limit(&self.settings)).filter(|at| *at < LEASE_FOR_EVER)
     }
 
@@ -47,6 +48,9 @@ impl Server {
         if self.lapse_at().is_some_and(|at| at <= now) {
             self.leader.has_lapsed = true;
             self.parking.reroute_to_leader();
+            for id in self.lock_queue.all() {
+                self.lock_queue.run_turn(context!(self, now), id, false);
+            }
         }
         for id in self.parking.take_moving() {
             let next = self.parking.reroute(context!(self, now), id);
@@ -85,11 +89,17 @@ impl Server {
         }
     }
 
-    /// Runs every call that is queued at a lock. The calls keep their positions and are held until there is a leader,
-    /// or, with `last`, are answered with the lock's current state.
-    pub(super) fn run_lock_waiters(&mut self, now: Instant, last: bool) {
-        for id in self.lock_queue.all() {
-            self.lock_queue.run_turn(context!(self, now), id, last);
+    /// Passes on the locks that were kept for absent waiters, and tells the other servers the order of the waiters.
+    pub(super) fn on_lock_order_due(&mut self, now: Instant) {
+        if self.lock_queue.order.end_awaiting(now) {
+            self.lock_queue.advance_queues(context!(self, now), &[], true);
+        }
+        // The waiters that a draining leader hands back go on waiting at the next one.
+        if let Some(waiters) = self.lock_queue.order.take_list(now)
+            && self.leader.known.is_self
+            && !self.shutdown.is_draining()
+        {
+            self.peers.send_lock_waiters(context!(self, now), waiters);
         }
     }
 

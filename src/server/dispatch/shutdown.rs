@@ -2,12 +2,18 @@
 
 use log::Level;
 
+use crate::api::Access;
+use crate::base::id::CallId;
 use crate::base::time::Instant;
+use crate::forward::outbound;
 use crate::forward::route::after_hold;
 use crate::server::Server;
-use crate::server::context::{context, shutdown};
+use crate::server::context::{Next, context, shutdown};
 use crate::server::io::Output;
 use crate::server::streams::ServedStreams;
+use crate::server::tables::calls::Step;
+use crate::wire::class::NO_LEADER;
+use crate::wire::methods::acquires_lock;
 
 use super::settle::Stage;
 
@@ -35,6 +41,12 @@ impl Server {
         self.apply_shutdown_action(now, action);
     }
 
+    pub(super) fn on_shutdown_due(&mut self, now: Instant) {
+        self.drain_after_handover(now);
+        let action = self.shutdown.take_hand_back(now);
+        self.apply_shutdown_action(now, action);
+    }
+
     pub(super) fn exit_when_drained(&mut self, now: Instant) {
         // A closed port refuses questions, so resolvers need not wait for their timeout.
         if self.conns.is_draining && self.dns.close_if_idle() {
@@ -53,10 +65,13 @@ impl Server {
         match action {
             None => {}
             Some(shutdown::ShutdownAction::HandOver) => {
+                self.lock_queue.order.end_pause();
+                self.on_lock_order_due(now);
                 self.peers.broadcast_status(context!(self, now));
                 self.update_backup_role(now);
             }
             Some(shutdown::ShutdownAction::Drain) => self.drain(now),
+            Some(shutdown::ShutdownAction::HandBack(arrived_by)) => self.hand_back(now, arrived_by),
             Some(shutdown::ShutdownAction::Exit { status, in_time }) => {
                 if !in_time {
                     let (open, calls) = (self.conns.table.len(), self.calls.len());
@@ -76,7 +91,7 @@ impl Server {
         // HTTP responses from here on announce that their connection closes.
         self.conns.drain_http(now);
         self.forwarding.forward_due_batches(context!(self, now));
-        self.answer_all_parked(now);
+        self.end_waits(now);
         self.stages.push_back(Stage::Drained);
     }
 
@@ -86,13 +101,14 @@ impl Server {
         self.conns.drain(now);
     }
 
-    /// Answers all parked, queued and held calls with the current state, for shutdown.
-    fn answer_all_parked(&mut self, now: Instant) {
+    /// Ends the waits of all parked, queued and held calls, here or at another server, so that they are answered with
+    /// the current state.
+    fn end_waits(&mut self, now: Instant) {
         for id in self.calls.ids() {
             let parked = self.parking.cut_short(context!(self, now), id);
             self.forward(now, id, |forwarding, cx| parked.unwrap_or_else(|| forwarding.recall_query(cx, id)));
+            self.end_lock_wait(now, id);
         }
-        self.run_lock_waiters(now, true);
         // After a successful handover, the held calls go to the new leader.
         if self.forwarding.known_leader(context!(self, now)).elsewhere {
             return self.calls.retry_held();
@@ -100,6 +116,58 @@ impl Server {
         for id in self.calls.all_held() {
             let leader = self.leader.view();
             self.calls.fail(id, after_hold(leader));
+        }
+    }
+
+    /// Ends a call's wait for a lock.
+    fn end_lock_wait(&mut self, now: Instant, id: CallId) {
+        let Some(active) = self.calls.active(id) else { return };
+        let is_waiter = active.fields.wait_time > 0 && acquires_lock(active.query.method.name);
+        match active.step() {
+            // The server or relay that forwarded the call retries it elsewhere for the remaining time.
+            Step::Queued { .. } if active.fields.caller.is_some() => self.calls.fail(id, NO_LEADER),
+            Step::Queued { .. } => self.lock_queue.run_turn(context!(self, now), id, true),
+            // Only the leader knows whether it has just granted the lock. It is asked again under the same sequence
+            // number, without a wait, and its answer also settles the first attempt.
+            Step::Forwarded(_) if is_waiter && active.stamp.is_some() => {
+                self.take_back(now, id);
+                self.calls.resume(id, Next::Route);
+            }
+            _ => {}
+        }
+    }
+
+    /// Fails the calls that arrived by the given time and still only wait: for a leader, for a connection, or for a
+    /// server that should have ended their wait.
+    fn hand_back(&mut self, now: Instant, arrived_by: Instant) {
+        for id in self.calls.ids() {
+            let is_unsent = self.is_unsent(id);
+            let Some(active) = self.calls.active(id).filter(|active| active.since <= arrived_by) else { continue };
+            let only_waits = match active.step() {
+                Step::Held { .. } | Step::CatchingUp { .. } => true,
+                Step::Forwarded(_) | Step::Sharing { .. } => is_unsent || active.may_wait(),
+                _ => false,
+            };
+            if only_waits {
+                self.take_back(now, id);
+                self.calls.fail(id, NO_LEADER);
+            }
+        }
+    }
+
+    /// Whether a call waits for a connection to another server.
+    fn is_unsent(&mut self, id: CallId) -> bool {
+        let forwarded = self.calls.active(id).and_then(|active| active.forwarded_mut());
+        matches!(forwarded.and_then(|it| self.forwarding.outbound.stage(it.ticket)), Some(outbound::Stage::Waiting(_)))
+    }
+
+    /// Stops forwarding a call. A write that has left may still be applied, so an error then reports an unknown outcome.
+    fn take_back(&mut self, now: Instant, id: CallId) {
+        let has_left = !self.is_unsent(id);
+        if self.forwarding.cancel_forward(context!(self, now), id).is_some()
+            && let Some(active) = self.calls.active(id)
+        {
+            active.maybe_applied |= has_left && active.query.method.access == Access::Write;
         }
     }
 }

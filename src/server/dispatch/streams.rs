@@ -14,7 +14,7 @@ use crate::server::forwarding::{Forwarding, StreamNext, caller_of_stream};
 use crate::server::io::Work;
 use crate::server::streams::context::StreamContext;
 use crate::server::streams::{ServedStreams, StreamAction};
-use crate::wire::class::ErrorKind;
+use crate::wire::class::{ErrorKind, NO_LEADER};
 
 impl Server {
     /// Borrows the table of served streams together with the context that it works in.
@@ -60,6 +60,10 @@ impl Server {
 
     /// Decides which server serves a streaming call, then runs, forwards, holds or refuses it.
     pub(super) fn route_stream(&mut self, now: Instant, key: Key) {
+        // The drain has ended the other streams, and would wait for this one.
+        if self.shutdown.is_draining() {
+            return self.with_streams(now, |streams, cx| streams.refuse(cx, key, NO_LEADER));
+        }
         if !self.charge_stream(now, key) || self.intercept_agent_stream(now, key) {
             return;
         }

@@ -36,6 +36,8 @@ pub(in crate::server) struct ClusterView {
     pub(in crate::server) has_leader: bool,
     /// Whether a server reaches no leader, or an agent no server.
     pub(in crate::server) is_cut_off: bool,
+    /// Whether the servers close the connections of an agent that is cut off, as they do once it is revoked.
+    pub(in crate::server) is_turned_away: bool,
     /// Whether this is a server that answers stale reads from its own state.
     pub(in crate::server) serves_state: bool,
 }
@@ -131,7 +133,7 @@ impl Renewer {
         };
         let left = if is_due { 0 } else { (renewal_time - seconds).unsigned_abs() };
         // A server that was revoked while it was down finds no leader, and must not wait to learn why.
-        let may_be_revoked = self.is_refused || (view.serves_state && !self.has_asked);
+        let may_be_revoked = self.is_refused || view.is_turned_away || (view.serves_state && !self.has_asked);
         let check_in = (may_be_revoked || (!self.is_recorded && view.has_leader)).then_some(now);
         let due_at = now + Duration::from_secs(left).min(SLEEP_MAX);
         let wanted_at = self.planned.into_iter().flatten().chain(check_in).fold(due_at, Instant::min);

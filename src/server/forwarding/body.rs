@@ -53,7 +53,8 @@ pub(super) fn body_for(
         patch.max_query_time = i64::try_from(left.as_nanos()).ok();
     }
     if let Some(until) = active.lock_wait_deadline(settings.max_query_time) {
-        patch.wait_time = i64::try_from(until.since(now).as_nanos()).ok();
+        // Zero would bypass the lock's queue.
+        patch.wait_time = i64::try_from(until.since(now).as_nanos().max(1)).ok();
     }
     if matches!(toward, Destination::Leader | Destination::Any { .. }) && active.needs_own_leader(settings) {
         patch.hold_left = i64::try_from(active.retries.left(now, timeout_of(active, settings)).as_nanos()).ok();

@@ -97,9 +97,10 @@ impl Forwarding {
         }
         let state = cx.current_state.load();
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
-        if cx.shutdown.is_draining() && active.fields.min_query_index > 0 {
-            // This server is draining, so the query must not block: ask for the current state.
-            active.until = Some(now);
+        if cx.shutdown.is_draining() {
+            // This server is draining, so the call must not wait: ask for the current state.
+            active.until = (active.fields.min_query_index > 0).then_some(now);
+            active.fields.wait_time = active.fields.wait_time.min(1);
         }
         let Some(body) = body_for(now, active, cx.settings, &state, &toward) else {
             // The body cannot be decoded. The local handler reports that, with the decoder's error.
@@ -188,10 +189,8 @@ impl Forwarding {
         match how {
             OutboundResult::Answered(Ok(body)) => {
                 let (batched, took) = (std::mem::take(&mut attempt.batched), cx.now.since(attempt.since));
-                let is_from_leader = matches!(attempt.destination, Destination::Leader);
                 let Some(active) = cx.calls.active(id) else { return Next::Wait };
                 self.write_batches.on_reply(active, took);
-                if is_from_leader {}
                 let body = for_client(cx.settings, active.query.method, body);
                 let body = if is_lookup(&active.query) {
                     let confirmed = active.last_reply.take().filter(|_| *body == *UNCHANGED);

@@ -20,18 +20,11 @@ use crate::forward::outbound::{OutboundRequest, OutboundResult};
 use crate::server::context::ServerContext;
 use crate::server::io::Settings;
 use crate::server::tables::calls::{ActiveCall, Origin, Step};
+use crate::server::waiting::holding::loss_limit;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::msgpack::Msg;
 
 use super::{Forwarding, Purpose};
-
-/// Least time that a leader has to confirm itself, whatever the hold timeout.
-const LOSS_MIN: Duration = Duration::from_secs(1);
-
-/// Returns the time without a sign of the leader after which it is lost.
-fn loss_limit(settings: &Settings) -> Duration {
-    settings.hold_timeout.max(LOSS_MIN)
-}
 
 /// Returns the time without a sign of the leader after which it is asked for one. The rest is left for an election.
 pub(in crate::server) fn quiet_limit(settings: &Settings) -> Duration {
@@ -135,13 +128,12 @@ impl Forwarding {
             self.confirmation.confirmed_at = self.confirmation.confirmed_at.min(now);
         }
         self.take_sign_of_leader(cx);
-        let destinations = self.watched_destinations(cx);
-        if destinations.is_empty() && cx.calls.held() == 0 && !self.is_catching_up(cx) && !self.confirmation.is_lost {
+        if !self.has_forwarded_read(cx)
+            && cx.calls.held() == 0
+            && !self.is_catching_up(cx)
+            && !self.confirmation.is_lost
+        {
             return Vec::new();
-        }
-        // A relay moves its calls off a server that does not answer, whether or not another reaches the leader.
-        for to in destinations.iter().filter(|to| now.since(cx.conns.received_at(to)) >= 2 * quiet) {
-            self.servers.reachability.suspect(now, to, now);
         }
         let confirmed_at = self.confirmation.confirmed_at;
         if now < confirmed_at + quiet {
@@ -171,16 +163,15 @@ impl Forwarding {
         self.leaderless_since.is_some() && !cx.settings.is_relay()
     }
 
-    /// Returns the servers to which watched reads have been forwarded.
-    fn watched_destinations(&self, cx: &mut ServerContext<'_>) -> BTreeSet<Arc<str>> {
-        // A server sends them all to the leader, and may have very many.
-        let most = if cx.settings.is_relay() { usize::MAX } else { 1 };
-        let watched = self.outbound.under_way().filter_map(|(purpose, to, _)| {
-            let Purpose::Call(id) = purpose else { return None };
-            let (origin, active) = cx.calls.origin_and_active(*id)?;
-            Watched::of(origin, active, cx.settings).map(|_| Arc::clone(to))
-        });
-        watched.take(most).collect()
+    /// Whether a watched read has been forwarded.
+    fn has_forwarded_read(&self, cx: &mut ServerContext<'_>) -> bool {
+        self.outbound.under_way().any(|(purpose, ..)| {
+            let Purpose::Call(id) = purpose else { return false };
+            cx.calls
+                .origin_and_active(*id)
+                .and_then(|(origin, active)| Watched::of(origin, active, cx.settings))
+                .is_some()
+        })
     }
 
     /// Makes a read that only a leader answers. While the leader's answer is late, a relay asks the other servers too.

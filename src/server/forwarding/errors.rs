@@ -9,8 +9,17 @@ use crate::forward::outbound::OutboundRequest;
 use crate::forward::retry::{RetryDecision, no_connection};
 use crate::server::context::{Next, ServerContext};
 use crate::server::usage::logged::RefusalKey;
-use crate::wire::class::{OUTCOME_UNKNOWN, with_status};
+use crate::wire::class::{OUTCOME_UNKNOWN, SERVER_REVOKED, with_status};
 use crate::wire::rpc::request_head_bytes_max;
+
+/// Error text of an agent that the servers turn away. Its class is that of a refusal, since no retry can help.
+const AGENT_REVOKED: &str =
+    "not enrolled: this agent's enrolment is revoked; run \"holdfast join --reset\" on it with a new join token";
+
+/// Returns the error with which a process answers calls once its enrolment is revoked.
+pub(super) fn revoked(cx: &ServerContext<'_>) -> &'static str {
+    if cx.settings.is_relay() { AGENT_REVOKED } else { SERVER_REVOKED }
+}
 
 /// Logs and fails a call for a region of which no server is known.
 pub(super) fn no_path_to_region(cx: &mut ServerContext<'_>, id: CallId) -> Next {

@@ -6,6 +6,7 @@ mod body;
 mod callers;
 mod calls;
 mod confirmation;
+mod deadlines;
 mod errors;
 mod merged_writes;
 mod node_calls;
@@ -13,6 +14,7 @@ pub(super) mod node_proof;
 mod node_search;
 mod own_sessions;
 mod pace;
+mod probes;
 mod query_moves;
 mod read_batches;
 mod routing;
@@ -57,7 +59,9 @@ pub use self::own_sessions::OWN_TTL;
 pub(super) use self::own_sessions::{OwnSessions, SequenceGrant, SessionOpenResult};
 pub(super) use self::shared_queries::SHARED_A_STEP;
 pub(super) use self::streams::StreamNext;
-pub(super) use self::trust::{caller_of_stream, count_node_session, effective_caller, is_on_loopback};
+pub(super) use self::trust::{
+    caller_of_stream, count_node_session, effective_caller, is_cluster_server, is_on_loopback,
+};
 
 /// Interval at which the server lists of other regions are refreshed.
 const REFRESH: Duration = Duration::from_secs(60);
@@ -83,6 +87,8 @@ pub(super) struct Forwarding {
     /// Time since which this region is known to have no leader.
     pub(super) leaderless_since: Option<Instant>,
     confirmation: Confirmation,
+    /// Time at which to look for late answers, and for calls that nobody can serve.
+    check_at: Option<Instant>,
 }
 
 /// The purpose of an outbound call, which determines where its result goes.
@@ -122,7 +128,7 @@ pub(super) enum Purpose {
     Probe,
     /// A call that finds out whether there is still a leader for the reads that wait.
     Confirmation,
-    /// A relay's call that finds out whether a server answers.
+    /// A call that finds out whether a server answers.
     Liveness,
     /// A call of this relay's node agent.
     Agent,
@@ -147,6 +153,7 @@ impl Forwarding {
             refresh_at,
             leaderless_since: None,
             confirmation: Confirmation::default(),
+            check_at: None,
         }
     }
 
@@ -154,7 +161,8 @@ impl Forwarding {
     pub(super) fn next(&self) -> Option<Instant> {
         let times = [self.outbound.poll_timeout(), self.refresh_at, self.streams.next(), self.stamps.next()];
         let waits = [self.queries.next(), self.shared.next(), self.batches.next(), self.write_batches.next()];
-        times.into_iter().chain(waits).chain([self.confirmation.next()]).flatten().min()
+        let checks = [self.confirmation.next(), self.check_at, self.servers.reachability.next()];
+        times.into_iter().chain(waits).chain(checks).flatten().min()
     }
 
     /// Whether this is a relay whose servers are Nomad's.
@@ -217,8 +225,9 @@ impl Forwarding {
                 self.servers.note_failure(cx.now, to);
                 self.servers.reachability.suspect(cx.now, to, cx.now);
             }
+            OutboundResult::Opened(..) => self.expect_answer(cx.now),
             // A working server may be slow to answer, as when it waits for a leader or a node.
-            OutboundResult::Opened(..) | OutboundResult::TimedOut => {}
+            OutboundResult::TimedOut => {}
         }
     }
 
@@ -250,6 +259,8 @@ impl Forwarding {
     pub(super) fn note_leader(&mut self, now: Instant, has_leader: bool) {
         if has_leader && self.leaderless_since.is_some() {
             self.confirmation.confirm(now);
+        } else if !has_leader && self.leaderless_since.is_none() {
+            self.expect_answer(now);
         }
         self.leaderless_since = if has_leader { None } else { self.leaderless_since.or(Some(now)) };
     }

@@ -16,11 +16,11 @@ use crate::server::tables::calls::{ActiveCall, Origin};
 use crate::server::waiting::holding;
 use crate::wire::body::query::TOKEN_INDEX;
 use crate::wire::class::server::NOT_REPEATED;
-use crate::wire::class::{Class, ErrorCode, ErrorKind, SERVER_REVOKED};
+use crate::wire::class::{Class, ErrorCode, ErrorKind};
 use crate::wire::patch::{number_at, text_at};
 
 use super::Forwarding;
-use super::errors::no_path_to_region;
+use super::errors::{no_path_to_region, revoked};
 use super::trust::{DENIED, borrows_node_certificate, log_refusal};
 
 /// The alternative to returning an error that only means that this server cannot answer yet.
@@ -132,7 +132,7 @@ impl Forwarding {
         let is_rpc = matches!(origin, Origin::Rpc { .. });
         let (method, caller) = (active.query.method.name, Arc::clone(&active.query.caller));
         if cx.leader.standing == Standing::Revoked && method != "Holdfast.Health" {
-            return Next::fail(SERVER_REVOKED);
+            return Next::fail(revoked(cx));
         }
         if !cx.settings.is_relay() && borrows_node_certificate(&cx.ctx.server, method, &active.query.body) {
             log_refusal(cx, method, &caller, "the caller behind the relay has no certificate of a node");

@@ -13,18 +13,20 @@ use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::consensus;
 use crate::forward::outbound::{OutboundRequest, Ticket};
+use crate::forward::resumable::resumes;
 use crate::forward::retry;
 use crate::forward::route::{Decision, RouteStatus, route};
 use crate::forward::servers::Servers;
 use crate::server::context::ServerContext;
 use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::leader::Standing;
+use crate::server::io::Settings;
 use crate::server::moves::attempt_limit;
 use crate::server::streams::{ServedStreams, lead};
-use crate::server::waiting::holding::JITTER_FRACTION;
+use crate::server::waiting::holding::{JITTER_FRACTION, loss_limit};
 use crate::wire::body::event::{EventStreamRequest, means_from_now};
 use crate::wire::body::query::{RouteFields, route_fields};
-use crate::wire::class::{NO_LEADER, SERVER_REVOKED, with_status};
+use crate::wire::class::{NO_LEADER, with_status};
 use crate::wire::msgpack::Msg;
 use crate::wire::patch::{Patch, text_at};
 
@@ -33,7 +35,7 @@ use super::Purpose;
 use super::SearchOwner;
 use super::caller_of_stream;
 use super::callers::Note;
-use super::errors::{log_unknown_region, region_unreachable};
+use super::errors::{log_unknown_region, region_unreachable, revoked};
 use super::node_search::SearchResult;
 use super::routing::may_have_new_token;
 use super::trust::{DENIED, NOT_A_MAP};
@@ -57,6 +59,15 @@ struct PendingStream {
     since: Instant,
     /// Time of the next retry or timeout.
     next: Instant,
+}
+
+impl PendingStream {
+    /// Ends the attempt at a silent server by the deadline that a call would have.
+    fn limit_by_silence(&mut self, servers: &Servers, settings: &Settings) {
+        if let Some(silent_since) = servers.reachability.silent_since(&self.to) {
+            self.next = self.next.min(silent_since.max(self.since) + loss_limit(settings));
+        }
+    }
 }
 
 /// The destination of a streaming call.
@@ -120,7 +131,7 @@ impl Forwarding {
         let Some((conn, via, method, body)) = streams.starting(key) else { return StreamNext::Wait };
         if cx.leader.standing == Standing::Revoked {
             self.stop_waiting(cx, key);
-            return StreamNext::Refuse(SERVER_REVOKED.to_owned());
+            return StreamNext::Refuse(revoked(cx).to_owned());
         }
         if let Some(node_id) = cx.conns.represented_node(conn) {
             let to_node =
@@ -144,7 +155,13 @@ impl Forwarding {
         // A replica that is stuck has no events to send.
         let may_lag = || cx.leader.is_stuck || is_far_ahead(&body, known.applied);
         let needs_leader = row.events && known.elsewhere && !(known.is_relay || fields.hop) && may_lag();
-        let access = if needs_leader { Access::Write } else { method.access };
+        let lacks_news = row.events && cx.leader.lacks_news && !fields.allow_stale && fields.region == own;
+        if lacks_news && !known.here && (fields.hop || resumes(&fields)) {
+            // The forwarder tries another server.
+            self.stop_waiting(cx, key);
+            return StreamNext::Refuse(NO_LEADER.to_owned());
+        }
+        let access = if needs_leader || lacks_news { Access::Write } else { method.access };
         match route(access, &fields, &own, known) {
             Decision::Here | Decision::HereOnceCaughtUp => match named_server(&self.servers, &body) {
                 Some(to) if row.logs && !fields.hop => {
@@ -243,13 +260,14 @@ impl Forwarding {
     }
 
     /// Holds a streaming call while there is no leader. After the hold timeout, the local handler runs and reports the
-    /// error; a relay or a barred server refuses the call instead. A moving stream is held until its move ends.
+    /// error; a relay, a barred server or one that lacks news refuses it instead. A moving stream is held until its move ends.
     fn hold_stream(&mut self, cx: &mut ServerContext<'_>, streams: &ServedStreams, key: Key) -> StreamNext {
         let now = cx.now;
         let since = self.stop_waiting(cx, key).unwrap_or(now);
         let hold = cx.settings.hold_timeout;
         if !streams.is_moving(key) && (now.since(since) >= hold || cx.shutdown.is_draining()) {
-            let is_barred = self.known_leader(cx).is_barred || cx.settings.is_relay();
+            let lacks_news = cx.leader.lacks_news && streams.starting(key).is_some_and(|it| it.2.row().events);
+            let is_barred = self.known_leader(cx).is_barred || cx.settings.is_relay() || lacks_news;
             return if is_barred { StreamNext::Refuse(NO_LEADER.to_owned()) } else { self.serve_stream(cx, key) };
         }
         let next = now + cx.rng.jitter(hold / JITTER_FRACTION);
@@ -299,8 +317,15 @@ impl Forwarding {
         };
         let outgoing = OutboundRequest { is_stream: true, ..OutboundRequest::call(method.name, argument.into()) };
         let ticket = Some(self.call(cx, &to, Purpose::Stream(key), outgoing, None));
-        self.streams.waiting.insert(key, PendingStream { ticket, to, toward, since, next });
+        let mut waiting = PendingStream { ticket, to, toward, since, next };
+        waiting.limit_by_silence(&self.servers, cx.settings);
+        self.streams.waiting.insert(key, waiting);
         StreamNext::Wait
+    }
+
+    /// Shortens the attempts of the streaming calls that wait for a connection to a silent server.
+    pub(super) fn limit_pending_streams(&mut self, settings: &Settings) {
+        self.streams.waiting.values_mut().for_each(|waiting| waiting.limit_by_silence(&self.servers, settings));
     }
 
     /// Handles a failure to open the upstream stream: tries the next candidate server, holds the call or refuses it.

@@ -33,7 +33,7 @@ const RELAY_NAME_CHARS_MAX: usize = 128;
 /// If certificate names are verified, the certificate decides. Otherwise the address must be a member's. Other programs
 /// on a server's host share its address, and could name a false caller to the audit log. They count as local for
 /// [`is_on_loopback`], and gain no other permission, since certificate names matter only where they are verified.
-fn is_cluster_server(caller: &Caller, ctx: &Ctx) -> bool {
+pub(in crate::server) fn is_cluster_server(caller: &Caller, ctx: &Ctx) -> bool {
     if ctx.server.verify_tls_names {
         return Role::of(caller, &ctx.server.region) == Role::Server;
     }

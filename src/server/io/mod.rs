@@ -236,6 +236,11 @@ pub enum Input<'a> {
     /// All input that arrived up to this time has been passed in. Precedes an [`Input::Timeout`]: a peer that seems
     /// silent until a later deadline may have unread input. Without this input, everything counts as read.
     Heard(Instant),
+    /// A connection whose requests have been deferred may have a turn. Without this input, timeouts give the turns.
+    Resume {
+        /// Whether the connection that had the last turn has time left.
+        is_same: bool,
+    },
     /// A deadline may be due.
     Timeout,
     /// Gauges that only the I/O layer can sample, every 10 s: memory, descriptors, certificate expiry.
@@ -312,6 +317,10 @@ pub struct ProcessStats {
     pub(crate) resident_bytes: u64,
     /// Open descriptors.
     pub descriptors: u64,
+    /// The number of connections that the limit on open files allows; `None` if unknown.
+    pub(crate) connections_max: Option<usize>,
+    /// Free inodes for the data directory, or else an agent's state directory; `None` if they have no limit.
+    pub(crate) free_inodes: Option<u64>,
     /// File name and expiry time of each certificate and CA, in seconds since the Unix epoch.
     pub(crate) certificates: Vec<(String, i64)>,
     /// The other details of the TLS files in force.
@@ -392,6 +401,13 @@ pub enum Work {
         body: Arc<[u8]>,
         /// Offset of the argument in its stream.
         base: u64,
+    },
+    /// Filters a list that the node agent has made.
+    Filter {
+        /// The list, as a JSON object.
+        json: Arc<[u8]>,
+        /// The expression.
+        filter: Arc<str>,
     },
     /// Parses a large request, so that it can be routed.
     Parse(LargeRequest),

@@ -121,6 +121,8 @@ pub struct Settings {
     pub dead_server_after: Duration,
     /// Time without contact from the leader after which an election starts.
     pub election_timeout: Duration,
+    /// Time between two signs that a follower gets from an idle leader or database.
+    pub sign_interval: Duration,
     /// Free disk space below which writes are refused, in bytes; 0: never (R8.17).
     pub min_free_bytes: u64,
     /// Whether all servers share one log in a database instead of each keeping its own.
@@ -256,6 +258,7 @@ impl Settings {
             regions: config.regions.clone(),
             dead_server_after: config.dead_server_after,
             election_timeout: config.election_timeout,
+            sign_interval: config.postgres.as_ref().map_or(config.election_timeout / 5, |it| it.lease_refresh),
             // A log that is stored in a database needs no free space here.
             min_free_bytes: if config.postgres.is_some() { 0 } else { config.min_free_bytes },
             shares_log: config.postgres.is_some(),

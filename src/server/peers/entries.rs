@@ -123,6 +123,7 @@ impl Peers {
             memory_bytes: self.machine.memory_bytes,
             lax: None,
             conditions: Vec::new(),
+            is_behind: cx.leader.is_behind,
             may_be_foreign: false,
         }
     }
@@ -159,6 +160,7 @@ impl Peers {
             matched: progress.map_or(0, |progress| progress.matched.0),
             stable_since: peer.stable.map(|(_, wall)| wall),
             disk: peer.beat.disk,
+            is_behind: peer.beat.is_behind,
             memory_bytes: self.memory_of(&cx.current_state.load(), peer),
             lax: None,
             conditions: HealthCondition::bounded(&conditions.cloned().collect::<Vec<_>>()),

@@ -60,6 +60,7 @@ impl PeerMachine {
             acknowledged: self.peer_table.acknowledged(),
             met: self.met(),
             takes_fragments: true,
+            takes_lock_waiters: true,
             memory_bytes: self.memory_bytes,
         }
     }

@@ -45,7 +45,7 @@ use crate::consensus::raft::{self, Progress};
 use crate::consensus::{self, Leadership, Membership};
 use crate::state::State;
 use crate::wire::body::health::HealthCondition;
-use crate::wire::raft::{Beat, KeyFile, RaftFrame, RaftMessage};
+use crate::wire::raft::{Beat, KeyFile, LockWaiter, RaftFrame, RaftMessage};
 
 use self::change::Change;
 use self::digest::Digests;
@@ -73,6 +73,8 @@ pub(super) enum PeerEvent {
     Servers,
     /// A link to the server with this RPC address has come up.
     Linked(String),
+    /// A member has reported the callers that wait for locks there, as the leader of this term.
+    LockWaiters(u64, Vec<LockWaiter>),
     /// Another server reported these regions and their servers.
     Regions(Vec<(String, Vec<String>)>),
     /// The cluster has not been bootstrapped, for the given reason.
@@ -255,6 +257,7 @@ impl Peers {
             timeline: cx.leader.database.timeline,
             too_small: self.changes.too_small.clone(),
             needed_memory_bytes: self.changes.needed_memory_bytes,
+            is_behind: cx.leader.is_behind,
         };
     }
 
@@ -366,6 +369,11 @@ impl Peers {
                         self.exchange(cx, |keys, ring, links| keys.on_frame(ring, links, id, replica, frame));
                     }
                 }
+                RaftFrame::LockWaiters { term, waiters } => {
+                    if self.is_member(replica) && !cx.leader.known.is_self {
+                        self.news.push_back(PeerEvent::LockWaiters(term, waiters));
+                    }
+                }
                 _ => self.transfers(cx, |transfers, links| transfers.on_frame(now, links, id, replica, frame)),
             },
         }
@@ -420,11 +428,23 @@ impl Peers {
         }
     }
 
-    /// Sends a heartbeat to all servers immediately, to announce a shutdown or low disk space.
+    /// Sends a heartbeat to all servers immediately, to announce a change of its status.
     pub(super) fn broadcast_status(&mut self, cx: &mut ServerContext<'_>) {
         self.refresh_own_beat(cx);
         self.machine.beat_now(cx.now);
         self.perform(cx);
+    }
+
+    /// Tells the other members the order of the callers that wait for locks.
+    pub(super) fn send_lock_waiters(&mut self, cx: &mut ServerContext<'_>, waiters: Vec<LockWaiter>) {
+        let frame = RaftFrame::LockWaiters { term: cx.leader.known.term.0, waiters };
+        for (_, peer) in self.machine.peer_table.peers() {
+            let replica = peer.server.replica;
+            let takes = self.is_member(replica) && peer.hello.as_ref().is_some_and(|hello| hello.takes_lock_waiters);
+            if let Some(conn) = self.machine.links.to_replica(replica).filter(|_| takes) {
+                cx.with_conn(conn, |now, c| c.send_raft(now, &frame));
+            }
+        }
     }
 
     /// Warns once if links do not use TLS, because an eavesdropper can then read the keys.

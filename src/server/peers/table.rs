@@ -54,6 +54,7 @@ pub(in crate::server) struct HelloInfo {
     pub(in crate::server) newest_command: u64,
     /// The server's `limits.memory`.
     pub(super) memory_bytes: u64,
+    pub(super) takes_lock_waiters: bool,
 }
 
 /// All servers of the region that are known.
@@ -154,6 +155,7 @@ impl PeerTable {
             rules: hello.rules.clone().unwrap_or_default(),
             newest_command: hello.newest_command,
             memory_bytes: hello.memory_bytes,
+            takes_lock_waiters: hello.takes_lock_waiters,
         });
         peer.heard = Some(now);
         // A hello comes from a running process, so the server is no longer leaving.

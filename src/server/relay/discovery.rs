@@ -8,6 +8,8 @@
 //! stays only with a server that names the current leader. Otherwise it moves on: first among the servers that the table
 //! calls alive, then among all that are in the table or in the configuration.
 //!
+//! A server that the table calls behind is avoided for as long as a better one answers.
+//!
 //! Servers without `Holdfast.Servers`, such as Nomad's, are polled periodically with `Status.Peers`. The relay's own
 //! probes (`probing.rs`) correct either kind of table.
 
@@ -32,10 +34,10 @@ use crate::forward::outbound::{OutboundRequest, Ticket};
 use crate::forward::servers::{Neighbour, Servers};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::{ServerRow, ServersRequest, ServersResponse};
+use crate::wire::class::says_closed_unanswered;
 use crate::wire::class::{ErrorKind, unknown_method};
 use crate::wire::msgpack::{Decoder, Kind, Msg};
 use crate::wire::patch::has_field;
-use crate::wire::patch::number_at;
 
 use self::replacement::Replacement;
 use self::startup::Startup;
@@ -122,6 +124,8 @@ pub(in crate::server) struct Discovery {
     pub(in crate::server) generation: u64,
     /// The adopted table, as its server reported it.
     listed: Vec<Neighbour>,
+    /// The addresses of the servers that are behind, by that table.
+    behind: Vec<String>,
     /// The addresses that have refused `Holdfast.Servers` since a table was last admitted.
     nomad_addresses: BTreeSet<Arc<str>>,
     replacement: Replacement,
@@ -130,8 +134,8 @@ pub(in crate::server) struct Discovery {
     pub(super) has_changed_cluster: bool,
     /// The warnings that were logged about each address since its last admitted table.
     warnings: BTreeSet<(Arc<str>, String)>,
-    /// Time at which to look for calls whose answer is late.
-    check_at: Option<Instant>,
+    /// Whether a server has closed a new connection without an answer, since a table was last admitted.
+    pub(in crate::server) is_turned_away: bool,
     /// Methods that only the servers know, by name and by whether the call is a read.
     foreign: BTreeMap<(&'static str, bool), &'static Method>,
 }
@@ -157,6 +161,11 @@ impl Discovery {
     /// Whether the servers report that they have no leader.
     pub(in crate::server) fn lacks_leader(&self) -> bool {
         self.leader.is_empty()
+    }
+
+    /// Notes that a watch's query has been lost with its connection.
+    pub(super) fn on_query_lost(&mut self, nth: usize) {
+        self.is_turned_away |= !self.watches[nth].is_answered;
     }
 
     /// Whether the server at this address is known to be Nomad's.
@@ -192,10 +201,10 @@ impl Discovery {
         Some(method)
     }
 
-    /// Returns the time at which the next query or search for late answers is due.
+    /// Returns the time at which the next query is due.
     pub(in crate::server) fn next(&self) -> Option<Instant> {
         let due = |watch: &ServerWatch| watch.in_flight.is_none().then_some(watch.next_at);
-        self.watches.iter().filter_map(due).chain(self.check_at).chain(self.startup.next()).min()
+        self.watches.iter().filter_map(due).chain(self.startup.next()).min()
     }
 
     /// Returns whether a watched server names a leader for the term of the adopted table.
@@ -321,6 +330,7 @@ impl Discovery {
                 return None;
             }
             Err(refusal) => {
+                self.is_turned_away |= says_closed_unanswered(&refusal.text);
                 let text = format!("server cannot be reached: address={to} error={:?}", refusal.text);
                 self.warn_once(now, outputs, Cause::Dialled, to, text);
                 self.nomad_addresses.remove(to);
@@ -333,6 +343,7 @@ impl Discovery {
             let is_admitted = self.admits(now, outputs, to, table, is_nomad == known.are_nomad);
             if is_admitted {
                 self.nomad_addresses.clear();
+                self.is_turned_away = false;
                 set_nomad(known, is_nomad, outputs, to);
             }
             is_admitted
@@ -352,7 +363,8 @@ impl Discovery {
         if !self.record_table(nth, &table) {
             return None;
         }
-        self.generation = number_at(&body, "CAGeneration").unwrap_or(0);
+        self.generation = table.generation;
+        self.behind = table.servers.iter().filter(|row| row.behind).map(|row| row.address.clone()).collect();
         let is_other = *self.leader != *table.leader;
         (self.term, self.leader) = (table.term, table.leader.as_str().into());
         if is_other {
@@ -400,10 +412,10 @@ fn unnamed_server(address: &str) -> Neighbour {
 }
 
 impl Discovery {
-    /// Sends the next query or probe. Returns `false` if none was due.
+    /// Sends the next query. Returns `false` if none was due.
     pub(in crate::server) fn send_next(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) -> bool {
         let Some((nth, to, known)) = self.pop_due(cx.now, forwarding.servers.neighbours()) else {
-            return self.search_next(cx, forwarding) || self.probe_next(cx, forwarding);
+            return self.search_next(cx, forwarding);
         };
         let max_query_time = self.watches[nth].wait().and_then(|wait| i64::try_from(wait.as_nanos()).ok()).unwrap_or(0);
         let region = cx.settings.region.clone();
@@ -456,7 +468,11 @@ impl Discovery {
     /// Updates the routing table from the adopted table and the probes. Returns whether it changed.
     fn publish(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) -> bool {
         let now = cx.now;
-        let routes = forwarding.servers.reachability.routable(&self.routes(cx), &self.leader);
+        let mut routes = forwarding.servers.reachability.routable(&self.routes(cx), &self.leader);
+        let is_behind = |server: &Neighbour| self.behind.iter().any(|address| **address == *server.address);
+        if routes.iter().any(|server| server.is_alive && !is_behind(server)) {
+            routes.iter_mut().for_each(|server| server.is_alive &= !is_behind(server));
+        }
         if !forwarding.servers.set_neighbours(routes) {
             return false;
         }

@@ -64,7 +64,7 @@ impl RelayRole {
     /// Returns the deadlines of discovery, the nodes' sessions, the inquiry about the rules, and the agent.
     pub(in crate::server) fn deadlines(&self, forwarding: &Forwarding) -> [Option<Instant>; 4] {
         [
-            self.discovery.next().into_iter().chain(forwarding.servers.reachability.next()).min(),
+            self.discovery.next(),
             self.node_sessions.next(),
             self.server_rules.next(forwarding),
             self.agent.next(forwarding),
@@ -104,9 +104,13 @@ impl RelayRole {
         match purpose {
             // One stalled server says nothing about the leader or the rules.
             Purpose::Table(nth) if how == OutboundResult::TimedOut => {
+                forwarding.servers.reachability.suspect(cx.now, to, cx.now);
                 self.discovery.on_table(cx.now, cx.outputs, &mut forwarding.servers, (nth, to), how.answer());
             }
             Purpose::Table(nth) => {
+                if matches!(how, OutboundResult::Lost | OutboundResult::Unsent { had_connection: true, .. }) {
+                    self.discovery.on_query_lost(nth);
+                }
                 let result = how.answer();
                 if result.is_err() || !self.discovery.reaches_a_server(&forwarding.servers) {
                     // The server may come back with other rules.

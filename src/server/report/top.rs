@@ -15,7 +15,7 @@ use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::usage::ranking::{Row, reduce};
 use crate::wire::body::query::QueryOptions;
 use crate::wire::body::top::{MissingServer, TOP, TopRequest, TopResponse};
-use crate::wire::class::{ErrorKind, with_status};
+use crate::wire::class::with_status;
 use crate::wire::msgpack::Msg;
 
 /// Time after which a server that has not answered is reported as missing.
@@ -75,10 +75,7 @@ impl TopCalls {
         how: OutboundResult,
     ) -> Next {
         let Some((asked, mut gathered)) = self.0.remove(&id) else { return Next::Wait };
-        let body = how.answer().map_err(|refusal| match refusal.kind {
-            ErrorKind::UnknownMethod => "it runs an older version".to_owned(),
-            _ => refusal.text,
-        });
+        let body = how.answer().map_err(|refusal| refusal.text);
         match body.and_then(|body| TopResponse::from_bytes(&body).map_err(|error| error.to_string())) {
             Ok(reply) => gathered.clients.extend(reply.clients),
             Err(error) => gathered.missing.push(MissingServer { address: from.to_owned(), error }),

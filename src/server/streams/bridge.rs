@@ -7,8 +7,10 @@ use std::time::Duration;
 use crate::api::outcome::ToNode;
 use crate::base::id::{ConnId, StreamId};
 use crate::base::slab::Key;
+use crate::base::time::Instant;
 use crate::forward::resumable::resumes;
 use crate::forward::retry::{LOST_AFTER_SENT, no_connection, told};
+use crate::server::waiting::holding::loss_limit;
 use crate::wire::body::operator::RelayStream;
 use crate::wire::body::query::route_fields;
 use crate::wire::msgpack::{Bytes, Msg};
@@ -18,7 +20,7 @@ use super::super::conns::{Connections, StreamUse};
 use super::context::StreamContext;
 use super::{ServedStream, ServedStreams, StreamAction, StreamKind};
 
-/// Time that another server gets to acknowledge a stream that cannot move.
+/// Time that another server gets to acknowledge a stream that cannot move, while other bytes arrive from it.
 const ACK_LIMIT: Duration = Duration::from_secs(11);
 /// Most bytes that a caller sends without credit, and the memory of a queued piece beyond its bytes.
 const WINDOW_BYTES: usize = 256 * 1024;
@@ -30,6 +32,8 @@ pub(super) struct Bridge {
     /// The upstream stream.
     pub(super) to: (ConnId, StreamId),
     acked: bool,
+    /// End of the [`ACK_LIMIT`] of a stream to another server.
+    ack_by: Instant,
     argument: Arc<[u8]>,
     onward: VecDeque<(Arc<[u8]>, usize)>,
     /// For each item of `onward`, its length and the number of the caller's bytes in it. `None` if the bytes are passed
@@ -53,6 +57,7 @@ impl Bridge {
         Bridge {
             to,
             acked: false,
+            ack_by: Instant::ZERO,
             argument,
             onward: VecDeque::new(),
             framed: None,
@@ -207,6 +212,7 @@ impl ServedStreams {
         let conn = served.conn;
         // An upload by HTTP is the bare archive; between servers it comes in frames.
         let uploads = served.http.is_some() && served.method.row().uploads;
+        bridge.ack_by = cx.now + ACK_LIMIT;
         bridge.framed = uploads.then(VecDeque::new);
         bridge.take(early);
         if finished {
@@ -214,7 +220,7 @@ impl ServedStreams {
         }
         served.kind = StreamKind::Bridge(Box::new(bridge));
         cx.conns.set_busy(to.0, to.1, Some(StreamUse::Stream(key)));
-        self.set_due(key, Some(cx.now + ACK_LIMIT));
+        self.set_due(key, Some(cx.now + ACK_LIMIT.min(loss_limit(cx.settings))));
         if uploads {
             cx.with_conn(conn, |now, c| c.http_continue(now));
         }
@@ -246,6 +252,11 @@ impl ServedStreams {
     /// Ends a stream that another server has not acknowledged in time.
     pub(super) fn on_ack_overdue(&mut self, cx: &mut StreamContext<'_>, key: Key) {
         let Some(ServedStream { kind: StreamKind::Bridge(bridge), .. }) = self.by_key.get(key) else { return };
+        let received_at = cx.conns.table.conn(bridge.to.0).map_or(Instant::ZERO, |conn| conn.received_at);
+        let deadline = bridge.ack_by.min(received_at + loss_limit(cx.settings));
+        if cx.now < deadline {
+            return self.set_due(key, Some(deadline));
+        }
         self.actions.push_back(StreamAction::ServerFailed(cx.conns.server_of(bridge.to.0)));
         cx.release(bridge.to);
         self.refuse(cx, key, &no_connection("i/o timeout"));

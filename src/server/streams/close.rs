@@ -2,6 +2,8 @@
 
 use crate::base::id::{ConnId, StreamId};
 use crate::base::slab::Key;
+use crate::forward::resumable::resumes;
+use crate::wire::body::query::route_fields;
 
 use super::super::conns::StreamUse;
 use super::context::StreamContext;
@@ -111,6 +113,23 @@ impl ServedStreams {
         for key in self.by_key.keys() {
             if self.by_key.get(key).is_some_and(|served| matches!(served.kind, StreamKind::Events { .. })) {
                 self.end_with_upstream(cx, key);
+            }
+        }
+    }
+
+    /// Ends the event streams that this replica serves and that do not accept stale data. A forwarder that can resume its
+    /// stream elsewhere gets no `error`.
+    pub(in crate::server) fn end_current_subscriptions(&mut self, cx: &mut StreamContext<'_>, error: &str) {
+        for key in self.by_key.keys() {
+            let Some(ServedStream { kind: StreamKind::Events { .. }, granted: Some(request), ending: false, .. }) =
+                self.by_key.get(key)
+            else {
+                continue;
+            };
+            match route_fields(request, 0).unwrap_or_default() {
+                fields if fields.allow_stale => {}
+                fields if resumes(&fields) => self.end_after_sending(cx, key),
+                _ => self.close_subscription(cx, key, error),
             }
         }
     }

@@ -308,6 +308,15 @@ impl Parked {
         self.remove(group)
     }
 
+    /// Closes a group to new waiters if its last one has left during its run. Returns whether it has.
+    pub(crate) fn close_if_deserted(&mut self, key: Key) -> bool {
+        let Some(group) = self.groups.get(key).filter(|group| group.waiters.is_empty()) else { return false };
+        if self.by_query.get(&group.hash) == Some(&key) {
+            self.by_query.remove(&group.hash);
+        }
+        true
+    }
+
     /// Closes a group to new waiters after a run whose result cannot be sent. Returns its waiters, each of which must
     /// be removed separately.
     pub(crate) fn disband(&mut self, key: Key) -> Vec<CallId> {

@@ -111,7 +111,7 @@ impl LockExpiry {
         let (now, state) = (at.now, at.state);
         self.has_holders = state.lock_count() + state.kv_session_count() > 0;
         if self.grace == Grace::Wanted {
-            self.give_grace(now, state, actions);
+            self.give_grace(now, actions);
         } else {
             for ending in state.kv_endings_after(seen) {
                 report(&ending.spec, &format!("ended with its checks ({:?})", ending.cause), ending.held_keys, actions);
@@ -137,16 +137,13 @@ impl LockExpiry {
         self.locks_in_flight > 0 || self.sessions_in_flight
     }
 
-    fn give_grace(&mut self, now: Instant, state: &State, actions: &mut TaskActions) {
+    fn give_grace(&mut self, now: Instant, actions: &mut TaskActions) {
         if !self.has_holders {
             self.grace = Grace::Given;
         } else if now >= self.locks_not_before {
             self.grace = Grace::InFlight;
             let grace = i64::try_from(LOCK_LEADER_GRACE.as_nanos()).unwrap_or(i64::MAX);
-            // Every member supports the newer command if the state has a Consul session.
-            let command =
-                if state.kv_session_count() > 0 { Command::KvGrace { grace } } else { Command::LocksGrace { grace } };
-            actions.push_back(TaskAction::Propose(command, WritePurpose::Grace));
+            actions.push_back(TaskAction::Propose(Command::KvGrace { grace }, WritePurpose::Grace));
         } else {
             self.next = Some(self.locks_not_before);
         }

@@ -406,16 +406,12 @@ fn unread_stream_data_costs_the_largest_stream() {
 }
 
 #[test]
-fn connections_have_a_total_limit_with_a_reserve_and_shrink_the_pools() {
+fn connections_have_a_total_limit_and_shrink_the_pools() {
     let mut rig = small();
-    let admits = |rig: &mut Rig, peer: &str| {
-        let conn = rig.accept(Listener::Http, peer);
-        is_open(rig, conn)
-    };
     let has_room = |rig: &mut Rig| rig.server.budget.pool(Part::Calls).take([192, 0, 2, 7].into(), 100_000).is_some();
     assert!(has_room(&mut rig));
-    assert_eq!((0..1100).filter(|_| admits(&mut rig, "192.0.2.7:4000")).count(), 992);
-    assert_eq!((0..100).filter(|_| admits(&mut rig, "127.0.0.1:4000")).count(), 32);
+    let conns: Vec<_> = (0..1100).map(|_| rig.accept(Listener::Http, "192.0.2.7:4000")).collect();
+    assert_eq!(conns.iter().filter(|conn| is_open(&rig, **conn)).count(), 1024);
     (0..3).for_each(|_| rig.wait(SECOND));
     assert!(!has_room(&mut rig));
 }

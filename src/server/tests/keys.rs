@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::restores::{force, leader};
 use super::rig::{Log, Rig, query_options, write};
-use crate::consensus::Notice;
 use crate::server::io::Input;
 use crate::state::{State, snapshot};
 use crate::wire::body::keyring::{KeyringDeleteRequest, KeyringListResponse};

@@ -107,7 +107,7 @@ fn lock_expires_after_its_ttl_and_delay() {
 #[test]
 fn new_leader_grants_grace_then_expires_locks_in_bounded_batches() {
     let mut rig = Rig::on(locked(1500), BTreeMap::new());
-    assert!(matches!(rig.proposed.first(), Some(Command::LocksGrace { grace: 10_000_000_000 })));
+    assert!(matches!(rig.proposed.first(), Some(Command::KvGrace { grace: 10_000_000_000 })));
     assert_eq!(rig.server.metrics().counter(Id::LockGraces), 1);
     rig.wait(Duration::from_secs(3600));
     rig.wait_in_steps(20, Duration::from_millis(25));
@@ -129,7 +129,7 @@ fn lost_grace_entry_is_proposed_again_before_any_expiry() {
     assert!(expiries(&rig).is_empty());
     rig.log = Log::Applies;
     rig.wait(Duration::from_secs(2));
-    let graces = rig.proposed.iter().filter(|command| matches!(command, Command::LocksGrace { .. })).count();
+    let graces = rig.proposed.iter().filter(|command| matches!(command, Command::KvGrace { .. })).count();
     assert!(graces >= 2, "{graces}");
     assert_eq!(rig.server.metrics().counter(Id::LockGraces), 2);
 }

@@ -138,6 +138,7 @@ fn equal_queries_are_woken_once_and_answered_in_slices() {
 #[test]
 fn only_the_first_lock_waiter_is_routed() {
     let (mut t, mut locks) = (Tables::new(), LockQueue::default());
+    t.leader.known.is_self = true;
     let ids = [t.call(), t.call(), t.call()];
     for id in ids {
         locks.queue(context!(t, NOW), id, Queue { namespace: "default".into(), path: "a".into(), wait: MINUTE });

@@ -1,6 +1,7 @@
 //! Tests of a whole server whose I/O is simulated in memory.
 
 mod audit;
+mod bounds;
 mod budget;
 mod departed_writers;
 mod downloads;

@@ -14,7 +14,7 @@ use crate::wire::body::query::QueryOptions;
 use crate::wire::body::var::{VariablesReadRequest, VariablesReadResponse};
 use crate::wire::entry::Command;
 use crate::wire::entry::restore::RestoreBegin;
-use crate::wire::entry::var::{EncryptedItems, VarApply, VarOp, VarOpKind};
+use crate::wire::entry::var::{EncryptedItems, VarApply, VarOp};
 use crate::wire::msgpack::{Msg, SharedBytes};
 
 const FOREIGN_KEY: &str = "ffffffff-0000-4000-8000-000000000000";

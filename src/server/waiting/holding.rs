@@ -24,6 +24,14 @@ pub(in crate::server) const JITTER_FRACTION: u32 = 16;
 /// Time for which a read waits for this replica to catch up before it goes to the leader, if that is known.
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(1);
 
+/// Least time that a leader or another server has to show that it is there, whatever the hold timeout.
+pub(in crate::server) const LOSS_MIN: Duration = Duration::from_secs(1);
+
+/// Returns the time without a sign of the leader, or of another server, after which those who wait for it give up.
+pub(in crate::server) fn loss_limit(settings: &Settings) -> Duration {
+    settings.hold_timeout.max(LOSS_MIN)
+}
+
 /// Returns whether a read has waited too long for this replica, and can be forwarded to the leader instead.
 pub(in crate::server) fn gives_up_on_replica(cx: &mut ServerContext<'_>, id: CallId, known: RouteStatus) -> bool {
     let Some(active) = cx.calls.active(id).filter(|active| known.elsewhere && !active.fields.hop) else { return false };

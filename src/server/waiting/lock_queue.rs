@@ -1,4 +1,4 @@
-//! Queues the callers that wait for a variable's lock, in the order of their arrival at this server (R8.28).
+//! Queues the callers that wait for a variable's lock, in the order of their arrival at a leader (R8.28).
 //!
 //! When the lock becomes free, only the first call in the queue runs again, and the others wait until it is answered. A
 //! released lock is thus requested by one caller, not by all. A caller that finds the lock free also joins the queue,
@@ -8,15 +8,16 @@
 //! is refused in that way. An earlier entry could release the lock and turn the refusal into an acquisition, so the
 //! call is not proposed while such an entry is in flight.
 //!
-//! **Invariant:** a queued call keeps its position until it is answered or gone. Only the first call in a queue ever
-//! runs again before its deadline, and only the first ever gets the lock.
+//! **Invariant:** a queued call keeps its position until it is answered or gone, or the leadership ends. Only the first
+//! waiter in a queue ever runs again before its deadline, and only the first ever gets the lock.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::lock_order::{LockOrder, waiter_of};
 use crate::api::WaitersByLock;
-use crate::api::outcome::{Finish, Queue, VarFinish};
+use crate::api::outcome::{Finish, Queue};
 use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::server::context::{Next, ServerContext};
@@ -50,24 +51,7 @@ pub(in crate::server) struct LockQueue {
     asking: BTreeSet<CallId>,
     /// Writes in flight that may release a lock, by the ID of their call, which may be gone.
     freeing: BTreeMap<CallId, LockKey>,
-}
-
-/// A call that is about to propose acquiring a lock.
-pub(in crate::server) struct AcquireAttempt<'a> {
-    pub(in crate::server) id: CallId,
-    pub(in crate::server) since: Instant,
-    pub(in crate::server) finish: &'a VarFinish,
-    /// Upper limit of any caller's wait.
-    pub(in crate::server) most: Duration,
-}
-
-/// The decision whether a call may try to acquire a lock.
-#[derive(Debug)]
-pub(in crate::server) enum AcquireDecision {
-    /// Propose the write. Holds the call's queue entry if it has just joined the queue.
-    Now(Option<LockWait>),
-    /// Wait in the queue.
-    Wait(Queue),
+    pub(in crate::server) order: LockOrder,
 }
 
 impl LockQueue {
@@ -109,25 +93,10 @@ impl LockQueue {
         self.queues.get(place).and_then(|queue| queue.front()).map(|(_, id)| *id)
     }
 
-    /// Decides whether a call for a free lock must wait behind earlier callers.
-    ///
-    /// If there are none, the call becomes first in the queue, unless too many wait already. A call that did not ask to
-    /// wait bypasses the queue.
-    pub(in crate::server) fn ask(&mut self, state: &State, asks: &AcquireAttempt<'_>) -> AcquireDecision {
-        let place = (Arc::clone(&asks.finish.namespace), Arc::clone(&asks.finish.path));
-        // The holder renews its lock with the same operation, and must not wait for itself.
-        if asks.finish.kind != VarOpKind::LockAcquire || asks.finish.wait.is_zero() || !is_free(state, &place) {
-            return AcquireDecision::Now(None);
-        }
-        match self.first(&place) {
-            Some(first) if first == asks.id => AcquireDecision::Now(None),
-            Some(_) => AcquireDecision::Wait(Queue { namespace: place.0, path: place.1, wait: asks.finish.wait }),
-            None => {
-                let is_first = self.enter(&place, asks.since, asks.id).is_ok();
-                let deadline = wait_deadline(asks.since, asks.finish.wait, asks.most);
-                AcquireDecision::Now(is_first.then_some(LockWait { lock: place, deadline }))
-            }
-        }
+    /// Returns the first call in a lock's queue, unless the lock is kept for a waiter of the previous leader.
+    fn next_in_turn(&self, place: &LockKey) -> Option<CallId> {
+        let (since, id) = *self.queues.get(place)?.front()?;
+        (!self.order.awaits_earlier(id, since)).then_some(id)
     }
 
     /// Returns whether an expired call that is not first in its queue must wait before it can be refused.
@@ -169,7 +138,7 @@ impl LockQueue {
 
     /// Returns the call whose turn it is: the first in the queue, if it is idle and the lock is free.
     pub(in crate::server) fn turn(&self, state: &State, place: &LockKey) -> Option<CallId> {
-        self.first(place).filter(|first| self.resting.contains(first) && is_free(state, place))
+        self.next_in_turn(place).filter(|first| self.resting.contains(first) && is_free(state, place))
     }
 
     /// Records that a call's write has been proposed, and whether it may release a lock.
@@ -247,32 +216,26 @@ fn is_free(state: &State, place: &LockKey) -> bool {
 impl LockQueue {
     /// Makes a call wait for its turn. A call that is already in the queue keeps its position.
     pub(in crate::server) fn queue(&mut self, cx: &mut ServerContext<'_>, id: CallId, queue: Queue) {
-        let most = cx.settings.max_query_time;
         let draining = cx.shutdown.is_draining();
         let Some(active) = cx.calls.active(id) else { return };
         if active.last_run {
             // The handler was told not to wait.
             return cx.calls.resume(id, Next::fail("internal error"));
         }
-        let (decided_at, since) = (active.decided_at, active.since);
+        let decided_at = active.decided_at;
         if cx.caller_has_gone(id) {
             return;
         }
-        let Some(active) = cx.calls.active(id) else { return };
+        if !cx.leader.known.is_self {
+            // The leadership has ended while the handler ran.
+            return cx.calls.resume(id, Next::Route);
+        }
         let place = (queue.namespace, queue.path);
-        let turn = match active.lock_wait.as_deref() {
-            Some(turn) if turn.lock == place => turn.clone(),
-            _ => {
-                let turn = LockWait { lock: place.clone(), deadline: wait_deadline(since, queue.wait, most) };
-                self.leave_queue(cx, id);
-                if let Err(text) = self.enter(&place, since, id) {
-                    return cx.calls.resume(id, Next::Fail(text));
-                }
-                turn
-            }
+        let deadline = match self.join(cx, id, &place, queue.wait, true) {
+            Ok(deadline) => deadline,
+            Err(text) => return cx.calls.resume(id, Next::Fail(text)),
         };
-        let deadline = turn.deadline;
-        self.wait_in_queue(cx, id, Some(turn), deadline);
+        self.wait_in_queue(cx, id, deadline);
         if draining || deadline <= cx.now {
             return self.run_turn(cx, id, true);
         }
@@ -283,11 +246,36 @@ impl LockQueue {
         }
     }
 
-    fn wait_in_queue(&mut self, cx: &mut ServerContext<'_>, id: CallId, turn: Option<LockWait>, deadline: Instant) {
-        let Some(active) = cx.calls.active(id) else { return };
-        if let Some(turn) = turn {
-            active.lock_wait = Some(Box::new(turn));
+    /// Puts a call into a lock's queue, at the place of its waiter, unless it is there. Returns the end of its wait.
+    ///
+    /// A lock that nobody waits for needs no places until it turns out to be held (`is_held`).
+    ///
+    /// # Errors
+    /// Returns the error text for the caller if a limit is reached.
+    fn join(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        id: CallId,
+        place: &LockKey,
+        wait: Duration,
+        is_held: bool,
+    ) -> Result<Instant, String> {
+        let Some(active) = cx.calls.active(id) else { return Ok(cx.now) };
+        let waiter = (is_held || !self.order.is_empty()).then(|| waiter_of(place, active, id));
+        let since = waiter.map_or(active.since, |waiter| self.order.since(cx.now, waiter, active.since));
+        let deadline = wait_deadline(active.since, wait, cx.settings.max_query_time);
+        if active.lock_wait.is_none() {
+            self.enter(place, since, id)?;
+            active.lock_wait = Some(Box::new(LockWait { lock: place.clone(), deadline }));
         }
+        if let Some(waiter) = waiter.filter(|waiter| is_held || self.order.is_contended(*waiter)) {
+            self.order.enter(id, waiter, since);
+        }
+        Ok(deadline)
+    }
+
+    fn wait_in_queue(&mut self, cx: &mut ServerContext<'_>, id: CallId, deadline: Instant) {
+        let Some(active) = cx.calls.active(id) else { return };
         // The call is being served, so its hold timeout starts afresh.
         active.retries.start_anew();
         cx.calls.enter(id, Step::Queued { deadline });
@@ -304,23 +292,24 @@ impl LockQueue {
         may_free: bool,
     ) -> bool {
         let Finish::VarApply(finish) = finish else { return false };
-        let most = cx.settings.max_query_time;
-        let Some(active) = cx.calls.active(id) else { return false };
-        match self.ask(&cx.current_state.load(), &AcquireAttempt { id, since: active.since, finish, most }) {
-            AcquireDecision::Wait(queue) => {
-                self.queue(cx, id, queue);
+        if finish.kind != VarOpKind::LockAcquire {
+            return false;
+        }
+        let place = (Arc::clone(&finish.namespace), Arc::clone(&finish.path));
+        // The holder renews its lock with the same operation, and must not wait for itself.
+        if !finish.wait.is_zero() && cx.leader.known.is_self && is_free(&cx.current_state.load(), &place) {
+            // If too many wait for other locks, a call that is alone at this one goes ahead without a position.
+            _ = self.join(cx, id, &place, finish.wait, false);
+            if self.first(&place).is_some() && self.next_in_turn(&place) != Some(id) {
+                self.queue(cx, id, Queue { namespace: place.0, path: place.1, wait: finish.wait });
                 return true;
             }
-            AcquireDecision::Now(None) => {}
-            AcquireDecision::Now(Some(turn)) => active.lock_wait = Some(Box::new(turn)),
         }
-        let Some(turn) = active.lock_wait.clone().filter(|_| finish.kind == VarOpKind::LockAcquire) else {
-            return false;
-        };
+        let Some(turn) = cx.calls.active(id).and_then(|active| active.lock_wait.clone()) else { return false };
         let notified = cx.notified_api_index;
         let waits = self.must_defer_refusal((cx.now, id), &turn, &cx.current_state.load(), notified, may_free);
         if waits {
-            self.wait_in_queue(cx, id, None, cx.now + OTHERS_LOOK);
+            self.wait_in_queue(cx, id, cx.now + OTHERS_LOOK);
         }
         waits
     }
@@ -360,8 +349,25 @@ impl LockQueue {
     pub(in crate::server) fn leave_queue(&mut self, cx: &mut ServerContext<'_>, id: CallId) {
         let Some(active) = cx.calls.active(id) else { return };
         let Some(turn) = active.lock_wait.take() else { return };
+        let had_turn = matches!(active.step(), Step::Proposing(_)) || active.written.is_some_and(|it| !it.conflict);
         self.leave(&turn.lock, id);
+        let repeat = self.first(&turn.lock).filter(|next| had_turn && self.order.is_same_waiter(id, *next));
+        self.order.leave(cx.now, id, had_turn);
+        if let Some(repeat) = repeat {
+            self.run_turn(cx, repeat, false);
+        }
         self.advance_queue(cx, &turn.lock);
+    }
+
+    /// Empties the queues at the end of a leadership, and routes their calls to the next leader.
+    pub(in crate::server) fn on_leadership_lost(&mut self, cx: &mut ServerContext<'_>) {
+        for id in self.all() {
+            self.run_turn(cx, id, false);
+            if let Some(turn) = cx.calls.active(id).and_then(|active| active.lock_wait.take()) {
+                self.leave(&turn.lock, id);
+            }
+        }
+        self.order.end();
     }
 }
 

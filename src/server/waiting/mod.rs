@@ -2,5 +2,6 @@
 
 mod ahead;
 pub(super) mod holding;
+mod lock_order;
 pub(crate) mod lock_queue;
 pub(super) mod parking;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::super::history::{Document, Subscription};
-use super::{Case, SLACK};
+use super::{Case, SLACK, time};
 use crate::sim::clients::subscriber::hash_of;
 
 /// The events of each log index: kind, key and payload hash.
@@ -76,7 +76,29 @@ fn check_one(case: &Case<'_>, logged: &LogEvents, subscription: &Subscription) -
             return Err(format!("at {index} came {events:?}, the log has {:?}", wanted(*index)));
         }
     }
-    check_end(case, subscription, upto, &wanted)
+    check_end(case, subscription, upto, &wanted)?;
+    check_delays(case, subscription, logged.keys().copied().filter(|index| !wanted(*index).is_empty()))
+}
+
+/// Checks that a stream was not silent for long about any of the entries that concern it.
+fn check_delays(
+    case: &Case<'_>,
+    subscription: &Subscription,
+    indexes: impl Iterator<Item = u64>,
+) -> Result<(), String> {
+    let Subscription { client, from, begun: Some(begun), documents, ended, .. } = subscription else { return Ok(()) };
+    for index in indexes {
+        let Some(committed) = case.history.lives.iter().filter_map(|life| life.applied.get(&index)).min() else {
+            continue;
+        };
+        let is_due = if *from == 0 { committed > begun } else { index >= from.unsigned_abs() };
+        let document = documents.get(documents.partition_point(|document| document.index < index));
+        let until = document.map(|document| document.at).or(*ended).unwrap_or(case.end);
+        if is_due && let Some(what) = time::silent_stream(case, *client, index, *committed.max(begun), until) {
+            return Err(what);
+        }
+    }
+    Ok(())
 }
 
 /// Checks that a stream whose connection stayed intact received every event applied well before it ended.

@@ -45,7 +45,11 @@ fn process_of(history: &History, operation: &Operation) -> Option<usize> {
     };
     match history.lives.get(operation.life) {
         Some(life) => runs(life).then_some(operation.life),
-        None => history.lives.iter().position(|life| life.is_relay && runs(life)),
+        None => {
+            let agent = history.agent_clients.get(&operation.client);
+            let is_called = |life: &ProcessRecord| agent.map_or(life.is_relay, |host| life.site == *host);
+            history.lives.iter().position(|life| is_called(life) && runs(life))
+        }
     }
 }
 

@@ -82,12 +82,20 @@ fn check_cluster(case: &Case<'_>, violations: &mut Vec<String>) {
                     .filter(is_held_back)
                     .any(|one| one.from < began && one.to.since(one.from) >= REPEATED_AFTER_MIN)
         };
+        // A registration that its client has given up may still be held, and be served by this leader. If the node was
+        // deregistered or down until then, it has the TTL of that reply, and never had the failover TTL.
+        let may_be_held = || {
+            let is_its = |one: &&Operation| matches!(one.asked, Request::Register { .. }) && one.asked.node() == node;
+            let mut resets = case.history.operations.iter().filter(is_its).filter_map(reset);
+            at + SKEW >= began + MIN_TTL + GRACE && resets.any(|one| !one.sure && (one.from..=one.to).contains(&began))
+        };
+        let is_excused = || unsure(began) || may_be_delayed() || may_be_repeated() || may_be_held();
         match last {
             Some(last) if at + SKEW < last.from + last.least + GRACE && !unsure(last.from) => {
                 violations
                     .push(format!("node {node:?} was down at t={at}, heard at t={} for {:?}", last.from, last.least));
             }
-            None if at + SKEW < began + FAILOVER_TTL && !unsure(began) && !may_be_delayed() && !may_be_repeated() => {
+            None if at + SKEW < began + FAILOVER_TTL && !is_excused() => {
                 violations.push(format!("node {node:?} was down at t={at}, the leader began at t={began}"));
             }
             _ => {}
@@ -263,6 +271,34 @@ mod tests {
         );
         let with_a_break = |down| violations(vec![(at(1), Some(at(9))), (at(10), None)], down);
         assert_eq!([34, 35].map(with_a_break), [1, 0], "a slow heartbeat may arrive twice");
+    }
+
+    // In 0.1.3, seed 1799097370043 of the world `cluster` failed for this reason.
+    #[test]
+    fn an_abandoned_registration_may_be_served_by_the_next_leader() {
+        let violations = |abandoned, down| {
+            let register = Operation {
+                client: 0,
+                life: 0,
+                asked: Request::Register { node: 0, nonce: 1 },
+                invoked: at(abandoned - 1),
+                returned: at(abandoned),
+                outcome: Outcome::Unknown,
+            };
+            let request = Request::Expire { node: 0, expected: 1 };
+            let expiry = Operation { client: SERVER, asked: request, invoked: at(down), ..register.clone() };
+            let history = History {
+                nodes: vec!["n".to_owned()],
+                operations: vec![register, expiry],
+                reigns: vec![Reign { life: 0, term: 1, from: at(41), to: None }],
+                is_cluster: true,
+                ..History::default()
+            };
+            let mut violations = Vec::new();
+            check(&Case { history: &history, steps: &[], end: at(200) }, &mut violations);
+            violations.len()
+        };
+        assert_eq!([violations(40, 63), violations(40, 55), violations(20, 63)], [0, 1, 1]);
     }
 
     #[test]

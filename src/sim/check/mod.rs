@@ -17,6 +17,7 @@ mod rules;
 mod services;
 mod sessions;
 mod stale;
+mod time;
 mod vars;
 
 use std::time::Duration;
@@ -91,6 +92,7 @@ pub(crate) fn all(history: &History, oracle: &Oracle, end: Instant) -> Vec<Strin
     linear::check(&case, &mut violations);
     queries::check(&case, &mut violations);
     events::check(&case, &mut violations);
+    time::check(&case, &mut violations);
     heartbeats::check(&case, &mut violations);
     let replay = rules::Replay::of(&steps);
     vars::check(&case, &replay, &mut violations);

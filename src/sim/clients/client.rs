@@ -169,10 +169,10 @@ impl Client {
         self.connection = Some(Connection { link, number: self.connections, transport });
     }
 
-    /// Picks the server to dial: the requested one, the relay, or else the previous or a random server.
+    /// Picks the server to dial: the requested one, its agent, the relay, or else the previous or a random server.
     fn any_host(&mut self, cx: &mut SimContext) -> HostNumber {
         let servers = cx.options.servers;
-        if let Some(host) = self.aim.take() {
+        if let Some(host) = self.aim.take().or_else(|| cx.history.agent_clients.get(&self.number).copied()) {
             self.host = host;
             return host;
         }
@@ -522,6 +522,12 @@ impl Client {
             let wait = cx.rng.jitter(Duration::from_millis(800));
             self.act_after(cx, number, wait);
         }
+    }
+
+    /// Returns the host that the client is connected to, if the connection works.
+    pub(crate) fn reached_host(&self, cx: &SimContext) -> Option<HostNumber> {
+        let link = cx.network.link(self.connection.as_ref()?.link)?;
+        (!link.silent && !cx.network.is_apart(link.from, Party::Site(link.to))).then_some(link.to)
     }
 
     /// Returns whether a call is still unanswered.

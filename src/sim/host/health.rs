@@ -7,6 +7,22 @@ use crate::sim::mutants::fault::Mutant;
 use super::process::Process;
 
 impl Process {
+    /// Handles a log line, which may say that the process has lost or found its servers or its leader.
+    pub(super) fn note_outage(&mut self, line: &str) {
+        let Some((change, rest)) = line.strip_prefix("health condition ").and_then(|it| it.split_once(": name="))
+        else {
+            return;
+        };
+        let Some(name) = ["no_servers", "no_leader"].into_iter().find(|name| rest.split(' ').next() == Some(name))
+        else {
+            return;
+        };
+        match change {
+            "began" => self.outages.insert(name),
+            _ => self.outages.remove(name),
+        };
+    }
+
     /// Handles a new status line, which accompanies every change of the conditions.
     pub(super) fn note_status(&mut self, cx: &mut SimContext, text: &str) {
         cx.trace.bytes(text.as_bytes());

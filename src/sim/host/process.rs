@@ -91,6 +91,8 @@ pub struct Process {
     reported_leader: Option<ReplicaId>,
     /// The last status line.
     pub(in crate::sim) status: String,
+    /// The conditions of an outage that the process reports.
+    pub(in crate::sim) outages: BTreeSet<&'static str>,
 }
 
 impl Process {
@@ -107,6 +109,7 @@ impl Process {
         if seed.is_multiple_of(2) {
             recovered.apply_committed()?;
         }
+        cx.faults_done += u64::from(cx.options.fault == Some(Mutant::LongHold));
         let (now, shown, wall) = (cx.now, cx.clock(host), cx.wall(host));
         // Mutant: backdate the replica's start, so that it does not wait before voting.
         let since = if cx.fault(Mutant::VoteAtOnce, 100) { ELECTION_TIMEOUT } else { Duration::ZERO };
@@ -152,6 +155,7 @@ impl Process {
             late_state: None,
             reported_leader: None,
             status: String::new(),
+            outages: BTreeSet::new(),
         };
         process.inner(cx, ProcessEvent::Facts);
         process.measure_disk(cx, true);
@@ -256,6 +260,7 @@ impl Process {
             Output::ForgetKey { key_id } => self.set_key_aside(cx, &key_id),
             Output::Log { text, .. } => {
                 cx.trace.bytes(text.as_bytes());
+                self.note_outage(&text);
                 cx.note(&format!("server {}: {text}", self.site));
             }
             // A simulated server has no backup interval, so it takes no backups.

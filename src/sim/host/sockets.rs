@@ -10,6 +10,7 @@ use super::process::Process;
 use crate::sim::context::{Event, NetEvent, ProcessEvent, SimContext};
 use crate::sim::mutants::cluster::zero_last_contact;
 use crate::sim::mutants::fault::Mutant;
+use crate::sim::mutants::relay::withholds;
 use crate::sim::network::{LinkId, Party, ReadResult, Side, WriteResult};
 
 /// Time limit for a lingering close to send its remaining bytes.
@@ -150,7 +151,7 @@ impl Process {
                 return self.continue_linger(cx, conn);
             }
             let bytes = self.server.to_send(conn);
-            if bytes.is_empty() {
+            if bytes.is_empty() || withholds(cx, link, bytes) {
                 return;
             }
             let mut to = (link, side);

@@ -205,6 +205,12 @@ pub enum Mutant {
     ServiceDropSessionChecks,
     /// A consistent query for a Consul key counts as needing no leader, so it stays silent in a partition.
     KvSilentGuard,
+    /// A process holds a call for four times the hold timeout.
+    LongHold,
+    /// While any fault lasts, a process sends its clients no events, and keeps their streams open.
+    WithholdEvents,
+    /// A stopping process hands back no call, and ends after the drain timeout.
+    WaitOutDrain,
 }
 
 impl Mutant {

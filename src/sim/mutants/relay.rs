@@ -6,6 +6,7 @@ use super::fault::Mutant;
 use super::find;
 use crate::sim::context::SimContext;
 use crate::sim::host::site::HostNumber;
+use crate::sim::network::{LinkId, Party};
 
 /// Number of entries that a resumed stream skips.
 const SKIPPED: u8 = 3;
@@ -92,6 +93,15 @@ impl RelayMutants {
         self.moves &= !lost;
         lost
     }
+}
+
+/// Returns whether to keep back the bytes that a process has for a client, because they contain events.
+pub(in crate::sim) fn withholds(cx: &mut SimContext, link: LinkId, bytes: &[u8]) -> bool {
+    cx.options.fault == Some(Mutant::WithholdEvents)
+        && cx.network.link(link).is_some_and(|link| matches!(link.from, Party::Client(_)))
+        && !cx.history.is_calm(cx.now, cx.now)
+        && find(bytes, b"\"Events\":[").is_some()
+        && cx.fault(Mutant::WithholdEvents, 100)
 }
 
 /// Returns the payload ranges if `bytes` consists of complete data frames on open streams, otherwise `None`.

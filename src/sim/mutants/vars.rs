@@ -65,7 +65,7 @@ impl VarMutants {
                         }
                     }
                 }
-                Command::LocksGrace { .. } if cx.fault(Mutant::ForgetGrace, 100) => {
+                Command::KvGrace { .. } if cx.fault(Mutant::ForgetGrace, 100) => {
                     self.left_out.push(proposal.id);
                 }
                 Command::LocksExpire { .. } if cx.fault(Mutant::ForgetExpiry, 100) => {

@@ -68,7 +68,7 @@ impl State {
     }
 }
 
-/// This section has no rows. It keeps the snapshot from older builds, which would mark such nodes down and purge them.
+/// This section has no rows. Stored snapshots have it, and digests must match those of 0.1.3.
 pub(in crate::state) const SECTION: Section = Section {
     tag: tag::AGENTLESS,
     name: "nodes without an agent",

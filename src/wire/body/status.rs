@@ -66,6 +66,10 @@ wire_structs! {
         address: String = "Address",
         /// Whether the server was heard from recently and is not shutting down.
         alive: bool = "Alive",
+        + {
+            /// Whether the server's state is old, or may be. Another server is then the better choice.
+            behind: bool = "Behind",
+        }
     }
     /// Reply of Holdfast.Servers.
     pub struct ServersResponse {

@@ -9,8 +9,8 @@ use crate::wire::msgpack::{Decoder, Result};
 
 /// Name of a field that spares a list of variables or services for the HTTP API its conversion from msgpack.
 ///
-/// If the request has this field, the reply may have it in place of its list, with the list in JSON. Nomad and servers
-/// of earlier versions skip it, so the caller must accept both.
+/// If the request has this field, the reply may have it in place of its list, with the list in JSON. Nomad skips it, so
+/// the caller must accept both.
 pub(crate) const LIST_AS_JSON: &str = "HoldfastJSON";
 /// Most rows of a list that is written as JSON. JSON is longer than msgpack, and a longer list must still fit a message.
 pub(crate) const JSON_ROWS_MAX: usize = 10_000;

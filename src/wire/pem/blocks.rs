@@ -5,6 +5,7 @@ use rustls_pki_types::pem::{PemObject, SectionKind};
 
 use super::{PemContents, PemError, der};
 
+const BEGIN: &str = "-----BEGIN ";
 const COPY_AGAIN: &str = "copy the file again from where it was made";
 /// The accepted block labels.
 const LABELS: [&str; 21] = [
@@ -70,12 +71,13 @@ impl Block {
 /// # Errors
 /// The file is in another known format, or a block lacks its BEGIN or END line or has an unknown label.
 pub(super) fn blocks(bytes: &[u8], wanted: PemContents) -> Result<Vec<Block>, PemError> {
-    // The text around the blocks may be in any encoding. The client alone does without the decoder of UTF-16.
-    #[cfg(feature = "core")]
+    // The text around the blocks may be in any encoding.
     let (text, ..) = encoding_rs::UTF_8.decode(bytes);
-    #[cfg(not(feature = "core"))]
-    let text = String::from_utf8_lossy(bytes);
-    let (mut found, mut parts) = (Vec::new(), text.split("-----BEGIN "));
+    // A block in another encoding would pass for such text, and be lost.
+    if String::from_utf8_lossy(bytes).replace('\0', "").matches(BEGIN).count() > text.matches(BEGIN).count() {
+        return Err(PemError::new("a block is in UTF-16, or follows one that is", "save the file as UTF-8 text"));
+    }
+    let (mut found, mut parts) = (Vec::new(), text.split(BEGIN));
     let start = parts.next().unwrap_or_default();
     check_gap(start, 1)?;
     let mut line = 1 + lines(start);

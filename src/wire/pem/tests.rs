@@ -77,6 +77,9 @@ fn a_key_is_read_wherever_its_line_breaks_went() {
 fn a_bundle_never_loses_an_authority() {
     let ((one, one_der), (two, two_der)) = (authority("one"), authority("two"));
     let both = format!("{one}{two}");
+    for mixed in [[one.clone().into_bytes(), utf16(&two)], [utf16(&one), two.clone().into_bytes()]] {
+        assert!(certificates(&mixed.concat()).unwrap_err().to_string().contains("UTF-16"));
+    }
     for (how, bytes) in spoilt(&both) {
         let read = authorities(&bytes).unwrap_or_else(|error| panic!("{how}: {error}"));
         assert_eq!(read, [one_der.clone(), two_der.clone()].map(CertificateDer::from), "{how}");

@@ -12,7 +12,7 @@ pub struct DiskStatus {
     pub(crate) floor_bytes: u64,
     /// Whether space is low. The server then refuses writes, and does not lead while another server can.
     pub(crate) is_short: bool,
-    /// Estimated size of a snapshot of the server's state. 0 from a build that does not send it.
+    /// Estimated size of a snapshot of the server's state.
     pub(crate) snapshot_bytes: u64,
     /// Bytes in snapshot files other than the newest: an older snapshot, which the server removes when it needs the
     /// space, and the part of the next one that is already written.

@@ -7,8 +7,8 @@ use crate::wire::body::health::HealthCondition;
 use crate::wire::msgpack::{Decoder, Encoder, Result, charge_copy};
 
 use super::{
-    Acknowledged, Beat, DiskStatus, Hello, KeyFile, MetServer, RaftEntry, RaftMessage, Rules, SecretFile, ServerHello,
-    SnapshotPosition, Timeline,
+    Acknowledged, Beat, DiskStatus, Hello, KeyFile, LockWaiter, MetServer, RaftEntry, RaftMessage, Rules, SecretFile,
+    ServerHello, SnapshotPosition, Timeline,
 };
 
 /// A type that can be a field of a frame.
@@ -148,8 +148,9 @@ macro_rules! arrays {
 arrays! {
     Hello {
         version, cluster_id, server, bootstrap_expect, founders, known, regions, removed;
-        challenge, rules, newest_command, acknowledged, met, takes_fragments, memory_bytes
+        challenge, rules, newest_command, acknowledged, met, takes_fragments, memory_bytes, takes_lock_waiters
     }
+    LockWaiter { lock, id }
     MetServer { id, rpc_addr }
     Acknowledged { replica, index }
     SecretFile { number, secret, before, is_strict }
@@ -157,7 +158,7 @@ arrays! {
     ServerHello { id, replica, name, region, datacenter, rpc_addr, http_addr, build, since }
     Beat {
         number, term, applied, last_index, leader, leaving, digest_index, digest;
-        disk, conditions, wall, timeline, too_small, needed_memory_bytes
+        disk, conditions, wall, timeline, too_small, needed_memory_bytes, is_behind
     }
     Timeline { system, number }
     HealthCondition { name, severity, cause, remedy }

@@ -61,6 +61,7 @@ frames! {
     14 => SecretKept { number };
     15 => Fragment { bytes, wants_ack };
     16 => FragmentAck;
+    17 => LockWaiters { term, waiters };
 }
 
 /// Reads a frame's tag, and how many values follow it.

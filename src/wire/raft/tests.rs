@@ -125,6 +125,7 @@ fn any_hello() -> impl Strategy<Value = RaftFrame> {
                 rules,
                 newest_command: version / 5,
                 takes_fragments: !removed,
+                takes_lock_waiters: removed,
                 memory_bytes: version / 7,
                 met: vec![MetServer { id: version.to_string(), rpc_addr: String::new() }; usize::from(removed)],
             };
@@ -147,6 +148,7 @@ fn beat() -> impl Strategy<Value = RaftFrame> {
             wall: n[4].cast_signed(),
             too_small: vec![n[5]; usize::from(leaving)],
             needed_memory_bytes: n[3],
+            is_behind: leaving,
             timeline: leaving.then_some(Timeline { system: n[1], number: n[2] }),
             conditions: vec![HealthCondition { name: n[3].to_string(), ..Default::default() }; usize::from(leaving)],
             disk: leaving.then(|| DiskStatus {
@@ -188,6 +190,8 @@ fn frame() -> impl Strategy<Value = RaftFrame> {
         (vec(any::<u8>(), 0..500), any::<bool>())
             .prop_map(|(bytes, wants_ack)| RaftFrame::Fragment { bytes, wants_ack }),
         Just(RaftFrame::FragmentAck),
+        any::<[u64; 3]>()
+            .prop_map(|[term, lock, id]| RaftFrame::LockWaiters { term, waiters: vec![LockWaiter { lock, id }] }),
     ]
 }
 
@@ -265,6 +269,7 @@ fn heartbeats_from_an_older_build_are_decoded() {
         timeline: None,
         too_small: Vec::new(),
         needed_memory_bytes: 0,
+        is_behind: false,
         number: 1,
         term: 2,
         applied: 3,
@@ -283,7 +288,7 @@ fn heartbeats_from_an_older_build_are_decoded() {
     assert_eq!(after_hello(without_snapshot).unwrap()[1], beat);
     assert_eq!(
         bytes_of(&[beat])[4..],
-        *b"\x92\x04\x9e\x01\x02\x03\x04\x05\xc2\x06\xa1d\x95\x07\x08\xc3\x00\x00\x90\x00\xc0\x90\x00"
+        *b"\x92\x04\x9f\x01\x02\x03\x04\x05\xc2\x06\xa1d\x95\x07\x08\xc3\x00\x00\x90\x00\xc0\x90\x00\xc2"
     );
 }
 

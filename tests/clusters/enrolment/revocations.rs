@@ -63,6 +63,19 @@ fn a_revoked_server_gets_no_call_and_serves_only_its_health() {
     }
 }
 
+#[test]
+fn a_revoked_agent_says_so_before_a_held_call_would_end() {
+    let (fleet, _hf1) = Fleet::init(&[]);
+    let web = fleet.join("web", &fleet.agent_token);
+    web.log().until("node registered");
+    fleet.ok(&["enrolment", "revoke", "web"]);
+    web.log().until("server cannot be reached");
+    for path in ["kv/a", "kv/a?stale", "health/service/db"] {
+        let answer = web.consul().get(path).text();
+        assert!(answer.contains("enrolment is revoked") && !answer.contains("No cluster leader"), "{path}: {answer}");
+    }
+}
+
 fn https_get(server: &Machine, path: &str) -> String {
     let peer = Peer::dial(SocketAddr::new(server.rpc.ip(), server.rpc.port() - 1));
     let config = trusting(&server.dir().join("enrolment/ca.pem"));

@@ -1137,11 +1137,7 @@ fn consul_acls(log: &mut Log) {
         fill(&mut changes);
         Command::ConsulAclWrite { changes, must_exist }
     };
-    let link = |id: &str| {
-        let mut link = ConsulLink::default();
-        link.id = id.into();
-        link
-    };
+    let link = |id: &str| ConsulLink { id: id.into(), ..ConsulLink::default() };
     let policy = |id: &str| {
         let mut policy = ConsulPolicy::default();
         (policy.id, policy.name, policy.description) = (id.into(), "app".into(), "keys".into());

@@ -11,8 +11,6 @@ use crate::wire::http::HttpReply;
 
 use super::{ConsulRendering, ConsulRequest, check, registration, token_in};
 
-/// Maximum length of a filter that the agent evaluates on its event loop.
-const AGENT_FILTER_BYTES_MAX: usize = 256;
 const NO_AGENT: &str = "services are registered at the node agent of their machine, and this process is none; start one \
     with: holdfastd --set role=relay --set relay.servers=SERVER:4647 --set node.enabled=true \
     --set listen.consul=127.0.0.1:4650, or try: holdfastd --dev --agent";
@@ -84,9 +82,6 @@ impl ConsulRequest<'_> {
         self.only("GET")?;
         let mut call = self.agent_request(action, "");
         call.query.filter = self.query.text("filter");
-        if call.query.filter.len() > AGENT_FILTER_BYTES_MAX {
-            return Err(refusal(400, &format!("filter has at most {AGENT_FILTER_BYTES_MAX} bytes here")));
-        }
         self.call(AGENT_SERVICE, &call, ConsulRendering::Agent)
     }
 

@@ -117,10 +117,13 @@ const withQuery = (path, query) => `${path}${path.includes('?') ? '&' : '?'}${qu
 
 /** Reads for a panel: from the leader, or from the server's own state while it has none. */
 export async function read(path, options) {
-	const isStale = link.status === 'leaderless' || link.status === 'unavailable';
+	const isStale = needsStale();
 	const reply = await call('GET', isStale ? withQuery(path, 'stale') : path, options);
 	return { ...reply, isStale: isStale || reply.isStale };
 }
+
+/** Whether the server answers only those who accept stale data. */
+const needsStale = () => link.status === 'leaderless' || link.status === 'unavailable';
 
 export function pause(ms, signal) {
 	return new Promise((resolve, reject) => {
@@ -203,7 +206,7 @@ export async function follow(path, { signal, index, probe, onOpen, onLines }) {
 		probed = probe && holdPermit().aborted ? (await read(probe, { signal })).index : null;
 		if (probed === null || probed !== before || hadEvents) {
 			hadEvents = false;
-			await readStream(`${path}&index=${next}`, signal, onOpen, lines => {
+			await readStream(`${path}&index=${next}${needsStale() ? '&stale' : ''}`, signal, onOpen, lines => {
 				next = Math.max(next, (lines.findLast(line => line.Index)?.Index ?? 0) + 1);
 				hadEvents ||= lines.some(line => line.Events?.length);
 				return onLines(lines);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use rmp::Marker;
 use serde_json::{Map, Value};
 
+use crate::api::Ctx;
 use crate::api::list::filter::Filter;
 use crate::wire::json::buffer::JsonBuffer;
 use crate::wire::msgpack::{Decoder, Encoder, owned};
@@ -142,19 +143,20 @@ pub(in crate::api::service) fn push_tags<'a>(out: &mut impl RowOutput, tags: imp
     out.list(tags, |tag, out| _ = out.string(tag));
 }
 
-/// Returns an object of the rows that pass a filter, which may be empty.
+/// Returns the fields of a JSON object whose values pass a filter.
 ///
 /// # Errors
-/// The filter is malformed, or does not fit the rows.
-pub(crate) fn filter_object(rows: impl Iterator<Item = (String, Value)>, filter: &str) -> Result<Value, String> {
-    let filter = Some(filter.trim()).filter(|text| !text.is_empty()).map(Filter::parse).transpose()?;
+/// The filter is malformed, does not fit the values, or costs too much.
+pub(crate) fn filter_object(json: &[u8], filter: &str, ctx: &Ctx) -> Result<Vec<u8>, String> {
+    let filter = Filter::parse(filter)?.until(ctx.is_abandoned.clone());
+    let rows: Map<String, Value> = serde_json::from_slice(json).map_err(|error| error.to_string())?;
     let mut kept = Map::new();
     for (key, row) in rows {
-        if filter.as_ref().map_or(Ok(true), |filter| filter.matches_consul_row(&owned(|e| pack(&row, e))))? {
+        if filter.matches_consul_row(&owned(|e| pack(&row, e)))? {
             kept.insert(key, row);
         }
     }
-    Ok(kept.into())
+    Ok(Value::from(kept).to_string().into_bytes())
 }
 
 /// Converts a row, whose numbers are unsigned, to msgpack.

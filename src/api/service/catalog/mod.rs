@@ -101,7 +101,7 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let (reads_nodes, writes_nodes) = (access.acl.node_read(), access.acl.node_write());
     let (acl, datacenter) = (&access.acl, &*args.datacenter);
     let writer = Writer { state, datacenter, acl, reads_nodes, writes_nodes, is_full };
-    let filter = page::filter(&args.query)?;
+    let filter = page::filter(&args.query, ctx)?;
     let catalog = Catalog { args: &args, view, state, ctx, access: &access, namespace, filter, writer };
     let watched = catalog.watched();
     let changes = (catalog.index(&watched), |seen| catalog.has_changed(&watched, seen));

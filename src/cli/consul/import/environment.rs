@@ -16,7 +16,7 @@ use crate::base::service::Trust;
 use crate::client::TlsSettings;
 use crate::config::node::url::CheckUrl;
 use crate::edge::node::{server_verifier, verifier_of};
-use crate::edge::storage::files::read_start;
+use crate::edge::storage::files::read_whole;
 use crate::wire::pem::{self, PemError};
 
 use super::http::Consul;
@@ -75,7 +75,7 @@ fn token(lookup: &impl Lookup) -> Result<String, String> {
     let (name, text) = match lookup("CONSUL_HTTP_TOKEN_FILE") {
         Some(file) => {
             // The variable may have the token itself by mistake, so the error does not name the file.
-            let bytes = read_start(Path::new(&file), TOKEN_BYTES_MAX);
+            let bytes = read_whole(Path::new(&file), TOKEN_BYTES_MAX);
             let bytes = bytes.map_err(|error| format!("CONSUL_HTTP_TOKEN_FILE cannot be read: {error}"))?;
             ("CONSUL_HTTP_TOKEN_FILE", String::from_utf8_lossy(&bytes).into_owned())
         }
@@ -88,7 +88,7 @@ fn token(lookup: &impl Lookup) -> Result<String, String> {
 }
 
 fn load<T>(name: &str, path: &Path, parse: fn(&[u8]) -> Result<T, PemError>) -> Result<T, String> {
-    let bytes = read_start(path, pem::FILE_BYTES_MAX).map_err(|error| pem::unread(path, &error));
+    let bytes = read_whole(path, pem::FILE_BYTES_MAX).map_err(|error| pem::unread(path, &error));
     bytes.and_then(|bytes| parse(&bytes)).map_err(|error| format!("{name}: {}", error.in_file(path)))
 }
 

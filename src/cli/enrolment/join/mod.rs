@@ -19,9 +19,11 @@ use serde_json::json;
 
 use crate::base::secret::JOIN_TOKEN_PREFIX;
 use crate::base::service::zone::LINK_ADDRESS;
+use crate::base::size::SECRET_FILE_BYTES_MAX;
 use crate::base::suggest::shell_path;
 use crate::cli::args::JoinArgs;
-use crate::cli::{Context, Exit, Failure, output, read_input};
+use crate::cli::input;
+use crate::cli::{Context, Exit, Failure, output};
 use crate::console::log_line;
 use crate::edge::enrolment::store::{Credentials, read_text, write_text};
 use crate::edge::node::{identity, registrations};
@@ -270,7 +272,7 @@ fn read_token(argument: &str) -> Result<JoinToken, Failure> {
             "the argument is neither a join token, which begins with hfj1-, nor a file".to_owned(),
         ));
     }
-    let text = if is_file { read_input(Path::new(argument))? } else { argument.to_owned() };
+    let text = if is_file { input::text(Path::new(argument), SECRET_FILE_BYTES_MAX)? } else { argument.to_owned() };
     // A file may have the whole line that `init` has printed.
     let token = JoinToken::parse(text.split_at(text.find(JOIN_TOKEN_PREFIX).unwrap_or(0)).1)
         .map_err(|why| Failure::Usage(why.to_owned()))?;

@@ -7,13 +7,14 @@ use std::path::Path;
 use serde_json::json;
 
 use crate::cli::args::ExportArgs;
+use crate::cli::input;
 use crate::cli::private_file::PrivateFile;
 use crate::cli::progress::Progress;
 use crate::cli::var::DEFAULT_NAMESPACE;
 use crate::cli::var::tree::calls::{Calls, overlapped};
 use crate::cli::var::tree::format::{Checksum, NamespaceRecord, Record, VariableRecord};
 use crate::cli::var::tree::{ALL_NAMESPACES, Tree, variables};
-use crate::cli::{Context, Exit, Failure, output, read_bytes};
+use crate::cli::{Context, Exit, Failure, output};
 use crate::console::log_line;
 use crate::edge::storage::wrapping::WrappingKeys;
 use crate::edge::workers::keyring;
@@ -156,7 +157,9 @@ fn from_snapshot(
     let cipher = keyring::read_copy(keys, &wrapping.unwrap_or_default()).map_err(Failure::Usage)?;
     let wrong = |why: String| Failure::in_file(file, why);
     let state = {
-        let (_, bytes) = archive::read(&read_bytes(file)?).map_err(|error| wrong(error.to_string()))?;
+        let mut bytes = Vec::new();
+        archive::scan(input::open(file)?, |piece| bytes.extend_from_slice(piece))
+            .map_err(|error| wrong(error.to_string()))?;
         state::snapshot::read(&bytes).map_err(|error| wrong(error.to_string()))?
     };
     let selected = || state.vars_from("", "").filter(|var| selects(namespace, &var.namespace));

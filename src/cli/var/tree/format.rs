@@ -11,7 +11,7 @@ use ring::digest::{Context, SHA256};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::cli::var::tree::text::Text;
+use crate::cli::text::Text;
 use crate::config::VARIABLE_BYTES_MAX;
 
 /// The number of the format that this version writes. Each number has a fixture in `tests/released/export`.

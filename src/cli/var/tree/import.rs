@@ -3,20 +3,18 @@
 //! The file is read twice: first to check all of it, then to write. Every write is a check-and-set on what was just
 //! read, so an import can be repeated, and never undoes a write that came in between.
 
-use std::fs::{self, File, OpenOptions};
-use std::hash::{BuildHasher, RandomState};
-use std::io::{self, BufReader, Read, Seek, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{BufReader, Write};
 use std::path::Path;
 
 use crate::cli::args::ImportArgs;
+use crate::cli::input::{self, Rereadable};
 use crate::cli::progress::Progress;
 use crate::cli::var::dropped;
 use crate::cli::var::tree::calls::{Calls, overlapped};
 use crate::cli::var::tree::format::{NamespaceRecord, Reader, Record, VariableRecord};
 use crate::cli::var::tree::report::Report;
 use crate::cli::var::tree::{ALL_NAMESPACES, variables};
-use crate::cli::{Context, Exit, Failure, claim_standard_input, input_name, namespace};
+use crate::cli::{Context, Exit, Failure, namespace};
 use crate::console::log_line;
 use crate::state::State;
 use crate::wire::body::namespace::{Namespace, NamespaceUpsertRequest};
@@ -55,16 +53,16 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Im
     if args.namespace.as_deref().is_some_and(|name| name.is_empty() || name == ALL_NAMESPACES) {
         return Err(Failure::Usage("--namespace names one namespace; leave it out to use the file's".to_owned()));
     }
-    let file = open(&args.file)?;
+    let mut file = Rereadable::open(&args.file)?;
     let progress = Progress::new(context, "Checking the file");
-    let total = check(&file, args, &progress)?;
+    let total = check(&mut file, args, &progress)?;
     progress.begin_variables(if args.dry_run { "Comparing" } else { "Importing" }, Some(total));
     let report = Report::new(context, out, progress);
     let mut import = Import { context, args, calls: Calls::new(context), report, counts: [0; 5] };
     // This first call also reports an unreachable server before many calls overlap.
     let known = import.calls.namespaces("")?;
     let (mut window, mut bytes) = (Vec::new(), 0);
-    each_record(&file, &args.file, |record| {
+    each_record(&mut file, &args.file, |record| {
         match record {
             Record::Namespace(_) if args.namespace.is_some() => {}
             Record::Namespace(one) => import.namespace(one, &known)?,
@@ -83,39 +81,14 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Im
     import.end()
 }
 
-/// Opens the file so that it can be read twice. A pipe is copied to a temporary file without a name.
-fn open(name: &Path) -> Result<File, Failure> {
-    let wrong = |error: io::Error| Failure::in_file(name, error);
-    let mut input: Box<dyn Read> = if name.as_os_str() == "-" {
-        claim_standard_input()?;
-        Box::new(io::stdin())
-    } else {
-        let file = File::open(name).map_err(wrong)?;
-        let kind = file.metadata().map_err(wrong)?.file_type();
-        if kind.is_file() || kind.is_dir() {
-            return Ok(file);
-        }
-        Box::new(file)
-    };
-    let folder = std::env::temp_dir();
-    let path = folder.join(format!("holdfast-import-{:016x}", RandomState::new().hash_one(0)));
-    let mut copy = || {
-        let mut file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-        fs::remove_file(&path)?;
-        io::copy(&mut input, &mut file).map(|_| file)
-    };
-    copy()
-        .map_err(|error| Failure::Other(format!("cannot copy the input to {}: {error}; see TMPDIR", folder.display())))
-}
-
 /// Reads the file from its start and passes each record to `visit`.
 fn each_record(
-    mut file: &File,
+    file: &mut Rereadable,
     name: &Path,
     mut visit: impl FnMut(Record) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let wrong = |why: String| Failure::in_file(input_name(name), why);
-    file.rewind().map_err(|error| wrong(error.to_string()))?;
+    let wrong = |why: String| Failure::in_file(input::name(name), why);
+    let file = file.rewound().map_err(|error| wrong(error.to_string()))?;
     let mut reader = Reader::new(BufReader::new(file)).map_err(wrong)?;
     while let Some(record) = reader.next_record().map_err(wrong)? {
         visit(record)?;
@@ -124,7 +97,7 @@ fn each_record(
 }
 
 /// Checks the whole file, and returns the number of its variables.
-fn check(file: &File, args: &ImportArgs, progress: &Progress) -> Result<u64, Failure> {
+fn check(file: &mut Rereadable, args: &ImportArgs, progress: &Progress) -> Result<u64, Failure> {
     progress.begin_variables("Checking the file", None);
     let (mut total, mut first, mut other) = (0, None::<String>, None);
     each_record(file, &args.file, |record| {

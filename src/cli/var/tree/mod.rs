@@ -6,7 +6,6 @@ pub(super) mod export;
 mod format;
 pub(super) mod import;
 pub(super) mod report;
-mod text;
 
 use crate::cli::var::path;
 use crate::cli::{Failure, output};

@@ -111,7 +111,7 @@ fn one_of_three_goes_on_alone_with_all_that_its_log_held() {
     let names: BTreeSet<(u64, bool, &str)> =
         found.dropped.iter().map(|one| (one.replica.0, one.voter, one.rpc_addr.as_str())).collect();
     assert_eq!(names, BTreeSet::from([(2, true, "b:4647"), (3, true, "")]));
-    assert!(matches!(&found.warnings[..], [only] if only.ends_with("fences may repeat")), "its record has no version");
+    assert!(found.warnings.is_empty());
     // A plan changes nothing, and keeps others out.
     assert!(plan(path).unwrap_err().contains("in use by process"));
     drop(found);
@@ -123,7 +123,7 @@ fn one_of_three_goes_on_alone_with_all_that_its_log_held() {
     assert_eq!((new.cluster_id, new.founders.len(), new.known.len()), (done.cluster_id, 0, 0));
 
     let mut dir = DataDir::open(path).unwrap();
-    assert!(dir.recovered.entries.is_empty());
+    assert_eq!(dir.recovered.entries.len(), 1, "the raise of the index");
     let mut replica = start(&mut dir, own, None);
     assert!(replica.leadership().leader == Some(own), "it leads at once, alone");
     propose(&mut dir, &mut replica, key(3));

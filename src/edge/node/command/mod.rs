@@ -29,6 +29,7 @@ use super::secrets::{SEARCHED_BYTES_MAX, Secrets};
 use crate::base::service::{CHECKS_PER_OWNER_MAX, CONFIGURED_CHECKS_MAX, OUTPUT_BYTES_MAX, shown_program};
 use crate::base::time::format_duration;
 use crate::edge::sys::as_user::as_user;
+use crate::edge::sys::open_files;
 use crate::edge::sys::panics::lock;
 use crate::edge::sys::service_user::{self, ServiceUser};
 use crate::edge::workers::resolver::STACK_BYTES;
@@ -113,6 +114,9 @@ impl Commands {
         let (mut runs, now, mark) = (lock(&self.runs), Instant::now(), format!("{}{ticket}", self.prefix));
         if runs.marks.len() >= RUNS_MAX {
             return Err("too many commands of removed checks are still running".to_owned());
+        }
+        if runs.marks.len() >= open_files::commands_max(open_files::limit()) {
+            return Err("too many commands are running for the agent's limit on open files".to_owned());
         }
         let sweeps = runs.sweep_at.take_if(|at| *at <= now).is_some();
         runs.sweep_at.get_or_insert(now + SWEEP_PAUSE);
@@ -207,6 +211,7 @@ fn supervise(job: &Job, output: &mut Vec<u8>) -> Result<Option<ExitStatus>, Stri
             let home = service_user::home_of(name).unwrap_or_else(|| "/".to_owned());
             command.envs([("HOME", &home), ("USER", name), ("LOGNAME", name)]);
         }
+        open_files::restore_limit_for(&mut command);
         command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
         Ok((command.process_group(group.as_raw_pid()).spawn()?, reader))
     };

@@ -29,6 +29,7 @@ pub(crate) use self::trust::{server_verifier, verifier_of};
 use crate::base::service::{
     CHECKS_PER_OWNER_MAX, CONFIGURED_CHECKS_MAX, Probe, REGISTERED_CHECKS_MAX, SERVICES_PER_NODE_MAX,
 };
+use crate::edge::sys::open_files;
 use crate::edge::workers::resolver::{Addresses, Lookup, Resolver, system_lookup};
 use crate::server::io::NodeInput;
 
@@ -163,6 +164,11 @@ impl Driver {
             self.last_token = self.last_token.wrapping_add(1).max(1);
             if self.attempts.len() >= PROBES_MAX {
                 (self.reply)(NodeInput::Probed { ticket: attempt.ticket, result: Err(TOO_MANY.to_owned()) });
+                continue;
+            }
+            if self.attempts.len() >= open_files::probes_max(open_files::limit()) {
+                let result = Err(format!("{TOO_MANY} for the agent's limit on open files"));
+                (self.reply)(NodeInput::Probed { ticket: attempt.ticket, result });
                 continue;
             }
             self.attempts.insert(Token(self.last_token), attempt);

@@ -16,7 +16,7 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use crate::base::secret;
 use crate::base::service::{Probe, Trust};
 use crate::config::node::NodeConfig;
-use crate::edge::storage::files::read_start;
+use crate::edge::storage::files::read_whole;
 use crate::wire::chain_only::signature_methods;
 use crate::wire::pem;
 
@@ -88,7 +88,7 @@ pub(crate) fn verifier_of(trusted: Vec<CertificateDer<'static>>) -> Option<Arc<d
 /// Returns the verifier for a kind of trust. The system's CAs include those in `ca_file`.
 pub(crate) fn server_verifier(trust: &Trust, ca_file: Option<&Path>) -> Result<Arc<dyn ServerCertVerifier>, String> {
     let read = |path: &Path| {
-        pem::certificates(&read_start(path, pem::FILE_BYTES_MAX).map_err(|error| pem::unread(path, &error))?)
+        pem::certificates(&read_whole(path, pem::FILE_BYTES_MAX).map_err(|error| pem::unread(path, &error))?)
     };
     Ok(match trust {
         Trust::System => {

@@ -14,7 +14,10 @@ impl SpaceMonitor {
     pub(in crate::server) fn conditions(&self) -> Vec<Condition> {
         let mut found: Vec<Condition> = self.leader_refusal.iter().map(cluster_condition).collect();
         let disk = self.own.unwrap_or_default();
-        if disk.is_short {
+        if let Some(inodes) = self.few_inodes() {
+            let cause = format!("the disk of this process's files has only {inodes} free inodes");
+            found.push(Condition::degraded("disk_inodes", cause, "remove other files from the disk, or enlarge it"));
+        } else if disk.is_short {
             found.push(self.own_condition(&self.once_caught_up(disk)));
         } else if !disk.fits_once_surplus_is_gone(self.leader_snapshot_bytes) && self.own.is_some() {
             let (free, leaders) = (size::at_least(disk.free_bytes), size::at_least(self.leader_snapshot_bytes));

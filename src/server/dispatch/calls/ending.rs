@@ -9,6 +9,7 @@ use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::budget::replies::SharedReply;
+use crate::server::calls::jobs::JobOwner;
 use crate::server::calls::{accounting, audit, reply};
 use crate::server::context::{Next, context};
 use crate::server::tables::calls::{Call, Origin, Phase};
@@ -129,7 +130,15 @@ impl Server {
             Origin::Dns => self.lookups.forget(id),
             Origin::Rpc { .. } | Origin::Agent(_) | Origin::Command(_) | Origin::Batch => {}
         }
+        self.jobs.abandon(JobOwner::Call(id));
+        let group = match self.calls.get(id) {
+            Some(Call { phase: Phase::Parked { place, .. }, .. }) => Some(place.group),
+            _ => None,
+        };
         self.parking.unpark(context!(self, now), id);
+        if let Some(group) = group.filter(|group| self.parking.parked.close_if_deserted(*group)) {
+            self.jobs.abandon(JobOwner::Group(group));
+        }
         accounting::abandoned(context!(self, now), id);
     }
 }

@@ -8,8 +8,10 @@ use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::calls::audit;
+use crate::server::calls::jobs::JobPurpose;
 use crate::server::context::{Next, context};
-use crate::server::tables::calls::{Call, Origin, Phase};
+use crate::server::io::Work;
+use crate::server::tables::calls::{Call, Origin, Phase, Step};
 use crate::server::tables::parked::Query;
 use crate::wire::body::catalog::CatalogResponse;
 use crate::wire::body::registration::{AgentServiceRequest, ServiceRights, action};
@@ -109,10 +111,23 @@ impl Server {
             CallStep::Answer(result, accessor) => {
                 // A server has at most reported the permissions, so a refusal is counted and logged here.
                 active.answered_remotely &= result.is_ok();
+                let Query { body, caller, .. } = active.query.clone();
                 if let Some(accessor) = accessor.filter(|_| self.settings.audit) {
                     let error = result.as_ref().err().map_or("", String::as_str);
                     audit::relay_command(context!(self, now), id, accessor, error);
                 }
+                let text = |name| text_at(&body, &[name]).unwrap_or_default();
+                let filter = text("Filter").trim();
+                let result = match result {
+                    Ok(json)
+                        if !filter.is_empty() && matches!(text("Op"), action::LIST_SERVICES | action::LIST_CHECKS) =>
+                    {
+                        self.calls.enter(id, Step::Running { seen: 0 });
+                        let work = Work::Filter { json: json.into(), filter: filter.into() };
+                        return self.submit_job(work, caller, JobPurpose::Call(id));
+                    }
+                    result => result,
+                };
                 let body = result.map(|json| CatalogResponse { json: Bytes(json), ..Default::default() }.to_shared());
                 let reply = Reply::of(body.map_or_else(ReplyResult::Error, ReplyResult::Body));
                 self.calls.resume(id, Next::Answer(reply));

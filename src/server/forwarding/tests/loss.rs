@@ -114,6 +114,6 @@ fn leader_change_does_not_extend_a_lock_wait() {
         let at = sent.windows(8).position(|name| name == b"WaitTime").expect("it says how long it waits");
         let wait_nanos = Decoder::new(&sent[at + 8..]).i64().unwrap();
         assert_eq!((wait_nanos + 500_000_000) / 1_000_000_000, left, "{wait_nanos}");
-        rig.wait(Duration::from_millis(3_600));
+        wait_with_leader(&mut rig, Duration::from_millis(3_600));
     }
 }

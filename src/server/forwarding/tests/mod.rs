@@ -1,5 +1,7 @@
 //! Tests of forwarding from the sender's side. The other server is a yamux session whose replies the test supplies.
 
+mod cut_off;
+mod deadlines;
 mod error_kinds;
 mod future_events;
 mod hold;
@@ -97,7 +99,7 @@ pub(super) fn in_flight(forwarding: &Forwarding) -> Vec<(String, ConnId, StreamI
     let calls = forwarding
         .outbound
         .under_way()
-        .filter(|(purpose, ..)| !matches!(purpose, Purpose::Probe | Purpose::Confirmation));
+        .filter(|(purpose, ..)| !matches!(purpose, Purpose::Probe | Purpose::Confirmation | Purpose::Liveness));
     let sent = calls.filter_map(|(_, to, at)| at.map(|(conn, stream)| (conn, stream, to)));
     let mut sent: Vec<_> = sent.collect();
     sent.sort();
@@ -108,10 +110,9 @@ pub(super) fn in_flight(forwarding: &Forwarding) -> Vec<(String, ConnId, StreamI
 pub(super) fn wait_with_leader(rig: &mut Rig, time: Duration) {
     for _ in 0..5 {
         rig.wait(time / 5);
-        let mut calls = rig.server.forwarding.outbound.under_way();
-        let probe = calls.find_map(|(purpose, _, at)| at.filter(|_| *purpose == Purpose::Confirmation));
-        drop(calls);
-        if let Some((conn, stream)) = probe {
+        let calls = rig.server.forwarding.outbound.under_way();
+        let probes = calls.filter(|(purpose, ..)| matches!(purpose, Purpose::Confirmation | Purpose::Liveness));
+        for (conn, stream) in probes.filter_map(|(.., at)| at).collect::<Vec<_>>() {
             answer_on(rig, conn, stream, Ok(SECOND.to_owned().to_bytes().into()));
         }
     }

@@ -32,6 +32,8 @@ pub(super) struct Pair {
     front: Option<Rig>,
     /// The ends of each connection, at the front and at the leader.
     links: Vec<(ConnId, ConnId)>,
+    /// Whether dials and bytes have to wait, as they do for a frozen server.
+    pub(super) drops_packets: bool,
 }
 
 pub(super) fn of_cluster() -> Settings {
@@ -61,7 +63,7 @@ impl Pair {
                 Some(rig)
             }
         };
-        let mut pair = Pair { leader, front, links: Vec::new() };
+        let mut pair = Pair { leader, front, links: Vec::new(), drops_packets: false };
         pair.wait(Duration::from_secs(1));
         pair
     }
@@ -73,7 +75,7 @@ impl Pair {
 
     /// Completes dials and carries bytes until both sides are quiet.
     pub(super) fn exchange(&mut self) {
-        let Pair { leader, front: Some(front), links } = self else { return };
+        let Pair { leader, front: Some(front), links, drops_packets: false } = self else { return };
         let peer = SECOND.parse().unwrap();
         let mut is_busy = true;
         while std::mem::take(&mut is_busy) {

@@ -164,7 +164,7 @@ fn a_call_waits_for_its_server_if_no_other_answers() {
     let server = &cluster.rig.server;
     assert!(!server.relay.as_ref().unwrap().discovery.reaches_a_server(&server.forwarding.servers));
     let conn = write(&mut cluster.rig);
-    cluster.run(Duration::from_secs(7));
+    cluster.run(Duration::from_secs(4));
     cluster.frozen.clear();
     cluster.run(STEP);
     assert_eq!(cluster.rig.answer::<String>(conn), Ok("answered".to_owned()));

@@ -22,6 +22,11 @@ pub(in crate::server) struct Lag {
 }
 
 impl Lag {
+    /// Whether the leader is known to have applied entries that this server has not.
+    pub(in crate::server) fn awaits_entries(&self) -> bool {
+        self.sample.is_some()
+    }
+
     /// Compares the index that this server has `applied` with the leader's, if that is known.
     pub(super) fn check(&mut self, now: Instant, applied: u64, of_leader: Option<u64>, heard: Instant) {
         let is_late = |sample: &Sample| now.since(sample.taken_at) >= GRACE;

@@ -9,6 +9,7 @@
 
 mod database;
 mod lag;
+mod news;
 pub(in crate::server) mod outages;
 mod outdated_agents;
 mod public_certificate;

@@ -22,6 +22,7 @@ use crate::wire::enrolment::RESTORE_CA_KEY;
 
 use super::GRACE;
 use super::lag::Lag;
+use super::news::News;
 use super::outdated_agents::OutdatedAgents;
 
 pub(super) const SHUTTING_DOWN: &str = "shutting_down";
@@ -79,6 +80,7 @@ pub(in crate::server) struct Observations {
     /// Whether the database has stopped answering.
     pub(in crate::server) lacks_database: bool,
     pub(in crate::server) lag: Lag,
+    pub(in crate::server) news: News,
     outdated_agents: OutdatedAgents,
     /// Whether the last reload was refused.
     pub(in crate::server) has_refused_reload: bool,
@@ -97,12 +99,12 @@ pub(in crate::server) struct Observations {
 
 impl Observations {
     pub(super) fn new(now: Instant) -> Observations {
-        Observations { started: now, ..Observations::default() }
+        Observations { started: now, news: News::new(now), ..Observations::default() }
     }
 
     /// Returns the time at which a condition begins without any input.
     pub(super) fn next(&self) -> Option<Instant> {
-        self.next_expiry
+        self.next_expiry.into_iter().chain(self.news.lacking_at).min()
     }
 
     /// Records the statistics of the process.

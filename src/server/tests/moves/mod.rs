@@ -3,6 +3,7 @@
 mod agent_rules;
 mod fakes;
 mod lookups;
+mod silence;
 mod startup;
 
 use std::time::Duration;

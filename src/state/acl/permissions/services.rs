@@ -6,7 +6,7 @@ use crate::wire::body::registration::OwnRule;
 use super::{Acl, Bits, DENY, JobCapability, READ, RuleSet, Rules, WRITE, has};
 
 /// The namespaces of an [`OwnRule`] that stands for one of Consul's, whose name has no wildcards and keeps its letter
-/// case. No namespace has such a name, so an older agent skips these rules.
+/// case. No namespace has such a name.
 const CONSUL_EXACT: &str = "consul:service";
 const CONSUL_PREFIX: &str = "consul:service_prefix";
 

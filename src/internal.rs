@@ -242,7 +242,7 @@ pub mod wire {
             pub use crate::wire::entry::history::Versioned;
         }
         pub mod key {
-            pub use crate::wire::entry::key::RootKey;
+            pub use crate::wire::entry::key::{RecoveryRecord, RootKey};
         }
         pub mod kv {
             pub use crate::wire::entry::kv::{KvOp, KvSessionChecks, KvSessionSpec, KvVerb, ReencryptedKey};

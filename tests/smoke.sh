@@ -1,7 +1,8 @@
 #!/bin/sh
 # Speaks to holdfastd with nothing but nc, printf, od and timeout, and shows each byte's meaning.
 #
-#   tests/smoke.sh                      builds nothing: starts target/debug/holdfastd, or $HOLDFASTD, on free ports
+#   tests/smoke.sh                      builds nothing: starts $HOLDFASTD, or else target/debug/holdfastd, or else
+#                                       the installed holdfastd, on free ports
 #   RPC=host:port HTTP=host:port tests/smoke.sh     speaks to a server that runs already (steps that need another
 #                                                   configuration are left out, and said so)
 #   NC=ncat tests/smoke.sh              uses another nc (OpenBSD's, the traditional one and ncat work)
@@ -14,7 +15,9 @@ set -u
 NC=${NC:-nc}
 # Even without TLS, each ncat would parse the system's certificate authorities from this file.
 export SSL_CERT_FILE=/dev/null
-HOLDFASTD=${HOLDFASTD:-$(dirname "$0")/../target/debug/holdfastd}
+built=$(dirname "$0")/../target/debug/holdfastd
+[ -x "$built" ] || built=$(PATH=$PATH:/usr/sbin command -v holdfastd || echo "$built")
+HOLDFASTD=${HOLDFASTD:-$built}
 work=$(mktemp -d)
 pids=
 stop() {

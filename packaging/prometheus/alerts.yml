@@ -253,12 +253,17 @@ groups:
           description: "A network between them and the servers, or servers that are overloaded."
 
       - alert: HoldfastServiceDown
-        expr: max by (job, namespace, service) (holdfast_service_listed_instances) == 0
+        # The second part covers the services whose names the scraper's token may not see.
+        expr: >-
+          max by (job, namespace, service) (holdfast_service_listed_instances) == 0
+          or max by (job) (holdfast_services_unavailable) > (
+            count by (job) (max by (job, namespace, service) (holdfast_service_listed_instances) == 0)
+            or 0 * max by (job) (holdfast_services_unavailable))
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "service {{ $labels.service }} in namespace {{ $labels.namespace }} has no listed instance"
-          description: "holdfast service info shows the reason for each instance."
+          summary: "{{ if $labels.service }}service {{ $labels.service }} in namespace {{ $labels.namespace }}{{ else }}a service{{ end }} has no listed instance"
+          description: "holdfast status names the service, and holdfast service info shows the reason for each instance."
 
       - alert: HoldfastWritesUnknown
         expr: increase(holdfast_forwarded_writes_unknown_total[15m]) > 0

@@ -521,6 +521,8 @@ tests:
     input_series:
       - series: 'holdfast_service_listed_instances{job="holdfast", instance="hf1", namespace="shop", service="web"}'
         values: '1x20 0x20'
+      - { series: 'holdfast_services_unavailable{job="holdfast", instance="hf1"}', values: '0x20 1x20' }
+      - { series: 'holdfast_services_unavailable{job="without-token", instance="hf1"}', values: '0x20 1x20' }
     alert_rule_test:
       - { eval_time: 14m, alertname: HoldfastServiceDown, exp_alerts: [] }
       - eval_time: 17m
@@ -529,7 +531,11 @@ tests:
           - exp_labels: { severity: warning, job: holdfast, namespace: shop, service: web }
             exp_annotations:
               summary: "service web in namespace shop has no listed instance"
-              description: "holdfast service info shows the reason for each instance."
+              description: "holdfast status names the service, and holdfast service info shows the reason for each instance."
+          - exp_labels: { severity: warning, job: without-token }
+            exp_annotations:
+              summary: "a service has no listed instance"
+              description: "holdfast status names the service, and holdfast service info shows the reason for each instance."
 
   - name: open files near the limit
     interval: 30s

@@ -20,6 +20,8 @@ use super::{
     Ctx, Method, Request, StreamingMethod, UnknownMethod, agent, check_and_set, cost, event, kv, namespace, search,
     service, session, stubs, var,
 };
+use crate::api::export;
+use crate::api::operator::recovery_key;
 use crate::state::State;
 use crate::wire::enrolment::ENROL;
 use crate::wire::methods as protocol;
@@ -299,6 +301,9 @@ methods! {
     "Holdfast.NodePing" Light vital of_node => node::ping::ping, "own secret" (nomad "no such call"), COMMON;
     "Holdfast.PolicyCas" Heavy => check_and_set::put_policy, "management" (nomad "no such call"), COMMON;
     "Holdfast.PolicyDeleteCas" Light => check_and_set::delete_policy, "management" (nomad "no such call"), COMMON;
+    "Holdfast.RecoveryKeyRead" Light => recovery_key::read, "management" (nomad "no such call"), ALWAYS;
+    "Holdfast.RecoveryKeyStatus" Light => recovery_key::status, "filtered" (nomad "no such call"), COMMON;
+    "Holdfast.RecoveryKeyWrite" Light => recovery_key::write, "management" (nomad "no such call"), ALWAYS;
     "Holdfast.Relay" Light => agent::no_relay, "none" (nomad "no such call"), COMMON;
     "Holdfast.RelayMove" Light => agent::no_relay,
         "none" (nomad "no such call"), Audit::with(&[Name("Server")]).records(Always);
@@ -430,6 +435,9 @@ streaming_methods! {
     "Event.Stream" AnyServer events => event::stream, |_, _, _| true, "node:read and others", COMMON;
     "FileSystem.Logs" AnyServer => agent::about_alloc, never_open, "namespace" (nomad "namespace:read-logs"), COMMON;
     "FileSystem.Stream" AnyServer => agent::about_alloc, never_open, "namespace" (nomad "namespace:read-fs"), COMMON;
+    "Holdfast.KVExport" Read downloads => export::stream, export::may_go_on, "filtered" (nomad "no such call"), ALWAYS;
+    "Holdfast.VariablesExport" Read downloads => export::stream, export::may_go_on,
+        "filtered" (nomad "no such call"), COMMON;
     "Operator.SnapshotRestore" Write uploads => snapshot::restore, snapshot::still_restores, "management", ALWAYS;
     "Operator.SnapshotSave" Read downloads => snapshot::save, snapshot::still_saves, "operator:snapshot-save", ALWAYS;
 }

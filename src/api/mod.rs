@@ -14,6 +14,7 @@ pub(crate) mod cost;
 pub(crate) mod dns;
 pub(crate) mod enrolment;
 pub(crate) mod event;
+mod export;
 pub(crate) mod http;
 pub(crate) mod kv;
 mod list;

@@ -69,6 +69,8 @@ pub struct ServerInfo {
     pub consul_max_value_bytes: usize,
     /// Whether the log is in a database, so that the leader needs no majority of the servers.
     pub shares_log: bool,
+    /// Whether an administrator's snapshot has its keys unencrypted, as under `holdfastd agent`.
+    pub gives_open_snapshots: bool,
     /// Quotas per namespace and per client address.
     pub shares: quotas::Quotas,
     /// Key material for the secrets that this server generates.

@@ -272,6 +272,8 @@ metrics! {
         "Nodes that are still ready, although their agent is silent or stopped.";
     ServiceInstances: Gauge "holdfast.service.instances" "holdfast_service_instances" Some("status"),
         "Instances of services by status: passing, failing, node-down, draining.";
+    ServicesUnavailable: Gauge "holdfast.service.unavailable" "holdfast_services_unavailable" None,
+        "Services that have no listed instance.";
     ServiceUnlisted: Gauge "holdfast.service.unlisted" "holdfast_service_unlisted_instances" Some("namespace,service"),
         "Unhealthy instances, for up to 200 services that have any, first those without a healthy one.";
     ServiceListed: Gauge "holdfast.service.listed" "holdfast_service_listed_instances" Some("namespace,service"),

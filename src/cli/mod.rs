@@ -13,6 +13,7 @@ mod debug;
 mod diagnosis;
 mod doctor;
 mod enrolment;
+mod export_stream;
 mod follow;
 mod given_secrets;
 mod help;
@@ -222,7 +223,7 @@ fn connect(cli: &Cli, context: &mut Context) -> Result<Option<Failure>, Failure>
     let apply = if concerns_agent(&cli.command) { profile_use::apply } else { profile_use::apply_or_machine };
     let has_profile = calls_server && apply(&cli.global, context)?;
     if cli.global.region.is_some() {
-        region::check_named(context, &cli.command)?;
+        region::check_named(&cli.global, context, &cli.command)?;
     } else if calls_server && !has_profile {
         // `var lock` may wait for the servers, and then asks again.
         let asks_again = matches!(&cli.command, Command::Var(args::VarCommand::Lock(lock)) if lock.command.is_none());

@@ -3,13 +3,14 @@
 use std::time::{Duration, Instant};
 
 use crate::cli::args::{
-    ANY_NAME, CA_VARIABLE, CaCommand, Command, ConsulCommand, ExportArgs, Global, OperatorCommand, ProfileCommand,
-    SERVER_NAME_VARIABLE, SecretCommand, SnapshotCommand, VarCommand,
+    ADDRESS_VARIABLE, ANY_NAME, CA_VARIABLE, CaCommand, Command, ConsulCommand, DEFAULT_ADDRESS, ExportArgs, Global,
+    OperatorCommand, ProfileCommand, SERVER_NAME_VARIABLE, SecretCommand, SnapshotCommand, VarCommand,
 };
 use crate::cli::{Context, Failure, environment, settings};
 use crate::client::{self, Client, Settings};
 use crate::wire::body::health::HealthResponse;
 use crate::wire::body::query::GenericRequest;
+use crate::wire::class::ErrorKind;
 
 /// The region of servers that are configured with none.
 pub(super) const DEFAULT: &str = "global";
@@ -70,9 +71,14 @@ pub(super) fn of_server(global: &Global) -> Result<(String, Settings, Option<Fai
     // The name is not known yet, so this request needs only a certificate of the CA. All other calls check the name.
     let tls_server_name = named.or_else(|| has_tls.then(|| ANY_NAME.to_owned()));
     let Reached { region, address, failure } =
-        request_region(settings(&Global { tls_server_name, ..global.clone() })?)?;
+        request_region(settings(&Global { tls_server_name, ..global.clone() })?, is_default(global))?;
     let in_name = if region.is_empty() { DEFAULT } else { &region }.to_owned();
     Ok((region, settings(&Global { region: Some(in_name), address: Some(address), ..global.clone() })?, failure))
+}
+
+/// Whether the user has given no address. Nomad has the same port, and would take the calls for its own.
+fn is_default(global: &Global) -> bool {
+    global.address.is_none() && environment(ADDRESS_VARIABLE).is_none()
 }
 
 /// Asks the first reachable server or relay for its region. Sends no token.
@@ -81,12 +87,22 @@ pub(super) fn of_server(global: &Global) -> Result<(String, Settings, Option<Fai
 /// that it reports a fault in its own input first.
 ///
 /// # Errors
-/// Fails if no server answers after a wait, which the command would only repeat.
-fn request_region(settings: Settings) -> Result<Reached, Failure> {
+/// Fails if no server answers after a wait, which the command would only repeat. With `needs_holdfast`, also fails if
+/// another program answers.
+fn request_region(settings: Settings, needs_holdfast: bool) -> Result<Reached, Failure> {
     let (client, began) = (Client::new(settings), Instant::now());
     let request = GenericRequest::default();
     let region = match client.call::<_, HealthResponse>("Holdfast.Health", &request) {
         Ok(process) if !process.region.is_empty() => process.region,
+        Err(error)
+            if needs_holdfast
+                && (error.kind() == ErrorKind::UnknownMethod || matches!(error, client::Error::Malformed(_))) =>
+        {
+            return Err(Failure::Usage(format!(
+                "the program at {DEFAULT_ADDRESS} is not holdfast, so nothing was sent to it; it may be Nomad. Use a \
+                 profile, or give --address or {ADDRESS_VARIABLE}"
+            )));
+        }
         // Nomad's servers do not say. If they know only one region, it is theirs.
         Ok(_) | Err(client::Error::Answered { .. } | client::Error::Malformed(_)) => {
             let known: Vec<String> = client.call("Region.List", &request).unwrap_or_default();
@@ -104,22 +120,41 @@ fn request_region(settings: Settings) -> Result<Reached, Failure> {
 }
 
 /// Refuses `--region global` for a command that acts on a process of another region. The process cannot tell that name
-/// from the default of an older client.
+/// from the default of an older client. Also refuses a program other than holdfast at the default address.
 ///
 /// # Errors
 /// Also fails if the process does not answer.
-pub(super) fn check_named(context: &Context, command: &Command) -> Result<(), Failure> {
+pub(super) fn check_named(global: &Global, context: &Context, command: &Command) -> Result<(), Failure> {
     use OperatorCommand::{Connections, Drain, Relay};
-    if context.region != DEFAULT
-        || !matches!(command, Command::Operator(Connections { .. } | Drain { .. } | Relay { .. }))
-    {
+    let needs_holdfast = calls_server(command) && !context.has_profile && is_default(global);
+    let is_local = context.region == DEFAULT
+        && matches!(command, Command::Operator(Connections { .. } | Drain { .. } | Relay { .. }));
+    if !is_local && !needs_holdfast {
         return Ok(());
     }
-    match request_region(context.settings.clone())?.region.as_str() {
+    match request_region(context.settings.clone(), needs_holdfast)?.region.as_str() {
+        _ if !is_local => Ok(()),
         "" | DEFAULT => Ok(()),
         own => {
             let text = format!("No path to region: this acts only on the process at --address, which is in {own:?}");
             Err(client::Error::answered(text).into())
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::tests::fake::{FakeAction, reply, serve};
+
+    #[test]
+    fn nomad_is_used_only_at_an_address_that_the_user_has_given() {
+        let address = serve(None, |method, _| match method {
+            "Region.List" => reply(&vec!["global".to_owned()]),
+            _ => FakeAction::RefuseAndClose("rpc: can't find service Holdfast.Health"),
+        });
+        let ask = |is_default| request_region(Settings::new(&address), is_default);
+        assert!(matches!(ask(true), Err(Failure::Usage(text)) if text.contains("is not holdfast")));
+        assert_eq!(ask(false).ok().unwrap().region, "global");
     }
 }

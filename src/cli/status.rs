@@ -7,6 +7,7 @@ use std::io::Write;
 use serde_json::{Value, json};
 
 use crate::base::size;
+use crate::cli::operator::keyring::about_recovery_key;
 use crate::cli::output;
 use crate::cli::server::{is_voter, leads, rpc_address, tag, version, warnings, yes_no};
 use crate::cli::{Context, Exit, Failure, diagnosis, enrolment, service};
@@ -14,7 +15,7 @@ use crate::client;
 use crate::client::Client;
 use crate::console::log_line;
 use crate::wire::body::node_call::{NodeListFields, NodeListRequest, NodeListResponse};
-use crate::wire::body::query::GenericRequest;
+use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::{
     DataFill, DataFillRequest, DataFillResponse, Member, RaftStatsResponse, ServerMembersResponse,
 };
@@ -23,6 +24,9 @@ use crate::wire::msgpack::Msg;
 
 /// The statuses of a node whose agent is not heard. Only Nomad has the last.
 const DOWN: [&str; 4] = ["down", "silent", "stopped", "disconnected"];
+
+const UNSAVED_KEY: &str =
+    "needs the recovery key, which nobody has seen: run \"holdfast operator keyring recovery-key\"";
 
 /// A part of the answer, or the server's text when it refused just that part.
 type Part<T> = Result<T, String>;
@@ -40,6 +44,8 @@ struct Overview {
     /// The exit status does not depend on these, since a token for the other parts may lack the permission.
     services: service::overview::Overview,
     warnings: Vec<String>,
+    /// Whether no administrator has seen the recovery key. Only an administrator is told.
+    has_unsaved_key: bool,
 }
 
 /// Queries the server and prints the overview. If the server refused a part, the rest is printed and the exit status is
@@ -92,6 +98,8 @@ fn fetch_overview(context: &Context) -> Result<Overview, Failure> {
         data: stats.as_ref().ok().and_then(|stats| stats.data.clone()),
         raft: stats.map(|stats| stats.raft),
         warnings: warnings(&client, &request),
+        has_unsaved_key: about_recovery_key(&client, QueryOptions { allow_stale: true, ..context.query() })
+            .is_ok_and(|reply| reply.is_unsaved),
         services: service::overview::Overview::fetch(context, &client),
         // This call comes last, because only the last denial is explained.
         nodes: part::<NodeListResponse>(&client, "Node.List", &of_nodes)?.map(|list| count(&list)),
@@ -159,6 +167,7 @@ impl Overview {
             })),
             "nodes": known(&self.nodes.as_ref()),
             "nodes_down": down,
+            "recovery_key_unsaved": self.has_unsaved_key,
             "services": self.services.to_json(),
         })
     }
@@ -233,6 +242,9 @@ fn print(out: &mut dyn Write, overview: &Overview) -> Result<(), Failure> {
             ("Nodes", nodes.map(|text| output::clean(&text)).unwrap_or_else(refused)),
         ],
     )?;
+    if overview.has_unsaved_key {
+        writeln!(out, "Backup   {UNSAVED_KEY}")?;
+    }
     writeln!(out)?;
     overview.services.print(out)?;
     writeln!(out)?;

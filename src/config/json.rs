@@ -70,6 +70,7 @@ impl Config {
         json["InitialTokenFile"] = json!(path_text(&self.initial_token_file));
         json["VariablesHistoryVersions"] = self.history_versions.into();
         json["VariablesHistoryTime"] = format_duration(self.history_time).into();
+        json["AuditRotate"] = self.rotates_audit.into();
         json["AuditEnforce"] = self.enforces_audit.into();
         json["ConsulLocalNetworks"] = self.local_networks.iter().map(ToString::to_string).collect();
         json["DNSAddresses"] = self.dns_addresses().iter().map(ToString::to_string).collect();

@@ -356,8 +356,8 @@ pub const KEYS: &[Key] = &[
     key(
         "heartbeat.keep_for",
         Kind::Span(Duration::ZERO, secs(720 * 3600)),
-        "\"1h\"",
-        "How long a service keeps its last instances when many node agents fall silent together",
+        "\"5m\"",
+        "How long a service keeps its last instances when all node agents fall silent together",
     ),
     key(
         "heartbeat.min_ttl",
@@ -438,6 +438,7 @@ pub const KEYS: &[Key] = &[
     unset("node.check", Kind::Services, "none", "The checks of the node itself, which count for all its services"),
     key("telemetry.prometheus", Kind::Flag, "true", "Whether /v1/metrics?format=prometheus is served"),
     unset("audit.file", Kind::Path, "none", "Where audit records go; \"stderr\" for standard error"),
+    key("audit.rotate", Kind::Flag, "true", "Whether the oldest audit lines are deleted when the log is large"),
     key("audit.enforce", Kind::Flag, "false", "Whether a call runs only after its audit line is on disk"),
     key(
         "backup.every",

@@ -210,6 +210,8 @@ pub struct Config {
     pub audit_file: Option<PathBuf>,
     /// `audit.enforce`
     pub(crate) enforces_audit: bool,
+    /// `audit.rotate`
+    pub(crate) rotates_audit: bool,
     /// `backup.every`; zero: never.
     pub backup_every: Duration,
     /// `backup.keep`
@@ -529,6 +531,7 @@ fn assemble(file: &str, values: &Values, overrides: &Overrides, host_name: &str)
         heartbeat_purge_after: values.span("heartbeat.purge_after"),
         prometheus: values.flag("telemetry.prometheus"),
         audit_file: values.path("audit.file"),
+        rotates_audit: values.flag("audit.rotate"),
         enforces_audit: values.flag("audit.enforce"),
         backup_every: values.span("backup.every"),
         backup_keep: values.size("backup.keep"),

@@ -38,6 +38,7 @@ impl Config {
             "heartbeat.purge_after" heartbeat_purge_after,
             "telemetry.prometheus" prometheus, "audit.file" audit_file, "backup.dir" backup_dir,
             "audit.enforce" enforces_audit,
+            "audit.rotate" rotates_audit,
         };
         let role = ("role", self.relay.is_some() != other.relay.is_some());
         let (like, other_like) = (&self.like_consul, &other.like_consul);

@@ -69,6 +69,7 @@ use crate::state::State;
 
 use self::budget::Budget;
 use self::calls::audit::gate::AuditGate;
+pub(crate) use self::calls::audit::is_anonymous_refusal;
 use self::calls::jobs::Jobs;
 use self::calls::quotas::QuotaMonitor;
 use self::calls::reloads::Reloads;

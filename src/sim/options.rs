@@ -457,6 +457,7 @@ impl Options {
             belonging: self.belonging(),
             election_timeout: ELECTION_TIMEOUT,
             shares_log: self.has_database(),
+            keeps_recovery_key: self.rotations,
             digest_entries: if self.servers == 1 { 0 } else { 16 },
             conn: conn::Limits {
                 max_message_bytes: self.max_message_bytes(),

@@ -118,6 +118,10 @@ impl SigningKeys {
         Applied::touching(WatchKey::signing_keys())
     }
 
+    pub(super) fn retain(&mut self, keeps: impl FnMut(&Arc<SigningKey>) -> bool) {
+        Arc::make_mut(&mut self.keys).retain(keeps);
+    }
+
     /// Appends the current keys, `here`, to those of a restored snapshot. No key is lost, and the active key stays
     /// active.
     fn join(&mut self, here: &SigningKeys) {
@@ -153,9 +157,11 @@ impl State {
         tables.into_iter().flat_map(|uses| uses.all())
     }
 
-    /// Returns whether any row is encrypted under this key.
+    /// Returns whether any row or the recovery key is encrypted under this key. The leader moves the recovery key to each
+    /// new key at once.
     pub(crate) fn is_key_used(&self, key_id: &str) -> bool {
         self.key_uses().any(|(used, _)| used == key_id)
+            || self.recovery().is_some_and(|it| *it.sealed.key_id == *key_id)
     }
 
     /// Returns whether the keyring has this key.

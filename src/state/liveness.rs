@@ -179,7 +179,7 @@ impl State {
         self.liveness.by_contact[contact as usize]
     }
 
-    /// Returns whether many agents have fallen silent together, and have not come back.
+    /// Returns whether all agents have fallen silent together, and have not come back.
     pub(crate) fn has_mass_silence(&self) -> bool {
         self.agent_count(Contact::MassSilent) > 0
     }

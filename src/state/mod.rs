@@ -21,6 +21,7 @@ mod namespaces;
 pub(crate) mod node;
 pub(crate) mod offsets;
 mod operator;
+mod recovery;
 mod restore;
 pub(crate) mod retired_keys;
 pub(crate) mod secret;
@@ -57,7 +58,8 @@ use self::node::pools::NodePools;
 use self::node::table::{DrainUpdate, Nodes, StatusUpdate};
 use self::offsets::Offsets;
 use self::operator::Operator;
-use self::restore::Restore;
+use self::recovery::Recovery;
+use self::restore::{Restore, Scope};
 use self::retired_keys::RetiredKeys;
 use self::secret::copies::SecretCopies;
 pub(crate) use self::secret::same_secret_bytes;
@@ -95,6 +97,7 @@ pub struct State {
     secret_copies: SecretCopies,
     liveness: Liveness,
     enrolments: Enrolments,
+    recovery: Recovery,
 }
 
 /// The effects of applying an entry.
@@ -285,6 +288,7 @@ impl State {
                 let is_used = self.is_key_used(key_id);
                 self.signing_keys.delete(at.index, key_id, is_used)
             }
+            Command::RecoveryKeySet { record, replaces } => self.recovery.set(at.index, record, replaces),
             Command::KeysRetire { key_ids } => self.retired_keys.add(at.index, key_ids),
 
             Command::VarApply(body) => self.apply_unversioned(at, &body.ops),
@@ -329,7 +333,8 @@ impl State {
             Command::RestoreBegin(begin) => self.restore.begin(begin),
             Command::RestoreChunk(chunk) => self.restore.add_chunk(chunk),
             Command::RestoreEnd(end) => self.end_restore(end),
-            Command::RestoreFinish { end, min_index } => self.finish_restore(at, end, *min_index),
+            Command::RestoreFinish { end, min_index } => self.finish_restore(at, end, *min_index, Scope::All),
+            Command::RestoreOwn { end, min_index } => self.finish_restore(at, end, *min_index, Scope::Data),
             Command::IndexRaise { min_index } => self.raise_index(at, *min_index),
             Command::IndexSkip { min_index } => {
                 let applied = self.raise_index(at, *min_index);
@@ -352,6 +357,7 @@ impl State {
             Command::KvSessionRenew { id } => self.kv.renew_session(at, id),
             Command::KvSessionDestroy { id } => self.kv.destroy_session(at, id),
             Command::KvSessionsExpire { ids } => self.expire_kv_sessions(at, ids),
+            Command::KvSessionsEndWithNodes { ids } => self.end_kv_sessions_with_nodes(at, ids),
             Command::KvGrace { grace } => {
                 self.kv.grace(at, *grace);
                 self.vars.grace(at, *grace)

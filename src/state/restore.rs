@@ -47,6 +47,14 @@ impl std::fmt::Debug for Staged {
     }
 }
 
+/// What a restore brings back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    All,
+    /// All but policies, roles, tokens, history and removed keys, any of which may have gone because it had leaked.
+    Data,
+}
+
 /// The entry that finishes a restore, as the tables need it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Restoring {
@@ -91,9 +99,15 @@ impl State {
         replaced()
     }
 
-    /// Applies `RestoreFinish`. The entry's API index is raised to `min_index`, and above that of the snapshot.
-    pub(super) fn finish_restore(&mut self, at: EntryPosition, end: &RestoreEnd, min_index: u64) -> Applied {
-        self.restore.take(end).map_or_else(refused, |restored| self.take_over(at, restored, min_index))
+    /// Applies `RestoreFinish` and `RestoreOwn`. The entry's API index is raised to `min_index`, and above that of the snapshot.
+    pub(super) fn finish_restore(
+        &mut self,
+        at: EntryPosition,
+        end: &RestoreEnd,
+        min_index: u64,
+        scope: Scope,
+    ) -> Applied {
+        self.restore.take(end).map_or_else(refused, |restored| self.take_over(at, restored, min_index, scope))
     }
 
     /// Returns the state of a new cluster whose first entry, of this time, has restored a snapshot.
@@ -103,20 +117,29 @@ impl State {
     pub(crate) fn rebuilt_from(snapshot: State, unix_nanos: i64, min_index: u64) -> Result<State, String> {
         let mut state = State { index: Index(1), time_unix_nanos: unix_nanos, ..State::new() };
         let at = EntryPosition { index: state.index, time_unix_nanos: unix_nanos, date_unix_nanos: unix_nanos };
-        match state.take_over(at, snapshot, min_index).result {
+        match state.take_over(at, snapshot, min_index, Scope::All).result {
             ApplyResult::Refused(why) => Err(why),
             _ => Ok(state),
         }
     }
 
-    fn take_over(&mut self, at: EntryPosition, mut restored: State, min_index: u64) -> Applied {
+    fn take_over(&mut self, at: EntryPosition, mut restored: State, min_index: u64, scope: Scope) -> Applied {
         let saved = restored.api_index();
         let index = at.index.max(Index(min_index.max(saved.0.saturating_add(1))));
         if index.0 > MAX_RESTORED_INDEX {
             return refused(format!("the index would rise to {index}, and the limit is {MAX_RESTORED_INDEX}"));
         }
         self.offsets.raise_index(at.index, index);
-        restored.reconcile(self, Restoring { at: EntryPosition { index, ..at }, is_ahead: saved >= at.index });
+        let (is_ahead, at) = (saved >= at.index, EntryPosition { index, ..at });
+        if scope == Scope::Data {
+            restored.acl = self.acl.clone();
+            // The leader re-encrypts the rows under a key that is not listed.
+            restored.signing_keys.retain(|key| !self.is_key_removed(&key.key_id));
+        }
+        restored.reconcile(self, Restoring { at, is_ahead });
+        if scope == Scope::Data {
+            restored.continue_history(self, at);
+        }
         self.replace_with(restored);
         replaced()
     }

@@ -30,7 +30,7 @@ pub(super) struct Section {
     /// Sets the table's index after its last row has been read.
     pub(super) restore_index: fn(&mut State, Index),
     /// Compares the table of a restored snapshot with the current one: marks the rows that change, and carries over
-    /// locks, fences and the like. Runs for `RestoreFinish` only, before `on_restore`.
+    /// locks, fences and the like. Does not run for `RestoreEnd`, and else before `on_restore`.
     pub(super) reconcile: fn(restored: &mut State, current: &State, Restoring),
     /// Prepares the table of a snapshot that an operator restores, at the given index, over the current state: carries
     /// over what belongs to this cluster, and drops what must not come back. If only the current state has ever
@@ -104,6 +104,7 @@ pub(super) mod tag {
     pub(in crate::state) const KV_BATCHES: u64 = 30;
     pub(in crate::state) const CONSUL_ACL: u64 = 31;
     pub(in crate::state) const VAR_HISTORY: u64 = 32;
+    pub(in crate::state) const RECOVERY: u64 = 33;
 
     // These two appear only in digests: see `Section::has_fixed_fields`.
     pub(in crate::state) const NODES: u64 = 254;

@@ -12,6 +12,7 @@ mod reader;
 mod tar;
 mod writer;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io::Write;
 use std::sync::Arc;
@@ -78,6 +79,36 @@ pub struct Meta {
     pub configuration_index: u64,
     /// Bytes of `state.bin`.
     pub size: u64,
+    /// Names the cluster. Empty in the snapshots of 0.1.3.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub cluster: String,
+    /// The keys that the state needs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keyring: Option<CarriedKeys>,
+}
+
+/// The warning about a snapshot that does not carry all the keys that it needs.
+pub(crate) const LACKS_KEYS: &str = "this snapshot does not carry all its keys, as before all servers are upgraded: keep a \
+                                     copy of the directory keyring from a server's data directory";
+
+/// The keys of the key ring in a snapshot.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct CarriedKeys {
+    /// The number of this object's format.
+    pub format: u64,
+    /// ID of the recovery key that encrypts the keys. Empty if they are not encrypted.
+    #[serde(rename = "RecoveryKeyID")]
+    pub recovery_key_id: String,
+    /// The keys in hexadecimal digits, by ID.
+    pub keys: BTreeMap<String, String>,
+}
+
+impl fmt::Debug for CarriedKeys {
+    /// Never shows a key.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "CarriedKeys({})", self.keys.len())
+    }
 }
 
 /// The servers of a snapshot.

@@ -606,6 +606,26 @@ commands! {
         /// The re-encrypted items, each with its version's number as its ModifyIndex.
         items: Vec<ReencryptedVar>,
     },
+    /// Ends the Consul sessions that have `serfHealth` and whose nodes are gone, down or not heard. Proposed by the leader.
+    101 "KVSessionRequestType" KvSessionsEndWithNodes {
+        /// IDs of the sessions. One whose node has returned is skipped.
+        ids: Vec<Arc<str>>,
+    },
+    /// Like [`Command::RestoreFinish`], but keeps the present policies, roles, tokens and history, and lists no key again
+    /// that has been removed.
+    102 "RestoreRequestType" RestoreOwn {
+        /// The restore to finish.
+        end: RestoreEnd,
+        /// As in [`Command::RestoreFinish`].
+        min_index: u64,
+    },
+    /// Stores the recovery key. The cluster keeps its first name, and a key that has been shown stays so.
+    103 "RootKeyMetaUpsertRequestType" RecoveryKeySet {
+        /// The new key, or the present one under another key of the key ring.
+        record: key::RecoveryRecord,
+        /// ID of the present recovery key, or empty for none. The command is refused if that is wrong.
+        replaces: String,
+    },
 }
 
 impl Command {

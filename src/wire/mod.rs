@@ -15,6 +15,8 @@ pub mod class;
 pub(crate) mod enrolment;
 #[cfg(feature = "core")]
 pub(crate) mod entry;
+#[cfg(feature = "core")]
+pub(crate) mod export;
 pub(crate) mod first_byte;
 #[cfg(feature = "core")]
 pub(crate) mod gzip;

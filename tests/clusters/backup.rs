@@ -205,7 +205,7 @@ fn a_backup_and_the_key_ring_make_a_new_server_of_the_same_state() {
     // Without the keys, only a forced restore proceeds. It brings back everything but the items.
     let without = Setup::new("").start();
     let unforced = without.holdfast(&["operator", "snapshot", "restore", kept.to_str().unwrap()]);
-    assert!(unforced.status == Some(1) && unforced.err.contains("lacks keys"), "{unforced:?}");
+    assert!(unforced.status == Some(1) && unforced.err.contains("recovery key"), "{unforced:?}");
     let forced = without.holdfast(&["operator", "snapshot", "restore", "--force", kept.to_str().unwrap()]);
     assert_eq!(forced.status, Some(0), "{forced:?}");
     let listed = without.holdfast(&["var", "list"]).ok();

@@ -2,7 +2,6 @@
 //!
 //! `HOLDFAST_ROTATION_VARIABLES=N` sets the number of variables that are re-encrypted under `holdfast bench check`.
 
-use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::thread;
@@ -168,16 +167,11 @@ fn remove_while_one_is_down_then_restore(mut cluster: Cluster) {
     until_gone(&cluster.servers, &old);
     until_readable(&cluster.servers, 10);
 
-    let refusal = cluster.snapshot("restore").failed(1);
-    assert!(refusal.contains(&old[0]), "{refusal}");
-    until("a restore with the key back at the leader", || {
-        let file = cluster.servers[cluster.leader()].setup.data_dir().join(format!("keyring/{}.pk8", old[0]));
-        if !file.exists() {
-            fs::rename(file.with_extension("pk8.deleted"), &file).unwrap();
-        }
-        let restored = cluster.snapshot("restore");
-        require(restored.status == Some(0), restored)
-    });
+    // The snapshot carries the key. Its variables move to the newest key, because the old one may have leaked.
+    cluster.snapshot("restore").ok();
+    until_readable(&cluster.servers, 10);
+    until_gone(&cluster.servers, &old);
+    cluster.snapshot("restore --all").ok();
     // A replay of the removal must not cost the key.
     cluster.servers[down].daemon = None;
     cluster.run(down);

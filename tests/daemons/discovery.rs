@@ -111,7 +111,7 @@ fn registered_instances_are_checked_and_read() {
 }
 
 #[test]
-fn dead_machines_answer_only_lookups_without_a_live_instance_and_are_purged_after_keep_for() {
+fn the_instances_of_a_mass_silence_answer_only_lookups_without_a_live_instance_and_are_purged_after_keep_for() {
     let times = "[heartbeat]\nkeep_for = '10s'\nmin_ttl = '1s'\ngrace = '2s'\npurge_after = '200ms'";
     let server = Daemon::start(&format!("{PORTS}{times}"));
     let start = |host: u8, service: &str, tag: &str| {
@@ -128,6 +128,9 @@ fn dead_machines_answer_only_lookups_without_a_live_instance_and_are_purged_afte
     server.until_metric("holdfast.heartbeat.agents", 4.0);
 
     dying.iter_mut().for_each(Daemon::kill);
+    green.signal(Signal::STOP);
+    server.log.until("health condition began: name=agents_silent");
+    green.signal(Signal::CONT);
     until_dig(&green, "web", Ok(vec![4]));
     assert_eq!([dig(&green, "blue.web"), dig(&green, "billing")], [Ok(vec![1]), Ok(vec![3])]);
     register(&Consul::of(&green), ("shop", 3), json!({}), 200);
@@ -137,6 +140,42 @@ fn dead_machines_answer_only_lookups_without_a_live_instance_and_are_purged_afte
     server.log.until("health condition ended: name=agents_silent");
     assert_eq!(dig(&green, "blue.web"), NXDOMAIN);
     server.log.until_count("node purged after heartbeat.purge_after", 3);
+}
+
+#[test]
+fn the_locks_of_dead_machines_are_free_despite_a_ttl_and_a_mass_silence() {
+    let server = Daemon::start(&format!("{PORTS}[heartbeat]\nmin_ttl = '1s'\ngrace = '1s'")).with_keys();
+    let mut agents = ["1h", ""].map(|ttl| {
+        let (rpc, state) = (server.rpc, server.setup.folder().join(format!("state-{ttl}")));
+        let relay = format!("role = 'relay'\nname = 'n{ttl}'\nrelay.servers = ['{rpc}']\n{PORTS}");
+        let agent = Setup::new(&format!("{relay}[node]\nenabled = true\nstate_dir = {state:?}")).start();
+        agent.log.until("node registered");
+        let consul = Consul::of(&agent);
+        let session = consul.session(&json!({ "TTL": ttl, "LockDelay": "1ms" }).to_string());
+        assert_eq!(consul.request("PUT", &format!("kv/lock{ttl}?acquire={session}"), "").text().trim(), "true");
+        agent
+    });
+    server.until_metric("holdfast.heartbeat.agents", 2.0);
+    agents.iter_mut().for_each(Daemon::kill);
+    server.log.until("health condition began: name=agents_silent");
+    server.log.until_count("its node is down", 2);
+    assert_eq!(Consul::of(&server).get("session/list").json(), json!([]));
+}
+
+#[test]
+fn the_lock_of_a_machine_that_dies_with_the_leader_does_not_wait_for_the_failover_ttl() {
+    let (rpc, times) = (crate::rig::own_address().to_string(), "[heartbeat]\nmin_ttl = '1s'\ngrace = '1s'");
+    let mut server = Setup::new(&format!("{PORTS}{times}")).rpc(&rpc).start().with_keys();
+    let state = server.setup.folder().join("state");
+    let relay = format!("role = 'relay'\nrelay.servers = ['{rpc}']\n{PORTS}");
+    let mut agent = Setup::new(&format!("{relay}[node]\nenabled = true\nstate_dir = {state:?}")).start();
+    server.until_metric("holdfast.heartbeat.agents", 1.0);
+    agent.log.until("node registered");
+    Consul::of(&agent).session(r#"{"TTL": "1h"}"#);
+    agent.signal(Signal::STOP);
+    server.kill();
+    agent.kill();
+    server.setup.start().log.until("its node is down");
 }
 
 #[test]

@@ -54,7 +54,7 @@ fn dev_start_is_short() {
 #[test]
 fn a_real_server_and_a_chosen_log_keep_every_line() {
     for daemon in [dev("--dev --log info"), Daemon::start("")] {
-        for text in ["secrets are stored as digests", "copy the key ring off this server", ": ready"] {
+        for text in ["secrets are stored as digests", "key file added", ": ready"] {
             daemon.log.until(text);
         }
         assert_eq!(daemon.log.count("Web page"), 0);

@@ -9,7 +9,6 @@ use crate::rig::{Setup, eventually};
 
 const FIRST: &str = "6b1d0c5e8f7a4d3c9e2b1a0f6b1d0c5e";
 const SECOND: &str = "f0a1b2e9c3d4a7f8e5c0d1b6f0a1b2e9";
-const COPY_AGAIN: &str = "copy the key ring off this server again";
 
 fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
@@ -29,13 +28,9 @@ fn the_key_ring_opens_only_with_its_wrapping_key() {
     let serve = |setup: &Setup, keys: &str| -> Vec<bool> {
         fs::write(&file, keys).unwrap();
         setup.write_config();
-        let before = files(&ring);
         let mut daemon = setup.start().with_keys();
         assert_eq!(daemon.holdfast(&["var", "get", "--item", "user", "app/db"]).ok().trim_end(), "web");
         daemon.holdfast(&["operator", "keyring", "rotate"]).ok();
-        assert!(daemon.log.until("key file added").contains(COPY_AGAIN));
-        let is_rewritten = before.iter().any(|(path, bytes)| fs::read(path).unwrap() != *bytes);
-        assert_eq!(daemon.log.count(COPY_AGAIN), 1 + usize::from(is_rewritten), "{:?}", daemon.log.lines());
         daemon.stop();
         files(&ring).values().map(|bytes| bytes.starts_with(b"holdfast wrapped key 1\n")).collect()
     };

@@ -39,6 +39,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-96", 96),
     ("command-100", 100),
     ("f9873aa", 100),
+    ("command-103", 103),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

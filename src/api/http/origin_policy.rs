@@ -126,7 +126,7 @@ pub(crate) fn token_to_verify(request: &HttpRequest, info: &HttpInfo) -> Option<
 }
 
 /// Returns the token that the request's call carries.
-fn token_of(request: &HttpRequest, info: &HttpInfo) -> String {
+pub(crate) fn token_of(request: &HttpRequest, info: &HttpInfo) -> String {
     if info.is_consul && !ui::is_for_page(request, info) {
         consul::token(request)
     } else {

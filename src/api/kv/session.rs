@@ -84,9 +84,9 @@ pub(in crate::api) fn create(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     let node_name = node.map_or(args.node.clone(), |node| node.name.chars().take(MAX_NAME_BYTES).collect());
     let is_by_node = access.acl.creates_sessions_of(&node_name);
     access.require(writes_keys || is_by_node)?;
-    let checks = args.checks.filter(|checks| checks.ids().next().is_some());
-    let checks = checks.map(|checks| located(checks, &args.node, node, state, ctx)).transpose()?;
-    if let Some(checks) = &checks {
+    let place = Place { name: &args.node, tied: node, has_ttl: lifetime != NEVER, acl: &access.acl };
+    let checks = args.checks.map(|checks| located(checks, &place, state, ctx)).transpose()?.flatten();
+    if let Some(checks) = checks.as_ref().filter(|checks| checks.ids().next().is_some()) {
         // Consul's policies let a session name every check of its node.
         let is_own_node = state.node(&checks.node_id).is_some_and(|it| it.name.eq_ignore_ascii_case(&node_name));
         require_readable(checks, (!is_by_node || !is_own_node).then_some(&access.acl), namespace, state)?;
@@ -110,15 +110,24 @@ pub(in crate::api) fn create(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     Ok(Outcome::Propose { command, finish: Finish::KvSessionCreated(id) })
 }
 
-/// Validates the checks of a new session, and sets their node: the one that it is `tied` to, that of the calling agent,
-/// or the one with this name. `serfHealth` stays only if it ends the session.
+/// The facts about a new session that decide its node.
+struct Place<'a> {
+    /// The name of the node in the request.
+    name: &'a str,
+    /// The node of a session without a TTL.
+    tied: Option<&'a Arc<Node>>,
+    has_ttl: bool,
+    acl: &'a Acl,
+}
+
+/// Validates the checks of a new session, and sets their node: the one that it is tied to, that of the calling agent,
+/// or the one with its name. `serfHealth` stays only if it ends the session. Returns `None` if no binding is needed.
 fn located(
     mut checks: KvSessionChecks,
-    name: &str,
-    tied: Option<&Arc<Node>>,
+    &Place { name, tied, has_ttl, acl }: &Place<'_>,
     state: &State,
     ctx: &Ctx,
-) -> Result<KvSessionChecks, HandlerError> {
+) -> Result<Option<KvSessionChecks>, HandlerError> {
     if checks.ids().count() > MAX_CHECKS || checks.ids().any(|id| id.len() > MAX_NAME_BYTES) {
         let limits = format!("at most {MAX_CHECKS} checks, each with an ID of at most {MAX_NAME_BYTES} bytes");
         return Err(coded(400, format_args!("a session may name {limits}")));
@@ -128,12 +137,22 @@ fn located(
         None => state.node(&checks.node_id).map(Arc::as_ref),
         Some(node) => Some(&**node),
     };
-    checks.node_id = Arc::clone(&node.ok_or("Missing node registration")?.id);
+    // The end of a session reveals that its node is down. A node without an agent has no `serfHealth`.
+    let is_visible = !checks.node_id.is_empty() || acl.reads_consul_node(name);
+    let follows_node = has_ttl && is_visible && node.is_some_and(|node| !node.is_agentless());
+    let mut keeps_one = tied.is_some() || follows_node;
     for list in [&mut checks.checks, &mut checks.node_checks, &mut checks.service_checks] {
-        let mut keeps_one = tied.is_some();
         list.retain(|id| id != SERF_HEALTH || std::mem::take(&mut keeps_one));
     }
-    Ok(checks)
+    let needs_node = follows_node && !keeps_one;
+    if checks.ids().next().is_none() && !needs_node {
+        return Ok(None);
+    }
+    checks.node_id = Arc::clone(&node.ok_or("Missing node registration")?.id);
+    if needs_node && state.fails_serf_health(&checks.node_id) {
+        return Err(format!("Check '{SERF_HEALTH}' is in critical state: the node is down").into());
+    }
+    Ok(Some(checks))
 }
 
 /// Refuses a check that the caller may not read like a missing one, since the other errors would reveal its status.

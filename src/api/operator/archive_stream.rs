@@ -29,6 +29,11 @@ impl ArchiveStream {
         ArchiveStream(Arc::new(Mutex::new(encoding)))
     }
 
+    /// Begins a download of other pieces, which come from a version of the state of their own.
+    pub(in crate::api) fn of(pieces: impl Iterator<Item = Vec<u8>> + Send + 'static) -> ArchiveStream {
+        ArchiveStream(Arc::new(Mutex::new(Encoding::new(State::new(), |_| Box::new(pieces)))))
+    }
+
     /// Compresses the next piece. Returns `None` after the last one.
     pub(crate) fn next_piece(&self) -> Option<Arc<[u8]>> {
         let mut encoding = self.0.lock().expect("a download ends with its first panic");

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
+use crate::api::operator::{carried_keys, recovery_key};
 use crate::state::State;
 use crate::state::snapshot::{self, nomad_rows};
 use crate::wire::archive::{Configuration, Envelope, Meta, Server, Tally};
@@ -39,7 +40,12 @@ fn download(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<StreamOut
     let args: GenericRequest = arguments(request)?;
     check_served_here(&args.query.region, args.query.allow_stale, ctx)?;
     may_save(&args.query.auth_token, state, ctx)?;
-    let envelope = Envelope::new(meta(state, ctx), snapshot::write(state), nomad_rows::write(state));
+    // Such a caller can read every secret anyway, and expects of the file what it expects of Consul's.
+    let is_open =
+        ctx.server.gives_open_snapshots && access(&args.query.auth_token, state, ctx)?.require_management().is_ok();
+    let (ref state, described) = contents(state, ctx, is_open);
+    let lacks_keys = lacks_keys(state, &described);
+    let envelope = Envelope::new(described, snapshot::write(state), nomad_rows::write(state));
     let envelope = envelope.map_err(|error| error.to_string())?;
     // The checksum precedes the archive, so a large one is compressed twice instead of kept.
     let (mut tally, mut kept) = (Tally::default(), Vec::new());
@@ -51,7 +57,7 @@ fn download(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<StreamOut
     let sha256 = tally.finish().map_err(|error| error.to_string())?;
     let snapshot_checksum = format!("sha-256={}", STANDARD.encode(sha256));
     let meta = query_meta(ctx, state.api_index().0);
-    let first = SnapshotSaveResponse { snapshot_checksum, meta, ..SnapshotSaveResponse::default() };
+    let first = SnapshotSaveResponse { snapshot_checksum, meta, lacks_keys, ..SnapshotSaveResponse::default() };
     if is_kept {
         return Ok(StreamOutcome::Send([first.to_shared()].into_iter().chain(kept).collect()));
     }
@@ -70,21 +76,31 @@ pub(in crate::api) fn still_saves(request: &Request<'_>, state: &State, ctx: &Ct
     args.is_ok_and(|args| may_save(&args.query.auth_token, state, ctx).is_ok())
 }
 
-/// Returns the metadata for an archive of this state.
-pub(crate) fn meta(state: &State, ctx: &Ctx) -> Meta {
+/// Returns whether an archive of `state` needs a key that its metadata does not carry.
+pub(crate) fn lacks_keys(state: &State, meta: &Meta) -> bool {
+    state.key_uses().any(|(key_id, _)| meta.keyring.as_ref().is_none_or(|it| !it.keys.contains_key(key_id)))
+}
+
+/// Returns the state and the metadata for an archive. With `is_open`, its keys are not encrypted.
+pub(crate) fn contents(state: &State, ctx: &Ctx, is_open: bool) -> (State, Meta) {
+    let recovery = recovery_key::present(state, ctx).filter(|_| !is_open);
+    let ring = ctx.sealer.as_deref().filter(|_| is_open || recovery.is_some());
     let servers = ctx.servers.iter().map(|server| Server {
         suffrage: u64::from(!server.voter),
         id: server.id.clone(),
         address: server.rpc_addr.clone(),
     });
     let (index, term) = (state.api_index().0, ctx.raft.last_term);
-    Meta {
+    let meta = Meta {
+        cluster: state.recovery().map(|it| it.cluster.clone()).unwrap_or_default(),
+        keyring: ring.and_then(|ring| carried_keys::pack(state, ring, recovery.as_ref())),
         id: format!("{term}-{index}-{}", state.date_unix_nanos() / 1_000_000),
         index,
         term,
         configuration: Configuration { servers: servers.collect() },
         ..Meta::default()
-    }
+    };
+    (state.for_archive(), meta)
 }
 
 /// Operator.SnapshotRestore. Only validates the request; the server receives and restores the archive.
@@ -111,7 +127,7 @@ pub(in crate::api) fn still_restores(request: &Request<'_>, state: &State, ctx: 
 }
 
 /// Checks that this server may answer: it is in the requested region, and leads unless `allow_stale` is set.
-fn check_served_here(region: &str, allow_stale: bool, ctx: &Ctx) -> Result<(), HandlerError> {
+pub(in crate::api) fn check_served_here(region: &str, allow_stale: bool, ctx: &Ctx) -> Result<(), HandlerError> {
     if region.is_empty() {
         return Err(crate::api::answer::coded(400, "missing target region"));
     }
@@ -125,7 +141,7 @@ fn check_served_here(region: &str, allow_stale: bool, ctx: &Ctx) -> Result<(), H
 }
 
 /// Ends the stream with an error. One without a status gets 403 if it is a denial, and 500 otherwise.
-fn refuse(failure: &HandlerError) -> StreamOutcome {
+pub(in crate::api) fn refuse(failure: &HandlerError) -> StreamOutcome {
     let (status, text) = match failure {
         HandlerError::Text(kind, text) => (if *kind == ErrorKind::Denied { 403 } else { 500 }, text.to_string()),
         HandlerError::Arguments(error) => (500, error.to_string()),

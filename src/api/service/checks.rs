@@ -192,6 +192,6 @@ pub(super) fn encode_checked(instance: &Instance, stands_in: bool, acl: &Acl, st
     health.encode_fields(e);
     let none = InstanceDetails::default();
     let details = instance.details.as_deref().unwrap_or(&none);
-    ["State", instance.state(stands_in), "GivenID", &details.id, "Meta"].into_iter().for_each(|text| e.str(text));
+    ["State", instance.state(), "GivenID", &details.id, "Meta"].into_iter().for_each(|text| e.str(text));
     details.meta.encode(e);
 }

@@ -9,6 +9,6 @@ mod fallback;
 mod freshness;
 mod nomad_json;
 mod published;
-pub(super) mod read;
+pub(crate) mod read;
 pub(crate) mod results;
 pub(crate) mod write;

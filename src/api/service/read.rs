@@ -197,6 +197,17 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
     })
 }
 
+/// Returns the test whether the holder of a token may learn that a service exists.
+pub(crate) fn listing_right(token: &str, state: &State, ctx: &Ctx) -> impl Fn(&Service) -> bool + use<> {
+    let access = access(token, state, ctx).ok();
+    move |service| {
+        access.as_ref().is_some_and(|it| {
+            it.acl.allows_jobs(&service.namespace, JobCapability::ReadJob)
+                || it.acl.reads_service(&service.namespace, &service.name)
+        })
+    }
+}
+
 /// Holdfast.ServiceInstances.
 pub(in crate::api) fn instances(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let ServiceInstancesRequest { service_name, node_id, query } = arguments(request)?;
@@ -280,26 +291,25 @@ pub(in crate::api) fn health(request: &Request<'_>, state: &State, ctx: &Ctx) ->
         let is_partial = reader.namespace == "*" && state.namespaces_from("").any(|it| is_hidden(&it.name));
         let mut health = ServiceHealth { is_partial, ..ServiceHealth::default() };
         for service in reader.namespaces().into_iter().flat_map(|namespace| reader.services(namespace, "")) {
-            let (name, mut states) = ((&*service.namespace, &*service.name), service.states());
-            // Lookups fall back on unconfirmed instances, but nobody knows them to be healthy.
-            let stand_ins = service.counts.stand_ins() as u64;
-            if stand_ins > 0 {
-                (states.warning, states.node_down) = (0, states.node_down + stand_ins);
-            }
-            health.unconfirmed += stand_ins;
-            health.add(name, service.counts.healthy() as u64 - stand_ins, states);
+            health.add(&counted(service));
         }
         Ok(body(&ServiceHealthResponse { health, meta }))
     })
 }
 
 fn summary(service: &Service) -> ServiceSummary {
+    ServiceSummary { tags: service.tags.keys().map(|tag| copy(tag)).collect(), ..counted(service) }
+}
+
+/// Returns a summary without tags.
+fn counted(service @ Service { counts, .. }: &Service) -> ServiceSummary {
     ServiceSummary {
         namespace: copy(&service.namespace),
         service_name: copy(&service.name),
-        listed: service.counts.healthy() as u64,
-        unlisted: service.counts.unhealthy() as u64,
-        tags: service.tags.keys().map(|tag| copy(tag)).collect(),
+        listed: counts.listed() as u64,
+        unlisted: (counts.all() - counts.listed()) as u64,
+        unconfirmed: counts.stand_ins() as u64,
+        tags: Vec::new(),
         states: service.states(),
     }
 }

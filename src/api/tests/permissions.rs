@@ -265,7 +265,8 @@ fn read_policy_does_not_grant_write_methods() {
 #[test]
 fn streams_are_refused_without_permission() {
     let mut world = planted();
-    for known in STREAMING {
+    // An export has what its caller may list and read.
+    for known in STREAMING.iter().filter(|known| !known.name.ends_with("Export")) {
         let rule = match wants(known.name) {
             Requirement::Rule(rule) => rule,
             _ => "",

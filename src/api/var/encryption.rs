@@ -30,6 +30,8 @@ pub struct EncryptionKey {
     id: Arc<str>,
     key: LessSafeKey,
     nonces: hmac::Key,
+    /// The root key, which snapshots carry.
+    root: Box<[u8]>,
 }
 
 struct Derived;
@@ -55,6 +57,7 @@ impl EncryptionKey {
             id: id.into(),
             key: LessSafeKey::new(UnboundKey::new(&AES_256_GCM, cipher).map_err(fail)?),
             nonces: hmac::Key::new(hmac::HMAC_SHA256, nonces),
+            root: secret.into(),
         })
     }
 
@@ -132,6 +135,11 @@ impl VariableCipher {
     /// Whether this key is here.
     pub(crate) fn has(&self, key_id: &str) -> bool {
         self.keys.contains_key(key_id)
+    }
+
+    /// Returns the root key with this ID.
+    pub(in crate::api) fn root(&self, key_id: &str) -> Option<&[u8]> {
+        self.keys.get(key_id).map(|key| &*key.root)
     }
 
     /// Returns the IDs of all keys.

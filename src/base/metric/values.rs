@@ -85,6 +85,12 @@ impl Metrics {
         self.labelled[id as usize].insert(label.to_owned(), value);
     }
 
+    /// Replaces the values of a metric with their sum, under the label `*`.
+    pub(crate) fn sum_up(&mut self, id: Id) {
+        let values = std::mem::take(&mut self.labelled[id as usize]);
+        self.labelled[id as usize].extend((!values.is_empty()).then(|| ("*".to_owned(), values.values().sum())));
+    }
+
     /// Takes all labels of a metric away.
     pub(crate) fn clear_labelled(&mut self, id: Id) {
         self.labelled[id as usize].clear();

@@ -42,9 +42,9 @@ pub(crate) struct InitArgs {
     #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
     pub certificate_lifetime: Option<Duration>,
     /// Rebuild a lost cluster from this snapshot
-    #[arg(long, value_name = "SNAPSHOT", requires = "keyring")]
+    #[arg(long, value_name = "SNAPSHOT")]
     pub restore: Option<PathBuf>,
-    /// A copy of the lost cluster's key ring: a tar archive or a directory
+    /// File with the snapshot's recovery key, or a copy of the key ring
     #[arg(long, value_name = "FILE", requires = "restore")]
     pub keyring: Option<PathBuf>,
     /// File with the key that encrypts that key ring

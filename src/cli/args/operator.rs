@@ -157,7 +157,7 @@ impl PeerArgs {
 /// The subcommands of `holdfast operator snapshot`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum SnapshotCommand {
-    /// Save a snapshot to a file; it does not contain the key ring
+    /// Save a snapshot to a file
     #[command(after_help = "Example: holdfast operator snapshot save /var/backups/holdfast.snap")]
     Save {
         /// Take the snapshot from the server of --server, even if it is slightly behind
@@ -176,12 +176,18 @@ pub(crate) enum SnapshotCommand {
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
-    /// Replace all stored data with a snapshot
+    /// Replace the stored data with a snapshot
     #[command(after_help = "Example: holdfast operator snapshot restore /var/backups/holdfast.snap")]
     Restore {
         /// Restore even if keys are missing
         #[arg(long)]
         force: bool,
+        /// Also bring back policies, roles, tokens and history from this cluster's own snapshot
+        #[arg(long)]
+        all: bool,
+        /// File with the snapshot's recovery key, unless that is the cluster's present one
+        #[arg(long, value_name = "FILE")]
+        keyring: Option<PathBuf>,
         /// Snapshot file, or "-" for standard input
         #[arg(value_name = "FILE")]
         file: PathBuf,
@@ -219,6 +225,13 @@ pub(crate) enum KeyringCommand {
         /// Also re-encrypt all stored data with the new key
         #[arg(long)]
         full: bool,
+    },
+    /// Print the recovery key, which opens the keys in snapshots
+    #[command(after_help = "Example: holdfast operator keyring recovery-key")]
+    RecoveryKey {
+        /// Create a new recovery key for later snapshots, and print it
+        #[arg(long)]
+        replace: bool,
     },
     /// Remove a key that no longer encrypts anything
     #[command(after_help = "Example: holdfast operator keyring remove ff8f32df-8ce2-40c2-936c-ec6e7877037c")]

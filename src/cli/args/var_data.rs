@@ -34,9 +34,9 @@ pub(crate) struct ExportArgs {
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
     /// Read the variables from this snapshot, without a server
-    #[arg(long, value_name = "FILE", requires = "keyring")]
+    #[arg(long, value_name = "FILE")]
     pub snapshot: Option<PathBuf>,
-    /// Key ring for decrypting the snapshot's variables: a directory or a tar archive
+    /// File with the snapshot's recovery key, or a copy of the key ring
     #[arg(long, value_name = "PATH", requires = "snapshot")]
     pub keyring: Option<PathBuf>,
     /// File with the wrapping key, if the key ring is encrypted

@@ -89,9 +89,7 @@ fn wrapping_key(config: &Config) -> Option<Finding> {
     }
     match check_wrapping_key(config) {
         Err(why) => Some(Finding::fail(what, why, "see holdfastd.toml(5)")),
-        Ok(Some(warning)) if file.is_some() => {
-            Some(Finding::warn(what, warning, "restart the server, then copy the key ring off it again"))
-        }
+        Ok(Some(warning)) if file.is_some() => Some(Finding::warn(what, warning, "restart the server")),
         Ok(Some(warning)) => Some(Finding::note(what, warning, "")),
         Ok(None) => key_finding(what, file?),
     }

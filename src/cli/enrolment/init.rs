@@ -7,6 +7,7 @@ use serde_json::json;
 
 use crate::base::suggest::shell_path;
 use crate::cli::args::InitArgs;
+use crate::cli::operator::keyring::recovery_key;
 use crate::cli::{Context, Exit, Failure, output};
 use crate::console::log_line;
 use crate::edge::enrolment::backup::Backup;
@@ -83,7 +84,14 @@ pub(in crate::cli) fn run(context: &mut Context, out: &mut dyn Write, args: &Ini
     }
     let head = if args.restore.is_some() { "Rebuilt the cluster" } else { "Created a cluster" };
     let head = format!("{head} with the server {} at {}.", plan.name, plan.advertised[0]);
-    print(context, out, (&head, true), (&machine, &plan, &profile_file), command.as_deref(), &founded.join_tokens)
+    print(
+        context,
+        out,
+        (&head, true),
+        (&machine, &plan, &profile_file),
+        command.as_deref(),
+        (&founded.join_tokens, Some(founded.recovery_key.to_text())),
+    )
 }
 
 const HAS_CLUSTER: &str = "this server has a cluster's data, which is never overwritten. Restore into a running cluster with \
@@ -125,7 +133,7 @@ fn repeat(
     let command = machine.start()?;
     if command.is_some() && (has_changed || !machine.is_running()) {
         let head = format!("{head} Once it runs with this configuration, repeat this command for join tokens.");
-        return print(context, out, (&head, has_changed), (machine, plan, &file), command.as_deref(), &[]);
+        return print(context, out, (&head, has_changed), (machine, plan, &file), command.as_deref(), (&[], None));
     }
     let profile = match Profile::read(&file)?.filter(|profile| profile.is_of(machine)) {
         Some(profile) => profile,
@@ -156,7 +164,9 @@ fn repeat(
     let roles: &[_] = if servers.len() < SERVERS_WANTED { &[Server, Server, Agent] } else { &[Agent] };
     let tokens = roles.iter().map(|role| admin::make_join_token(context, request(*role), &[]));
     let tokens: Vec<JoinToken> = tokens.collect::<Result<_, _>>()?;
-    print(context, out, (head, has_changed), (machine, plan, &file), None, &tokens)
+    // The cluster has none while a server runs an earlier version.
+    let key = recovery_key(context).ok().map(|reply| reply.key);
+    print(context, out, (head, has_changed), (machine, plan, &file), None, (&tokens, key))
 }
 
 fn await_leader(context: &Context, machine: &Machine) -> Result<(), Failure> {
@@ -171,7 +181,7 @@ fn print(
     (head, has_changed): (&str, bool),
     (machine, plan, profile_file): (&Machine, &Plan, &Path),
     command: Option<&str>,
-    tokens: &[JoinToken],
+    (tokens, recovery_key): (&[JoinToken], Option<String>),
 ) -> Result<Exit, Failure> {
     let of_role = |role| tokens.iter().filter(|token| token.role == role).map(JoinToken::to_text).collect::<Vec<_>>();
     let (servers, agents, page) = (of_role(Server), of_role(Agent), format!("https://{}/ui/", plan.advertised[1]));
@@ -179,13 +189,12 @@ fn print(
         let value = json!({
             "name": plan.name, "address": plan.advertised[0], "config": machine.config_file.to_string_lossy(),
             "profile": profile_file.to_string_lossy(), "page": page, "start": command, "server_tokens": servers,
-            "agent_token": agents.first(), "changed": has_changed,
+            "agent_token": agents.first(), "recovery_key": recovery_key, "changed": has_changed,
         });
         return context.print(out, &value, "");
     }
     writeln!(out, "{head}\n")?;
-    let [config, profile, key_ring, backups] =
-        [&machine.config_file, profile_file, &machine.data_dir.join("keyring"), &machine.backup_dir()].map(shell_path);
+    let [config, profile, backups] = [&machine.config_file, profile_file, &machine.backup_dir()].map(shell_path);
     let page = format!("{page} or, without a certificate warning: holdfast ui --serve");
     output::pairs(out, &[("Configuration", config), ("Your profile", profile.clone()), ("Web page", page)])?;
     if !profile::is_default(profile_file) {
@@ -207,12 +216,14 @@ fn print(
         }
         tokens.iter().try_for_each(|token| writeln!(out, "  holdfast join {token}"))?;
     }
-    writeln!(
-        out,
-        "\nTo rebuild a lost cluster you need two things that must be kept off these machines:\n\
-         the key ring, {key_ring}, and a snapshot from after they have joined.\n\
-         \"holdfast operator snapshot save\" takes one, and so does the leader daily, in {backups}.\n\
-         Together they open every secret. See holdfast-cluster(7)."
-    )?;
+    if let Some(key) = recovery_key {
+        writeln!(
+            out,
+            "\nTo rebuild a lost cluster you need a snapshot and this recovery key:\n\n  {key}\n\n\
+             Keep both off these machines, and apart: together they open every secret.\n\
+             \"holdfast operator snapshot save\" takes a snapshot, and so does the leader daily, in {backups}.\n\
+             See holdfast-cluster(7)."
+        )?;
+    }
     Ok(Exit::Done)
 }

@@ -24,11 +24,12 @@ use super::revoke::SERVER_KNEW;
 
 /// Reads the files of `--restore`. `region` is the value of `--region`.
 pub(super) fn read_backup(args: &InitArgs, region: &str) -> Result<Option<Backup>, Failure> {
-    let Some((snapshot, key_ring)) = args.restore.as_deref().zip(args.keyring.as_deref()) else { return Ok(None) };
+    let Some(snapshot) = &args.restore else { return Ok(None) };
     let wrapping = args.wrapping_key.as_deref().map(WrappingKeys::read).transpose().map_err(Failure::Usage)?;
-    let mut backup = Backup::read(snapshot, key_ring, &wrapping.unwrap_or_default()).map_err(Failure::Usage)?;
+    let mut backup =
+        Backup::read(snapshot, args.keyring.as_deref(), &wrapping.unwrap_or_default()).map_err(Failure::Usage)?;
     if !backup.missing_keys.is_empty() {
-        let fault = lacks_keys(key_ring, &backup.missing_keys);
+        let fault = lacks_keys(&backup.missing_keys);
         if !args.lost_keys {
             return Err(Failure::Usage(format!("{fault}, or add --lost-keys if they are lost")));
         }

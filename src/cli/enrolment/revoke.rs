@@ -26,14 +26,16 @@ use super::{admin, profile_use, wait_for};
 
 /// The advice after a server's enrolment has been revoked.
 pub(super) const SERVER_KNEW: &str = "\
-A revoked or compromised server knew the CA's key, the key ring, the cluster secret and every token. If it is in other hands:
+A revoked or compromised server knew the CA's key, the key ring, the recovery key, the cluster secret and every token.
+If it is in other hands:
 
   1. holdfast ca rotate --compromised
   2. Replace the profiles and tokens, and revoke the enrolments and remove the servers that you do not know.
   3. holdfast operator secret rotate
   4. holdfast operator keyring rotate --full
   5. holdfast ca rotate --compromised, again, since the first new key was stored under the old key ring.
-  6. Replace the secrets in variables.";
+  6. holdfast operator keyring recovery-key --replace
+  7. Replace the secrets in variables.";
 /// Least number of digits of an ID that select an enrolment, so that short names are not taken for them.
 const PREFIX_DIGITS_MIN: usize = 8;
 /// Time limit for asking the server at one address for its name.

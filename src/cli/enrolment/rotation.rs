@@ -155,10 +155,7 @@ fn retire(
         ));
     }
     if present.is_in_handover {
-        log_line(
-            "copy the key ring off the servers again, and see \"A lost key ring\" in holdfast-troubleshooting(7) \
-             for the rest",
-        );
+        log_line("see \"A lost key ring\" in holdfast-troubleshooting(7) for the remaining steps");
     }
     Ok(index)
 }

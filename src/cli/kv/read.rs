@@ -6,12 +6,15 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
+use crate::cli::export_stream;
 use crate::cli::other_store::{Other, appended};
 use crate::cli::{Context, Exit, Failure, output};
 use crate::client::Error;
 use crate::wire::body::kv::{KvEntry, KvListRequest, KvReadRequest, KvReadResponse};
 use crate::wire::body::query::QueryOptions;
 use crate::wire::class::ErrorKind;
+use crate::wire::export::KV_EXPORT;
+use crate::wire::msgpack::Msg;
 
 use super::unreadable::UnreadableSearch;
 use super::{is_interactive, shows_hints, slash_advice, warn};
@@ -123,7 +126,7 @@ pub(super) fn get(context: &Context, out: &mut dyn Write, typed: &str, format: F
 pub(super) fn get_tree(context: &Context, out: &mut dyn Write, prefix: &str, format: Format) -> Result<Exit, Failure> {
     let (mut all, mut is_empty) = (Vec::new(), true);
     let (mut search, mut unreadable) = (UnreadableSearch::new(context, prefix), None);
-    pages(context, KvListRequest::default(), prefix, |page| {
+    values_at_one_index(context, prefix, |page| {
         if unreadable.is_none() {
             unreadable = search.beside(page)?;
         }
@@ -188,6 +191,32 @@ fn print_details(out: &mut dyn Write, entry: &KvEntry, format: Format) -> std::i
         ("Value", value_text(entry, format)),
     ];
     output::pairs(out, &pairs)
+}
+
+/// Calls `each` with every page of the values under a prefix, all as of one index.
+pub(super) fn values_at_one_index(
+    context: &Context,
+    prefix: &str,
+    mut each: impl FnMut(&KvReadResponse) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let query = QueryOptions { prefix: prefix.to_owned(), ..context.fresh_query() };
+    let is_streamed = export_stream::read(context, KV_EXPORT, &query, |part| {
+        let page = KvReadResponse::from_bytes(&part.keys.unwrap_or_default().0);
+        let page = page.map_err(|error| Error::Malformed(error.to_string()))?;
+        if page.entries.is_empty() {
+            crate::cli::diagnosis::warn_if_anonymous(context);
+        }
+        each(&page)
+    })?;
+    if is_streamed {
+        return Ok(());
+    }
+    // Servers of 0.1.3 have only pages, each of which has the index of the last change under the prefix.
+    let mut index = None;
+    pages(context, KvListRequest::default(), prefix, |page| match *index.get_or_insert(page.meta.index) {
+        first if first == page.meta.index => each(page),
+        _ => Err(Failure::Other("keys were written meanwhile: stop the writers, or upgrade the servers".to_owned())),
+    })
 }
 
 /// Calls `each` with every page of a list.

@@ -21,7 +21,7 @@ use crate::wire::class::{split_status, without_hops};
 use crate::wire::entry::kv::KvVerb;
 
 use super::entries::{Entries, open};
-use super::read::{none_under, pages};
+use super::read::{none_under, pages, values_at_one_index};
 use super::unreadable::UnreadableSearch;
 use super::{confirm, keys, operation, warn, warn_of_slash};
 
@@ -41,7 +41,7 @@ pub(super) fn export(
         None => Ok(out.write_all(bytes)?),
     };
     let (mut count, mut search) = (0, UnreadableSearch::new(context, prefix));
-    pages(context, KvListRequest::default(), prefix, |page| {
+    values_at_one_index(context, prefix, |page| {
         if let Some(key) = search.beside(page)? {
             return Err(Failure::Other(format!(
                 "the export would be incomplete: the token may list {key:?} but not read it; use a token that may, or \

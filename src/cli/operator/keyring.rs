@@ -1,4 +1,4 @@
-//! `holdfast operator keyring`: list, rotate, remove.
+//! `holdfast operator keyring`: list, rotate, recovery-key, remove.
 
 use std::io::Write;
 
@@ -8,11 +8,13 @@ use crate::cli::args::KeyringCommand;
 use crate::cli::output;
 use crate::cli::var::time;
 use crate::cli::{Context, Exit, Failure};
+use crate::client::{Client, Error};
 use crate::console::log_line;
 use crate::wire::body::keyring::{
-    KeyringDeleteRequest, KeyringListResponse, KeyringRotateRequest, KeyringRotateResponse, RootKeyMeta,
+    KeyringDeleteRequest, KeyringListResponse, KeyringRotateRequest, KeyringRotateResponse, RecoveryKeyResponse,
+    RecoveryKeyWriteRequest, RootKeyMeta,
 };
-use crate::wire::body::query::{GenericRequest, GenericResponse};
+use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions};
 
 /// Runs a `keyring` subcommand.
 ///
@@ -29,13 +31,15 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KeyringComma
             let request =
                 KeyringRotateRequest { full: *full, write: context.write(), ..KeyringRotateRequest::default() };
             let reply: KeyringRotateResponse = context.client().call("Keyring.Rotate", &request)?;
-            // Scripts that were written without profiles expect no remark.
-            if context.shows_progress || context.has_profile {
-                log_line(
-                    "copy the key ring off the servers again, since later backups need the new key; see holdfast-cluster(7)",
-                );
-            }
             show(context, out, reply.key.as_slice())
+        }
+        KeyringCommand::RecoveryKey { replace } => {
+            if *replace {
+                write_recovery_key(context, String::new())?;
+                log_line("earlier snapshots still need the earlier recovery key; save a new snapshot");
+            }
+            let RecoveryKeyResponse { id, key, .. } = recovery_key(context)?;
+            context.print(out, &json!({ "id": id, "recovery_key": key }), &output::clean(&key))
         }
         KeyringCommand::Remove { key_id } => {
             let request = KeyringDeleteRequest { key_id: key_id.clone(), write: context.write() };
@@ -48,6 +52,26 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KeyringComma
             context.done(out, "Removed", key_id, reply.meta.index)
         }
     }
+}
+
+/// Returns what the cluster says about its recovery key, without the key.
+pub(in crate::cli) fn about_recovery_key(client: &Client, query: QueryOptions) -> Result<RecoveryKeyResponse, Error> {
+    client.call("Holdfast.RecoveryKeyStatus", &GenericRequest { query })
+}
+
+/// Returns the recovery key, and records that it has been shown.
+pub(in crate::cli) fn recovery_key(context: &Context) -> Result<RecoveryKeyResponse, Error> {
+    let request = GenericRequest { query: context.fresh_query() };
+    let reply: RecoveryKeyResponse = context.client().call("Holdfast.RecoveryKeyRead", &request)?;
+    // The key may be needed most while the cluster takes no writes. The reminder then only stays.
+    if reply.is_unsaved {
+        let _ = write_recovery_key(context, reply.id.clone());
+    }
+    Ok(reply)
+}
+
+fn write_recovery_key(context: &Context, shown_id: String) -> Result<GenericResponse, Error> {
+    context.client().call("Holdfast.RecoveryKeyWrite", &RecoveryKeyWriteRequest { shown_id, write: context.write() })
 }
 
 fn show(context: &Context, out: &mut dyn Write, keys: &[RootKeyMeta]) -> Result<Exit, Failure> {

@@ -1,7 +1,7 @@
 //! `holdfast operator`: connections, health, raft. Snapshots and the key ring have files of their own.
 
 mod database;
-mod keyring;
+pub(super) mod keyring;
 mod recover;
 mod snapshot;
 mod top;

@@ -9,16 +9,19 @@ use serde_json::json;
 
 use crate::cli::args::SnapshotCommand;
 use crate::cli::input::{self, Rereadable};
+use crate::cli::operator::keyring::about_recovery_key;
 use crate::cli::output;
 use crate::cli::private_file::PrivateFile;
 use crate::cli::progress::Progress;
 use crate::cli::{Context, Exit, Failure, target};
 use crate::client::Error;
 use crate::console::log_line;
+use crate::edge::storage::wrapping::WrappingKeys;
+use crate::edge::workers::snapshot_keys::SnapshotKeys;
 use crate::state::snapshot::summary::{first_pass, summarize_once};
 use crate::wire::archive;
 use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotRestoreResponse, SnapshotSaveResponse};
-use crate::wire::class::Class;
+use crate::wire::class::{Class, ErrorKind};
 use crate::wire::json::push_base64;
 use crate::wire::msgpack::{Bytes, Msg};
 use crate::wire::streaming::{StreamErrWrapper, StreamError};
@@ -35,6 +38,11 @@ const BUSY_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Size of one chunk of a transfer.
 const PIECE_BYTES: usize = 64 * 1024;
 
+const NO_RECOVERY_KEY: &str = "--keyring needs a file with the recovery key here. Copy the files of a key ring into the \
+                               directory keyring in the leader's data directory instead";
+const OLD_SERVERS: &str = "until all servers run this version, a restore also brings back the snapshot's policies, roles, \
+                           tokens and history. Nothing was changed; --all accepts that";
+
 /// Runs a `snapshot` subcommand.
 ///
 /// # Errors
@@ -43,7 +51,11 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &SnapshotComm
     match command {
         SnapshotCommand::Save { stale, file, .. } => save(context, out, *stale, file),
         SnapshotCommand::Inspect { file } => inspect(context, out, file),
-        SnapshotCommand::Restore { force, file } => restore(context, out, *force, file),
+        SnapshotCommand::Restore { force, all, keyring, file } => {
+            let request =
+                SnapshotRestoreRequest { force: *force, all: *all, write: context.write(), ..Default::default() };
+            restore(context, out, request, keyring.as_deref(), file)
+        }
     }
 }
 
@@ -85,6 +97,9 @@ fn save(context: &Context, out: &mut dyn Write, stale: bool, file: &Path) -> Res
     push_base64(sum.finish().as_ref(), &mut text);
     if text != head.snapshot_checksum {
         return Err(Failure::Lost("the snapshot was damaged or incomplete and was not saved: try again".to_owned()));
+    }
+    if head.lacks_keys {
+        log_line(&format!("warning: {}", archive::LACKS_KEYS));
     }
     let Some(to) = to else { return Ok(Exit::Done) };
     to.keep()?;
@@ -138,12 +153,16 @@ fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, 
         .map_err(|why| Failure::in_file(file, format!("damaged or not a snapshot that this version reads: {why}")))?;
     let figures = held.counts();
     let keys: Vec<&str> = held.keys().iter().map(|key| &*key.key_id).collect();
-    let is_readable = held.has_readable_secrets();
+    let recovery_key_id = meta.keyring.as_ref().map(|carried| carried.recovery_key_id.as_str());
+    let is_readable = held.has_readable_secrets() || recovery_key_id == Some("");
+    let is_carried = |key_id: &&str| meta.keyring.as_ref().is_some_and(|carried| carried.keys.contains_key(*key_id));
+    let required: Vec<&str> = held.required_keys().map(|key| &*key.key_id).filter(|id| !is_carried(id)).collect();
     let counts: serde_json::Map<String, serde_json::Value> =
         figures.iter().map(|(name, count)| (name.to_lowercase().replace(' ', "_"), json!(count))).collect();
     let value = json!({
         "id": meta.id, "index": meta.index, "term": meta.term, "state_bytes": held.bytes,
         "archive_bytes": archive_bytes, "holds": counts, "keys": keys, "readable_secrets": is_readable,
+        "recovery_key_id": recovery_key_id.filter(|id| !id.is_empty()), "missing_keys": required,
     });
 
     let mut pairs = vec![
@@ -154,21 +173,33 @@ fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, 
     ];
     pairs.extend(figures.iter().map(|(name, count)| (*name, count.to_string())));
     pairs.push(("Secrets", if is_readable { "readable" } else { "protected" }.to_owned()));
-    let required: Vec<&str> = held.required_keys().map(|key| &*key.key_id).collect();
+    pairs.push(("Recovery key", output::or_dash(recovery_key_id.unwrap_or_default())));
     pairs.push(("Required keys", output::or_dash(&required.join(", "))));
     context.print_pairs(out, &value, &pairs)
 }
 
-fn restore(context: &Context, out: &mut dyn Write, force: bool, file: &Path) -> Result<Exit, Failure> {
+fn restore(
+    context: &Context,
+    out: &mut dyn Write,
+    mut request: SnapshotRestoreRequest,
+    keys: Option<&Path>,
+    file: &Path,
+) -> Result<Exit, Failure> {
     let wrong = |error: &dyn std::fmt::Display| Failure::in_file(input::name(file), error);
     let mut source = Rereadable::open(file)?;
     let progress = Progress::new(context, "Checking the snapshot");
     // Validate the archive before sending it.
-    let (_, bytes) = archive::scan(&mut source, |_| ()).map_err(|error| wrong(&error))?;
+    let (meta, bytes) = archive::scan(&mut source, |_| ()).map_err(|error| wrong(&error))?;
+    if keys.is_some() {
+        let keys = SnapshotKeys::find(&meta, keys, &WrappingKeys::default()).map_err(Failure::Usage)?;
+        request.recovery_key = keys.recovery.ok_or_else(|| Failure::Usage(NO_RECOVERY_KEY.to_owned()))?.to_text();
+    }
+    let is_unknown = |error: Error| error.kind() == ErrorKind::UnknownMethod;
+    if !request.all && about_recovery_key(&context.client(), context.fresh_query()).is_err_and(is_unknown) {
+        return Err(Failure::Other(OLD_SERVERS.to_owned()));
+    }
     let source = source.rewound().map_err(|error| wrong(&error))?;
-    let mut stream = context
-        .client()
-        .stream("Operator.SnapshotRestore", &SnapshotRestoreRequest { force, write: context.write() })?;
+    let mut stream = context.client().stream("Operator.SnapshotRestore", &request)?;
     progress.begin("Uploading", Some(bytes));
     let mut sent = Ok(());
     let mut buffer = vec![0; PIECE_BYTES];

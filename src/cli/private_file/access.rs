@@ -20,8 +20,26 @@ const ACL_BYTES_MAX: usize = 64 * 1024;
 /// Replaces a file, and returns a warning about the access to it, if there is one.
 ///
 /// # Errors
-/// Fails if the file cannot be written, or cannot be given what `args` demands.
+/// Fails if the file cannot be written, cannot be given what `args` demands, or would let every user read it although
+/// `args` has no mode.
 pub(in crate::cli) fn write(name: &Path, args: &AccessArgs, bytes: &[u8]) -> Result<Option<String>, Failure> {
+    let target = Target::of(name).map_err(|error| Failure::in_file(name, error))?;
+    let kept = target.meta.as_ref().filter(|old| old.is_file() && target.is_trusted && !target.is_special());
+    if let Some(mode) = kept.map(|old| old.mode() & 0o777).filter(|mode| args.mode.is_none() && mode & 0o004 != 0) {
+        let remedy = format!("give --mode 0600, or --mode {mode:04o} if the content is no secret");
+        return Err(Failure::in_file(
+            name,
+            format!("nothing was written, because every user can read this file: {remedy}"),
+        ));
+    }
+    rewrite(name, args, bytes)
+}
+
+/// Like [`write()`], for a file that this process has written before. Its user's command may have opened it to all since.
+///
+/// # Errors
+/// Fails if the file cannot be written, or cannot be given what `args` demands.
+pub(in crate::cli) fn rewrite(name: &Path, args: &AccessArgs, bytes: &[u8]) -> Result<Option<String>, Failure> {
     let failed = |error| Failure::in_file(name, error);
     let mut new = PrivateFile::create(name)?;
     new.write_all(bytes)?;
@@ -140,7 +158,9 @@ mod tests {
             [(0o640, None, 0o640, false), (0o4644, None, 0o644, true), (0o644, Some(0o440), 0o440, false)]
         {
             set_mode(&file, before);
-            let warning = write(&link, &AccessArgs { mode: asked, ..plain }, b"next").unwrap();
+            let args = AccessArgs { mode: asked, ..plain };
+            assert_eq!(write(&link, &args, b"next").is_err(), warns);
+            let warning = rewrite(&link, &args, b"next").unwrap();
             assert_eq!((mode_of(&file), warning.is_some()), (after, warns), "{before:o}");
         }
         assert_eq!(

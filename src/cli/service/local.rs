@@ -16,6 +16,7 @@ use crate::cli::{Context, Exit, Failure, output, region, suggestion, web};
 use crate::console::log_line;
 use crate::wire::body::catalog::SERVERS_SERVICE;
 use crate::wire::body::query::QueryOptions;
+use crate::wire::body::service::UNCONFIRMED;
 use crate::wire::body::service::{
     DRAINING, FAILING, HealthCheck, MAINTENANCE, NODE_DOWN, PASSING, ServiceInstance, ServiceInstancesRequest,
     ServiceInstancesResponse, ServiceRegistration, ServiceSummary, WARNING,
@@ -166,7 +167,10 @@ fn instance(row: &Value) -> ServiceInstance {
     };
     let checks: Vec<_> = items(&row["Checks"]).map(shown).filter(|check| check.id != SERF_HEALTH).collect();
     let (status, reason) = health(&row["Checks"]);
+    let is_unconfirmed =
+        |check: &Value| check["CheckID"] == SERF_HEALTH && text(&check["Output"]).starts_with(UNCONFIRMED);
     let state = match status {
+        PASSING if items(&row["Checks"]).any(is_unconfirmed) => UNCONFIRMED,
         PASSING if checks.iter().any(|check| check.status == CheckStatus::Warning.as_str()) => WARNING,
         FAILING if says_maintenance(&reason) => MAINTENANCE,
         status => status,
@@ -199,7 +203,7 @@ fn health(checks: &Value) -> (&'static str, String) {
 }
 
 fn summary(name: &str, instances: &[ServiceInstance]) -> ServiceSummary {
-    let listed = instances.iter().filter(|one| one.status == PASSING).count();
+    let listed = instances.iter().filter(|one| one.status == PASSING && one.state != UNCONFIRMED).count();
     let tags: BTreeSet<&String> = instances.iter().flat_map(|one| &one.registration.tags).collect();
     ServiceSummary {
         namespace: NAMESPACE.to_owned(),

@@ -20,6 +20,7 @@ use crate::cli::{Context, Exit, Failure, checks, diagnosis, namespace, output, s
 use crate::client::{Client, Error, Scope, Services};
 use crate::wire::body::node_agent::MaintenanceRequest;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::service::UNCONFIRMED;
 use crate::wire::body::service::{MAINTENANCE, PASSING, ServiceInstance, ServiceListResponse, ServiceSummary, WARNING};
 use crate::wire::class::{ErrorKind, unknown_method};
 
@@ -206,7 +207,7 @@ fn list_json(services: &[ServiceSummary], has_counts: bool, unhealthy_and_warnin
         json!({
             "namespace": one.namespace, "service": one.service_name, "tags": one.tags,
             "healthy": has_counts.then_some(one.listed), "unhealthy": has_counts.then_some(one.unlisted),
-            "unhealthy_instances": unhealthy, "warning_instances": warning,
+            "unconfirmed": has_counts.then_some(one.unconfirmed), "unhealthy_instances": unhealthy, "warning_instances": warning,
         })
     });
     rows.collect()
@@ -305,10 +306,11 @@ pub(super) fn print_instances(
 
 pub(super) fn instance_json(one: &ServiceInstance) -> Value {
     let ServiceInstance { registration: own, state, given_id, meta, .. } = one;
+    let status = if state == UNCONFIRMED { state } else { &one.status };
     json!({
         "id": own.id, "namespace": own.namespace, "service": own.service_name, "address": own.address,
         "port": own.port, "tags": own.tags, "node_id": own.node_id, "node_name": one.node_name,
-        "datacenter": own.datacenter, "status": (!one.status.is_empty()).then_some(&one.status),
+        "datacenter": own.datacenter, "status": (!status.is_empty()).then_some(status),
         "state": (!state.is_empty()).then_some(state), "maintenance": state == MAINTENANCE,
         "given_id": (!given_id.is_empty()).then_some(given_id), "meta": meta,
         "reason": one.reason, "since": since(one), "create_index": own.create_index, "modify_index": own.modify_index,

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use crate::cli::{Context, output};
 use crate::client::Client;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::service::UNCONFIRMED;
 use crate::wire::body::service::health::{SERVICE_HEALTH, ServiceHealth, ServiceHealthResponse};
 use crate::wire::body::service::{
     DRAINING, FAILING, MAINTENANCE, NODE_DOWN, PASSING, ServiceSummary, StateCounts, WARNING,
@@ -61,15 +62,16 @@ impl Overview {
     }
 }
 
-/// Returns the number of instances in each state, given that of the listed ones.
-fn by_state(listed: u64, states: StateCounts) -> [(u64, &'static str); 6] {
+/// Returns the number of instances in each state, given those of the listed and the unconfirmed ones.
+fn by_state(listed: u64, unconfirmed: u64, states: StateCounts) -> [(u64, &'static str); 7] {
     let StateCounts { warning, failing, maintenance, node_down, draining } = states;
     let passing = listed.saturating_sub(warning);
     [
         (passing, PASSING),
         (warning, WARNING),
         (failing, FAILING),
-        (node_down, NODE_DOWN),
+        (unconfirmed, UNCONFIRMED),
+        (node_down.saturating_sub(unconfirmed), NODE_DOWN),
         (maintenance, MAINTENANCE),
         (draining, DRAINING),
     ]
@@ -114,7 +116,7 @@ impl Report {
             (unavailable, "unavailable"),
             (paused, "in maintenance or draining"),
         ];
-        let instances = by_state(self.health.listed, self.health.states);
+        let instances = by_state(self.health.listed, self.health.unconfirmed, self.health.states);
         let total = instances.iter().map(|(count, _)| *count).fold(0, u64::saturating_add);
         let mut pairs = match services {
             0 => {
@@ -129,7 +131,7 @@ impl Report {
             (self.health.is_partial, "services are not counted in namespaces where the token lacks read-job"),
             (
                 self.health.unconfirmed > 0,
-                "many agents are silent, so lookups still return their unconfirmed instances",
+                "all agents have fallen silent, so lookups still return their unconfirmed instances",
             ),
             (self.is_outdated, "these numbers may be out of date: the server is not in contact with a leader"),
         ];
@@ -141,7 +143,7 @@ impl Report {
         writeln!(out, "\nServices without a healthy instance")?;
         output::list(out, without_healthy, ["Namespace", "Service", "Instances"], |one| {
             let (namespace, name) = (output::clean(&one.namespace), output::clean(&one.service_name));
-            [namespace, name, enumerate(&by_state(0, one.states))]
+            [namespace, name, enumerate(&by_state(0, one.unconfirmed, one.states))]
         })?;
         match without_count.saturating_sub(without_healthy.len() as u64) {
             0 => Ok(()),

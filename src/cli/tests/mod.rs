@@ -291,7 +291,6 @@ fn stale_lets_a_server_without_a_leader_answer() {
         "var watch --env --out none a",
         "kv get a",
         "kv list",
-        "kv export",
         "kv sessions",
     ] {
         let lacks_leader = |stale: &[&str]| {

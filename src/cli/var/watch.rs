@@ -185,14 +185,14 @@ impl Watcher<'_> {
     }
 
     /// Replaces the file if its content differs, and returns whether it did. Its mode is not compared, because the
-    /// command may change that. At the start it is replaced anyway if options apply to it, or if it needs a warning.
+    /// command may change that. At the start it is replaced anyway if options apply to it, or if others can use it.
     fn write_file(&mut self, is_start: bool) -> Result<bool, Failure> {
         let (WatchArgs { out, access, .. }, bytes) = (self.args, self.content.as_bytes());
         let is_current = access::contains(out, bytes)?;
         if is_current && !(is_start && (*access != AccessArgs::default() || access::is_exposed(out))) {
             return Ok(false);
         }
-        let warning = access::write(out, access, bytes)?;
+        let warning = if is_start { access::write(out, access, bytes) } else { access::rewrite(out, access, bytes) }?;
         self.warn(warning);
         Ok(true)
     }

@@ -207,8 +207,12 @@ fn serve(
     let (inbox, messages) = InboxSender::new(waker.clone());
     let listeners = open_listeners(config)?;
     let audit = config.audit_file.as_deref().map(Audit::start).transpose()?;
-    let audit =
-        audit.map(|audit| audit.with_election_timeout(config.election_timeout).with_enforcement(config.enforces_audit));
+    let audit = audit.map(|audit| {
+        audit
+            .with_election_timeout(config.election_timeout)
+            .with_enforcement(config.enforces_audit)
+            .with_rotation(&config)
+    });
     let settings =
         Settings { cluster: remembered.clone(), belonging, ..settings(config, &loaded, server_id, seed, &listeners)? };
     let Some(mut consensus) = start_consensus(config, &folder, &settings, clock, &waker, &mut signals)? else {

@@ -106,7 +106,7 @@ pub(super) fn serve(
         snapshot_keeper: None,
         disk: None,
         logs: Some(logs),
-        audit: config.audit_file.as_deref().map(Audit::start).transpose()?,
+        audit: config.audit_file.as_deref().map(Audit::start).transpose()?.map(|audit| audit.with_rotation(&config)),
         backups: None,
         notifier: Notifier::from_environment(),
         keyring: None,

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::edge::storage::files::read_whole;
 use crate::edge::storage::wrapping::WrappingKeys;
-use crate::edge::workers::keyring;
+use crate::edge::workers::snapshot_keys::SnapshotKeys;
 use crate::state::enrolment::Authority;
 use crate::state::secret::copies::Holder;
 use crate::state::{State, snapshot};
@@ -17,7 +17,9 @@ pub(crate) struct Backup {
     pub(crate) state: State,
     /// The RPC addresses of the servers at the time of the snapshot.
     pub(crate) servers: Vec<String>,
-    pub(super) keys: Vec<(String, Vec<u8>)>,
+    pub(super) keys: SnapshotKeys,
+    /// The name of the snapshot's cluster, if it has one.
+    pub(super) cluster: String,
     /// The IDs of the keys that the snapshot needs and the key ring lacks. None of them encrypts the CA's key.
     pub(crate) missing_keys: Vec<String>,
     /// The enrolments that are in force in the snapshot, and are revoked before the cluster starts, by ID.
@@ -33,28 +35,32 @@ pub(crate) struct Backup {
 }
 
 /// Returns the error for a copy of the key ring that does not fit the snapshot.
-pub(crate) fn lacks_keys(key_ring: &Path, missing: &[String]) -> String {
-    let (ring, missing) = (key_ring.display(), missing.join(", "));
-    format!("{ring} lacks the keys {missing}, which the snapshot needs; use a newer copy of the key ring")
+pub(crate) fn lacks_keys(missing: &[String]) -> String {
+    let missing = missing.join(", ");
+    format!("the snapshot needs the missing keys {missing}; give its recovery key or a newer copy of the key ring")
 }
 
 impl Backup {
-    /// Reads a snapshot, and a key ring that is a directory or a tar archive.
+    /// Reads a snapshot, and its keys as [`SnapshotKeys::find`] does.
     ///
     /// # Errors
     /// One of them is damaged, or the key ring lacks the key that encrypts the CA's key. The message names the file.
-    pub(crate) fn read(snapshot_file: &Path, key_ring: &Path, wrapping: &WrappingKeys) -> Result<Backup, String> {
+    pub(crate) fn read(
+        snapshot_file: &Path,
+        key_ring: Option<&Path>,
+        wrapping: &WrappingKeys,
+    ) -> Result<Backup, String> {
         let wrong = |why: &dyn std::fmt::Display| format!("{}: {why}", snapshot_file.display());
         let bytes = read_whole(snapshot_file, archive::MAX_STATE_BYTES).map_err(|error| wrong(&error))?;
         let (meta, bytes) = archive::read(&bytes).map_err(|error| wrong(&error))?;
         let state = snapshot::read(&bytes).map_err(|error| wrong(&error))?;
-        let keys = keyring::read_keys(key_ring, wrapping)?;
+        let keys = SnapshotKeys::find(&meta, key_ring, wrapping)?;
         let used = state.signing_keys().iter().map(|key| key.key_id.as_str()).filter(|id| state.is_key_used(id));
         let missing_keys: Vec<String> =
-            used.filter(|id| keys.iter().all(|(known, _)| known != id)).map(str::to_owned).collect();
+            used.filter(|id| keys.files.iter().all(|(known, _)| known != id)).map(str::to_owned).collect();
         let of_ca = state.authorities().and_then(|present| state.secret_copy(Holder::Authority, &present.key));
         if of_ca.is_some_and(|copy| missing_keys.iter().any(|id| **id == *copy.sealed.key_id)) {
-            return Err(lacks_keys(key_ring, &missing_keys));
+            return Err(lacks_keys(&missing_keys));
         }
         // The state may lack the row of a server that has been alone so far.
         let members = meta.configuration.servers.into_iter().map(|server| server.address).filter(|it| !it.is_empty());
@@ -65,6 +71,7 @@ impl Backup {
             state,
             servers,
             keys,
+            cluster: meta.cluster,
             missing_keys,
             revoked,
             outdated,

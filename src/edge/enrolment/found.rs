@@ -8,6 +8,7 @@ use std::path::Path;
 
 use crate::api::enrolment::admin::agent_policy;
 use crate::api::enrolment::authority::{DEFAULT_LIFETIME, new_authority};
+use crate::api::operator::recovery_key::RecoveryKey;
 use crate::api::var::encryption::VariableCipher;
 use crate::base::id::{Index, Term};
 use crate::base::time::WallTime;
@@ -63,6 +64,7 @@ pub(crate) struct Founded {
     pub(crate) administrator: (Credentials, String),
     /// Two tokens for one server each, and one for any number of agents.
     pub(crate) join_tokens: Vec<JoinToken>,
+    pub(crate) recovery_key: RecoveryKey,
 }
 
 /// A state to which commands are applied directly.
@@ -115,8 +117,14 @@ pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
     let keyring = Keyring::new(data_dir);
     let (mut state, mut has_retired_ca, mut narrowed) = (State::new(), false, BTreeMap::new());
     let mut origin = Origin { region: founding.region.to_owned(), at: now.unix_seconds(), ..Origin::default() };
+    let (mut cluster, mut recovery_key) = (entropy::uuid()?, RecoveryKey(entropy::bytes()?));
     if let Some(backup) = founding.backup.take() {
-        backup.keys.iter().try_for_each(|(id, key)| keyring.keep(id, key))?;
+        backup.keys.files.iter().try_for_each(|(id, key)| keyring.keep(id, key))?;
+        // The rebuilt cluster continues the lost one, whose other snapshots must not revive tokens either.
+        cluster = Some(backup.cluster.clone()).filter(|name| !name.is_empty()).unwrap_or(cluster);
+        // A server that has been revoked since knew the key.
+        let is_secret = |_: &RecoveryKey| !backup.has_revoked_server && !backup.has_retired_ca();
+        recovery_key = backup.keys.recovery.clone().filter(is_secret).unwrap_or(recovery_key);
         let min_index = first_index(backup.state.api_index().0, backup.state.date_unix_nanos(), now);
         origin.restored_generation = backup.state.authorities().map_or(0, |saved| saved.generation);
         origin.cas_retired_before = backup.cas_retired_before;
@@ -138,6 +146,7 @@ pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
         let (key_id, public_key) = (signer.key_id().to_owned(), signer.public_key().to_vec());
         new.apply(Command::SigningKeyAdd { key_id, public_key, create_time: now.unix_nanos() })?;
     }
+    new.apply(recovery_key.command((cluster, true), &new.state, &new.cipher).map_err(|error| error.to_string())?)?;
     if has_retired_ca {
         new.apply(Command::AuthoritiesRetire)?;
     }
@@ -174,7 +183,7 @@ pub(crate) fn found(mut founding: Founding<'_>) -> Result<Founded, String> {
     persisted.map_err(|error| unusable("writing the log in", data_dir, &std::io::Error::other(error.to_string())))?;
     let meta = SnapshotMeta { index, term: TERM, voters: vec![replica_id(&server_id)], ..SnapshotMeta::default() };
     dir.snapshots.write(&meta, &new.state)?;
-    Ok(Founded { server, administrator, join_tokens })
+    Ok(Founded { server, administrator, join_tokens, recovery_key })
 }
 
 fn enrol_administrator(

@@ -8,6 +8,7 @@
 //! answered call. That wait needs a limit and a write to a file cannot time out, so a thread does the writing.
 
 mod backlog;
+mod rotation;
 mod shutdown;
 mod status;
 mod syncer;
@@ -28,6 +29,7 @@ use self::status::Status;
 use self::syncer::OnSynced;
 use self::target::Target;
 use crate::base::time::{Clock, Instant};
+use crate::config::Config;
 use crate::edge::sys::panics::lock;
 use crate::edge::sys::receive::{next_message, next_message_within};
 
@@ -135,6 +137,13 @@ impl Audit {
     /// seem fit to lead.
     pub(in crate::edge) fn with_enforcement(self, is_enforced: bool) -> Audit {
         self.status.watches_space.store(is_enforced, Ordering::Relaxed);
+        self.wake();
+        self
+    }
+
+    /// Lets the writer delete the oldest lines, unless the configuration forbids that.
+    pub(in crate::edge) fn with_rotation(self, config: &Config) -> Audit {
+        self.status.is_bounded.store(config.rotates_audit && !config.enforces_audit, Ordering::Relaxed);
         self.wake();
         self
     }

@@ -2,7 +2,6 @@
 //! holds only the public halves; servers exchange the private keys over their peer connections.
 
 use std::fs;
-use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
@@ -19,8 +18,7 @@ use crate::edge::storage::direct_read::read_if_present;
 use crate::edge::storage::files::{list_folder, make_private_folder, sync_folder, unusable, write_whole};
 use crate::edge::storage::secret_file;
 use crate::edge::storage::wrapping::WrappingKeys;
-use crate::edge::sys::{entropy, service_file};
-use crate::wire::archive::small_files;
+use crate::edge::sys::entropy;
 
 /// The folder below the data folder.
 pub(in crate::edge) const FOLDER: &str = "keyring";
@@ -30,8 +28,6 @@ const EXTENSION: &str = "pk8";
 const LAID_ASIDE: &str = "pk8.deleted";
 /// The remedy for a key's file that was copied in from a server with another wrapping key.
 const FOREIGN_FILE: &str = "add its wrapping key to cluster.wrapping_key_file and restart";
-/// The end of every log line about a change of the key files.
-const COPY_AGAIN: &str = "copy the key ring off this server again, as holdfast-cluster(7) shows";
 
 /// Makes and loads signing keys.
 #[derive(Clone, Debug)]
@@ -74,11 +70,6 @@ impl Keyring {
     /// A file cannot be written. The message names it.
     pub(in crate::edge) fn rewrap(&self) -> Result<(), String> {
         let outdated = self.outdated_files()?;
-        // The line comes first, since a start that is interrupted leaves nothing to report for the next one.
-        if outdated.iter().any(|(name, ..)| name != secret_file::FILE) {
-            let change = "the wrapping key has changed, and does not apply to earlier copies of the key files";
-            log::warn!("{change}; {COPY_AGAIN}");
-        }
         for (name, path, secret) in outdated {
             self.write(&name, &path, &secret)?;
             log::info!("file rewritten as the first line of the wrapping key file asks: path={path:?}");
@@ -120,7 +111,7 @@ impl Keyring {
     /// Stores a key that has no file yet.
     fn add(&self, key_id: &str, key: &[u8]) -> Result<(), String> {
         self.write(key_id, &self.path_of(key_id), key)?;
-        log::info!("key file added: key_id={key_id}; {COPY_AGAIN}");
+        log::info!("key file added: key_id={key_id}");
         Ok(())
     }
 
@@ -193,7 +184,7 @@ impl Keyring {
         }
         match self.rename_deleted(key_id) {
             Ok(to) => {
-                log::info!("key deleted: key_id={key_id} moved_to={}; {COPY_AGAIN}", to.display())
+                log::info!("key deleted: key_id={key_id} moved_to={}", to.display())
             }
             Err(error) => {
                 log::error!("deleted key is still on disk: key_id={key_id} error=\"{error}\"")
@@ -210,10 +201,7 @@ impl Keyring {
         }
         let renamed = fs::rename(&from, &to).map_err(|error| unusable("renaming", &from, &error));
         match renamed.and_then(|()| sync_folder(&self.folder)) {
-            Ok(()) => {
-                let change = "deleted key put back, because variables need it";
-                log::warn!("{change}: key_id={key_id}; {COPY_AGAIN}")
-            }
+            Ok(()) => log::warn!("deleted key put back, because variables need it: key_id={key_id}"),
             Err(error) => {
                 log::error!("deleted key not put back: key_id={key_id} error=\"{error}\"")
             }
@@ -307,61 +295,14 @@ impl Keyring {
     }
 }
 
-/// Number of bytes that are read of a key's file in a copy. A longer file counts as damaged.
-const KEY_FILE_BYTES_MAX: u64 = 4096;
-
-/// Loads the keys in a copy of a keyring for decryption.
-///
-/// # Errors
-/// As [`read_keys`].
-pub(crate) fn read_copy(copy: &Path, wrapping: &WrappingKeys) -> Result<VariableCipher, String> {
-    let keys = read_keys(copy, wrapping)?;
-    let derived = keys.iter().map(|(id, bytes)| EncryptionKey::derive(id, bytes)).collect::<Result<_, _>>()?;
-    keys.first().and_then(|(any_id, _)| VariableCipher::new(derived, any_id)).ok_or_else(|| has_no_key(copy))
-}
-
-/// Returns the IDs and the keys in a copy of a keyring, deleted ones included. `copy` is the keyring, the folder that
-/// contains it, or a tar archive of either.
-///
-/// # Errors
-/// The copy cannot be read, has no key, or has a damaged one.
-pub(in crate::edge) fn read_keys(copy: &Path, wrapping: &WrappingKeys) -> Result<Vec<(String, Vec<u8>)>, String> {
-    let wrong = |path: &Path, error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
-    let folder = Some(copy.join(FOLDER)).filter(|inner| inner.is_dir()).unwrap_or_else(|| copy.to_owned());
-    let mut files = Vec::new();
-    if folder.is_dir() {
-        for (id, path) in key_files(&folder).map_err(|error| wrong(&folder, &error))? {
-            let file = service_file::read(&path, KEY_FILE_BYTES_MAX).map_err(|error| wrong(&path, &error))?;
-            files.push((id, file, path));
-        }
-    } else {
-        let archive =
-            fs::File::open(copy).and_then(|file| small_files(BufReader::new(file), |name| id_of(name).is_some()));
-        for (name, file) in archive.map_err(|error| wrong(copy, &error))? {
-            files.extend(id_of(&name).map(|id| (id.to_owned(), file, copy.join(&name))));
-        }
-    }
-    let open = |(id, file, path): (String, Vec<u8>, PathBuf)| {
-        let bytes =
-            wrapping.unwrap(&id, &file).map_err(|why| wrong(&path, &format_args!("{why}; see --wrapping-key")))?;
-        Signer::new(&id, &bytes).map_err(|error| damaged(&path, &error))?;
-        Ok((id, bytes))
-    };
-    if files.is_empty() { Err(has_no_key(&folder)) } else { files.into_iter().map(open).collect() }
-}
-
-fn has_no_key(copy: &Path) -> String {
-    format!("{}: there is no key in it, which is a file called ID.{EXTENSION}", copy.display())
-}
-
 /// Returns the ID in the name of a key's file, which may be that of a deleted key.
-fn id_of(file_name: &str) -> Option<&str> {
+pub(super) fn id_of(file_name: &str) -> Option<&str> {
     let (id, extension) = file_name.split_once('.')?;
     (is_key_id(id) && [EXTENSION, LAID_ASIDE].contains(&extension)).then_some(id)
 }
 
 /// Returns the ID and the path of each key in a folder, deleted ones included.
-fn key_files(folder: &Path) -> std::io::Result<Vec<(String, PathBuf)>> {
+pub(super) fn key_files(folder: &Path) -> std::io::Result<Vec<(String, PathBuf)>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();
@@ -388,7 +329,7 @@ pub(crate) fn check_wrapping_key(config: &Config) -> Result<Option<String>, Stri
     Ok(outdated.map(|(_, path, _)| format!("the wrapping key applies to {} only from the next start", path.display())))
 }
 
-fn damaged(path: &Path, what: &str) -> String {
+pub(super) fn damaged(path: &Path, what: &str) -> String {
     format!("{} is damaged: {what}. Put back a copy of it: each server of a cluster has the same file", path.display())
 }
 

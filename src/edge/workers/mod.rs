@@ -12,5 +12,6 @@ pub(crate) mod logging;
 pub(crate) mod reload;
 pub(super) mod resolver;
 pub(crate) mod snapshot_in;
+pub(crate) mod snapshot_keys;
 pub(super) mod snapshot_out;
 mod working_memory;

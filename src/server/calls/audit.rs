@@ -153,6 +153,15 @@ impl<'a> AuditRecord<'a> {
     }
 }
 
+/// Returns whether a line is about a call that changed nothing and had no valid token, which anybody can cause.
+pub(crate) fn is_anonymous_refusal(line: &[u8]) -> bool {
+    // Quotation marks within values are escaped.
+    let has = |field: &str| memchr::memmem::find(line, field.as_bytes()).is_some();
+    let names_nobody = || !has(r#""accessor":"#) && !has(r#""node_id":"#) && has(r#""peer":"#);
+    (has(r#""result":"refused""#) || !has(r#""index":"#))
+        && (has(r#""accessor":"anonymous""#) || has(r#""accessor":"unknown""#) || names_nobody())
+}
+
 /// Returns whether `audit.enforce` holds a call that is about to run, which happens at most once.
 ///
 /// A failing audit log must neither let locks and nodes expire, nor block its own remedy. Lists pass because

@@ -52,6 +52,7 @@ pub(in crate::server) fn initial_ctx(settings: &Settings, wall: WallTime) -> Ctx
         consul_namespace: settings.consul_namespace.clone(),
         consul_max_value_bytes: settings.consul_max_value_bytes,
         shares_log: settings.shares_log,
+        gives_open_snapshots: settings.gives_open_snapshots,
         shares: settings.shares,
         entropy: settings.entropy.clone(),
         config_json: settings.config_json.clone(),

@@ -51,7 +51,7 @@ pub(in crate::server) enum HttpWork {
     /// Reading the body, after which the request is handled again.
     Body,
     /// The metrics.
-    Metrics { prometheus: bool, pretty: bool, gzip: bool },
+    Metrics { prometheus: bool, pretty: bool, gzip: bool, scraper: Scraper },
     /// A call.
     Call {
         method: &'static Method,
@@ -115,7 +115,10 @@ impl StreamContext<'_> {
                 None
             }
             Plan::Metrics { prometheus, pretty } => {
-                Some(HttpWork::Metrics { prometheus, pretty, gzip: paths::accepts_gzip(&request) })
+                let info = &self.http.info;
+                let is_local = info.is_loopback || info.is_loopback_with_tls;
+                let scraper = Scraper { token: paths::token_of(&request, info), is_local };
+                Some(HttpWork::Metrics { prometheus, pretty, gzip: paths::accepts_gzip(&request), scraper })
             }
             Plan::Call { method, body, marks, view } => {
                 let Some(body) = patch_request(body, &request, &marks) else {
@@ -299,6 +302,14 @@ impl StreamContext<'_> {
         };
         self.outputs.metrics.count_labelled(Id::HttpAnswer, class);
     }
+}
+
+/// The caller of a request for the metrics.
+#[derive(Default)]
+pub(in crate::server) struct Scraper {
+    pub(in crate::server) token: String,
+    /// Whether the caller is on this machine.
+    pub(in crate::server) is_local: bool,
 }
 
 /// Returns the initial metrics, with every status class declared so that all are reported from the start.

@@ -25,6 +25,7 @@ use crate::server::calls::accounting;
 use crate::server::calls::audit::{self, gate::Waiter};
 use crate::server::calls::handlers::{self, is_heavy};
 use crate::server::calls::http::HttpWork;
+use crate::server::calls::http::Scraper;
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::calls::parsing::SCANNED_BYTES_MAX;
 use crate::server::calls::proposing;
@@ -139,8 +140,8 @@ impl Server {
         let state = self.current_state.load();
         match self.stream_context(now).1.on_http(conn, request, lacks_body, &state) {
             None => {}
-            Some(HttpWork::Metrics { prometheus, pretty, gzip }) => {
-                let reply = self.scrape(now, prometheus, pretty);
+            Some(HttpWork::Metrics { prometheus, pretty, gzip, scraper }) => {
+                let reply = self.scrape(now, prometheus, pretty, &scraper);
                 let mut stream_cx = self.stream_context(now).1;
                 stream_cx.count_without_call(conn, 0, &reply);
                 stream_cx.http_send(conn, reply, gzip);
@@ -169,8 +170,9 @@ impl Server {
     }
 
     /// Renders the metrics, and starts anew those that cover the time since the last scrape.
-    fn scrape(&mut self, now: Instant, prometheus: bool, pretty: bool) -> HttpReply {
+    fn scrape(&mut self, now: Instant, prometheus: bool, pretty: bool, scraper: &Scraper) -> HttpReply {
         self.refresh_gauges();
+        self.name_services_for(scraper);
         let reply = self.stream_context(now).1.http_metrics(prometheus, pretty);
         self.outputs.metrics.set(Id::LongestTurn, 0.0);
         reply

@@ -6,14 +6,16 @@ use crate::api::Ctx;
 use crate::api::node::silence::silent_nodes;
 use crate::api::operator::autopilot;
 use crate::api::operator::status::data_fill;
+use crate::api::service::read::listing_right;
 use crate::base::metric::{Id, Metrics};
 use crate::base::time::Instant;
 use crate::server::Server;
+use crate::server::calls::http::Scraper;
 use crate::server::context::context;
 use crate::server::io::ProcessStats;
 use crate::server::report::stats;
 use crate::state::State;
-use crate::state::service::Status;
+use crate::state::service::{Service, Status};
 use crate::wire::entry::liveness::Contact;
 
 /// Maximum number of services that have series of their own.
@@ -23,9 +25,15 @@ fn set_service_gauges(metrics: &mut Metrics, state: &State) {
     for status in Status::ALL {
         metrics.set_labelled(Id::ServiceInstances, status.as_str(), state.instance_count(status) as f64);
     }
+    let unavailable = state.impaired_services().take_while(|service| service.counts.healthy() == 0);
+    metrics.set(Id::ServicesUnavailable, unavailable.count() as f64);
+}
+
+/// Sets the gauges that name services, for those that the caller may list.
+fn name_services(metrics: &mut Metrics, state: &State, may_list: impl Fn(&Service) -> bool) {
     metrics.clear_labelled(Id::ServiceUnlisted);
     metrics.clear_labelled(Id::ServiceListed);
-    for service in state.impaired_services().take(SERVICE_SERIES_MAX) {
+    for service in state.impaired_services().filter(|service| may_list(service)).take(SERVICE_SERIES_MAX) {
         let labels = format!("{},{}", service.namespace, service.name);
         metrics.set_labelled(Id::ServiceUnlisted, &labels, service.counts.unhealthy() as f64);
         metrics.set_labelled(Id::ServiceListed, &labels, service.counts.healthy() as f64);
@@ -117,9 +125,24 @@ impl Server {
         }
     }
 
+    /// Leaves only those names of services in the gauges that a caller may know.
+    pub(super) fn name_services_for(&mut self, scraper: &Scraper) {
+        let (state, metrics) = (self.current_state.load(), &mut self.outputs.metrics);
+        match &self.relay {
+            None => name_services(metrics, &state, listing_right(&scraper.token, &state, &self.ctx)),
+            // With an enrolment, every local program may look up services.
+            Some(relay)
+                if (scraper.is_local && self.settings.enrolment.is_some()) || relay.server_rules.lacks_acls() => {}
+            Some(_) => metrics.sum_up(Id::RelayChecksFailing),
+        }
+    }
+
     /// Returns all metrics, with the gauges brought up to date.
     pub fn metrics(&mut self) -> &Metrics {
         self.refresh_gauges();
+        if self.relay.is_none() {
+            self.name_services_for(&Scraper::default());
+        }
         &self.outputs.metrics
     }
 }

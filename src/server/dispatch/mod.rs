@@ -124,7 +124,7 @@ impl Server {
             Input::Stop => self.on_stop(now),
             Input::Node(input) => self.with_agent(now, |agent, cx, links| agent.on_input(cx, links, input)),
             Input::DumpMetrics => {
-                self.refresh_gauges();
+                self.metrics();
                 stats::dump_metrics(&mut self.outputs);
             }
             Input::Heard(until) => self.stalls.on_input_read(until),
@@ -161,9 +161,10 @@ impl Server {
     }
 
     /// Returns each state machine's deadline by name, which helps to find one that keeps asking for a timeout.
-    pub(super) fn timers(&self) -> [(&'static str, Option<Instant>); 28] {
+    pub(super) fn timers(&self) -> [(&'static str, Option<Instant>); 30] {
         let goes_on = self.streams.has_pending_notifications().then_some(Instant::ZERO);
-        let [heartbeats, ends, sessions, versions, reencryption, backups, purge] = self.tasks.deadlines();
+        let [heartbeats, ends, sessions, serf_health, versions, reencryption, recovery_key, backups, purge] =
+            self.tasks.deadlines();
         let [links, servers, members, other_keys, snapshots] = self.peers.deadlines();
         let renewal = self.enrolled.as_ref().and_then(|enrolled| enrolled.renewer.next());
         let [draining, handing_over] = self.shutdown.deadlines();
@@ -178,8 +179,10 @@ impl Server {
             heartbeats,
             ends,
             sessions,
+            serf_health,
             versions,
             reencryption,
+            recovery_key,
             backups,
             ("keys", self.keys.next()),
             ("links to servers", links),

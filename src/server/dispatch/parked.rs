@@ -143,6 +143,7 @@ impl Server {
                 self.with_streams(now, |streams, cx| streams.close_subscribers(cx, api_index));
             }
             self.tasks.expiry.grace_again();
+            self.tasks.serf_health.on_restore(now, &state);
             self.recheck_permissions(now);
             let index = self.current_state.load().index();
             for id in self.conns.nodes.ids() {

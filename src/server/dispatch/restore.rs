@@ -17,6 +17,7 @@ use crate::server::context::context;
 use crate::server::io::Work;
 use crate::server::tasks::restore::plan::Target;
 use crate::server::tasks::restore::{RestoreAction, RestoreResult, Restored, Unpacked};
+use crate::wire::entry::CommandTag;
 
 impl Server {
     /// Continues a restore whose archive has been validated, if the cluster can take it.
@@ -29,8 +30,9 @@ impl Server {
         });
         let (cipher, name) = (self.ctx.sealer.clone(), self.settings.name.clone());
         let clocks_disagree = self.peers.clock_condition().is_some();
-        let target =
-            Target { state: &state, wall: self.ctx.wall, clocks_disagree, cipher: cipher.as_deref(), leader: &name };
+        let lacks_command = self.peers.check_all_support(&state, CommandTag::RestoreOwn as u64).err();
+        let (wall, cipher) = (self.ctx.wall, cipher.as_deref());
+        let target = Target { state: &state, wall, clocks_disagree, cipher, leader: &name, lacks_command };
         self.restores.on_unpacked(id, run, result, &target);
     }
 
@@ -48,8 +50,8 @@ impl Server {
         }
         match action {
             RestoreAction::Unpack { run, archive } => self.run_own(Work::Restore { archive }, JobPurpose::Restore(run)),
-            RestoreAction::ReadKeys(id, key_ids) => {
-                self.peers.exchange(context!(self, now), |keys, _, _| keys.find(id, key_ids))
+            RestoreAction::ReadKeys { id, carried, needed } => {
+                self.peers.exchange(context!(self, now), |keys, _, _| keys.find(id, carried, needed))
             }
             RestoreAction::Propose(command, id) => self.writes.propose_own(command, OwnProposal::Restore(id)),
             RestoreAction::Ended(caller, result) => {

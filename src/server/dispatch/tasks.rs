@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::auth::identity::Signer;
+use crate::api::operator::recovery_key;
 use crate::api::operator::snapshot;
 use crate::api::outcome::Finish;
 use crate::api::var::encryption::VariableCipher;
@@ -52,27 +53,42 @@ impl Server {
             has_acl: self.settings.acl_enabled,
             retention: self.retention(&state),
             may_reencrypt: self.ctx.is_leader && active_key == newest_key,
+            keeps_recovery_key: self.settings.keeps_recovery_key || state.recovery().is_some(),
         };
         self.tasks.handle_input(&moment, input);
     }
 
+    /// Proposes a task's command. If there is none, or it is refused, tells the task at once.
+    fn propose_or_settle(&mut self, now: Instant, command: Option<Command>, purpose: WritePurpose) {
+        let refused = match command {
+            Some(command) => self.propose_for_task(command, purpose),
+            None => Some((purpose, String::new())),
+        };
+        if let Some((purpose, text)) = refused {
+            self.drive_tasks(now, tasks::Input::Settled(purpose, &Resolution::Rejected(text)));
+        }
+    }
+
     pub(super) fn on_task_action(&mut self, now: Instant, action: TaskAction) {
         match action {
-            TaskAction::Propose(command, purpose) => {
-                if let Some((purpose, text)) = self.propose_for_task(command, purpose) {
-                    self.drive_tasks(now, tasks::Input::Settled(purpose, &Resolution::Rejected(text)));
-                }
-            }
+            TaskAction::Propose(command, purpose) => self.propose_or_settle(now, Some(command), purpose),
             TaskAction::Log(level, text) => self.outputs.log(level, text),
             TaskAction::Count(id, more) => self.outputs.metrics.add(id, more),
             TaskAction::RecheckPermissions => self.recheck_permissions(now),
             TaskAction::Reencrypt { run, most } => self.run_own(Work::Reseal { most }, JobPurpose::Reencrypt(run)),
+            TaskAction::StoreRecoveryKey => {
+                let command = recovery_key::upkeep(&self.current_state.load_full(), &self.own_ctx());
+                self.propose_or_settle(now, command, WritePurpose::RecoveryKey);
+            }
             TaskAction::BackUp { keep, take: false } => {
                 self.outputs.output(Output::Backup(BackupRequest::Look { keep }))
             }
             TaskAction::BackUp { keep, take: true } => {
-                let (state, at) = (self.current_state.load_full(), self.ctx.wall);
-                let meta = snapshot::meta(&state, &self.own_ctx());
+                let (state, meta) = snapshot::contents(&self.current_state.load_full(), &self.own_ctx(), false);
+                if snapshot::lacks_keys(&state, &meta) {
+                    self.outputs.log(log::Level::Warn, crate::wire::archive::LACKS_KEYS.to_owned());
+                }
+                let (state, at) = (Arc::new(state), self.ctx.wall);
                 self.outputs.output(Output::Backup(BackupRequest::Take { keep, state, meta, at }));
             }
         }
@@ -149,7 +165,8 @@ impl Server {
     /// Handles the result of storing a key from another server.
     pub(super) fn on_key_kept(&mut self, now: Instant, key_id: &str, error: Option<String>) {
         self.peers.exchange(context!(self, now), |keys, ring, links| keys.on_kept(ring, links, key_id, error));
-        if self.keys.files.is_removed(&self.current_state.load(), key_id) {
+        // A restore may be about to use the key, and is followed by a comparison of its own.
+        if self.keys.files.is_removed(&self.current_state.load(), key_id) && !self.restores.is_under_way() {
             self.reload_keys(now);
         }
     }

@@ -127,6 +127,10 @@ pub struct Settings {
     pub min_free_bytes: u64,
     /// Whether all servers share one log in a database instead of each keeping its own.
     pub shares_log: bool,
+    /// Whether the leader gives the cluster a recovery key. Without a data directory, its keys end with the process.
+    pub keeps_recovery_key: bool,
+    /// Whether an administrator's snapshot has its keys unencrypted.
+    pub gives_open_snapshots: bool,
     /// Entries between two digests of the state that servers compare; 0: never (R8.18).
     pub digest_entries: u64,
     /// Idle time after which a pooled connection to a server is closed.
@@ -262,6 +266,8 @@ impl Settings {
             // A log that is stored in a database needs no free space here.
             min_free_bytes: if config.postgres.is_some() { 0 } else { config.min_free_bytes },
             shares_log: config.postgres.is_some(),
+            keeps_recovery_key: config.data_dir.is_some(),
+            gives_open_snapshots: config.is_half,
             digest_entries: config.digest_entries,
             pool_idle_timeout: config.pool_idle_timeout,
             memory_bytes: if config.memory_bytes == 0 { usize::MAX } else { config.memory_bytes },

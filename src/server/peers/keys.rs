@@ -53,6 +53,7 @@ pub(in crate::server) struct KeyExchange {
     /// Keys being written to disk, each with the link on which to acknowledge it.
     keeping: BTreeMap<String, ConnId>,
     spread: Option<Spread>,
+    import: Option<Import>,
     actions: VecDeque<KeyAction>,
 }
 
@@ -90,6 +91,16 @@ pub(in crate::server) struct FreshKey {
     pub(in crate::server) internal: OwnProposal,
     /// Keys to start using at the same time.
     pub(in crate::server) keys: Option<(Arc<Signer>, Arc<VariableCipher>)>,
+}
+
+/// The keys of a snapshot that are being written to disk, one at a time.
+struct Import {
+    /// ID of the restore.
+    id: u64,
+    /// The last one is being written.
+    carried: Vec<(String, KeyFile)>,
+    /// The keys to read afterwards.
+    needed: Vec<String>,
 }
 
 /// A new key that is being distributed to a majority.
@@ -176,9 +187,14 @@ impl KeyExchange {
         }
     }
 
-    /// Reads key files for the restore with this ID. One restore runs at a time, so the queue's limit does not apply.
-    pub(in crate::server) fn find(&mut self, id: u64, key_ids: Vec<String>) {
-        self.reads.push_back((Read::Restore(id), key_ids));
+    /// Stores the keys that a snapshot has `carried`, and then reads the `needed` ones for the restore with this ID. One
+    /// restore runs at a time, so the queue's limit does not apply.
+    pub(in crate::server) fn find(&mut self, id: u64, carried: Vec<(String, KeyFile)>, needed: Vec<String>) {
+        if let Some((key_id, secret)) = carried.last().cloned() {
+            self.import = Some(Import { id, carried, needed });
+            return self.actions.push_back(KeyAction::File(ClusterOutput::KeepKey { key_id, secret }));
+        }
+        self.reads.push_back((Read::Restore(id), needed));
         self.read_next();
     }
 
@@ -326,6 +342,12 @@ impl KeyExchange {
         error: Option<String>,
     ) {
         let conn = self.keeping.remove(key_id);
+        // A key that could not be stored is reported as missing by the read.
+        let is_imported = |import: &mut Import| import.carried.last().is_some_and(|(last, _)| last == key_id);
+        if let Some(Import { id, mut carried, needed }) = self.import.take_if(is_imported) {
+            carried.pop();
+            self.find(id, carried, needed);
+        }
         if let Some(error) = error {
             let text = format!("key not saved: key_id={key_id} error={error:?}");
             return self.actions.push_back(KeyAction::Log(Level::Error, text));

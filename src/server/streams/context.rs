@@ -9,6 +9,7 @@ use crate::base::id::{ConnId, Index, StreamId};
 use crate::base::slab::Key;
 use crate::base::time::{Instant, WallTime};
 use crate::conn::Conn;
+use crate::server::tasks::restore::Options;
 use crate::state::State;
 
 use crate::server::budget::Budget;
@@ -46,9 +47,9 @@ impl StreamContext<'_> {
     }
 
     /// Begins a restore within the memory that the state leaves.
-    pub(super) fn begin_restore(&mut self, caller: Key, force: bool) -> RestoreResult<()> {
+    pub(super) fn begin_restore(&mut self, caller: Key, options: Options) -> RestoreResult<()> {
         let room = Room::beside(&self.current_state.load(), (self.settings.memory_bytes, self.settings.name.as_str()));
-        self.restores.begin(caller, self.is_leader, force, room)
+        self.restores.begin(caller, self.is_leader, options, room)
     }
 
     /// Resets a stream, and ignores its further events.

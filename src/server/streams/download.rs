@@ -1,4 +1,4 @@
-//! Snapshot downloads: how many run at once, how long they may stall, and when their next piece is compressed.
+//! Downloads of snapshots and exports: how many run at once, how long they may stall, and when their next piece is compressed.
 //!
 //! A download holds a few pieces and one version of the state. It bounds its own memory, so it is exempt from its
 //! client's limit of unread bytes, which would close the connection after a pause of one second.
@@ -20,6 +20,7 @@ use crate::base::time::Instant;
 use super::ServedStreams;
 use super::context::StreamContext;
 
+const SAVE: &str = "Operator.SnapshotSave";
 /// Time without progress after which a download is aborted.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of simultaneous downloads whose archives do not count as unread bytes. Further large ones are refused.
@@ -106,7 +107,10 @@ impl ServedStreams {
             let text = "a snapshot is being restored: try again later";
             return self.send_last(cx, key, stream_error::response(429, text).into());
         }
-        let downloads = self.by_key.iter().filter_map(|(_, served)| served.download.as_ref());
+        // Any reader may export, and must not keep a snapshot from being saved.
+        let is_save = self.by_key.get(key).is_some_and(|served| served.method.name == SAVE);
+        let rivals = self.by_key.iter().filter(|(_, served)| !is_save || served.method.name == SAVE);
+        let downloads = rivals.filter_map(|(_, served)| served.download.as_ref());
         let others = downloads.filter(|download| download.is_exempt).count();
         let is_exempt = others < EXEMPT_MAX;
         // Writes can turn the version of the state that a slow download holds into a whole copy.
@@ -121,7 +125,7 @@ impl ServedStreams {
             return self.send_last(cx, key, stream_error::response(429, text).into());
         }
         let Some(served) = self.by_key.get_mut(key) else { return };
-        cx.outputs.metrics.count(Id::SnapshotSaved);
+        cx.outputs.metrics.add(Id::SnapshotSaved, u64::from(is_save));
         let deadline = cx.now + DOWNLOAD_TIMEOUT;
         served.download = Some(Box::new(Download { deadline, left_bytes: 0, is_exempt, rest, is_compressing: false }));
         served.unsent.extend(messages.into_iter().map(|message| (message, 0)));

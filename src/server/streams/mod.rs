@@ -326,7 +326,7 @@ impl ServedStreams {
                 let max_frame = served.http.is_none().then_some(cx.settings.conn.max_message_bytes);
                 served.kind = StreamKind::Restore(Upload::new(max_frame));
                 let args = served.granted.as_deref().and_then(|body| SnapshotRestoreRequest::from_bytes(body).ok());
-                if let Err((code, text)) = cx.begin_restore(key, args.is_some_and(|args| args.force)) {
+                if let Err((code, text)) = cx.begin_restore(key, args.unwrap_or_default().into()) {
                     return self.send_last(cx, key, stream_error::response(code, &text).into());
                 }
                 self.abort_large_downloads(cx);

@@ -14,8 +14,10 @@ pub(super) mod history;
 pub(super) mod liveness;
 mod orphans;
 mod purge;
+mod recovery_key;
 pub(crate) mod reencrypt;
 pub(crate) mod restore;
+mod serf_health;
 mod sessions;
 mod tokens;
 
@@ -43,7 +45,9 @@ use self::history::{HistoryExpiry, Retention};
 use self::liveness::LivenessWatch;
 use self::orphans::OrphanedSessions;
 use self::purge::NodePurge;
+use self::recovery_key::RecoveryKeyUpkeep;
 use self::reencrypt::{ReencryptedBatch, Reencryption};
+use self::serf_health::SerfHealthWatch;
 use self::sessions::SessionExpiry;
 use self::tokens::TokenExpiry;
 
@@ -67,6 +71,8 @@ pub(super) struct TaskContext<'a> {
     pub(super) retention: Option<Retention>,
     /// Whether this server serves as the leader and encrypts with the newest key.
     pub(super) may_reencrypt: bool,
+    /// Whether the cluster is to have a recovery key.
+    pub(super) keeps_recovery_key: bool,
 }
 
 impl TaskContext<'_> {
@@ -112,6 +118,8 @@ pub(super) enum TaskAction {
     RecheckPermissions,
     /// Re-encrypt a batch from the first `most` variables that are not under the newest key.
     Reencrypt { run: u64, most: usize },
+    /// Propose the recovery key under the newest key, for [`WritePurpose::RecoveryKey`].
+    StoreRecoveryKey,
     /// Scan the backup folder and, with `take`, take a backup.
     BackUp { keep: usize, take: bool },
 }
@@ -132,6 +140,8 @@ pub(super) enum WritePurpose {
     LocksExpired(Vec<LockName>),
     /// Expires these Consul sessions, each with the number of keys that it holds, and removes past lock delays.
     KvSessionsExpired(Vec<(Arc<KvSession>, usize)>),
+    /// Ends the Consul sessions of nodes that are down.
+    SerfHealth,
     /// Expires tokens.
     TokensExpired,
     /// Removes old versions of variables.
@@ -142,6 +152,8 @@ pub(super) enum WritePurpose {
     SessionClosed,
     /// Stores variables re-encrypted under the newest key.
     Reencrypt,
+    /// Stores the recovery key.
+    RecoveryKey,
     /// Converts the stored secrets to digests.
     Conversion,
     /// Removes nodes that have been down for long.
@@ -155,6 +167,7 @@ pub(super) struct LeaderTasks {
     pub(super) liveness: LivenessWatch,
     pub(super) heartbeat_expiry: HeartbeatExpiry,
     pub(super) expiry: LockExpiry,
+    pub(super) serf_health: SerfHealthWatch,
     tokens: TokenExpiry,
     history: HistoryExpiry,
     pub(super) sessions: SessionExpiry,
@@ -163,6 +176,7 @@ pub(super) struct LeaderTasks {
     pub(super) departures: DepartureWatch,
     pub(super) reencryption: Reencryption,
     pub(super) conversion: SecretConversion,
+    recovery_key: RecoveryKeyUpkeep,
     pub(super) backups: Backups,
     actions: TaskActions,
 }
@@ -176,6 +190,7 @@ impl LeaderTasks {
     ) -> LeaderTasks {
         LeaderTasks {
             liveness,
+            serf_health: SerfHealthWatch::new(&times),
             heartbeat_expiry: HeartbeatExpiry::new(times),
             expiry: LockExpiry::default(),
             tokens: TokenExpiry::default(),
@@ -186,6 +201,7 @@ impl LeaderTasks {
             departures: DepartureWatch::new(purge_after),
             reencryption: Reencryption::default(),
             conversion: SecretConversion::default(),
+            recovery_key: RecoveryKeyUpkeep::default(),
             backups,
             actions: TaskActions::new(),
         }
@@ -197,14 +213,17 @@ impl LeaderTasks {
         self.purge.check(at, at.state.has_mass_silence(), actions);
         self.departures.check(at, actions);
         self.history.check(at, actions);
+        self.recovery_key.check(at, actions);
         match input {
             Input::Begins | Input::Applied => {
                 if matches!(input, Input::Begins) {
                     self.liveness.begin(at);
                     self.expiry.begin();
+                    self.serf_health.begin(at);
                     self.reencryption.forget_damage();
                 }
                 self.expiry.check(at, actions);
+                self.serf_health.check(at, actions);
                 self.tokens.check(at, actions);
                 self.sessions.look_again(at, actions);
                 self.owners.look(at, true, actions);
@@ -217,6 +236,7 @@ impl LeaderTasks {
                 if self.expiry.next().is_some_and(|next| next <= at.now) {
                     self.expiry.check(at, actions);
                 }
+                self.serf_health.check(at, actions);
                 if self.tokens.next().is_some_and(|next| next <= at.now) {
                     self.tokens.check(at, actions);
                 }
@@ -234,11 +254,13 @@ impl LeaderTasks {
                 WritePurpose::Grace => self.expiry.on_grace(at, resolution, actions),
                 WritePurpose::LocksExpired(locks) => self.expiry.on_locks(at, &locks, resolution, actions),
                 WritePurpose::KvSessionsExpired(due) => self.expiry.on_kv_sessions(at, &due, resolution, actions),
+                WritePurpose::SerfHealth => self.serf_health.on_settled(at, resolution, actions),
                 WritePurpose::TokensExpired => self.tokens.on_settled(at, actions),
                 WritePurpose::HistoryExpired => self.history.on_settled(at, actions),
                 WritePurpose::SessionsExpired(ids) => self.sessions.on_settled(at, &ids, resolution, actions),
                 WritePurpose::SessionClosed => self.owners.on_closed(at, actions),
                 WritePurpose::Reencrypt => self.reencryption.on_settled(at.now, resolution, actions),
+                WritePurpose::RecoveryKey => self.recovery_key.on_settled(at, resolution, actions),
                 WritePurpose::NodesPurged => self.purge.on_settled(at, resolution, actions),
                 WritePurpose::Departures => self.departures.on_settled(at.state, actions),
                 WritePurpose::Conversion => self.conversion.on_settled(resolution, actions),
@@ -271,13 +293,15 @@ impl LeaderTasks {
     }
 
     /// Returns, for each task by name, the time at which it needs [`Input::Due`].
-    pub(super) fn deadlines(&self) -> [(&'static str, Option<Instant>); 7] {
+    pub(super) fn deadlines(&self) -> [(&'static str, Option<Instant>); 9] {
         [
             ("heartbeats", self.heartbeat_expiry.next().into_iter().chain(self.liveness.next()).min()),
             ("locks and tokens", self.expiry.next().into_iter().chain(self.tokens.next()).min()),
             ("sessions", self.sessions.next()),
+            ("sessions of nodes", self.serf_health.next()),
             ("versions of variables", self.history.next()),
             ("variables under a new key", self.reencryption.next()),
+            ("the recovery key", self.recovery_key.next()),
             ("backups", self.backups.next()),
             ("nodes to purge", self.purge.next().into_iter().chain(self.departures.next()).min()),
         ]

@@ -7,7 +7,7 @@
 pub(in crate::server) mod plan;
 pub(in crate::server) mod room;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use ring::digest::{SHA256, digest};
 
 use self::plan::{Plan, Target};
 use self::room::Room;
+use crate::api::operator::recovery_key::RecoveryKey;
 use crate::api::operator::snapshot::RESTORE_FAILED;
 use crate::api::var::encryption::VariableCipher;
 use crate::base::id::Index;
@@ -25,6 +26,7 @@ use crate::state::keyring::SigningKey;
 use crate::state::snapshot::summary::{Summary, first_pass};
 use crate::state::{ApplyResult, State, snapshot};
 use crate::wire::archive::{MAX_ARCHIVE_BYTES, Meta};
+use crate::wire::body::operator::SnapshotRestoreRequest;
 use crate::wire::class::NO_LEADER;
 use crate::wire::entry::Command;
 use crate::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
@@ -61,12 +63,27 @@ pub(in crate::server) struct Restored {
     pub(in crate::server) warnings: Vec<String>,
 }
 
+/// The caller's choices.
+#[derive(Default)]
+pub(in crate::server) struct Options {
+    /// Whether keys may be missing.
+    force: bool,
+    /// Whether the cluster's own snapshot also brings back policies, roles, tokens and history.
+    all: bool,
+    recovery_key: Option<RecoveryKey>,
+}
+
+impl From<SnapshotRestoreRequest> for Options {
+    fn from(SnapshotRestoreRequest { force, all, recovery_key, .. }: SnapshotRestoreRequest) -> Options {
+        Options { force, all, recovery_key: RecoveryKey::find_all(&recovery_key).next() }
+    }
+}
+
 /// A restore that is under way.
 struct Restore {
     /// The stream that receives the result, unless it is gone.
     caller: Option<Key>,
-    /// Whether the caller accepts missing keys, or the earlier command to end the restore.
-    force: bool,
+    options: Options,
     phase: Phase,
 }
 
@@ -104,12 +121,15 @@ pub struct Unpacked {
     pub(crate) sha256: [u8; 32],
     /// Tag of the newest log command that a build must know to read this state.
     pub newest_command: u64,
-    /// API index of the state.
-    index: u64,
     /// Date of the state's last entry, in nanoseconds since the Unix epoch.
     date: i64,
     /// The keys that encrypt the state's variables.
     keys: Vec<Arc<SigningKey>>,
+    /// All keys that the state lists.
+    listed_keys: Vec<Arc<SigningKey>>,
+    /// The names of the state's tokens, by accessor.
+    tokens: BTreeMap<String, String>,
+    meta: Meta,
 }
 
 impl fmt::Debug for Unpacked {
@@ -168,7 +188,8 @@ pub(in crate::server) fn unpack(
     }
     let mut sha256 = [0; 32];
     sha256.copy_from_slice(digest(&SHA256, &state).as_ref());
-    Ok(Unpacked { state, sha256, newest_command, index: meta.index, date: summary.date_unix_nanos(), keys })
+    let (date, listed_keys) = (summary.date_unix_nanos(), summary.keys().to_vec());
+    Ok(Unpacked { state, sha256, newest_command, date, keys, listed_keys, tokens: summary.tokens, meta })
 }
 
 /// Returns the error of a restore that would do harm unless the caller prepares or forces it.
@@ -183,8 +204,8 @@ fn refusal(why: String) -> (u16, String) {
 pub(in crate::server) enum RestoreAction {
     /// Unpack this archive, and report the result to [`Restores::on_unpacked`].
     Unpack { run: u64, archive: Arc<Vec<u8>> },
-    /// Read the files of these keys, and report them with this ID to [`Restores::on_key_files`].
-    ReadKeys(u64, Vec<String>),
+    /// Store the `carried` keys. Then read the files of the `needed` ones, and report them to [`Restores::on_key_files`].
+    ReadKeys { id: u64, carried: Vec<(String, KeyFile)>, needed: Vec<String> },
     /// Propose this command, and report the resolution to [`Restores::on_settled`].
     Propose(Command, u64),
     /// The restore has ended. Send the result to the caller, if it is still there.
@@ -212,14 +233,20 @@ impl Restores {
     ///
     /// # Errors
     /// Another restore is under way, or this server does not lead.
-    pub(in crate::server) fn begin(&mut self, caller: Key, leads: bool, force: bool, room: Room) -> RestoreResult<()> {
+    pub(in crate::server) fn begin(
+        &mut self,
+        caller: Key,
+        leads: bool,
+        options: Options,
+        room: Room,
+    ) -> RestoreResult<()> {
         if self.current.is_some() {
             return Err((429, "another snapshot is being restored".to_owned()));
         }
         if !leads {
             return Err((500, NO_LEADER.to_owned()));
         }
-        self.current = Some(Restore { caller: Some(caller), force, phase: Phase::Receiving(Vec::new(), room) });
+        self.current = Some(Restore { caller: Some(caller), options, phase: Phase::Receiving(Vec::new(), room) });
         Ok(())
     }
 
@@ -280,32 +307,43 @@ impl Restores {
     ) {
         let is_its = |restore: &&mut Restore| matches!(restore.phase, Phase::Unpacking(its) if its == run);
         let Some(restore) = self.current.as_mut().filter(is_its) else { return };
-        let planned = result.map_err(|text| (500, text)).map(|unpacked| {
-            let plan = Plan::new(&unpacked, target);
+        let planned = result.map_err(|text| (500, text)).and_then(|unpacked| {
+            let plan = Plan::new(&unpacked, target, &restore.options)
+                .map_err(|why| (409, format!("{RESTORE_FAILED}{why}")))?;
             let Unpacked { state, sha256, .. } = Arc::unwrap_or_clone(unpacked);
-            Writing { id, state, freed_bytes: 0, sha256, plan, begun: false, offset: 0, in_flight: 0, ending: false }
+            Ok(Writing {
+                id,
+                state,
+                freed_bytes: 0,
+                sha256,
+                plan,
+                begun: false,
+                offset: 0,
+                in_flight: 0,
+                ending: false,
+            })
         });
-        let writing = match planned {
+        let mut writing = match planned {
             Ok(writing) => writing,
             Err(error) => return self.end(Err(error)),
         };
-        let key_ids = writing.plan.keys_to_read();
+        let (carried, needed) = (std::mem::take(&mut writing.plan.carried), writing.plan.keys_to_read());
         restore.phase = Phase::ReadingKeys(writing);
-        if key_ids.is_empty() {
+        if carried.is_empty() && needed.is_empty() {
             return self.on_key_files(id, &[]);
         }
-        self.actions.push_back(RestoreAction::ReadKeys(id, key_ids));
+        self.actions.push_back(RestoreAction::ReadKeys { id, carried, needed });
     }
 
     /// Starts writing the state to the log, or fails the restore if keys are missing.
     pub(in crate::server) fn on_key_files(&mut self, id: u64, files: &[(String, KeyFile)]) {
         let is_its = |restore: &mut Restore| matches!(&restore.phase, Phase::ReadingKeys(its) if its.id == id);
-        let Some(Restore { caller, force, phase: Phase::ReadingKeys(mut writing) }) = self.current.take_if(is_its)
+        let Some(Restore { caller, options, phase: Phase::ReadingKeys(mut writing) }) = self.current.take_if(is_its)
         else {
             return;
         };
-        let checked = writing.plan.check_keys(files, force);
-        self.current = Some(Restore { caller, force, phase: Phase::Writing(writing) });
+        let checked = writing.plan.check_keys(files, options.force);
+        self.current = Some(Restore { caller, options, phase: Phase::Writing(writing) });
         match checked {
             Ok(()) => self.write(),
             Err(why) => self.end(Err(refusal(why))),

@@ -186,7 +186,7 @@ fn a_forced_restore_puts_back_the_removed_key_that_it_needs() {
     let archive = rig.save();
     rig.rotate(true);
     rig.remove_key(&old);
-    assert!(rig.restore(&archive, 1000).error_msg.contains(&old) && !rig.holds_key(&old));
+    assert!(rig.restore(&archive, 1000).error_code == 409 && !rig.holds_key(&old));
     force(&mut rig, &archive);
     assert!(rig.holds_key(&old) && rig.others(&rig.newest()) == 0);
     rig.remove_key(&old);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::rig::{Log, Rig, query_options, write};
 use crate::base::id::ConnId;
+use crate::consensus::Membership;
 use crate::server::io::Input;
 use crate::state::State;
 use crate::wire::body::keyring::{KeyringDeleteRequest, KeyringRotateRequest, KeyringRotateResponse};
@@ -240,6 +241,13 @@ fn next_leader_resumes_an_unfinished_reencryption() {
     assert_eq!(third.others(&third.newest()), 150);
 }
 
+/// Returns a leader that knows that it is the only member, and so may use every command.
+fn alone() -> Rig {
+    let mut rig = Rig::new();
+    rig.server.peers.members = Some(Membership { voters: vec![rig.server.settings.replica], ..Membership::default() });
+    rig
+}
+
 fn scheduler(algorithm: &str) -> Command {
     let config = SchedulerConfiguration { scheduler_algorithm: algorithm.to_owned(), ..Default::default() };
     Command::SchedulerSet { config, cas: false }
@@ -248,7 +256,7 @@ fn scheduler(algorithm: &str) -> Command {
 // R1.95
 #[test]
 fn saved_snapshot_is_restored() {
-    let mut rig = Rig::new();
+    let mut rig = alone();
     let key = rig.newest();
     rig.put("a", &key, &[5; 60_000]);
     (0..30).for_each(|nth| rig.put(&format!("many/{nth}"), &key, &[nth; 60_000]));
@@ -275,7 +283,7 @@ fn saved_snapshot_is_restored() {
 
 #[test]
 fn damaged_snapshot_is_refused_and_changes_nothing() {
-    let mut rig = Rig::new();
+    let mut rig = alone();
     let saved = rig.save();
     let index = rig.current_state.load().index();
     let garbage = b"garbage".as_slice();
@@ -301,7 +309,7 @@ fn damaged_snapshot_is_refused_and_changes_nothing() {
 
 #[test]
 fn restores_are_exclusive_and_time_out() {
-    let mut rig = Rig::new();
+    let mut rig = alone();
     let saved = rig.save();
     let first = rig.begin_restore();
     rig.say(first, &frame(&saved[..10]));
@@ -334,7 +342,7 @@ fn restores_are_exclusive_and_time_out() {
 
 #[test]
 fn restore_reports_lost_leadership_and_overload() {
-    let mut rig = Rig::new();
+    let mut rig = alone();
     let saved = rig.save();
     rig.put("later", &rig.newest(), b"x");
     rig.log = Log::Loses;
@@ -356,7 +364,7 @@ fn restore_reports_lost_leadership_and_overload() {
 
 #[test]
 fn frames_that_come_with_the_argument_are_kept() {
-    let mut rig = Rig::new();
+    let mut rig = alone();
     let saved = rig.save();
     let conn = rig.dial(5);
     let header = StreamingHeader { method: "Operator.SnapshotRestore".to_owned() }.to_bytes();
@@ -396,4 +404,12 @@ fn a_reload_whose_files_cannot_be_read_ends_with_an_error() {
     assert!(rig.answer::<QueryOptions>(conn).unwrap_err().contains("were not read within 30s"));
     rig.feed(Input::ReloadEnded(Ok(Vec::new())));
     assert!(rig.received(conn).is_empty(), "a call has one answer");
+}
+
+#[test]
+fn a_restore_that_would_revive_tokens_needs_the_option_while_a_member_may_lack_the_command() {
+    let mut rig = Rig::new();
+    let saved = rig.save();
+    let reply = rig.restore(&saved, 1000);
+    assert!(reply.error_code == 409 && reply.error_msg.contains("--all"), "{reply:?}");
 }

@@ -39,7 +39,10 @@ fn foreign_archive() -> Vec<u8> {
 
 /// Forces a restore, and returns its warnings.
 pub(super) fn force(rig: &mut Rig, archive: &[u8]) -> Vec<String> {
-    let conn = rig.stream("Operator.SnapshotRestore", &SnapshotRestoreRequest { force: true, write: write() });
+    let conn = rig.stream(
+        "Operator.SnapshotRestore",
+        &SnapshotRestoreRequest { force: true, all: true, write: write(), ..Default::default() },
+    );
     rig.say(conn, &[frame(archive), last_frame("EOF")].concat());
     SnapshotRestoreResponse::from_bytes(&rig.received(conn)).unwrap().warnings.unwrap()
 }

@@ -1,7 +1,8 @@
 //! Checks the history of variables after every entry, against a model that only appends each write.
 //!
 //! The kept versions of a variable must be its latest writes, with their items. A version may go only for a limit that
-//! the entry carries, and a restore must bring back the history of its snapshot.
+//! the entry carries, and a restore must bring back the history of its snapshot. In its own cluster, a restore instead
+//! keeps the history, and adds a version where it changes a variable.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use crate::state::State;
 use crate::state::var::history::Content;
 use crate::wire::entry::Command;
 use crate::wire::entry::history::HistoryLimits;
-use crate::wire::entry::var::{VarOp, VarOpKind};
+use crate::wire::entry::var::{EncryptedItems, VarOp, VarOpKind};
 
 /// Upper bound of the memory of a version beyond its items, in bytes.
 const VERSION_BYTES_MAX: u64 = 512;
@@ -29,6 +30,12 @@ pub(super) fn check(oracle: &Oracle, steps: &[Step], violations: &mut Vec<String
         let limits = entry.as_ref().and_then(limits_of);
         let mut room = None;
         match (&step.restored, &step.command) {
+            (Some(_), Command::RestoreOwn { .. }) => {
+                for (path, versions) in &mut model {
+                    let [old, new] = [&before, &after].map(|state| sealed_nonce(path, items_of(state, path)));
+                    versions.extend((old != new).then_some((step.index, step.date, new)));
+                }
+            }
             (Some((saved, _)), _) => {
                 model = past.range(..=saved).next_back().map(|it| it.1.clone()).unwrap_or_default()
             }
@@ -43,7 +50,9 @@ pub(super) fn check(oracle: &Oracle, steps: &[Step], violations: &mut Vec<String
                 }
             }
             (_, Command::HistoryExpire { bytes_max, expired }) => {
-                model.iter_mut().for_each(|(path, versions)| expire(versions, *expired, has_items(&before, path)));
+                model
+                    .iter_mut()
+                    .for_each(|(path, versions)| expire(versions, *expired, items_of(&before, path).is_some()));
                 room = Some(*bytes_max);
             }
             // Other entries change no version, except for its encryption.
@@ -79,8 +88,8 @@ fn limits_of(command: &Command) -> Option<HistoryLimits> {
     }
 }
 
-fn has_items(state: &State, path: &str) -> bool {
-    state.vars_from("", "").any(|var| *var.path == *path && var.sealed.is_some())
+fn items_of<'a>(state: &'a State, path: &str) -> Option<&'a EncryptedItems> {
+    state.vars_from("", "").find(|var| *var.path == *path)?.sealed.as_ref()
 }
 
 /// Appends the version that a successful write makes, after the one that it replaces if that is not known yet.

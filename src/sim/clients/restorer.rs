@@ -25,10 +25,8 @@ fn upload(cx: &mut SimContext) -> Vec<u8> {
     let frames = frames.chain([StreamErrWrapper { error: Some(eof), payload: None }]);
     let write = super::requests::write_request();
     // The snapshot may need a key that has been removed since.
-    let argument = match cx.options.rotations {
-        true => SnapshotRestoreRequest { force: true, write }.to_bytes(),
-        false => write.to_bytes(),
-    };
+    let (force, all) = (cx.options.rotations, cx.rng.chance(1, 2));
+    let argument = SnapshotRestoreRequest { force, all, write, ..Default::default() }.to_bytes();
     argument.into_iter().chain(frames.flat_map(|frame| frame.to_bytes())).collect()
 }
 

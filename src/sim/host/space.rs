@@ -182,7 +182,10 @@ impl Process {
         let disk = DiskStatus { floor_bytes: cx.options.floor_bytes(), ..DiskStatus::default() };
         let is_expiry = matches!(
             proposal.command,
-            Command::LocksExpire { .. } | Command::SessionsExpire { .. } | Command::KvSessionsExpire { .. }
+            Command::LocksExpire { .. }
+                | Command::SessionsExpire { .. }
+                | Command::KvSessionsExpire { .. }
+                | Command::KvSessionsEndWithNodes { .. }
         );
         if is_expiry && cx.site(self.site).space.reported_bytes < disk.critical_bytes() {
             cx.wrong(format!("server {} refuses renewals and proposes {:?}", self.site, proposal.command));

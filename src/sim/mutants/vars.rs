@@ -38,7 +38,7 @@ impl VarMutants {
         proposals: &mut Vec<Proposal>,
     ) {
         for Proposal { command, .. } in proposals.iter_mut() {
-            if let Command::RestoreFinish { end, .. } = command
+            if let Command::RestoreFinish { end, .. } | Command::RestoreOwn { end, .. } = command
                 && cx.fault(Mutant::PlainRestore, 100)
             {
                 *command = Command::RestoreEnd(end.clone());

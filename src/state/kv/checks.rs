@@ -69,7 +69,7 @@ wire_structs! {
 pub(super) struct Bindings {
     by_session: Table<Binding>,
     /// The sessions by the key that every change to the instances or checks of their node touches.
-    by_node: OrdMap<WatchKey, OrdSet<Arc<str>>>,
+    pub(super) by_node: OrdMap<WatchKey, OrdSet<Arc<str>>>,
     /// The ends of the grace periods, by session.
     pub(super) graces: Locks,
     weight: usize,
@@ -159,7 +159,9 @@ impl State {
         if self.kv_session(&spec.id).is_some() {
             return Applied::default();
         }
-        if let Some(text) = NodeChecks::of(&checks.node_id, self, |record| record.is_critical()).fault(checks) {
+        if checks.ids().next().is_some()
+            && let Some(text) = NodeChecks::of(&checks.node_id, self, |record| record.is_critical()).fault(checks)
+        {
             return refused(text);
         }
         let applied = match spec.lifetime {
@@ -178,7 +180,8 @@ impl State {
         let Bindings { by_session, by_node, .. } = &self.kv.bindings;
         let touched: BTreeSet<&Arc<str>> =
             applied.touched.keys.iter().filter_map(|key| by_node.get(key)).flatten().collect();
-        let verdicts = self.judge(touched.into_iter().filter_map(|id| by_session.row(id)));
+        let bindings = touched.into_iter().filter_map(|id| by_session.row(id));
+        let verdicts = self.judge(bindings.filter(|binding| binding.checks.ids().next().is_some()));
         let floor = self.kv.highest_floor();
         for (binding, fault) in verdicts {
             let cause = match (fault, binding.grace_end) {
@@ -223,7 +226,7 @@ impl State {
         self.kv.expire(at, ids)
     }
 
-    fn note_ending(&mut self, index: Index, id: &Arc<str>, cause: String) {
+    pub(super) fn note_ending(&mut self, index: Index, id: &Arc<str>, cause: String) {
         let (spec, held_keys) = (self.kv_session(id).map(|it| it.spec.clone()), self.kv_held_count(Some(id)));
         let endings = &mut self.kv.bindings.endings;
         endings.extend(spec.map(|spec| Ending { index, spec, held_keys, cause }));

@@ -1,6 +1,7 @@
 //! Consul sessions without a TTL, and their ties to nodes.
 //!
-//! Such a session has no deadline until its node is lost. The leader then ends it like any other that is due.
+//! Such a session has no deadline until its node is lost. The leader then ends it like any other that is due. In a
+//! mass silence it gets no deadline, and `serf_health.rs` ends it.
 //!
 //! **Invariant:** a tie's session exists, and has a deadline exactly while its node is lost.
 
@@ -23,7 +24,7 @@ use crate::wire_structs;
 /// The lifetime and the deadline of a session that does not expire.
 pub(crate) const NEVER: i64 = i64::MAX;
 /// Time in which a session's node or checks must be back if a restore has lost or failed them, in nanoseconds.
-pub(super) const RESTORE_GRACE: i64 = 300_000_000_000;
+pub(crate) const RESTORE_GRACE: i64 = 300_000_000_000;
 
 wire_structs! {
     /// The tie of a session to a node. This is also its form in snapshots.
@@ -39,7 +40,7 @@ wire_structs! {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ties {
     by_session: Table<Tie>,
-    by_node: OrdMap<Arc<str>, OrdSet<Arc<str>>>,
+    pub(super) by_node: OrdMap<Arc<str>, OrdSet<Arc<str>>>,
 }
 
 impl Ties {
@@ -65,11 +66,6 @@ impl Ties {
 }
 
 impl State {
-    /// Returns the ID of the node whose loss ends a Consul session, if any.
-    pub(crate) fn kv_session_node(&self, session: &str) -> Option<&Arc<str>> {
-        self.kv.ties.node_of(session)
-    }
-
     /// Applies `KvSessionOpen`. A known ID changes nothing.
     pub(in crate::state) fn open_kv_session(
         &mut self,

@@ -6,6 +6,7 @@ use crate::base::service::{CheckStatus, Extras};
 use crate::state::node::table::{DRAIN, MARKED_INELIGIBLE};
 use crate::state::node::{Node, NodeStatus};
 use crate::state::weight::Weight;
+use crate::wire::body::service::UNCONFIRMED;
 use crate::wire::body::service::{DRAINING, FAILING, NODE_DOWN, PASSING, ServiceRegistration};
 use crate::wire::body::service::{MAINTENANCE, WARNING};
 use crate::wire::class::client::says_maintenance;
@@ -232,9 +233,10 @@ impl Instance {
             || (lacks_checks && self.spec.failure.as_deref().is_some_and(says_maintenance))
     }
 
-    /// Returns the state that people see. `stands_in` is as in [`Instance::health`].
-    pub(crate) fn state(&self, stands_in: bool) -> &'static str {
-        match self.health(stands_in).0 {
+    /// Returns the state that people see.
+    pub(crate) fn state(&self) -> &'static str {
+        match self.status() {
+            _ if self.is_unconfirmed() => UNCONFIRMED,
             Status::Passing if self.warns() => WARNING,
             Status::Failing if self.is_in_maintenance() => MAINTENANCE,
             status => status.as_str(),
@@ -274,7 +276,7 @@ impl Instance {
     pub(crate) fn health(&self, stands_in: bool) -> (Status, &str) {
         let status = if stands_in { Status::Passing } else { self.status() };
         let reason = match status {
-            Status::Passing if self.kept != Kept::No => "unconfirmed: kept while many node agents are silent",
+            Status::Passing if self.kept != Kept::No => "unconfirmed: kept while the node agents are silent",
             Status::NodeDown if self.is_unconfirmed() => "unconfirmed: only for lookups that find no live instance",
             Status::NodeDown if self.node.contact == Contact::Stopped => "the node agent has stopped",
             Status::NodeDown => "the node sends no heartbeats",

@@ -56,6 +56,11 @@ impl Counts {
         self.listed as usize + self.unconfirmed as usize + self.others as usize
     }
 
+    /// Returns the number of instances that are known to be healthy.
+    pub(crate) fn listed(self) -> usize {
+        self.listed as usize
+    }
+
     /// Returns the number of instances that a lookup of these instances returns.
     pub(crate) fn healthy(self) -> usize {
         self.listed as usize + self.stand_ins()

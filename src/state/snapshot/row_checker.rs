@@ -24,7 +24,7 @@ use crate::wire::body::namespace::Namespace;
 use crate::wire::msgpack::{Decoder, Msg, Result as Decoded};
 
 use super::references::{Kind, References};
-use super::summary::Summary;
+use super::summary::{Summary, TOKENS_MAX};
 
 /// One pass over the rows of a snapshot.
 pub(super) struct RowChecker {
@@ -203,6 +203,12 @@ impl RowChecker {
         let batch = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
         self.summary.used_keys.extend(batch.key_uses().map(|(key_id, _)| Arc::from(key_id)));
+        let own = batch.tokens_from("").map(|token| (&token.body.accessor_id, &token.body.name));
+        let of_consul = batch.consul_acl().tokens().map(|token| (&token.body.accessor_id, &token.body.description));
+        // Consul's built-in token is in every state.
+        let tokens = own.chain(of_consul.filter(|(id, _)| batch.token(id).is_some()));
+        let room = TOKENS_MAX.saturating_sub(self.summary.tokens.len());
+        self.summary.tokens.extend(tokens.take(room).map(|(id, name)| (id.clone(), name.chars().take(64).collect())));
         self.summary.has_unencrypted_copies |= batch.has_unencrypted_copies();
     }
 

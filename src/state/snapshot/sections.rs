@@ -13,6 +13,7 @@
 
 use crate::state::acl;
 use crate::state::node::{self, pools};
+use crate::state::recovery;
 use crate::state::restore::Restoring;
 use crate::state::section::{Section, tag};
 use crate::state::{
@@ -71,6 +72,7 @@ sections! {
     kv::batches::SECTION => batches,
     acl::consul_tables::rows::SECTION,
     var::history::rows::SECTION => history,
+    recovery::SECTION => recovery,
 }
 
 // Checks the list at compile time.

@@ -18,6 +18,9 @@ const BATCH_BYTES: usize = 256 * 1024;
 /// Number of names that one pass over an archive checks.
 const NAMES_MAX: usize = 512 * 1024;
 
+/// Number of tokens that a summary names.
+pub(super) const TOKENS_MAX: usize = 16 * 1024;
+
 /// The figures of a snapshot.
 #[derive(Default)]
 pub(crate) struct Summary {
@@ -35,6 +38,8 @@ pub(crate) struct Summary {
     pub(super) instances: usize,
     pub(super) used_keys: BTreeSet<Arc<str>>,
     pub(super) has_unencrypted_copies: bool,
+    /// The names of the first [`TOKENS_MAX`] tokens, by accessor.
+    pub(crate) tokens: BTreeMap<String, String>,
 }
 
 /// The references in an archive that its first pass had no room to check.

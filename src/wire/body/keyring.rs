@@ -1,4 +1,4 @@
-//! Bodies of Keyring.*.
+//! Bodies of Keyring.* and Holdfast.RecoveryKey*.
 //!
 //! Source: Nomad `nomad/structs/keyring.go`.
 
@@ -50,6 +50,22 @@ wire_structs! {
         /// Newest first.
         keys: Vec<RootKeyMeta> = "Keys",
         ..meta: QueryMeta,
+    }
+    /// Reply of Holdfast.RecoveryKeyRead, and without the key and its ID, of Holdfast.RecoveryKeyStatus.
+    pub struct RecoveryKeyResponse {
+        /// Identifies the key.
+        id: String = "ID",
+        /// The key.
+        key: String = "Key",
+        /// Whether backups need a key that no administrator has seen.
+        is_unsaved: bool = "Unsaved",
+        ..meta: QueryMeta,
+    }
+    /// Arguments of Holdfast.RecoveryKeyWrite.
+    pub struct RecoveryKeyWriteRequest {
+        /// ID of the key that an administrator has seen. If it is empty, a new key replaces the present one.
+        shown_id: String = "ShownID",
+        ..write: WriteRequest,
     }
     /// Arguments of Keyring.Rotate.
     pub struct KeyringRotateRequest {

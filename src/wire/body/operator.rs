@@ -191,6 +191,12 @@ wire_structs! {
         /// Whether to restore although keys are missing. An extension.
         force: bool = "Force",
         ..write: WriteRequest,
+        + {
+            /// Whether a snapshot of the same cluster also brings back its policies, roles, tokens and history.
+            all: bool = "All",
+            /// The recovery key that opens the snapshot's keys, unless it is the cluster's present one.
+            recovery_key: String = "RecoveryKey",
+        }
     }
     /// Reply of Operator.SnapshotRestore.
     pub struct SnapshotRestoreResponse {
@@ -285,6 +291,10 @@ wire_structs! {
         /// Error text, or empty.
         error_msg: String = "ErrorMsg",
         ..meta: QueryMeta,
+        + {
+            /// Whether the archive needs a key that it does not carry. An extension.
+            lacks_keys: bool = "LacksKeys",
+        }
     }
     /// Reply of `Holdfast.AgentSelf`: what `/v1/agent/self` shows.
     pub struct AgentSelfResponse {

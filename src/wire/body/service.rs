@@ -27,6 +27,8 @@ pub const DRAINING: &str = "draining";
 pub const WARNING: &str = "warning";
 /// State of an instance that an operator or its program has taken out of use.
 pub const MAINTENANCE: &str = "maintenance";
+/// State of an instance whose agent has fallen silent together with all others. Lookups return it if they find no other.
+pub const UNCONFIRMED: &str = "unconfirmed";
 
 wire_structs! {
     /// An instance of a service, as Nomad's API has it.
@@ -137,7 +139,7 @@ wire_structs! {
         reason: String = "Reason",
         /// Time at which the status began, in nanoseconds since the Unix epoch.
         since: i64 = "Since",
-        /// The status, refined by [`WARNING`] and [`MAINTENANCE`].
+        /// The status, refined by [`WARNING`], [`MAINTENANCE`] and [`UNCONFIRMED`].
         state: String = "State",
         /// The ID that the user has given the instance, which is unique only on its node; empty for none.
         given_id: String = "GivenID",
@@ -192,6 +194,8 @@ wire_structs! {
         listed: u64 = "Listed",
         /// Number of instances that are not listed.
         unlisted: u64 = "Unlisted",
+        /// Number of the unlisted instances that a plain lookup still returns. They count as `node_down`.
+        unconfirmed: u64 = "Unconfirmed",
         /// The tags of all instances.
         tags: Vec<String> = "Tags",
         ..states: StateCounts,

@@ -16,6 +16,8 @@ const DETAILS: &[(&str, MatchAt, ErrorKind)] = &[
     ("TTL must be", MatchAt::Anywhere, ErrorKind::InvalidTtl),
     ("variable doesn't exist", MatchAt::End, ErrorKind::NotLocked),
     ("variable doesn't hold a lock", MatchAt::End, ErrorKind::NotLocked),
+    // The refusal of a streaming method.
+    ("Unknown rpc method: ", MatchAt::Anywhere, ErrorKind::UnknownMethod),
     ("root key in use", MatchAt::Start, ErrorKind::KeyInUse),
     ("client should resubscribe", MatchAt::End, ErrorKind::SubscriptionClosed),
 ];

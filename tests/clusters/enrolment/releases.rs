@@ -154,6 +154,10 @@ fn a_cluster_from_init_and_its_agent_are_upgraded_machine_by_machine() {
                 require(ran.status == Some(0), ran)
             });
         }
+        until("an export", || {
+            let ran = fleet.holdfast(&["var", "export"]);
+            require(ran.out.contains(step) && fleet.holdfast(&["kv", "export"]).status == Some(0), ran)
+        });
         web.register(step, 200);
         web.until_found(step);
     };

@@ -120,6 +120,7 @@ pub fn ctx() -> Ctx {
         consul_max_value_bytes: 512 * 1024,
         shares_log: false,
         shares: Quotas::default(),
+        gives_open_snapshots: false,
         entropy: holdfast::internal::api::auth::secrets::Entropy([7; 32]),
         config_json: "{}".into(),
     };

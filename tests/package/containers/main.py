@@ -5,13 +5,14 @@ import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+from backup import check_backup
 from command import check_command
 from compose import check_compose
 from image import check_image
 from project import check_project
 from rig import BACKEND_PORT, SUBNET, counts, podman
 
-PARTS = {"image": check_image, "command": check_command, "compose": check_compose}
+PARTS = {"image": check_image, "command": check_command, "backup": check_backup, "compose": check_compose}
 
 
 class Backend(BaseHTTPRequestHandler):

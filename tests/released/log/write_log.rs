@@ -29,7 +29,7 @@ use holdfast::internal::wire::entry::enrolment::{
 };
 use holdfast::internal::wire::entry::guarded::Guarded;
 use holdfast::internal::wire::entry::history::Versioned;
-use holdfast::internal::wire::entry::key::RootKey;
+use holdfast::internal::wire::entry::key::{RecoveryRecord, RootKey};
 use holdfast::internal::wire::entry::kv::{KvOp, KvSessionChecks, KvSessionSpec, KvVerb, ReencryptedKey};
 use holdfast::internal::wire::entry::liveness::{Contact, LivenessUpdate};
 use holdfast::internal::wire::entry::object::ObjectWrite;
@@ -175,6 +175,8 @@ pub fn entries() -> Vec<Entry> {
     guarded_actions(&mut log);
     consul_acls(&mut log);
     histories(&mut log);
+    serf_health(&mut log);
+    own_restore(&mut log);
     log.entries
 }
 
@@ -1213,4 +1215,49 @@ fn histories(log: &mut Log) {
     let sha256 = Bytes(digest(&SHA256, &saved).as_ref().into());
     log.push(Command::RestoreChunk(RestoreChunk { id: 97, offset: 0, bytes: Bytes(saved) }));
     log.push(Command::RestoreFinish { end: RestoreEnd { id: 97, sha256 }, min_index: 0 });
+}
+
+/// Sessions with a TTL on a node that is then removed. The one that names `serfHealth` ends.
+fn serf_health(log: &mut Log) {
+    let registration = catalog_registration("serf", "192.0.2.101", "passing");
+    log.push(Command::CatalogRegister { registration, namespace: "default".into(), permitted: None });
+    for (id, node_checks) in [("follows", names(&["serfHealth"])), ("stays", Vec::new())] {
+        let spec = KvSessionSpec { id: id.into(), lifetime: 3_600 * SECOND, ..KvSessionSpec::default() };
+        let checks = Box::new(KvSessionChecks { node_id: "id-of-serf".into(), node_checks, ..Default::default() });
+        log.push(Command::KvSessionBind { spec, checks, is_tied: false });
+    }
+    let end = || Command::KvSessionsEndWithNodes { ids: vec!["follows".into(), "stays".into()] };
+    log.push(end());
+    let removal = CatalogRemoval { node: "serf".into(), ..CatalogRemoval::default() };
+    log.push(Command::CatalogDeregister { removal, permitted: None });
+    log.push(end());
+}
+
+/// Sets and replaces the recovery key. Then a restore keeps it, a deleted policy and the history.
+fn own_restore(log: &mut Log) {
+    let write = |path: &str, key: &str| {
+        let mut versioned = Versioned::default();
+        let ops = vec![VarOp { sealed: Some(sealed(key)), ..op(VarOpKind::Set, path) }];
+        *versioned.command = Command::VarApply(VarApply { ops });
+        (versioned.terms.limits.versions, versioned.terms.limits.bytes) = (3, 1 << 20);
+        Command::Versioned(versioned)
+    };
+    log.push(Command::AclUpsertPolicies {
+        policies: vec![decoded(AclPolicy { name: "own".into(), ..Default::default() })],
+    });
+    log.push(write("own/a", "key-first"));
+    let saved = snapshot_bytes(&log.state);
+    for (id, is_shown, replaces) in
+        [("one", true, ""), ("two", false, ""), ("one", false, "one"), ("two", false, "one")]
+    {
+        let record = RecoveryRecord { cluster: id.into(), id: id.into(), sealed: sealed("key-next"), is_shown };
+        log.push(Command::RecoveryKeySet { record, replaces: replaces.into() });
+    }
+    log.push(Command::AclDeletePolicies { names: names(&["own"]) });
+    log.push(write("own/a", "key-next"));
+    log.push(write("own/b", "key-next"));
+    let end = RestoreEnd { id: 102, sha256: Bytes(digest(&SHA256, &saved).as_ref().into()) };
+    log.push(Command::RestoreBegin(RestoreBegin { id: 102, total_bytes: saved.len() as u64 }));
+    log.push(Command::RestoreChunk(RestoreChunk { id: 102, offset: 0, bytes: Bytes(saved) }));
+    log.push(Command::RestoreOwn { end, min_index: 0 });
 }

@@ -55,7 +55,7 @@ fn unknown(name: &str, value: &Value) -> Result<(), String> {
     Err(format!("the field {:?} is not served", name.chars().take(64).collect::<String>()))
 }
 
-/// Reads the body of `session/create`. A node agent ties a session without a TTL to its node.
+/// Reads the body of `session/create`. A node agent ties the session to its node.
 pub(super) fn session(
     body: &[u8],
     agent: &ConsulAgent,
@@ -82,7 +82,7 @@ pub(super) fn session(
     if let Some(own) = agent.node.as_ref().filter(|own| own.name.eq_ignore_ascii_case(&session.node)) {
         named.node_id = own.id.as_str().into();
     }
-    session.checks = Some(named).filter(|named| named.ids().next().is_some());
+    session.checks = Some(named).filter(|named| named.all().next().is_some());
     Ok(session)
 }
 

@@ -319,7 +319,7 @@ impl<'a> ConsulRequest<'a> {
             ("create", "") => {
                 self.only("PUT")?;
                 let arguments = bodies::session(&self.request.body, &self.info.agent, self.write())?;
-                let has_checks = arguments.checks.is_some();
+                let has_checks = arguments.checks.as_ref().is_some_and(|checks| checks.ids().next().is_some());
                 let method = if has_checks { "Holdfast.KVSessionCreateChecked" } else { "Holdfast.KVSessionCreate" };
                 self.call(method, &arguments, ConsulRendering::SessionId)
             }

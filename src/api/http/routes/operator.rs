@@ -161,8 +161,9 @@ fn snapshot(ask: &RouteRequest<'_>) -> PlanResult {
         "PUT" | "POST" => {
             let name = "Operator.SnapshotRestore";
             let method = api::streaming_method(name).map_err(|UnknownMethod(text)| refusal(500, &text))?;
-            let force = ask.query.bool("force").map_err(|why| refusal(400, &format!("invalid force value: {why}")))?;
-            let argument = SnapshotRestoreRequest { force: force.unwrap_or(false), write: ask.write() };
+            let flag = |name| ask.query.bool(name).map_err(|why| refusal(400, &format!("invalid {name} value: {why}")));
+            let (force, all) = (flag("force")?.unwrap_or(false), flag("all")?.unwrap_or(false));
+            let argument = SnapshotRestoreRequest { force, all, write: ask.write(), ..Default::default() };
             Ok(Plan::Upload { method, argument: argument.to_bytes() })
         }
         _ => Err(refusal(405, INVALID_METHOD)),

@@ -1,8 +1,8 @@
-//! Sessions without a TTL.
+//! Sessions that end with their nodes.
 
 use super::*;
 use crate::wire::body::node_agent::PINGS;
-use crate::wire::entry::kv::KvSessionSpec;
+use crate::wire::entry::kv::{KvSessionChecks, KvSessionSpec};
 use crate::wire::entry::liveness::{Contact, LivenessUpdate};
 
 fn register(world: &mut World) {
@@ -48,7 +48,7 @@ fn set(world: &mut World, contact: Contact, status: &str) {
 }
 
 #[test]
-fn a_session_ends_with_its_node_but_not_in_a_mass_silence() {
+fn a_session_without_a_ttl_is_due_once_its_node_is_down_alone() {
     let (mut world, id) = tied_world();
     let untied = open(&mut world, None).body::<KvSessionCreateResponse>().id;
     for secret in ["", OTHER_SECRET] {
@@ -62,6 +62,29 @@ fn a_session_ends_with_its_node_but_not_in_a_mass_silence() {
     assert!(open(&mut world, Some(SECRET)).error().contains("critical"));
     world.write(Command::KvSessionRenew { id: id.to_string() });
     assert!(world.expires(&id, 0) && !world.expires(&untied, 0) && world.state.kv_session_node(&id).is_none());
+}
+
+#[test]
+fn serf_health_ends_a_session_with_a_ttl_and_in_a_mass_silence() {
+    let (mut world, tied) = tied_world();
+    let create = |world: &mut World, node: &str, checks: &[&str]| {
+        world.ctx.seed += 1;
+        let node_checks = checks.iter().map(|id| id.to_string()).collect();
+        let checks = Some(KvSessionChecks { node_checks, ..Default::default() });
+        let request = KvSessionCreateRequest { node: node.into(), ttl: "1h".into(), checks, ..Default::default() };
+        world.call_bytes("Holdfast.KVSessionCreate", &request.to_bytes())
+    };
+    let [timed, plain, elsewhere] = [("web1", &["serfHealth"][..]), ("web1", &[]), ("unknown", &["serfHealth"])]
+        .map(|(node, checks)| create(&mut world, node, checks).body::<KvSessionCreateResponse>().id);
+    let ids = vec![tied.clone(), timed.clone(), plain, elsewhere];
+    for (contact, status, left) in [(Contact::Heard, "down", 4), (Contact::MassSilent, "down", 2)] {
+        set(&mut world, contact, status);
+        let due: Vec<_> = world.state.kv_sessions_of_unheard_nodes().map(|(_, id)| id.clone()).collect();
+        assert_eq!(due, if left == 4 { vec![] } else { vec![tied.clone(), timed.clone()] });
+        world.write(Command::KvSessionsEndWithNodes { ids: ids.clone() });
+        assert_eq!(world.state.kv_session_count(), left, "{contact:?}");
+    }
+    assert!(create(&mut world, "web1", &["serfHealth"]).error().contains("critical"));
 }
 
 #[test]

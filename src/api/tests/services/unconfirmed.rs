@@ -129,7 +129,7 @@ fn nomad_lookup_returns_unconfirmed_instances_only_without_a_live_match() {
 }
 
 #[test]
-fn own_list_and_counts_show_unconfirmed_instances_as_passing_only_without_a_live_match() {
+fn own_list_and_counts_never_show_an_unconfirmed_instance_as_healthy() {
     let mut world = blue_is_silent();
     let counts = |world: &mut World| {
         let summary @ ServiceSummary { states, .. } =
@@ -151,7 +151,8 @@ fn own_list_and_counts_show_unconfirmed_instances_as_passing_only_without_a_live
     assert!(world.instances(&[])[0].reason.starts_with("unconfirmed: only for lookups"));
     world.set_contact("c", Contact::Silent);
     assert_eq!([world.by_holdfast(&[]), world.by_holdfast(&[("Filter", text("Status != passing"))])], ["ABcD", "c"]);
-    assert_eq!((&*world.by_holdfast(&[("NodeID", text("a"))]), counts(&mut world)), ("A", (3, 1, [3, 1])));
+    assert_eq!((&*world.by_holdfast(&[("NodeID", text("a"))]), counts(&mut world)), ("A", (0, 4, [3, 1])));
+    assert_eq!(world.instances(&[])[0].state, "unconfirmed");
     assert!(world.instances(&[])[0].reason.starts_with("unconfirmed: kept"));
 }
 

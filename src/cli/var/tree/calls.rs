@@ -89,6 +89,11 @@ impl<'a> Calls<'a> {
         }
     }
 
+    /// Returns an index that rises with each write under the tree.
+    pub(super) fn index(&self, namespace: &str, tree: &Tree) -> Result<u64, Failure> {
+        Ok(self.list(namespace, &tree.prefix, 1, "")?.meta.index)
+    }
+
     /// Returns the namespaces that the token may see and whose name begins with `prefix`.
     pub(super) fn namespaces(&self, prefix: &str) -> Result<Vec<Namespace>, Failure> {
         let query = QueryOptions { prefix: prefix.to_owned(), ..self.context.fresh_query() };
@@ -181,7 +186,7 @@ impl<'a> Calls<'a> {
 }
 
 /// Adds the variable's name to a refusal.
-fn located(error: Error, doing: &str, namespace: &str, path: &str) -> Failure {
+pub(super) fn located(error: Error, doing: &str, namespace: &str, path: &str) -> Failure {
     let Some(text) = error.refusal().map(display_text) else { return error.into() };
     let place = output::clean(&format!("{doing} {path} in namespace {namespace}"));
     Failure::Other(format!("{place}: {}", without_position(text)))

@@ -7,20 +7,25 @@ use std::path::Path;
 use serde_json::json;
 
 use crate::cli::args::ExportArgs;
+use crate::cli::export_stream;
 use crate::cli::input;
 use crate::cli::private_file::PrivateFile;
 use crate::cli::progress::Progress;
 use crate::cli::var::DEFAULT_NAMESPACE;
+use crate::cli::var::tree::calls::located;
 use crate::cli::var::tree::calls::{Calls, overlapped};
 use crate::cli::var::tree::format::{Checksum, NamespaceRecord, Record, VariableRecord};
 use crate::cli::var::tree::{ALL_NAMESPACES, Tree, variables};
 use crate::cli::{Context, Exit, Failure, output};
+use crate::client::Error;
 use crate::console::log_line;
 use crate::edge::storage::wrapping::WrappingKeys;
-use crate::edge::workers::keyring;
+use crate::edge::workers::snapshot_keys::SnapshotKeys;
 use crate::state;
 use crate::wire::archive;
 use crate::wire::body::namespace::Namespace;
+use crate::wire::body::query::QueryOptions;
+use crate::wire::export::VARIABLES_EXPORT;
 use crate::wire::msgpack::Msg;
 
 /// Number of variables that are read before they are written out, which limits the memory in use.
@@ -85,9 +90,9 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Ex
     progress.iter().for_each(|progress| progress.begin_variables("Exporting", None));
     let checksum = Checksum::new();
     let mut to = Output { out, file, buffer: Vec::new(), checksum, progress, variables: 0, without_items: 0 };
-    let (tree, hint) = match (&args.snapshot, &args.keyring) {
-        (Some(snapshot), Some(keys)) => (from_snapshot(&mut to, snapshot, keys, namespace, args)?, ""),
-        _ => (from_servers(&mut to, context, namespace, args)?, " that the token may list"),
+    let (tree, hint) = match &args.snapshot {
+        Some(snapshot) => (from_snapshot(&mut to, snapshot, namespace, args)?, ""),
+        None => (from_servers(&mut to, context, namespace, args)?, " that the token may list"),
     };
     to.progress = None;
     if to.variables == 0 {
@@ -124,14 +129,27 @@ fn from_servers(to: &mut Output<'_>, context: &Context, namespace: &str, args: &
     let calls = Calls::new(context);
     let tree = Tree { is_exact: args.exact, ..Tree::parse(&args.prefix, |prefix| calls.has_any(namespace, prefix))? };
     let known = calls.namespaces(if namespace == ALL_NAMESPACES { "" } else { namespace })?;
+    known.iter().filter(|one| selects(namespace, &one.name)).for_each(|one| to.namespace(one));
+    let query = QueryOptions { namespace: namespace.to_owned(), prefix: tree.prefix.clone(), ..context.fresh_query() };
+    let is_streamed = export_stream::read(context, VARIABLES_EXPORT, &query, |part| {
+        part.variables.into_iter().filter(|var| tree.contains(&var.path)).try_for_each(|var| {
+            match var.error.is_empty() {
+                true => to.variable(&var.namespace, &var.path, var.items),
+                false => Err(located(Error::answered(var.error), "reading", &var.namespace, &var.path)),
+            }
+        })
+    })?;
+    if is_streamed {
+        return Ok(tree);
+    }
+    // Nomad's servers, and those of 0.1.3, give the variables only one by one.
+    let index = || calls.index(namespace, &tree);
+    let first_index = index()?;
     let mut names = match namespace {
         ALL_NAMESPACES => calls.namespaces_in_use(&tree, &known)?,
         one => BTreeSet::from([one.to_owned()]),
     };
-    for one in known.iter().filter(|one| selects(namespace, &one.name)) {
-        to.namespace(one);
-        names.insert(one.name.clone());
-    }
+    names.extend(known.into_iter().map(|one| one.name).filter(|name| selects(namespace, name)));
     for name in &names {
         calls.each_page(name, &tree, |page| {
             for window in page.chunks(WINDOW_VARIABLES) {
@@ -143,25 +161,23 @@ fn from_servers(to: &mut Output<'_>, context: &Context, namespace: &str, args: &
             Ok(())
         })?;
     }
+    if index()? != first_index {
+        log_line("warning: variables were written meanwhile, so the export may have only a part of a transaction");
+    }
     Ok(tree)
 }
 
-fn from_snapshot(
-    to: &mut Output<'_>,
-    file: &Path,
-    keys: &Path,
-    namespace: &str,
-    args: &ExportArgs,
-) -> Result<Tree, Failure> {
+fn from_snapshot(to: &mut Output<'_>, file: &Path, namespace: &str, args: &ExportArgs) -> Result<Tree, Failure> {
     let wrapping = args.wrapping_key.as_deref().map(WrappingKeys::read).transpose().map_err(Failure::Usage)?;
-    let cipher = keyring::read_copy(keys, &wrapping.unwrap_or_default()).map_err(Failure::Usage)?;
     let wrong = |why: String| Failure::in_file(file, why);
-    let state = {
+    let (meta, state) = {
         let mut bytes = Vec::new();
-        archive::scan(input::open(file)?, |piece| bytes.extend_from_slice(piece))
+        let (meta, _) = archive::scan(input::open(file)?, |piece| bytes.extend_from_slice(piece))
             .map_err(|error| wrong(error.to_string()))?;
-        state::snapshot::read(&bytes).map_err(|error| wrong(error.to_string()))?
+        (meta, state::snapshot::read(&bytes).map_err(|error| wrong(error.to_string()))?)
     };
+    let keys = SnapshotKeys::find(&meta, args.keyring.as_deref(), &wrapping.unwrap_or_default());
+    let cipher = keys.and_then(|keys| keys.cipher()).map_err(Failure::Usage)?;
     let selected = || state.vars_from("", "").filter(|var| selects(namespace, &var.namespace));
     let tree = Tree::parse(&args.prefix, |prefix| Ok(selected().any(|var| var.path.starts_with(prefix))))?;
     let tree = Tree { is_exact: args.exact, ..tree };

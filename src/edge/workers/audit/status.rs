@@ -14,6 +14,8 @@ pub(super) struct Status {
     /// Whether the writer checks the free space of the file's disk, and whether it has found too little.
     pub(super) watches_space: AtomicBool,
     pub(super) lacks_space: AtomicBool,
+    /// Whether the oldest lines are deleted.
+    pub(super) is_bounded: AtomicBool,
     pub(super) write: Deadline,
     pub(super) backlog: Backlog,
     /// One for each open file.

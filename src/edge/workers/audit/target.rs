@@ -11,6 +11,7 @@ use std::thread::JoinHandle;
 
 use rustix::fs::{AtFlags, StatxFlags, statx};
 
+use super::rotation::Rotation;
 use super::status::Status;
 use super::syncer::{OnSynced, Syncer};
 use crate::edge::storage::files::{sync, sync_name};
@@ -18,7 +19,7 @@ use crate::edge::storage::files::{sync, sync_name};
 /// The value of `audit.file` that selects standard error.
 const STANDARD_ERROR: &str = "stderr";
 /// Mode of the file. Only its owner may read it, because audit lines are sensitive.
-const FILE_MODE: u32 = 0o600;
+pub(super) const FILE_MODE: u32 = 0o600;
 /// The most rotated files whose last sync may be in progress.
 const CLOSING_FILES_MAX: usize = 64;
 /// Free bytes below which the file's disk counts as full. A file system may refuse writes before it reports none.
@@ -30,6 +31,8 @@ struct AuditFile {
     syncer: Syncer,
     /// Whether this is a regular file that had a directory entry when it was opened.
     had_name: bool,
+    /// `None` unless it had a name.
+    rotation: Option<Rotation>,
 }
 
 impl AuditFile {
@@ -38,6 +41,7 @@ impl AuditFile {
         // A new file needs its directory entry on disk too.
         let name = path.canonicalize().ok().filter(|path| path.is_file());
         let (shared, had_name) = (Arc::clone(&file), name.is_some());
+        let rotation = name.clone().map(|name| Rotation::new(name, &file));
         let (mut is_new, mut has_warned) = (true, false);
         let sync_file = move |is_awaited| {
             sync(&shared)?;
@@ -52,7 +56,7 @@ impl AuditFile {
             }
             Ok(())
         };
-        Ok(AuditFile { file, syncer: Syncer::start(sync_file, status)?, had_name })
+        Ok(AuditFile { file, syncer: Syncer::start(sync_file, status)?, had_name, rotation })
     }
 
     fn is_deleted(&self) -> bool {
@@ -111,6 +115,17 @@ impl Target {
 
     /// Writes the backlog, and then these whole lines. The lines that fail join the backlog, as far as they fit.
     pub(super) fn write(&mut self, lines: &[u8]) {
+        let current = self.file.as_mut().filter(|_| self.status.is_bounded.load(Ordering::Relaxed));
+        let Some(AuditFile { file, rotation: Some(rotation), .. }) = current else { return self.write_all(lines) };
+        let (lines, is_moved) = rotation.admit(file, lines);
+        self.closing.extend(rotation.take_trimming());
+        if is_moved {
+            self.reopen();
+        }
+        self.write_all(&lines);
+    }
+
+    fn write_all(&mut self, lines: &[u8]) {
         let written = self.try_write(&self.status.backlog.lines());
         self.status.backlog.remove(written);
         let rest = if self.has_backlog() { lines } else { &lines[self.try_write(lines)..] };

@@ -39,6 +39,7 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
         | Command::NodeUpdateStatus { .. }
         | Command::SessionKeepAlive { .. }
         | Command::AuthorityReplace(_)
+        | Command::RecoveryKeySet { .. }
         | Command::OneTimeTokenUpsert { .. }
         | Command::OneTimeTokenTake { .. } => Shortage::Critical,
         // A deletion needs a session if it is forwarded, and may need a lock broken first.

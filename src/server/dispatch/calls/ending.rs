@@ -9,6 +9,7 @@ use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::budget::replies::SharedReply;
+use crate::server::calls::http::Scraper;
 use crate::server::calls::jobs::JobOwner;
 use crate::server::calls::{accounting, audit, reply};
 use crate::server::context::{Next, context};
@@ -17,6 +18,7 @@ use crate::server::tables::parked::Query;
 use crate::wire::body::registration::ServiceRights;
 use crate::wire::class::ErrorCode;
 use crate::wire::msgpack::Msg;
+use crate::wire::patch::text_at;
 
 /// The result with which a call ends.
 type Answer<'a> = (&'a ReplyResult, ErrorCode);
@@ -95,7 +97,10 @@ impl Server {
                     && let ReplyResult::Body(body) = result
                     && ServiceRights::from_bytes(body).is_ok_and(|rights| rights.reads_agent)
                 {
-                    let metrics = self.scrape(now, prometheus, view.pretty);
+                    let query = if let Phase::Active(active) = &call.phase { Some(&active.query) } else { parked };
+                    let token = query.and_then(|query| text_at(&query.body, &["AuthToken"])).unwrap_or_default();
+                    let scraper = Scraper { token: token.to_owned(), is_local: call.caller().peer.ip().is_loopback() };
+                    let metrics = self.scrape(now, prometheus, view.pretty, &scraper);
                     return self.stream_context(now).1.http_send(conn, metrics, view.gzip);
                 }
                 if let Some(shared) = shared {

@@ -472,9 +472,9 @@ fn restore_keys(cx: &ServerContext<'_>) -> String {
         false => "",
     };
     format!(
-        "start a server that has the keys or copy their files from a backup and reload; if they are lost, \
+        "start a server that has the keys, or restore a snapshot with its recovery key; if they are lost, \
          {for_ca}write the variables again and erase their history, replace the tokens and release the locks from \
-         their time, and remove the keys with \"holdfast operator keyring remove\", as \
+         their time, replace the recovery key, and remove the keys with \"holdfast operator keyring remove\", as \
          holdfast-troubleshooting(7) shows"
     )
 }
@@ -483,13 +483,12 @@ fn restore_keys(cx: &ServerContext<'_>) -> String {
 fn missing_keys(cx: &ServerContext<'_>) -> Option<Symptom> {
     let state = cx.current_state.load();
     let has = |key_id: &str| cx.ctx.sealer.as_ref().is_some_and(|cipher| cipher.has(key_id));
-    let keys = state.signing_keys();
-    let needed = keys.iter().rev().enumerate().filter(|(age, key)| *age == 0 || state.is_key_used(&key.key_id));
-    let (all, missing) = (keys.len(), needed.filter(|(_, key)| !has(&key.key_id)).count());
-    (missing > 0).then(|| {
-        let cause = format!(
-            "this server lacks {missing} of {all} keys and cannot read the variables or secrets that they encrypt"
-        );
+    let values: u64 = state.key_uses().filter(|(key_id, _)| !has(key_id)).map(|(_, rows)| rows).sum();
+    let newest = state.signing_keys().last().map(|key| key.key_id.as_str());
+    let mut others = newest.into_iter().chain(state.recovery().map(|record| &*record.sealed.key_id));
+    (values > 0 || others.any(|key_id| !has(key_id))).then(|| {
+        let cause =
+            format!("this server lacks keys of the key ring, and cannot read {values} stored values or secrets");
         Symptom::IfLasting(MISSING_KEYS, Condition::degraded(MISSING_KEYS, cause, restore_keys(cx)))
     })
 }

@@ -113,6 +113,7 @@ impl Cluster {
                 watches_agents: false,
                 has_acl: true,
                 may_reencrypt: false,
+                keeps_recovery_key: false,
                 retention: None,
             };
             self.watch.check(&at, &mut actions);

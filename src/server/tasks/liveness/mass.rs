@@ -1,4 +1,4 @@
-//! Mass silence: when many agents fall silent together, the cause is more likely a firewall or a certificate than their
+//! Mass silence: when all agents fall silent together, the cause is more likely a firewall or a certificate than their
 //! machines. Their instances are then kept as unconfirmed, for `heartbeat.keep_for` at most.
 
 use std::sync::Arc;
@@ -7,21 +7,18 @@ use std::time::Duration;
 use crate::base::health::Condition;
 use crate::server::tasks::TaskContext;
 use crate::state::State;
+use crate::state::liveness::AgentLiveness;
 use crate::wire::entry::liveness::Contact;
 
 use super::{Agent, LivenessWatch};
 
-/// Time within which agents must fall silent to count as one mass. A rollout of a firewall takes a while.
-const TOGETHER_WITHIN: Duration = Duration::from_secs(30);
-/// Time without a return after which the few agents that remain of a mass silence count as silent on their own.
-const REMNANT_WAIT: Duration = Duration::from_secs(60);
+/// Time for which a mass silence outlasts the return of its first agent.
+const RETURN_WAIT: Duration = Duration::from_secs(60);
 /// The longest time for which the first agents of a mass silence wait for the others. It covers the phases of pings.
 const GATHER_MAX: Duration = Duration::from_secs(1);
 /// The least silence that is more than the pause between two pings.
 const MISSING_AFTER_MIN: Duration = Duration::from_millis(1100);
-/// Number of heard agents that stand for those whose next heartbeat is not due yet.
-const SAMPLE_MIN: usize = 10;
-/// The longest wait for those heartbeats. It covers the default TTLs of a small fleet.
+/// The longest wait for the heartbeats that are not due yet. It covers the default TTLs of a small fleet.
 const OPEN_MAX: Duration = Duration::from_secs(25);
 
 /// The number of agents that are falling silent.
@@ -32,20 +29,10 @@ pub(super) enum Verdict {
     Open,
 }
 
-/// Returns whether the silent agents are a third of all, and at least three.
-fn is_a_third(silent: usize, heard: usize) -> bool {
-    silent >= 3 && 2 * silent >= heard
-}
-
-/// Returns whether the silent agents are all, and at least two.
-fn are_all(silent: usize, heard: usize) -> bool {
-    silent >= 2 && heard == 0
-}
-
 /// Returns the health condition of a cluster with a mass silence.
 pub(in crate::server) fn condition(state: &State) -> Option<Condition> {
     state.has_mass_silence().then(|| {
-        let cause = "many node agents have fallen silent together and not all are back, so lists may be out of date";
+        let cause = "all node agents have fallen silent together and not all are back, so lists may be out of date";
         let remedy = "check the network, the firewall and the agents' certificates; purge nodes that are gone for good";
         Condition::degraded("agents_silent", cause, remedy)
     })
@@ -64,43 +51,28 @@ impl LivenessWatch {
         }
     }
 
-    /// Marks the agents that are falling silent, if they are many.
+    /// Marks the agents that are falling silent, if they are all, and at least two.
     pub(super) fn detect_mass(&mut self, at: &TaskContext<'_>) -> Verdict {
         let overdue = self.rows(at).filter(|(row, agent)| row.contact == Contact::Heard && self.is_overdue(at, agent));
         let missed =
             overdue.filter_map(|(_, agent)| Some(agent.heard? + agent.heartbeat_ttl.unwrap_or(MISSING_AFTER_MIN)));
         self.missed_from = missed.max().unwrap_or_default();
-        let (mut silent, mut missing, mut heard, mut unknown) = (Vec::new(), 0, 0, 0);
+        let (mut silent, mut unknown) = (Vec::new(), 0);
         for (row, agent) in self.rows(at).filter(|(_, agent)| agent.left_at.is_none()) {
-            let unlisted_for = match agent.heard.filter(|_| agent.heartbeat_ttl.is_none()) {
-                Some(heard) => at.now.since(heard + self.unlist_after),
-                None => Duration::from_nanos(at.wall.unix_nanos().abs_diff(row.since)),
-            };
-            let is_recent = match row.contact {
-                Contact::Heard => true,
-                Contact::Silent | Contact::MassSilent => unlisted_for < TOGETHER_WITHIN,
-                Contact::Stopped => false,
-            };
             match self.is_missing(at, agent) {
                 None => unknown += 1,
-                Some(false) => heard += 1,
-                Some(true) if is_recent => {
-                    missing += usize::from(row.contact != Contact::Silent);
-                    silent.push(Arc::clone(&row.node_id));
-                }
+                Some(false) => return Verdict::Few,
+                Some(true) if row.contact == Contact::Heard => silent.push(Arc::clone(&row.node_id)),
                 Some(true) => {}
             }
         }
-        let is_mass =
-            |lost: usize, heard: usize| is_a_third(silent.len() + lost, heard) || are_all(missing + lost, heard);
         let may_wait = at.now.since(*self.open_since.get_or_insert(at.now)) < OPEN_MAX;
-        if may_wait && heard < SAMPLE_MIN && is_mass(unknown, heard) != is_mass(0, heard + unknown) {
+        if may_wait && unknown > 0 && silent.len() + unknown >= 2 {
             return Verdict::Open;
         }
-        if !is_mass(0, heard) {
+        if silent.len() < 2 {
             return Verdict::Few;
         }
-        self.remnant = None;
         for node_id in &silent {
             if let Some(agent) = self.agents.get_mut(node_id) {
                 agent.is_among_many = true;
@@ -123,14 +95,17 @@ impl LivenessWatch {
         }
     }
 
-    /// Returns whether no more agents are coming back from a mass silence that has shrunk below its threshold.
-    pub(super) fn is_remnant_over(&mut self, at: &TaskContext<'_>) -> bool {
-        let [silent, heard] = [Contact::MassSilent, Contact::Heard].map(|contact| at.state.agent_count(contact));
-        if silent == 0 || is_a_third(silent, heard) || are_all(silent, heard) {
-            self.remnant = None;
-            return false;
+    /// Brings the end of a mass silence forward once an agent is heard: the others could then reach the servers too.
+    pub(super) fn note_returns(&mut self, at: &TaskContext<'_>) {
+        let is_back = |(row, agent): (&AgentLiveness, &Agent)| {
+            row.contact == Contact::Heard && agent.heard.is_some() && !agent.is_among_many
+        };
+        if at.state.has_mass_silence() && self.rows(at).any(is_back) {
+            for row in at.state.agents() {
+                if let Some(until) = self.agents.get_mut(&row.node_id).and_then(|agent| agent.keep_until.as_mut()) {
+                    *until = (*until).min(at.now + RETURN_WAIT);
+                }
+            }
         }
-        self.remnant.take_if(|(count, _)| *count != silent);
-        at.now.since(self.remnant.get_or_insert((silent, at.now)).1) >= REMNANT_WAIT
     }
 }

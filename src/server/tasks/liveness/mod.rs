@@ -1,7 +1,7 @@
 //! The leader task that unlists the instances of silent node agents, and lists them again.
 //!
 //! Pings only update a table in memory. A periodic sweep compares that table with the replicated state, and writes the
-//! differences in one entry. `clock` decides which time counts as silence, and `mass` what to do when many agents fall
+//! differences in one entry. `clock` decides which time counts as silence, and `mass` what to do when all agents fall
 //! silent together. An agent that publishes instances but sends no pings is silent once its heartbeat TTL has expired.
 //! Nomad's agents are not in the table.
 
@@ -72,7 +72,7 @@ struct Agent {
     left_at: Option<Instant>,
     /// Whether the node's heartbeat TTL has expired since the last ping.
     is_expired: bool,
-    /// Whether the agent's present silence began together with that of many others.
+    /// Whether the agent's present silence began together with that of all others.
     is_among_many: bool,
     /// Time at which the agent's part in a mass silence ends.
     keep_until: Option<Instant>,
@@ -88,8 +88,6 @@ pub(in crate::server) struct LivenessWatch {
     /// The agents that have sent a ping and may have no row in the state.
     newcomers: BTreeSet<Arc<str>>,
     pub(in crate::server) clock: SilenceClock,
-    /// The number of agents in a mass silence that may end, and the time since which it has stood.
-    remnant: Option<(usize, Instant)>,
     /// Time from which the last agent that fell silent should have been heard.
     missed_from: Instant,
     /// Time since which silent agents wait for a verdict.
@@ -109,7 +107,6 @@ impl LivenessWatch {
             agents: UnorderedMap::default(),
             newcomers: BTreeSet::new(),
             clock: SilenceClock::default(),
-            remnant: None,
             missed_from: Instant::ZERO,
             open_since: None,
             gathering_since: None,
@@ -150,7 +147,7 @@ impl LivenessWatch {
     }
 
     fn stop(&mut self) {
-        (self.agents, self.newcomers, self.remnant, self.open_since, self.sweep_at) = Default::default();
+        (self.agents, self.newcomers, self.open_since, self.sweep_at) = Default::default();
         self.gathering_since = None;
     }
 
@@ -255,14 +252,14 @@ impl LivenessWatch {
         if self.in_flight.is_some() {
             return;
         }
-        let is_remnant_over = self.is_remnant_over(at);
-        let mut changes = self.changes(at, is_remnant_over);
+        self.note_returns(at);
+        let mut changes = self.changes(at);
         let falls_silent = |(node_id, contact): &(Arc<str>, Contact)| {
             *contact == Contact::Silent && at.state.agent(node_id).is_some_and(|row| row.contact == Contact::Heard)
         };
         if !self.keep_for.is_zero() && changes.iter().any(falls_silent) {
             match self.detect_mass(at) {
-                Verdict::Mass => changes = self.changes(at, false),
+                Verdict::Mass => changes = self.changes(at),
                 Verdict::Open => changes.retain(|change| !falls_silent(change)),
                 Verdict::Few => {}
             }
@@ -279,7 +276,7 @@ impl LivenessWatch {
     }
 
     /// Returns the nodes whose row is outdated, each with its present contact.
-    fn changes(&self, at: &TaskContext<'_>, is_remnant_over: bool) -> Vec<(Arc<str>, Contact)> {
+    fn changes(&self, at: &TaskContext<'_>) -> Vec<(Arc<str>, Contact)> {
         let change = |(row, agent): (&AgentLiveness, &Agent)| {
             let is_overdue = self.is_overdue(at, agent);
             let contact = match row.contact {
@@ -287,9 +284,9 @@ impl LivenessWatch {
                 _ if agent.heartbeat_ttl.is_some() && !is_overdue && agent.left_at.is_none() => Contact::Heard,
                 _ if agent.may_list && is_recent(at.now, agent) => Contact::Heard,
                 _ if agent.left_at.is_some() && is_overdue => Contact::Stopped,
-                Contact::Heard | Contact::Silent if agent.is_among_many => Contact::MassSilent,
+                Contact::Heard if agent.is_among_many => Contact::MassSilent,
                 Contact::Heard => Contact::Silent,
-                Contact::MassSilent if is_remnant_over || agent.keep_until <= Some(at.now) => Contact::Silent,
+                Contact::MassSilent if agent.keep_until <= Some(at.now) => Contact::Silent,
                 unchanged => unchanged,
             };
             let is_outdated =
@@ -357,7 +354,7 @@ impl LivenessWatch {
                 Contact::Heard => (Level::Info, "node agent is heard again"),
                 Contact::Silent => (Level::Warn, "node agent is silent, its instances are unhealthy"),
                 Contact::Stopped => (Level::Info, "node agent has stopped, its instances are unhealthy"),
-                Contact::MassSilent => (Level::Warn, "node agent is silent together with many others"),
+                Contact::MassSilent => (Level::Warn, "node agent is silent together with all others"),
             };
             let nodes: Vec<_> = news.iter().filter(|(_, its)| *its == contact).collect();
             for (node, _) in nodes.iter().take(LOGGED_MAX) {

@@ -87,6 +87,7 @@ impl Fleet {
             watches_agents: self.serves,
             has_acl: false,
             may_reencrypt: false,
+            keeps_recovery_key: false,
             retention: None,
         };
         work(&mut self.watch, &at)

@@ -102,6 +102,7 @@ fn time_counts_at_a_follower_but_not_in_a_pause_or_a_stall() {
                 watches_agents: false,
                 has_acl: false,
                 may_reencrypt: false,
+                keeps_recovery_key: false,
                 retention: None,
             };
             purge.check(&at, *minute < pause, &mut actions);

@@ -1,8 +1,11 @@
-//! Decides whether a snapshot can be restored without harm, and at which index the cluster continues.
+//! Decides whether a snapshot can be restored without harm, what it brings back, and at which index the cluster continues.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::api::auth::identity::Signer;
+use crate::api::operator::carried_keys;
+use crate::api::operator::recovery_key::RecoveryKey;
 use crate::api::var::encryption::VariableCipher;
 use crate::base::time::WallTime;
 use crate::state::State;
@@ -12,7 +15,12 @@ use crate::wire::entry::Command;
 use crate::wire::entry::restore::RestoreEnd;
 use crate::wire::raft::KeyFile;
 
-use super::Unpacked;
+use super::{Options, Unpacked};
+
+/// Number of tokens that a warning names.
+const NAMED_MAX: usize = 100;
+const ALL: &str = "--all, or ?all=true over HTTP,";
+const BRINGS_ALL: &str = "also brings back the snapshot's policies, roles, tokens and history";
 
 /// The cluster into which a snapshot is restored.
 pub(in crate::server) struct Target<'a> {
@@ -23,6 +31,8 @@ pub(in crate::server) struct Target<'a> {
     pub(in crate::server) cipher: Option<&'a VariableCipher>,
     /// The leader's name.
     pub(in crate::server) leader: &'a str,
+    /// The reason why not all members can apply [`Command::RestoreOwn`], if there is one.
+    pub(in crate::server) lacks_command: Option<String>,
 }
 
 /// The checks that remain for a restore, and its last command.
@@ -33,13 +43,37 @@ pub(super) struct Plan {
     pub(super) warnings: Vec<String>,
     /// The snapshot's keys that are not in use in this cluster.
     foreign_keys: Vec<Arc<SigningKey>>,
+    /// The keys that the snapshot carries and the leader has not loaded.
+    pub(super) carried: Vec<(String, KeyFile)>,
+    /// The reason why the keys that the snapshot carries cannot be opened, if there is one.
+    locked: Option<String>,
+    /// Whether the present policies, roles, tokens and history stay.
+    keeps_access: bool,
     leader: String,
 }
 
 impl Plan {
     /// Plans a restore.
-    pub(super) fn new(snapshot: &Unpacked, target: &Target<'_>) -> Plan {
+    ///
+    /// # Errors
+    /// The restore would bring back tokens although the caller has not asked for that.
+    pub(super) fn new(snapshot: &Unpacked, target: &Target<'_>, options: &Options) -> Result<Plan, String> {
         let Target { state, wall, cipher, .. } = *target;
+        let keeps_access = !options.all && is_own(snapshot, state);
+        if let Some(why) = target.lacks_command.as_ref().filter(|_| keeps_access) {
+            return Err(format!("{why}. Until then, a restore {BRINGS_ALL}. Nothing was changed; {ALL} accepts that"));
+        }
+        let present = state.recovery().zip(cipher).and_then(|(record, cipher)| RecoveryKey::open(record, cipher).ok());
+        let candidates = options.recovery_key.iter().chain(&present);
+        let opened = snapshot.meta.keyring.as_ref().map_or(Ok(Vec::new()), |it| carried_keys::unpack(it, candidates));
+        let is_wanted = |(key_id, file): &(String, Vec<u8>)| {
+            let is_needed = !state.is_key_removed(key_id) || snapshot.keys.iter().any(|key| key.key_id == *key_id);
+            // A key that differs from the public key in the state would only block the right one.
+            let listed = snapshot.listed_keys.iter().find(|key| key.key_id == *key_id);
+            let is_sound =
+                Signer::new(key_id, file).is_ok_and(|it| listed.is_none_or(|key| it.public_key() == key.public_key));
+            is_needed && is_sound && !cipher.is_some_and(|cipher| cipher.has(key_id))
+        };
         let is_in_use = |key: &SigningKey| {
             cipher.is_some_and(|cipher| cipher.has(&key.key_id))
                 && state.signing_keys().iter().any(|own| own.key_id == key.key_id)
@@ -48,12 +82,26 @@ impl Plan {
             true => Some(doubt("the snapshot is dated after the leader's clock")),
             false => target.clocks_disagree.then(|| doubt("the servers' clocks disagree")),
         };
-        Plan {
-            min_index: first_index(snapshot.index, snapshot.date, wall),
-            warnings: warning.into_iter().collect(),
+        let of_access = match keeps_access {
+            true => left_out(snapshot, state),
+            // A new cluster has only the token that restores.
+            false => (!options.all && state.tokens_from("").nth(1).is_some()).then(|| {
+                format!(
+                    "the snapshot is of another cluster, so it has replaced all policies, roles, tokens and history. To \
+                     undo that, restore a snapshot of this cluster with {}",
+                    ALL.trim_end_matches(',')
+                )
+            }),
+        };
+        Ok(Plan {
+            min_index: first_index(snapshot.meta.index, snapshot.date, wall),
+            warnings: warning.into_iter().chain(of_access).collect(),
             foreign_keys: snapshot.keys.iter().filter(|key| !is_in_use(key)).cloned().collect(),
+            locked: opened.as_ref().err().cloned(),
+            carried: opened.into_iter().flatten().filter(is_wanted).map(|(id, file)| (id, KeyFile(file))).collect(),
+            keeps_access,
             leader: target.leader.to_owned(),
-        }
+        })
     }
 
     /// Returns the IDs of the keys whose files [`Plan::check_keys`] needs.
@@ -74,6 +122,11 @@ impl Plan {
             self.foreign_keys.iter().filter(|key| !is_there(key)).map(|key| &*key.key_id).collect();
         let (leader, missing) = (&self.leader, missing.join(", "));
         if !missing.is_empty() && !force {
+            if let Some(why) = &self.locked {
+                return Err(format!(
+                    "{why}: give \"holdfast operator snapshot restore\" a file with that key in --keyring"
+                ));
+            }
             return Err(format!(
                 "the leader, {leader}, lacks keys that encrypt the snapshot's variables or secrets: {missing}. Copy \
                  the file ID.pk8 of each into the directory keyring of its data directory (a removed key is ID.pk8.deleted)"
@@ -91,8 +144,42 @@ impl Plan {
 
     /// Returns the command that ends the restore.
     pub(super) fn last_command(&self, end: RestoreEnd) -> Command {
-        Command::RestoreFinish { end, min_index: self.min_index }
+        let min_index = self.min_index;
+        if self.keeps_access {
+            Command::RestoreOwn { end, min_index }
+        } else {
+            Command::RestoreFinish { end, min_index }
+        }
     }
+}
+
+/// Returns whether a snapshot is of this cluster. Where either has no name, they must share a key. A key that was only
+/// copied into a new cluster has another date there.
+fn is_own(snapshot: &Unpacked, state: &State) -> bool {
+    if let Some(own) = state.recovery().filter(|_| !snapshot.meta.cluster.is_empty()) {
+        return own.cluster == snapshot.meta.cluster;
+    }
+    snapshot.listed_keys.iter().any(|key| {
+        let is_same = |own: &Arc<SigningKey>| own.key_id == key.key_id && own.create_time == key.create_time;
+        state.signing_keys().iter().any(is_same) || state.is_key_removed(&key.key_id)
+    })
+}
+
+/// Words the warning that names the snapshot's tokens which the cluster no longer has.
+fn left_out(snapshot: &Unpacked, state: &State) -> Option<String> {
+    // No restore brings back the token of an enrolment.
+    let enrolled: BTreeSet<&String> = state.enrolments().map(|row| &row.accessor_id).collect();
+    let gone: Vec<_> =
+        snapshot.tokens.iter().filter(|(id, _)| state.token(id).is_none() && !enrolled.contains(id)).collect();
+    let mut names: Vec<_> = gone.iter().take(NAMED_MAX).map(|(id, name)| format!("{name:?} ({id})")).collect();
+    names.extend((gone.len() > NAMED_MAX).then(|| format!("and {} more", gone.len() - NAMED_MAX)));
+    let text = || {
+        let names = names.join(", ");
+        format!(
+            "these tokens have been deleted or have expired, and were left out: {names}. With {ALL} a restore {BRINGS_ALL}"
+        )
+    };
+    (!gone.is_empty()).then(text)
 }
 
 /// Words the warning that the new index may come from a wrong clock.

@@ -6,6 +6,7 @@
 //! **Invariants:** a row has at least one version, in rising order, and only the last can be current; the queue has
 //! exactly one place for each row; the totals are the sums over all versions.
 
+mod restore;
 pub(in crate::state) mod rows;
 
 use std::sync::Arc;

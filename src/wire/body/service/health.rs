@@ -42,12 +42,14 @@ impl StateCounts {
 }
 
 impl ServiceHealth {
-    /// Counts a service that has so many listed instances.
-    pub(crate) fn add(&mut self, (namespace, name): (&str, &str), listed: u64, states: StateCounts) {
+    /// Counts a service.
+    pub(crate) fn add(&mut self, service: &ServiceSummary) {
+        let ServiceSummary { listed, unconfirmed, states, .. } = *service;
         let StateCounts { warning, failing, maintenance, node_down, draining } = states;
         for (sum, count) in [
             (&mut self.services, 1),
             (&mut self.listed, listed),
+            (&mut self.unconfirmed, unconfirmed),
             (&mut self.states.warning, warning),
             (&mut self.states.failing, failing),
             (&mut self.states.maintenance, maintenance),
@@ -62,10 +64,7 @@ impl ServiceHealth {
         let place = if states.has_failure() { self.unavailable } else { self.unavailable + self.paused };
         *(if states.has_failure() { &mut self.unavailable } else { &mut self.paused }) += 1;
         if place < NAMED_SERVICES_MAX as u64 {
-            let unlisted = [failing, maintenance, node_down, draining].into_iter().fold(0, u64::saturating_add);
-            let (namespace, service_name) = (namespace.to_owned(), name.to_owned());
-            let summary = ServiceSummary { namespace, service_name, listed, unlisted, tags: Vec::new(), states };
-            self.without_healthy.insert(place as usize, summary);
+            self.without_healthy.insert(place as usize, service.clone());
             self.without_healthy.truncate(NAMED_SERVICES_MAX);
         }
     }
@@ -80,7 +79,7 @@ mod tests {
         let mut health = ServiceHealth::default();
         for nth in 0..10_000 {
             let states = StateCounts { maintenance: 2, node_down: u64::from(nth >= 9_998), ..StateCounts::default() };
-            health.add(("default", &nth.to_string()), 0, states);
+            health.add(&ServiceSummary { service_name: nth.to_string(), states, ..ServiceSummary::default() });
         }
         let names: Vec<&str> = health.without_healthy.iter().map(|it| &*it.service_name).collect();
         assert_eq!((names.len(), &names[..3]), (NAMED_SERVICES_MAX, &["9998", "9999", "0"][..]));

@@ -5,10 +5,10 @@ import { count, plural } from '../words.js';
 /**
  * The numbers of instances. Nomad servers send none.
  * @typedef {{ Listed?: number, Unlisted?: number, Warning?: number, Failing?: number, NodeDown?: number,
- *   Maintenance?: number, Draining?: number }} Counts
+ *   Maintenance?: number, Draining?: number, Unconfirmed?: number }} Counts
  * @typedef {Counts & { ServiceName: string, Namespace: string, Tags: string[] | null }} Service
  * @typedef {Required<Omit<Counts, 'Unlisted'>> & { Services: number, Unavailable: number, Paused: number,
- *   WithoutHealthy: Service[] | null, Partial: boolean, Unconfirmed: number }} Summary
+ *   WithoutHealthy: Service[] | null, Partial: boolean }} Summary
  * @typedef {{ level: string, text: string, hint: string, command: string, href: string, namespace?: string }} Problem
  * @typedef {'failing' | 'warning' | 'planned'} Group
  */
@@ -17,7 +17,8 @@ import { count, plural } from '../words.js';
  * The kind of mark and the group of an instance's state. Any other state is a failure.
  * @type {Record<string, [string, Group | '']>}
  */
-const STATES = { passing: ['good', ''], warning: ['warn', 'warning'], maintenance: ['planned', 'planned'], draining: ['planned', 'planned'] };
+const STATES = { passing: ['good', ''], warning: ['warn', 'warning'], maintenance: ['planned', 'planned'], draining: ['planned', 'planned'],
+	unconfirmed: ['warn', 'failing'] };
 
 /** @param {{ State?: string, Status?: string }} instance */
 export function stateOf({ State, Status }) {
@@ -42,6 +43,7 @@ export function groupsOf({ Unlisted = 0, Warning = 0, Maintenance = 0, Draining 
  */
 export function healthOf(service) {
 	const { failing, warning } = groupsOf(service);
+	if (service.Unconfirmed) return ['warn', 'unconfirmed'];
 	if (failing) return service.Listed ? ['warn', 'degraded'] : ['bad', 'unavailable'];
 	if (!service.Listed) return ['planned', service.Maintenance ? 'maintenance' : 'draining'];
 	return warning ? ['warn', 'warning'] : ['good', 'healthy'];
@@ -70,7 +72,7 @@ export function serviceSentence(summary) {
 	const others = absent(summary);
 	return [
 		summary.Services && `${plural(summary.Services, 'service')}: ${plural(summary.Listed, 'instance gets', 'instances get')} traffic${others && `, ${others}`}.`,
-		summary.Unconfirmed && 'Many agents are silent, so lookups still return their unconfirmed instances.',
+		summary.Unconfirmed && 'All agents have fallen silent, so lookups still return their unconfirmed instances.',
 		summary.Partial && 'Services in namespaces where you lack the permission read-job are not counted.',
 	].filter(Boolean).join(' ');
 }

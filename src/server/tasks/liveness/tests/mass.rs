@@ -20,9 +20,18 @@ impl Fleet {
 }
 
 #[test]
-fn dead_blue_instances_leave_the_plain_lookup_while_green_ones_serve() {
+fn the_machines_of_a_dead_zone_get_no_traffic_while_any_agent_is_heard() {
+    for alive in ["abcd", "a"] {
+        let mut fleet = Fleet::of(&["web", "web", "web", "web", "db", "db", "db"]);
+        assert_eq!((&*fleet.hear(alive, 4.5), fleet.is_degraded()), (alive, false));
+    }
+}
+
+#[test]
+fn unconfirmed_blue_instances_leave_the_plain_lookup_while_green_ones_serve() {
     let mut fleet = Fleet::of(&["web blue", "web blue", "web blue", "web green", "web green", "web green"]);
-    assert_eq!((&*fleet.hear("def", 4.5), fleet.is_degraded()), ("abcdef", true));
+    fleet.hear("", 5.0);
+    assert_eq!((&*fleet.hear("def", 2.0), fleet.is_degraded()), ("abcdef", true));
     assert_eq!(fleet.lookup("web"), "def");
     for green in "def".chars() {
         fleet.publish(green, "web green", Some("refused"));
@@ -33,27 +42,12 @@ fn dead_blue_instances_leave_the_plain_lookup_while_green_ones_serve() {
 }
 
 #[test]
-fn primary_that_dies_70_seconds_after_three_idle_workers_is_unlisted() {
-    for has_election in [false, true] {
-        let instances = ["db primary", "web", "web", "web", "web", "web", "idle", "idle", "idle"];
-        for mut fleet in Fleet::of_both_kinds(&instances) {
-            assert_eq!((&*fleet.hear("abcdef", 60.0), fleet.is_degraded()), ("abcdefghi", true));
-            if has_election {
-                fleet.elect(true);
-            }
-            fleet.run(10.0);
-            assert_eq!(fleet.hear("bcdef", 4.5), "bcdefghi");
-        }
-    }
-}
-
-#[test]
-fn silence_of_three_agents_of_five_ends_after_keep_for() {
-    for mut fleet in Fleet::of_both_kinds(&["web", "web", "db", "db", "db"]) {
-        fleet.hear("ab", 100.0);
+fn a_mass_silence_ends_after_keep_for() {
+    for mut fleet in Fleet::of_both_kinds(&["web", "web", "db"]) {
+        fleet.hear("", 100.0);
         fleet.elect(true);
-        assert_eq!((&*fleet.run(103.0), fleet.is_degraded()), ("abcde", true));
-        assert_eq!((&*fleet.run(2.0), fleet.is_degraded()), ("ab", false));
+        assert_eq!((&*fleet.run(103.0), fleet.is_degraded()), ("abc", true));
+        assert_eq!((&*fleet.run(2.5), fleet.is_degraded()), ("", false));
         let index = fleet.state.index();
         fleet.run(300.0);
         assert_eq!(fleet.state.index(), index);
@@ -61,12 +55,20 @@ fn silence_of_three_agents_of_five_ends_after_keep_for() {
 }
 
 #[test]
-fn end_of_a_mass_silence_does_not_count_towards_the_next() {
-    let mut fleet = Fleet::of(&["db primary", "web", "idle", "idle", "idle"]);
-    fleet.hear("ab", 100.0);
-    fleet.elect(true);
-    assert_eq!(fleet.run(106.0), "ab");
-    assert_eq!((&*fleet.hear("b", 4.5), fleet.is_degraded()), ("b", false));
+fn a_mass_silence_ends_a_minute_after_the_first_agent_returns() {
+    for mut fleet in Fleet::of_both_kinds(&["one", "two", "three", "four", "five", "six"]) {
+        fleet.hear("", 10.0);
+        fleet.hear("a", 30.0);
+        assert_eq!([fleet.hear("ab", 29.0), fleet.run(3.0)], ["abcdef", "ab"]);
+        assert!(!fleet.is_degraded());
+    }
+}
+
+#[test]
+fn an_agent_that_has_returned_and_dies_alone_is_unlisted() {
+    let mut fleet = Fleet::of(&["db primary", "web", "web"]);
+    fleet.hear("", 10.0);
+    assert_eq!([fleet.hear("a", 5.0), fleet.hear("", 5.0)], ["abc", "bc"]);
 }
 
 #[test]
@@ -77,27 +79,16 @@ fn keep_for_of_zero_allows_no_mass_silence() {
 }
 
 #[test]
-fn agent_joins_a_mass_silence_only_within_30_seconds() {
-    for (seconds, is_kept) in [(28.0, true), (32.0, false)] {
-        for mut fleet in Fleet::of_both_kinds(&["db", "web", "web", "web", "web", "web"]) {
-            fleet.hear("a", seconds);
-            assert_eq!(fleet.hear("", 10.0).contains('a'), is_kept, "{seconds}");
-        }
-    }
-}
-
-#[test]
 fn billing_is_dropped_for_good_once_shop_has_its_address() {
-    for seconds_before in [1.0, 10.0] {
-        let mut fleet = Fleet::of(&["billing", "mail", "mail", "web"]);
-        fleet.hear("d", seconds_before);
-        fleet.register('e', PINGS);
-        fleet.publish_at('e', ('a', 80), "shop", None);
-        fleet.publish_at('e', ('b', 81), "admin", None);
-        assert_eq!(fleet.run(5.0), "bcde", "{seconds_before}");
-        fleet.apply(Command::NodeDeregister { node_ids: vec!["e".into()] });
-        assert_eq!([fleet.hear("d", 5.0), fleet.hear("ad", 2.0)], ["bcd", "abcd"]);
-    }
+    let mut fleet = Fleet::of(&["billing", "mail", "mail", "web"]);
+    fleet.hear("", 10.0);
+    fleet.hear("d", 2.0);
+    fleet.register('e', PINGS);
+    fleet.publish_at('e', ('a', 80), "shop", None);
+    fleet.publish_at('e', ('b', 81), "admin", None);
+    assert_eq!(fleet.run(5.0), "bcde");
+    fleet.apply(Command::NodeDeregister { node_ids: vec!["e".into()] });
+    assert_eq!([fleet.hear("d", 5.0), fleet.hear("ad", 2.0)], ["bcd", "abcd"]);
 }
 
 #[test]
@@ -118,7 +109,7 @@ fn node_does_not_displace_its_own_instance() {
 #[test]
 fn old_primary_does_not_return_when_its_successor_fails() {
     for mut fleet in Fleet::of_both_kinds(&["db primary", "web", "web", "db replica"]) {
-        assert_eq!(fleet.hear("d", 10.0), "abcd");
+        assert_eq!([fleet.hear("", 10.0), fleet.hear("d", 2.0)], ["abcd", "abcd"]);
         fleet.publish('d', "db primary", None);
         fleet.publish('d', "db primary", Some("refused"));
         assert_eq!(fleet.run(10.0), "bc");
@@ -128,7 +119,7 @@ fn old_primary_does_not_return_when_its_successor_fails() {
 #[test]
 fn old_primary_yields_to_its_tag_in_another_case() {
     let mut fleet = Fleet::of(&["db primary", "web", "web", "db replica"]);
-    assert_eq!(fleet.hear("d", 10.0), "abcd");
+    assert_eq!([fleet.hear("", 10.0), fleet.hear("d", 2.0)], ["abcd", "abcd"]);
     fleet.publish('d', "db Primary", None);
     assert_eq!(fleet.hear("d", 1.0), "bcd");
 }
@@ -163,7 +154,7 @@ fn firewall_unlists_nothing_and_the_first_agent_to_return_is_preferred() {
     fleet.set_status('b', NodeStatus::Down);
     fleet.elect(true);
     assert_eq!((&*fleet.lookup("web"), &*fleet.unlisted), ("abcdef", ""));
-    assert_eq!([fleet.hear("a", 80.0), fleet.lookup("web")], ["abcdef", "a"]);
+    assert_eq!([fleet.hear("a", 50.0), fleet.lookup("web")], ["abcdef", "a"]);
     fleet.set_status('b', NodeStatus::Ready);
     fleet.hear("abcdef", 2.0);
     assert_eq!((&*fleet.lookup("web"), fleet.is_degraded()), ("abcdef", false));
@@ -175,7 +166,7 @@ fn a_replayed_mass_silence_goes_on_under_a_new_leader() {
     fleet.hear("", 10.0);
     fleet.is_replay = false;
     fleet.elect(true);
-    assert_eq!([fleet.hear("a", 190.0), fleet.run(6.0)], ["abcd", "a"]);
+    assert_eq!([fleet.hear("", 190.0), fleet.run(6.0)], ["abcd", ""]);
 }
 
 #[test]
@@ -184,20 +175,11 @@ fn replayed_lists_do_not_dip_when_all_agents_are_cut_off_and_come_back() {
     assert_eq!((fleet.hear("", 30.0), fleet.is_degraded()), ("abcdef".into(), true));
     fleet.set_status('b', NodeStatus::Down);
     fleet.elect(true);
-    fleet.hear("a", 80.0);
+    fleet.hear("a", 30.0);
     fleet.set_status('b', NodeStatus::Ready);
-    fleet.hear("abcde", 40.0);
+    fleet.hear("abcde", 20.0);
     fleet.hear("abcdef", 2.0);
     assert_eq!((fleet.unlisted.as_str(), fleet.is_degraded()), ("", false));
-}
-
-#[test]
-fn the_few_agents_that_do_not_return_from_a_mass_silence_are_unlisted() {
-    for mut fleet in Fleet::of_both_kinds(&["web", "web", "db"]) {
-        fleet.hear("", 10.0);
-        assert_eq!([fleet.hear("ab", 59.0), fleet.run(4.0)], ["abc", "ab"]);
-        assert!(!fleet.is_degraded());
-    }
 }
 
 #[test]
@@ -212,15 +194,6 @@ fn a_kept_instance_goes_in_the_entry_in_which_another_takes_its_tag() {
         assert_eq!(fleet.run(2.0), "bc");
         fleet.publish('d', "db prod replica", None);
         assert_eq!([fleet.run(0.0), fleet.run(20.0)], ["bd", "bd"]);
-    }
-}
-
-#[test]
-fn an_instance_is_not_kept_if_its_tag_was_taken_before_the_verdict() {
-    for mut fleet in Fleet::of_both_kinds(&["db primary rack-1", "web", "web", "db replica"]) {
-        fleet.hear("d", 1.0);
-        fleet.publish('d', "db primary", None);
-        assert_eq!(fleet.run(4.0), "bcd");
     }
 }
 

@@ -1,0 +1,142 @@
+//! The recovery key, which opens the keys that snapshots carry, and the methods that show and replace it.
+//!
+//! Its text, in format 1, is `hfr1-` and 32 random bytes in hexadecimal digits.
+
+use std::fmt;
+
+use ring::digest::{SHA256, digest};
+
+use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded, query_meta};
+use crate::api::auth::access::access;
+use crate::api::auth::secrets::{secret_bits, secret_uuid};
+use crate::api::outcome::{Finish, Outcome};
+use crate::api::var::encryption::{DecryptError, VariableCipher};
+use crate::api::var::read::NO_KEY_RING;
+use crate::api::{Ctx, Request};
+use crate::state::State;
+use crate::wire::body::keyring::{RecoveryKeyResponse, RecoveryKeyWriteRequest};
+use crate::wire::body::query::GenericRequest;
+use crate::wire::entry::Command;
+use crate::wire::entry::key::RecoveryRecord;
+
+const PREFIX: &str = "hfr1-";
+const KEY_BYTES: usize = 32;
+/// The namespace under which the key is encrypted, with its ID as the path. No variable can be in it.
+const NAMESPACE: &str = "\u{1}recovery";
+
+/// A recovery key.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct RecoveryKey(pub(crate) [u8; KEY_BYTES]);
+
+impl fmt::Debug for RecoveryKey {
+    /// Never shows the key.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "RecoveryKey({})", self.id())
+    }
+}
+
+impl RecoveryKey {
+    /// Returns the keys that stand anywhere in a text, such as the output of `holdfast init`.
+    pub(crate) fn find_all(text: &str) -> impl Iterator<Item = RecoveryKey> {
+        text.split(PREFIX).skip(1).filter_map(|rest| {
+            let mut bytes = [0; KEY_BYTES];
+            hex::decode_to_slice(rest.get(..2 * KEY_BYTES)?, &mut bytes).ok().map(|()| RecoveryKey(bytes))
+        })
+    }
+
+    pub(crate) fn to_text(&self) -> String {
+        format!("{PREFIX}{}", hex::encode(self.0))
+    }
+
+    /// Returns the name by which a snapshot says which key it needs.
+    pub(crate) fn id(&self) -> String {
+        hex::encode(&digest(&SHA256, self.to_text().as_bytes()).as_ref()[..8])
+    }
+
+    /// Decrypts the cluster's key.
+    ///
+    /// # Errors
+    /// The key of the key ring that encrypts it is missing.
+    pub(crate) fn open(record: &RecoveryRecord, cipher: &VariableCipher) -> Result<RecoveryKey, DecryptError> {
+        let bytes = cipher.open(NAMESPACE, &record.id, &record.sealed)?;
+        bytes.try_into().map(RecoveryKey).map_err(|_| DecryptError::Damaged)
+    }
+
+    /// Returns the command that stores this key under the newest key of the key ring. `cluster` names a cluster that has
+    /// no name yet.
+    ///
+    /// # Errors
+    /// The cipher fails.
+    pub(crate) fn command(
+        &self,
+        (cluster, is_shown): (String, bool),
+        state: &State,
+        cipher: &VariableCipher,
+    ) -> Result<Command, DecryptError> {
+        let id = self.id();
+        let record = RecoveryRecord { cluster, sealed: cipher.seal(NAMESPACE, &id, 0, &self.0)?, id, is_shown };
+        Ok(Command::RecoveryKeySet { record, replaces: state.recovery().map(|old| old.id.clone()).unwrap_or_default() })
+    }
+
+    fn generate(ctx: &Ctx) -> RecoveryKey {
+        let halves = [0, 1].map(|nth| secret_bits(ctx, nth).to_be_bytes());
+        RecoveryKey(std::array::from_fn(|nth| halves.as_flattened()[nth]))
+    }
+}
+
+/// Returns the command that gives the cluster its first recovery key, or moves the present one to the newest key.
+pub(crate) fn upkeep(state: &State, ctx: &Ctx) -> Option<Command> {
+    let cipher = ctx.sealer.as_deref()?;
+    let key = state.recovery().map_or_else(|| Ok(RecoveryKey::generate(ctx)), |it| RecoveryKey::open(it, cipher));
+    key.and_then(|key| key.command((secret_uuid(ctx, 2), false), state, cipher)).ok()
+}
+
+/// Returns the cluster's recovery key, if it has one that this server can decrypt.
+pub(crate) fn present(state: &State, ctx: &Ctx) -> Option<RecoveryKey> {
+    RecoveryKey::open(state.recovery()?, ctx.sealer.as_deref()?).ok()
+}
+
+fn required(state: &State, ctx: &Ctx) -> Result<RecoveryKey, HandlerError> {
+    let none = || coded(503, "there is no recovery key until all servers run this version, each with a data directory");
+    let (record, cipher) = (state.recovery().ok_or_else(none)?, ctx.sealer.as_deref().ok_or(NO_KEY_RING)?);
+    RecoveryKey::open(record, cipher).map_err(|_| {
+        let key_id = &record.sealed.key_id;
+        format!(
+            "the recovery key is encrypted with the missing key {key_id}: bring that back, or replace the recovery key"
+        )
+        .into()
+    })
+}
+
+fn is_unsaved(state: &State, ctx: &Ctx) -> bool {
+    state.recovery().is_some_and(|it| !it.is_shown) && !ctx.server.gives_open_snapshots
+}
+
+/// Holdfast.RecoveryKeyRead.
+pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: GenericRequest = arguments(request)?;
+    access(&args.query.auth_token, state, ctx)?.require_management()?;
+    let (key, meta) = (required(state, ctx)?, query_meta(ctx, state.api_index().0));
+    Ok(body(&RecoveryKeyResponse { id: key.id(), key: key.to_text(), is_unsaved: is_unsaved(state, ctx), meta }))
+}
+
+/// Holdfast.RecoveryKeyStatus. Only an administrator is told that nobody has seen the key.
+pub(in crate::api) fn status(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: GenericRequest = arguments(request)?;
+    let is_administrator = access(&args.query.auth_token, state, ctx)?.require_management().is_ok();
+    let (is_unsaved, meta) = (is_administrator && is_unsaved(state, ctx), query_meta(ctx, state.api_index().0));
+    Ok(body(&RecoveryKeyResponse { is_unsaved, meta, ..RecoveryKeyResponse::default() }))
+}
+
+/// Holdfast.RecoveryKeyWrite.
+pub(in crate::api) fn write(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: RecoveryKeyWriteRequest = arguments(request)?;
+    access(&args.write.auth_token, state, ctx)?.require_management()?;
+    let is_shown = !args.shown_id.is_empty();
+    let key = if is_shown { required(state, ctx)? } else { RecoveryKey::generate(ctx) };
+    if is_shown && key.id() != args.shown_id {
+        return Err(coded(409, "the recovery key has just been replaced: try again"));
+    }
+    let command = key.command((secret_uuid(ctx, 2), is_shown), state, ctx.sealer.as_deref().ok_or(NO_KEY_RING)?)?;
+    Ok(Outcome::Propose { command, finish: Finish::WriteMeta })
+}

@@ -202,27 +202,28 @@ fn database_of_the_latest_release_opens() {
     assert_data_is_opened(&Postgres::start().tables(""));
 }
 
-/// Has a server with this configuration dial a server of 0.1.2, and then be dialled by it.
-fn assert_old_hello_is_refused(config: impl Fn(&str) -> String) {
-    let old = TcpListener::bind(own_address()).unwrap();
-    old.set_nonblocking(true).unwrap();
-    let server = Setup::new(&config(&format!("join = ['{}']", old.local_addr().unwrap()))).without_leader().start();
-    let (mut dialled, _) = eventually("a dial", || old.accept().ok());
-    dialled.write_all(OLD_HELLO).unwrap();
-    assert!(server.log.until(REMEDY).contains("refused a server: name=old "));
-
+/// Dials a server as one of 0.1.2.
+fn assert_old_hello_is_refused(server: &Daemon) {
     for _ in 0..3 {
         let mut link = Peer::dial(server.rpc);
         link.write(&[&[2], OLD_HELLO].concat());
         assert!(link.read_to_end().ends_with(REMEDY.as_bytes()));
     }
+    assert!(server.log.until(REMEDY).contains("refused a server: name=old "));
     assert_eq!(server.log.count(REMEDY), 1);
 }
 
 // R6.19
 #[test]
 fn a_hello_of_0_1_2_is_refused_with_the_remedy() {
-    assert_old_hello_is_refused(|join| format!("[cluster]\nbootstrap_expect = 2\n{join}"));
+    let old = TcpListener::bind(own_address()).unwrap();
+    old.set_nonblocking(true).unwrap();
+    let config = format!("[cluster]\nbootstrap_expect = 2\njoin = ['{}']", old.local_addr().unwrap());
+    let server = Setup::new(&config).without_leader().start();
+    let (mut dialled, _) = eventually("a dial", || old.accept().ok());
+    dialled.write_all(OLD_HELLO).unwrap();
+    server.log.until(REMEDY);
+    assert_old_hello_is_refused(&server);
 }
 
 // R6.19
@@ -231,7 +232,7 @@ fn a_hello_of_0_1_2_is_refused_with_the_remedy() {
 #[ignore = "needs PostgreSQL"]
 fn a_hello_of_0_1_2_is_refused_with_the_remedy_on_postgres() {
     let database = Postgres::start();
-    assert_old_hello_is_refused(|join| database.tables(join));
+    assert_old_hello_is_refused(&Daemon::start(&database.tables("")));
 }
 
 #[test]

@@ -9,11 +9,9 @@ use std::io::{self, Read};
 use std::os::unix::net::UnixStream as StdUnixStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use mio::net::UnixStream;
 use mio::{Interest, Registry, Token};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::{flag, low_level};
 
@@ -92,7 +90,9 @@ impl Signals {
 
     /// Waits up to `time` for TERM or INT, for use before the event loop runs. Returns whether one arrived, and leaves
     /// it unread.
-    pub(crate) fn wait_for_stop(&mut self, time: Duration) -> bool {
+    #[cfg(feature = "postgres")]
+    pub(crate) fn wait_for_stop(&mut self, time: std::time::Duration) -> bool {
+        use rustix::event::{PollFd, PollFlags, Timespec, poll};
         let Ok(time) = Timespec::try_from(time) else { return false };
         let mut polled = [PollFd::new(&self.stop, PollFlags::IN)];
         poll(&mut polled, Some(&time)).is_ok_and(|count| count > 0)

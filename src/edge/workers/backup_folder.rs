@@ -118,7 +118,7 @@ impl BackupFolder {
             Err(error) => return BackupReport { error: Some(error), ..report },
         };
         if let BackupRequest::Take { state, meta, at, .. } = request {
-            match self.take(&found, &state, (owner.mark(meta), owner.tag()), at) {
+            match self.take(&found, &state, (owner.mark(*meta), owner.tag()), at) {
                 Ok((named, bytes)) => {
                     report.taken = true;
                     found.all.insert(0, named.clone());

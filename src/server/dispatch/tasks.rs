@@ -89,7 +89,7 @@ impl Server {
                     self.outputs.log(log::Level::Warn, crate::wire::archive::LACKS_KEYS.to_owned());
                 }
                 let (state, at) = (Arc::new(state), self.ctx.wall);
-                self.outputs.output(Output::Backup(BackupRequest::Take { keep, state, meta, at }));
+                self.outputs.output(Output::Backup(BackupRequest::Take { keep, state, meta: Box::new(meta), at }));
             }
         }
     }

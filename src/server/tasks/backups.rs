@@ -76,7 +76,7 @@ pub enum BackupRequest {
         /// The state to back up.
         state: Arc<State>,
         /// Metadata of the snapshot.
-        meta: Meta,
+        meta: Box<Meta>,
         /// Timestamp for the file name.
         at: WallTime,
     },

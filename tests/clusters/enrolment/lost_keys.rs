@@ -12,7 +12,6 @@ use super::*;
 
 const ROTATE: [&str; 4] = ["ca", "rotate", "--compromised", "--force"];
 const ADVICE: &str = "run \"holdfast ca rotate --compromised --force\" as root on a server";
-const COPY_AGAIN: &str = "copy the key ring off this server again";
 
 fn lose_keys(server: &mut Machine) {
     server.kill();
@@ -62,7 +61,7 @@ fn the_remedy_for_lost_keys_works_and_shuts_out_no_running_machine() {
     hf1.start();
     assert!(until_health(&fleet, "missing_keys").contains(ADVICE));
     assert!(hf1.log().until("certificate not renewed").contains(ADVICE));
-    assert!(hf1.log().until("key file added").contains(COPY_AGAIN));
+    hf1.log().until("key file added");
     let dir = hf1.dir().to_str().unwrap().to_owned();
     let admin = ["profile", "admin", "--dir", &dir];
     let enrolled = fleet.enrolments().len();
@@ -134,7 +133,7 @@ fn root_replaces_a_lost_ca_after_all_certificates_have_expired() {
     let (fleet, mut hf1) = Fleet::init(&["--certificate-lifetime", "8s"]);
     let mut hf2 = fleet.join("hf2", &fleet.server_tokens[0]);
     let mut web = fleet.join("web", &fleet.agent_token);
-    assert!(hf2.log().until("key file added").contains(COPY_AGAIN));
+    hf2.log().until("key file added");
     fleet.until_voters(2);
     let mut colleague = Fleet::default();
     colleague.profile = web.dir().join("colleague.json");

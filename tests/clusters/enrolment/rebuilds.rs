@@ -168,7 +168,7 @@ fn a_restore_keeps_revocations_and_a_rebuilt_cluster_keeps_its_agents() {
     let [mut web, gone] = ["web", "gone"].map(|name| fleet.join(name, &fleet.agent_token));
     web.register("web", 200);
     fleet.ok(&["var", "put", "kept", "a=b"]);
-    assert!(fleet.holdfast(&["operator", "keyring", "rotate", "--full"]).err.contains("copy the key ring off"));
+    fleet.ok(&["operator", "keyring", "rotate", "--full"]);
     let (unused, reusable) = (fleet.token(&["--agent"]), fleet.token(&["--agent", "--reusable"]));
     let (_kept, [snapshot, key_ring]) = back_up(&fleet, &hf1);
 

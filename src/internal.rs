@@ -169,6 +169,9 @@ pub mod sim {
     pub mod nemesis {
         pub use crate::sim::nemesis::ClusterNemesis;
     }
+    pub mod projects {
+        pub use crate::sim::projects::{ProjectMutant, run};
+    }
     pub mod options {
         pub use crate::sim::options::GRACE;
     }

@@ -299,6 +299,8 @@ pub struct Ctx {
     pub server: Arc<ServerInfo>,
     /// The leader's `ip:port`; empty if unknown.
     pub leader_rpc_addr: Arc<str>,
+    /// ID of this server's cluster; empty until it has one.
+    pub cluster_id: Arc<str>,
     /// Whether this server leads and is ready for consistent reads.
     pub is_leader: bool,
     /// Raft's last term, index and applied index, for Status.RaftStats.
@@ -372,6 +374,7 @@ impl Ctx {
         Ctx {
             server: Arc::new(server),
             leader_rpc_addr: "".into(),
+            cluster_id: "".into(),
             is_leader: false,
             raft: RaftStatus::default(),
             servers: Arc::new([]),

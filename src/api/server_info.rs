@@ -71,6 +71,8 @@ pub struct ServerInfo {
     pub shares_log: bool,
     /// Whether an administrator's snapshot has its keys unencrypted, as under `holdfastd agent`.
     pub gives_open_snapshots: bool,
+    /// The secret that derives from Consul's gossip key, which agents may ask this server to prove. Empty for none.
+    pub gossip_secret: crate::wire::raft::KeyFile,
     /// Quotas per namespace and per client address.
     pub shares: quotas::Quotas,
     /// Key material for the secrets that this server generates.

@@ -33,6 +33,8 @@ pub struct LikeConsul {
     pub(crate) has_ui: bool,
     /// `consul.start_empty`
     pub(crate) may_start_empty: bool,
+    /// Whether the process joins only a cluster of its own datacenter, and lets every removed server return. No key sets it.
+    pub(crate) has_consul_membership: bool,
 }
 
 impl LikeConsul {
@@ -48,6 +50,7 @@ impl LikeConsul {
             allows_by_default: values.text("consul.default_policy").as_deref() == Some("allow"),
             has_ui: values.flag("consul.ui"),
             may_start_empty: values.flag("consul.start_empty"),
+            has_consul_membership: false,
         }
     }
 }

@@ -114,7 +114,7 @@ pub const KEYS: &[Key] = &[
         "cluster.dead_server_after",
         Kind::Span(Duration::ZERO, secs(8760 * 3600)),
         "\"72h\"",
-        "How long a server may be silent before it is removed, where the others can do without it; 0s for ever",
+        "How long a server may be silent before it is removed, where the others can do without it; 0s: never removed or replaced",
     ),
     key(
         "cluster.stalled_sync",

@@ -19,6 +19,7 @@ use crate::conn::liveness::DeadReason;
 use crate::conn::table::Table;
 use crate::wire::class::Class;
 
+use super::checks::Checks;
 use super::deadline::Deadline;
 use super::pool::{Pool, Wait};
 use super::suspects::Suspects;
@@ -38,12 +39,14 @@ pub(crate) struct OutboundRequest {
     pub is_stream: bool,
     /// If set, the request uses only a connection established after this time, because an older one failed it (R3.11).
     pub newer_than: Option<Instant>,
+    /// Whether the request may go to a server of any cluster. Any other waits until its connection has been checked.
+    pub is_for_any_cluster: bool,
 }
 
 impl OutboundRequest {
     /// A plain call.
     pub(crate) fn call(method: &str, body: Arc<[u8]>) -> OutboundRequest {
-        OutboundRequest { method: method.into(), body, is_stream: false, newer_than: None }
+        OutboundRequest { method: method.into(), body, is_stream: false, newer_than: None, is_for_any_cluster: false }
     }
 }
 
@@ -84,6 +87,8 @@ impl OutboundResult {
 pub(crate) enum Output<P> {
     /// Dial this address, then report the result with [`Outbound::on_ready`] or [`Outbound::on_dial_failed`].
     Dial(Arc<str>),
+    /// Find out whether this connection to this address leads to the own cluster, and tell [`Outbound::on_checked`].
+    Check(Arc<str>, ConnId),
     /// A call was sent: from now on it may be carried out.
     Sent(Ticket, P),
     /// A call has ended.
@@ -113,7 +118,7 @@ pub(crate) enum Output<P> {
 /// The progress of an outbound call.
 #[derive(Debug)]
 pub(crate) enum Stage {
-    /// Waiting for a connection to be dialled.
+    /// Waiting for a connection to be dialled or checked.
     Waiting(OutboundRequest),
     /// Sent on this stream.
     Sent((ConnId, StreamId)),
@@ -140,6 +145,7 @@ impl<P> Call<P> {
 pub(crate) struct Outbound<P> {
     pool: Pool<Ticket>,
     suspects: Suspects,
+    checks: Checks<Ticket>,
     calls: BTreeMap<Ticket, Call<P>>,
     by_stream: BTreeMap<(ConnId, StreamId), Ticket>,
     deadlines: Timers<Ticket>,
@@ -153,6 +159,7 @@ impl<P: Clone> Outbound<P> {
         Outbound {
             pool: Pool::new(idle_timeout),
             suspects: Suspects::default(),
+            checks: Checks::default(),
             calls: BTreeMap::new(),
             by_stream: BTreeMap::new(),
             deadlines: Timers::default(),
@@ -212,11 +219,16 @@ impl<P: Clone> Outbound<P> {
 
     fn send<T>(&mut self, now: Instant, conns: &mut Table<T>, ticket: Ticket, mut call: Call<P>) {
         let (to, Stage::Waiting(request)) = (Arc::clone(&call.to), &call.stage) else { return };
+        let mut unchecked = None;
         for conn in self.pool.sessions_inline(&to) {
             self.outputs.push_back(Output::Count(Id::PoolCheck));
             if let Some(reason) = conns.conn(conn).map_or(Some("closed"), |c| c.unusable()) {
                 self.outputs.push_back(Output::Count(Id::PoolCheckDead));
                 self.discard(now, conns, &to, conn, reason);
+                continue;
+            }
+            if !request.is_for_any_cluster && !self.checks.admits(conn) {
+                unchecked.get_or_insert(conn);
                 continue;
             }
             let opened = conns.work(conn, |c| match request.is_stream {
@@ -236,6 +248,13 @@ impl<P: Clone> Outbound<P> {
             self.by_stream.insert(at, ticket);
             self.calls.insert(ticket, call);
             return;
+        }
+        if let Some(conn) = unchecked {
+            if !self.checks.wait(&to, ticket) {
+                return self.unsent(ticket, call, "too many calls to this server", false);
+            }
+            self.calls.insert(ticket, call);
+            return self.outputs.extend(self.checks.begin(conn).then_some(Output::Check(to, conn)));
         }
         match self.pool.wait(now, &to, ticket) {
             Wait::Refused(_, error) => self.unsent(ticket, call, &error, false),
@@ -361,10 +380,38 @@ impl<P: Clone> Outbound<P> {
     /// Adds a dialled connection to the pool and sends the calls that waited for it.
     pub(crate) fn on_ready<T>(&mut self, now: Instant, conns: &mut Table<T>, conn: ConnId, address: &Arc<str>) {
         let is_needless = self.pool.take_redial(address).is_some_and(|at| self.retire_silent(now, conns, address, at));
-        let waiters = self.pool.ready(now, address, conn);
+        let mut waiters = self.pool.ready(now, address, conn);
         if is_needless && waiters.is_empty() {
             return self.discard(now, conns, address, conn, "idle");
         }
+        waiters.extend(self.checks.take_waiters(address));
+        self.send_all(now, conns, waiters);
+    }
+
+    /// Has every connection checked before its next call, or none.
+    pub(crate) fn set_checked(&mut self, is_on: bool) {
+        self.checks.reset(is_on);
+    }
+
+    /// Sends the calls that waited for the check of a connection, or fails them with its error.
+    pub(crate) fn on_checked<T>(
+        &mut self,
+        now: Instant,
+        conns: &mut Table<T>,
+        (address, conn): (&str, ConnId),
+        result: Result<(), String>,
+    ) {
+        let sessions = self.pool.sessions_inline(address);
+        self.checks.end(conn, result.is_ok() && sessions.contains(&conn));
+        let waiters = self.checks.take_waiters(address);
+        match result {
+            // A connection that has been replaced says nothing about its successor.
+            Err(error) if sessions.is_empty() || sessions.contains(&conn) => self.fail(now, waiters, &error),
+            _ => self.send_all(now, conns, waiters),
+        }
+    }
+
+    fn send_all<T>(&mut self, now: Instant, conns: &mut Table<T>, waiters: Vec<Ticket>) {
         for ticket in waiters {
             // The call may have been given up while it waited.
             if let Some(mut call) = self.take(now, ticket) {
@@ -444,6 +491,7 @@ impl<P: Clone> Outbound<P> {
     fn forget(&mut self, now: Instant, address: &Arc<str>, conn: ConnId, reason: &'static str) -> bool {
         let Some(idle) = self.pool.idle_for(now, address, conn) else { return false };
         self.pool.forget(address, conn);
+        self.checks.forget(conn);
         self.outputs.push_back(Output::Discarded { to: Arc::clone(address), idle, reason });
         true
     }
@@ -491,8 +539,8 @@ impl<P: Clone> Outbound<P> {
         self.pool.counts()
     }
 
-    /// Returns the number of calls that wait for a connection to be dialled.
+    /// Returns the number of calls that wait for a connection to be dialled or checked.
     pub(crate) fn waiting(&self) -> usize {
-        self.pool.waiting()
+        self.pool.waiting() + self.checks.waiting()
     }
 }

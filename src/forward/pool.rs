@@ -17,7 +17,7 @@ use crate::wire::class::CLOSED_UNANSWERED;
 /// Maximum number of yamux sessions per address. Another is dialled only when the existing ones accept no more streams.
 const MAX_SESSIONS: usize = 4;
 /// Maximum number of calls and streams that wait for one dial.
-const MAX_WAITING: usize = 4096;
+pub(super) const MAX_WAITING: usize = 4096;
 /// Maximum number of addresses in the pool.
 const MAX_ADDRESSES: usize = 1024;
 /// Delay after the first failed dial. It doubles with each further failure.

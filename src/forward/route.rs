@@ -22,7 +22,7 @@ pub(crate) struct RouteStatus {
     pub elsewhere: bool,
     /// API index of the last entry that this server has applied.
     pub applied: u64,
-    /// Whether this server must not serve requests, because other servers require ACL tokens and it does not.
+    /// Whether this server must not serve its state: it has none yet, is no member, or lacks the ACLs of the others.
     pub is_barred: bool,
     /// Whether this process is a relay, which keeps no state and forwards everything.
     pub is_relay: bool,

@@ -17,6 +17,7 @@
 //! | Machines that run the node agent, and their programs | `agents` |
 //! | Fault injection and repeated scenarios | [`nemesis`], `scenarios`, `bad_days`, `operations` |
 //! | Clusters that form as Consul's do, and the replacement of all servers | [`forming`] |
+//! | Two such clusters with their agents, on one network that reuses addresses | [`projects`] |
 //! | Recorded requests and replies, and the reference log | [`history`], `samples`, `oracle` |
 //! | Invariants during the run, and checkers after it | `invariants`, [`check`] |
 //! | Mutants, which prove that the checkers can fail | `mutants` |
@@ -41,6 +42,7 @@ mod operations;
 pub(crate) mod options;
 pub(crate) mod oracle;
 pub(crate) mod partitions;
+pub(crate) mod projects;
 mod report;
 mod samples;
 pub(crate) mod scenarios;

@@ -491,7 +491,7 @@ impl Options {
 }
 
 /// The settings common to all relays.
-const RELAY: Relay = Relay {
+pub(super) const RELAY: Relay = Relay {
     servers: Vec::new(),
     token: Token(String::new()),
     says_who: false,

@@ -7,6 +7,7 @@
 //! The state has no clock: all time comes from the entries. The same entries produce the same state, and the same
 //! snapshot bytes, on every server. `offsets.rs` explains the two kinds of index and of time.
 
+mod absent_servers;
 pub(crate) mod acl;
 mod check_and_set;
 pub(crate) mod enrolment;
@@ -45,6 +46,7 @@ use crate::base::id::{Index, Term};
 use crate::wire::body::kv::KvTxnOutcome;
 use crate::wire::entry::{Command, Entry};
 
+use self::absent_servers::AbsentServers;
 use self::acl::tokens::AclTables;
 use self::enrolment::Enrolments;
 use self::events::Events;
@@ -98,6 +100,7 @@ pub struct State {
     liveness: Liveness,
     enrolments: Enrolments,
     recovery: Recovery,
+    absent_servers: AbsentServers,
 }
 
 /// The effects of applying an entry.
@@ -345,6 +348,7 @@ impl State {
 
             Command::ServerUpsert(record) => self.servers.put(at, record),
             Command::ServerRemove { id } => self.servers.remove(at, id),
+            Command::ServersMayReturn { ids } => self.absent_servers.set(at.index, ids),
 
             Command::SessionOpen(open) => self.sessions.open(at, open),
             Command::SessionKeepAlive { id } => self.sessions.keep_alive(at, *id),

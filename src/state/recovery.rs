@@ -39,7 +39,7 @@ impl State {
 
     /// Returns the state that an operator's snapshot holds.
     pub(crate) fn for_archive(&self) -> State {
-        State { recovery: Recovery::default(), ..self.clone() }
+        State { recovery: Recovery::default(), absent_servers: Default::default(), ..self.clone() }
     }
 }
 

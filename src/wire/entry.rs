@@ -626,6 +626,11 @@ commands! {
         /// ID of the present recovery key, or empty for none. The command is refused if that is wrong.
         replaces: String,
     },
+    /// Replaces the list of the servers that were removed for their silence, and so may join again with their data.
+    104 "ServerUpsertRequestType" ServersMayReturn {
+        /// IDs of the servers, the oldest removal first.
+        ids: Vec<String>,
+    },
 }
 
 impl Command {

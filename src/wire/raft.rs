@@ -218,6 +218,8 @@ pub struct Hello {
     pub memory_bytes: u64,
     /// Whether the sender knows [`RaftFrame::LockWaiters`].
     pub takes_lock_waiters: bool,
+    /// Whether the sender has dialled an address that it only remembers, and that its configuration does not name.
+    pub is_guessing: bool,
 }
 
 /// A caller that waits for a lock.

@@ -47,7 +47,7 @@ fn bootstrap_waits_for_all_expected_servers() {
     for at in 0..2 {
         assert_eq!(cluster.leader_by(at), None);
         let (_, response) = Caller::default().read_var(cluster.http(at), "x", "?stale").unwrap();
-        assert_eq!((response.status, response.known_leader()), (404, Some(false)));
+        assert_eq!(response.status, 500, "it has no state to read from");
     }
     cluster.run(2);
     cluster.until_ready();

@@ -14,6 +14,7 @@ mod profiles;
 mod rebuilds;
 mod releases;
 mod repairs;
+mod replacements;
 mod revocations;
 mod undo;
 

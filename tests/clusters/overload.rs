@@ -14,9 +14,7 @@ use crate::rig::cluster::{Caller, Cluster, Shape, SmallDisk};
 use crate::rig::nodes::{SECRET, beat, id, registration, session};
 use crate::rig::peer::Read1;
 use crate::rig::rpc::call_once;
-use crate::rig::{
-    self, Daemon, HttpClient, Peer, RpcConn, Setup, Value, default_deadline, eventually, json, own_address,
-};
+use crate::rig::{self, Daemon, HttpClient, Peer, RpcConn, Value, default_deadline, eventually, json, own_address};
 
 /// An index that no state reaches.
 const FAR: u64 = 1 << 40;
@@ -57,11 +55,9 @@ fn answers_at_once(rpc: SocketAddr, conn: &mut RpcConn, stream: u32) {
 fn waiting_calls_occupy_no_handler_thread() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let west = silent.local_addr().unwrap();
-    let config = format!(
-        "[rpc]\nhold_timeout = \"60s\"\nhandler_threads = 2\n[cluster]\nbootstrap_expect = 3\n\
-         [regions]\nwest = [\"{west}\"]\n{NO_LIMITS}"
-    );
-    let daemon = Setup::new(&config).without_leader().start();
+    let config =
+        format!("[rpc]\nhold_timeout = \"60s\"\nhandler_threads = 2\n[regions]\nwest = [\"{west}\"]\n{NO_LIMITS}");
+    let daemon = Daemon::without_quorum(&config);
     let mut pinging = RpcConn::dial(daemon.rpc, 6);
     let ping = pinging.open();
     answers_at_once(daemon.rpc, &mut pinging, ping);

@@ -479,7 +479,7 @@ fn leaderless(hold_timeout: &str) -> Daemon {
 // R1.65, R1.83, R1.84
 #[test]
 fn without_a_leader_stale_reads_are_answered_at_once() {
-    let daemon = leaderless("60s");
+    let daemon = Daemon::without_quorum("[rpc]\nhold_timeout = \"60s\"");
     let stale = json!({ "Region": "global", "AllowStale": true });
     let listed = call_once(daemon.rpc, "Node.List", &stale).ok();
     assert_eq!((&listed["KnownLeader"], &listed["Nodes"]), (&json!(false), &json!([])));

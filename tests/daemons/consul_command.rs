@@ -1,5 +1,7 @@
 //! `holdfastd agent`, which takes the command line of Consul's agent.
 
+mod membership;
+
 use std::fs;
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
@@ -146,9 +148,11 @@ fn servers_that_expect_nothing_found_a_cluster_that_returns_at_new_addresses() {
 #[test]
 fn an_agent_stays_with_its_own_server() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let other = start(own_address(), dirs[0].path(), &["-dev"]);
+    let address = own_address();
+    let own = start(own_address(), dirs[1].path(), &["-dev", &format!("-retry-join={address}")]);
+    Consul::of(&own).ready();
+    let other = start(address, dirs[0].path(), &["-dev"]);
     assert!(Consul::of(&other).ready().put("a", "other"));
-    let own = start(own_address(), dirs[1].path(), &["-dev", &format!("-retry-join={}", other.rpc)]);
     assert!(!own.log.until("role=relay").contains(&other.rpc.to_string()));
     assert_eq!(Consul::of(&own).ready().get("kv/a").status, 404);
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::rig::received::{DATA, FIN, Item, PING, SYN, WINDOW, frame};
 use crate::rig::recorded::{self, Cut, Recorded, Replay};
-use crate::rig::{self, Daemon, Peer, RpcConn, Setup, Value, json};
+use crate::rig::{self, Daemon, Peer, RpcConn, Value, json};
 
 /// Sessions that need nothing but a server that leads, and end by themselves.
 const QUICK: &[&str] = &[
@@ -297,17 +297,12 @@ fn node_sessions_replay_byte_by_byte() {
     with_node(Cut::Bytes);
 }
 
-/// A server that waits for others to found a cluster with.
-fn leaderless() -> Daemon {
-    Setup::new("[cluster]\nbootstrap_expect = 3\n[rpc]\nhold_timeout = \"400ms\"").without_leader().start()
-}
-
 // R1.65, R1.69, R1.72
 #[test]
 fn leaderless_session_replays() {
-    let daemon = leaderless();
+    let daemon = Daemon::without_quorum("[rpc]\nhold_timeout = \"400ms\"");
     for cut in [Cut::Whole, Cut::Bytes] {
-        // Before there is a cluster a server knows itself, so that its Status.Peers says more: left out.
+        // The recorded server knows no peers, so its Status.Peers is left out.
         let session = Recorded::load("nolead").first_turns(8);
         Replay::new(&session, cut).play(daemon.rpc);
     }

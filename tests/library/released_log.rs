@@ -40,6 +40,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-100", 100),
     ("f9873aa", 100),
     ("command-103", 103),
+    ("command-104", 104),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

@@ -240,6 +240,20 @@ impl Daemon {
         Setup::new(config).start()
     }
 
+    /// Starts one of a cluster's two servers anew, so that it has a state, and has never heard of a leader since.
+    #[track_caller]
+    pub fn without_quorum(config: &str) -> Daemon {
+        let addresses = [(); 2].map(|()| super::own_address().to_string());
+        let config = format!("{config}\n[cluster]\nbootstrap_expect = 2\njoin = {addresses:?}");
+        let start = |at: String| Setup::new(&format!("name = {at:?}\n{config}")).rpc(&at).without_leader().start();
+        let [first, second] = addresses.map(start);
+        let stale = super::json!({ "Region": "global", "AllowStale": true });
+        let has_state = || super::rpc::call_once(first.rpc, "Node.List", &stale).error.is_empty();
+        eventually("a first state", || has_state().then_some(()));
+        drop(second);
+        first.killed_and_again()
+    }
+
     /// Takes the ports from the log.
     #[track_caller]
     pub fn take_ports(&mut self) {

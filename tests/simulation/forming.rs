@@ -55,3 +55,52 @@ fn all_is_well_in_even_seeds() {
 fn all_is_well_in_odd_seeds() {
     FORMING.try_seeds(1);
 }
+
+/// Two clusters with their agents, on one network that reuses addresses.
+mod projects {
+    use holdfast::internal::sim::projects::{ProjectMutant, run};
+
+    use crate::rig::{number, seeds};
+
+    fn try_seeds(seeds: impl Iterator<Item = u64>) {
+        let (mut tried, mut failed) = (0, Vec::new());
+        for seed in seeds {
+            let (log, violation) = run(seed, None, number("HOLDFAST_SIM_SEED").is_some());
+            log.iter().for_each(|line| println!("{line}"));
+            failed.extend(violation.inspect(|why| println!("\nseed {seed} failed: {why}")).map(|_| seed));
+            tried += 1;
+        }
+        println!("\nseeds tried: {tried}");
+        assert!(failed.is_empty(), "these seeds failed (HOLDFAST_SIM_SEED=N shows one again): {failed:?}");
+    }
+
+    #[test]
+    fn a_seed_passes() {
+        try_seeds(seeds(1));
+    }
+
+    #[test]
+    #[ignore = "needs an optimized build"]
+    fn all_is_well_in_even_seeds() {
+        try_seeds(seeds(24).filter(|seed| seed % 2 == 0));
+    }
+
+    #[test]
+    #[ignore = "needs an optimized build"]
+    fn all_is_well_in_odd_seeds() {
+        try_seeds(seeds(24).filter(|seed| seed % 2 == 1));
+    }
+
+    #[test]
+    #[ignore = "needs an optimized build"]
+    fn each_rule_finds_its_mutant() {
+        for (mutant, rule) in [
+            (ProjectMutant::AnyDatacenter, "the other cluster"),
+            (ProjectMutant::FoundAtOnce, "founds a second cluster"),
+            (ProjectMutant::KeepDeadVoters, "have stopped"),
+        ] {
+            let mut found = (0..100).filter_map(|seed| run(seed, Some(mutant), false).1);
+            assert!(found.any(|violation| violation.contains(rule)), "{mutant:?}");
+        }
+    }
+}

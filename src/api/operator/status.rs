@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use ring::hmac;
+
 use crate::base::time::format_duration;
 use crate::state::watch::WatchKey;
 use crate::state::{State, fnv};
@@ -18,6 +20,7 @@ use crate::wire::body::status::{
 };
 use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::msgpack::{Bytes, Msg};
+use crate::wire::raft::KeyFile;
 
 use super::raft::{full_name, members as members_of};
 use crate::api::answer::{HandlerResult, arguments, body, query_meta};
@@ -177,6 +180,8 @@ pub(in crate::api) fn servers(request: &Request<'_>, state: &State, ctx: &Ctx) -
                 behind: server.is_behind && server.rpc_addr != leader && !leader.is_empty(),
             })
             .collect(),
+        cluster: ctx.cluster_id.to_string(),
+        datacenter: ctx.server.datacenter.clone(),
         ..ServersResponse::default()
     };
     reply.mark = fnv::extend(fnv::OFFSET_BASIS, &reply.to_bytes());
@@ -189,6 +194,9 @@ pub(in crate::api) fn servers(request: &Request<'_>, state: &State, ctx: &Ctx) -
         let keys = generation.map(|_| WatchKey::authority()).into_iter().collect();
         return Ok(Outcome::Park(Park { keys, max_query_time, effects: Vec::new() }));
     }
+    if !args.challenge.is_empty() && !ctx.server.gossip_secret.0.is_empty() {
+        reply.proof = gossip_proof(&ctx.server.gossip_secret, &args.challenge, &reply.cluster);
+    }
     let Some(generation) = generation else { return Ok(body(&reply)) };
     let voters = ctx.servers.iter().filter(|server| server.voter).map(|server| server.rpc_addr.clone()).collect();
     let asked = Some(&*args.enrolment).filter(|start| !start.is_empty());
@@ -196,6 +204,12 @@ pub(in crate::api) fn servers(request: &Request<'_>, state: &State, ctx: &Ctx) -
     let holder =
         row.filter(|row| row.role == EnrolledRole::Server).map(|row| row.machine_id.clone()).unwrap_or_default();
     Ok(body(&ServersResponse { generation, voters, holder, index: state.api_index().0, ..reply }))
+}
+
+/// Returns the proof of a gossip key for an agent. Its text differs from those that servers sign for each other.
+pub(crate) fn gossip_proof(secret: &KeyFile, challenge: &str, cluster: &str) -> String {
+    let text = format!("holdfast: a server for an agent, {cluster} {challenge}");
+    hex::encode(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &secret.0), text.as_bytes()))
 }
 
 /// Region.List: a bare list of names.

@@ -118,6 +118,7 @@ impl World {
             consul_max_value_bytes: 512 * 1024,
             shares_log: false,
             gives_open_snapshots: false,
+            gossip_secret: Default::default(),
             shares: crate::api::quotas::Quotas::default(),
             entropy: auth::secrets::Entropy([7; 32]),
             config_json: "{}".into(),

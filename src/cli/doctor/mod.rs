@@ -28,6 +28,7 @@ use crate::client;
 use crate::client::{Client, ServerName, Settings, Speech, TlsFiles, TlsSettings};
 use crate::config::Config;
 use crate::edge::database;
+use crate::edge::node::servers_file;
 use crate::edge::sys::service_user::ServiceUser;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::ServerMembersResponse;
@@ -52,9 +53,11 @@ struct InspectedServer {
 }
 
 impl InspectedServer {
-    /// Returns the configured servers of this region: `relay.servers` for a relay, and otherwise `cluster.join`.
-    fn servers(&self) -> &[String] {
-        self.config.relay.as_ref().map_or(&self.config.join, |relay| &relay.servers)
+    /// Returns the servers of this region: those that an agent has saved, or else `relay.servers` or `cluster.join`.
+    fn servers(&self) -> Vec<String> {
+        let Some(relay) = &self.config.relay else { return self.config.join.clone() };
+        let saved = self.config.node.enabled.then(|| servers_file::saved(&self.config.node.state_dir, &relay.servers));
+        saved.flatten().unwrap_or_else(|| relay.servers.clone())
     }
 
     /// Loads the TLS settings with which this server would dial the servers of `region`.

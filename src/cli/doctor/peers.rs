@@ -34,7 +34,7 @@ pub(super) fn check_peers(server: &InspectedServer) -> Vec<Finding> {
     let own =
         |address: &String| config.advertise_rpc.as_ref() == Some(address) || *address == config.listen_rpc.to_string();
     let ours =
-        server.servers().iter().filter(|address| !own(address)).map(|address| (config.region.clone(), address.clone()));
+        server.servers().into_iter().filter(|address| !own(address)).map(|address| (config.region.clone(), address));
     let others = config.regions.iter().flat_map(|(region, list)| list.iter().map(|one| (region.clone(), one.clone())));
     let peers: Vec<(String, String)> = ours.chain(others).take(ADDRESSES_MAX).collect();
     let uses_tls = config.tls.rpc || config.tls.dials;
@@ -159,7 +159,7 @@ fn check_clock(what: &str, date: &str, before: WallTime, after: WallTime) -> Fin
 
 /// Checks the cluster's members, leader and health, as reported by the first server that answers.
 pub(super) fn check_cluster(server: &InspectedServer) -> Vec<Finding> {
-    let (own, joined) = (own_rpc(server), server.servers().iter().cloned());
+    let (own, joined) = (own_rpc(server), server.servers().into_iter());
     let is_relay = server.config.relay.is_some();
     let query = QueryOptions {
         region: server.config.region.clone(),

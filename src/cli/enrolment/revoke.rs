@@ -102,7 +102,7 @@ pub(super) fn run(context: &mut Context, out: &mut dyn Write, argument: &str) ->
     let wanted = Wanted::parse(argument);
     // This call has no token, since any server may get it.
     let enrolment = wanted.id_start().filter(|_| wanted.allows(EnrolledRole::Server)).unwrap_or_default().to_owned();
-    let request = ServersRequest { known: 0, enrolment, query: anonymous(context) };
+    let request = ServersRequest { known: 0, enrolment, challenge: Default::default(), query: anonymous(context) };
     let ServersResponse { holder, servers: members, .. } = context.client().call("Holdfast.Servers", &request)?;
     let is_named = |server: &&ServerRow| server.id == holder || wanted.is_name_of(server, &context.region);
     let named: Vec<&ServerRow> = members.iter().filter(is_named).collect();

@@ -93,6 +93,7 @@ pub(in crate::edge) fn translate(
             (!secrets.cluster.0.is_empty(), data_dir.as_deref().is_some_and(server_dir::had_gossip_key));
         errors.extend(it.server_keys(&agent, &join, (has_key, had_key)).err());
     } else {
+        secrets.cluster = it.gossip_key(None);
         errors.extend(it.client_keys(&join).err());
     }
     let log = it.log_filter();

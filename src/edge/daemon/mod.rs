@@ -211,7 +211,7 @@ fn serve(
         audit
             .with_election_timeout(config.election_timeout)
             .with_enforcement(config.enforces_audit)
-            .with_rotation(&config)
+            .with_rotation(config)
     });
     let settings =
         Settings { cluster: remembered.clone(), belonging, ..settings(config, &loaded, server_id, seed, &listeners)? };
@@ -301,10 +301,7 @@ fn serve(
 fn cluster_secrets(config: &Config, data_dir: &Path, wrapping: &WrappingKeys) -> Result<ClusterSecrets, String> {
     let kept = secret_file::read(data_dir, wrapping)?;
     let given = match secret_file::given(config.secret_file.as_deref()) {
-        Ok(none) if none.0.is_empty() && !config.given.cluster.0.is_empty() => {
-            let text = format!("holdfast: the gossip key {}", config.given.cluster.0);
-            KeyFile(digest(&SHA256, text.as_bytes()).as_ref().to_vec())
-        }
+        Ok(none) if none.0.is_empty() => gossip_secret(config),
         Err(why) if kept.number > 0 => {
             warn!("{why}");
             KeyFile::default()
@@ -312,6 +309,16 @@ fn cluster_secrets(config: &Config, data_dir: &Path, wrapping: &WrappingKeys) ->
         given => given?,
     };
     Ok(ClusterSecrets { kept, given })
+}
+
+/// Returns the secret that derives from Consul's gossip key. It is empty without such a key.
+fn gossip_secret(config: &Config) -> KeyFile {
+    let text = format!("holdfast: the gossip key {}", config.given.cluster.0);
+    KeyFile(if config.given.cluster.0.is_empty() {
+        Vec::new()
+    } else {
+        digest(&SHA256, text.as_bytes()).as_ref().to_vec()
+    })
 }
 
 /// Runs the event loop on a named thread, then stops the audit log and the handler pool.
@@ -371,9 +378,7 @@ fn start_consensus(
         limits: engine::limits(config, settings.memory_bytes),
         recovered: dir.recovered,
         // Several servers bootstrap once they know each other; the server state machine decides when.
-        founds_alone: config.bootstrap_expect == 1
-            && settings.enrolment.is_none()
-            && settings.cluster.lost_entries == 0,
+        founds_alone: settings.founds_at_once() && settings.cluster.lost_entries == 0,
         lease: config.postgres.as_ref().map(database::times).unwrap_or_default(),
         now: clock.now(),
     })?;

@@ -163,6 +163,7 @@ fn server_config(mut all: Translation, host_name: &str) -> Result<Config, Vec<St
     all.overrides.set.retain(|set| !is_among(AGENT_KEYS, set));
     let mut config = ConfigSource { file: None, overrides: all.overrides, host_name: host_name.to_owned() }.read()?;
     (config.given.cluster, config.given.initial, config.is_half) = (all.secrets.cluster, all.secrets.initial, true);
+    config.like_consul.has_consul_membership = true;
     Ok(config)
 }
 
@@ -171,6 +172,10 @@ fn agent_config(all: Translation, host_name: &str, before: &ConsulFiles) -> Resu
     let mut config = source.read_with(all.sources, before)?;
     (config.given.consul, config.given.dns, config.given.node) =
         (all.secrets.consul, all.secrets.dns, all.secrets.node);
+    // The agent beside a server follows whichever cluster that server has.
+    if !all.is_server {
+        (config.given.cluster, config.like_consul.has_consul_membership) = (all.secrets.cluster, true);
+    }
     Ok(config)
 }
 

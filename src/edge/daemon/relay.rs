@@ -47,7 +47,8 @@ fn set_up_node(loaded: &mut LoadedConfig) -> Result<Option<StateDir>, String> {
     info!("node agent enabled: id={} services={services}", identity.id);
     let boot_id = files.boot_id(&node.state_dir).map_err(|error| wrong(error.to_string()))?;
     relay.node = Some(files.setup(&loaded.config, identity.id, identity.secret, boot_id));
-    relay.known_servers = Some(servers_file::load(&node.state_dir));
+    // Only its own server tells the agent beside it which cluster to follow.
+    relay.known_servers = loaded.config.own_server.is_none().then(|| servers_file::load(&node.state_dir));
     Ok(Some(state_dir))
 }
 
@@ -78,6 +79,7 @@ pub(super) fn serve(
     // The servers enforce quotas.
     let mut settings =
         Settings { shares: Quotas::default(), ..common_settings(config, &loaded, id, seed, &listeners)? };
+    settings.belonging.given = super::gossip_secret(config);
     if let Some(node) = settings.relay.as_ref().and_then(|relay| relay.node.as_ref()) {
         let stored = registrations::load(&config.node.state_dir, &node.id, upgrade::is_successor());
         let stored = stored.map_err(|why| config.node.state_dir_error(&why))?;
@@ -106,7 +108,7 @@ pub(super) fn serve(
         snapshot_keeper: None,
         disk: None,
         logs: Some(logs),
-        audit: config.audit_file.as_deref().map(Audit::start).transpose()?.map(|audit| audit.with_rotation(&config)),
+        audit: config.audit_file.as_deref().map(Audit::start).transpose()?.map(|audit| audit.with_rotation(config)),
         backups: None,
         notifier: Notifier::from_environment(),
         keyring: None,

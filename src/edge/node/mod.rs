@@ -15,7 +15,7 @@ mod probe;
 pub(crate) mod registrations;
 mod renewals;
 mod secrets;
-pub(in crate::edge) mod servers_file;
+pub(crate) mod servers_file;
 pub(crate) mod services_dir;
 mod shell;
 pub(crate) mod state_dir;

@@ -50,6 +50,13 @@ pub(in crate::edge) fn load(state_dir: &Path) -> KnownServers {
     KnownServers::default()
 }
 
+/// Returns the addresses of the stored servers, if an agent with this `relay.servers` would use them.
+pub(crate) fn saved(state_dir: &Path, configured: &[String]) -> Option<Vec<String>> {
+    let known = parse(&service_file::read(&state_dir.join(FILE.name), FILE_BYTES_MAX).ok()?)?;
+    (!known.ids.is_empty() && known.configured == configured.iter().cloned().collect())
+        .then(|| known.ids.into_keys().collect())
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -15,6 +15,7 @@ use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::panics::panic_text;
 use crate::base::time::WallTime;
+use crate::config::Admit;
 use crate::forward::route::OtherRegion;
 use crate::forward::servers::Servers;
 use crate::server::context::ServerContext;
@@ -53,6 +54,10 @@ pub(in crate::server) fn initial_ctx(settings: &Settings, wall: WallTime) -> Ctx
         consul_max_value_bytes: settings.consul_max_value_bytes,
         shares_log: settings.shares_log,
         gives_open_snapshots: settings.gives_open_snapshots,
+        gossip_secret: match settings.like_consul.admit {
+            Admit::File => settings.belonging.given.clone(),
+            Admit::Secret | Admit::All => Default::default(),
+        },
         shares: settings.shares,
         entropy: settings.entropy.clone(),
         config_json: settings.config_json.clone(),
@@ -70,7 +75,12 @@ pub(in crate::server) fn initial_ctx(settings: &Settings, wall: WallTime) -> Ctx
         last_heard: Some(Duration::ZERO),
         ..ServerEntry::default()
     };
-    Ctx { servers: Arc::new([itself]), memory_bytes: settings.memory_bytes, ..Ctx::new(info, wall) }
+    Ctx {
+        cluster_id: settings.cluster.cluster_id.as_str().into(),
+        servers: Arc::new([itself]),
+        memory_bytes: settings.memory_bytes,
+        ..Ctx::new(info, wall)
+    }
 }
 
 /// Installs the keys that handlers sign and encrypt with.

@@ -27,7 +27,7 @@ pub(in crate::server) struct Leader {
     pub(in crate::server) lax: Option<String>,
     /// Whether others require ACL tokens and this server does not. It then serves nothing and forwards everything.
     pub(in crate::server) is_barred: bool,
-    /// An enrolled process's standing in its cluster.
+    /// This process's standing in its cluster.
     pub(in crate::server) standing: Standing,
     /// Whether this server has fallen behind the leader for lack of disk space, so that it forwards all reads.
     pub(in crate::server) is_stuck: bool,
@@ -52,10 +52,10 @@ pub(in crate::server) enum InitialToken {
     Settled,
 }
 
-/// Whether an enrolled server may serve its state. Only that of a member learns of deleted tokens.
+/// Whether a server may serve its state. Only that of a member learns of deleted tokens.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::server) enum Standing {
-    /// The process is a member, an accepted agent, or not enrolled.
+    /// The process is a member, or a relay that is not refused.
     #[default]
     Member,
     /// The server has not been added yet, or has been removed. It forwards every call that needs the state.

@@ -69,6 +69,10 @@ impl Server {
         if !entries.iter().map(shown).eq(self.ctx.servers.iter().map(shown)) {
             self.parking.wake_relays();
         }
+        if *self.ctx.cluster_id != *self.peers.machine.cluster_id() {
+            self.ctx.cluster_id = self.peers.machine.cluster_id().into();
+            self.parking.wake_relays();
+        }
         self.ctx.servers = entries.into();
         self.refresh_neighbours(now);
         let passes = self.peers.machine.passes();

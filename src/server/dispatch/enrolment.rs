@@ -107,13 +107,15 @@ impl Server {
         self.leader.serves() || self.peers.is_linked_to_leader(context!(self, now))
     }
 
-    /// Brings an enrolled process's standing up to date, and ends the streams and waiting calls that it no longer allows.
+    /// Brings this process's standing up to date, and ends the streams and waiting calls that it no longer allows.
     pub(super) fn note_standing(&mut self, now: Instant) {
-        let Some(is_refused) = self.enrolled.as_ref().map(|enrolled| enrolled.renewer.is_refused) else { return };
+        let is_refused = self.enrolled.as_ref().is_some_and(|enrolled| enrolled.renewer.is_refused);
+        // Any server that shares the log is as current as a member.
+        let follows_members = self.enrolled.is_some() || (!self.settings.shares_log && self.peers.members.is_some());
         // A cluster that keeps its connections accepts the key, as after a recovery.
         let standing = if is_refused && self.cluster_view(now).is_cut_off {
             Standing::Revoked
-        } else if self.relay.is_some() {
+        } else if self.relay.is_some() || !follows_members {
             Standing::Member
         } else if self.peers.machine.is_removed() || !self.peers.is_member(self.settings.replica.0) {
             Standing::Outside

@@ -67,6 +67,7 @@ impl Server {
     pub(super) fn on_outbound_output(&mut self, now: Instant, output: outbound::Output<Purpose>) {
         match output {
             outbound::Output::Dial(address) => self.dials.dial(&mut self.outputs, ConnOrigin::Pool(address)),
+            outbound::Output::Check(to, conn) => self.forwarding.check_cluster(context!(self, now), to, conn),
             outbound::Output::Sent(ticket, Purpose::Call(id)) => {
                 self.forwarding.expect_answer(now);
                 self.forwarding.on_forward_sent(context!(self, now), id, ticket)
@@ -135,6 +136,9 @@ impl Server {
             (Purpose::Lookup, how) => {
                 self.lookups.on_result(context!(self, now), &mut self.forwarding, (ticket, to), how)
             }
+            (Purpose::ClusterCheck(to, conn), how) => {
+                self.forwarding.on_cluster_checked(context!(self, now), (&to, conn), how)
+            }
             (Purpose::Confirmation, how) => self.forwarding.on_leader_probed(now, to, how),
             (Purpose::Liveness, how) if self.relay.is_none() => {
                 _ = self.forwarding.on_probed(context!(self, now), to, how)
@@ -146,6 +150,7 @@ impl Server {
                 | Purpose::Rules
                 | Purpose::Search
                 | Purpose::NodeSession(..)
+                | Purpose::NodeSessionCheck(..)
                 | Purpose::Agent),
                 how,
             ) => {

@@ -12,6 +12,7 @@ mod merged_writes;
 mod node_calls;
 pub(super) mod node_proof;
 mod node_search;
+pub(super) mod own_cluster;
 mod own_sessions;
 mod pace;
 mod probes;
@@ -55,6 +56,7 @@ pub(super) use self::callers::{early_effects, with_shown_secret};
 pub(super) use self::calls::is_repeatable;
 pub(super) use self::confirmation::quiet_limit;
 pub(super) use self::node_search::{SearchOwner, SearchResult};
+pub(super) use self::own_cluster::OwnCluster;
 pub use self::own_sessions::OWN_TTL;
 pub(super) use self::own_sessions::{OwnSessions, SequenceGrant, SessionOpenResult};
 pub(super) use self::shared_queries::SHARED_A_STEP;
@@ -87,6 +89,7 @@ pub(super) struct Forwarding {
     /// Time since which this region is known to have no leader.
     pub(super) leaderless_since: Option<Instant>,
     confirmation: Confirmation,
+    own_cluster: Option<OwnCluster>,
     /// Time at which to look for late answers, and for calls that nobody can serve.
     check_at: Option<Instant>,
 }
@@ -128,6 +131,10 @@ pub(super) enum Purpose {
     Probe,
     /// A call that finds out whether there is still a leader for the reads that wait.
     Confirmation,
+    /// A call that finds out whether this connection to this address leads to the own cluster.
+    ClusterCheck(Arc<str>, ConnId),
+    /// The same for the connection of this node's session.
+    NodeSessionCheck(Arc<str>, ConnId),
     /// A call that finds out whether a server answers.
     Liveness,
     /// A call of this relay's node agent.
@@ -153,6 +160,7 @@ impl Forwarding {
             refresh_at,
             leaderless_since: None,
             confirmation: Confirmation::default(),
+            own_cluster: None,
             check_at: None,
         }
     }
@@ -251,7 +259,11 @@ impl Forwarding {
             let (address, id, name) = (known.address.as_str().into(), known.address.clone(), known.address.clone());
             neighbours.push(Neighbour { address, id, name, leads: true, is_alive: true });
         }
-        self.note_leader(cx.now, known.is_self || neighbours.iter().any(|server| server.leads));
+        let servers = cx.ctx.servers.iter().map(|server| server.id.clone()).collect();
+        let own = OwnCluster { id: cx.ctx.cluster_id.to_string(), servers };
+        let is_self = known.is_self;
+        self.set_own_cluster(cx, Some(own).filter(|own| !own.id.is_empty()));
+        self.note_leader(cx.now, is_self || neighbours.iter().any(|server| server.leads));
         self.servers.set_neighbours(neighbours)
     }
 

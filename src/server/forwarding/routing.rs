@@ -21,6 +21,7 @@ use crate::wire::patch::{number_at, text_at};
 
 use super::Forwarding;
 use super::errors::{no_path_to_region, revoked};
+use super::own_cluster::OWN_SERVER_OUTSIDE;
 use super::trust::{DENIED, borrows_node_certificate, log_refusal};
 
 /// The alternative to returning an error that only means that this server cannot answer yet.
@@ -98,6 +99,7 @@ impl Forwarding {
             applied: cx.notified_api_index,
             is_barred: cx.leader.is_barred
                 || cx.leader.standing != Standing::Member
+                || (!cx.settings.shares_log && !cx.settings.is_relay() && cx.notified_index == 0)
                 || cx.settings.shares_log && !cx.leader.database.is_readable,
             is_relay: cx.settings.is_relay(),
         }
@@ -134,6 +136,10 @@ impl Forwarding {
         if cx.leader.standing == Standing::Revoked && method != "Holdfast.Health" {
             return Next::fail(revoked(cx));
         }
+        // The probes of a container ask for the leader.
+        if method == "Status.Leader" && self.is_own_server_outside(cx.settings) {
+            return Next::fail(OWN_SERVER_OUTSIDE);
+        }
         if !cx.settings.is_relay() && borrows_node_certificate(&cx.ctx.server, method, &active.query.body) {
             log_refusal(cx, method, &caller, "the caller behind the relay has no certificate of a node");
             return Next::fail(DENIED);
@@ -160,7 +166,11 @@ impl Forwarding {
             && self.leaderless_since.is_some_and(|since| {
                 cx.now.since(since.min(active.retries.wait(cx.now))) < holding::timeout_of(active, cx.settings) / 2
             });
-        let mut decision = route(served, &active.fields, &cx.settings.region, known);
+        // Scripts wait for a cluster by asking for its leader, and expect an empty answer until then.
+        let needs_no_state =
+            served == Access::LocalRegion && cx.settings.enrolment.is_none() && !cx.settings.shares_log;
+        let is_barred = if needs_no_state { cx.leader.is_barred } else { known.is_barred };
+        let mut decision = route(served, &active.fields, &cx.settings.region, RouteStatus { is_barred, ..known });
         // Only a replica that has caught up can tell an index that is ahead of the leader's from its own lag.
         if decision == Decision::Here
             && holding::is_ahead(active, cx.current_state, cx.ctx)

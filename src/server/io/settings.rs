@@ -228,6 +228,12 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Whether an empty server founds a cluster without asking anybody.
+    pub(crate) fn founds_at_once(&self) -> bool {
+        let asks_others = !self.shares_log && self.join.iter().any(|address| *address != self.advertise_rpc);
+        self.bootstrap_expect == 1 && self.enrolment.is_none() && !asks_others
+    }
+
     /// Returns the names by which HTTP clients may call this server over loopback, including its further names.
     pub(in crate::server) fn own_names(&self, held: Option<&super::HeldCertificate>) -> Vec<Host> {
         let further = held.into_iter().flat_map(|held| &held.further_names).filter_map(|name| Host::parse(name));

@@ -11,7 +11,11 @@
 //! With `cluster.count_any`, nothing rules out disjoint sets, as in Consul. A server that expects nothing then proposes no
 //! set, but promises one that names it.
 //!
+//! No server promises anything before it has asked the servers that it names (`asking.rs`).
+//!
 //! **Invariants:** everything announced in a hello is on disk; a server's promised set only ever gets smaller.
+
+pub(super) mod asking;
 
 use crate::base::id::ReplicaId;
 use crate::server::io::{ClusterFile, cluster_id_of};
@@ -62,11 +66,7 @@ pub(super) enum BootstrapStep {
 }
 
 impl Bootstrap {
-    pub(super) fn new(expect: u64, own_id: &str, mut kept: ClusterFile, allowed: bool) -> Bootstrap {
-        // A server that bootstraps alone needs no promise; the cluster ID derives from its own ID.
-        if expect == 1 && kept.cluster_id.is_empty() {
-            kept.cluster_id = cluster_id_of(&[own_id.to_owned()]);
-        }
+    pub(super) fn new(expect: u64, own_id: &str, kept: ClusterFile, allowed: bool) -> Bootstrap {
         let own_id = own_id.to_owned();
         Bootstrap {
             expect,
@@ -83,6 +83,19 @@ impl Bootstrap {
     /// Like [`Bootstrap::new`], with `cluster.count_any`. `expect` may be 0.
     pub(super) fn counting_any(expect: u64, own_id: &str, kept: ClusterFile) -> Bootstrap {
         Bootstrap { counts_any: true, ..Bootstrap::new(expect, own_id, kept, true) }
+    }
+
+    /// Makes this server a cluster of its own, unless it has one. It needs no promise, and the ID derives from its own.
+    pub(super) fn found_at_once(&mut self) {
+        if self.kept.cluster_id.is_empty() {
+            self.kept.cluster_id = cluster_id_of(std::slice::from_ref(&self.own_id));
+        }
+    }
+
+    /// Whether this server has begun to join or found the cluster with this ID.
+    pub(super) fn is_bound_for(&self, cluster_id: &str) -> bool {
+        self.keeping.as_ref().is_some_and(|file| file.cluster_id == cluster_id)
+            || (!self.kept.founders.is_empty() && cluster_id_of(&self.kept.founders) == cluster_id)
     }
 
     /// Whether this server may wait for others although it names none.
@@ -163,8 +176,14 @@ impl Bootstrap {
         Some(file)
     }
 
-    /// Returns the next step, if any. `is_linked` says whether a server is currently reachable.
-    pub(super) fn step(&mut self, table: &PeerTable, is_linked: impl Fn(&str) -> bool) -> Option<BootstrapStep> {
+    /// Returns the next step, if any. `is_linked` says whether a server is currently reachable, and
+    /// `may_found` whether this one has asked the servers that it names.
+    pub(super) fn step(
+        &mut self,
+        table: &PeerTable,
+        is_linked: impl Fn(&str) -> bool,
+        may_found: bool,
+    ) -> Option<BootstrapStep> {
         if self.keeping.is_some() {
             return None;
         }
@@ -174,14 +193,14 @@ impl Bootstrap {
         if self.disk == Disk::Unread {
             return None;
         }
-        if let Some(step) = self.join_existing(table) {
+        if let Some(step) = self.join_existing(table, &is_linked) {
             return Some(step);
         }
         if self.disk != Disk::Empty || !self.allowed {
             return None;
         }
         if self.kept.founders.is_empty() {
-            return self.promise(table, is_linked);
+            return may_found.then(|| self.promise(table, is_linked))?;
         }
         self.conclude(table).or_else(|| self.replace_promise(table))
     }
@@ -195,7 +214,8 @@ impl Bootstrap {
     fn bootstrap_group(&mut self, table: &PeerTable) -> Option<BootstrapStep> {
         let founders = &self.kept.founders;
         let is_founder = founders.contains(&self.own_id) && self.kept.cluster_id == cluster_id_of(founders);
-        if self.founded || self.disk != Disk::Empty || !is_founder {
+        // A founder that has lost its log must get the state from a leader.
+        if self.founded || self.disk != Disk::Empty || !is_founder || self.kept.lost_entries > 0 {
             return None;
         }
         let own = table.own();
@@ -211,8 +231,11 @@ impl Bootstrap {
     }
 
     /// Joins the cluster of another server, unless this server has promised a different group that may still form.
-    fn join_existing(&mut self, table: &PeerTable) -> Option<BootstrapStep> {
-        let hello = table.peers().filter_map(|(id, peer)| Some((id, peer.hello.as_ref()?)));
+    ///
+    /// Only a link that this server has dialled shows that the other has admitted it too.
+    fn join_existing(&mut self, table: &PeerTable, is_linked: impl Fn(&str) -> bool) -> Option<BootstrapStep> {
+        let hello =
+            table.peers().filter(|(id, _)| is_linked(id)).filter_map(|(id, peer)| Some((id, peer.hello.as_ref()?)));
         let mut clusters = hello.filter(|(_, hello)| !hello.cluster_id.is_empty() && !hello.removed);
         let promised = !self.kept.founders.is_empty();
         let own_cluster = promised.then(|| cluster_id_of(&self.kept.founders));

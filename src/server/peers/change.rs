@@ -67,7 +67,8 @@ impl Peers {
             self.news.push_back(PeerEvent::SpaceTransferEnded);
         }
         if let (Some(replica), Resolution::Applied { .. }) = (change.removes, &resolution) {
-            self.changes.removed.insert(replica);
+            let process = self.machine.peer_table.by_replica(replica).map(|peer| peer.server.since);
+            self.changes.removed.insert(replica, process.filter(|_| change.call.is_some()));
         }
         let (level, text) = change.log_line(&resolution);
         cx.outputs.log(level, text);

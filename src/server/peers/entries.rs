@@ -52,11 +52,17 @@ impl Peers {
         if known.is_self {
             return cx.settings.advertise_rpc.clone();
         }
-        if cx.leader.awaits_admission {
+        if cx.leader.awaits_admission || self.machine.is_removed() {
             return String::new();
         }
         let peer = known.leader.and_then(|leader| self.machine.peer_table.by_replica(leader.0));
-        peer.map_or_else(|| known.address.clone(), |peer| peer.server.rpc_addr.clone())
+        // A server without a vote starts no election, so it would keep a dead leader for good.
+        let is_lost = |id: &str| !self.is_voter(cx.settings.replica.0) && !self.machine.links.is_linked(id);
+        match peer {
+            Some(peer) if is_lost(&peer.server.id) => String::new(),
+            Some(peer) => peer.server.rpc_addr.clone(),
+            None => known.address.clone(),
+        }
     }
 
     /// Returns the last heartbeat of the leader, if another server leads and said so in it.

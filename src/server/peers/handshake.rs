@@ -61,6 +61,7 @@ impl PeerMachine {
             met: self.met(),
             takes_fragments: true,
             takes_lock_waiters: true,
+            is_guessing: self.links.is_guess(conn),
             memory_bytes: self.memory_bytes,
         }
     }
@@ -97,6 +98,9 @@ impl PeerMachine {
         if hello.server.id == self.peer_table.own().id {
             self.on_own_hello(now, conn, is_incoming, hello);
             return None;
+        }
+        if !is_incoming {
+            self.note_answer(now, conn, hello);
         }
         let other = known.as_ref().is_some_and(|id| *id != hello.server.id);
         let objection = if other { Some("it was another server before".to_owned()) } else { self.objection(hello) };
@@ -144,7 +148,12 @@ impl PeerMachine {
             self.refuse(now, conn, is_incoming, hello, why);
             return None;
         }
-        let verdict = self.verdict(now, conn, &hello.server);
+        // The other server dials again, and this one may have found its cluster by then.
+        let verdict = if self.is_meant(conn, is_incoming, hello) {
+            self.verdict(now, conn, &hello.server)
+        } else {
+            Verdict::Undecided
+        };
         if verdict == Verdict::Undecided {
             self.close(conn);
             return None;
@@ -212,7 +221,10 @@ impl PeerMachine {
     }
 
     fn objection(&self, hello: &Hello) -> Option<String> {
-        self.peer_table.refusal_reason(hello, VERSION, self.bootstrap.cluster_id()).or_else(|| floor::objection(hello))
+        self.peer_table
+            .refusal_reason(hello, VERSION, self.bootstrap.cluster_id())
+            .or_else(|| floor::objection(hello))
+            .or_else(|| self.datacenter_objection(hello))
     }
 
     fn refuse(&mut self, now: Instant, conn: ConnId, is_incoming: bool, hello: &Hello, why: String) {

@@ -244,14 +244,19 @@ impl PeerMachine {
         }
     }
 
-    /// Marks this server as removed. It does not rejoin by itself.
+    /// Marks this server as removed. This process does not rejoin.
     pub(super) fn set_removed(&mut self, now: Instant, by: &str) {
         if !self.removed {
             self.removed = true;
             self.hello_is_old = true;
-            let text = "this server was removed from the cluster; to add it again, start it with an empty data \
-                        directory and the cluster's secret";
-            self.log(Level::Error, format!("{text}: by={by}"));
+            let remedy = match self.asking.has_consul_membership {
+                true => "restart it",
+                false => "start it with an empty data directory and the cluster's secret",
+            };
+            self.log(
+                Level::Error,
+                format!("this server was removed from the cluster; to add it again, {remedy}: by={by}"),
+            );
             self.step(now);
         }
     }

@@ -103,6 +103,8 @@ pub(in crate::server) struct Links {
     by_replica: BTreeMap<u64, ConnId>,
     /// Whether no more links are dialled or accepted.
     is_shut: bool,
+    /// Whether an address of a configured name was given up without an answer.
+    has_failed_trial: bool,
 }
 
 impl Links {
@@ -117,6 +119,7 @@ impl Links {
             by_id: BTreeMap::new(),
             by_replica: BTreeMap::new(),
             is_shut: false,
+            has_failed_trial: false,
         }
     }
 

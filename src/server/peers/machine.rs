@@ -15,6 +15,7 @@ use crate::server::io::{ClusterFile, Settings};
 use crate::wire::class::server::LinkRefusal;
 use crate::wire::raft::{Beat, RaftFrame, Rules, SecretFile, ServerHello};
 
+use super::bootstrap::asking::Asking;
 use super::bootstrap::{Bootstrap, BootstrapStep, is_majority};
 use super::handshake::shortened;
 use super::identity::Identity;
@@ -78,6 +79,7 @@ pub(in crate::server) struct PeerMachine {
     pub(in crate::server) peer_table: PeerTable,
     pub(in crate::server) links: Links,
     pub(super) bootstrap: Bootstrap,
+    pub(super) asking: Asking,
     /// The cluster's secret and the proofs received on each link.
     pub(super) proofs: Proofs,
     pub(super) identity: Identity,
@@ -131,14 +133,17 @@ impl PeerMachine {
             since: wall.unix_nanos(),
         };
         let named = settings.join.iter().filter(|address| **address != settings.advertise_rpc).count();
-        let allowed = is_majority(settings.bootstrap_expect, named + 1);
-        let bootstrap = match settings.enrolment {
+        let allowed = settings.bootstrap_expect == 1 || is_majority(settings.bootstrap_expect, named + 1);
+        let mut bootstrap = match settings.enrolment {
             Some(_) => Bootstrap::joining(&own.id, settings.cluster.clone()),
             None if settings.like_consul.counts_any && !settings.is_relay() => {
                 Bootstrap::counting_any(settings.bootstrap_expect, &own.id, settings.cluster.clone())
             }
             None => Bootstrap::new(settings.bootstrap_expect, &own.id, settings.cluster.clone(), allowed),
         };
+        if settings.founds_at_once() {
+            bootstrap.found_at_once();
+        }
         let rng = Rng::from_seed(settings.seed ^ settings.replica.0.rotate_left(17));
         let mut links = Links::new(LinkTiming::of(settings.election_timeout), rng, &own.rpc_addr);
         for address in &settings.join {
@@ -169,6 +174,7 @@ impl PeerMachine {
             peer_table: PeerTable::new(own),
             links,
             bootstrap,
+            asking: Asking::new(settings, now),
             proofs: Proofs::new(settings),
             secret_versions: BTreeMap::new(),
             check_at: None,
@@ -207,7 +213,8 @@ impl PeerMachine {
     /// Returns the time at which [`PeerMachine::on_due`] must next be called.
     pub(super) fn next(&self) -> Option<Instant> {
         let awaits_others = !self.links.is_empty() || self.bootstrap.counts_any();
-        let waiting = (self.bootstrap.is_waiting() && awaits_others).then_some(self.waiting_at);
+        let waiting = (self.bootstrap.is_waiting() && awaits_others)
+            .then(|| self.asking.until.map_or(self.waiting_at, |until| until.min(self.waiting_at)));
         let names = self.links.names_due().filter(|_| self.lacks_peers());
         self.links.next().into_iter().chain(waiting).chain(names).chain(self.check_at).chain(self.identity.next()).min()
     }
@@ -284,8 +291,8 @@ impl PeerMachine {
 
     /// Advances bootstrap, and resends hellos if their contents have changed.
     pub(super) fn step(&mut self, now: Instant) {
-        let links = &self.links;
-        match self.bootstrap.step(&self.peer_table, |id| links.to_server(id).is_some()) {
+        let (links, may_found) = (&self.links, self.bootstrap.is_waiting() && self.may_found(now));
+        match self.bootstrap.step(&self.peer_table, |id| links.to_server(id).is_some(), may_found) {
             Some(BootstrapStep::Keep(file, line)) => {
                 self.log(Level::Info, line);
                 self.actions.push_back(PeerAction::Keep(file));
@@ -304,6 +311,13 @@ impl PeerMachine {
             }
         }
         self.add_targets(now);
+    }
+
+    /// Advances the bootstrap of a server without a cluster, which may have had the last answer that it waited for.
+    pub(super) fn step_if_waiting(&mut self, now: Instant) {
+        if self.bootstrap.is_waiting() {
+            self.step(now);
+        }
     }
 
     /// Persists the servers' addresses and this server's standing for the next start.
@@ -358,6 +372,7 @@ impl PeerMachine {
         self.identity.on_dial_failed(address);
         let text = format!("server cannot be reached: address={address} error={error:?}");
         self.log_seldom(now, Level::Warn, text);
+        self.step_if_waiting(now);
     }
 
     /// Handles the end of a link. Returns the server's ID if this was the active link to it.
@@ -368,6 +383,7 @@ impl PeerMachine {
             let text = format!("link to a server ended: name={} id={}", peer.server.name, peer.server.id);
             self.log(Level::Info, text);
         }
+        self.step_if_waiting(now);
         id
     }
 
@@ -494,9 +510,14 @@ impl PeerMachine {
             }
         }
         self.check_links(now);
+        self.asking.until.take_if(|until| *until <= now);
+        self.step_if_waiting(now);
         if self.bootstrap.is_waiting() && self.waiting_at <= now {
             self.waiting_at = now + SAME_LINE;
-            let missing = self.bootstrap.missing(&self.peer_table, &self.links.unanswered());
+            let missing = match self.asking.has_seen_cluster(now) {
+                true => "a server in cluster.join has a cluster, and this one waits to be admitted there".to_owned(),
+                false => self.bootstrap.missing(&self.peer_table, &self.links.unanswered()),
+            };
             self.actions.push_back(PeerAction::Waits(missing));
         }
     }

@@ -1,9 +1,11 @@
 //! Membership management on the leader: keeps the server records in the log current, adds and promotes joining servers,
-//! lets a wiped server replace its former self, and removes dead ones.
+//! lets a new server replace a missing one (`members/replacement.rs`), and removes dead ones.
 //!
 //! The leader makes one change at a time. Anything left undone is found again by the next periodic check.
 
-use std::collections::BTreeSet;
+mod replacement;
+
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use log::Level;
@@ -18,10 +20,9 @@ use crate::server::context::ServerContext;
 use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::io::Settings;
 use crate::state::State;
-use crate::wire::body::operator::AutopilotConfig;
 use crate::wire::class::server::REMOVED;
 use crate::wire::entry::server::{ServerRecord, recorded_build};
-use crate::wire::entry::{Command, NEWEST_COMMAND};
+use crate::wire::entry::{Command, CommandTag, NEWEST_COMMAND};
 use crate::wire::raft::{RaftFrame, ServerHello};
 
 use super::PeerEvent;
@@ -31,6 +32,8 @@ use super::table::Peer;
 
 /// Interval between the leader's membership checks.
 pub(super) const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Silence after which `holdfastd agent` removes a voter that exceeds the expected number of servers.
+const SURPLUS_AFTER: Duration = Duration::from_secs(10);
 
 /// The leader's bookkeeping for membership changes.
 #[derive(Debug, Default)]
@@ -43,8 +46,8 @@ pub(in crate::server) struct Changes {
     writing: usize,
     /// Start of this server's leadership. Members not heard since then count as silent from that time.
     leads_since: Option<Instant>,
-    /// Replicas that this leader removed.
-    pub(super) removed: BTreeSet<u64>,
+    /// Replicas that this leader removed. For one that an operator removed, the start of the process that must stay out.
+    pub(super) removed: BTreeMap<u64, Option<i64>>,
     /// Replicas that wait to be added and have too little memory, and the bytes that they need (0 if there are none).
     pub(super) too_small: Vec<u64>,
     pub(super) needed_memory_bytes: u64,
@@ -64,7 +67,7 @@ pub(super) struct Health {
     pub(super) voter: bool,
     /// Time since the member was last heard.
     pub(super) silence: Duration,
-    /// Whether the member announced a shutdown, and so may return.
+    /// Whether the member announced a shutdown, and could not return after a removal.
     pub(super) leaving: bool,
 }
 
@@ -84,13 +87,6 @@ pub(super) fn dead_member(members: &[Health], after: Duration, alive_below: Dura
     let alive = rest().filter(|member| member.silence < alive_below).count();
     let enough = alive * 2 > rest().count() && rest().count() as u64 > expect / 2;
     enough.then_some(gone.replica)
-}
-
-/// Returns the voter that a new server was before it lost its data: the one with its name and address, or else the only
-/// one with its name. An address alone proves nothing, since addresses are reassigned.
-fn former_self<'a>(voters: &[&'a ServerRecord], name: &str, address: &str) -> Option<&'a ServerRecord> {
-    let named: Vec<&ServerRecord> = voters.iter().copied().filter(|record| record.name == name).collect();
-    named.iter().copied().find(|record| record.rpc_addr == address || named.len() == 1)
 }
 
 /// Whether a server's build can read a state.
@@ -122,6 +118,17 @@ struct MemberCheck<'a> {
     wall: WallTime,
     state: &'a State,
     settings: &'a Settings,
+    /// Whether a server that is removed for its silence could return.
+    lets_return: bool,
+}
+
+/// A change to raft's configuration that a check has found necessary.
+struct Needed {
+    change: MemberChange,
+    /// A description for the log.
+    what: String,
+    /// The ID of the server that goes for its silence, if one does.
+    absent: Option<String>,
 }
 
 impl Peers {
@@ -136,6 +143,7 @@ impl Peers {
             let heard = peer.heard.max(known.and_then(|known| known.heard));
             let matched = known.map_or(0, |known| known.matched.0);
             let fine = links.to_server(&peer.server.id).is_some()
+                && !peer.hello.as_ref().is_some_and(|hello| hello.removed)
                 && heard.is_some_and(|heard| now.since(heard) < limit)
                 && matched > 0
                 && matched.saturating_add(config.max_trailing_logs) >= own_index;
@@ -144,10 +152,11 @@ impl Peers {
     }
 
     /// Notifies removed servers of their removal. A non-member of this cluster with a non-empty log was once a member.
-    fn tell_removed(&mut self) {
+    fn tell_removed(&mut self, at: &MemberCheck<'_>) {
         let machine = &self.machine;
         let gone = machine.peer_table.peers().filter(|(_, peer)| {
-            peer.belongs_to(machine.cluster_id()) && peer.beat.last_index > 0 && !self.is_member(peer.server.replica)
+            let was_member = peer.beat.last_index > 0 && !self.is_member(peer.server.replica);
+            peer.belongs_to(machine.cluster_id()) && was_member && !self.may_return(at, peer)
         });
         let links: Vec<_> = gone.filter_map(|(id, _)| machine.links.to_server(id)).collect();
         for conn in links {
@@ -179,20 +188,20 @@ impl Peers {
         for record in state.servers() {
             let joins = machine.peer_table.hello_of(&record.id).is_some_and(|hello| !hello.removed)
                 && machine.links.to_server(&record.id).is_some();
-            if !self.is_member(record.replica) && (!joins || self.changes.removed.contains(&record.replica)) {
+            if !self.is_member(record.replica) && (!joins || self.changes.removed.contains_key(&record.replica)) {
                 commands.push(Command::ServerRemove { id: record.id.clone() });
             }
         }
         commands
     }
 
-    /// Returns the next change to raft's configuration, if any, with a description for the log.
-    fn next_change(&self, at: &MemberCheck<'_>) -> Option<(MemberChange, String)> {
+    /// Returns the next change to raft's configuration, if any.
+    fn next_change(&self, at: &MemberCheck<'_>) -> Option<Needed> {
         let config = at.state.autopilot_config();
         let is_fit = |peer: &&Peer| can_read(peer, at.state) && !self.changes.too_small.contains(&peer.server.replica);
-        let joining = self.joining(at.settings).find(is_fit).map(|peer| {
+        let joining = self.joining(at).find(is_fit).map(|peer| {
             let what = format!("adding a server: name={} id={}", peer.server.name, peer.server.id);
-            (MemberChange::AddLearner(ReplicaId(peer.server.replica)), what)
+            Needed { change: MemberChange::AddLearner(ReplicaId(peer.server.replica)), what, absent: None }
         });
         joining
             .or_else(|| self.promotion(at, &config))
@@ -201,15 +210,16 @@ impl Peers {
     }
 
     /// Returns the servers that wait to be added.
-    fn joining(&self, settings: &Settings) -> impl Iterator<Item = &Peer> {
-        let machine = &self.machine;
+    fn joining(&self, at: &MemberCheck<'_>) -> impl Iterator<Item = &Peer> {
+        let (machine, settings) = (&self.machine, at.settings);
         let waiting = machine.peer_table.peers().filter(move |(id, peer)| {
             let replica = peer.server.replica;
             let joins = peer.belongs_to(machine.cluster_id());
-            let is_new = peer.beat.number > 0 && peer.beat.last_index == 0 && !self.is_member(replica);
+            let is_new = peer.beat.last_index == 0 && !self.changes.removed.contains_key(&replica);
+            let waits = peer.beat.number > 0 && !self.is_member(replica) && (is_new || self.may_return(at, peer));
             // A server on a copy of the database never sees this leader renew its lease, and so does not follow it.
             let shares_database = !settings.shares_log || peer.beat.leader == settings.replica.0;
-            joins && is_new && shares_database && !self.changes.removed.contains(&replica) && machine.may_join(id)
+            joins && waits && shares_database && machine.may_join(id)
         });
         waiting.map(|(_, peer)| peer)
     }
@@ -217,79 +227,43 @@ impl Peers {
     /// Finds the joining servers whose memory would not hold the state.
     fn note_too_small(&mut self, at: &MemberCheck<'_>, smallest_bytes: u64) {
         let needed_bytes = needed_to_join(at.state, smallest_bytes);
-        let small = self.joining(at.settings).filter(|peer| is_too_small(peer, needed_bytes));
+        let small = self.joining(at).filter(|peer| is_too_small(peer, needed_bytes));
         self.changes.too_small = small.map(|peer| peer.server.replica).collect();
         self.changes.needed_memory_bytes = if self.changes.too_small.is_empty() { 0 } else { needed_bytes };
     }
 
-    fn promotion(&self, at: &MemberCheck<'_>, config: &AutopilotConfig) -> Option<(MemberChange, String)> {
-        let wait = Duration::from_nanos(u64::try_from(config.server_stabilization_time).unwrap_or(0));
-        let learners = &self.members.as_ref()?.learners;
-        let peer = learners.iter().find_map(|replica| {
-            let peer = self.machine.peer_table.by_replica(replica.0)?;
-            peer.stable.is_some_and(|(since, _)| at.now.since(since) >= wait).then_some(peer)
-        })?;
-        let (ServerHello { name, id, rpc_addr, .. }, new) = (&peer.server, ReplicaId(peer.server.replica));
-        let records = at.state.servers().map(|record| &**record);
-        let records = records.filter(|record| record.replica != new.0 && self.is_voter(record.replica));
-        let former = former_self(&records.collect::<Vec<_>>(), name, rpc_addr);
-        match former.filter(|former| !self.machine.links.is_linked(&former.id) && former.id != at.settings.server_id) {
-            None => Some((MemberChange::Promote(new), format!("making a server a voter: name={name} id={id}"))),
-            Some(former) => {
-                let what =
-                    format!("replacing a server that lost its data: name={name} id={id} former_id={}", former.id);
-                let change = MemberChange::Replace { old: ReplicaId(former.replica), new };
-                self.is_silent(at, former).then_some((change, what))
-            }
-        }
+    /// Returns the time for which a member has not been heard in this leadership.
+    fn silence(&self, at: &MemberCheck<'_>, replica: u64) -> Duration {
+        let beat = self.machine.peer_table.by_replica(replica).and_then(|peer| peer.heard);
+        let progress = self.progress.get(&replica).and_then(|progress| progress.heard);
+        let heard = beat.max(progress).max(self.changes.leads_since);
+        heard.filter(|_| replica != at.settings.replica.0).map_or(Duration::ZERO, |heard| at.now.since(heard))
     }
 
-    /// Returns the removal of a silent member whose name and address a voter has taken. Such a member remains where no
-    /// promotion replaced it: it was a learner, or the engine has none.
-    fn superseded(&self, at: &MemberCheck<'_>) -> Option<(MemberChange, String)> {
-        let members = || at.state.servers().filter(|record| self.is_member(record.replica));
-        let is_alive = |id: &str| id == at.settings.server_id || self.machine.links.to_server(id).is_some();
-        let former = members().filter(|former| self.is_silent(at, former)).find(|former| {
-            let mut voters = members().filter(|record| self.is_voter(record.replica) && is_alive(&record.id));
-            voters.any(|record| {
-                record.id != former.id && (&record.name, &record.rpc_addr) == (&former.name, &former.rpc_addr)
-            })
-        })?;
-        let what = format!("removing a server that another has replaced: name={} id={}", former.name, former.id);
-        Some((MemberChange::Remove(ReplicaId(former.replica)), what))
-    }
-
-    /// Whether another member has not been heard for two election timeouts of this leadership.
-    fn is_silent(&self, at: &MemberCheck<'_>, member: &ServerRecord) -> bool {
-        let heard = self.machine.peer_table.peer(&member.id).and_then(|peer| peer.heard).max(self.changes.leads_since);
-        member.id != at.settings.server_id
-            && heard.is_some_and(|heard| at.now.since(heard) >= at.settings.election_timeout * 2)
-    }
-
-    fn removal(&self, at: &MemberCheck<'_>) -> Option<(MemberChange, String)> {
+    fn removal(&self, at: &MemberCheck<'_>) -> Option<Needed> {
         let members = self.members.as_ref()?;
-        let since = self.changes.leads_since?;
-        let (now, own) = (at.now, at.settings.replica);
-        let health = |replica: &ReplicaId, voter: bool| {
-            let peer = self.machine.peer_table.by_replica(replica.0);
-            let progress = self.progress.get(&replica.0).and_then(|progress| progress.heard);
-            // Nobody is silent for longer than this server has been listening as the leader.
-            let heard = peer.and_then(|peer| peer.heard).max(progress).unwrap_or(since).max(since);
-            Health {
-                replica: replica.0,
-                voter,
-                silence: if *replica == own { Duration::ZERO } else { now.since(heard) },
-                leaving: peer.is_some_and(|peer| peer.beat.leaving),
-            }
+        let health = |&ReplicaId(replica): &ReplicaId, voter: bool| {
+            let has_stopped = self.machine.peer_table.by_replica(replica).is_some_and(|peer| peer.beat.leaving);
+            Health { replica, voter, silence: self.silence(at, replica), leaving: has_stopped && !at.lets_return }
         };
         let voters = members.voters.iter().map(|replica| health(replica, true));
         let all: Vec<Health> = voters.chain(members.learners.iter().map(|replica| health(replica, false))).collect();
         let alive = at.settings.election_timeout * 2;
-        let dead = dead_member(&all, at.settings.dead_server_after, alive, at.settings.bootstrap_expect)?;
-        let name = self.machine.peer_table.by_replica(dead).map(|peer| peer.server.name.clone()).unwrap_or_default();
-        let after = at.settings.dead_server_after;
+        // A missing voter counts against the majority, and nobody will replace one that was scaled away.
+        let has_surplus = at.lets_return
+            && at.settings.like_consul.has_consul_membership
+            && members.voters.len() > (at.settings.bootstrap_expect as usize).max(3)
+            && all.iter().all(|member| member.voter || member.silence >= alive);
+        let after = at.settings.dead_server_after.min(if has_surplus { SURPLUS_AFTER } else { Duration::MAX });
+        let dead = dead_member(&all, after, alive, at.settings.bootstrap_expect)?;
+        let record = at.state.servers().find(|record| record.replica == dead);
+        let name = record.map_or("", |record| &record.name);
         let what = format!("removing a server that is not responding: name={name} replica={dead} limit={after:?}");
-        Some((MemberChange::Remove(ReplicaId(dead)), what))
+        Some(Needed {
+            change: MemberChange::Remove(ReplicaId(dead)),
+            what,
+            absent: record.map(|record| record.id.clone()),
+        })
     }
 }
 
@@ -300,7 +274,8 @@ impl Peers {
         let was = self.is_member(own.0);
         self.machine.on_members(now, &members);
         self.members = Some(members);
-        if was && !self.is_member(own.0) {
+        // With its own log, a server that returns applies its removal too. So only the leader tells it that it is out.
+        if was && !self.is_member(own.0) && cx.settings.shares_log {
             self.machine.set_removed(now, "the log");
         }
         self.perform(cx);
@@ -356,21 +331,29 @@ impl Peers {
             return;
         }
         let state = cx.current_state.load_full();
-        let look = MemberCheck { now, wall: cx.ctx.wall, state: &state, settings: cx.settings };
+        // With a shared log, a server that reads of its removal stays out.
+        let lets_return = !cx.settings.shares_log
+            && (cx.settings.like_consul.has_consul_membership
+                || self.check_all_support(&state, CommandTag::ServersMayReturn as u64).is_ok());
+        let look = MemberCheck { now, wall: cx.ctx.wall, state: &state, settings: cx.settings, lets_return };
         self.note_stability(&look);
         self.note_too_small(&look, smallest_limit(cx.ctx).0 as u64);
         let change = self.next_change(&look);
-        if let Some(peer) = self.joining(cx.settings).find(|peer| !can_read(peer, &state)) {
+        if let Some(peer) = self.joining(&look).find(|peer| !can_read(peer, &state)) {
             let text = format!("a server is not added until it is upgraded to this version: name={}", peer.server.name);
             cx.outputs.log_limited(now, Cause::RaftLink, Level::Warn, text);
         }
         // With a shared log, a new member may read of its addition before this server learns that it was written.
         if self.unsettled.is_empty() {
-            self.tell_removed();
+            self.tell_removed(&look);
         }
+        // The list of absent servers must have a server before its removal.
+        let absences = self.absences(&look, change.as_ref().and_then(|change| change.absent.as_ref()));
+        let change = change.filter(|change| change.absent.is_none() || absences.is_none());
         self.look_at_secret(cx);
         if self.changes.writing == 0 {
-            let commands = self.records(&state);
+            let mut commands = self.records(&state);
+            commands.extend(absences);
             self.changes.writing = commands.len();
             commands.into_iter().for_each(|command| cx.writes.propose_own(command, OwnProposal::ServerWritten));
         }
@@ -378,7 +361,7 @@ impl Peers {
             return;
         }
         self.changes.under_way = None;
-        if let Some((change, what)) = change {
+        if let Some(Needed { change, what, .. }) = change {
             self.start_automatic_change(cx, change, what);
         }
     }

@@ -165,6 +165,7 @@ impl Peers {
     /// Returns the health conditions that concern this server's identity and membership.
     pub(super) fn identity_conditions(&self) -> Vec<Condition> {
         let remedy = match self.machine.bootstrap.expect() {
+            _ if self.machine.asking.has_consul_membership => "restart it to add it again",
             0 => "run \"holdfast join --reset\" on it, which sets its data aside",
             _ => "empty its data directory and start it again",
         };

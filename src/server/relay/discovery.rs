@@ -16,6 +16,7 @@
 mod probing;
 mod replacement;
 mod startup;
+mod terms;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,8 +42,9 @@ use crate::wire::patch::has_field;
 
 use self::replacement::Replacement;
 use self::startup::Startup;
+pub(super) use self::terms::Terms;
 use crate::server::context::ServerContext;
-use crate::server::forwarding::{Forwarding, Purpose};
+use crate::server::forwarding::{Forwarding, OwnCluster, Purpose};
 use crate::server::outputs::Outputs;
 
 /// Number of servers watched at a time.
@@ -128,9 +130,16 @@ pub(in crate::server) struct Discovery {
     behind: Vec<String>,
     /// The addresses that have refused `Holdfast.Servers` since a table was last admitted.
     nomad_addresses: BTreeSet<Arc<str>>,
+    /// The facts by which that table's cluster is recognized.
+    cluster: OwnCluster,
+    /// Whether a server of that cluster has named its datacenter, which those of Nomad and of 0.1.3 do not.
+    is_identified: bool,
+    /// Whether that table is from a server that has no cluster yet.
+    is_unformed: bool,
+    terms: Terms,
     replacement: Replacement,
     startup: Startup,
-    /// Set when a table is adopted that shares no server ID with the one before, even if the addresses are the same.
+    /// Set when a table of another cluster is adopted, even if the addresses are the same.
     pub(super) has_changed_cluster: bool,
     /// The warnings that were logged about each address since its last admitted table.
     warnings: BTreeSet<(Arc<str>, String)>,
@@ -215,7 +224,7 @@ impl Discovery {
     /// Returns the servers that a watch may ask next, which are never those that are being asked.
     ///
     /// Servers reported as silent are asked if no other is left, since the reporting server may be the isolated one.
-    fn candidates(&self, watch: &ServerWatch, known: &[Neighbour]) -> BTreeSet<Arc<str>> {
+    fn candidates(&self, nth: usize, known: &[Neighbour]) -> BTreeSet<Arc<str>> {
         let is_free = |address: &&Arc<str>| {
             !self.watches.iter().any(|watch| watch.in_flight.as_ref().is_some_and(|(at, _)| at == *address))
         };
@@ -223,11 +232,16 @@ impl Discovery {
             let those = known.iter().filter(|server| server.is_alive == is_alive).map(|server| &server.address);
             those.filter(is_free).cloned().collect()
         };
-        let is_lost = watch.misses >= MISSES_MAX;
+        let is_lost = self.watches[nth].misses >= MISSES_MAX;
         let mut free = of_table(true);
         // A configured address may belong to another cluster by now, so it is the last resort.
         if (is_lost && !self.is_confirmed()) || !known.iter().any(|server| server.is_alive) {
-            free.extend(self.configured.iter().filter(is_free).cloned());
+            let configured: BTreeSet<_> = self.configured.iter().filter(is_free).cloned().collect();
+            // All servers may have new addresses, so one watch spends no more time on those in the table.
+            if nth == WATCHES - 1 && !configured.is_empty() {
+                return configured;
+            }
+            free.extend(configured);
         }
         if is_lost || free.is_empty() {
             free.extend(of_table(false));
@@ -240,7 +254,7 @@ impl Discovery {
     fn pop_due(&mut self, now: Instant, known: &[Neighbour]) -> Option<(usize, Arc<str>, u64)> {
         let is_due = |watch: &ServerWatch| watch.in_flight.is_none() && watch.next_at <= now;
         let nth = self.watches.iter().position(is_due)?;
-        let free = self.candidates(&self.watches[nth], known);
+        let free = self.candidates(nth, known);
         let watch = &mut self.watches[nth];
         // Prefer the same server: another would answer at once, since its table is not known yet.
         if watch.mark == 0 || !free.contains(&watch.server) {
@@ -339,27 +353,17 @@ impl Discovery {
             }
         };
         let is_nomad = !matches!(Decoder::new(&body).kind(), Ok(Kind::Map));
-        let mut admits = |table: &[Neighbour]| {
-            let is_admitted = self.admits(now, outputs, to, table, is_nomad == known.are_nomad);
-            if is_admitted {
-                self.nomad_addresses.clear();
-                self.is_turned_away = false;
-                set_nomad(known, is_nomad, outputs, to);
-            }
-            is_admitted
-        };
+        let table = if is_nomad { nomad_peers(&body) } else { ServersResponse::from_bytes(&body).ok() };
+        let table = table.filter(|table| self.admits(now, outputs, to, table, is_nomad == known.are_nomad));
+        self.end(now, nth, table.as_ref().map(|_| if is_nomad { LOOK_AGAIN } else { AFTER_NEWS }));
+        let table = table?;
+        self.nomad_addresses.clear();
+        self.is_turned_away = false;
+        set_nomad(known, is_nomad, outputs, to);
         if is_nomad {
-            let peers = nomad_peers(&body).filter(|peers| admits(peers));
-            self.end(now, nth, peers.is_some().then_some(LOOK_AGAIN));
-            if peers.is_some() {
-                self.watches[nth].misses = 0;
-            }
-            return peers;
+            self.watches[nth].misses = 0;
+            return Some(self.adopt(&table));
         }
-        let table = ServersResponse::from_bytes(&body).ok().map(|table| (neighbours(&table), table));
-        let table = table.filter(|(servers, _)| admits(servers));
-        self.end(now, nth, table.is_some().then_some(AFTER_NEWS));
-        let (servers, table) = table?;
         if !self.record_table(nth, &table) {
             return None;
         }
@@ -370,7 +374,25 @@ impl Discovery {
         if is_other {
             outputs.log(Level::Info, format!("leader of the servers: leader={:?} term={}", table.leader, table.term));
         }
-        Some(servers)
+        Some(self.adopt(&table))
+    }
+
+    /// Records the identity of a table's cluster, and returns its servers.
+    fn adopt(&mut self, table: &ServersResponse) -> Vec<Neighbour> {
+        self.has_changed_cluster |= !self.cluster.has(table);
+        // A server of 0.1.3 does not name the cluster that others have named.
+        if !table.cluster.is_empty() || !self.cluster.has(table) {
+            (self.cluster.id, self.is_identified) = (table.cluster.clone(), !table.datacenter.is_empty());
+        }
+        self.is_unformed = replacement::is_unformed(table);
+        self.cluster.servers = table.servers.iter().map(|row| row.id.clone()).collect();
+        neighbours(table)
+    }
+
+    /// Returns a query for a server's table.
+    fn table_query(&self, known: u64, query: QueryOptions) -> OutboundRequest {
+        let request = ServersRequest { known, query, challenge: self.terms.challenge(), ..ServersRequest::default() };
+        OutboundRequest { is_for_any_cluster: true, ..OutboundRequest::call("Holdfast.Servers", request.to_shared()) }
     }
 }
 
@@ -395,9 +417,11 @@ fn neighbours(table: &ServersResponse) -> Vec<Neighbour> {
 
 /// Returns the servers in a Nomad server's reply, sorted, since each lists them in an order of its own. Returns `None`
 /// if it lists none, as before it has joined a cluster.
-fn nomad_peers(body: &[u8]) -> Option<Vec<Neighbour>> {
+fn nomad_peers(body: &[u8]) -> Option<ServersResponse> {
     let peers = BTreeSet::from_iter(Vec::<String>::from_bytes(body).ok().filter(|peers| !peers.is_empty())?);
-    Some(peers.iter().map(|address| unnamed_server(address)).collect())
+    let row =
+        |address: String| ServerRow { id: address.clone(), name: address.clone(), address, alive: true, behind: false };
+    Some(ServersResponse { servers: peers.into_iter().map(row).collect(), ..ServersResponse::default() })
 }
 
 /// Returns a server of which only the address is known.
@@ -423,9 +447,10 @@ impl Discovery {
         let outgoing = if self.is_nomad(&to, &forwarding.servers) {
             // Without a region, a server answers for its own, so that a wrong one is found out by `server_rules`.
             let query = QueryOptions { region: String::new(), ..query };
-            OutboundRequest::call("Status.Peers", GenericRequest { query }.to_shared())
+            let request = OutboundRequest::call("Status.Peers", GenericRequest { query }.to_shared());
+            OutboundRequest { is_for_any_cluster: true, ..request }
         } else {
-            OutboundRequest::call("Holdfast.Servers", ServersRequest { known, query, ..Default::default() }.to_shared())
+            self.table_query(known, query)
         };
         let deadline = self.watches[nth].limit().map(|limit| Deadline::at(cx.now + limit));
         let ticket = forwarding.call(cx, &to, Purpose::Table(nth), outgoing, deadline);
@@ -449,7 +474,7 @@ impl Discovery {
         // The adopted table keeps its leader until another is elected. Nomad's tables name none.
         forwarding.note_leader(cx.now, forwarding.fronts_nomad() || self.is_confirmed());
         let Some(listed) = listed else { return false };
-        self.has_changed_cluster |= !listed.iter().any(|new| self.listed.iter().any(|old| old.id == new.id));
+        forwarding.set_own_cluster(cx, self.is_identified.then(|| self.cluster.clone()));
         self.listed = listed;
         forwarding.servers.reachability.set_servers(cx.now, &self.routes(cx), forwarding.servers.are_nomad);
         self.remember(cx, forwarding.fronts_nomad());

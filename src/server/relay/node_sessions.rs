@@ -205,28 +205,51 @@ impl NodeSessions {
 
     /// Dials the sessions that are due, fails overdue attempts, sends introductions and closes replaced connections.
     pub(in crate::server) fn on_due(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) {
-        let Forwarding { servers, outbound, .. } = forwarding;
         if cx.shutdown.is_draining() {
             // Servers prefer a node's newest session, so one from this process would hide that of its successor.
             *self = NodeSessions::default();
         }
         while let Some((_, node_id)) = self.due.first().filter(|(at, _)| *at <= cx.now).cloned() {
-            let alive = servers.alive_drawn(cx.rng);
+            let alive = forwarding.servers.alive_drawn(cx.rng);
             self.step(cx, &node_id, |one, step| one.on_due(step, &alive));
         }
         for (node_id, conn) in std::mem::take(&mut self.introductions) {
-            let Some(one) = self.by_node.get(&node_id) else { continue };
-            // A stale read needs no leader, which may have been lost together with the session. A holdfast server that
-            // lags would answer one without tying the connection to the node, where Nomad refuses it.
-            let body = introduction(cx, &one.node, servers.are_nomad && one.is_moving());
-            let purpose = Purpose::NodeSession(Arc::clone(&node_id), conn);
-            if outbound.call_over(cx.now, &mut cx.conns.table, conn, purpose, ("Node.GetClientAllocs", &body)).is_none()
-            {
+            // The introduction has the node's secret, which no other cluster may get.
+            if !forwarding.checks_cluster() {
+                self.introduce(cx, forwarding, &node_id, conn);
+            } else if !forwarding.ask_cluster(cx, conn, Purpose::NodeSessionCheck(Arc::clone(&node_id), conn)) {
                 self.on_ended(cx, &node_id, conn);
             }
         }
         if self.sweep_at.take_if(|at| *at <= cx.now).is_some() {
             std::mem::take(&mut self.retired).into_iter().for_each(|conn| self.retire(cx, conn));
+        }
+    }
+
+    /// Handles the answer that tells which cluster a session's connection leads to.
+    pub(in crate::server) fn on_checked(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        forwarding: &mut Forwarding,
+        node_id: &Arc<str>,
+        conn: ConnId,
+        how: OutboundResult,
+    ) {
+        match forwarding.judge_cluster(how) {
+            Ok(()) => self.introduce(cx, forwarding, node_id, conn),
+            Err(why) => self.step(cx, node_id, |one, step| one.on_introduced(step, conn, Err(&why))),
+        }
+    }
+
+    fn introduce(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding, node_id: &Arc<str>, conn: ConnId) {
+        let Forwarding { servers, outbound, .. } = forwarding;
+        let Some(one) = self.by_node.get(node_id) else { return };
+        // A stale read needs no leader, which may have been lost together with the session. A holdfast server that
+        // lags would answer one without tying the connection to the node, where Nomad refuses it.
+        let body = introduction(cx, &one.node, servers.are_nomad && one.is_moving());
+        let purpose = Purpose::NodeSession(Arc::clone(node_id), conn);
+        if outbound.call_over(cx.now, &mut cx.conns.table, conn, purpose, ("Node.GetClientAllocs", &body)).is_none() {
+            self.on_ended(cx, node_id, conn);
         }
     }
 

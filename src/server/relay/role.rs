@@ -12,7 +12,7 @@ use crate::server::io::{Settings, Token};
 use crate::server::lookups::Reach;
 
 use super::agent::{Links, NodeAgent};
-use super::discovery::Discovery;
+use super::discovery::{Discovery, Terms};
 use super::node_methods::NodeMethods;
 use super::node_sessions::NodeSessions;
 use super::server_rules::ServerRules;
@@ -47,7 +47,7 @@ impl RelayRole {
     /// Creates the state of a relay. Returns `None` for the settings of a server.
     pub(in crate::server) fn new(now: Instant, wall: WallTime, settings: &Settings) -> Option<RelayRole> {
         settings.relay.as_ref().map(|relay| RelayRole {
-            discovery: Discovery::starting(now, &relay.servers, relay.known_servers.clone()),
+            discovery: Discovery::starting(now, relay, Terms::of(settings)),
             server_rules: ServerRules::default(),
             node_sessions: NodeSessions::default(),
             node_methods: NodeMethods::default(),
@@ -144,6 +144,9 @@ impl RelayRole {
                 self.events.push_back(RelayEvent::RulesChecked);
             }
             Purpose::NodeSession(node_id, conn) => self.node_sessions.on_introduced(cx, &node_id, conn, how),
+            Purpose::NodeSessionCheck(node_id, conn) => {
+                self.node_sessions.on_checked(cx, forwarding, &node_id, conn, how)
+            }
             Purpose::Agent => {
                 let links = &mut Links { forwarding, sessions: &mut self.node_sessions };
                 self.events

@@ -166,21 +166,8 @@ impl Process {
                 let result = read.map(|state| Arc::new(self.cluster_mutants.snapshot(cx, state)));
                 Input::SnapshotWhole { ticket, result }
             }
-            BackgroundOp::ReadKeys(ids) => {
-                let keys = &cx.site(self.site).signing_keys;
-                let file = |id: String| keys.get(&id).map(|seed| KeyFile(seed.to_vec())).map(|file| (id, file));
-                Input::KeyFiles(ids.into_iter().filter_map(file).collect())
-            }
-            BackgroundOp::KeepKey(key_id, secret) => {
-                let error = match secret.0.first_chunk::<32>() {
-                    Some(seed) => {
-                        cx.site(self.site).signing_keys.insert(key_id.clone(), *seed);
-                        None
-                    }
-                    None => Some("the key is no key".to_owned()),
-                };
-                Input::KeyKept { key_id, error }
-            }
+            BackgroundOp::ReadKeys(ids) => cx.site(self.site).read_keys(ids),
+            BackgroundOp::KeepKey(key_id, secret) => cx.site(self.site).keep_key(key_id, &secret),
         };
         self.feed(cx, input);
     }

@@ -244,7 +244,7 @@ impl Disk {
     }
 
     /// Reads entries as a running process does.
-    pub(super) fn entries_in(&self, range: &RangeInclusive<Index>) -> Result<Vec<LogEntry>, String> {
+    pub(in crate::sim) fn entries_in(&self, range: &RangeInclusive<Index>) -> Result<Vec<LogEntry>, String> {
         let (entries, _) = self.replay(&mut HardState::default())?;
         Ok(entries.into_iter().filter(|entry| range.contains(&entry.index)).collect())
     }

@@ -5,6 +5,7 @@ mod channels;
 pub(crate) mod disk;
 mod health;
 pub(crate) mod jobs;
+mod keys;
 pub(crate) mod process;
 pub(crate) mod site;
 mod sockets;

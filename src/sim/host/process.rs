@@ -11,10 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use ring::signature::{Ed25519KeyPair, KeyPair};
 
-use crate::api::auth::identity::Signer;
-use crate::api::var::encryption::{EncryptionKey, VariableCipher};
 use crate::base::id::{CallId, ConnId, ReplicaId};
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
@@ -445,33 +442,8 @@ impl Process {
     }
 
     fn signing_key(&mut self, cx: &mut SimContext, wanted: Option<String>, fresh: bool) {
-        let keys = &cx.site(self.site).signing_keys;
-        let known = match wanted {
-            Some(id) => Some(id).filter(|id| keys.contains_key(id)),
-            None => keys.keys().next().cloned(),
-        };
-        let id = match known.filter(|_| !fresh) {
-            Some(id) => id,
-            None => {
-                let id = cx.rng.uuid();
-                let mut seed = [0; 32];
-                for part in seed.chunks_exact_mut(8) {
-                    part.copy_from_slice(&cx.rng.next_u64().to_le_bytes());
-                }
-                cx.site(self.site).signing_keys.insert(id.clone(), seed);
-                id
-            }
-        };
-        let keys = &cx.site(self.site).signing_keys;
-        let signer = keys.get(&id).and_then(pkcs8).and_then(|bytes| Signer::new(&id, &bytes).ok());
-        match signer {
-            Some(signer) => {
-                let keys = keys.keys().filter_map(|id| EncryptionKey::derive(id, id.as_bytes()).ok());
-                let cipher = VariableCipher::new(keys.collect(), &id);
-                if let Some(cipher) = cipher {
-                    self.feed(cx, Input::Keys { signer: Arc::new(signer), sealer: Arc::new(cipher) });
-                }
-            }
+        match cx.sites[self.site].load_keys(&mut cx.rng, wanted, fresh) {
+            Some(keys) => self.feed(cx, keys),
             None => cx.wrong("a signing key cannot be made".to_owned()),
         }
     }
@@ -522,14 +494,4 @@ fn trace_input(cx: &mut SimContext, input: &Input<'_>) {
         Input::Stop => cx.trace.step("stop", &[now]),
         _ => cx.trace.step("other", &[now]),
     }
-}
-
-/// An Ed25519 key in PKCS#8 version 2 form (RFC 8410, section 7; RFC 5958).
-fn pkcs8(seed: &[u8; 32]) -> Option<Vec<u8>> {
-    let pair = Ed25519KeyPair::from_seed_unchecked(seed).ok()?;
-    let mut der = vec![0x30, 0x51, 0x02, 0x01, 0x01, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
-    der.extend(seed);
-    der.extend([0x81, 0x21, 0x00]);
-    der.extend(pair.public_key().as_ref());
-    Some(der)
 }

@@ -11,6 +11,7 @@
 //!
 //! A build that meets an unknown tag refuses the snapshot, because it would lose that section's data.
 
+use crate::state::absent_servers;
 use crate::state::acl;
 use crate::state::node::{self, pools};
 use crate::state::recovery;
@@ -73,6 +74,7 @@ sections! {
     acl::consul_tables::rows::SECTION,
     var::history::rows::SECTION => history,
     recovery::SECTION => recovery,
+    absent_servers::SECTION => absent_servers,
 }
 
 // Checks the list at compile time.

@@ -54,6 +54,8 @@ wire_structs! {
         + {
             /// The ID of an enrolment, or the start of that, whose [`ServersResponse::holder`] is wanted.
             enrolment: String = "Enrolment",
+            /// Random text, if the caller wants [`ServersResponse::proof`].
+            challenge: String = "Challenge",
         }
     }
     /// A server, as Holdfast.Servers lists it.
@@ -90,6 +92,12 @@ wire_structs! {
             holder: String = "Holder",
             /// With an own CA: the index that the server has reached.
             index: u64 = "Index",
+            /// The cluster's ID. Empty from a server that has no cluster yet, and from version 0.1.3.
+            cluster: String = "Cluster",
+            /// The answering server's datacenter. Empty from version 0.1.3.
+            datacenter: String = "Datacenter",
+            /// Shows that the server has a gossip key, and which one, to a caller that has it too.
+            proof: String = "Proof",
         }
     }
     /// Reply of Status.RaftStats.

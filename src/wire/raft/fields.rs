@@ -148,7 +148,8 @@ macro_rules! arrays {
 arrays! {
     Hello {
         version, cluster_id, server, bootstrap_expect, founders, known, regions, removed;
-        challenge, rules, newest_command, acknowledged, met, takes_fragments, memory_bytes, takes_lock_waiters
+        challenge, rules, newest_command, acknowledged, met, takes_fragments, memory_bytes, takes_lock_waiters,
+        is_guessing
     }
     LockWaiter { lock, id }
     MetServer { id, rpc_addr }

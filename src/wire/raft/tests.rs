@@ -126,6 +126,7 @@ fn any_hello() -> impl Strategy<Value = RaftFrame> {
                 newest_command: version / 5,
                 takes_fragments: !removed,
                 takes_lock_waiters: removed,
+                is_guessing: !removed,
                 memory_bytes: version / 7,
                 met: vec![MetServer { id: version.to_string(), rpc_addr: String::new() }; usize::from(removed)],
             };

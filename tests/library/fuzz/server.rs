@@ -99,6 +99,7 @@ pub fn ctx() -> Ctx {
         ..ServerEntry::default()
     };
     let info = ServerInfo {
+        gossip_secret: Default::default(),
         keeps_history: true,
         is_open: false,
         consul_allows: false,

@@ -10,9 +10,16 @@ from command import check_command
 from compose import check_compose
 from image import check_image
 from project import check_project
+from replacement import check_replacement
 from rig import BACKEND_PORT, SUBNET, counts, podman
 
-PARTS = {"image": check_image, "command": check_command, "backup": check_backup, "compose": check_compose}
+PARTS = {
+    "image": check_image,
+    "command": check_command,
+    "backup": check_backup,
+    "replacement": check_replacement,
+    "compose": check_compose,
+}
 
 
 class Backend(BaseHTTPRequestHandler):

@@ -177,6 +177,7 @@ pub fn entries() -> Vec<Entry> {
     histories(&mut log);
     serf_health(&mut log);
     own_restore(&mut log);
+    log.push(Command::ServersMayReturn { ids: names(&["b", "a"]) });
     log.entries
 }
 

@@ -89,17 +89,19 @@ pub(super) fn connect(rig: &mut Rig, address: &str) -> ConnId {
     let conn = rig.dial(6);
     let address: Arc<str> = address.into();
     let now = rig.now;
-    rig.server.at_outbound(now, |calls, conns| calls.on_ready(now, conns, conn, &address));
+    rig.server.at_outbound(now, |calls, conns| {
+        calls.on_ready(now, conns, conn, &address);
+        calls.on_checked(now, conns, (&address, conn), Ok(()));
+    });
     rig.feed(Input::Timeout);
     conn
 }
 
 /// Returns the address, connection and stream of each call in flight, except for health probes.
 pub(super) fn in_flight(forwarding: &Forwarding) -> Vec<(String, ConnId, StreamId)> {
-    let calls = forwarding
-        .outbound
-        .under_way()
-        .filter(|(purpose, ..)| !matches!(purpose, Purpose::Probe | Purpose::Confirmation | Purpose::Liveness));
+    let calls = forwarding.outbound.under_way().filter(|(purpose, ..)| {
+        !matches!(purpose, Purpose::Probe | Purpose::Confirmation | Purpose::Liveness | Purpose::ClusterCheck(..))
+    });
     let sent = calls.filter_map(|(_, to, at)| at.map(|(conn, stream)| (conn, stream, to)));
     let mut sent: Vec<_> = sent.collect();
     sent.sort();

@@ -1,6 +1,6 @@
 //! Tests that reads of keys that arrive together share one forwarded call, and still behave as if alone.
 
-use super::pair::{Pair, Via};
+use super::pair::{Pair, Via, of_cluster};
 use super::*;
 use crate::server::io::Listener;
 use crate::wire::body::kv::batch::KV_READ;
@@ -37,7 +37,7 @@ fn read_together(pair: &mut Pair, keys: &[&str]) -> Vec<Result<KvReadResponse, S
 #[test]
 fn each_read_of_a_batch_gets_the_reply_that_it_gets_alone() {
     for via in [Via::Follower, Via::Relay] {
-        let mut pair = Pair::with_leader(via, own_sessions::leader_with(settings(), 1));
+        let mut pair = Pair::with_leader(via, own_sessions::leader_with(of_cluster(), 1));
         for (key, bytes) in [("a", 1), ("b", 2), ("large", 50_000)] {
             let (verb, value) = ("set".to_owned(), Bytes(vec![7; bytes]));
             let op = KvOperation { verb, key: key.into(), value, ..Default::default() };
@@ -164,7 +164,7 @@ fn a_declined_batch_of_keys_does_not_keep_lookups_apart() {
 #[test]
 fn each_shared_lookup_gets_the_response_that_it_gets_alone() {
     for via in [Via::Follower, Via::Relay] {
-        let mut pair = Pair::with_leader(via, own_sessions::leader_with(settings(), 1));
+        let mut pair = Pair::with_leader(via, own_sessions::leader_with(of_cluster(), 1));
         let mut responses = |lookups: &[(&str, &str)]| {
             let conns = look_up(pair.entry(), lookups);
             pair.exchange();

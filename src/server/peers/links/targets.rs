@@ -72,6 +72,18 @@ impl Links {
         silent.map(|(address, _)| &**address).collect()
     }
 
+    /// Whether a server has answered at every configured address, and at every address of a configured name.
+    pub(in crate::server::peers) fn has_asked_all(&self) -> bool {
+        let is_open = |target: &Target| target.is_trial() && !matches!(target.state, DialState::Itself(_));
+        !self.has_failed_trial && self.unanswered().is_empty() && !self.targets.values().any(is_open)
+    }
+
+    /// Whether a link was dialled at an address that neither the configuration has, nor a name has just resolved to.
+    pub(in crate::server::peers) fn is_guess(&self, conn: ConnId) -> bool {
+        let target = self.address_of(conn).and_then(|address| self.targets.get(address));
+        target.is_some_and(|target| target.source != Source::Configured && !target.is_trial())
+    }
+
     /// Adds an address to keep a link to. `id` is the server reported to be there; `joined` marks a configured address.
     pub(in crate::server) fn add_target(&mut self, now: Instant, address: &str, id: Option<&str>, joined: bool) {
         self.add(now, address, id, if joined { Source::Configured } else { Source::Learned });
@@ -153,6 +165,7 @@ impl Links {
         }
         if target.is_trial() && target.refusals == 0 {
             self.targets.remove(address);
+            self.has_failed_trial = true;
             return;
         }
         if settled {

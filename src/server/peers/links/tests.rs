@@ -91,3 +91,13 @@ fn incoming_links_have_a_handshake_timeout_and_a_cap() {
     }
     assert!(!links.on_accepted(at(0), ConnId(999)), "R6.9");
 }
+
+#[test]
+fn an_address_of_a_name_that_gave_no_answer_has_not_been_asked() {
+    let mut links = links();
+    assert!(links.has_asked_all());
+    links.try_once(at(0), "b:1");
+    let _ = links.due(at(0));
+    links.on_dial_failed(at(1), &"b:1".into());
+    assert!(!links.has_asked_all());
+}

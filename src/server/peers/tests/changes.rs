@@ -122,13 +122,13 @@ fn dead_server_is_removed_only_if_enough_voters_remain() {
         world.run(Duration::from_secs(60));
         assert_eq!(voters(&world, leader).len(), left, "{:#?}", world.hosts[leader].lines);
     }
-    // One that was removed comes back with its old disk: it learns it, and disturbs nobody.
+    // One that was removed comes back with its old disk: it joins again, and disturbs nobody.
     let leader = world.leader().unwrap();
     let gone = (0..5).find(|n| !voters(&world, leader).contains(&(100 + *n as u64))).unwrap();
     world.start(gone, 1 << 40);
-    world.run(Duration::from_secs(20));
+    world.run(Duration::from_secs(30));
     assert_eq!(world.leader(), Some(leader));
-    assert!(world.logged(gone, "was removed from the cluster"), "{:#?}", world.hosts[gone].lines);
+    assert!(voters(&world, leader).contains(&(100 + gone as u64)), "{:#?}", world.hosts[leader].lines);
 }
 
 // A machine that is replaced: the same name and address, another id and an empty disk

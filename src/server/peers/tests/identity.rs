@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Disk, Event, Host, World, cluster};
+use super::{Disk, Event, Host, World};
 use crate::base::id::ReplicaId;
 use crate::server::io::{ClusterFile, Settings};
 use crate::wire::raft::SecretFile;
@@ -280,8 +280,10 @@ fn nothing_is_replaced_without_a_quorum() {
 }
 
 #[test]
-fn new_server_at_the_address_of_a_down_member_does_not_replace_it() {
-    let (mut world, leader) = cluster();
+fn with_removal_off_a_new_server_does_not_replace_the_down_member_whose_address_it_has() {
+    let mut world = World::new(4, 3);
+    world.hosts.iter_mut().for_each(|host| host.settings.dead_server_after = seconds(0));
+    let leader = world.elect(3, NO_SNAPSHOTS, seconds(5));
     let down = (leader + 1) % 3;
     world.kill(down);
     world.give_secret(leader, 3);
@@ -350,4 +352,16 @@ fn servers_bootstrap_and_join_through_one_name_that_lists_each_first() {
     world.start(4, NO_SNAPSHOTS);
     world.run(seconds(20));
     world.assert_cluster(&[0, 1, 2, 3, 4]);
+}
+
+#[test]
+fn a_founder_that_has_lost_its_log_makes_no_empty_state() {
+    let (mut world, [_, founder, _]) = started(3);
+    (0..3).for_each(|n| world.kill(n));
+    let host = &mut world.hosts[founder];
+    (host.disk, host.settings.cluster.lost_entries) = (Disk::default(), 1);
+    (0..3).filter(|n| *n != (founder + 1) % 3).for_each(|n| world.start(n, NO_SNAPSHOTS));
+    world.run(seconds(10));
+    assert_eq!(world.leader(), None);
+    assert!(world.hosts[founder].disk.entries.is_empty() && world.hosts[founder].disk.snapshot.is_none());
 }

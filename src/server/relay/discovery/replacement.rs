@@ -1,8 +1,9 @@
-//! Decides when a relay follows a table that has no server in common with the one that it knows.
+//! Decides when a relay follows a table of another cluster than the one that it knows.
 //!
-//! Such a table is from another cluster, which would grant the locks that are held in the known one. The relay follows
-//! it only once the known cluster is gone, and only if the operator has put it in that cluster's place: behind an
-//! address that led to the known cluster, or in a `relay.servers` that no longer lists the known cluster.
+//! That cluster would grant the locks that are held in the known one. The relay follows it only once the known cluster is
+//! gone, and only if the operator has put it in that cluster's place: behind a configured address that led to the known
+//! cluster, or in a `relay.servers` that no longer lists the known cluster. An address that the relay has only learned
+//! proves nothing, because addresses are reassigned.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,8 +14,9 @@ use log::Level;
 use super::Discovery;
 use crate::base::time::Instant;
 use crate::conn::report::Cause;
-use crate::forward::servers::{Neighbour, Servers};
+use crate::forward::servers::Servers;
 use crate::server::outputs::Outputs;
+use crate::wire::body::status::ServersResponse;
 
 /// Time for which no server of the known cluster must have answered before the relay follows another cluster.
 const GONE_AFTER: Duration = Duration::from_secs(20);
@@ -73,31 +75,19 @@ impl Discovery {
         now: Instant,
         outputs: &mut Outputs,
         to: &Arc<str>,
-        table: &[Neighbour],
+        table: &ServersResponse,
         is_same_kind: bool,
     ) -> bool {
-        let is_same = |one: &Neighbour, other: &Neighbour| {
-            one.address == other.address || (!one.id.is_empty() && one.id == other.id)
-        };
-        let is_known = |server: &Neighbour| is_same_kind && self.listed.iter().any(|known| is_same(known, server));
-        if !self.listed.is_empty() && !table.iter().any(is_known) {
-            self.replacement.refused.insert(Arc::clone(to));
-            // Any other address may be one of the known cluster's, under another name.
-            let is_foreign =
-                |one| self.replacement.refused.contains(one) || table.iter().any(|its| its.address == *one);
-            let is_successor = |one: &Arc<str>| self.replacement.successors.contains(one);
-            let is_its = |one| is_foreign(one) || (is_successor(to) && is_successor(one));
-            let is_meant = self.configured.iter().all(is_its) || self.is_known_address(to);
-            if !is_meant || now.since(self.replacement.contact_at) < GONE_AFTER {
-                let until = match is_meant {
-                    true => format!("the present one has been gone for {GONE_AFTER:?}"),
-                    false => "relay.servers lists only that cluster or the relay restarts".to_owned(),
-                };
-                let text = format!("a server belongs to another cluster, and is ignored until {until}: server={to}");
-                self.warn_once(now, outputs, Cause::OtherCluster, to, text);
+        let is_rebuilt = self.terms.is_enrolled && self.listed.iter().any(|known| lists(table, &known.address));
+        if !(is_same_kind && (self.cluster.has(table) || is_rebuilt)) {
+            if let Some(why) = self.objection(now, to, table) {
+                self.replacement.refused.insert(Arc::clone(to));
+                self.warn_once(now, outputs, Cause::OtherCluster, to, format!("{why}: server={to}"));
                 return false;
             }
-            outputs.log(Level::Warn, format!("all known servers are gone, following another cluster: server={to}"));
+            if self.has_formed_cluster() {
+                outputs.log(Level::Warn, format!("all known servers are gone, following another cluster: server={to}"));
+            }
             // Terms of different clusters cannot be compared.
             (self.term, self.leader, self.replacement) = (0, "".into(), Replacement::default());
         }
@@ -113,4 +103,45 @@ impl Discovery {
         self.warnings.retain(|(address, _)| address != to);
         true
     }
+
+    /// Whether the relay knows a cluster, and not only a server that has yet to join or found one.
+    fn has_formed_cluster(&self) -> bool {
+        !self.listed.is_empty() && !self.is_unformed
+    }
+
+    /// Returns the reason, if any, not to follow the other cluster whose table the server `to` has sent.
+    fn objection(&self, now: Instant, to: &Arc<str>, table: &ServersResponse) -> Option<String> {
+        let was_member = self.listed.is_empty() && self.remembers(table);
+        if let Some(why) = self.terms.objection(table, was_member) {
+            return Some(format!("a server is ignored: {why}"));
+        }
+        let is_configured = self.configured.contains(to);
+        if !self.has_formed_cluster() && (is_configured || was_member) {
+            return None;
+        }
+        // Any other address may be one of the known cluster's, under another name.
+        let is_foreign = |one: &Arc<str>| one == to || self.replacement.refused.contains(one) || lists(table, one);
+        let is_successor = |one: &Arc<str>| self.replacement.successors.contains(one);
+        let is_its = |one| is_foreign(one) || (is_successor(to) && is_successor(one));
+        let is_meant = (is_configured || self.terms.is_enrolled)
+            && (self.configured.iter().all(is_its) || self.is_known_address(to));
+        let is_gone = now.since(self.replacement.contact_at) >= GONE_AFTER
+            || self.listed.iter().all(|known| lists(table, &known.address));
+        let until = match () {
+            () if !is_meant => "relay.servers lists only that cluster or the relay restarts".to_owned(),
+            () if is_unformed(table) => return Some("a server is ignored until it has joined a cluster".to_owned()),
+            () if !is_gone => format!("the present one has been gone for {GONE_AFTER:?}"),
+            () => return None,
+        };
+        Some(format!("a server belongs to another cluster, and is ignored until {until}"))
+    }
+}
+
+fn lists(table: &ServersResponse, address: &str) -> bool {
+    table.servers.iter().any(|row| row.address == address)
+}
+
+/// Whether a table is from a server that has no cluster yet.
+pub(super) fn is_unformed(table: &ServersResponse) -> bool {
+    table.cluster.is_empty() && !table.datacenter.is_empty()
 }

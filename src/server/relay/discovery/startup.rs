@@ -10,16 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Discovery, REPLY_LIMIT};
+use super::{Discovery, REPLY_LIMIT, Terms};
 use crate::base::time::Instant;
 use crate::conn::report::Cause;
 use crate::forward::deadline::Deadline;
-use crate::forward::outbound::OutboundRequest;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
-use crate::server::io::{KnownServers, Output};
+use crate::server::io::{KnownServers, Output, Relay};
 use crate::wire::body::query::QueryOptions;
-use crate::wire::body::status::{ServersRequest, ServersResponse};
+use crate::wire::body::status::ServersResponse;
 use crate::wire::msgpack::Msg;
 
 /// Time for which only the watches ask.
@@ -44,9 +43,9 @@ impl Startup {
 
 impl Discovery {
     /// Returns the discovery of a relay that starts with these remembered servers.
-    pub(in crate::server) fn starting(now: Instant, configured: &[String], known: Option<KnownServers>) -> Discovery {
-        let mut discovery = Discovery::new(configured);
-        discovery.startup.known = known;
+    pub(in crate::server) fn starting(now: Instant, relay: &Relay, terms: Terms) -> Discovery {
+        let mut discovery = Discovery { terms, ..Discovery::new(&relay.servers) };
+        discovery.startup.known.clone_from(&relay.known_servers);
         discovery.begin_search(now);
         discovery
     }
@@ -64,7 +63,17 @@ impl Discovery {
 
     /// Returns the remembered IDs by address, unless `relay.servers` has changed since.
     fn remembered(&self) -> Option<&BTreeMap<String, String>> {
-        self.startup.known.as_ref().filter(|known| known.configured == self.configured_set()).map(|known| &known.ids)
+        self.startup
+            .known
+            .as_ref()
+            .filter(|known| !known.ids.is_empty() && known.configured == self.configured_set())
+            .map(|known| &known.ids)
+    }
+
+    /// Whether a table has a server that is remembered from an earlier start.
+    pub(super) fn remembers(&self, table: &ServersResponse) -> bool {
+        let mut ids = self.startup.known.iter().flat_map(|known| known.ids.values());
+        ids.any(|id| table.servers.iter().any(|row| row.id == *id))
     }
 
     /// Sends the search's next query. Returns `false` if none was due.
@@ -73,11 +82,8 @@ impl Discovery {
         let Some((to, at)) = due else { return false };
         *at = None;
         let query = QueryOptions { region: cx.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
-        let request = OutboundRequest::call(
-            "Holdfast.Servers",
-            ServersRequest { known: 0, query, ..Default::default() }.to_shared(),
-        );
-        forwarding.call(cx, to, Purpose::Search, request, Some(Deadline::at(cx.now + REPLY_LIMIT)));
+        let (to, deadline) = (Arc::clone(to), Some(Deadline::at(cx.now + REPLY_LIMIT)));
+        forwarding.call(cx, &to, Purpose::Search, self.table_query(0, query), deadline);
         true
     }
 
@@ -95,7 +101,7 @@ impl Discovery {
         if table.servers.is_empty() || (table.leader.is_empty() && !self.listed.is_empty()) {
             return None;
         }
-        if self.remembered().is_some_and(|ids| !table.servers.iter().any(|row| ids.values().any(|id| *id == row.id))) {
+        if self.remembered().is_some() && !self.remembers(&table) {
             let text = format!("a server does not belong to the cluster that this relay remembers: server={to}");
             self.warn_once(cx.now, cx.outputs, Cause::OtherCluster, to, text);
             return None;
@@ -119,7 +125,9 @@ impl Discovery {
         if are_nomad || !self.is_confirmed() || !is_wanted {
             return;
         }
-        let ids = self.listed.iter().map(|server| (server.address.to_string(), server.id.clone())).collect();
+        // Behind fixed addresses, the servers' own are of no use.
+        let listed = self.listed.iter().filter(|_| !cx.settings.has_fixed_servers());
+        let ids = listed.map(|server| (server.address.to_string(), server.id.clone())).collect();
         let current = KnownServers { configured: self.configured_set(), ids };
         if let Some(known) = self.startup.known.as_mut().filter(|known| **known != current) {
             known.clone_from(&current);

@@ -90,7 +90,12 @@ enum Server {
 
 /// Returns a server whose table lists `a` to `e`, of which those in `alive` are alive.
 fn answers(term: u64, leader: &str, alive: &str) -> Server {
-    let row = |name| ServerRow { address: format!("{name}:1"), alive: alive.contains(name), ..ServerRow::default() };
+    let row = |name| ServerRow {
+        id: format!("{name}"),
+        address: format!("{name}:1"),
+        alive: alive.contains(name),
+        ..ServerRow::default()
+    };
     let (mark, servers) = (term * 10 + u64::from(leader.is_empty()), "abcde".chars().map(row).collect());
     Server::Answers(ServersResponse { mark, term, leader: leader.to_owned(), servers, ..Default::default() })
 }
@@ -227,7 +232,7 @@ fn beside_another_cluster() -> (Rig, Vec<Server>) {
     servers[..3].fill(answers(5, "a:1", "abc"));
     let mut rig = Rig::knowing(&servers);
     rig.discovery.configured.push("f:1".into());
-    let row = ServerRow { address: "f:1".to_owned(), alive: true, ..ServerRow::default() };
+    let row = ServerRow { id: "f".to_owned(), address: "f:1".to_owned(), alive: true, ..ServerRow::default() };
     servers.push(Server::Answers(ServersResponse {
         mark: 1,
         term: 9,
@@ -323,4 +328,35 @@ fn the_servers_count_as_nomads_only_while_a_nomad_cluster_is_followed() {
 
     let rig = Rig::knowing(&[Server::Nomad, answers(5, "b:1", "b")]);
     assert_eq!((&*rig.discovery.leader, rig.servers.are_nomad), ("b:1", false));
+}
+
+/// Returns the only server of a cluster, at the address of `name`.
+fn alone(name: char, cluster: &str, datacenter: &str) -> ServersResponse {
+    let (id, address) = (format!("{cluster}-{name}"), format!("{name}:1"));
+    let servers = vec![ServerRow { id, address: address.clone(), alive: true, ..ServerRow::default() }];
+    let (cluster, datacenter) = (cluster.to_owned(), datacenter.to_owned());
+    ServersResponse { mark: 77, term: 2, leader: address, servers, cluster, datacenter, ..Default::default() }
+}
+
+#[test]
+fn an_address_that_was_only_learned_leads_to_no_other_cluster() {
+    let mut rig = Rig::knowing(&vec![answers(5, "a:1", "abcde"); 5]);
+    let mut servers = vec![Server::Dead; 5];
+    servers[3] = Server::Answers(alone('d', "other", "dc1"));
+    assert_eq!(rig.run(120, &servers), "a:1");
+    servers[2] = Server::Answers(alone('c', "new", "dc1"));
+    assert_eq!(rig.run(30, &servers), "c:1");
+}
+
+#[test]
+fn an_agent_follows_only_a_cluster_with_its_datacenter_and_its_key() {
+    use crate::api::operator::status::gossip_proof;
+    let key = |byte| crate::wire::raft::KeyFile(vec![byte; 32]);
+    for (datacenter, its_key, is_followed) in [("DC1", 1, true), ("dc2", 1, false), ("dc1", 2, false), ("", 1, false)] {
+        let mut rig = Rig { discovery: configured(), ..Rig::default() };
+        rig.discovery.terms =
+            Terms { datacenter: Some("dc1".to_owned()), secret: Some((key(1), "c".to_owned())), is_enrolled: false };
+        let table = ServersResponse { proof: gossip_proof(&key(its_key), "c", "one"), ..alone('a', "one", datacenter) };
+        assert_eq!(rig.run(30, &[Server::Answers(table)]) == "a:1", is_followed, "{datacenter} {its_key}");
+    }
 }

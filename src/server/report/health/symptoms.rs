@@ -11,6 +11,8 @@ use crate::base::health::{AUDIT_FAILING, Condition, STARTING, Severity};
 use crate::base::time::Instant;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::Forwarding;
+use crate::server::forwarding::own_cluster::OWN_SERVER_OUTSIDE;
+use crate::server::io::Settings;
 use crate::server::io::{ProcessStats, TlsStatus};
 use crate::server::lookups::Lookups;
 use crate::server::peers::Peers;
@@ -200,7 +202,7 @@ impl Observations {
     /// Returns the symptom that keeps this process from serving or forwarding the calls that need a leader.
     fn service(&mut self, cx: &ServerContext<'_>, subjects: &Subjects<'_>) -> Option<Symptom> {
         let obstacle = match subjects.relay {
-            Some(relay) => relay_obstacle(relay, subjects.forwarding, cx.settings.enrolment.is_some()),
+            Some(relay) => relay_obstacle(relay, subjects.forwarding, cx.settings),
             None => self.obstacle(cx, subjects),
         };
         self.has_served |= obstacle.is_none();
@@ -411,15 +413,15 @@ impl Observations {
     }
 }
 
-fn relay_obstacle(relay: &RelayRole, forwarding: &Forwarding, is_enrolled: bool) -> Option<Condition> {
+fn relay_obstacle(relay: &RelayRole, forwarding: &Forwarding, settings: &Settings) -> Option<Condition> {
     if forwarding.servers.alive().next().is_none() || !relay.discovery.reaches_a_server(&forwarding.servers) {
         if relay.discovery.refuses_another_cluster() {
             let cause = "no server of this relay's cluster can be reached, and relay.servers leads to another cluster";
             let remedy = "start the servers; if the other cluster replaces them, list only its servers in \
-                          relay.servers and send the relay SIGHUP";
+                          relay.servers (-retry-join) and send SIGHUP; the log names a datacenter or key that differs";
             return Some(Condition::unavailable("wrong_cluster", cause, remedy));
         }
-        let remedy = if is_enrolled {
+        let remedy = if settings.enrolment.is_some() {
             "check that the servers run and can be reached; if \"holdfast enrolment list\" shows this agent as revoked, \
              run \"holdfast join --reset\" with a new token"
         } else {
@@ -427,6 +429,10 @@ fn relay_obstacle(relay: &RelayRole, forwarding: &Forwarding, is_enrolled: bool)
              relay.proxy_protocol match them; the log has the error"
         };
         return Some(Condition::unavailable("no_servers", "no server can be reached", remedy));
+    }
+    if forwarding.is_own_server_outside(settings) {
+        let remedy = "wait if it has just started; otherwise restart it, and read its log";
+        return Some(Condition::unavailable("removed", OWN_SERVER_OUTSIDE, remedy));
     }
     relay.discovery.lacks_leader().then(|| Condition::unavailable("no_leader", "no leader", SEE_SERVERS))
 }

@@ -161,7 +161,7 @@ pub fn streaming_method(name: &str) -> Result<&'static StreamingMethod, UnknownM
     methods::find_streaming(name)
 }
 
-/// Runs a method on the body of a request. See [`Request`] for what the arguments mean.
+/// Runs a method on the body of a request. See `Request` for what the arguments mean.
 pub fn run_call(
     method: &Method,
     body: &[u8],

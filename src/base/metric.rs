@@ -44,7 +44,7 @@ macro_rules! metrics {
         #[allow(missing_docs)]
         pub enum Id { $($id),* }
 
-        /// Every metric, in the order of [`Id`].
+        /// Every metric, in the order of `Id`.
         pub static ALL: &[(Id, Metric)] = &[$((Id::$id, Metric {
             name: $name,
             prometheus: $prometheus,

@@ -266,7 +266,7 @@ pub(crate) fn parse_go_duration(text: &str) -> Option<Duration> {
     parse_duration(text).ok().filter(|_| !text.contains(['w', 'd']))
 }
 
-/// The shortest text that [`parse_duration`] reads back to the same value, in Go's style (`"1m30s"`, `"1.5s"`).
+/// The shortest text that `parse_duration` reads back to the same value, in Go's style (`"1m30s"`, `"1.5s"`).
 pub fn format_duration(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     if nanos == 0 {

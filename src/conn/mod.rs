@@ -217,7 +217,7 @@ pub enum Event {
     Report(Report),
     /// The connection is over: send what is in the outbox, then close it. No event follows.
     Closed,
-    /// All events of the last operation have been delivered. Only a [`table::Table`] emits this.
+    /// All events of the last operation have been delivered. Only a `table::Table` emits this.
     Settled,
 }
 

@@ -142,7 +142,7 @@ pub enum Output {
     Append(Append),
     /// Write this snapshot to disk in the background, then answer with [`Input::SnapshotWritten`].
     WriteSnapshot(SnapshotMeta, Arc<State>),
-    /// Call [`SlowEntry::apply`] in the background, then answer with its result.
+    /// Call `SlowEntry::apply` in the background, then answer with its result.
     Apply(Box<SlowEntry>),
     /// The log up to this index is in a snapshot on disk and can be dropped.
     Compact(Index),

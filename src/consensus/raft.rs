@@ -151,7 +151,7 @@ impl RaftReplica {
     /// Starts a replica from the recovered data. The caller must poll its outputs immediately.
     ///
     /// On an empty disk, `bootstrap` lists the initial voters and must be the same on each of them. With `None` the
-    /// replica has no configuration, and waits for [`Input::Bootstrap`] or for a leader to add it. Otherwise the disk's
+    /// replica has no configuration, and waits for `Input::Bootstrap` or for a leader to add it. Otherwise the disk's
     /// contents decide. `seed` determines all randomness and must differ between processes.
     ///
     /// # Errors

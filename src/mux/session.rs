@@ -235,7 +235,7 @@ impl MuxSession {
     }
 
     /// Sends as much of `bytes` as the peer's window permits and says how much that was. When it is not all, an
-    /// [`Event::Writable`] comes with the next credit.
+    /// `Event::Writable` comes with the next credit.
     ///
     /// # Errors
     /// The stream was reset, closed, or finished by us.

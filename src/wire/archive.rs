@@ -60,9 +60,9 @@ const SUMS: &str = "SHA256SUMS";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Meta {
-    /// [`VERSION`].
+    /// `VERSION`.
     pub version: u64,
-    /// [`FORMAT`].
+    /// `FORMAT`.
     pub format: String,
     /// Names the snapshot.
     #[serde(rename = "ID")]
@@ -234,7 +234,7 @@ fn put_file(mut put: impl FnMut(&[u8]), name: &str, content: &[u8], unix_seconds
 /// Reads an archive, verifies every checksum, and returns the metadata and the state.
 ///
 /// # Errors
-/// The bytes are not an intact archive as [`write()`] produces it.
+/// The bytes are not an intact archive as `write` produces it.
 pub fn read(bytes: &[u8]) -> Result<(Meta, Vec<u8>), ArchiveError> {
     read_within(bytes, MAX_STATE_BYTES)
 }

@@ -117,7 +117,7 @@ impl RequestHead {
 /// Parses the request head at the start of `bytes`. Returns it with its length in bytes, or `None` if it is incomplete.
 ///
 /// # Errors
-/// See [`HeadError`]. An error may be reported before the head is complete.
+/// See `HeadError`. An error may be reported before the head is complete.
 pub fn parse_request_head(bytes: &[u8]) -> Result<Option<(RequestHead, usize)>, HeadError> {
     let mut headers = [const { MaybeUninit::uninit() }; MAX_HEADERS];
     let mut request = httparse::Request::new(&mut []);

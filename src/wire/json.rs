@@ -82,10 +82,10 @@ impl JsonStyle {
         JsonStyle { sorted: false, blanked: &[], opaque: &[], durations: &[], bytes: &[], omitted: &[] };
 }
 
-/// Appends a value in [`JsonStyle::PUBLIC`].
+/// Appends a value in `JsonStyle::PUBLIC`.
 ///
 /// # Errors
-/// The bytes are not exactly one value, or contain an extension, a container as a key, or nesting of [`MAX_JSON_DEPTH`]
+/// The bytes are not exactly one value, or contain an extension, a container as a key, or nesting of `MAX_JSON_DEPTH`
 /// or deeper. Anything appended to `out` must then be discarded.
 pub fn to_json(value: &[u8], out: &mut String) -> Result<()> {
     to_json_in_style(value, JsonStyle::PUBLIC, out)

@@ -108,7 +108,7 @@ pub enum RaftFrame {
     Secret(Box<SecretFile>),
     /// Confirms that a version of the secret file is on the sender's disk.
     SecretKept {
-        /// [`SecretFile::number`].
+        /// `SecretFile::number`.
         number: u64,
     },
     /// A piece of the sender's stream of bulk frames.

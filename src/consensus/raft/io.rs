@@ -125,7 +125,7 @@ pub enum Output {
     MarkSecrets(Index),
     /// Call [`Log::erase`] with this index, up to which the log is compacted, then remove the markers up to it.
     EraseSecrets(Index),
-    /// Call [`Log::read`] for these entries, which are durable, then answer with [`Input::Read`].
+    /// Call [`Log::read`] for these entries, which are durable, then answer with `Input::Read`.
     Read(RangeInclusive<Index>),
 }
 

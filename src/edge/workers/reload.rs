@@ -195,7 +195,7 @@ impl ConfigSource {
     /// operator. When run as root, it checks file permissions for the user that runs the server.
     ///
     /// # Errors
-    /// As [`ConfigSource::read_strictly`], plus files that this user may not read.
+    /// As `ConfigSource::read_strictly`, plus files that this user may not read.
     pub fn check(&self) -> Result<Vec<String>, Vec<String>> {
         let read = self.read_strictly()?;
         let data_dir = read.config.data_dir.as_deref();

@@ -39,7 +39,7 @@ impl AppliedWrite {
 
 /// Runs a job against a snapshot of the state.
 ///
-/// Never panics: a handler's panic comes back as [`JobOutcome::Panicked`].
+/// Never panics: a handler's panic comes back as `JobOutcome::Panicked`.
 pub fn run_job(job: &Job, state: &State) -> JobOutcome {
     // A handler takes everything by shared reference and the state is immutable, so that nothing half-changed can be
     // seen after a panic.

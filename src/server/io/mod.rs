@@ -127,7 +127,7 @@ pub enum Input<'a> {
         /// The operating system's error message.
         error: String,
     },
-    /// The connection requested by [`ClusterOutput::Dial`] is established. Nothing has been sent on it.
+    /// The connection requested by `ClusterOutput::Dial` is established. Nothing has been sent on it.
     Dialled {
         /// Ticket of the dial.
         ticket: u64,
@@ -150,11 +150,11 @@ pub enum Input<'a> {
         /// The error, worded as in Go (`dial tcp HOST:PORT: connect: connection refused`).
         error: String,
     },
-    /// The write requested by [`ClusterOutput::KeepCluster`] is durable.
+    /// The write requested by `ClusterOutput::KeepCluster` is durable.
     ClusterKept,
-    /// The write requested by [`ClusterOutput::KeepSecret`] is durable.
+    /// The write requested by `ClusterOutput::KeepSecret` is durable.
     SecretKept,
-    /// A chunk of the snapshot of [`ClusterOutput::ReadSnapshot`].
+    /// A chunk of the snapshot of `ClusterOutput::ReadSnapshot`.
     SnapshotChunk {
         /// Ticket of the snapshot.
         ticket: u64,
@@ -165,16 +165,16 @@ pub enum Input<'a> {
         /// Whether this is the last chunk.
         last: bool,
     },
-    /// The snapshot stored with [`ClusterOutput::KeepChunk`] is complete, or has failed.
+    /// The snapshot stored with `ClusterOutput::KeepChunk` is complete, or has failed.
     SnapshotWhole {
         /// Ticket of the snapshot.
         ticket: u64,
         /// The decoded state, or an error message.
         result: Result<Arc<State>, String>,
     },
-    /// The key files requested by [`ClusterOutput::ReadKeys`]. Missing ones are left out.
+    /// The key files requested by `ClusterOutput::ReadKeys`. Missing ones are left out.
     KeyFiles(Vec<(String, KeyFile)>),
-    /// The result of [`ClusterOutput::KeepKey`].
+    /// The result of `ClusterOutput::KeepKey`.
     KeyKept {
         /// ID of the key.
         key_id: String,
@@ -247,9 +247,9 @@ pub enum Input<'a> {
     Process(ProcessStats),
     /// The free space on the data disk has changed markedly between two [`Input::Process`].
     DiskSpace {
-        /// As [`ProcessStats::disk_free_bytes`].
+        /// As `ProcessStats::disk_free_bytes`.
         free_bytes: u64,
-        /// As [`ProcessStats::disk_surplus_bytes`].
+        /// As `ProcessStats::disk_surplus_bytes`.
         surplus_bytes: u64,
     },
 }

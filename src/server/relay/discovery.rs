@@ -136,6 +136,8 @@ pub(in crate::server) struct Discovery {
     is_identified: bool,
     /// Whether that table is from a server that has no cluster yet.
     is_unformed: bool,
+    /// Whether every server of that table fails to answer its probes.
+    are_all_silent: bool,
     terms: Terms,
     replacement: Replacement,
     startup: Startup,
@@ -224,7 +226,7 @@ impl Discovery {
     /// Returns the servers that a watch may ask next, which are never those that are being asked.
     ///
     /// Servers reported as silent are asked if no other is left, since the reporting server may be the isolated one.
-    fn candidates(&self, nth: usize, known: &[Neighbour]) -> BTreeSet<Arc<str>> {
+    fn candidates(&self, watch: &ServerWatch, known: &[Neighbour]) -> BTreeSet<Arc<str>> {
         let is_free = |address: &&Arc<str>| {
             !self.watches.iter().any(|watch| watch.in_flight.as_ref().is_some_and(|(at, _)| at == *address))
         };
@@ -232,15 +234,15 @@ impl Discovery {
             let those = known.iter().filter(|server| server.is_alive == is_alive).map(|server| &server.address);
             those.filter(is_free).cloned().collect()
         };
-        let is_lost = self.watches[nth].misses >= MISSES_MAX;
+        let configured: BTreeSet<_> = self.configured.iter().filter(is_free).cloned().collect();
+        // The servers may all have new addresses, and each old one would cost a timeout.
+        if self.are_all_silent && !configured.is_empty() {
+            return configured;
+        }
+        let is_lost = watch.misses >= MISSES_MAX;
         let mut free = of_table(true);
         // A configured address may belong to another cluster by now, so it is the last resort.
         if (is_lost && !self.is_confirmed()) || !known.iter().any(|server| server.is_alive) {
-            let configured: BTreeSet<_> = self.configured.iter().filter(is_free).cloned().collect();
-            // All servers may have new addresses, so one watch spends no more time on those in the table.
-            if nth == WATCHES - 1 && !configured.is_empty() {
-                return configured;
-            }
             free.extend(configured);
         }
         if is_lost || free.is_empty() {
@@ -254,7 +256,7 @@ impl Discovery {
     fn pop_due(&mut self, now: Instant, known: &[Neighbour]) -> Option<(usize, Arc<str>, u64)> {
         let is_due = |watch: &ServerWatch| watch.in_flight.is_none() && watch.next_at <= now;
         let nth = self.watches.iter().position(is_due)?;
-        let free = self.candidates(nth, known);
+        let free = self.candidates(&self.watches[nth], known);
         let watch = &mut self.watches[nth];
         // Prefer the same server: another would answer at once, since its table is not known yet.
         if watch.mark == 0 || !free.contains(&watch.server) {
@@ -438,6 +440,7 @@ fn unnamed_server(address: &str) -> Neighbour {
 impl Discovery {
     /// Sends the next query. Returns `false` if none was due.
     pub(in crate::server) fn send_next(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) -> bool {
+        self.are_all_silent = forwarding.servers.reachability.are_all_silent();
         let Some((nth, to, known)) = self.pop_due(cx.now, forwarding.servers.neighbours()) else {
             return self.search_next(cx, forwarding);
         };

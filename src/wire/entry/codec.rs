@@ -5,7 +5,7 @@ use crate::wire::msgpack::{Decoder, Encoder, Msg, Result};
 
 use super::{Command, skip_fields};
 
-/// Defines [`Command`], [`CommandTag`], `NEWEST_COMMAND` and the codec from a table with one row per command.
+/// Defines [`Command`], [`CommandTag`](super::CommandTag), `NEWEST_COMMAND` and the codec from a table with one row per command.
 ///
 /// A row has the tag, the name that Nomad gives to such an entry, and the variant: `Name`, `Name(body: Type)` or
 /// `Name { field: Type, }`. A field is encoded by its [`Msg`] implementation or, with `field: Type as module`, by that

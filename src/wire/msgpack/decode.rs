@@ -391,7 +391,7 @@ impl<'a> Decoder<'a> {
     ///
     /// # Errors
     /// The value is truncated or malformed. Depth is not limited: this function does not recurse, and a
-    /// [`Scanner`](super::Scanner) has already checked all input from peers.
+    /// `Scanner` has already checked all input from peers.
     pub fn raw(&mut self) -> Result<&'a [u8]> {
         let from_start = self.rest();
         let start = self.pos;

@@ -43,7 +43,7 @@ impl Scanner {
     /// Continues the scan. `bytes` must start at the value and include everything passed to the previous call.
     ///
     /// # Errors
-    /// A reserved marker, nesting of [`MAX_DEPTH`] or deeper, or declared lengths that cannot fit in `max_bytes`. These
+    /// A reserved marker, nesting of `MAX_DEPTH` or deeper, or declared lengths that cannot fit in `max_bytes`. These
     /// are reported as soon as the header is read.
     pub fn scan(&mut self, bytes: &[u8], max_bytes: usize) -> Result<Scan> {
         if !self.started {

@@ -13,7 +13,7 @@ use super::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, RaftFrame};
 /// Size of the length prefix, in bytes.
 const HEAD_BYTES: usize = 4;
 
-/// Appends a frame. False, and nothing is appended, when it would be longer than [`FRAME_BYTES_MAX`].
+/// Appends a frame. False, and nothing is appended, when it would be longer than `FRAME_BYTES_MAX`.
 #[must_use]
 pub fn encode(frame: &RaftFrame, out: &mut Vec<u8>) -> bool {
     let start = out.len();

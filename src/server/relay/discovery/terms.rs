@@ -19,9 +19,10 @@ pub(in crate::server) struct Terms {
 
 impl Terms {
     pub(in crate::server) fn of(settings: &Settings) -> Terms {
-        let secret = Some(settings.belonging.given.clone()).filter(|secret| !secret.0.is_empty());
+        let is_client = settings.like_consul.has_consul_membership;
+        let secret = Some(settings.belonging.given.clone()).filter(|secret| is_client && !secret.0.is_empty());
         Terms {
-            datacenter: settings.like_consul.has_consul_membership.then(|| settings.datacenter.clone()),
+            datacenter: is_client.then(|| settings.datacenter.clone()),
             secret: secret.map(|secret| (secret, Rng::from_seed(!settings.seed).uuid())),
             is_enrolled: settings.enrolment.is_some(),
         }

@@ -95,12 +95,13 @@ mod projects {
     #[ignore = "needs an optimized build"]
     fn each_rule_finds_its_mutant() {
         for (mutant, rule) in [
+            (ProjectMutant::KeepDeadVoters, "have stopped"),
             (ProjectMutant::AnyDatacenter, "the other cluster"),
             (ProjectMutant::FoundAtOnce, "founds a second cluster"),
-            (ProjectMutant::KeepDeadVoters, "have stopped"),
         ] {
             let mut found = (0..100).filter_map(|seed| run(seed, Some(mutant), false).1);
             assert!(found.any(|violation| violation.contains(rule)), "{mutant:?}");
+            println!("the rule has found {mutant:?}");
         }
     }
 }

@@ -59,6 +59,8 @@ enum Event {
 struct Project {
     /// Whether one name stands for all servers, which get new names. Otherwise each has a fixed name, and the first founds.
     has_tasks_name: bool,
+    /// Whether the last operation has stopped a server for good. The operator then waits for its removal.
+    is_shrinking: bool,
     founders: Option<Vec<ReplicaId>>,
     /// The voters that the last leader has reported.
     voters: Vec<ReplicaId>,

@@ -41,14 +41,14 @@ impl Network {
         (0..self.containers.len()).filter(|number| is_meant(&self.containers[*number])).collect()
     }
 
-    /// Whether the client writes, and exactly the servers that are to run vote, and have done so for a moment.
+    /// Whether the client writes, and every server that is to run votes and has done so for a moment.
     pub(super) fn is_settled(&self, number: usize) -> bool {
         let project = &self.projects[number];
         let votes =
             |server: usize| self.containers[server].ip.is_some() && project.voters.contains(&replica_id(server));
         project.outage.is_none()
             && project.written_at > project.changed_at + 2 * PAUSE_MAX
-            && self.servers(number, true).len() == project.voters.len()
+            && (!project.is_shrinking || self.servers(number, true).len() == project.voters.len())
             && self.servers(number, true).into_iter().all(votes)
     }
 
@@ -79,6 +79,7 @@ impl Network {
             }
         }
         self.projects[project].changed_at = self.now;
+        self.projects[project].is_shrinking = self.servers(project, true).len() < servers.len();
     }
 
     fn stop(&mut self, container: usize, is_graceful: bool) {

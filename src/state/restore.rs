@@ -47,7 +47,7 @@ impl std::fmt::Debug for Staged {
     }
 }
 
-/// What a restore brings back.
+/// The parts of a snapshot that a restore brings back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scope {
     All,

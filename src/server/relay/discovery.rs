@@ -241,7 +241,7 @@ impl Discovery {
         }
         let is_lost = watch.misses >= MISSES_MAX;
         let mut free = of_table(true);
-        // A configured address may belong to another cluster by now, so it is the last resort.
+        // Otherwise a configured address is the last resort, since it may belong to another cluster by now.
         if (is_lost && !self.is_confirmed()) || !known.iter().any(|server| server.is_alive) {
             free.extend(configured);
         }

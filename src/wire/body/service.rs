@@ -119,7 +119,7 @@ wire_structs! {
         name: String = "Name",
         /// The type of the check, such as `http` or `ttl`.
         kind: String = "Type",
-        /// What the check probes, such as a URL.
+        /// The target that the check probes, such as a URL.
         target: String = "Target",
         /// `passing`, `warning` or `critical`.
         status: String = "Status",

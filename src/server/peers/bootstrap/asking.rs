@@ -1,6 +1,6 @@
 //! Decides which cluster a server without one may join, and when it may found one.
 //!
-//! It joins only a cluster that its configuration leads to, or whose configuration leads to it. It founds a cluster only
+//! A server joins only a cluster that its configuration leads to, or whose configuration leads to it. It founds one only
 //! if no server that it names has one.
 
 use std::time::Duration;

@@ -157,11 +157,14 @@ impl State {
         tables.into_iter().flat_map(|uses| uses.all())
     }
 
-    /// Returns whether any row or the recovery key is encrypted under this key. The leader moves the recovery key to each
-    /// new key at once.
+    /// Returns whether any row or the recovery key is encrypted under this key.
     pub(crate) fn is_key_used(&self, key_id: &str) -> bool {
-        self.key_uses().any(|(used, _)| used == key_id)
-            || self.recovery().is_some_and(|it| *it.sealed.key_id == *key_id)
+        self.key_uses().any(|(used, _)| used == key_id) || self.is_recovery_key_under(key_id)
+    }
+
+    /// Returns whether the recovery key is encrypted under this key. The leader moves it to each new key.
+    pub(crate) fn is_recovery_key_under(&self, key_id: &str) -> bool {
+        self.recovery().is_some_and(|it| *it.sealed.key_id == *key_id)
     }
 
     /// Returns whether the keyring has this key.

@@ -17,6 +17,7 @@ use crate::wire::msgpack::Bytes;
 
 use crate::api::answer::{HandlerResult, arguments, blocking, body, coded};
 use crate::api::auth::access::access;
+use crate::api::operator::recovery_key;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::{Ctx, Request};
 
@@ -104,8 +105,13 @@ pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     if !state.is_key_listed(&args.key_id) {
         return Err(coded(404, format_args!("there is no key {:?}", args.key_id)));
     }
-    if state.is_key_used(&args.key_id) {
+    if state.key_uses().any(|(used, _)| used == args.key_id) {
         return Err(coded(400, KEY_IN_USE));
+    }
+    // A recovery key that can be decrypted moves to the newest key ahead of the deletion.
+    if state.is_recovery_key_under(&args.key_id) && recovery_key::present(state, ctx).is_none() {
+        let remedy = "bring it back, or run \"holdfast operator keyring recovery-key --replace\"";
+        return Err(coded(400, format_args!("the recovery key is encrypted with this missing key: {remedy}")));
     }
     let finish = Finish::KeyringDelete { key_id: args.key_id.clone() };
     Ok(Outcome::Propose { command: Command::RootKeyDelete { key_id: args.key_id }, finish })

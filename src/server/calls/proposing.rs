@@ -4,8 +4,10 @@ use std::ops::ControlFlow;
 
 use log::Level;
 
+use crate::api::Ctx;
 use crate::api::audit::{WrittenObjects, written_ids};
 use crate::api::auth::stored::for_log;
+use crate::api::operator::recovery_key;
 use crate::api::outcome::{Finish, ReplyResult, Resolved};
 use crate::base::id::CallId;
 use crate::consensus::{Proposal, Resolution};
@@ -103,12 +105,17 @@ fn log_lock_result(outputs: &mut Outputs, finish: &Finish, resolved: &Resolved) 
 /// Proposes the entries that must precede a write in the log.
 pub(in crate::server) fn propose_prerequisites(
     writes: &mut ConsensusQueue,
-    state: &State,
+    (state, ctx): (&State, &Ctx),
     write: &Command,
     finish: &Finish,
 ) {
-    // No crash may come between the removal of a key and its record.
     if let Command::RootKeyDelete { key_id } = write {
+        if state.is_recovery_key_under(key_id)
+            && let Some(moved) = recovery_key::upkeep(state, ctx)
+        {
+            writes.propose_own(moved, OwnProposal::Other);
+        }
+        // No crash may come between the removal of a key and its record.
         writes.propose_own(Command::KeysRetire { key_ids: vec![key_id.clone()] }, OwnProposal::Other);
     }
     if state.needs_fence_exemption(write) {

@@ -110,7 +110,7 @@ impl Server {
         if !self.budget.claim_kv_reads(context!(self, now), id, &state, &command) {
             return Next::Wait;
         }
-        proposing::propose_prerequisites(&mut self.writes, &state, &command, &finish);
+        proposing::propose_prerequisites(&mut self.writes, (&state, &self.ctx), &command, &finish);
         self.lock_queue.note_write(id, &command);
         let command = self.with_history(&state, command, &finish);
         proposing::propose(context!(self, now), id, command, finish);

@@ -27,7 +27,7 @@ impl RecoveryKeyUpkeep {
     pub(super) fn check(&mut self, at: &TaskContext<'_>, actions: &mut TaskActions) {
         self.retry_at.take_if(|retry_at| *retry_at <= at.now);
         let Some(newest) = at.state.signing_keys().last().filter(|_| at.keeps_recovery_key) else { return };
-        let is_current = at.state.recovery().is_some_and(|record| *record.sealed.key_id == *newest.key_id);
+        let is_current = at.state.is_recovery_key_under(&newest.key_id);
         if !is_current && at.leads() && at.may_reencrypt && self.retry_at.is_none() && !self.is_in_flight {
             self.is_in_flight = true;
             actions.push_back(TaskAction::StoreRecoveryKey);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::rig::{Log, Rig, query_options, write};
+use crate::api::operator::recovery_key::RecoveryKey;
 use crate::base::id::ConnId;
 use crate::consensus::Membership;
 use crate::server::io::Input;
@@ -11,6 +12,7 @@ use crate::wire::body::keyring::{KeyringDeleteRequest, KeyringRotateRequest, Key
 use crate::wire::body::operator::{SchedulerConfiguration, SnapshotSaveResponse};
 use crate::wire::body::query::{QueryOptions, WriteRequest};
 use crate::wire::entry::Command;
+use crate::wire::entry::key::RootKey;
 use crate::wire::entry::var::{VarApply, VarOp};
 use crate::wire::msgpack::{Bytes, Decoder, Msg};
 use crate::wire::streaming::{StreamErrWrapper, StreamError, StreamingAck, StreamingHeader};
@@ -196,6 +198,29 @@ fn key_in_use_cannot_be_deleted() {
     let error = rig.answer::<KeyringRotateResponse>(conn).unwrap_err();
     assert_eq!(error, "RPC Error:: 400,root key in use, cannot delete");
     assert!(rig.forgotten.is_empty());
+}
+
+#[test]
+fn a_key_is_deleted_even_if_the_recovery_key_has_not_left_it_yet() {
+    let mut rig = Rig::new();
+    let (old, key) = (rig.newest(), RecoveryKey([7; 32]));
+    rig.rotate(true);
+    let delete = |rig: &mut Rig, under: &str| {
+        let command = key.command(("cluster".into(), true), &rig.current_state.load(), &rig.sealer(under)).unwrap();
+        rig.apply(command);
+        let conn = rig.call("Keyring.Delete", &KeyringDeleteRequest { key_id: under.to_owned(), write: write() });
+        rig.answer::<KeyringRotateResponse>(conn).map(drop)
+    };
+    assert_eq!(delete(&mut rig, &old), Ok(()));
+    let (state, newest) = (rig.current_state.load_full(), rig.sealer(&rig.newest()));
+    assert_eq!(RecoveryKey::open(state.recovery().unwrap(), &newest).ok(), Some(key.clone()));
+
+    // The recovery key cannot leave a key that is lost.
+    let lost = rig.newest();
+    rig.keys.insert(lost.clone(), [99; 32]);
+    let public_key = Bytes(vec![1; 32]);
+    rig.apply(Command::RootKeyAdd(RootKey { key_id: "next".into(), public_key, create_time: 0, rekey: false }));
+    assert!(delete(&mut rig, &lost).unwrap_err().contains("recovery-key --replace"));
 }
 
 #[test]

@@ -113,6 +113,8 @@ fn the_remedy_for_lost_keys_works_and_shuts_out_no_running_machine() {
     // The history still has the value that the lost key has encrypted.
     assert!(fleet.holdfast(&remove).failed(1).contains("earlier versions"));
     fleet.ok(&["var", "history", "--erase", "--recursive", "--yes", "--namespace", "*", "/"]);
+    assert!(fleet.holdfast(&remove).failed(1).contains("recovery-key --replace"));
+    assert_eq!(fleet.holdfast(&["operator", "keyring", "recovery-key", "--replace"]).status, Some(0));
     fleet.ok(&remove);
     until_healthy(&fleet);
 

@@ -79,6 +79,13 @@ mod projects {
         try_seeds(seeds(1));
     }
 
+    /// All servers get new addresses and reset no connection, and the first one that the client finds is replaced.
+    #[test]
+    #[ignore = "needs an optimized build"]
+    fn a_client_whose_servers_all_fall_silent_asks_the_configured_name_anew() {
+        try_seeds(std::iter::once(1_799_143_133_360));
+    }
+
     #[test]
     #[ignore = "needs an optimized build"]
     fn all_is_well_in_even_seeds() {

@@ -136,8 +136,6 @@ pub(in crate::server) struct Discovery {
     is_identified: bool,
     /// Whether that table is from a server that has no cluster yet.
     is_unformed: bool,
-    /// Whether every server of that table fails to answer its probes.
-    are_all_silent: bool,
     terms: Terms,
     replacement: Replacement,
     startup: Startup,
@@ -226,7 +224,7 @@ impl Discovery {
     /// Returns the servers that a watch may ask next, which are never those that are being asked.
     ///
     /// Servers reported as silent are asked if no other is left, since the reporting server may be the isolated one.
-    fn candidates(&self, watch: &ServerWatch, known: &[Neighbour]) -> BTreeSet<Arc<str>> {
+    fn candidates(&self, watch: &ServerWatch, known: &[Neighbour], are_all_silent: bool) -> BTreeSet<Arc<str>> {
         let is_free = |address: &&Arc<str>| {
             !self.watches.iter().any(|watch| watch.in_flight.as_ref().is_some_and(|(at, _)| at == *address))
         };
@@ -236,7 +234,7 @@ impl Discovery {
         };
         let configured: BTreeSet<_> = self.configured.iter().filter(is_free).cloned().collect();
         // The servers may all have new addresses, and each old one would cost a timeout.
-        if self.are_all_silent && !configured.is_empty() {
+        if are_all_silent && !configured.is_empty() {
             return configured;
         }
         let is_lost = watch.misses >= MISSES_MAX;
@@ -253,10 +251,10 @@ impl Discovery {
 
     /// Begins the query of the next watch that is due. Returns the watch, the server to ask, and the mark of that
     /// server's last table.
-    fn pop_due(&mut self, now: Instant, known: &[Neighbour]) -> Option<(usize, Arc<str>, u64)> {
+    fn pop_due(&mut self, now: Instant, known: &[Neighbour], are_all_silent: bool) -> Option<(usize, Arc<str>, u64)> {
         let is_due = |watch: &ServerWatch| watch.in_flight.is_none() && watch.next_at <= now;
         let nth = self.watches.iter().position(is_due)?;
-        let free = self.candidates(&self.watches[nth], known);
+        let free = self.candidates(&self.watches[nth], known, are_all_silent);
         let watch = &mut self.watches[nth];
         // Prefer the same server: another would answer at once, since its table is not known yet.
         if watch.mark == 0 || !free.contains(&watch.server) {
@@ -265,7 +263,7 @@ impl Discovery {
                 // Every known server is already being watched.
                 watch.next_at = now + LOOK_AGAIN;
                 watch.is_answered = false;
-                return self.pop_due(now, known);
+                return self.pop_due(now, known, are_all_silent);
             };
             watch.server = Arc::clone(next);
         }
@@ -440,8 +438,9 @@ fn unnamed_server(address: &str) -> Neighbour {
 impl Discovery {
     /// Sends the next query. Returns `false` if none was due.
     pub(in crate::server) fn send_next(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) -> bool {
-        self.are_all_silent = forwarding.servers.reachability.are_all_silent();
-        let Some((nth, to, known)) = self.pop_due(cx.now, forwarding.servers.neighbours()) else {
+        let silent_since = forwarding.servers.reachability.all_silent_since();
+        let Some((nth, to, known)) = self.pop_due(cx.now, forwarding.servers.neighbours(), silent_since.is_some())
+        else {
             return self.search_next(cx, forwarding);
         };
         let max_query_time = self.watches[nth].wait().and_then(|wait| i64::try_from(wait.as_nanos()).ok()).unwrap_or(0);
@@ -455,6 +454,9 @@ impl Discovery {
         } else {
             self.table_query(known, query)
         };
+        // An earlier connection to a configured name leads to one of the silent servers. The probes redial the others.
+        let newer_than = silent_since.filter(|_| !forwarding.servers.reachability.is_silent(&to));
+        let outgoing = OutboundRequest { newer_than, ..outgoing };
         let deadline = self.watches[nth].limit().map(|limit| Deadline::at(cx.now + limit));
         let ticket = forwarding.call(cx, &to, Purpose::Table(nth), outgoing, deadline);
         self.watches[nth].in_flight = Some((to, Some(ticket)));
@@ -513,15 +515,20 @@ impl Discovery {
                 None => watch.next_at = watch.next_at.min(now + AFTER_NEWS),
                 Some((at, _)) if forwarding.servers.is_alive(at) => {}
                 // A stalled server will never answer.
-                Some((_, ticket)) => {
-                    if let Some(ticket) = ticket {
-                        forwarding.outbound.give_up(now, &mut cx.conns.table, *ticket);
-                    }
+                Some(_) => {
+                    self.give_up(cx, forwarding, nth);
                     self.end(now, nth, Some(Duration::ZERO));
                 }
             }
         }
         true
+    }
+
+    /// Abandons a watch's query, if it has one.
+    fn give_up(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding, nth: usize) {
+        if let Some((_, Some(ticket))) = self.watches[nth].in_flight.take() {
+            forwarding.outbound.give_up(cx.now, &mut cx.conns.table, ticket);
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use log::Level;
 
-use super::{AFTER_NEWS, Discovery};
+use super::{AFTER_NEWS, Discovery, WATCHES};
 use crate::forward::outbound::OutboundResult;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::Forwarding;
@@ -19,6 +19,14 @@ impl Discovery {
         how: OutboundResult,
     ) -> bool {
         if forwarding.on_probed(cx, to, how) {
+            if forwarding.servers.reachability.are_all_silent() {
+                // No server is left that could report new addresses, so the watches turn to the configured ones.
+                self.note_contact(cx.now, &forwarding.servers);
+                for nth in 0..WATCHES {
+                    self.give_up(cx, forwarding, nth);
+                    self.end(cx.now, nth, None);
+                }
+            }
             // The server may have been replaced.
             self.watches.iter_mut().for_each(|watch| watch.next_at = watch.next_at.min(cx.now + AFTER_NEWS));
         }

@@ -107,10 +107,8 @@ impl Discovery {
             return None;
         }
         let nth = self.watches.iter().position(|watch| watch.server == *to).unwrap_or(0);
+        self.give_up(cx, forwarding, nth);
         let watch = &mut self.watches[nth];
-        if let Some((_, Some(ticket))) = watch.in_flight.take() {
-            forwarding.outbound.give_up(cx.now, &mut cx.conns.table, ticket);
-        }
         (watch.server, watch.mark) = (Arc::clone(to), 0);
         Some(nth)
     }

@@ -14,14 +14,14 @@ fn configured() -> Discovery {
 fn two_servers_are_asked_at_a_time_and_a_failed_one_is_followed_by_another() {
     let mut discovery = configured();
     let now = Instant::ZERO;
-    let one = discovery.pop_due(now, &[]);
-    let other = discovery.pop_due(now, &[]);
+    let one = discovery.pop_due(now, &[], false);
+    let other = discovery.pop_due(now, &[], false);
     assert!(one.is_some() && other.is_some() && one.as_ref().map(|one| &one.1) != other.as_ref().map(|one| &one.1));
-    assert_eq!((discovery.pop_due(now, &[]), discovery.next()), (None, None));
+    assert_eq!((discovery.pop_due(now, &[], false), discovery.next()), (None, None));
     assert!(discovery.watches.iter().all(|watch| watch.limit() == Some(REPLY_LIMIT)));
     discovery.end(now, 0, None);
     assert!(discovery.next().is_some_and(|at| (now + RETRY_MIN / 2..=now + RETRY_MIN).contains(&at)));
-    let again = discovery.pop_due(now + RETRY_MIN, &[]);
+    let again = discovery.pop_due(now + RETRY_MIN, &[], false);
     assert!(again.is_some_and(|again| other.is_some_and(|other| again.1 != other.1)));
     assert!(RelayRole::new(now, Default::default(), &settings()).is_none());
 }
@@ -30,9 +30,9 @@ fn two_servers_are_asked_at_a_time_and_a_failed_one_is_followed_by_another() {
 fn server_that_replied_is_watched_for_its_next_table() {
     let mut discovery = configured();
     let now = Instant::ZERO;
-    let _other = discovery.pop_due(now, &[]);
+    let _other = discovery.pop_due(now, &[], false);
     for mark in 0..5 {
-        let Some((nth, to, known)) = discovery.pop_due(now, &[]) else { panic!("nobody is asked") };
+        let Some((nth, to, known)) = discovery.pop_due(now, &[], false) else { panic!("nobody is asked") };
         assert!(mark == 0 || (&*to, mark) == ("b:1", known), "{to} {mark}");
         discovery.end(now, nth, Some(Duration::ZERO));
         discovery.watches[nth].mark = mark + 1;
@@ -42,8 +42,8 @@ fn server_that_replied_is_watched_for_its_next_table() {
 #[test]
 fn a_lone_server_is_asked_once() {
     let mut discovery = Discovery::new(&["a:1".to_owned()]);
-    assert!(discovery.pop_due(Instant::ZERO, &[]).is_some());
-    assert_eq!(discovery.pop_due(Instant::ZERO, &[]), None);
+    assert!(discovery.pop_due(Instant::ZERO, &[], false).is_some());
+    assert_eq!(discovery.pop_due(Instant::ZERO, &[], false), None);
     assert_eq!(discovery.watches[1].next_at, Instant::ZERO + LOOK_AGAIN);
 }
 
@@ -59,7 +59,7 @@ fn server_reported_silent_is_tried_last() {
     };
     let mut discovery = configured();
     let mut next_server = |known: &[Neighbour]| {
-        let due = discovery.pop_due(Instant::ZERO, known);
+        let due = discovery.pop_due(Instant::ZERO, known, false);
         due.map(|(_, to, _)| to.to_string())
     };
     assert_eq!(next_server(&[server("a:1", true), server("b:1", false)]).as_deref(), Some("a:1"));
@@ -129,7 +129,7 @@ impl Rig {
         let mut outputs = Outputs::new(Metrics::default());
         for _ in 0..seconds * 100 {
             self.now += Duration::from_millis(10);
-            while let Some((nth, ..)) = self.discovery.pop_due(self.now, &self.table) {
+            while let Some((nth, ..)) = self.discovery.pop_due(self.now, &self.table, false) {
                 self.held_until[nth] = self.discovery.watches[nth].wait().map(|wait| self.now + wait);
                 self.deadlines[nth] = self.discovery.watches[nth].limit().map(|limit| self.now + limit);
                 self.queries += 1;

@@ -23,7 +23,7 @@ pub(crate) mod node;
 pub(crate) mod offsets;
 mod operator;
 mod recovery;
-mod restore;
+pub(crate) mod restore;
 pub(crate) mod retired_keys;
 pub(crate) mod secret;
 mod section;
@@ -338,6 +338,9 @@ impl State {
             Command::RestoreEnd(end) => self.end_restore(end),
             Command::RestoreFinish { end, min_index } => self.finish_restore(at, end, *min_index, Scope::All),
             Command::RestoreOwn { end, min_index } => self.finish_restore(at, end, *min_index, Scope::Data),
+            Command::RestoreKeepingAcls { end, min_index } => {
+                self.finish_restore(at, end, *min_index, Scope::DataAndHistory)
+            }
             Command::IndexRaise { min_index } => self.raise_index(at, *min_index),
             Command::IndexSkip { min_index } => {
                 let applied = self.raise_index(at, *min_index);

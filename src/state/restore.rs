@@ -49,8 +49,10 @@ impl std::fmt::Debug for Staged {
 
 /// The parts of a snapshot that a restore brings back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Scope {
+pub(crate) enum Scope {
     All,
+    /// All but policies, roles and tokens, for a snapshot that has no ACLs.
+    DataAndHistory,
     /// All but policies, roles, tokens, history and removed keys, any of which may have gone because it had leaked.
     Data,
 }
@@ -99,7 +101,8 @@ impl State {
         replaced()
     }
 
-    /// Applies `RestoreFinish` and `RestoreOwn`. The entry's API index is raised to `min_index`, and above that of the snapshot.
+    /// Applies `RestoreFinish` and its variants. The entry's API index is raised to `min_index`, and above that of the
+    /// snapshot.
     pub(super) fn finish_restore(
         &mut self,
         at: EntryPosition,
@@ -131,8 +134,10 @@ impl State {
         }
         self.offsets.raise_index(at.index, index);
         let (is_ahead, at) = (saved >= at.index, EntryPosition { index, ..at });
-        if scope == Scope::Data {
+        if scope != Scope::All {
             restored.acl = self.acl.clone();
+        }
+        if scope == Scope::Data {
             // The leader re-encrypts the rows under a key that is not listed.
             restored.signing_keys.retain(|key| !self.is_key_removed(&key.key_id));
         }

@@ -631,6 +631,13 @@ commands! {
         /// IDs of the servers, the oldest removal first.
         ids: Vec<String>,
     },
+    /// Like [`Command::RestoreFinish`], but keeps the present policies, roles and tokens, and the ACL bootstrap.
+    105 "RestoreRequestType" RestoreKeepingAcls {
+        /// The restore to finish.
+        end: RestoreEnd,
+        /// As in [`Command::RestoreFinish`].
+        min_index: u64,
+    },
 }
 
 impl Command {

@@ -85,3 +85,21 @@ fn a_restore_revives_no_deleted_token_and_no_erased_version_unless_asked() {
     done(here("operator snapshot restore --all @snap"));
     assert_eq!([works(&leaked), works(&later), has_version()], [true, false, true]);
 }
+
+#[test]
+fn a_snapshot_without_acls_leaves_the_tokens_and_does_not_reopen_the_bootstrap() {
+    let old = Daemon::start("").with_keys();
+    let version = old.holdfast(&["var", "put", "--json", "app/db", "password=first"]).json()["index"].to_string();
+    old.holdfast(&["var", "set", "app/db", "password=second"]).ok();
+    fs::write(old.setup.folder().join("key"), old.holdfast(&["operator", "keyring", "recovery-key"]).ok()).unwrap();
+    done(run(&old, "", &old, "operator snapshot save @snap"));
+
+    let (new, root) = with_acls("");
+    let reader = token_with(&new, &root, "reader", &["read"]);
+    for option in ["", "--all "] {
+        done(run(&new, &root, &old, &format!("operator snapshot restore {option}--keyring @key @snap")));
+        assert!(run(&new, "", &old, "acl bootstrap").failed(1).contains("already done"));
+        assert!(run(&new, &reader, &old, "var get app/db").ok().contains("second"));
+        assert!(run(&new, &root, &old, &format!("var get --version {version} app/db")).ok().contains("first"));
+    }
+}

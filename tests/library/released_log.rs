@@ -41,6 +41,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("f9873aa", 100),
     ("command-103", 103),
     ("command-104", 104),
+    ("command-105", 105),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

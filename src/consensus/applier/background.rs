@@ -53,8 +53,14 @@ impl Applier {
 
     fn slow_entry(&self, data: &[u8]) -> Option<Entry> {
         let entry = self.has_large_restore().then(|| Entry::decode(data).ok())??;
-        matches!(entry.command, Command::RestoreEnd(_) | Command::RestoreFinish { .. } | Command::RestoreOwn { .. })
-            .then_some(entry)
+        matches!(
+            entry.command,
+            Command::RestoreEnd(_)
+                | Command::RestoreFinish { .. }
+                | Command::RestoreOwn { .. }
+                | Command::RestoreKeepingAcls { .. }
+        )
+        .then_some(entry)
     }
 
     /// Returns whether the next entry must wait for [`Input::Applied`], and adds the request to `outputs` once.

@@ -30,7 +30,7 @@ impl Server {
         });
         let (cipher, name) = (self.ctx.sealer.clone(), self.settings.name.clone());
         let clocks_disagree = self.peers.clock_condition().is_some();
-        let lacks_command = self.peers.check_all_support(&state, CommandTag::RestoreOwn as u64).err();
+        let lacks_command = self.peers.check_all_support(&state, CommandTag::RestoreKeepingAcls as u64).err();
         let (wall, cipher) = (self.ctx.wall, cipher.as_deref());
         let target = Target { state: &state, wall, clocks_disagree, cipher, leader: &name, lacks_command };
         self.restores.on_unpacked(id, run, result, &target);

@@ -129,6 +129,8 @@ pub struct Unpacked {
     listed_keys: Vec<Arc<SigningKey>>,
     /// The names of the state's tokens, by accessor.
     tokens: BTreeMap<String, String>,
+    /// Whether the state's ACLs have been bootstrapped.
+    has_acls: bool,
     meta: Meta,
 }
 
@@ -189,7 +191,8 @@ pub(in crate::server) fn unpack(
     let mut sha256 = [0; 32];
     sha256.copy_from_slice(digest(&SHA256, &state).as_ref());
     let (date, listed_keys) = (summary.date_unix_nanos(), summary.keys().to_vec());
-    Ok(Unpacked { state, sha256, newest_command, date, keys, listed_keys, tokens: summary.tokens, meta })
+    let (has_acls, tokens) = (summary.acl_bootstrap_index().0 > 0, summary.tokens);
+    Ok(Unpacked { state, sha256, newest_command, date, keys, listed_keys, tokens, has_acls, meta })
 }
 
 /// Returns the error of a restore that would do harm unless the caller prepares or forces it.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::sync::Arc;
 
+use crate::base::id::Index;
 use crate::state::State;
 use crate::state::keyring::SigningKey;
 use crate::state::section::tag;
@@ -129,6 +130,11 @@ impl Summary {
     /// As [`State::date_unix_nanos`].
     pub(crate) fn date_unix_nanos(&self) -> i64 {
         self.head.date_unix_nanos()
+    }
+
+    /// As [`State::acl_bootstrap_index`].
+    pub(crate) fn acl_bootstrap_index(&self) -> Index {
+        self.head.acl_bootstrap_index()
     }
 
     /// Returns the keyring.

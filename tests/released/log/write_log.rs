@@ -178,6 +178,7 @@ pub fn entries() -> Vec<Entry> {
     serf_health(&mut log);
     own_restore(&mut log);
     log.push(Command::ServersMayReturn { ids: names(&["b", "a"]) });
+    restore_without_acls(&mut log);
     log.entries
 }
 
@@ -1261,4 +1262,13 @@ fn own_restore(log: &mut Log) {
     log.push(Command::RestoreBegin(RestoreBegin { id: 102, total_bytes: saved.len() as u64 }));
     log.push(Command::RestoreChunk(RestoreChunk { id: 102, offset: 0, bytes: Bytes(saved) }));
     log.push(Command::RestoreOwn { end, min_index: 0 });
+}
+
+/// Restores an empty state, which leaves the ACLs.
+fn restore_without_acls(log: &mut Log) {
+    let saved = snapshot_bytes(&State::new());
+    let end = RestoreEnd { id: 105, sha256: Bytes(digest(&SHA256, &saved).as_ref().into()) };
+    log.push(Command::RestoreBegin(RestoreBegin { id: 105, total_bytes: saved.len() as u64 }));
+    log.push(Command::RestoreChunk(RestoreChunk { id: 105, offset: 0, bytes: Bytes(saved) }));
+    log.push(Command::RestoreKeepingAcls { end, min_index: 0 });
 }

@@ -11,6 +11,7 @@ use crate::base::time::WallTime;
 use crate::state::State;
 use crate::state::first_index::{first_index, is_postdated};
 use crate::state::keyring::SigningKey;
+use crate::state::restore::Scope;
 use crate::wire::entry::Command;
 use crate::wire::entry::restore::RestoreEnd;
 use crate::wire::raft::KeyFile;
@@ -31,7 +32,7 @@ pub(in crate::server) struct Target<'a> {
     pub(in crate::server) cipher: Option<&'a VariableCipher>,
     /// The leader's name.
     pub(in crate::server) leader: &'a str,
-    /// The reason why not all members can apply [`Command::RestoreOwn`], if there is one.
+    /// The reason why not all members can apply [`Command::RestoreOwn`] and [`Command::RestoreKeepingAcls`], if there is one.
     pub(in crate::server) lacks_command: Option<String>,
 }
 
@@ -47,8 +48,7 @@ pub(super) struct Plan {
     pub(super) carried: Vec<(String, KeyFile)>,
     /// The reason why the keys that the snapshot carries cannot be opened, if there is one.
     locked: Option<String>,
-    /// Whether the present policies, roles, tokens and history stay.
-    keeps_access: bool,
+    scope: Scope,
     leader: String,
 }
 
@@ -59,10 +59,7 @@ impl Plan {
     /// The restore would bring back tokens although the caller has not asked for that.
     pub(super) fn new(snapshot: &Unpacked, target: &Target<'_>, options: &Options) -> Result<Plan, String> {
         let Target { state, wall, cipher, .. } = *target;
-        let keeps_access = !options.all && is_own(snapshot, state);
-        if let Some(why) = target.lacks_command.as_ref().filter(|_| keeps_access) {
-            return Err(format!("{why}. Until then, a restore {BRINGS_ALL}. Nothing was changed; {ALL} accepts that"));
-        }
+        let scope = scope(snapshot, target, options)?;
         let present = state.recovery().zip(cipher).and_then(|(record, cipher)| RecoveryKey::open(record, cipher).ok());
         let candidates = options.recovery_key.iter().chain(&present);
         let opened = snapshot.meta.keyring.as_ref().map_or(Ok(Vec::new()), |it| carried_keys::unpack(it, candidates));
@@ -82,10 +79,10 @@ impl Plan {
             true => Some(doubt("the snapshot is dated after the leader's clock")),
             false => target.clocks_disagree.then(|| doubt("the servers' clocks disagree")),
         };
-        let of_access = match keeps_access {
-            true => left_out(snapshot, state),
+        let of_access = match scope {
+            Scope::Data | Scope::DataAndHistory => left_out(snapshot, state),
             // A new cluster has only the token that restores.
-            false => (!options.all && state.tokens_from("").nth(1).is_some()).then(|| {
+            Scope::All => (!options.all && state.tokens_from("").nth(1).is_some()).then(|| {
                 format!(
                     "the snapshot is of another cluster, so it has replaced all policies, roles, tokens and history. To \
                      undo that, restore a snapshot of this cluster with {}",
@@ -99,7 +96,7 @@ impl Plan {
             foreign_keys: snapshot.keys.iter().filter(|key| !is_in_use(key)).cloned().collect(),
             locked: opened.as_ref().err().cloned(),
             carried: opened.into_iter().flatten().filter(is_wanted).map(|(id, file)| (id, KeyFile(file))).collect(),
-            keeps_access,
+            scope,
             leader: target.leader.to_owned(),
         })
     }
@@ -145,11 +142,27 @@ impl Plan {
     /// Returns the command that ends the restore.
     pub(super) fn last_command(&self, end: RestoreEnd) -> Command {
         let min_index = self.min_index;
-        if self.keeps_access {
-            Command::RestoreOwn { end, min_index }
-        } else {
-            Command::RestoreFinish { end, min_index }
+        match self.scope {
+            Scope::All => Command::RestoreFinish { end, min_index },
+            Scope::DataAndHistory => Command::RestoreKeepingAcls { end, min_index },
+            Scope::Data => Command::RestoreOwn { end, min_index },
         }
+    }
+}
+
+/// Chooses what a restore brings back. Fails if a member lacks the command for that, unless the caller asks for all.
+fn scope(snapshot: &Unpacked, target: &Target<'_>, options: &Options) -> Result<Scope, String> {
+    let (scope, harm) = if !options.all && is_own(snapshot, target.state) {
+        (Scope::Data, BRINGS_ALL)
+    } else if !snapshot.has_acls && target.state.acl_bootstrap_index().0 > 0 {
+        (Scope::DataAndHistory, "of a snapshot without ACLs deletes the tokens, and may let anybody bootstrap the ACLs")
+    } else {
+        return Ok(Scope::All);
+    };
+    match &target.lacks_command {
+        None => Ok(scope),
+        Some(_) if options.all => Ok(Scope::All),
+        Some(why) => Err(format!("{why}. Until then, a restore {harm}. Nothing was changed; {ALL} accepts that")),
     }
 }
 

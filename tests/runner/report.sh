@@ -21,7 +21,7 @@ descendants() {
 begin() {
     logs=$(mktemp -d) || exit 1
     mkdir "$logs"/{running,reached}
-    touch "$logs"/{counts,skips,times,parts,results}
+    touch "$logs"/{counts,skips,times,parts,results,failures}
     trap 'kill $(descendants $$) 2>/dev/null; rm -rf "$logs"' EXIT
     trap 'exit 1' INT TERM HUP
     show_progress &
@@ -52,6 +52,7 @@ finish() {
     awk 'FILENAME == ARGV[1] { is_skipped[$2]; next }
         $3 == "FAILED" && !($2 ":" in is_skipped) { print (n++ ? "" : "\n== failed tests in Rust\n") $1, $2 }' \
         "$logs"/{skips,results}
+    [ ! -s "$logs/failures" ] || { printf '\n== failed parts\n'; cat "$logs/failures"; }
     [ ! -s "$logs/skips" ] || { printf '\n== skipped\n'; sort "$logs/skips"; }
     awk -v s="$(wc -l <"$logs/skips")" '{ p += $1; f += $2 }
         END { printf "\n%d passed, %d failed, %d skipped\n", p, f, s; exit f > 0 }' "$logs/counts"
@@ -61,7 +62,10 @@ finish() {
 # --- counting --------------------------------------------------------------------------------------------------------
 
 # count PASSED FAILED
-count() { echo "$@" >>"$logs/counts"; }
+count() {
+    echo "$@" >>"$logs/counts"
+    [[ $* == *' 0' || -z ${report:-} ]] || touch "$report.failed"
+}
 check() { if "$@"; then count 1 0; else count 0 1; fi; }
 fail() { printf 'error: %s\n' "$1"; count 0 1; }
 skip() { printf 'SKIP %s\n' "$1" | tee -a "$logs/skips"; }
@@ -75,6 +79,9 @@ part() {
     { printf '\n== %s\n' "$title"; ("${@:2}"; exit 0) || count 0 1; } >"$report" 2>&1
     rm -f "$logs/running/$title"
     cat "$report"
+    # A long log may be cut, so its end repeats the failures.
+    [ ! -e "$report.failed" ] ||
+        { echo "-- $title"; grep -aE -A3 '^\s*(FAIL|--- FAIL|error|thread .* panicked)' "$report" | cut -c -400 | head -n 30; } >>"$logs/failures"
     printf '%5d %5d %s\n' "$began" $((SECONDS - began)) "$title" >>"$logs/parts"
 }
 

@@ -95,7 +95,8 @@ pub mod edge {
     }
     pub mod daemon {
         pub use crate::edge::daemon::{
-            BAD_CONFIGURATION, LOST, NO_START, STOPPED, host_name, run, run_as_consul, run_with_agent, version_text,
+            BAD_CONFIGURATION, LEFT, LOST, NO_START, STOPPED, host_name, run, run_as_consul, run_with_agent,
+            version_text,
         };
     }
     pub mod storage {

@@ -29,6 +29,8 @@ use super::step::{Action, Channel, Step, UNAVAILABLE};
 
 /// Time after which a lookup of the address that has not been answered is repeated.
 const LOOKUP_LIMIT: Duration = Duration::from_secs(10);
+/// Time allowed for one attempt to remove the node.
+const DEPARTURE_LIMIT: Duration = Duration::from_secs(2);
 /// Maximum length of the message about a file that a health condition quotes, in bytes.
 const FAULT_BYTES_MAX: usize = 220;
 
@@ -376,6 +378,12 @@ impl Agent {
         if let Some(info) = self.host.info() {
             self.registration.leave(step, info);
         }
+    }
+
+    /// Returns the call that removes the node, unless the agent has never reached a server or its node is another's.
+    pub(crate) fn departure(&self) -> Option<Action> {
+        let body = self.host.info().filter(|_| self.sends_pings())?.departure();
+        Some(Action::Call { channel: Channel::Leave, method: "Node.UpdateStatus", body, limit: DEPARTURE_LIMIT })
     }
 
     /// Ends the agent. If `leaves` is true, tells the servers that no other process has taken its place. Returns the

@@ -144,11 +144,20 @@ impl HostInfo<'_> {
 
     /// Returns the body of Node.UpdateStatus.
     pub(super) fn heartbeat(self, leaving: bool) -> Arc<[u8]> {
+        self.status_update(AgentFields { leaving, ..self.agent() })
+    }
+
+    /// Returns the body of the Node.UpdateStatus that removes the node. Older servers take it for a stop.
+    pub(super) fn departure(self) -> Arc<[u8]> {
+        self.status_update(AgentFields { leaving: true, departs: true, ..self.agent() })
+    }
+
+    fn status_update(self, agent: AgentFields) -> Arc<[u8]> {
         let request = NodeUpdateStatusRequest {
             node_id: self.setup.id.clone(),
             status: NodeStatus::Ready.as_str().to_owned(),
             write: self.write(&self.setup.secret.0),
-            agent: AgentFields { leaving, ..self.agent() },
+            agent,
             ..NodeUpdateStatusRequest::default()
         };
         request.to_shared()

@@ -258,6 +258,8 @@ methods! {
         "a join token, or management" (nomad "no such call"),
         Audit::with(&[Secret("JoinSecret"), Secret("TokenSecret")]).records(Always);
     "Holdfast.EnrolmentGrant" Heavy => enrolment::grants::grant, "management" (nomad "no such call"), COMMON;
+    "Holdfast.EnrolmentLeave" Heavy repeatable small(cost::never) => enrolment::leave::leave,
+        "own secret" (nomad "no such call"), ALWAYS;
     "Holdfast.EnrolmentList" Heavy => admin::list, "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.EnrolmentRenew" Heavy vital small(cost::never) => enrolment::renew,
         "none" (nomad "no such call"), ALWAYS;
@@ -296,6 +298,8 @@ methods! {
     "Holdfast.NamespaceCas" Light => check_and_set::put_namespace, "management" (nomad "no such call"), COMMON;
     "Holdfast.NamespaceDeleteCas" Light => check_and_set::delete_namespace, "management" (nomad "no such call"), COMMON;
     "Holdfast.NodeChecks" Light => service::read::node_checks, "node:read" (nomad "no such call"), COMMON;
+    "Holdfast.NodeForceLeave" Heavy repeatable agentless => node::leave::force_leave,
+        "node:write" (nomad "no such call"), Audit::with(&[Name("Node")]).records(Always);
     "Holdfast.NodeHeard" Light => node::read::last_heartbeat, "node:read" (nomad "no such call"), COMMON;
     "Holdfast.NodeHolder" Light of_node => node::holder::ask, "own secret" (nomad "no such call"), COMMON;
     "Holdfast.NodePing" Light vital of_node => node::ping::ping, "own secret" (nomad "no such call"), COMMON;

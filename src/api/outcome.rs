@@ -147,6 +147,8 @@ pub enum Effect {
     ClearHeartbeat(Arc<str>),
     /// Makes the heartbeat timer of a node whose agent is stopping expire soon.
     ShortenHeartbeat(Arc<str>),
+    /// Removes a node once its agent counts as silent, unless the agent goes on pinging.
+    RemoveIfSilent(Arc<str>),
     /// A write that follows from this one and that nobody waits for.
     Propose(Command),
     /// Read the configuration again, as SIGHUP does.
@@ -175,6 +177,8 @@ pub struct Ping {
     pub(crate) may_list: bool,
     /// Whether the agent is stopping.
     pub(crate) is_leaving: bool,
+    /// Whether the machine is shutting down, so that its instances must not be listed.
+    pub(crate) withdraws: bool,
 }
 
 /// A wait for a change.

@@ -100,6 +100,7 @@ fn run(args: Args, signals: std::io::Result<Signals>) -> u8 {
         return daemon::BAD_CONFIGURATION;
     }
     let overrides = Overrides {
+        awaits_join: false,
         name: args.name,
         region: args.region,
         data_dir: args.data_dir,

@@ -7,7 +7,7 @@ use crate::cli::args::Cli;
 
 /// The headings with their commands, in the order in which a new user needs them.
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("Get started", &["init", "join", "join-token", "status", "ui"]),
+    ("Get started", &["init", "join", "join-token", "leave", "status", "ui"]),
     ("Services and data", &["service", "node", "var", "kv", "namespace", "events"]),
     ("Access", &["acl", "profile", "enrolment", "ca", "tls"]),
     ("Operate a cluster", &["server", "doctor", "monitor", "operator", "session", "bench"]),

@@ -189,6 +189,7 @@ fn execute(mut cli: Cli, out: &mut dyn Write, detail: &mut Option<String>) -> Re
         Command::Operator(command) => operator::run(&context, out, &command),
         Command::Init(args) => enrolment::init::run(&mut context, out, &args),
         Command::Join(args) => enrolment::join::run(&context, out, &args),
+        Command::Leave(args) => enrolment::leave::run(&context, out, &args),
         Command::JoinToken(args) => enrolment::admin::join_token(&context, out, &args),
         Command::Enrolment(command) => enrolment::admin::enrolment(&mut context, out, &command),
         Command::Ca(command) => enrolment::rotation::ca(&mut context, &cli.global, out, &command),

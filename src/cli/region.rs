@@ -25,6 +25,7 @@ pub(super) fn calls_server(command: &Command) -> bool {
         Command::Tls(_)
             | Command::Init(_)
             | Command::Join(_)
+            | Command::Leave(_)
             | Command::Ca(CaCommand::Rotate { compromised: true, .. })
             | Command::Profile(ProfileCommand::Admin { .. } | ProfileCommand::Show { .. } | ProfileCommand::Renew)
             | Command::Doctor(_)

@@ -1,5 +1,6 @@
 //! The settings with which holdfast behaves as Consul does. `holdfastd agent` sets them, and all are off by default.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use super::Config;
@@ -35,6 +36,48 @@ pub struct LikeConsul {
     pub(crate) may_start_empty: bool,
     /// Whether the process joins only a cluster of its own datacenter, and lets every removed server return. No key sets it.
     pub(crate) has_consul_membership: bool,
+    /// Whether this is the agent of `holdfastd agent`, which `agent/join` may tell whom to trust. No key sets it.
+    pub(crate) is_consul_agent: bool,
+    /// Whether the settings of that agent turn ACLs on. No key sets it.
+    pub(crate) expects_acls: bool,
+    /// The ports in the settings of that agent.
+    pub(crate) join_ports: JoinPorts,
+}
+
+/// Consul's `ports.server` and `ports.serf_lan`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct JoinPorts {
+    pub(crate) server: u16,
+    pub(crate) gossip: u16,
+}
+
+impl Default for JoinPorts {
+    fn default() -> JoinPorts {
+        JoinPorts { server: 8300, gossip: 8301 }
+    }
+}
+
+impl JoinPorts {
+    /// Returns the server's address that an address to join stands for. That has a gossip port: the usual one stands for
+    /// the servers' port, and a server listens on any other that it has.
+    pub(crate) fn server_address(self, word: &str) -> Option<String> {
+        let usual = JoinPorts::default();
+        let (host, port) = match (parse_ip(word), word.rsplit_once(':')) {
+            (Some(IpAddr::V6(ip)), _) => (format!("[{ip}]"), self.gossip),
+            (_, Some((host, port))) => (host.to_owned(), port.parse().ok()?),
+            (_, None) => (word.to_owned(), self.gossip),
+        };
+        // A wildcard leads to this machine, for Consul too.
+        let host = if parse_ip(&host).is_some_and(|ip| ip.is_unspecified()) { "127.0.0.1" } else { &host };
+        let of_server = if self.gossip == usual.gossip { self.server } else { usual.server };
+        let address = format!("{host}:{}", if port == usual.gossip { of_server } else { port });
+        super::check_tcp_target(&address).is_ok().then_some(address)
+    }
+}
+
+/// Parses an IP address as Consul's settings may have it.
+pub(crate) fn parse_ip(text: &str) -> Option<IpAddr> {
+    text.trim().trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().ok().map(|ip| ip.to_canonical())
 }
 
 impl LikeConsul {
@@ -50,7 +93,7 @@ impl LikeConsul {
             allows_by_default: values.text("consul.default_policy").as_deref() == Some("allow"),
             has_ui: values.flag("consul.ui"),
             may_start_empty: values.flag("consul.start_empty"),
-            has_consul_membership: false,
+            ..LikeConsul::default()
         }
     }
 }
@@ -93,6 +136,8 @@ pub(crate) struct GivenSecrets {
     pub(crate) dns: Token,
     /// For `node.token_file`.
     pub(crate) node: Token,
+    /// The token that may make the agent join and leave while no server can check one.
+    pub(crate) recovery: Token,
 }
 
 /// The configuration that Consul's command line names.

@@ -321,6 +321,8 @@ pub struct Overrides {
     pub log: Option<String>,
     /// `--dev`
     pub dev: bool,
+    /// Whether a relay may start without servers, and wait for Consul's `agent/join`.
+    pub awaits_join: bool,
     /// Each `--set`, in the order of the command line. The options above take precedence.
     pub set: Vec<Assignment>,
 }
@@ -371,7 +373,7 @@ impl Config {
         let mut reader = Reader::new(file);
         reader.read_file(text);
         reader.read_overrides(overrides);
-        reader.check_together(overrides.dev, host_name);
+        reader.check_together(overrides, host_name);
         let Reader { values, mut errors, .. } = reader;
         if errors.is_empty() {
             return Ok(assemble(file, &values, overrides, host_name));

@@ -197,12 +197,12 @@ impl Reader {
     }
 
     /// Checks the rules that involve several keys.
-    pub(super) fn check_together(&mut self, dev: bool, host_name: &str) {
+    pub(super) fn check_together(&mut self, overrides: &Overrides, host_name: &str) {
         // Without a file that could be read, what is missing in it cannot be told.
         if self.errors.iter().any(|error| error.key.is_empty()) {
             return;
         }
-        self.check_needed(dev, host_name);
+        self.check_needed(overrides, host_name);
         self.avoid_ports_of_local_server();
         self.check_listen();
         self.check_recursors();
@@ -225,9 +225,13 @@ impl Reader {
         names.iter().any(|name| self.refused.contains(*name))
     }
 
-    fn check_needed(&mut self, dev: bool, host_name: &str) {
+    fn check_needed(&mut self, &Overrides { dev, awaits_join, .. }: &Overrides, host_name: &str) {
         let is_relay = super::is_relay(&self.values);
-        if is_relay && self.values.list("relay.servers").is_empty() && !self.is_refused(&["relay.servers"]) {
+        if is_relay
+            && !awaits_join
+            && self.values.list("relay.servers").is_empty()
+            && !self.is_refused(&["relay.servers"])
+        {
             self.error(self.values.last_line(&["role"]), "relay.servers", "is needed, since role is \"relay\"");
         }
         if !is_relay && !self.is_refused(&["role"]) {

@@ -1,4 +1,4 @@
-//! Clusters that form as Consul's do in containers, and whose containers are all replaced at once.
+//! Clusters that form as Consul's do in containers, and whose containers leave, or are all replaced at once.
 //!
 //! The servers know each other only by name. A replacement keeps their disks and gives them other addresses, so a
 //! remembered address leads nowhere, or to another server.
@@ -9,7 +9,7 @@ use crate::base::id::ConnId;
 use crate::base::rng::Rng;
 use crate::base::time::Instant;
 use crate::config::{Admit, LikeConsul};
-use crate::server::io::{ClusterSecrets, Input, Listener, Settings};
+use crate::server::io::{ClusterSecrets, Input, Listener, ServerOrder, Settings};
 use crate::wire::raft::KeyFile;
 
 use super::context::{Event, Nemesis, SimContext};
@@ -18,6 +18,7 @@ use super::host::site::{HostNumber, address, replica_id, site_of};
 use super::nemesis::ClusterNemesis;
 use super::operations::{Operation, step};
 use super::options::Options;
+use super::scenarios::Scenario;
 use super::world::World;
 
 /// Time in which the initial servers start and find each other.
@@ -53,6 +54,8 @@ pub struct Forming {
     pub replacements: u64,
     /// Whether the server that all others name returns late from a replacement.
     pub is_hub_late: bool,
+    /// Number of times that some or all servers leave, and return at their next start.
+    pub departures: u64,
 }
 
 impl Forming {
@@ -77,8 +80,13 @@ impl Options {
             early_faults: rng.below(4),
             replacements: rng.below(4),
             is_hub_late: rng.chance(1, 3),
+            departures: 0,
         };
-        Options { forming: Some(forming), servers, spares: rng.below(2) as usize, ..usual }
+        let spares = rng.below(2) as usize;
+        let forming = Forming { departures: rng.below(6).saturating_sub(1), ..forming };
+        // An operator must not retire a server for good while another gives up its vote.
+        let drill = usual.drill.filter(|drill| forming.departures == 0 || *drill != Scenario::ChangeAlone);
+        Options { forming: Some(forming), servers, spares, drill, ..usual }
     }
 
     /// Whether a host's server founds a cluster without waiting for others.
@@ -92,7 +100,7 @@ impl Options {
     }
 }
 
-/// Schedules the faults during the founding, and the replacements.
+/// Schedules the faults during the founding, the replacements and the departures.
 pub(super) fn plan(cx: &mut SimContext) {
     let Some(forming) = cx.options.forming else { return };
     for _ in 0..forming.early_faults {
@@ -110,6 +118,15 @@ pub(super) fn plan(cx: &mut SimContext) {
     for _ in 0..forming.replacements {
         let wait = FOUNDING + cx.rng.jitter(cx.options.busy.saturating_sub(FOUNDING + LATENESS));
         cx.queue.push(Instant::ZERO + wait, step(Operation::ReplaceAll));
+    }
+    for _ in 0..forming.departures {
+        let at = Instant::ZERO + FOUNDING + cx.rng.jitter(cx.options.busy.saturating_sub(FOUNDING + LATENESS));
+        let (is_everybody, spread) = (cx.rng.chance(1, 2), Duration::from_millis(1 << cx.rng.below(12)));
+        for host in 0..cx.sites.len() {
+            if is_everybody || cx.rng.chance(1, 2) {
+                cx.queue.push(at + cx.rng.jitter(spread), step(Operation::Leave(host)));
+            }
+        }
     }
 }
 
@@ -130,7 +147,7 @@ impl SimContext {
 
     /// Gives a server the settings of [`Options::forming`], and its present address.
     pub(super) fn with_forming(&self, host: HostNumber, settings: Settings) -> Settings {
-        let Some(Forming { shape, special, admit, .. }) = self.options.forming else { return settings };
+        let Some(Forming { shape, special, admit, departures, .. }) = self.options.forming else { return settings };
         let servers = self.options.servers;
         let (expect, named) = match shape {
             Shape::Mesh if host == special || host >= servers => (0, 0..servers),
@@ -144,7 +161,12 @@ impl SimContext {
         Settings {
             bootstrap_expect: expect as u64,
             join: named.map(|host| self.options.host_name(host)).collect(),
-            like_consul: LikeConsul { counts_any: true, admit, ..LikeConsul::default() },
+            like_consul: LikeConsul {
+                counts_any: true,
+                admit,
+                has_consul_membership: departures > 0,
+                ..LikeConsul::default()
+            },
             belonging: ClusterSecrets { given, ..settings.belonging.clone() },
             advertise_http: advertise_rpc.replace(":4647", ":4646"),
             advertise_rpc,
@@ -160,7 +182,7 @@ impl SimContext {
             let members = self.watch.members(at).filter(|members| members.voters_outgoing.is_empty());
             members.is_some_and(|members| servers().all(|server| members.voters.contains(&replica_id(server))))
         };
-        forming.hub() != Some(host) && servers().all(is_whole)
+        forming.departures == 0 && forming.hub() != Some(host) && servers().all(is_whole)
     }
 }
 
@@ -182,6 +204,17 @@ impl World {
             self.ground.after(LATENESS, step(Operation::CheckMissing(hub)));
             self.ground.after(LATENESS, step(Operation::Resume(hub)));
         }
+    }
+
+    /// Has a server give up its vote, and stops it at some time within the limit of that.
+    pub(super) fn leave(&mut self, host: HostNumber) {
+        if self.ground.quiet || self.process(host).is_none() {
+            return;
+        }
+        self.ground.injected_long("departures");
+        self.feed(host, Input::Order(ServerOrder::Leave));
+        let wait = self.ground.rng.jitter(Duration::from_secs(4));
+        self.ground.after(wait, Event::Nemesis(host, Nemesis::Terminate));
     }
 
     /// Checks that each server that reports `no_leader` names the missing server to which its `join` leads.

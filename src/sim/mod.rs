@@ -16,7 +16,7 @@
 //! | Clients, their protocol and their workloads | `clients` |
 //! | Machines that run the node agent, and their programs | `agents` |
 //! | Fault injection and repeated scenarios | [`nemesis`], `scenarios`, `bad_days`, `operations` |
-//! | Clusters that form as Consul's do, and the replacement of all servers | [`forming`] |
+//! | Clusters that form as Consul's do, servers that leave, and the replacement of all | [`forming`] |
 //! | Two such clusters with their agents, on one network that reuses addresses | [`projects`] |
 //! | Recorded requests and replies, and the reference log | [`history`], `samples`, `oracle` |
 //! | Invariants during the run, and checkers after it | `invariants`, [`check`] |

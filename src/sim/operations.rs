@@ -35,6 +35,8 @@ pub enum Operation {
     Resume(HostNumber),
     /// Restarts all servers at other addresses.
     ReplaceAll,
+    /// Has this server leave the cluster, and stops it.
+    Leave(HostNumber),
     /// Checks that the others name this server, which is down, in their health.
     CheckMissing(HostNumber),
 }
@@ -81,6 +83,7 @@ impl World {
                 }
             }
             Operation::ReplaceAll => self.replace_all(),
+            Operation::Leave(host) => self.leave(host),
             Operation::CheckMissing(hub) => self.check_missing(hub),
             Operation::StopCopy => {
                 self.ground.site(copy).gone = true;

@@ -9,6 +9,8 @@ use crate::wire_structs;
 /// The two methods that a caller without a certificate may call.
 pub(crate) const ENROL: &str = "Holdfast.Enrol";
 pub(crate) const RENEW: &str = "Holdfast.EnrolmentRenew";
+/// The method by which a machine ends its own enrolment, and the subject of the proof that it needs.
+pub(crate) const LEAVE: &str = "Holdfast.EnrolmentLeave";
 /// The status of a refusal that may end by itself, so that `holdfast join` tries again.
 pub(crate) const TOO_EARLY: u16 = 425;
 /// The remedy for servers that lack the key of the key ring that encrypts the CA's key.
@@ -57,6 +59,23 @@ wire_structs! {
         /// IDs of the enrolments of other machines that had the name, and that this call has ended.
         replaced: Vec<String> = "Replaced",
         ..meta: WriteMeta,
+    }
+    /// Argument of Holdfast.EnrolmentLeave.
+    pub struct LeaveRequest {
+        /// A sponsorship of the method's name by the enrolled key.
+        proof: Bytes = "Sponsorship",
+        /// Whether a server leaves even if the others can then survive no failure.
+        accepts_risk: bool = "AcceptRisk",
+        ..write: WriteRequest,
+    }
+    /// Reply of Holdfast.EnrolmentLeave.
+    pub struct LeaveResponse {
+        /// Whether the enrolment is revoked. If not, the caller calls again.
+        has_left: bool = "Left",
+        /// Whether nothing was done, because the caller has to accept the risk first.
+        is_risky: bool = "Risky",
+        /// The RPC addresses of the members before this call.
+        servers: Vec<String> = "Servers",
     }
     /// Argument of Holdfast.EnrolmentRenew.
     pub struct RenewRequest {

@@ -306,6 +306,8 @@ pub struct Beat {
     pub(crate) needed_memory_bytes: u64,
     /// Whether the sender's state is old, or may be, so that relays should prefer another server.
     pub(crate) is_behind: bool,
+    /// Together with `leaving`: whether the sender asks the leader to remove it.
+    pub(crate) gives_up_vote: bool,
 }
 
 /// A line of succession of PostgreSQL servers. The promotion of a standby starts the next timeline.

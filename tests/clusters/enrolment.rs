@@ -5,6 +5,7 @@ mod fleet;
 mod from_consul;
 mod full_memory;
 mod https;
+mod leaving;
 mod lost_keys;
 mod machine_profiles;
 mod one_server;

@@ -1,5 +1,6 @@
 //! `holdfastd agent`, which takes the command line of Consul's agent.
 
+mod leaving;
 mod membership;
 
 use std::fs;

@@ -215,7 +215,7 @@ fn relay_unit_always_restarts_within_twelve_seconds() {
     let value = |key: &str| unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
     let seconds = |keys: &[&str]| keys.iter().map(|key| value(key).unwrap().parse::<u64>().unwrap()).sum::<u64>();
     assert_eq!((value("Restart"), value("StartLimitIntervalSec")), (Some("always"), Some("0")));
-    assert_eq!(value("RestartPreventExitStatus"), None);
+    assert_eq!(value("RestartPreventExitStatus"), Some(&*holdfast::internal::edge::daemon::LEFT.to_string()));
     assert!(seconds(&["TimeoutStopSec", "RestartSec"]) <= 12);
     assert!(seconds(&["WatchdogSec", "TimeoutAbortSec", "RestartSec"]) <= 12);
 }
@@ -287,7 +287,8 @@ fn statuses(path: &str) -> BTreeSet<u8> {
 fn the_pages_have_the_exit_statuses() {
     use holdfast::internal::cli::Exit;
     use holdfast::internal::edge::daemon;
-    let of_daemon = BTreeSet::from([daemon::STOPPED, daemon::BAD_CONFIGURATION, daemon::NO_START, daemon::LOST]);
+    let of_daemon =
+        BTreeSet::from([daemon::STOPPED, daemon::BAD_CONFIGURATION, daemon::NO_START, daemon::LOST, daemon::LEFT]);
     assert_eq!(statuses("man/holdfastd.8"), of_daemon);
     let of_client = [
         Exit::Done,

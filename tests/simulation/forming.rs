@@ -1,4 +1,4 @@
-//! Clusters that form as Consul's do, and whose servers are all replaced at once, under the usual faults.
+//! Clusters that form as Consul's do, and whose servers leave or are all replaced at once, under the usual faults.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ const FORMING: Worlds = Worlds {
 fn short(seed: u64, is_hub_late: bool) -> Options {
     let mut options = Options::with_forming(seed);
     let forming = options.forming.as_mut().unwrap();
-    (forming.replacements, forming.is_hub_late) = (1, is_hub_late);
+    (forming.replacements, forming.is_hub_late, forming.departures) = (1, is_hub_late, 0);
     Options { busy: Duration::from_secs(16), nodes: 1, others: 1, lockers: 0, sessions: 0, keepers: 1, ..options }
 }
 
@@ -31,6 +31,19 @@ fn each_shape_forms_and_returns_after_a_replacement() {
             assert_eq!(report.injected.get("replacements of all servers"), Some(&1), "seed {}", report.seed);
         },
     );
+}
+
+#[test]
+fn servers_that_leave_lose_no_write_and_return() {
+    let of = |seed| {
+        let mut options = short(seed, false);
+        let forming = options.forming.as_mut().unwrap();
+        (forming.replacements, forming.departures) = (0, 2);
+        Options { drill: None, ..options }
+    };
+    let mut departures = 0;
+    try_all(seeds(3), of, run_briefly, |report| departures += report.injected.get("departures").unwrap_or(&0));
+    assert!(departures > 0);
 }
 
 #[test]

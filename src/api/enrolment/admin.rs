@@ -166,7 +166,7 @@ pub(in crate::api) fn revoke_join_token(request: &Request<'_>, state: &State, ct
 }
 
 /// Returns the member that holds an enrolment.
-fn member<'a>(row: &Enrolment, ctx: &'a Ctx) -> Option<&'a ServerEntry> {
+pub(super) fn member<'a>(row: &Enrolment, ctx: &'a Ctx) -> Option<&'a ServerEntry> {
     let is_holder = |server: &&ServerEntry| server.is_member && server.id == row.machine_id;
     ctx.servers.iter().find(is_holder).filter(|_| row.role == EnrolledRole::Server)
 }

@@ -6,6 +6,7 @@
 pub(crate) mod admin;
 pub(crate) mod authority;
 pub(super) mod grants;
+pub(super) mod leave;
 mod names;
 
 use crate::base::time::format_rfc3339;

@@ -44,6 +44,10 @@ pub(in crate::api) fn update_status(request: &Request<'_>, state: &State, ctx: &
     let shown = PresentedToken::new(token);
     require_proof(prove(node, &shown, request.caller, state, ctx))?;
     require_holder(node, &args.agent)?;
+    // A drain must outlast a restart, so such a node stays, as it does in a purge.
+    if args.agent.leaving && args.agent.departs && !state.is_drained(node) {
+        return Ok(super::leave::removal(&[node]));
+    }
     if args.agent.leaving {
         return Ok(body_with(&servers_reply(node, state, ctx), vec![Effect::ShortenHeartbeat(node.id.clone())]));
     }

@@ -4,6 +4,7 @@ pub(super) mod admin;
 pub(super) mod client;
 pub(super) mod heartbeat;
 pub(super) mod holder;
+pub(crate) mod leave;
 pub(super) mod ping;
 pub(super) mod pool;
 pub(crate) mod read;

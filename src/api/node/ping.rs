@@ -30,6 +30,7 @@ pub(in crate::api) fn ping(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         // A kept instance of a node that is still down would leave the list for a moment.
         may_list: args.has_published && is_ready,
         is_leaving: args.agent.leaving,
+        withdraws: args.agent.withdraws,
     };
     let interval_millis = ping_interval(state.agent_count(Contact::Heard)).as_millis() as u64;
     Ok(body_with(&NodePingReply { is_ready, interval_millis }, vec![Effect::Ping(ping)]))

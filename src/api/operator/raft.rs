@@ -5,8 +5,8 @@
 use crate::state::State;
 use crate::wire::body::catalog::RaftConfigurationRequest;
 use crate::wire::body::operator::{
-    ConnectionsResponse, LeadershipTransferResponse, RaftConfigurationResponse, RaftIdAddress, RaftPeerByIdRequest,
-    RaftPeerRequest, RaftServer, WriteOnly,
+    ConnectionsResponse, LeadershipTransferResponse, RaftConfigurationResponse, RaftIdAddress, RaftPeerRequest,
+    RaftServer, WriteOnly,
 };
 use crate::wire::body::query::GenericRequest;
 use crate::wire::class::{ErrorKind, NO_LEADER, with_status};
@@ -64,15 +64,30 @@ pub(in crate::api) fn members(ctx: &Ctx) -> impl Iterator<Item = &ServerEntry> {
     ctx.servers.iter().filter(|server| server.is_member)
 }
 
-/// Operator.RaftRemovePeerByID.
+/// Operator.RaftRemovePeerByID. Consul's route may give an address instead.
 pub(in crate::api) fn raft_remove_peer(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let args: RaftPeerByIdRequest = arguments(request)?;
-    access(&args.write.auth_token, state, ctx)?.require_management()?;
-    let Some(peer) = members(ctx).find(|server| server.id == args.id) else {
-        return Err(not_found("id", &args.id).into());
+    let RaftPeerRequest { id, address, write } = arguments(request)?;
+    access(&write.auth_token, state, ctx)?.require_management()?;
+    let peer = if id.is_empty() && !address.is_empty() {
+        // A replacement may have the address of the dead server.
+        let there = members(ctx).filter(|server| server.rpc_addr == address);
+        there.min_by_key(|server| server.status == ServerStatus::Alive).ok_or_else(|| not_found("address", &address))
+    } else {
+        members(ctx).find(|server| server.id == id).ok_or_else(|| not_found("id", &id))
     };
-    check_removable(peer, ctx).map_err(|why| coded(400, format!("server {:?} cannot be removed: {why}", args.id)))?;
-    Ok(Outcome::Cluster { change: ClusterChange::RemovePeer { id: args.id }, reply: Box::default() })
+    remove_peer(peer?, Reply::default(), ctx)
+}
+
+/// Removes a member, if the others can continue without it, and then gives the reply.
+pub(in crate::api) fn remove_peer(peer: &ServerEntry, reply: Reply, ctx: &Ctx) -> HandlerResult {
+    check_removable(peer, ctx).map_err(|why| coded(400, format!("server {:?} cannot be removed: {why}", peer.id)))?;
+    Ok(Outcome::Cluster { change: ClusterChange::RemovePeer { id: peer.id.clone() }, reply: Box::new(reply) })
+}
+
+/// Returns the number of the other voters, and of those among them that are alive.
+pub(in crate::api) fn voters_without(peer: &ServerEntry, ctx: &Ctx) -> (usize, usize) {
+    let staying = || members(ctx).filter(|server| server.voter && server.id != peer.id);
+    (staying().count(), staying().filter(|server| server.status == ServerStatus::Alive).count())
 }
 
 /// Holdfast.SecretRotate. The reply never contains the secret, which can be read only on a member's host.
@@ -89,8 +104,7 @@ fn check_removable(peer: &ServerEntry, ctx: &Ctx) -> Result<(), String> {
     if !peer.voter {
         return Ok(());
     }
-    let staying = || members(ctx).filter(|server| server.voter && server.id != peer.id);
-    let (left, alive) = (staying().count(), staying().filter(|server| server.status == ServerStatus::Alive).count());
+    let (left, alive) = voters_without(peer, ctx);
     if left == 0 {
         return Err("it is the only one with a vote, and all there is would be lost".to_owned());
     }

@@ -1,9 +1,10 @@
 //! Handlers that register and remove nodes without an agent, with their instances and checks.
 
 use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded};
-use crate::api::auth::access::{Authorization, consul_access};
+use crate::api::auth::access::{Authorization, Identity, consul_access};
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::methods::Row;
+use crate::api::node::leave;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::{Ctx, Request};
 use crate::base::service::{
@@ -49,6 +50,8 @@ wire_structs! {
 
     /// Arguments of Holdfast.CatalogDeregister.
     pub struct DeregisterRequest {
+        /// Whether the caller has sent the token itself, which the removal of an agent's node needs.
+        has_own_token: bool = "OwnToken",
         ..removal: CatalogRemoval,
         ..write: WriteRequest,
     }
@@ -91,7 +94,7 @@ pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) 
 
 /// Holdfast.CatalogDeregister. Succeeds also if there is nothing to remove.
 pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
-    let DeregisterRequest { mut removal, write } = arguments(request)?;
+    let DeregisterRequest { has_own_token, mut removal, write } = arguments(request)?;
     let access = consul_access(&write.auth_token, state, ctx)?;
     admit_by_name(request, &access, &removal.node, state, ctx)?;
     check_node_name(&removal.node).map_err(|why| coded(400, why))?;
@@ -100,6 +103,11 @@ pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx
     }
     // An agent may have joined under the name of such a node, which must stay removable.
     if state.agentless_node(&removal.node).is_none() {
+        if let Some(nodes) = leave::dead_nodes(&removal, state) {
+            let is_own = has_own_token && matches!(access.identity, Identity::Token(_));
+            access.require(is_own || !ctx.server.acl_enabled)?;
+            return leave::deregister((&removal, &nodes), &access, state, ctx);
+        }
         require_no_agent(&removal.node, state, ctx)?;
     }
     // The command knows an instance only by the ID that its user has given.
@@ -137,7 +145,7 @@ fn admit_by_name(
     require_place(request, ctx)
 }
 
-fn require_place(request: &Request<'_>, ctx: &Ctx) -> Result<(), HandlerError> {
+pub(in crate::api) fn require_place(request: &Request<'_>, ctx: &Ctx) -> Result<(), HandlerError> {
     debug_assert!(Row::of(request.method).agentless, "{}", request.method);
     let is_admitted = ctx.server.acl_enabled || ctx.server.is_open || request.caller.is_on_loopback();
     if is_admitted { Ok(()) } else { Err(coded(403, NOT_LOCAL)) }

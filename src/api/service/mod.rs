@@ -8,7 +8,7 @@ pub(super) mod delete;
 mod fallback;
 mod freshness;
 mod nomad_json;
-mod published;
+pub(super) mod published;
 pub(crate) mod read;
 pub(crate) mod results;
 pub(crate) mod write;

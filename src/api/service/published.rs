@@ -46,7 +46,7 @@ pub(super) fn own_rights(token: &str, grant: Option<&Authorization>, node: &Node
 }
 
 /// Whether a service may be published. Consul's policies cover only `consul.namespace`.
-pub(super) fn publishes(access: &Authorization, namespace: &str, name: &str, ctx: &Ctx) -> bool {
+pub(in crate::api) fn publishes(access: &Authorization, namespace: &str, name: &str, ctx: &Ctx) -> bool {
     if namespace == ctx.server.consul_namespace {
         access.acl.writes_consul_service(namespace, name)
     } else {

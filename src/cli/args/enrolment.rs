@@ -32,6 +32,17 @@ pub(crate) struct MachineArgs {
     pub reset: bool,
 }
 
+/// Arguments of `holdfast leave`.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub(crate) struct LeaveArgs {
+    /// The directory that was given to "init" or "join"
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// Do not ask, even if the other servers can then survive no failure
+    #[arg(long)]
+    pub yes: bool,
+}
+
 /// Arguments of `holdfast init`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub(crate) struct InitArgs {

@@ -34,8 +34,8 @@ pub(crate) use self::acl::{AclCommand, PolicyCommand, RoleCommand, TokenCommand}
 pub(crate) use self::consul::ConsulCommand;
 pub(crate) use self::doctor::DoctorArgs;
 pub(crate) use self::enrolment::{
-    CaCommand, EnrolmentCommand, GrantArgs, InitArgs, JoinArgs, JoinTokenArgs, JoinTokenCommand, MachineArgs,
-    ProfileCommand, RevokedAgents,
+    CaCommand, EnrolmentCommand, GrantArgs, InitArgs, JoinArgs, JoinTokenArgs, JoinTokenCommand, LeaveArgs,
+    MachineArgs, ProfileCommand, RevokedAgents,
 };
 pub(crate) use self::kv::KvCommand;
 pub(crate) use self::node::{NodeCommand, ServiceCommand};
@@ -207,6 +207,9 @@ pub(crate) enum Command {
     /// Make this machine a server or an agent of that cluster
     #[command(after_help = "Example: sudo holdfast join - < token.txt")]
     Join(JoinArgs),
+    /// Take this machine out of its cluster for good
+    #[command(after_help = "Example: sudo holdfast leave")]
+    Leave(LeaveArgs),
     /// Make, list and revoke the tokens with which machines join
     #[command(after_help = "Example: holdfast join-token --agent --reusable --service 'web-*' --ttl 30d")]
     JoinToken(JoinTokenArgs),

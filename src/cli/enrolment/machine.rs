@@ -358,6 +358,11 @@ impl Machine {
         self.unit.map_or(Ok(()), Unit::stop)
     }
 
+    /// Stops the unit, if there is one, and keeps it from starting again.
+    pub(super) fn retire(&self) -> Result<(), Failure> {
+        self.unit.map_or(Ok(()), Unit::retire)
+    }
+
     /// Whether the package's server is as it was installed, apart from its data.
     fn is_untouched(&self) -> bool {
         !self.is_edited && self.config.is_none() && self.unit.is_none_or(|it| !it.is_edited && it.sockets().is_empty())

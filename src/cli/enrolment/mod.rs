@@ -1,4 +1,4 @@
-//! The commands of a cluster that has its own CA: `init`, `join`, `join-token`, `enrolment`, `ca` and `profile`.
+//! The commands of a cluster that has its own CA: `init`, `join`, `leave`, `join-token`, `enrolment`, `ca` and `profile`.
 
 pub(super) mod admin;
 mod agent_settings;
@@ -6,6 +6,7 @@ mod agents;
 mod config_file;
 pub(super) mod init;
 pub(super) mod join;
+pub(super) mod leave;
 mod machine;
 pub(super) mod machine_profile;
 mod own_server;

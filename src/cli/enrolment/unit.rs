@@ -37,9 +37,13 @@ impl Unit {
 
     /// Returns the socket units that start this one, now or after a boot.
     pub(super) fn sockets(self) -> Vec<String> {
+        self.sockets_among(&["", "-http", "-consul"])
+    }
+
+    fn sockets_among(self, endings: &[&str]) -> Vec<String> {
         let stem = self.name.trim_end_matches(".service");
         let is_on = |name: &String| ["is-active", "is-enabled"].iter().any(|verb| systemctl(&[verb, name]).is_ok());
-        ["", "-http", "-consul"].into_iter().map(|port| format!("{stem}{port}.socket")).filter(is_on).collect()
+        endings.iter().map(|ending| format!("{stem}{ending}.socket")).filter(is_on).collect()
     }
 
     /// Returns the TCP ports of [`Unit::sockets`].
@@ -108,6 +112,13 @@ impl Unit {
     /// Starts the unit at every boot, and now without waiting.
     pub(super) fn enable(self) -> Result<(), Failure> {
         systemctl(&["enable", self.name]).and_then(|_| systemctl(&["--no-block", "start", self.name])).map(drop)
+    }
+
+    /// Stops and disables the unit and the socket units that would start it.
+    pub(super) fn retire(self) -> Result<(), Failure> {
+        let mut names = self.sockets_among(&["", "-http", "-consul", "-unix", "-dns"]);
+        names.push(self.name.to_owned());
+        names.iter().try_for_each(|name| systemctl(&["disable", "--now", name]).map(drop))
     }
 
     /// Keeps the unit from starting at boot.

@@ -13,7 +13,7 @@ mod hold;
 mod lock;
 mod once;
 mod path;
-mod purge;
+pub(super) mod purge;
 mod spec;
 mod tree;
 mod txn;

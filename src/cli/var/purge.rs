@@ -168,7 +168,7 @@ fn deletion(var: &VariableMetadata) -> TxnOp {
 }
 
 /// Asks on the terminal whether to `verb` `what`. `participle` is that of the verb, for a refusal.
-pub(super) fn confirm(verb: &str, what: &str, participle: &str) -> Result<(), Failure> {
+pub(in crate::cli) fn confirm(verb: &str, what: &str, participle: &str) -> Result<(), Failure> {
     if !io::stdin().is_terminal() {
         let verb = verb.to_lowercase();
         return Err(Failure::Usage(format!("this would {verb} {what}: add --yes, or run it on a terminal")));

@@ -1,7 +1,7 @@
 //! Translates the command line and the files of `consul agent` into holdfast's configuration keys.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use base64::Engine;
@@ -9,19 +9,16 @@ use base64::Engine;
 use super::flags::{CommandLine, parse_flag};
 use super::reader::{Given, Reader};
 use super::server_dir::{self, OWN_DIR};
-use super::values::{ConsulSettings, parse_ip, quoted};
+use super::values::{ConsulSettings, quoted};
 use super::verdicts::{self, Verdict};
 use crate::base::secret::{self, Token};
 use crate::base::time::{format_duration, parse_go_duration};
-use crate::config::consul::{ConsulSources, GivenSecrets, OPEN};
+use crate::config::consul::{ConsulSources, GivenSecrets, JoinPorts, OPEN};
 use crate::config::node::consul::Fate;
 use crate::config::{CONSUL_VALUE_BYTES_MAX, Overrides};
 use crate::edge::net::interfaces::InterfaceAddress;
 use crate::edge::node::services_dir;
 
-/// Consul's default ports for its servers and for gossip.
-const SERVER_PORT: u16 = 8300;
-const GOSSIP_PORT: u16 = 8301;
 /// The least value of `locks.min_ttl`.
 const TTL_MIN: std::time::Duration = std::time::Duration::from_secs(2);
 
@@ -31,6 +28,7 @@ const TAKEN: &str = "acl.enabled acl.default_policy acl.tokens.initial_managemen
     acl_agent_token acl_master_token addresses advertise_addr bind_addr bootstrap bootstrap_expect client_addr data_dir \
     datacenter default_query_time dns_config domain enable_local_script_checks enable_script_checks encrypt \
     limits.http_max_conns_per_client limits.kv_max_value_size limits.txn_max_req_len log_level max_query_time node_meta session_ttl_min \
+    acl.tokens.agent_recovery acl.tokens.agent_master acl_agent_master_token leave_on_terminate skip_leave_on_interrupt \
     node_name ports recursor recursors retry_join server start_join ui ui_config.enabled";
 
 /// The settings that are translated if the HTTPS port is on. Without a demand for certificates, no CA is needed.
@@ -47,6 +45,10 @@ pub(in crate::edge) struct Translation {
     pub(in crate::edge) sources: ConsulSources,
     /// Consul's data directory, unless the data is temporary.
     pub(in crate::edge) data_dir: Option<PathBuf>,
+    /// The agent's part of `LikeConsul`, if the process is `holdfastd agent`: whether it has ACLs, and its ports.
+    pub(in crate::edge) as_consul: Option<(bool, JoinPorts)>,
+    /// Whether TERM, and whether INT, makes the process leave its cluster.
+    pub(in crate::edge) leaves_on: [bool; 2],
     /// The warnings to log at the start.
     pub(in crate::edge) warnings: Vec<String>,
 }
@@ -74,7 +76,12 @@ pub(in crate::edge) fn translate(
     let mut it = Translator { reader, is_dev: line.is_dev, keys: Vec::new(), warnings: warnings.collect() };
     it.judge_the_rest();
     let is_server = it.switch(&["server"]).unwrap_or(line.is_dev);
-    let (agent, mut secrets, join) = (ConsulSettings::of(&mut it.reader), it.tokens(), it.join_list());
+    let (agent, mut secrets, ports) = (ConsulSettings::of(&mut it.reader), it.tokens(), it.join_ports());
+    let (join, as_consul) = (it.join_list(ports), Some((it.has_acls(), ports)));
+    let leaves_on = [
+        it.switch(&["leave_on_terminate"]).unwrap_or(!is_server),
+        !it.switch(&["skip_leave_on_interrupt"]).unwrap_or(is_server),
+    ];
     let mut errors = Vec::new();
     it.agent_keys(&agent);
     it.limits();
@@ -91,10 +98,10 @@ pub(in crate::edge) fn translate(
         secrets.cluster = it.gossip_key(stored.as_deref());
         let (has_key, had_key) =
             (!secrets.cluster.0.is_empty(), data_dir.as_deref().is_some_and(server_dir::had_gossip_key));
-        errors.extend(it.server_keys(&agent, &join, (has_key, had_key)).err());
+        errors.extend(it.server_keys(&agent, (&join, ports), (has_key, had_key)).err());
     } else {
         secrets.cluster = it.gossip_key(None);
-        errors.extend(it.client_keys(&join).err());
+        errors.extend(it.client_keys(&join, &secrets).err());
     }
     let log = it.log_filter();
     for loss in &it.reader.losses {
@@ -106,8 +113,9 @@ pub(in crate::edge) fn translate(
         return Err(errors);
     }
     let set = it.keys.into_iter().map(Into::into).chain(line.set.iter().cloned()).collect();
-    let overrides = Overrides { set, log, dev: line.is_dev, ..Overrides::default() };
-    Ok(Translation { overrides, is_server, secrets, sources: line.sources.clone(), data_dir, warnings: it.warnings })
+    let overrides = Overrides { set, log, dev: line.is_dev, awaits_join: true, ..Overrides::default() };
+    let (sources, warnings) = (line.sources.clone(), it.warnings);
+    Ok(Translation { overrides, is_server, secrets, sources, data_dir, as_consul, leaves_on, warnings })
 }
 
 fn list(items: &[impl ToString]) -> String {
@@ -238,6 +246,7 @@ impl Translator {
             consul: token(&[default]),
             dns: token(&[&["acl.tokens.dns"], default]),
             node: token(&[&["acl.tokens.config_file_service_registration"], default, agent]),
+            recovery: token(&[&["acl.tokens.agent_recovery", "acl.tokens.agent_master", "acl_agent_master_token"]]),
         }
     }
 
@@ -251,12 +260,13 @@ impl Translator {
         Token(key.or(stored.map(|text| decode(text).unwrap_or_else(|| text.to_owned()))).unwrap_or_default())
     }
 
-    /// Returns the addresses of the servers. A join list has gossip ports: the usual one stands for the servers' port, and
-    /// a server listens on any other that it has.
-    fn join_list(&mut self) -> Vec<String> {
-        let (server_port, gossip_port) =
-            (self.port("ports.server", SERVER_PORT), self.port("ports.serf_lan", GOSSIP_PORT));
-        let usual = if gossip_port == GOSSIP_PORT { server_port } else { SERVER_PORT };
+    fn join_ports(&mut self) -> JoinPorts {
+        let usual = JoinPorts::default();
+        JoinPorts { server: self.port("ports.server", usual.server), gossip: self.port("ports.serf_lan", usual.gossip) }
+    }
+
+    /// Returns the addresses of the servers.
+    fn join_list(&mut self, ports: JoinPorts) -> Vec<String> {
         let mut found = Vec::new();
         for given in self.reader.items(&["retry_join", "start_join"]) {
             if given.text.contains("provider=") {
@@ -264,17 +274,12 @@ impl Translator {
                 continue;
             }
             for word in self.reader.evaluated(&given, true).unwrap_or_default().split_whitespace() {
-                let (host, port) = match (parse_ip(word), word.rsplit_once(':')) {
-                    (Some(IpAddr::V6(ip)), _) => (format!("[{ip}]"), Some(gossip_port)),
-                    (_, Some((host, port))) => (host.to_owned(), port.parse().ok()),
-                    (_, None) => (word.to_owned(), Some(gossip_port)),
-                };
-                // A wildcard leads to this machine, for Consul too.
-                let host = if parse_ip(&host).is_some_and(|ip| ip.is_unspecified()) { "127.0.0.1" } else { &host };
-                match port.map(|port| format!("{host}:{}", if port == GOSSIP_PORT { usual } else { port })) {
+                match ports.server_address(word) {
                     Some(address) if found.contains(&address) => {}
-                    Some(address) if crate::config::check_tcp_target(&address).is_ok() => found.push(address),
-                    _ => self.reader.lose(&given, "must be a host name or an IP address, with or without a port", true),
+                    Some(address) => found.push(address),
+                    None => {
+                        self.reader.lose(&given, "must be a host name or an IP address, with or without a port", true)
+                    }
                 }
             }
         }
@@ -284,14 +289,13 @@ impl Translator {
     fn server_keys(
         &mut self,
         agent: &ConsulSettings,
-        join: &[String],
+        (join, JoinPorts { server: port, gossip: gossip_port }): (&[String], JoinPorts),
         (has_key, had_key): (bool, bool),
     ) -> Result<(), String> {
         let any = if self.is_dev { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
         let bind = self.reader.address("bind_addr").unwrap_or(any.into());
-        let (port, gossip_port) = (self.port("ports.server", SERVER_PORT), self.port("ports.serf_lan", GOSSIP_PORT));
         self.set("listen.rpc", SocketAddr::new(bind, port));
-        if gossip_port != GOSSIP_PORT {
+        if gossip_port != JoinPorts::default().gossip {
             self.set("listen.join", SocketAddr::new(bind, gossip_port));
         }
         agent.address.iter().for_each(|address| self.set("advertise.rpc", SocketAddr::new(*address, port)));
@@ -337,7 +341,7 @@ impl Translator {
         Ok(())
     }
 
-    fn client_keys(&mut self, join: &[String]) -> Result<(), String> {
+    fn client_keys(&mut self, join: &[String], secrets: &GivenSecrets) -> Result<(), String> {
         for (key, value) in [("role", "relay"), ("node.enabled", "true"), ("listen.rpc", "127.0.0.1:0")] {
             self.set(key, value);
         }
@@ -352,6 +356,17 @@ impl Translator {
         {
             return Err("-bootstrap and -bootstrap-expect need -server".to_owned());
         }
-        if join.is_empty() { Err("an agent without -server needs a server in -retry-join".to_owned()) } else { Ok(()) }
+        if !join.is_empty() {
+            return Ok(());
+        }
+        if !self.reader.items(&["retry_join", "start_join"]).is_empty() {
+            return Err("an agent without -server needs a server in -retry-join".to_owned());
+        }
+        if self.has_acls() && secrets.recovery.0.is_empty() {
+            return Err("with ACLs, a client needs -retry-join, or acl.tokens.agent_recovery for agent/join".to_owned());
+        }
+        self.warnings
+            .push("there is no -retry-join: this agent waits for agent/join, unless it has joined before".into());
+        Ok(())
     }
 }

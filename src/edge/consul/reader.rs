@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 use super::flags::{CommandLine, FlagValue, parse_flag};
 use super::template;
-use super::values::{Loss, parse_ip};
+use super::values::Loss;
+use crate::config::consul::parse_ip;
 use crate::config::node::consul::{Fate, Note};
 use crate::edge::net::interfaces::InterfaceAddress;
 use crate::edge::node::services_dir;

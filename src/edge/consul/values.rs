@@ -11,6 +11,7 @@ use crate::base::service::recursion::{RECURSORS_MAX, parse_recursor};
 use crate::base::service::zone::{ZoneOptions, parse_domain};
 use crate::base::time::parse_go_duration;
 use crate::config::consul::ConsulTls;
+use crate::config::consul::parse_ip;
 use crate::config::node::consul::Note;
 use crate::config::{Config, Overrides};
 use crate::edge::net::interfaces;
@@ -66,10 +67,6 @@ pub(crate) fn quoted(text: &str) -> String {
 fn is_accepted(lines: &str) -> bool {
     let text = format!("role = 'relay'\nrelay.servers = ['server.invalid:1']\n{lines}");
     Config::parse("", &text, &Overrides::default(), "host").is_ok()
-}
-
-pub(super) fn parse_ip(text: &str) -> Option<IpAddr> {
-    text.trim().trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().ok().map(|ip| ip.to_canonical())
 }
 
 impl ConsulSettings {

@@ -62,7 +62,7 @@ const SETTINGS: &[(&str, Verdict, &str)] = &[
     ("auto_reload_config", Lost, "files are read only at a reload"),
     ("encrypt encrypt_* gossip_* serf_* disable_keyring_file", Unneeded, "there is no gossip"),
     ("retry_interval retry_max rejoin_after_leave", Unneeded, "an agent tries until a server answers"),
-    ("leave_on_terminate skip_leave_on_interrupt", Unneeded, "a stopping agent tells the servers"),
+    ("leave_on_terminate skip_leave_on_interrupt", Replaced, "\"holdfast leave\"; a mere stop never leaves"),
     ("reconnect_timeout advertise_reconnect_timeout", Replaced, "heartbeat.purge_after"),
     ("node_id disable_host_node_id", Unneeded, "an agent makes its own ID"),
     ("performance protocol raft_* check_update_interval", Unneeded, "the setting tunes Consul's own protocols"),
@@ -123,8 +123,8 @@ const OF_AGENT: &[(&str, Verdict, &str)] = &[
     ("acl.enable_key_list_policy acl_enable_key_list_policy", Protection, NO_LIST_POLICY),
     (
         "acl.enable_token_* acl.policy_ttl acl.role_ttl acl.token_ttl acl.down_policy acl.msp_disable_bootstrap acl_ttl \
-         acl.tokens.replication acl.tokens.agent_recovery acl.tokens.agent_master acl.tokens.managed_service_provider \
-         acl_down_policy acl_agent_master_token acl_replication_token acl_enforce_version_8 enable_acl_replication",
+         acl.tokens.replication acl.tokens.managed_service_provider \
+         acl_down_policy acl_replication_token acl_enforce_version_8 enable_acl_replication",
         Unneeded,
         "the servers check every token",
     ),

@@ -67,6 +67,8 @@ use super::workers::logging::{self, Logs, Style};
 use super::workers::reload::{ConfigReader, ConfigSource, LoadedConfig, Reloader};
 use super::workers::snapshot_in::SnapshotReceiver;
 
+pub use crate::server::io::LEFT;
+
 /// Exit status after a requested shutdown.
 pub const STOPPED: u8 = 0;
 /// Exit status for a bad configuration or command line.
@@ -167,11 +169,12 @@ struct Consensus {
     _lock: super::storage::data_dir::DataDirLock,
 }
 
-/// The addresses of a server's RPC port.
+/// The addresses of a server's RPC port, and the inbox of its event loop.
 #[derive(Clone)]
 struct Listening {
     bound: SocketAddr,
     advertised: String,
+    inbox: InboxSender,
 }
 
 /// Runs a server or a relay. A server calls `on_listening` just before its event loop starts.
@@ -183,7 +186,7 @@ fn serve(
     on_listening: impl FnOnce(Listening),
 ) -> Result<u8, String> {
     if loaded.config.relay.is_some() {
-        return relay::serve(source, loaded, signals, logs);
+        return relay::serve(source, loaded, signals, logs, None);
     }
     let config = &loaded.config;
     let clock = SystemClock::start();
@@ -249,8 +252,11 @@ fn serve(
     for fault in &loaded.tls.faults {
         error!("others will refuse this server's certificate, replace it and reload: {fault}");
     }
-    let listening =
-        Listening { bound: address_of(&listeners, Listener::Rpc)?, advertised: settings.advertise_rpc.clone() };
+    let listening = Listening {
+        bound: address_of(&listeners, Listener::Rpc)?,
+        advertised: settings.advertise_rpc.clone(),
+        inbox: inbox.clone(),
+    };
     let machine = Server::new(settings, consensus.current_state.clone(), clock.now(), clock.wall());
     let mut expiry = expiry::ExpiryWarnings::default();
     expiry.watch_all(&loaded.tls);
@@ -275,6 +281,7 @@ fn serve(
         succession: None,
         bootstrap_reset: config.acl_enabled.then(|| BootstrapReset::new(folder.path())),
         post: inbox,
+        own_server: None,
     };
     let needs_others = config.bootstrap_expect > 1 || !config.join.is_empty();
     if needs_others && !loaded.tls.faults.is_empty() {

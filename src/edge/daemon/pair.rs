@@ -7,9 +7,10 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
+use std::time::Duration;
 
 use crate::config::node::consul::ConsulFiles;
-use crate::config::{Assignment, Config, Overrides};
+use crate::config::{Assignment, Config, LikeConsul, Overrides};
 use crate::edge::consul::agent::{Translation, translate};
 use crate::edge::consul::flags::CommandLine;
 use crate::edge::consul::server_dir::{check_no_consul_data, remember_gossip_key};
@@ -19,7 +20,7 @@ use crate::edge::sys::signals::Signals;
 use crate::edge::workers::logging::Logs;
 use crate::edge::workers::reload::{ConfigReader, ConfigSource, LoadedConfig};
 
-use super::{BAD_CONFIGURATION, LOST, Listening, STOPPED, dev_summary, relay, report, run_with, serve};
+use super::{BAD_CONFIGURATION, LEFT, LOST, Listening, STOPPED, dev_summary, relay, report, run_with, serve};
 
 /// The beginnings of the keys that only the agent gets, and of those that both halves get.
 const AGENT_KEYS: &str = "listen.consul listen.dns listen.unix consul.local_networks consul.token_file consul.ui dns. \
@@ -35,6 +36,9 @@ const AGENT_DEFAULTS: [&str; 6] = [
     "listen.consul=127.0.0.1:4650",
     "listen.dns=127.0.0.1:4653",
 ];
+
+/// Time in which `consul leave` in a container reports its success, before the end of the container kills it.
+const LAST_COMMAND: Duration = Duration::from_millis(300);
 
 const HELP: &str = "\
 Usage: holdfastd agent [FLAGS]
@@ -96,15 +100,16 @@ fn run(
     all: &Translation,
     read_all: ReadAll,
     host_name: String,
-    signals: Signals,
+    mut signals: Signals,
     prepare_log: fn(&Config, &Logs),
 ) -> u8 {
+    signals.leaves_on = all.leaves_on;
     let warn = || all.warnings.iter().for_each(|text| log::warn!("{text}"));
     if !all.is_server {
         let reader = ConfigReader::new(move |before| agent_config(read_all()?, &host_name, before));
         return run_with(&reader, |loaded, logs| {
             warn();
-            serve(&reader, loaded, signals, logs, drop)
+            serve(&reader, loaded, signals, logs, drop).map(after_leaving)
         });
     }
     let for_server = Arc::clone(&read_all);
@@ -134,25 +139,37 @@ fn serve_both(
     let temporary = loaded.config.data_dir.is_none().then(DataFolder::temporary).transpose()?;
     let data_dir = loaded.config.data_dir.as_deref().or(temporary.as_ref().map(DataFolder::path));
     let (config, state_dir) = (loaded.config.clone(), data_dir.map(|dir| dir.join("agent")).unwrap_or_default());
-    let (server_signals, mut stop) = signals.split_off().map_err(|error| error.to_string())?;
+    let system = |error: std::io::Error| error.to_string();
+    let server_signals = signals.split_off().map_err(system)?;
+    let (mut stop, mut stop_agent) = (server_signals.stopper().map_err(system)?, signals.stopper().map_err(system)?);
     let (sender, listening) = crossbeam_channel::bounded(1);
     let server_logs = logs.clone();
     thread::scope(|scope| {
         let server = scope.spawn(move || {
             let status = serve(reader, loaded, server_signals, server_logs, move |at| _ = sender.send(at));
-            Signals::request_stop();
+            let _ = stop_agent.write_all(&[0]);
             status
         });
-        let agent = listening.recv().map_or(Ok(STOPPED), |listening| {
+        let agent = listening.recv().map_or(Ok(STOPPED), |listening: Listening| {
+            let inbox = Some(listening.inbox.clone());
             let server = OwnServer { config, listening, state_dir };
             let reader = ConfigReader::new(move |before| server.agent_config(read_all()?, before));
             let loaded = reader.read_all().inspect_err(|errors| report(errors));
-            loaded.map_or(Ok(BAD_CONFIGURATION), |loaded| relay::serve(&reader, loaded, signals, logs))
+            loaded.map_or(Ok(BAD_CONFIGURATION), |loaded| relay::serve(&reader, loaded, signals, logs, inbox))
         });
         // The write fails if the server has ended first.
         let _ = stop.write_all(&[0]);
-        Ok(server.join().unwrap_or(Ok(LOST))?.max(agent?))
+        Ok(server.join().unwrap_or(Ok(LOST))?.max(after_leaving(agent?)))
     })
+}
+
+/// Returns the exit status for that of the agent. A container's runtime would take any but 0 for a failure.
+fn after_leaving(status: u8) -> u8 {
+    if status != LEFT {
+        return status;
+    }
+    thread::sleep(LAST_COMMAND);
+    STOPPED
 }
 
 fn is_among(keys: &str, set: &Assignment) -> bool {
@@ -172,6 +189,10 @@ fn agent_config(all: Translation, host_name: &str, before: &ConsulFiles) -> Resu
     let mut config = source.read_with(all.sources, before)?;
     (config.given.consul, config.given.dns, config.given.node) =
         (all.secrets.consul, all.secrets.dns, all.secrets.node);
+    if let Some((expects_acls, join_ports)) = all.as_consul {
+        config.like_consul = LikeConsul { is_consul_agent: true, expects_acls, join_ports, ..config.like_consul };
+        config.given.recovery = all.secrets.recovery;
+    }
     // The agent beside a server follows whichever cluster that server has.
     if !all.is_server {
         (config.given.cluster, config.like_consul.has_consul_membership) = (all.secrets.cluster, true);
@@ -188,7 +209,7 @@ struct OwnServer {
 
 impl OwnServer {
     fn agent_config(&self, mut all: Translation, before: &ConsulFiles) -> Result<Config, Vec<String>> {
-        let Listening { mut bound, advertised } = self.listening.clone();
+        let Listening { mut bound, advertised, .. } = self.listening.clone();
         if bound.ip().is_unspecified() {
             bound.set_ip(if bound.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
         }

@@ -61,6 +61,7 @@ pub(super) fn serve(
     mut loaded: LoadedConfig,
     signals: Signals,
     logs: Logs,
+    own_server: Option<InboxSender>,
 ) -> Result<u8, String> {
     let _state_dir = set_up_node(&mut loaded)?;
     let config = &loaded.config;
@@ -117,6 +118,7 @@ pub(super) fn serve(
         succession: Some(Succession::new().map_err(system)?),
         bootstrap_reset: None,
         post: inbox,
+        own_server,
     };
     let parts =
         LoopParts { machine, poll, bell: waker, clock, listeners, signals: Some(signals), channels, hands: services };

@@ -20,10 +20,13 @@ use crate::conn::tls::ExpiryWaiver;
 use crate::edge::tls::members::MembersOnly;
 use crate::edge::tls::trust::provider;
 use crate::server::io::{RenewalError, RenewalErrorKind as Kind};
-use crate::wire::certificate::{Fingerprint, fingerprint, inspect, key_pair, signing_request};
+use crate::wire::certificate::{Fingerprint, fingerprint, inspect, key_pair, signing_request, sponsorship};
 use crate::wire::chain_only::signature_methods;
 use crate::wire::class::{ErrorKind, split_status, without_hops};
-use crate::wire::enrolment::{ENROL, EnrolRequest, EnrolResponse, IssuedCertificate, RENEW, RenewRequest, TOO_EARLY};
+use crate::wire::enrolment::{
+    ENROL, EnrolRequest, EnrolResponse, IssuedCertificate, LEAVE, LeaveRequest, LeaveResponse, RENEW, RenewRequest,
+    TOO_EARLY,
+};
 use crate::wire::first_byte::{ENROLMENT, FirstByte};
 use crate::wire::msgpack::{Bytes, Decoder, Msg, owned};
 use crate::wire::{pem, rpc};
@@ -213,6 +216,17 @@ impl EnrolmentClient {
             held.adopt(issued.clone())?;
             Ok(issued)
         })
+    }
+
+    /// Takes the next step in ending the enrolment of `held`.
+    ///
+    /// # Errors
+    /// No server has taken it.
+    pub(crate) fn leave(&self, held: &Credentials, accepts_risk: bool) -> Result<LeaveResponse, RenewalError> {
+        let mut request =
+            LeaveRequest { proof: Bytes(sponsorship(&held.key, LEAVE)?), accepts_risk, ..Default::default() };
+        request.write.region.clone_from(&held.record.region);
+        self.ask_each(|address| self.call(address, LEAVE, &request).map_err(|(error, _)| error))
     }
 
     /// Asks one server after the other, until one succeeds or refuses for good.

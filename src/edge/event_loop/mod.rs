@@ -153,6 +153,8 @@ pub(crate) struct Services {
     pub bootstrap_reset: Option<BootstrapReset>,
     /// Inbox sender for threads that the loop starts.
     pub post: InboxSender,
+    /// The inbox of the server in this node agent's process, if there is one.
+    pub own_server: Option<InboxSender>,
 }
 
 /// Channels from other threads. Use `crossbeam_channel::never()` for a thread that does not exist.
@@ -446,9 +448,13 @@ impl<M: Machine> EventLoop<M> {
 
     fn handle_signals(&mut self) {
         let Some(caught) = self.signals.as_mut().map(Signals::take) else { return };
+        if caught.machine_stops {
+            self.feed(Input::MachineStops);
+        }
         for _ in 0..caught.stop {
+            let leaves = caught.leaves && !self.stopping;
             self.begin_to_stop();
-            self.feed(Input::Stop);
+            self.feed(if leaves { Input::Leave } else { Input::Stop });
         }
         if caught.dump_metrics {
             self.feed(Input::DumpMetrics);
@@ -535,6 +541,7 @@ impl<M: Machine> EventLoop<M> {
             InboxMessage::Node(input) => self.feed_node(input),
             InboxMessage::Resolved { ticket, result } => self.resolved(ticket, result),
             InboxMessage::AuditSynced(ticket, is_durable) => self.feed(Input::AuditSynced { ticket, is_durable }),
+            InboxMessage::Order(order) => self.feed(Input::Order(order)),
             InboxMessage::ClusterKept => self.feed_file_reply(Input::ClusterKept),
             InboxMessage::SecretKept => self.feed_file_reply(Input::SecretKept),
             InboxMessage::KeyFiles(files) => self.feed_file_reply(Input::KeyFiles(files)),

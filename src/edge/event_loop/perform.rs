@@ -109,6 +109,13 @@ impl<M: Machine> EventLoop<M> {
                 self.begin_to_stop();
                 self.follow_ups.push_back(Input::Stop);
             }
+            Output::Leave => {
+                self.begin_to_stop();
+                self.follow_ups.push_back(Input::Leave);
+            }
+            Output::ToOwnServer(order) => {
+                _ = self.services.own_server.as_ref().map(|inbox| inbox.tell(InboxMessage::Order(order)));
+            }
             Output::Log { level, target, text } => log::log!(target: target, level, "{text}"),
             Output::Monitor(level) => {
                 if let Some(logs) = &self.services.logs {

@@ -15,7 +15,7 @@ use crate::api::var::encryption::VariableCipher;
 use crate::base::id::CallId;
 use crate::edge::enrolment::renew::RenewalResult;
 use crate::edge::tls::public::Reading;
-use crate::server::io::{JobOutcome, NodeInput};
+use crate::server::io::{JobOutcome, NodeInput, ServerOrder};
 use crate::server::tasks::backups::BackupReport;
 use crate::state::State;
 use crate::wire::raft::KeyFile;
@@ -86,6 +86,8 @@ pub(crate) enum InboxMessage {
         /// At least one address, or an error worded as in Go.
         result: Result<Vec<SocketAddr>, String>,
     },
+    /// The node agent in this server's process has given an order.
+    Order(ServerOrder),
     /// The cluster file is durable.
     ClusterKept,
     /// The cluster's secret is on disk.

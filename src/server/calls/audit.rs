@@ -222,7 +222,11 @@ pub(in crate::server) fn abandoned(cx: &mut ServerContext<'_>, id: CallId) {
     let Some(call) = cx.calls.get(id).filter(|_| cx.settings.audit) else { return };
     let Phase::Active(active) = &call.phase else { return };
     let may_take_effect = match active.step() {
-        Step::Proposing(_) | Step::MakingKey | Step::Reloading { .. } | Step::AtNode { .. } => true,
+        Step::Proposing(_)
+        | Step::MakingKey
+        | Step::Reloading { .. }
+        | Step::ChangingMembership { .. }
+        | Step::AtNode { .. } => true,
         // The server that has received the call audits it.
         Step::Forwarded(_) | Step::Merged { .. } => false,
         _ => active.written.is_some() || active.maybe_applied,

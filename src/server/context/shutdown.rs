@@ -9,6 +9,9 @@ use crate::base::time::Instant;
 
 /// Time for which a draining process lets other servers end the wait of a call, before it fails the call itself.
 const HAND_BACK_AFTER: Duration = Duration::from_secs(2);
+/// Time limit of a node agent's departure. With the drains of the agent and of its server, the stop of a container then
+/// takes at most 8 seconds.
+const LEAVE_LIMIT: Duration = Duration::from_millis(3500);
 
 /// The next stage of shutdown to perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +27,7 @@ pub(in crate::server) enum ShutdownAction {
 }
 
 /// The progress of shutdown.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::server) struct Shutdown {
     /// Timeouts of the leadership transfer and of the drain.
     limits: (Duration, Duration),
@@ -36,12 +39,38 @@ pub(in crate::server) struct Shutdown {
     /// Whether the listeners are being closed, so that connections accepted just before may still be reported.
     closing_listeners: bool,
     ended: bool,
+    /// Whether the process leaves its cluster.
+    is_leaving: bool,
 }
 
 impl Shutdown {
     pub(in crate::server) fn new(handing_over: Duration, draining: Duration) -> Shutdown {
-        let limits = (handing_over, draining);
-        Shutdown { limits, handing_over: None, draining: None, looked_at: None, closing_listeners: false, ended: false }
+        Shutdown { limits: (handing_over, draining), ..Shutdown::default() }
+    }
+
+    /// Whether the process leaves its cluster. A server does so before it is asked to stop.
+    pub(in crate::server) fn is_leaving(&self) -> bool {
+        self.is_leaving
+    }
+
+    /// Whether the process leaves or is about to stop, so that others should not count on it.
+    pub(in crate::server) fn is_going(&self) -> bool {
+        self.is_leaving || self.is_stopping()
+    }
+
+    /// Whether the process waits for its successor or for its departure, before it drains.
+    pub(in crate::server) fn is_handing_over(&self) -> bool {
+        self.handing_over.is_some()
+    }
+
+    /// Notes that a server gives up its vote.
+    pub(in crate::server) fn give_up_vote(&mut self) {
+        self.is_leaving = true;
+    }
+
+    /// Begins the stop of a node agent that leaves. Its departure takes the place of a handover.
+    pub(in crate::server) fn on_leave(&mut self, now: Instant) {
+        (self.is_leaving, self.handing_over) = (true, Some(now + LEAVE_LIMIT));
     }
 
     /// Whether the process is about to stop.
@@ -71,10 +100,10 @@ impl Shutdown {
         Some(self.drain(now))
     }
 
-    /// Begins the drain once another server leads or the transfer has timed out.
-    pub(in crate::server) fn on_leader(&mut self, now: Instant, is_another: bool) -> Option<ShutdownAction> {
+    /// Begins the drain once the handover or the departure `is_done` or has timed out.
+    pub(in crate::server) fn on_leader(&mut self, now: Instant, is_done: bool) -> Option<ShutdownAction> {
         let until = self.handing_over?;
-        if !is_another && now < until {
+        if !is_done && now < until {
             return None;
         }
         self.handing_over = None;

@@ -392,6 +392,7 @@ impl Server {
                 Some(Step::Forwarded(_)) => self.forwarding.on_forward_timeout(cx, id),
                 Some(Step::AtNode { .. }) => self.forwarding.on_node_due(cx, id),
                 Some(Step::Reloading { .. }) => Next::Fail(reloads::overdue()),
+                Some(Step::ChangingMembership { .. }) => Next::fail(super::relay::membership::NOT_ADMITTED),
                 Some(Step::Queued { .. }) => {
                     self.lock_queue.run_turn(cx, id, true);
                     Next::Wait

@@ -29,7 +29,7 @@ impl HealthEffect {
         match input {
             Input::Heard(_) | Input::LogLine(_) => HealthEffect::None,
             Input::Timeout => HealthEffect::Timeout,
-            Input::Process(_) | Input::Stop | Input::DumpMetrics => HealthEffect::AtOnce,
+            Input::Process(_) | Input::Stop | Input::Leave | Input::DumpMetrics => HealthEffect::AtOnce,
             _ => HealthEffect::Later,
         }
     }

@@ -45,7 +45,7 @@ use super::Server;
 use super::context::context;
 use super::dns::Client;
 use super::forwarding::SHARED_A_STEP;
-use super::io::{Input, Output, Reload};
+use super::io::{Input, Output, Reload, ServerOrder};
 use super::lookups::Lookups;
 use super::relay::role::RelayRole;
 use super::report::stats;
@@ -122,6 +122,10 @@ impl Server {
             Input::ServicesReloaded(result) => self.on_node_setup(now, result),
             Input::Renewed(result) => self.on_renewed(now, *result),
             Input::Stop => self.on_stop(now),
+            Input::Leave => self.on_leave(now),
+            Input::MachineStops => self.with_agent(now, |agent, cx, _| agent.withdraw(cx)),
+            Input::Order(ServerOrder::Join(address)) => self.peers.join(context!(self, now), &address),
+            Input::Order(ServerOrder::Leave) => self.give_up_vote(now),
             Input::Node(input) => self.with_agent(now, |agent, cx, links| agent.on_input(cx, links, input)),
             Input::DumpMetrics => {
                 self.metrics();
@@ -137,6 +141,9 @@ impl Server {
 
     fn on_input_end(&mut self, now: Instant, effect: HealthEffect) {
         self.watch_health(now, effect);
+        if self.relay.is_some() && self.shutdown.is_handing_over() {
+            self.drain_after_handover(now);
+        }
         // Unlike a server's sessions, those of a relay count towards the limits of clients until they expire.
         if self.relay.is_some() && self.shutdown.is_draining() {
             self.stop_agent_if_deserted(now);

@@ -133,6 +133,7 @@ impl Server {
                 let next = self.top_calls.on_answer(context!(self, now), id, to, how);
                 self.calls.resume(id, next);
             }
+            (Purpose::Join(id), how) => self.on_join_answer(now, id, to, how),
             (Purpose::Lookup, how) => {
                 self.lookups.on_result(context!(self, now), &mut self.forwarding, (ticket, to), how)
             }

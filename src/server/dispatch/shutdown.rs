@@ -9,7 +9,7 @@ use crate::forward::outbound;
 use crate::forward::route::after_hold;
 use crate::server::Server;
 use crate::server::context::{Next, context, shutdown};
-use crate::server::io::Output;
+use crate::server::io::{LEFT, Output};
 use crate::server::streams::ServedStreams;
 use crate::server::tables::calls::Step;
 use crate::wire::class::NO_LEADER;
@@ -27,6 +27,25 @@ impl Server {
         self.apply_shutdown_action(now, action);
     }
 
+    /// Like [`Server::on_stop`], but a node agent first leaves its cluster. A repetition changes nothing.
+    pub(super) fn on_leave(&mut self, now: Instant) {
+        if self.relay.is_none() {
+            self.on_stop(now);
+        } else if !self.shutdown.is_stopping() {
+            self.shutdown.on_leave(now);
+            self.begin_departure(now);
+        }
+    }
+
+    /// Asks the leader to remove this server. With a shared log, votes count for nothing and no server could return.
+    pub(super) fn give_up_vote(&mut self, now: Instant) {
+        if !self.settings.shares_log {
+            self.shutdown.give_up_vote();
+            self.peers.broadcast_status(context!(self, now));
+            self.peers.attend_to_leavers(context!(self, now));
+        }
+    }
+
     /// Stops the agent of a relay that is shutting down, once it has no clients. Until then no other process can take
     /// its place, so it goes on checking and pinging.
     pub(super) fn stop_agent_if_deserted(&mut self, now: Instant) {
@@ -35,9 +54,14 @@ impl Server {
         }
     }
 
-    /// Advances the shutdown from handover to draining, if another server has become leader.
+    /// Advances the shutdown from handover to draining, if another server has become leader or an agent has left.
     pub(super) fn drain_after_handover(&mut self, now: Instant) {
-        let action = self.shutdown.on_leader(now, self.leader.is_another());
+        let is_departure = self.relay.is_some() && self.shutdown.is_handing_over();
+        let action =
+            self.shutdown.on_leader(now, if is_departure { self.has_departed() } else { self.leader.is_another() });
+        if is_departure && action.is_some() {
+            self.end_departure(now);
+        }
         self.apply_shutdown_action(now, action);
     }
 
@@ -78,7 +102,8 @@ impl Server {
                     let text = format!("drain timeout: closing what is left: connections={open} calls={calls}");
                     self.outputs.log(Level::Warn, text);
                 }
-                self.outputs.output(Output::Exit { status });
+                let has_left = self.shutdown.is_leaving() && self.relay.is_some();
+                self.outputs.output(Output::Exit { status: if has_left && status == 0 { LEFT } else { status } });
             }
         }
     }

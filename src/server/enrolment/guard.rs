@@ -9,7 +9,7 @@ use crate::server::context::ServerContext;
 use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::enrolment::{Enrolled, is_revoked};
 use crate::wire::class::PERMISSION_DENIED;
-use crate::wire::enrolment::{ENROL, RENEW};
+use crate::wire::enrolment::{ENROL, LEAVE, RENEW};
 use crate::wire::entry::Command;
 use crate::wire::patch::text_at;
 
@@ -26,7 +26,7 @@ impl Enrolled {
         let Some(caller) = cx.conns.caller_of(id) else { return false };
         let refusal = if self.last_calls.contains(&id) {
             PERMISSION_DENIED
-        } else if call.method == ENROL || call.method == RENEW {
+        } else if [ENROL, RENEW, LEAVE].contains(&&*call.method) {
             // A server has counted the calls that it forwards.
             let is_server = Role::of(&caller, &cx.settings.region) == Role::Server;
             let is_known = |id: &&str| call.method == RENEW && cx.current_state.load().enrolment_in_force(id).is_ok();

@@ -113,6 +113,8 @@ pub(super) enum Purpose {
     Table(usize),
     /// A starting relay's query for the server table, beside those of its discovery slots.
     Search,
+    /// A query for the table of the server that this call of `agent/join` names.
+    Join(CallId),
     /// A call that tells a server which node a relay's connection represents.
     NodeSession(Arc<str>, ConnId),
     /// This relay's inquiry about the rules of its servers.

@@ -109,3 +109,15 @@ pub(crate) fn cluster_id_of(founders: &[String]) -> String {
     let digits = hex::encode(&hash.as_ref()[..16]);
     [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]].join("-")
 }
+
+/// Exit status of a node agent that has left its cluster, and must not be restarted.
+pub const LEFT: u8 = 4;
+
+/// An order that a node agent gives the server in its process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ServerOrder {
+    /// Treat this address as if `cluster.join` had it.
+    Join(String),
+    /// Give up the vote, and run on until the stop.
+    Leave,
+}

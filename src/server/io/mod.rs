@@ -32,7 +32,8 @@ use crate::state::State;
 use crate::wire::http::HttpReply;
 use crate::wire::raft::KeyFile;
 
-pub(crate) use self::cluster::{ClusterFile, ClusterOutput, cluster_id_of};
+pub use self::cluster::LEFT;
+pub(crate) use self::cluster::{ClusterFile, ClusterOutput, ServerOrder, cluster_id_of};
 pub(crate) use self::enrolment::RenewalErrorKind;
 pub(crate) use self::enrolment::{HeldCertificate, RenewalError, RenewalOrder, Renewed};
 pub(crate) use self::known_servers::KnownServers;
@@ -231,6 +232,12 @@ pub enum Input<'a> {
     Renewed(Box<Result<Renewed, RenewalError>>),
     /// SIGTERM or SIGINT: drain and stop; the second one ends at once.
     Stop,
+    /// Like [`Input::Stop`], but a node agent first leaves its cluster, together with the server in its process.
+    Leave,
+    /// SIGPWR: the machine shuts down, so a node agent has its instances unlisted.
+    MachineStops,
+    /// The node agent in this server's process has given an order.
+    Order(ServerOrder),
     /// SIGUSR1: dump the metrics to the log.
     DumpMetrics,
     /// All input that arrived up to this time has been passed in. Precedes an [`Input::Timeout`]: a peer that seems
@@ -563,6 +570,10 @@ pub enum Output {
     ReloadServices,
     /// Begins a graceful shutdown, as SIGTERM does. Answered with [`Input::Stop`].
     Stop,
+    /// Begins to leave the cluster. Answered with [`Input::Leave`].
+    Leave,
+    /// Passes an order to the server in this process, as [`Input::Order`].
+    ToOwnServer(ServerOrder),
     /// Writes a line to the log.
     Log {
         /// Severity of the line.

@@ -85,6 +85,8 @@ pub struct Settings {
     pub like_consul: crate::config::LikeConsul,
     /// The secret of `acl.initial_token_file`; empty for none.
     pub initial_token: Token,
+    /// Consul's `acl.tokens.agent_recovery`; empty for none.
+    pub recovery_token: Token,
     /// On an agent whose process also runs a server, that server's advertised address and the one at which it listens.
     pub own_server: Option<(String, std::net::SocketAddr)>,
     /// Settings of a relay; `None` for a server.
@@ -263,6 +265,7 @@ impl Settings {
             datacenter: config.datacenter.clone(),
             bootstrap_expect: config.bootstrap_expect,
             like_consul: config.like_consul,
+            recovery_token: config.given.recovery.clone(),
             own_server: config.own_server.clone(),
             join: config.join.clone(),
             regions: config.regions.clone(),

@@ -147,8 +147,17 @@ impl Peers {
             return false;
         }
         let what = "handing leadership over before the stop".to_owned();
-        self.transfer(cx.writes, None, Change::own(what));
+        let has_leavers = self.machine.peer_table.peers().any(|(_, peer)| peer.beat.leaving);
+        let to = self.staying_voter(cx.settings.replica).filter(|_| has_leavers);
+        self.transfer(cx.writes, to, Change::own(what));
         true
+    }
+
+    /// Hands leadership over to a voter that stays, if there is one.
+    pub(super) fn hand_over_before_leaving(&mut self, cx: &mut ServerContext<'_>) {
+        if let Some(to) = self.staying_voter(cx.settings.replica) {
+            self.transfer(cx.writes, Some(to), Change::own("handing leadership over before leaving".to_owned()));
+        }
     }
 
     /// Transfers leadership to a server that has more free disk space.

@@ -110,7 +110,7 @@ impl Peers {
             replica: own.0,
             http_addr: cx.settings.advertise_http.clone(),
             build: cx.settings.version.clone(),
-            status: match self.machine.is_removed() || cx.shutdown.is_stopping() {
+            status: match self.machine.is_removed() || cx.shutdown.is_going() {
                 true => ServerStatus::Left,
                 false => ServerStatus::Alive,
             },

@@ -253,10 +253,14 @@ impl PeerMachine {
                 true => "restart it",
                 false => "start it with an empty data directory and the cluster's secret",
             };
-            self.log(
-                Level::Error,
-                format!("this server was removed from the cluster; to add it again, {remedy}: by={by}"),
-            );
+            let (level, text) = match self.own_beat.leaving {
+                true => (Level::Info, format!("this server has left the cluster: by={by}")),
+                false => (
+                    Level::Error,
+                    format!("this server was removed from the cluster; to add it again, {remedy}: by={by}"),
+                ),
+            };
+            self.log(level, text);
             self.step(now);
         }
     }

@@ -1,8 +1,10 @@
 //! Membership management on the leader: keeps the server records in the log current, adds and promotes joining servers,
-//! lets a new server replace a missing one (`members/replacement.rs`), and removes dead ones.
+//! lets a new server replace a missing one (`members/replacement.rs`), and removes those that are dead or
+//! leave (`members/leaving.rs`).
 //!
 //! The leader makes one change at a time. Anything left undone is found again by the next periodic check.
 
+mod leaving;
 mod replacement;
 
 use std::collections::BTreeMap;
@@ -120,6 +122,8 @@ struct MemberCheck<'a> {
     settings: &'a Settings,
     /// Whether a server that is removed for its silence could return.
     lets_return: bool,
+    /// Whether this server leaves or stops itself.
+    is_leaving: bool,
 }
 
 /// A change to raft's configuration that a check has found necessary.
@@ -203,7 +207,8 @@ impl Peers {
             let what = format!("adding a server: name={} id={}", peer.server.name, peer.server.id);
             Needed { change: MemberChange::AddLearner(ReplicaId(peer.server.replica)), what, absent: None }
         });
-        joining
+        self.departure(at)
+            .or(joining)
             .or_else(|| self.promotion(at, &config))
             .or_else(|| self.superseded(at))
             .or_else(|| if config.cleanup_dead_servers { self.removal(at) } else { None })
@@ -335,7 +340,8 @@ impl Peers {
         let lets_return = !cx.settings.shares_log
             && (cx.settings.like_consul.has_consul_membership
                 || self.check_all_support(&state, CommandTag::ServersMayReturn as u64).is_ok());
-        let look = MemberCheck { now, wall: cx.ctx.wall, state: &state, settings: cx.settings, lets_return };
+        let (wall, is_leaving) = (cx.ctx.wall, cx.shutdown.is_going());
+        let look = MemberCheck { now, wall, state: &state, settings: cx.settings, lets_return, is_leaving };
         self.note_stability(&look);
         self.note_too_small(&look, smallest_limit(cx.ctx).0 as u64);
         let change = self.next_change(&look);

@@ -233,6 +233,7 @@ impl Peers {
             self.exchange(cx, |keys, ring, _| keys.look(ring));
             self.look_at_digests(cx);
             self.inform_lease_replica(cx);
+            self.attend_to_leavers(cx);
             self.news.push_back(PeerEvent::Servers);
         }
         self.perform(cx);
@@ -249,7 +250,8 @@ impl Peers {
             // With a shared log, having applied entries does not imply having been a member.
             last_index: if cx.settings.shares_log && !self.is_member(own) { 0 } else { cx.notified_index },
             leader: known.leader.map_or(0, |leader| leader.0),
-            leaving: cx.shutdown.is_stopping(),
+            leaving: cx.shutdown.is_going(),
+            gives_up_vote: cx.shutdown.is_leaving() && !cx.shutdown.is_stopping(),
             digest_index,
             digest,
             disk: cx.space.own,
@@ -294,6 +296,12 @@ impl Peers {
                 PeerAction::Waits(text) => self.news.push_back(PeerEvent::Waits(text)),
             }
         }
+    }
+
+    /// Keeps a link to an address from now on, as if `cluster.join` had it.
+    pub(super) fn join(&mut self, cx: &mut ServerContext<'_>, address: &str) {
+        self.machine.links.add_target(cx.now, address, None, true);
+        self.perform(cx);
     }
 
     /// Handles an incoming raft link from a peer that is not authenticated yet. Its frames arrive once it is admitted.

@@ -28,7 +28,7 @@ pub(super) const WHO_AM_I: &str = "ACL.WhoAmI";
 /// The accessor that servers without ACLs give every caller.
 pub(super) const ACLS_DISABLED: &str = "acls-disabled";
 /// The accessor of a caller without a token.
-pub(super) const ANONYMOUS: &str = "anonymous";
+pub(in crate::server) const ANONYMOUS: &str = "anonymous";
 /// The accessor of a token that was not identified.
 const UNKNOWN: &str = "unknown";
 

@@ -13,6 +13,7 @@
 //! Servers without `Holdfast.Servers`, such as Nomad's, are polled periodically with `Status.Peers`. The relay's own
 //! probes (`probing.rs`) correct either kind of table.
 
+mod joining;
 mod probing;
 mod replacement;
 mod startup;
@@ -116,8 +117,10 @@ impl ServerWatch {
 /// The state machine that keeps a relay's table of servers current.
 #[derive(Debug, Default)]
 pub(in crate::server) struct Discovery {
-    /// The configured server addresses.
+    /// The configured server addresses, and those of `joined`.
     configured: Vec<Arc<str>>,
+    /// The addresses that `agent/join` has added.
+    joined: Vec<Arc<str>>,
     watches: [ServerWatch; WATCHES],
     /// Term of the newest table received.
     term: u64,

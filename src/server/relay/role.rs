@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use crate::base::id::CallId;
 use crate::base::metric::{Id, Metrics};
 use crate::base::time::{Instant, WallTime};
 use crate::forward::outbound::{OutboundResult, Ticket};
@@ -10,6 +11,7 @@ use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::io::{Settings, Token};
 use crate::server::lookups::Reach;
+use crate::wire::body::status::ServersResponse;
 
 use super::agent::{Links, NodeAgent};
 use super::discovery::{Discovery, Terms};
@@ -40,6 +42,10 @@ pub(in crate::server) struct RelayRole {
     pub(in crate::server) node_sessions: NodeSessions,
     pub(in crate::server) node_methods: NodeMethods,
     pub(in crate::server) agent: NodeAgent,
+    /// The calls of `agent/join` that wait, each with the table of the server that it names.
+    pub(in crate::server) join_calls: Vec<(CallId, ServersResponse)>,
+    /// The calls of `agent/leave` that wait.
+    pub(in crate::server) leave_calls: Vec<CallId>,
     events: VecDeque<RelayEvent>,
 }
 
@@ -52,6 +58,8 @@ impl RelayRole {
             node_sessions: NodeSessions::default(),
             node_methods: NodeMethods::default(),
             agent: NodeAgent::new(now, wall, settings),
+            join_calls: Vec::new(),
+            leave_calls: Vec::new(),
             events: VecDeque::new(),
         })
     }

@@ -263,6 +263,8 @@ pub(in crate::server) enum Step {
     MakingKey,
     /// Waiting for the result of a reload.
     Reloading { deadline: Instant },
+    /// Waiting for this process to join or leave a cluster.
+    ChangingMembership { deadline: Instant },
     /// Waiting for a node.
     AtNode { ticket: Ticket, deadline: Instant },
 }
@@ -358,7 +360,9 @@ impl Call {
             Phase::Parked { deadline, .. } => Some(*deadline),
             Phase::Active(active) => match &active.step {
                 Step::Held { next } => Some(*next),
-                Step::Reloading { deadline } | Step::Sharing { deadline } => Some(*deadline),
+                Step::Reloading { deadline } | Step::ChangingMembership { deadline } | Step::Sharing { deadline } => {
+                    Some(*deadline)
+                }
                 Step::CatchingUp { deadline } | Step::Queued { deadline } | Step::AtNode { deadline, .. } => {
                     Some(*deadline)
                 }

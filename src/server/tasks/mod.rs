@@ -158,6 +158,8 @@ pub(super) enum WritePurpose {
     Conversion,
     /// Removes nodes that have been down for long.
     NodesPurged,
+    /// Removes the node of a dead agent, as an operator has asked.
+    NodeDismissed,
     /// Records, revokes and removes the enrolments of holders that have left.
     Departures,
 }
@@ -223,7 +225,7 @@ impl LeaderTasks {
                     self.reencryption.forget_damage();
                 }
                 self.expiry.check(at, actions);
-                self.serf_health.check(at, actions);
+                self.serf_health.check(at, &self.liveness, actions);
                 self.tokens.check(at, actions);
                 self.sessions.look_again(at, actions);
                 self.owners.look(at, true, actions);
@@ -236,7 +238,7 @@ impl LeaderTasks {
                 if self.expiry.next().is_some_and(|next| next <= at.now) {
                     self.expiry.check(at, actions);
                 }
-                self.serf_health.check(at, actions);
+                self.serf_health.check(at, &self.liveness, actions);
                 if self.tokens.next().is_some_and(|next| next <= at.now) {
                     self.tokens.check(at, actions);
                 }
@@ -254,7 +256,7 @@ impl LeaderTasks {
                 WritePurpose::Grace => self.expiry.on_grace(at, resolution, actions),
                 WritePurpose::LocksExpired(locks) => self.expiry.on_locks(at, &locks, resolution, actions),
                 WritePurpose::KvSessionsExpired(due) => self.expiry.on_kv_sessions(at, &due, resolution, actions),
-                WritePurpose::SerfHealth => self.serf_health.on_settled(at, resolution, actions),
+                WritePurpose::SerfHealth => self.serf_health.on_settled(at, &self.liveness, resolution, actions),
                 WritePurpose::TokensExpired => self.tokens.on_settled(at, actions),
                 WritePurpose::HistoryExpired => self.history.on_settled(at, actions),
                 WritePurpose::SessionsExpired(ids) => self.sessions.on_settled(at, &ids, resolution, actions),
@@ -262,6 +264,7 @@ impl LeaderTasks {
                 WritePurpose::Reencrypt => self.reencryption.on_settled(at.now, resolution, actions),
                 WritePurpose::RecoveryKey => self.recovery_key.on_settled(at, resolution, actions),
                 WritePurpose::NodesPurged => self.purge.on_settled(at, resolution, actions),
+                WritePurpose::NodeDismissed => {}
                 WritePurpose::Departures => self.departures.on_settled(at.state, actions),
                 WritePurpose::Conversion => self.conversion.on_settled(resolution, actions),
             },

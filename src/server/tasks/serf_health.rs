@@ -16,6 +16,7 @@ use crate::wire::entry::Command;
 
 use super::expiry::LOCK_LEADER_GRACE;
 use super::heartbeat::HeartbeatSettings;
+use super::liveness::LivenessWatch;
 use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
 
 /// Least time between two sweeps.
@@ -72,7 +73,7 @@ impl SerfHealthWatch {
     }
 
     /// Proposes the end of the sessions that are due. Cheap if nothing has changed.
-    pub(super) fn check(&mut self, at: &TaskContext<'_>, actions: &mut TaskActions) {
+    pub(super) fn check(&mut self, at: &TaskContext<'_>, liveness: &LivenessWatch, actions: &mut TaskActions) {
         self.next = None;
         let state = at.state;
         if !at.leads() || self.is_in_flight || state.kv_session_count() == 0 {
@@ -90,7 +91,11 @@ impl SerfHealthWatch {
             }
             (self.swept, self.not_before) = (Some(changed), at.now + SWEEP_PAUSE);
             self.excused.retain(|node_id| state.fails_serf_health(node_id));
-            let down_at = |node_id| self.silent.get(node_id).copied().unwrap_or(at.now + self.silence_limit);
+            let down_at = |node_id: &Arc<str>| {
+                let planned = self.silent.get(node_id).copied().unwrap_or(at.now + self.silence_limit);
+                // The agent of a machine that shuts down is not silent, although its instances are unlisted.
+                liveness.withdrawn_at(node_id).map_or(planned, |heard| planned.max(heard + self.silence_limit))
+            };
             let unheard = || state.kv_sessions_of_unheard_nodes();
             self.silent = unheard().map(|(node_id, _)| (Arc::clone(node_id), down_at(node_id))).collect();
             self.silent_due = self.silent.values().copied().filter(|due| *due > at.now).min();
@@ -107,11 +112,17 @@ impl SerfHealthWatch {
     }
 
     /// Handles the resolution of an entry. One that was not written, as while a member lacks the command, is repeated.
-    pub(super) fn on_settled(&mut self, at: &TaskContext<'_>, resolution: &Resolution, actions: &mut TaskActions) {
+    pub(super) fn on_settled(
+        &mut self,
+        at: &TaskContext<'_>,
+        liveness: &LivenessWatch,
+        resolution: &Resolution,
+        actions: &mut TaskActions,
+    ) {
         (self.is_in_flight, self.swept) = (false, None);
         if matches!(resolution, Resolution::Applied { .. }) {
             self.not_before = at.now;
         }
-        self.check(at, actions);
+        self.check(at, liveness, actions);
     }
 }

@@ -72,7 +72,7 @@ impl CatalogRequest {
             }
             CatalogRequest::Deregister { node, instance, check } => {
                 let removal = CatalogRemoval { node: node.into(), service_id: instance.into(), check_id: check.into() };
-                (CATALOG_DEREGISTER, DeregisterRequest { removal, write }.to_bytes())
+                (CATALOG_DEREGISTER, DeregisterRequest { has_own_token: false, removal, write }.to_bytes())
             }
             CatalogRequest::Session { ref node_id, ref check } => {
                 let (node_id, checks) = (node_id.as_str().into(), vec![check.clone()]);

@@ -270,6 +270,9 @@ impl Process {
             Output::Audit(line) => cx.trace.bytes(line.as_bytes()),
             Output::SyncAudit { ticket, .. } => self.sync_audit(cx, ticket),
             Output::Stop => self.follow_ups.push_back(Input::Stop),
+            Output::Leave => self.follow_ups.push_back(Input::Leave),
+            // A simulated agent has no server beside it.
+            Output::ToOwnServer(_) => {}
             Output::Reload | Output::ReloadServices => cx.trace.step("reload", &[]),
             Output::Monitor(_) => cx.trace.step("monitor", &[]),
             Output::StopAccepting => {

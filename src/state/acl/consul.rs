@@ -96,6 +96,8 @@ pub(crate) struct ConsulRules {
     /// The rules by [`Resource`].
     named: [NameRules; 5],
     operator: Option<Level>,
+    /// Whether the policy has `operator = "write"`, which allows only `force-leave` of a client.
+    writes_operator: bool,
     ignored: Vec<String>,
     restricts: bool,
 }
@@ -195,6 +197,12 @@ impl ConsulAcl {
     /// Returns the decision about reading the cluster's configuration, or `None` without a rule.
     pub(super) fn decide_operator(&self) -> Option<bool> {
         self.policies.iter().filter_map(|policy| policy.operator).max().map(|level| level.grants(Need::Read))
+    }
+
+    /// Returns the decision about `force-leave`, or `None` without a rule.
+    pub(super) fn decide_force_leave(&self) -> Option<bool> {
+        let writes = self.policies.iter().any(|policy| policy.writes_operator);
+        self.decide_operator().map(|reads| reads && writes).or(writes.then_some(true))
     }
 
     fn merged_within<'a>(

@@ -40,6 +40,10 @@ wire_structs! {
             takes_over: bool = "HoldfastTakesOver",
             /// In a heartbeat or ping: the agent is stopping, so the node is down unless another process follows soon.
             leaving: bool = "HoldfastLeaving",
+            /// In a heartbeat with `leaving`: the machine leaves the cluster, so its node is removed.
+            departs: bool = "HoldfastDeparts",
+            /// In a ping: the machine is shutting down, so its instances are unlisted although it is alive.
+            withdraws: bool = "HoldfastWithdraws",
         }
     }
     /// Arguments of Node.Register.

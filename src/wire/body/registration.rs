@@ -27,6 +27,10 @@ pub(crate) mod action {
     pub(crate) const SET_CHECK: &str = "set-check";
     /// Reads the files of `node.services_dir` again.
     pub(crate) const RELOAD: &str = "reload";
+    /// Joins the server whose address is in the note.
+    pub(crate) const JOIN: &str = "join";
+    /// Leaves the cluster, and stops the process.
+    pub(crate) const LEAVE: &str = "leave";
     /// Asks whether the caller may read the metrics of the process.
     pub(crate) const READ_METRICS: &str = "read-metrics";
     pub(crate) const LIST_SERVICES: &str = "list-services";
@@ -119,7 +123,7 @@ wire_structs! {
         /// One of [`action`].
         action: String = "Op",
         /// The ID of the instance, which is empty for the node; or that of the check to set or remove; or the name to read.
-        /// For a reload and for the metrics, the name of the agent.
+        /// For a reload, a join, a departure and the metrics, the name of the agent.
         id: String = "ID",
         /// The instance to register, or only the check to add.
         registration: Registration = "Registration",
@@ -127,7 +131,7 @@ wire_structs! {
         status: String = "Status",
         /// Whether the maintenance begins, or a registration removes the checks that it lacks.
         is_on: bool = "On",
-        /// The output of the check, or the reason for the maintenance.
+        /// The output of the check, the reason for the maintenance, or the address to join.
         note: String = "Note",
         /// The services for which the caller's permissions are wanted.
         names: Vec<String> = "Names",

@@ -159,7 +159,7 @@ arrays! {
     ServerHello { id, replica, name, region, datacenter, rpc_addr, http_addr, build, since }
     Beat {
         number, term, applied, last_index, leader, leaving, digest_index, digest;
-        disk, conditions, wall, timeline, too_small, needed_memory_bytes, is_behind
+        disk, conditions, wall, timeline, too_small, needed_memory_bytes, is_behind, gives_up_vote
     }
     Timeline { system, number }
     HealthCondition { name, severity, cause, remedy }

@@ -150,6 +150,7 @@ fn beat() -> impl Strategy<Value = RaftFrame> {
             too_small: vec![n[5]; usize::from(leaving)],
             needed_memory_bytes: n[3],
             is_behind: leaving,
+            gives_up_vote: leaving,
             timeline: leaving.then_some(Timeline { system: n[1], number: n[2] }),
             conditions: vec![HealthCondition { name: n[3].to_string(), ..Default::default() }; usize::from(leaving)],
             disk: leaving.then(|| DiskStatus {
@@ -271,6 +272,7 @@ fn heartbeats_from_an_older_build_are_decoded() {
         too_small: Vec::new(),
         needed_memory_bytes: 0,
         is_behind: false,
+        gives_up_vote: false,
         number: 1,
         term: 2,
         applied: 3,
@@ -289,7 +291,7 @@ fn heartbeats_from_an_older_build_are_decoded() {
     assert_eq!(after_hello(without_snapshot).unwrap()[1], beat);
     assert_eq!(
         bytes_of(&[beat])[4..],
-        *b"\x92\x04\x9f\x01\x02\x03\x04\x05\xc2\x06\xa1d\x95\x07\x08\xc3\x00\x00\x90\x00\xc0\x90\x00\xc2"
+        *b"\x92\x04\xdc\x00\x10\x01\x02\x03\x04\x05\xc2\x06\xa1d\x95\x07\x08\xc3\x00\x00\x90\x00\xc0\x90\x00\xc2\xc2"
     );
 }
 

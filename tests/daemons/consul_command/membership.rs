@@ -9,34 +9,34 @@ use crate::rig::throughout;
 const OTHER_KEY: &str = "-encrypt=YW5vdGhlciBrZXkgZm9yIHRoZXNlIHRlc3RzIDMyYi4=";
 
 /// A process with its volume.
-struct Container {
-    daemon: Daemon,
+pub(super) struct Container {
+    pub(super) daemon: Daemon,
     volume: TempDir,
-    flags: Vec<String>,
+    pub(super) flags: Vec<String>,
 }
 
 impl Container {
-    fn at(rpc: SocketAddr, flags: &[&str]) -> Container {
+    pub(super) fn at(rpc: SocketAddr, flags: &[&str]) -> Container {
         let volume = tempfile::tempdir().unwrap();
         let daemon = start(rpc, volume.path(), flags);
         Container { daemon, volume, flags: flags.iter().map(|flag| (*flag).to_owned()).collect() }
     }
 
-    fn start_again(&mut self) {
+    pub(super) fn start_again(&mut self) {
         let flags: Vec<_> = self.flags.iter().map(String::as_str).collect();
         self.daemon = start(self.daemon.rpc, self.volume.path(), &flags);
     }
 
-    fn consul(&self) -> Consul {
+    pub(super) fn consul(&self) -> Consul {
         Consul::of(&self.daemon)
     }
 
-    fn holdfast(&self, line: &[&str]) -> Ran {
+    pub(super) fn holdfast(&self, line: &[&str]) -> Ran {
         Ran::of(cli::program().args(line).args(["--address", &self.daemon.rpc.to_string()]).output().unwrap())
     }
 
     #[track_caller]
-    fn until_voters(&self, wanted: &[&Container]) {
+    pub(super) fn until_voters(&self, wanted: &[&Container]) {
         let mut wanted: Vec<_> = wanted.iter().map(|one| one.daemon.rpc.to_string()).collect();
         wanted.sort();
         until("the voters", || {
@@ -51,7 +51,7 @@ impl Container {
 }
 
 /// Returns three servers that name each other, and the flags for more of them.
-fn three() -> ([Container; 3], Vec<String>) {
+pub(super) fn three() -> ([Container; 3], Vec<String>) {
     let addresses = [(); 3].map(|()| own_address());
     let mut flags = vec!["-server".to_owned(), "-bootstrap-expect=3".to_owned(), KEY.to_owned()];
     flags.extend(addresses.map(|address| format!("-retry-join={address}")));
@@ -65,7 +65,7 @@ fn three() -> ([Container; 3], Vec<String>) {
     (servers, flags)
 }
 
-fn another(rpc: SocketAddr, flags: &[String]) -> Container {
+pub(super) fn another(rpc: SocketAddr, flags: &[String]) -> Container {
     Container::at(rpc, &flags.iter().map(String::as_str).chain(["-ui"]).collect::<Vec<_>>())
 }
 

@@ -23,6 +23,9 @@ impl ConsulRequest<'_> {
         let action = match (kind, verb, id) {
             ("services", "", "") => return self.agent_list(action::LIST_SERVICES),
             ("checks", "", "") => return self.agent_list(action::LIST_CHECKS),
+            ("leave", "", "") => return self.leave(),
+            ("join", address, "") => return self.join(address),
+            ("force-leave", node, "") => return self.force_leave(node),
             ("health", "service", _) => return self.agent_health(id),
             ("maintenance", "", "") | ("service", "maintenance", _) => action::MAINTAIN,
             ("reload", "", "") => action::RELOAD,

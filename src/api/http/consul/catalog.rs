@@ -41,7 +41,8 @@ impl ConsulRequest<'_> {
         self.only("PUT")?;
         let (datacenter, removal) = parse(&self.request.body, removal)?;
         self.require_own_datacenter(&datacenter)?;
-        let arguments = DeregisterRequest { removal, write: self.write() };
+        let has_own_token = !self.write_with_own_token().auth_token.is_empty();
+        let arguments = DeregisterRequest { has_own_token, removal, write: self.write() };
         self.call(CATALOG_DEREGISTER, &arguments, ConsulRendering::True)
     }
 

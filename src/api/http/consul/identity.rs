@@ -35,6 +35,8 @@ pub(crate) struct ConsulAgent {
     pub(crate) is_beside_server: bool,
     /// `consul.open`
     pub(crate) is_open: bool,
+    /// The ports by which an address to join is understood.
+    pub(crate) join_ports: crate::config::consul::JoinPorts,
     /// `consul.ui`
     pub(crate) has_ui: bool,
     /// The relay's own node, if it has one.

@@ -11,6 +11,7 @@ mod discovery;
 mod file;
 mod identity;
 mod losses;
+mod membership;
 mod paths;
 mod registration;
 mod render;
@@ -71,6 +72,7 @@ pub(super) fn plan(request: &HttpRequest, info: &HttpInfo, reads_body: bool) -> 
         ("agent", "metrics") => ask.metrics(),
         ("agent", "members") => ask.checked()?.members(),
         ("operator", "raft/configuration") => ask.checked()?.raft_configuration(),
+        ("operator", "raft/peer") => ask.checked()?.remove_peer(),
         ("agent", rest) => ask.checked()?.agent(rest),
         ("catalog", "register") => ask.checked()?.catalog_register(),
         ("catalog", "deregister") => ask.checked()?.catalog_deregister(),

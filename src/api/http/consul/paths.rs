@@ -56,8 +56,7 @@ pub(super) fn feature_of(path: &str) -> Option<&'static str> {
             "an agent's tokens: edit the file of consul.token_file or dns.token_file, and send SIGHUP"
         }
         ("snapshot", _) => "Consul's snapshots: use holdfast operator snapshot",
-        ("agent", "force-leave") => "force-leave",
-        ("agent", "join" | "leave") | ("operator", "keyring") => "gossip",
+        ("operator", "keyring") => "gossip",
         ("coordinate", _) => "network coordinates",
         ("peering" | "peerings" | "exported-services", _) | ("operator", "area") => "other datacenters and clusters",
         ("namespace" | "namespaces" | "partition" | "partitions", _) => "Consul's namespaces and partitions",

@@ -46,6 +46,8 @@ pub enum ConsulRendering {
     Sessions,
     /// The constant `true`.
     True,
+    /// No body.
+    Empty,
     /// The results or the errors of a transaction that only reads.
     TxnRead,
     /// The JSON of a read of services.
@@ -108,6 +110,7 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
             };
             with_meta(reply, &meta)
         }
+        ConsulRendering::Empty => empty_reply(200),
         ConsulRendering::Applied => json(200, KvWriteResponse::from_bytes(body)?.applied.to_string()),
         ConsulRendering::Txn => {
             let KvWriteResponse { errors, outcome, .. } = Msg::from_bytes(body)?;

@@ -226,7 +226,8 @@ const NOT_OVER_HTTP: &[&str] = &[
     "FileSystem.Stat",
     "FileSystem.Stream",
     "Holdfast.Drain",
-    // Only the Consul listener has paths for these four and these `KV` methods.
+    // Only the Consul listener has paths for these and the `KV` methods below.
+    "Holdfast.NodeForceLeave",
     "Holdfast.AgentService",
     "Holdfast.Catalog",
     "Holdfast.CatalogDeregister",
@@ -239,6 +240,7 @@ const NOT_OVER_HTTP: &[&str] = &[
     "Holdfast.CARotate",
     "Holdfast.Enrol",
     "Holdfast.EnrolmentGrant",
+    "Holdfast.EnrolmentLeave",
     "Holdfast.EnrolmentRenew",
     "Holdfast.JoinTokenCreate",
     "Holdfast.KVBatch",

@@ -239,7 +239,7 @@ fn apply(run: &Run<'_>, Change { name, old, new }: &Change<Contents>) -> Result<
         let id_of = |kind| if name.kind == kind { name.id.clone() } else { String::new() };
         let (service_id, check_id) = (id_of(Kind::Service), id_of(Kind::Check));
         let removal = CatalogRemoval { node: name.node.clone(), service_id, check_id };
-        return run.client.call(CATALOG_DEREGISTER, &DeregisterRequest { removal, write });
+        return run.client.call(CATALOG_DEREGISTER, &DeregisterRequest { has_own_token: false, removal, write });
     };
     // A node keeps its first ID.
     let node_id = if old.is_none() { registration.node_id.clone() } else { String::new() };

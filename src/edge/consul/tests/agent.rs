@@ -111,7 +111,9 @@ fn a_lost_protection_or_a_wrong_value_stops_the_start_and_is_not_shown() {
         ("-dev hunter2", "", "argument 2"),
         ("-dev -config-dir /nonexistent", "", "/nonexistent"),
         ("-server", "", "-data-dir is needed"),
-        ("-data-dir /d", "", "-retry-join"),
+        ("-data-dir /d -retry-join provider=hunter2", "", "-retry-join"),
+        ("-data-dir /d", "acl { enabled = true }", "agent_recovery"),
+        ("-dev", "leave_on_terminate = \"hunter2\"", "true or false"),
     ] {
         let error = read(flags, &[text]).unwrap_err();
         assert!(error.contains(wanted) && !error.contains("hunter2"), "{flags} {text}: {error}");

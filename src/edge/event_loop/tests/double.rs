@@ -201,6 +201,7 @@ impl RigParts {
             bootstrap_reset: None,
             backups: None,
             post: inbox,
+            own_server: None,
         };
         let channels =
             Channels { told: messages, notices: crossbeam_channel::never(), log_lines: crossbeam_channel::never() };

@@ -70,6 +70,7 @@ impl Server {
                 self.tasks.heartbeat_expiry.heartbeats.shorten(now, &node_id);
                 self.tasks.liveness.on_leaving(now, &node_id);
             }
+            Effect::RemoveIfSilent(node_id) => self.tasks.liveness.dismiss(now, &node_id),
             Effect::Ping(ping) => self.tasks.liveness.on_ping(now, &ping),
             Effect::Propose(command) => self.writes.propose_own(command, OwnProposal::Other),
             Effect::Reload => self.outputs.output(Output::Reload),

@@ -1,6 +1,7 @@
 //! Dispatch for relays only: drives the [`RelayRole`], reacts to its events, and passes on calls to its nodes.
 
 mod commands;
+pub(super) mod membership;
 mod registrations;
 
 use std::sync::Arc;
@@ -56,6 +57,7 @@ impl Server {
                 self.lookups.on_refusal(context!(self, now), &mut self.forwarding, &token.0, false)
             }
         }
+        self.answer_joins(now);
         self.health.check_soon();
     }
 

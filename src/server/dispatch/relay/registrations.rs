@@ -34,6 +34,9 @@ impl Server {
         let is_loopback = is_loopback || (is_open && relay.server_rules.lacks_acls());
         let peer = Peer { is_local: is_loopback || is_in_local_network, is_loopback, is_open, has_acls };
         match AgentServiceRequest::from_bytes(&active.query.body) {
+            Ok(request) if [action::JOIN, action::LEAVE].contains(&&*request.action) => {
+                return self.on_membership_call(now, id, request);
+            }
             Ok(request) if request.action == action::RELOAD => {
                 let has_token = !request.query.auth_token.is_empty() && !request.is_token_lent;
                 if is_loopback || is_own || !has_token {
@@ -67,7 +70,12 @@ impl Server {
         active.answered_remotely = matches!(&question.phase, Phase::Active(asked) if asked.answered_remotely);
         let asked = text_at(&active.query.body, &["Op"]).unwrap_or_default();
         let (is_reload, is_scrape) = (asked == action::RELOAD, asked == action::READ_METRICS);
+        let is_membership = [action::JOIN, action::LEAVE].contains(&asked);
         let body = match result {
+            ReplyResult::Body(body) if is_membership => {
+                let denied = |_| ServiceRights { has_acls: true, ..ServiceRights::default() };
+                return self.on_membership_rights(now, id, &ServiceRights::from_bytes(body).unwrap_or_else(denied));
+            }
             ReplyResult::Body(body) if is_reload => {
                 let is_allowed = ServiceRights::from_bytes(body).is_ok_and(|it| it.has_acls && it.writes_agent);
                 return self.reloads.reload_services(context!(self, now), id, is_allowed);
@@ -78,7 +86,7 @@ impl Server {
             ReplyResult::Body(body) => body,
             ReplyResult::Error(text) | ReplyResult::BadArguments(text) => {
                 let is_denied = code.class == Class::Refused && code.kind.is_denial();
-                if !is_reload && !is_scrape && !relay.agent.changes.needs_rights(now, id, is_denied) {
+                if !is_reload && !is_scrape && !is_membership && !relay.agent.changes.needs_rights(now, id, is_denied) {
                     return self.with_agent(now, |agent, cx, links| agent.advance_changes(cx, links));
                 }
                 relay.agent.changes.forget(id);

@@ -336,7 +336,7 @@ fn vouched(secret: &str, body: &[u8]) -> Vec<u8> {
 #[test]
 fn without_acls_only_machines_of_the_cluster_vouch_for_a_local_caller() {
     let removal = CatalogRemoval { node: "db".to_owned(), ..CatalogRemoval::default() };
-    let claim = DeregisterRequest { removal, write: write() }.to_bytes();
+    let claim = DeregisterRequest { has_own_token: false, removal, write: write() }.to_bytes();
     let mut rig = rig_with(Settings { local_networks: vec![Network::parse("192.0.2.7").unwrap()], ..trusting(false) });
     let agent = registration(1, "web1");
     assert_eq!(call(&mut rig, "10.0.0.9:1", "Node.Register", &agent.to_bytes()), Ok(()));

@@ -35,7 +35,7 @@ impl Peers {
         let learners = &self.members.as_ref()?.learners;
         let peer = learners.iter().find_map(|replica| {
             let peer = self.machine.peer_table.by_replica(replica.0)?;
-            peer.stable.is_some_and(|(since, _)| at.now.since(since) >= wait).then_some(peer)
+            peer.stable.is_some_and(|(since, _)| at.now.since(since) >= wait && !peer.beat.leaving).then_some(peer)
         })?;
         let (ServerHello { name, id, rpc_addr, .. }, new) = (&peer.server, ReplicaId(peer.server.replica));
         let records = at.state.servers().map(|record| &**record);
@@ -82,8 +82,8 @@ impl Peers {
     }
 
     /// Whether a server that is no member any more may join again with its data.
-    pub(super) fn may_return(&self, at: &MemberCheck<'_>, Peer { server, .. }: &Peer) -> bool {
-        let is_kept_out = self.changes.removed.get(&server.replica) == Some(&Some(server.since));
+    pub(super) fn may_return(&self, at: &MemberCheck<'_>, Peer { server, beat, .. }: &Peer) -> bool {
+        let is_kept_out = beat.leaving || self.changes.removed.get(&server.replica) == Some(&Some(server.since));
         !is_kept_out
             && (at.settings.like_consul.has_consul_membership || at.state.absent_servers().contains(&server.id))
     }

@@ -3,6 +3,7 @@
 //! This module sends the agent's calls over the relay's pooled connections, and keeps the node's session at a server, on
 //! which `served` answers the servers' calls. `pings` shows the leader every second that the machine is alive.
 
+mod departure;
 mod pings;
 mod served;
 
@@ -37,6 +38,7 @@ use crate::wire::class::{Class, with_status};
 use crate::wire::msgpack::Msg;
 use crate::wire::patch::text_at;
 
+use self::departure::Departure;
 use self::pings::Pings;
 use self::served::{ReplyTo, STATS, StatsCalls};
 use super::node_sessions::{NO_PATH, NodeSessions};
@@ -83,6 +85,7 @@ pub(in crate::server) struct NodeAgent {
     calls: BTreeMap<Channel, InFlight>,
     stats: StatsCalls,
     pings: Pings,
+    departure: Departure,
     /// The operators' calls that are in the queue of changes, by ticket.
     orders: BTreeMap<u64, ReplyTo>,
     last_order: u64,
@@ -243,8 +246,9 @@ impl NodeAgent {
         let can_call = can_call(links.forwarding);
         self.step(cx, links, |agent, step| agent.on_due(step, can_call));
         if self.next_ping(links.forwarding).is_some_and(|at| at <= cx.now)
-            && let Some(ping) = self.agent.as_ref().map(|agent| agent.ping(cx.shutdown.is_stopping()))
+            && let Some(mut ping) = self.agent.as_ref().map(|agent| agent.ping(cx.shutdown.is_stopping()))
         {
+            ping.agent.withdraws = self.departure.withdraws;
             self.pings.on_due(cx, links.forwarding, ping);
         }
     }
@@ -277,6 +281,9 @@ impl NodeAgent {
             OutboundResult::Unsent { error, .. } => Err(Refusal::own(Class::NotSent, error)),
             how => how.answer(),
         };
+        if channel == Channel::Leave {
+            self.on_departure_answer(cx, links, result.as_ref().err());
+        }
         self.step(cx, links, |agent, step| agent.on_answer(step, channel, result.as_deref()));
         if channel == Channel::Services && self.agent.as_ref().is_some_and(Agent::may_be_listed) {
             self.pings.on_published(cx.now);

@@ -37,7 +37,8 @@ pub(super) struct Replacement {
 impl Discovery {
     /// Replaces the configured addresses after a reload.
     pub(in crate::server) fn set_configured(&mut self, addresses: &[String]) {
-        let addresses = addresses.iter().map(|address| address.as_str().into()).collect();
+        self.joined.retain(|joined| addresses.iter().all(|address| **address != **joined));
+        let addresses = addresses.iter().map(|address| address.as_str().into()).chain(self.joined.clone()).collect();
         let previous = std::mem::replace(&mut self.configured, addresses);
         self.warnings.clear();
         self.replacement.successors.retain(|address| self.configured.contains(address));
@@ -105,7 +106,7 @@ impl Discovery {
     }
 
     /// Whether the relay knows a cluster, and not only a server that has yet to join or found one.
-    fn has_formed_cluster(&self) -> bool {
+    pub(super) fn has_formed_cluster(&self) -> bool {
         !self.listed.is_empty() && !self.is_unformed
     }
 

@@ -17,7 +17,6 @@ use crate::forward::deadline::Deadline;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::io::{KnownServers, Output, Relay};
-use crate::wire::body::query::QueryOptions;
 use crate::wire::body::status::ServersResponse;
 use crate::wire::msgpack::Msg;
 
@@ -58,11 +57,11 @@ impl Discovery {
     }
 
     fn configured_set(&self) -> BTreeSet<String> {
-        self.configured.iter().map(ToString::to_string).collect()
+        self.configured.iter().filter(|address| !self.joined.contains(address)).map(ToString::to_string).collect()
     }
 
     /// Returns the remembered IDs by address, unless `relay.servers` has changed since.
-    fn remembered(&self) -> Option<&BTreeMap<String, String>> {
+    pub(super) fn remembered(&self) -> Option<&BTreeMap<String, String>> {
         self.startup
             .known
             .as_ref()
@@ -81,9 +80,8 @@ impl Discovery {
         let due = self.startup.targets.iter_mut().find(|(_, at)| at.is_some_and(|at| at <= cx.now));
         let Some((to, at)) = due else { return false };
         *at = None;
-        let query = QueryOptions { region: cx.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
         let (to, deadline) = (Arc::clone(to), Some(Deadline::at(cx.now + REPLY_LIMIT)));
-        forwarding.call(cx, &to, Purpose::Search, self.table_query(0, query), deadline);
+        forwarding.call(cx, &to, Purpose::Search, self.first_query(cx.settings), deadline);
         true
     }
 

@@ -28,6 +28,11 @@ impl Terms {
         }
     }
 
+    /// Returns these conditions, with a demand for this datacenter.
+    pub(super) fn in_datacenter(&self, datacenter: &str) -> Terms {
+        Terms { datacenter: Some(datacenter.to_owned()), secret: self.secret.clone(), ..*self }
+    }
+
     /// Returns the challenge for a query, which is empty if no proof is needed.
     pub(super) fn challenge(&self) -> String {
         self.secret.as_ref().map(|(_, challenge)| challenge.clone()).unwrap_or_default()

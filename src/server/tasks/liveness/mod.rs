@@ -70,6 +70,10 @@ struct Agent {
     may_list: bool,
     /// Time at which the agent last said that it was stopping.
     left_at: Option<Instant>,
+    /// Time at which the agent last said that its machine is shutting down.
+    withdrawn_at: Option<Instant>,
+    /// Time at which an operator asked to remove the node if its agent is dead, unless the agent has pinged since.
+    dismissed_at: Option<Instant>,
     /// Whether the node's heartbeat TTL has expired since the last ping.
     is_expired: bool,
     /// Whether the agent's present silence began together with that of all others.
@@ -87,6 +91,8 @@ pub(in crate::server) struct LivenessWatch {
     agents: UnorderedMap<Arc<str>, Agent>,
     /// The agents that have sent a ping and may have no row in the state.
     newcomers: BTreeSet<Arc<str>>,
+    /// The agents that may have a `dismissed_at`.
+    dismissed: BTreeSet<Arc<str>>,
     pub(in crate::server) clock: SilenceClock,
     /// Time from which the last agent that fell silent should have been heard.
     missed_from: Instant,
@@ -106,6 +112,7 @@ impl LivenessWatch {
             keep_for,
             agents: UnorderedMap::default(),
             newcomers: BTreeSet::new(),
+            dismissed: BTreeSet::new(),
             clock: SilenceClock::default(),
             missed_from: Instant::ZERO,
             open_since: None,
@@ -172,7 +179,13 @@ impl LivenessWatch {
             agent.published_at = now;
         }
         // A ping that was sent before the stop may arrive after it, through another server.
-        agent.left_at = if ping.is_leaving { Some(now) } else { agent.left_at.filter(|at| now < *at + PING_INTERVAL) };
+        let is_fresh = |at: &Instant| now < *at + PING_INTERVAL;
+        agent.left_at = if ping.is_leaving { Some(now) } else { agent.left_at.filter(is_fresh) };
+        if ping.withdraws && agent.withdrawn_at.is_none() {
+            self.sweep_at = Some(now);
+        }
+        agent.withdrawn_at = if ping.withdraws { Some(now) } else { agent.withdrawn_at.filter(is_fresh) };
+        agent.dismissed_at = agent.dismissed_at.filter(is_fresh);
         (agent.heard_index, agent.may_list) = (ping.index, ping.may_list);
         (agent.is_expired, agent.is_among_many, agent.heartbeat_ttl) = (false, false, None);
         self.sweep_at.get_or_insert(now);
@@ -192,6 +205,29 @@ impl LivenessWatch {
     pub(in crate::server) fn on_leaving(&mut self, now: Instant, node_id: &str) {
         if let Some(agent) = self.agents.get_mut(node_id) {
             (agent.heard, agent.left_at, agent.may_list) = (Some(now), Some(now), false);
+        }
+    }
+
+    /// Notes that a node is to be removed once its agent is silent, unless the agent goes on pinging.
+    pub(in crate::server) fn dismiss(&mut self, now: Instant, node_id: &str) {
+        if let Some(agent) = self.agents.get_mut(node_id) {
+            agent.dismissed_at = Some(now);
+            self.dismissed.insert(node_id.into());
+        }
+    }
+
+    /// Returns the time of an agent's last ping, if it said that its machine is shutting down.
+    pub(super) fn withdrawn_at(&self, node_id: &str) -> Option<Instant> {
+        self.agents.get(node_id)?.withdrawn_at
+    }
+
+    /// Proposes to remove the dismissed nodes whose agents have fallen silent.
+    fn remove_dismissed(&mut self, at: &TaskContext<'_>, actions: &mut TaskActions) {
+        self.dismissed.retain(|id| self.agents.get(id).is_some_and(|agent| agent.dismissed_at.is_some()));
+        let is_silent = |id: &Arc<str>| at.state.agent(id).is_some_and(|row| row.contact != Contact::Heard);
+        for id in self.dismissed.extract_if(.., is_silent) {
+            let command = Command::NodeDeregister { node_ids: vec![id.to_string()] };
+            actions.push_back(TaskAction::Propose(command, WritePurpose::NodeDismissed));
         }
     }
 
@@ -253,6 +289,7 @@ impl LivenessWatch {
             return;
         }
         self.note_returns(at);
+        self.remove_dismissed(at, actions);
         let mut changes = self.changes(at);
         let falls_silent = |(node_id, contact): &(Arc<str>, Contact)| {
             *contact == Contact::Silent && at.state.agent(node_id).is_some_and(|row| row.contact == Contact::Heard)
@@ -280,6 +317,7 @@ impl LivenessWatch {
         let change = |(row, agent): (&AgentLiveness, &Agent)| {
             let is_overdue = self.is_overdue(at, agent);
             let contact = match row.contact {
+                _ if agent.withdrawn_at.is_some() => Contact::Stopped,
                 Contact::Heard if !is_overdue => Contact::Heard,
                 _ if agent.heartbeat_ttl.is_some() && !is_overdue && agent.left_at.is_none() => Contact::Heard,
                 _ if agent.may_list && is_recent(at.now, agent) => Contact::Heard,

@@ -70,7 +70,7 @@ impl ConsulRules {
         self.restricts |= level == Some(Level::Deny);
         let is_served = |level: &Level| *level == Level::Deny || (kind == "operator" && *level == Level::Read);
         if kind == "operator" {
-            self.operator = level.filter(is_served);
+            (self.operator, self.writes_operator) = (level.filter(is_served), level == Some(Level::Write));
         }
         if level.is_some_and(|level| !is_served(&level)) {
             self.ignore(|| format!("{kind} = {word:?}"));

@@ -123,6 +123,11 @@ impl Acl {
         self.management || self.consul_allows(ConsulAcl::decide_operator, is_denied)
     }
 
+    /// Whether Consul's policies allow its `force-leave` of a client.
+    pub(crate) fn writes_consul_operator(&self) -> bool {
+        self.consul_allows(ConsulAcl::decide_force_leave, || self.has_own_policies())
+    }
+
     /// Whether Consul's policies show the sessions of a node, whoever has created them.
     pub(crate) fn reads_sessions_of(&self, node: &str) -> bool {
         self.consul_allows_on(Resource::Session, node, Need::Read, |policy| policy.operator)

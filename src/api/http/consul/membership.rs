@@ -1,0 +1,65 @@
+//! Consul's routes by which machines join and leave.
+
+use crate::api::http::reply::refusal;
+use crate::api::http::routes::PlanResult;
+use crate::api::node::leave::{ForceLeaveRequest, NODE_FORCE_LEAVE};
+use crate::wire::body::operator::RaftPeerRequest;
+use crate::wire::body::query::WriteRequest;
+use crate::wire::body::registration::{AGENT_SERVICE, action};
+
+use super::{ConsulRendering, ConsulRequest, token_in};
+
+const NO_AGENT: &str = "this process has no node agent; remove a server with \"holdfast leave\" or operator/raft/peer";
+
+impl ConsulRequest<'_> {
+    /// Returns the options of a write with only the token that the caller has sent.
+    pub(super) fn write_with_own_token(&self) -> WriteRequest {
+        WriteRequest { auth_token: token_in(self.request, &self.query), ..self.write() }
+    }
+
+    /// Plans `agent/join/ADDRESS`.
+    pub(super) fn join(&self, address: &str) -> PlanResult {
+        self.only("PUT")?;
+        if self.switch("wan")? {
+            return Err(refusal(501, "other datacenters are not served: remove wan"));
+        }
+        let wrong = || refusal(400, "the address to join must be a host name or an IP address, with or without a port");
+        self.call_about_agent(action::JOIN, self.info.agent.join_ports.server_address(address).ok_or_else(wrong)?)
+    }
+
+    /// Plans `agent/leave`.
+    pub(super) fn leave(&self) -> PlanResult {
+        self.only("PUT")?;
+        self.call_about_agent(action::LEAVE, String::new())
+    }
+
+    fn call_about_agent(&self, action: &str, note: String) -> PlanResult {
+        if !self.info.has_node {
+            return Err(refusal(501, NO_AGENT));
+        }
+        let mut call = self.agent_request(action, self.info.agent.node_name());
+        call.note = note;
+        self.call(AGENT_SERVICE, &call, ConsulRendering::Agent)
+    }
+
+    /// Plans `agent/force-leave/NODE`. The node is always pruned.
+    pub(super) fn force_leave(&self, node: &str) -> PlanResult {
+        self.only("PUT")?;
+        if node.is_empty() {
+            return Err(refusal(400, "Missing node name"));
+        }
+        let arguments = ForceLeaveRequest { node: node.to_owned(), write: self.write_with_own_token() };
+        self.call(NODE_FORCE_LEAVE, &arguments, ConsulRendering::Empty)
+    }
+
+    /// Plans `operator/raft/peer`.
+    pub(super) fn remove_peer(&self) -> PlanResult {
+        self.only("DELETE")?;
+        let (id, address) = (self.query.text("id"), self.query.text("address"));
+        if id.is_empty() == address.is_empty() {
+            return Err(refusal(400, "Must specify either ?id with the server's ID or ?address with its IP:port"));
+        }
+        let arguments = RaftPeerRequest { id, address, write: self.write_with_own_token() };
+        self.call("Operator.RaftRemovePeerByID", &arguments, ConsulRendering::Empty)
+    }
+}

@@ -1,0 +1,108 @@
+//! Removes the node of an agent that leaves, and the node or the instances of one that is dead.
+
+use std::sync::Arc;
+
+use crate::api::answer::{HandlerResult, arguments, body, body_with, coded};
+use crate::api::auth::access::{Authorization, Identity, consul_access};
+use crate::api::operator::raft::{members, remove_peer};
+use crate::api::outcome::{Effect, Finish, Outcome, Reply};
+use crate::api::service::agentless::require_place;
+use crate::api::service::published::publishes;
+use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
+use crate::state::State;
+use crate::state::node::{Node, NodeStatus};
+use crate::wire::body::query::{GenericResponse, WriteRequest};
+use crate::wire::entry::Command;
+use crate::wire::entry::catalog::CatalogRemoval;
+use crate::wire::entry::liveness::Contact;
+use crate::wire_structs;
+
+pub(crate) const NODE_FORCE_LEAVE: &str = "Holdfast.NodeForceLeave";
+
+wire_structs! {
+    /// Arguments of Holdfast.NodeForceLeave.
+    pub struct ForceLeaveRequest {
+        /// The name of the node, or of the server.
+        node: String = "Node",
+        ..write: WriteRequest,
+    }
+}
+
+/// Proposes to remove nodes, which also ends their sessions.
+pub(super) fn removal(nodes: &[&Node]) -> Outcome {
+    let node_ids: Vec<Arc<str>> = nodes.iter().map(|node| Arc::clone(&node.id)).collect();
+    let command = Command::NodeDeregister { node_ids: node_ids.iter().map(ToString::to_string).collect() };
+    Outcome::Propose { command, finish: Finish::NodeDeregister { node_ids } }
+}
+
+/// Whether a node's agent is down, silent or stopped.
+pub(in crate::api) fn is_dead(node: &Node, state: &State) -> bool {
+    node.status == NodeStatus::Down || state.agent(&node.id).is_some_and(|agent| agent.contact != Contact::Heard)
+}
+
+fn agents_named<'a>(name: &'a str, state: &'a State) -> impl Iterator<Item = &'a Node> {
+    state.nodes_named(name).map(AsRef::as_ref).filter(|node: &&Node| !node.is_agentless())
+}
+
+/// Holdfast.NodeForceLeave. It succeeds for an unknown name too, because a node that has left is not remembered.
+pub(in crate::api) fn force_leave(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let ForceLeaveRequest { node: name, write } = arguments(request)?;
+    let access = consul_access(&write.auth_token, state, ctx)?;
+    access.require(!matches!(access.identity, Identity::Anonymous))?;
+    let may_remove = |name: &str| access.acl.writes_consul_operator() || access.acl.writes_consul_node(name);
+    access.require(may_remove(&name) && agents_named(&name, state).all(|node| may_remove(&node.name)))?;
+    require_place(request, ctx)?;
+    let (dead, others): (Vec<_>, Vec<_>) = agents_named(&name, state).partition(|node| is_dead(node, state));
+    // An agent that has only just died is still listed.
+    let mut effects: Vec<_> = others.iter().map(|node| Effect::RemoveIfSilent(Arc::clone(&node.id))).collect();
+    let servers: Vec<_> = members(ctx).filter(|server| server.name.eq_ignore_ascii_case(&name)).collect();
+    access.require(servers.is_empty() || access.acl.management)?;
+    let is_silent = |it: &&&ServerEntry| it.status != ServerStatus::Alive || it.last_heard > Some(it.patience);
+    match servers.iter().find(is_silent) {
+        Some(server) => {
+            if let Outcome::Propose { command, .. } = removal(&dead) {
+                effects.extend((!dead.is_empty()).then_some(Effect::Propose(command)));
+            }
+            remove_peer(server, Reply { effects, ..Reply::default() }, ctx)
+        }
+        // A replacement may have the name of the dead machine.
+        None if !dead.is_empty() => Ok(removal(&dead)),
+        None if servers.is_empty() => Ok(body_with(&GenericResponse::default(), effects)),
+        None => Err(coded(409, format_args!("the server {name:?} answers: stop it first, or call agent/leave there"))),
+    }
+}
+
+/// Returns the dead nodes with the name that `catalog/deregister` has, unless the request may mean a running agent.
+pub(in crate::api) fn dead_nodes<'a>(wanted: &'a CatalogRemoval, state: &'a State) -> Option<Vec<&'a Node>> {
+    let (dead, live): (Vec<_>, Vec<_>) = agents_named(&wanted.node, state).partition(|node| is_dead(node, state));
+    let means_live = !live.is_empty() && !wanted.service_id.is_empty();
+    (!dead.is_empty() && !means_live).then_some(dead)
+}
+
+/// Does `catalog/deregister` for the nodes of dead agents. An agent that returns registers everything again.
+pub(in crate::api) fn deregister(
+    (wanted, nodes): (&CatalogRemoval, &[&Node]),
+    access: &Authorization,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
+    access.require(nodes.iter().all(|node| access.acl.writes_consul_node(&node.name)))?;
+    let mut instances = nodes.iter().flat_map(|node| state.instances_on(&node.id));
+    let may_remove = |name: &crate::wire::entry::service::InstanceName| {
+        let clears = nodes.iter().all(|node| access.acl.clears_consul_node(&node.name));
+        (clears && *name.namespace == *ctx.server.consul_namespace)
+            || publishes(access, &name.namespace, &name.service, ctx)
+    };
+    let id = &wanted.service_id;
+    if id.is_empty() && !wanted.check_id.is_empty() {
+        return Err(coded(400, "the checks of an agent cannot be removed singly: remove the instance or the node"));
+    }
+    if id.is_empty() {
+        return access.require(instances.all(|it| may_remove(&it.spec.name))).map(|()| removal(nodes));
+    }
+    let Some(instance) = instances.find(|it| it.consul_id() == id || *it.spec.name.id == **id) else {
+        return Ok(body(&GenericResponse::default()));
+    };
+    access.require(may_remove(&instance.spec.name))?;
+    Ok(Outcome::Propose { command: Command::ServiceDelete(instance.spec.name.clone()), finish: Finish::WriteMeta })
+}

@@ -26,12 +26,10 @@ pub(super) fn query(held: &Credentials, secret: &str) -> QueryOptions {
 
 impl Join<'_> {
     fn own_process(&self, held: &Credentials) -> Option<Client> {
-        let settings = |address| Settings { waits_for_leader: false, timeout: CALL_WAIT, ..Settings::new(address) };
-        Some(Client::new(if self.machine.is_server {
-            Settings { tls: Some(profile_use::tls_settings(held).ok()?), ..settings(self.plan.advertised[0].clone()) }
-        } else {
-            settings(self.plan.listen[0].to_string())
-        }))
+        if self.machine.is_server {
+            return server_at(&self.plan.advertised[0], held);
+        }
+        Some(Client::new(brief_settings(self.plan.listen[0].to_string())))
     }
 
     /// Returns this server's own table of servers, if that names a leader. The others may still count a former server
@@ -65,7 +63,14 @@ impl Join<'_> {
     /// Waits until this server votes, or this agent's node is ready.
     pub(super) fn await_process(&self, held: &Credentials) -> Result<(), Failure> {
         let (own, is_server) = (&self.plan.advertised[0], self.machine.is_server);
-        let votes = || self.own_table(held).is_some_and(|reply| reply.generation > 0 && reply.voters.contains(own));
+        let shows_vote = |table: &ServersResponse| table.generation > 0 && table.voters.contains(own);
+        // The next command will ask the leader, whose table may change later than this server's.
+        let of_leader = |table: ServersResponse| {
+            server_at(&table.leader, held)?
+                .call::<_, ServersResponse>("Holdfast.Servers", &ServersRequest::default())
+                .ok()
+        };
+        let votes = || self.own_table(held).filter(shows_vote).and_then(of_leader).filter(shows_vote).is_some();
         let works = || if is_server { votes() } else { self.has_ready_node(held) };
         wait_within(self.wait(), || works().then_some(())).ok_or_else(|| {
             self.machine.is_late(&if is_server {
@@ -104,6 +109,17 @@ impl Join<'_> {
         });
         exists.map_err(|error| Failure::Lost(output::clean(&error.text)))
     }
+}
+
+fn brief_settings(address: String) -> Settings {
+    Settings { waits_for_leader: false, timeout: CALL_WAIT, ..Settings::new(address) }
+}
+
+fn server_at(address: &str, held: &Credentials) -> Option<Client> {
+    Some(Client::new(Settings {
+        tls: Some(profile_use::tls_settings(held).ok()?),
+        ..brief_settings(address.to_owned())
+    }))
 }
 
 pub(super) fn servers_of(held: &Credentials) -> Result<Client, Failure> {

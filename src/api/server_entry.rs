@@ -72,6 +72,11 @@ pub struct ServerEntry {
 pub(crate) const DATABASE_UNREACHABLE: &str = "database_unreachable";
 
 impl ServerEntry {
+    /// Whether the server runs, by its latest heartbeats. Its status shows a failure only seconds later.
+    pub(in crate::api) fn answers(&self) -> bool {
+        self.status == ServerStatus::Alive && self.last_heard <= Some(self.patience)
+    }
+
     /// Whether this other server last reported that its database does not answer.
     pub(crate) fn lacks_database(&self) -> bool {
         self.conditions.iter().any(|condition| condition.name == DATABASE_UNREACHABLE)

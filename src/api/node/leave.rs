@@ -8,13 +8,13 @@ use crate::api::operator::raft::{members, remove_peer};
 use crate::api::outcome::{Effect, Finish, Outcome, Reply};
 use crate::api::service::agentless::require_place;
 use crate::api::service::published::publishes;
-use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
+use crate::api::{Ctx, Request};
 use crate::state::State;
-use crate::state::node::{Node, NodeStatus};
+use crate::state::node::Node;
 use crate::wire::body::query::{GenericResponse, WriteRequest};
 use crate::wire::entry::Command;
 use crate::wire::entry::catalog::CatalogRemoval;
-use crate::wire::entry::liveness::Contact;
+use crate::wire::entry::service::InstanceName;
 use crate::wire_structs;
 
 pub(crate) const NODE_FORCE_LEAVE: &str = "Holdfast.NodeForceLeave";
@@ -30,14 +30,12 @@ wire_structs! {
 
 /// Proposes to remove nodes, which also ends their sessions.
 pub(super) fn removal(nodes: &[&Node]) -> Outcome {
-    let node_ids: Vec<Arc<str>> = nodes.iter().map(|node| Arc::clone(&node.id)).collect();
-    let command = Command::NodeDeregister { node_ids: node_ids.iter().map(ToString::to_string).collect() };
-    Outcome::Propose { command, finish: Finish::NodeDeregister { node_ids } }
+    let node_ids = nodes.iter().map(|node| Arc::clone(&node.id)).collect();
+    Outcome::Propose { command: removal_command(nodes), finish: Finish::NodeDeregister { node_ids } }
 }
 
-/// Whether a node's agent is down, silent or stopped.
-pub(in crate::api) fn is_dead(node: &Node, state: &State) -> bool {
-    node.status == NodeStatus::Down || state.agent(&node.id).is_some_and(|agent| agent.contact != Contact::Heard)
+fn removal_command(nodes: &[&Node]) -> Command {
+    Command::NodeDeregister { node_ids: nodes.iter().map(|node| node.id.to_string()).collect() }
 }
 
 fn agents_named<'a>(name: &'a str, state: &'a State) -> impl Iterator<Item = &'a Node> {
@@ -52,17 +50,14 @@ pub(in crate::api) fn force_leave(request: &Request<'_>, state: &State, ctx: &Ct
     let may_remove = |name: &str| access.acl.writes_consul_operator() || access.acl.writes_consul_node(name);
     access.require(may_remove(&name) && agents_named(&name, state).all(|node| may_remove(&node.name)))?;
     require_place(request, ctx)?;
-    let (dead, others): (Vec<_>, Vec<_>) = agents_named(&name, state).partition(|node| is_dead(node, state));
+    let (dead, others): (Vec<_>, Vec<_>) = agents_named(&name, state).partition(|node| state.is_unheard(&node.id));
     // An agent that has only just died is still listed.
     let mut effects: Vec<_> = others.iter().map(|node| Effect::RemoveIfSilent(Arc::clone(&node.id))).collect();
     let servers: Vec<_> = members(ctx).filter(|server| server.name.eq_ignore_ascii_case(&name)).collect();
     access.require(servers.is_empty() || access.acl.management)?;
-    let is_silent = |it: &&&ServerEntry| it.status != ServerStatus::Alive || it.last_heard > Some(it.patience);
-    match servers.iter().find(is_silent) {
+    match servers.iter().find(|server| !server.answers()) {
         Some(server) => {
-            if let Outcome::Propose { command, .. } = removal(&dead) {
-                effects.extend((!dead.is_empty()).then_some(Effect::Propose(command)));
-            }
+            effects.extend((!dead.is_empty()).then(|| Effect::Propose(removal_command(&dead))));
             remove_peer(server, Reply { effects, ..Reply::default() }, ctx)
         }
         // A replacement may have the name of the dead machine.
@@ -74,7 +69,7 @@ pub(in crate::api) fn force_leave(request: &Request<'_>, state: &State, ctx: &Ct
 
 /// Returns the dead nodes with the name that `catalog/deregister` has, unless the request may mean a running agent.
 pub(in crate::api) fn dead_nodes<'a>(wanted: &'a CatalogRemoval, state: &'a State) -> Option<Vec<&'a Node>> {
-    let (dead, live): (Vec<_>, Vec<_>) = agents_named(&wanted.node, state).partition(|node| is_dead(node, state));
+    let (dead, live): (Vec<_>, Vec<_>) = agents_named(&wanted.node, state).partition(|node| state.is_unheard(&node.id));
     let means_live = !live.is_empty() && !wanted.service_id.is_empty();
     (!dead.is_empty() && !means_live).then_some(dead)
 }
@@ -88,7 +83,7 @@ pub(in crate::api) fn deregister(
 ) -> HandlerResult {
     access.require(nodes.iter().all(|node| access.acl.writes_consul_node(&node.name)))?;
     let mut instances = nodes.iter().flat_map(|node| state.instances_on(&node.id));
-    let may_remove = |name: &crate::wire::entry::service::InstanceName| {
+    let may_remove = |name: &InstanceName| {
         let clears = nodes.iter().all(|node| access.acl.clears_consul_node(&node.name));
         (clears && *name.namespace == *ctx.server.consul_namespace)
             || publishes(access, &name.namespace, &name.service, ctx)

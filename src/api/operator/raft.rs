@@ -69,9 +69,12 @@ pub(in crate::api) fn raft_remove_peer(request: &Request<'_>, state: &State, ctx
     let RaftPeerRequest { id, address, write } = arguments(request)?;
     access(&write.auth_token, state, ctx)?.require_management()?;
     let peer = if id.is_empty() && !address.is_empty() {
-        // A replacement may have the address of the dead server.
-        let there = members(ctx).filter(|server| server.rpc_addr == address);
-        there.min_by_key(|server| server.status == ServerStatus::Alive).ok_or_else(|| not_found("address", &address))
+        // A replacement may have the address of the dead server, and a repeated call must not remove that.
+        let there = members(ctx).filter(|server| server.rpc_addr == address).min_by_key(|server| server.answers());
+        if let Some(ServerEntry { id, .. }) = there.filter(|server| server.answers()) {
+            return Err(coded(409, format_args!("the server at {address} answers: to remove it, give its ID, {id}")));
+        }
+        there.ok_or_else(|| not_found("address", &address))
     } else {
         members(ctx).find(|server| server.id == id).ok_or_else(|| not_found("id", &id))
     };

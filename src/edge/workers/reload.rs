@@ -440,6 +440,7 @@ impl Reloader {
             backup_keep: new.config.backup_keep,
             recursion: new.config.recursion.clone(),
             dns_token: new.dns_token,
+            recovery_token: new.config.given.recovery.clone(),
             consul_token: new.consul_token,
             enrolment: new.enrolment,
             // A change of the role needs a restart.

@@ -276,6 +276,7 @@ impl Server {
         self.reload_keys(now);
         self.settings.recursion = reload.recursion;
         self.dns.recursors.on_reload();
+        self.settings.recovery_token = reload.recovery_token;
         self.reload_dns_token(now, reload.dns_token);
         self.http.info.consul_token.0 = reload.consul_token.0;
         if let Some((enrolled, held)) = self.enrolled.as_mut().zip(reload.enrolment) {

@@ -311,6 +311,8 @@ pub struct Reload {
     pub recursion: RecursionOptions,
     /// The token of `dns.token_file`; empty for none.
     pub(crate) dns_token: Token,
+    /// Consul's `acl.tokens.agent_recovery`.
+    pub(crate) recovery_token: Token,
     /// The token of `consul.token_file`; empty for none.
     pub(crate) consul_token: Token,
     /// The certificate in the new TLS settings, if the process is enrolled.

@@ -123,6 +123,7 @@ impl Process {
             relay: settings.relay,
             recursion: settings.recursion,
             dns_token: settings.dns_token,
+            recovery_token: settings.recovery_token,
             consul_token: settings.consul_token,
             enrolment: None,
         };

@@ -47,8 +47,8 @@ fn servers_leave_one_after_another_and_the_leader_hands_over_first() {
         let ran = leave(machine, &["--yes"]);
         assert!(ran.status == Some(0) && ran.err.contains("still has the cluster's data"), "{ran:?}");
         machine.kill();
-        assert_eq!(fleet.status_of(name), "revoked");
-        assert_eq!(fleet.json(&["operator", "raft", "list-peers"]).as_array().unwrap().len(), voters);
+        fleet.until_voters(voters);
+        assert!(fleet.enrolments().iter().any(|row| row["name"] == name && row["status"] == "revoked"));
     }
     assert_eq!(fleet.ok(&["var", "get", "--item", "k", "kept"]), "v");
 }

@@ -138,6 +138,19 @@ fn a_server_whose_removal_cannot_commit_stops_in_time_and_keeps_its_vote() {
 }
 
 #[test]
+fn a_client_leaves_although_the_leader_has_just_died() {
+    let ([mut first, second, third], _) = three();
+    let mut client = client_of(&second, &[]);
+    client.daemon.log.until("node registered");
+    first.until_voters(&[&first, &second, &third]);
+    second.holdfast(&["operator", "raft", "transfer-leadership", &first.daemon.rpc.to_string()]).ok();
+    assert!(client.consul().put("b", ""));
+    first.daemon.kill();
+    client.end_with(Signal::TERM);
+    assert!(!has_node(&second.consul().ready(), &client));
+}
+
+#[test]
 fn dead_machines_are_removed_and_running_ones_stay() {
     let ([first, second, mut third], flags) = three();
     let (consul, mut fourth) = (first.consul(), another(own_address(), &flags));
@@ -169,7 +182,11 @@ fn dead_machines_are_removed_and_running_ones_stay() {
     eventually("the removal of its node", || (!has_node(&consul, &fourth)).then_some(()));
     third.daemon.kill();
     call(&consul, "DELETE", "operator/raft/peer", 400);
-    call(&consul.clone().ready(), "DELETE", &format!("operator/raft/peer?address={}", third.daemon.rpc), 200);
+    let by_address = |server: &Container| format!("operator/raft/peer?address={}", server.daemon.rpc);
+    eventually("the peer's removal", || {
+        (consul.request("DELETE", &by_address(&third), "").status == 200).then_some(())
+    });
+    assert!(call(&consul, "DELETE", &by_address(&second), 409).contains("give its ID"));
     first.until_voters(&[&first, &second]);
 }
 
@@ -209,6 +226,7 @@ fn with_acls_no_stored_token_removes_a_machine() {
     }
 
     let mut waiting = Container::at(own_address(), &[ACL, "-hcl=acl { tokens { agent_master = \"rescue\" } }"]);
+    assert!(call(&waiting.consul().with_token("root"), "PUT", &join, 403).contains("agent_recovery"));
     call(&waiting.consul().with_token("rescue"), "PUT", &join, 200);
     waiting.daemon.log.until("node registered");
     call(&waiting.consul().with_token(&of_agents), "PUT", "agent/leave", 200);
@@ -246,4 +264,17 @@ fn clients_and_servers_without_a_join_list_wait_for_the_call() {
     client.end_with(Signal::TERM);
     client.start_again();
     assert_eq!(client.consul().ready().get("kv/a?raw").text(), "kept");
+
+    drop((servers, late));
+    client.daemon.kill();
+    client.start_again();
+    join(&client, other.daemon.rpc, 200);
+    assert_eq!(client.consul().ready().get("kv/a").status, 404);
+
+    call(&client.consul(), "PUT", "agent/leave", 200);
+    client.daemon.exit_within(STOP_LIMIT);
+    client.start_again();
+    throughout(Duration::from_secs(1), || {
+        assert_eq!(call(&client.consul(), "GET", "status/leader", 200).trim(), "\"\"")
+    });
 }

@@ -55,6 +55,9 @@ impl ConsulRequest<'_> {
     /// Plans `operator/raft/peer`.
     pub(super) fn remove_peer(&self) -> PlanResult {
         self.only("DELETE")?;
+        if !(self.info.visitors.acl_enabled || self.info.agent.is_open || self.info.is_loopback) {
+            return Err(refusal(403, "Permission denied: without ACLs, this call is taken only over loopback"));
+        }
         let (id, address) = (self.query.text("id"), self.query.text("address"));
         if id.is_empty() == address.is_empty() {
             return Err(refusal(400, "Must specify either ?id with the server's ID or ?address with its IP:port"));

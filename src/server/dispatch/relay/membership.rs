@@ -33,11 +33,13 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 const CALL_LIMIT: Duration = Duration::from_secs(10);
 
 /// The error of a join that has reached [`CALL_LIMIT`].
-pub(in crate::server::dispatch) const NOT_ADMITTED: &str =
-    "the server answers, but the two have not joined yet; they go on trying, and their logs have the reason";
+pub(in crate::server::dispatch) const NOT_ADMITTED: &str = "the server answers, but has not admitted this process yet; the logs have the \
+    reason, and a server that was removed while it ran must be restarted";
 const NOT_FOR_ENROLLED: &str = "only \"holdfastd agent\" joins by this call; a machine joins a cluster from \"holdfast \
                                 init\" with \"holdfast join\", and any other through its configuration";
 const NEEDS_TOKEN: &str = "Permission denied: this call needs a token of its own that may write the agent";
+const NEEDS_RECOVERY_TOKEN: &str =
+    "Permission denied: no server can check a token yet, so this call needs that of acl.tokens.agent_recovery";
 const NEEDS_PLACE: &str = "Permission denied: without ACLs, this call is taken only over loopback";
 
 impl Server {
@@ -52,11 +54,13 @@ impl Server {
             let rights = ServiceRights { has_acls: true, writes_agent: true, ..ServiceRights::default() };
             return self.on_membership_rights(now, id, &ServiceRights { accessor: "agent_recovery".into(), ..rights });
         }
-        // Where there is no server to ask yet, the process's own settings say whether there are ACLs.
-        let has_nobody = relay.discovery.awaits_join() || (like.is_consul_agent && self.settings.own_server.is_some());
+        // Until a server has told its rules, the process's own settings say whether there are ACLs, as in Consul.
         let rules = &relay.server_rules;
-        if rules.lacks_acls() || (has_nobody && !rules.has_acls() && !like.expects_acls) {
+        if rules.lacks_acls() || (like.is_consul_agent && !rules.has_acls() && !like.expects_acls) {
             return self.on_membership_rights(now, id, &ServiceRights::default());
+        }
+        if like.expects_acls && self.forwarding.servers.neighbours().is_empty() {
+            return self.end_membership_call(now, id, Err(with_status(403, NEEDS_RECOVERY_TOKEN)));
         }
         self.on_agent_step(now, id, CallStep::Ask(Box::new(request)));
     }
@@ -86,6 +90,7 @@ impl Server {
         } else {
             relay.leave_calls.retain(|other| self.calls.get(*other).is_some());
             relay.leave_calls.push(id);
+            relay.discovery.forget_joined_cluster(context!(self, now));
             self.outputs.output(Output::Leave);
         }
     }
@@ -107,7 +112,7 @@ impl Server {
             Err(why) => return self.end_membership_call(now, id, Err(format!("Failed to join {to}: {why}"))),
         };
         if self.settings.own_server.is_none() {
-            relay.discovery.join(now, to, &self.settings);
+            relay.discovery.join(now, (to, &table), &self.settings);
         } else {
             self.outputs.output(Output::ToOwnServer(ServerOrder::Join(to.to_string())));
             if relay.discovery.are_both_unformed(&table) {
@@ -122,15 +127,18 @@ impl Server {
     pub(super) fn answer_joins(&mut self, now: Instant) {
         let Some(relay) = &mut self.relay else { return };
         relay.join_calls.retain(|(id, _)| self.calls.get(*id).is_some());
+        if self.forwarding.is_own_server_outside(&self.settings) {
+            return;
+        }
         let done: Vec<_> = relay.join_calls.extract_if(.., |(_, table)| relay.discovery.follows(table)).collect();
         done.into_iter().for_each(|(id, _)| self.end_membership_call(now, id, Ok(())));
     }
 
-    /// Removes the agent's node, and has the server in this process give up its vote unless it is the only one that runs.
+    /// Removes the agent's node, and has the server in this process give up its vote unless it is the only one.
     pub(in crate::server::dispatch) fn begin_departure(&mut self, now: Instant) {
         self.outputs.log(Level::Info, "leaving the cluster".to_owned());
         self.with_agent(now, |agent, cx, links| agent.leave(cx, links));
-        if self.awaits_own_server() {
+        if self.settings.own_server.is_some() && self.forwarding.servers.neighbours().len() > 1 {
             self.outputs.output(Output::ToOwnServer(ServerOrder::Leave));
         }
     }

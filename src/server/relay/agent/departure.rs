@@ -1,22 +1,28 @@
 //! Takes a machine out of the lookups at once: for good when it leaves, or until its next boot when it shuts down.
 
+use std::time::Duration;
+
 use log::Level;
 
+use crate::agent::machine::Agent;
 use crate::agent::step::{Action, Channel, is_lasting};
+use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::server::context::ServerContext;
 use crate::wire::class::ErrorKind;
 
 use super::{Links, NodeAgent};
 
-/// Number of attempts to remove the node. Each goes to the best server that is known by then.
-const ATTEMPTS: u8 = 4;
+/// Pause between two attempts to remove the node. Each goes to the best server that is known by then.
+const RETRY: Duration = Duration::from_millis(100);
 
 /// The progress of a departure.
 #[derive(Debug, Default)]
 pub(super) struct Departure {
-    /// The call that removes the node, until the servers have no node, and the number of attempts that remain.
-    call: Option<(Action, u8)>,
+    /// The call that removes the node, until the servers have no node.
+    call: Option<Action>,
+    /// The time of the next attempt, while none is in flight.
+    pub(super) retry_at: Option<Instant>,
     /// Whether the machine is shutting down.
     pub(super) withdraws: bool,
 }
@@ -33,7 +39,7 @@ impl NodeAgent {
 
     /// Stops the agent, and asks the servers to remove its node.
     pub(in crate::server) fn leave(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>) {
-        self.departure.call = self.agent.as_ref().and_then(|agent| Some((agent.departure()?, ATTEMPTS)));
+        self.departure.call = self.agent.as_ref().and_then(Agent::departure);
         self.stop(cx, links, false);
         self.attempt_departure(cx, links);
     }
@@ -45,27 +51,21 @@ impl NodeAgent {
 
     /// Gives up a departure whose time has run out.
     pub(in crate::server) fn end_departure(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>) {
+        self.departure.retry_at = None;
         self.give_up(cx, links, Channel::Leave);
     }
 
-    fn attempt_departure(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>) {
-        if let Some((call, attempts @ 1..)) = &mut self.departure.call {
-            *attempts -= 1;
-            let call = call.clone();
-            self.perform(cx, links, call);
-        }
+    pub(super) fn attempt_departure(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>) {
+        let Some(call) = self.departure.call.clone() else { return };
+        self.perform(cx, links, call);
+        self.departure.retry_at = (!self.calls.contains_key(&Channel::Leave)).then_some(cx.now + RETRY);
     }
 
-    pub(super) fn on_departure_answer(
-        &mut self,
-        cx: &mut ServerContext<'_>,
-        links: &mut Links<'_>,
-        error: Option<&Refusal>,
-    ) {
+    pub(super) fn on_departure_answer(&mut self, now: Instant, error: Option<&Refusal>) {
         match error.filter(|error| !matches!(error.kind, ErrorKind::NodeNotFound | ErrorKind::NodeHeld)) {
             None => self.departure.call = None,
             Some(error) if is_lasting(error) => {}
-            Some(_) => self.attempt_departure(cx, links),
+            Some(_) => self.departure.retry_at = self.departure.call.as_ref().map(|_| now + RETRY),
         }
     }
 }

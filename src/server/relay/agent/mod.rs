@@ -123,17 +123,25 @@ impl NodeAgent {
     /// Returns the time at which to call [`NodeAgent::on_due`].
     pub(in crate::server) fn next(&self, forwarding: &Forwarding) -> Option<Instant> {
         let own = self.agent.as_ref().and_then(|agent| agent.due(can_call(forwarding)));
-        let is_stranded = self.calls.values().any(|call| !forwarding.servers.is_alive(&call.to));
+        let is_stranded = self.stranded(forwarding).next().is_some();
         [
             is_stranded.then_some(Instant::ZERO),
             own,
             self.stats.due(),
+            self.departure.retry_at,
             self.changes.due(self.agent.as_ref()),
             self.next_ping(forwarding),
         ]
         .into_iter()
         .flatten()
         .min()
+    }
+
+    /// Returns the calls whose server has fallen silent or leaves. The last call stays unless there is a better server.
+    fn stranded(&self, Forwarding { servers, .. }: &Forwarding) -> impl Iterator<Item = Ticket> {
+        let may_move = |channel: &Channel| *channel != Channel::Leave || servers.alive().next().is_some();
+        let calls = self.calls.iter().filter(move |(channel, call)| !servers.is_alive(&call.to) && may_move(channel));
+        calls.map(|(_, call)| call.ticket)
     }
 
     fn next_ping(&self, forwarding: &Forwarding) -> Option<Instant> {
@@ -154,7 +162,7 @@ impl NodeAgent {
 
     /// Whether the agent has yet to stop, or its last heartbeat has not been answered.
     pub(in crate::server) fn is_active(&self) -> bool {
-        self.agent.is_some() || !self.calls.is_empty()
+        self.agent.is_some() || !self.calls.is_empty() || self.departure.retry_at.is_some()
     }
 
     /// Passes an event to the agent, and performs the resulting actions.
@@ -191,7 +199,10 @@ impl NodeAgent {
         let given = self.agent.as_ref().and_then(|agent| agent.setup().address);
         match action {
             Action::Call { channel, method, body, limit } => {
-                let Some(to) = self.pings.best_server(cx, links.forwarding) else { return };
+                // If all servers leave too, none counts as alive, but their leader still serves.
+                let best = self.pings.best_server(cx, links.forwarding);
+                let leader = || links.forwarding.servers.leader().filter(|_| channel == Channel::Leave).cloned();
+                let Some(to) = best.or_else(leader) else { return };
                 let token = Token(text_at(&body, &["AuthToken"]).unwrap_or_default().to_owned());
                 let (request, deadline) = (OutboundRequest::call(method, body), Deadline::at(cx.now + limit));
                 let ticket = links.forwarding.call(cx, &to, Purpose::Agent, request, Some(deadline));
@@ -240,8 +251,11 @@ impl NodeAgent {
     /// Ends the calls whose server has fallen silent, and starts the work that is due.
     pub(in crate::server) fn on_due(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>) {
         self.stats.on_due(cx);
-        for call in self.calls.values().filter(|call| !links.forwarding.servers.is_alive(&call.to)) {
-            links.forwarding.outbound.time_out(cx.now, &mut cx.conns.table, call.ticket);
+        for ticket in self.stranded(links.forwarding).collect::<Vec<_>>() {
+            links.forwarding.outbound.time_out(cx.now, &mut cx.conns.table, ticket);
+        }
+        if self.departure.retry_at.is_some_and(|at| at <= cx.now) {
+            self.attempt_departure(cx, links);
         }
         let can_call = can_call(links.forwarding);
         self.step(cx, links, |agent, step| agent.on_due(step, can_call));
@@ -282,7 +296,7 @@ impl NodeAgent {
             how => how.answer(),
         };
         if channel == Channel::Leave {
-            self.on_departure_answer(cx, links, result.as_ref().err());
+            self.on_departure_answer(cx.now, result.as_ref().err());
         }
         self.step(cx, links, |agent, step| agent.on_answer(step, channel, result.as_deref()));
         if channel == Channel::Services && self.agent.as_ref().is_some_and(Agent::may_be_listed) {

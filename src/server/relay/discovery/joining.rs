@@ -15,11 +15,6 @@ use crate::wire::body::status::ServersResponse;
 const JOINED_MAX: usize = 16;
 
 impl Discovery {
-    /// Whether the relay has never been given a server, in this process or an earlier one.
-    pub(in crate::server) fn awaits_join(&self) -> bool {
-        self.configured.is_empty() && self.listed.is_empty() && self.remembered().is_none()
-    }
-
     /// Returns the query that a server answers at once with its table.
     pub(in crate::server) fn first_query(&self, settings: &Settings) -> OutboundRequest {
         let query = QueryOptions { region: settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
@@ -52,13 +47,22 @@ impl Discovery {
         self.terms.in_datacenter(&settings.datacenter).objection(table, false)
     }
 
-    /// Adds an address, and asks it at once if no server is known.
-    pub(in crate::server) fn join(&mut self, now: Instant, address: &Arc<str>, settings: &Settings) {
+    /// Adds the address of the server that has sent a table, and asks it at once if no other server answers.
+    pub(in crate::server) fn join(
+        &mut self,
+        now: Instant,
+        (address, table): (&Arc<str>, &ServersResponse),
+        settings: &Settings,
+    ) {
+        // The relay follows another cluster only if all its addresses lead there.
+        if self.has_formed_cluster() && !self.follows(table) && !is_unformed(table) {
+            self.joined.retain(|other| other == address);
+        }
         if !self.configured.contains(address) {
             self.joined.push(Arc::clone(address));
             self.joined.drain(..self.joined.len().saturating_sub(JOINED_MAX));
-            self.set_configured(settings.relay_servers());
         }
+        self.set_configured(settings.relay_servers());
         self.watches.iter_mut().for_each(|watch| watch.next_at = watch.next_at.min(now));
     }
 }

@@ -61,12 +61,19 @@ impl Discovery {
     }
 
     /// Returns the remembered IDs by address, unless `relay.servers` has changed since.
-    pub(super) fn remembered(&self) -> Option<&BTreeMap<String, String>> {
+    fn remembered(&self) -> Option<&BTreeMap<String, String>> {
         self.startup
             .known
             .as_ref()
             .filter(|known| !known.ids.is_empty() && known.configured == self.configured_set())
             .map(|known| &known.ids)
+    }
+
+    /// Keeps a relay that has no configured server from returning to its cluster at its next start.
+    pub(in crate::server) fn forget_joined_cluster(&mut self, cx: &mut ServerContext<'_>) {
+        if self.configured_set().is_empty() && self.startup.known.take().is_some() {
+            cx.outputs.output(Output::RememberServers(Box::default()));
+        }
     }
 
     /// Whether a table has a server that is remembered from an earlier start.

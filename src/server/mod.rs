@@ -192,6 +192,7 @@ impl Server {
             is_beside_server: settings.own_server.is_some(),
             is_open: settings.like_consul.is_open,
             join_ports: settings.like_consul.join_ports,
+            awaits_join: false,
             has_ui: settings.like_consul.has_ui,
             node: None,
         };

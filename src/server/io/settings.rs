@@ -387,7 +387,7 @@ impl Settings {
 
     /// Whether this is a relay, which forwards every call to other servers.
     pub(in crate::server) fn is_relay(&self) -> bool {
-        self.relay.as_ref().is_some_and(|relay| !relay.servers.is_empty())
+        self.relay.is_some()
     }
 
     /// Whether calls and streams move to another server when their connection ends.

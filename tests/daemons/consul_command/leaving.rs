@@ -125,15 +125,16 @@ fn servers_give_up_their_votes_down_to_the_last_and_return_with_their_keys() {
 }
 
 #[test]
-fn a_server_whose_removal_cannot_commit_stops_in_time_and_keeps_its_vote() {
+fn a_server_whose_removal_could_not_commit_stops_in_time_and_keeps_its_vote() {
     let ([mut first, second, third], _) = three();
     first.until_voters(&[&first, &second, &third]);
+    second.holdfast(&["operator", "raft", "transfer-leadership", &first.daemon.rpc.to_string()]).ok();
     third.daemon.signal(Signal::STOP);
-    second.daemon.signal(Signal::STOP);
-    assert!(call(&first.consul(), "PUT", "agent/leave", 500).contains("stops, but"));
+    eventually("the failure", || first.holdfast(&["server", "members"]).out.contains("failed").then_some(()));
+    // The next leader must not count on the frozen server either.
+    assert!(call(&first.consul(), "PUT", "agent/leave", 500).contains("keeps its vote"));
     assert_eq!(first.daemon.exit_within(STOP_LIMIT).code(), Some(0));
     first.start_again();
-    second.daemon.signal(Signal::CONT);
     assert_eq!(first.consul().ready().get("kv/a?raw").text(), "kept");
 }
 
@@ -243,7 +244,7 @@ fn clients_and_servers_without_a_join_list_wait_for_the_call() {
     let mut client = Container::at(own_address(), &[]);
     [&other, &elsewhere].into_iter().for_each(|server| drop(server.consul().ready()));
     servers.iter().for_each(|server| drop(server.consul()));
-    assert_eq!(call(&client.consul(), "GET", "status/leader", 200).trim(), "\"\"");
+    assert_eq!(client.consul().get("agent/members").json()[0]["Name"], client.name());
     assert!(join(&client, own_address(), 500).contains("no server answers"));
     assert!(join(&client, elsewhere.daemon.rpc, 500).contains("datacenter"));
     call(&client.consul(), "PUT", "agent/join/a:b", 400);
@@ -252,6 +253,7 @@ fn clients_and_servers_without_a_join_list_wait_for_the_call() {
         join(from, servers[0].daemon.rpc, 200);
     }
     assert!(client.consul().ready().put("a", "kept"));
+    assert_eq!(client.consul().get("status/peers").json().as_array().unwrap().len(), 3);
     for from in [&client, &servers[1]] {
         assert!(join(from, other.daemon.rpc, 500).contains("another cluster"));
     }
@@ -274,7 +276,6 @@ fn clients_and_servers_without_a_join_list_wait_for_the_call() {
     call(&client.consul(), "PUT", "agent/leave", 200);
     client.daemon.exit_within(STOP_LIMIT);
     client.start_again();
-    throughout(Duration::from_secs(1), || {
-        assert_eq!(call(&client.consul(), "GET", "status/leader", 200).trim(), "\"\"")
-    });
+    assert_eq!(client.consul().get("agent/members").json().as_array().unwrap().len(), 1);
+    assert_eq!(client.consul().get("kv/a").status, 500);
 }

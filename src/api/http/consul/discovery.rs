@@ -44,6 +44,9 @@ impl ConsulRequest<'_> {
         if self.query.all("segment").any(|segment| !["", "_all"].contains(&segment)) {
             return Err(refusal(400, "network segments are not served: remove segment"));
         }
+        if self.info.agent.awaits_join {
+            return self.constant(serde_json::json!([self.info.agent.member()]).to_string());
+        }
         let name = if self.switch("wan")? { view::WAN } else { "" };
         let query = self.read()?;
         let allow_stale = query.allow_stale || self.info.agent.is_open;

@@ -37,6 +37,8 @@ pub(crate) struct ConsulAgent {
     pub(crate) is_open: bool,
     /// The ports by which an address to join is understood.
     pub(crate) join_ports: crate::config::consul::JoinPorts,
+    /// Whether the agent has no server to ask until `agent/join` gives it one.
+    pub(crate) awaits_join: bool,
     /// `consul.ui`
     pub(crate) has_ui: bool,
     /// The relay's own node, if it has one.
@@ -58,6 +60,23 @@ impl ConsulAgent {
     /// Returns the name of the node or, if there is none, of the process.
     pub(super) fn node_name(&self) -> &str {
         self.node.as_ref().map_or(&self.name, |node| &node.name)
+    }
+
+    fn id(&self) -> &str {
+        self.node.as_ref().map(|node| &node.id).or(self.server_id.as_ref()).map_or("", String::as_str)
+    }
+
+    fn is_server(&self) -> bool {
+        self.server_id.is_some() || self.is_beside_server
+    }
+
+    /// Returns the process as a member of Consul's.
+    pub(super) fn member(&self) -> serde_json::Value {
+        let address = self.node.as_ref().and_then(|node| node.address);
+        let address = &address.map_or_else(|| self.host.clone(), |address| address.to_string());
+        let port = self.advertised.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(0);
+        let (id, name, datacenter, is_server) = (self.id(), self.node_name(), &self.datacenter, self.is_server());
+        Member { id, name, address, port, datacenter, is_server, status: ServerStatus::Alive }.to_json()
     }
 }
 
@@ -88,19 +107,14 @@ impl ConsulRequest<'_> {
     pub(super) fn agent_self(&self) -> PlanResult {
         self.only("GET")?;
         let (agent, name) = (&self.info.agent, self.info.agent.node_name());
-        let address = agent.node.as_ref().and_then(|node| node.address);
-        let address = address.map_or_else(|| agent.host.clone(), |address| address.to_string());
-        let id = agent.node.as_ref().map(|node| &node.id).or(agent.server_id.as_ref()).map_or("", String::as_str);
-        let port = agent.advertised.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(0);
-        let (datacenter, is_server) = (&*agent.datacenter, agent.server_id.is_some() || agent.is_beside_server);
-        let member = Member { id, name, address: &address, port, datacenter, is_server, status: ServerStatus::Alive };
+        let (id, datacenter, is_server) = (agent.id(), &agent.datacenter, agent.is_server());
         let json = json!({
             "Config": {
                 "NodeName": name, "NodeID": id, "Datacenter": datacenter, "Server": is_server,
                 "Version": CONSUL_VERSION, "Revision": CONSUL_REVISION, "SessionTTLMin": nanos(MIN_TTL),
             },
             "DebugConfig": { "ConnectEnabled": false, "GRPCPort": -1 },
-            "Member": member.to_json(),
+            "Member": agent.member(),
             "Stats": {
                 "build": { "version": CONSUL_VERSION, "revision": CONSUL_REVISION, "prerelease": "" },
                 "consul": { "server": is_server.to_string() },

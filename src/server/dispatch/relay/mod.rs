@@ -86,8 +86,10 @@ impl Server {
     pub(super) fn refresh_consul_node(&mut self, request: &HttpRequest) {
         let (Some(relay), Some(settings)) = (&self.relay, &self.settings.relay) else { return };
         if ["/v1/session/", "/v1/agent/"].iter().any(|start| request.path.starts_with(start)) {
+            let agent = Arc::make_mut(&mut self.http.info.agent);
+            agent.awaits_join = settings.servers.is_empty() && self.forwarding.servers.neighbours().is_empty();
             // The settings have the node even while the agent is stopping, when a session must still be tied.
-            Arc::make_mut(&mut self.http.info.agent).node = settings.node.as_ref().map(|setup| ConsulNode {
+            agent.node = settings.node.as_ref().map(|setup| ConsulNode {
                 id: setup.id.clone(),
                 name: setup.name.clone(),
                 secret: Redacted(setup.secret.0.clone()),

@@ -4,6 +4,7 @@
 //! leader first hands over, so the last voter keeps its vote.
 
 use crate::base::id::ReplicaId;
+use crate::base::time::Instant;
 use crate::consensus::raft::MemberChange;
 use crate::server::context::ServerContext;
 use crate::server::peers::Peers;
@@ -23,7 +24,13 @@ impl Peers {
     /// Returns the removal of a member that asks for it, if a majority of the remaining voters runs.
     pub(super) fn departure(&self, at: &MemberCheck<'_>) -> Option<Needed> {
         let members = self.members.as_ref().filter(|_| at.lets_return && !at.is_leaving)?;
-        let answers = |replica: u64| self.silence(at, replica) < at.settings.election_timeout * 2;
+        // A new leader has heard nobody yet, so a short silence in its own term would prove nothing.
+        let is_recent = |heard: Instant| at.now.since(heard) < at.settings.election_timeout * 2;
+        let answers = |replica: u64| {
+            let peer = self.machine.peer_table.by_replica(replica);
+            replica == at.settings.replica.0
+                || peer.is_some_and(|it| it.heard.is_some_and(is_recent) && self.machine.links.is_linked(&it.server.id))
+        };
         // A server that gives up its vote runs on until it is removed.
         let runs =
             |replica: u64| answers(replica) && (!self.has_announced_stop(replica) || self.gives_up_vote(replica));

@@ -50,7 +50,7 @@ fn nodes_members_and_servers_are_read_as_in_consul() {
         ("event/list", 501, "events"),
         ("acl/login", 501, "ACLs"),
         ("snapshot", 501, "snapshots"),
-        ("agent/force-leave/n1", 501, "(force-leave)"),
+        ("operator/keyring", 501, "(gossip)"),
         ("agent/members?segment=a", 400, "segments"),
         ("health/service/web?sameness-group=a", 400, "sameness-group"),
         ("status/leader?dc=far", 500, "No path to datacenter"),

@@ -144,15 +144,13 @@ fn many_calls_at_once_share_one_connection_and_are_not_mixed_up() {
 // nobody knows.
 #[test]
 fn a_write_whose_answer_is_lost_is_sent_once_and_of_unknown_outcome() {
-    let (daemon, west, upstream) = beside_west("");
-    let mut held = Some(upstream);
     for how in ["eof", "reset", "stream"] {
+        let (daemon, west, mut upstream) = beside_west("");
         let mut caller = RpcConn::dial(daemon.rpc, 6);
         let stream = caller.open();
         let mut write = registration("aaaaaaaa-0001-0002-0003-00000000abcd");
         write["Region"] = "west".into();
         caller.request(stream, "Node.Register", &write);
-        let mut upstream = held.take().unwrap_or_else(|| dialled(&west));
         let (head, _) = next_request(&mut upstream, 1);
         assert_eq!(head["ServiceMethod"], "Node.Register");
         match how {
@@ -171,8 +169,13 @@ fn a_write_whose_answer_is_lost_is_sent_once_and_of_unknown_outcome() {
         assert!(text.contains("outcome unknown"), "{how}: {text}");
         west.set_nonblocking(true).unwrap();
         quiet_for(Duration::from_millis(300));
-        assert!(west.accept().is_err(), "{how}: it was sent again");
-        west.set_nonblocking(false).unwrap();
+        // If the call was late, the daemon dials again to probe the server.
+        if let Ok((socket, _)) = west.accept() {
+            socket.set_nonblocking(false).unwrap();
+            let mut next = greeted(socket);
+            next.listen(Duration::from_millis(300));
+            assert_eq!(calls(&next.received, "Node.Register").len(), 0, "{how}: it was sent again");
+        }
     }
 }
 

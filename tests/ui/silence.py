@@ -12,7 +12,7 @@ STATES = """return [...document.querySelectorAll('.v-space .v-row')]
     .map(row => `${row.querySelector('.c-name').innerText} ${row.querySelector('.c-state').innerText}`).join()"""
 CHIPS = 'return [...document.querySelectorAll(".chip")].slice(0, 3).map(one => one.textContent).join()'
 ASKED = """return performance.getEntriesByType('resource').map(one => one.name)
-    .filter(name => name.includes('silent-nodes'))"""
+    .filter(name => name.includes('silent-nodes')).map(name => name.split('=').pop())"""
 
 
 def statuses(server: Server) -> dict[str, str]:
@@ -61,8 +61,8 @@ def silent_nodes(page: Browser, _: Server) -> None:
             page.see('2 nodes are down: ')
             page.see('b (silent)')
             page.see('1 node up.')
-            page.until(f'{ASKED}.length >= 4')
-            assert [name.rpartition('=')[2] for name in page.run(ASKED)[:4]] == ['1', '500', '1', '1']
+            # The first poll begins anew if the state of the link changes meanwhile, so the count starts after it.
+            page.until(f'{ASKED}.join().includes("500,1,1,1")')
 
             server.open(page, '/ui/clients')
             page.click('.c-name a', 'b')

@@ -153,7 +153,9 @@ fn drain(fleet: &Fleet, [hf1, hf2, hf3]: &mut [Machine; 3]) {
     // With the local server stopped, `drain` must not act on another server, even one reached through a tunnel.
     assert!(fleet.holdfast(&["operator", "drain"]).failed(3).contains("hf3 was not reached"));
     let tunnel = balancer(vec![hf1.rpc]);
-    assert!(at_address(fleet, hf3, tunnel, "operator drain --server hf3").failed(3).contains("\"hf1\" answers there"));
+    let ran = at_address(fleet, hf3, tunnel, "operator drain --server hf3");
+    let said = ran.failed(3);
+    assert!(said.contains("\"hf1\" answers there"), "{said}");
     assert_eq!(drain_at_terminal(fleet, hf3, "hf2", "\n"), Some(1));
     until("a write", || {
         let ran = fleet.holdfast(&words("var put --force app/db user=next"));

@@ -32,7 +32,7 @@ pub(in crate::server) struct Target<'a> {
     pub(in crate::server) cipher: Option<&'a VariableCipher>,
     /// The leader's name.
     pub(in crate::server) leader: &'a str,
-    /// The reason why not all members can apply [`Command::RestoreOwn`] and [`Command::RestoreKeepingAcls`], if there is one.
+    /// The reason why not all members can apply [`Command::RestoreKeepingAcls`], if there is one.
     pub(in crate::server) lacks_command: Option<String>,
 }
 
@@ -56,10 +56,12 @@ impl Plan {
     /// Plans a restore.
     ///
     /// # Errors
-    /// The restore would bring back tokens although the caller has not asked for that.
+    /// The restore would bring back tokens although the caller has not asked for that, or reopen the ACL bootstrap.
     pub(super) fn new(snapshot: &Unpacked, target: &Target<'_>, options: &Options) -> Result<Plan, String> {
         let Target { state, wall, cipher, .. } = *target;
-        let scope = scope(snapshot, target, options)?;
+        let reopens_bootstrap = !snapshot.has_acls && state.acl_bootstrap_index().0 > 0;
+        let only_data = !options.all && is_own(snapshot, state);
+        let scope = scope(only_data, reopens_bootstrap, target.lacks_command.as_deref())?;
         let present = state.recovery().zip(cipher).and_then(|(record, cipher)| RecoveryKey::open(record, cipher).ok());
         let candidates = options.recovery_key.iter().chain(&present);
         let opened = snapshot.meta.keyring.as_ref().map_or(Ok(Vec::new()), |it| carried_keys::unpack(it, candidates));
@@ -150,19 +152,19 @@ impl Plan {
     }
 }
 
-/// Chooses what a restore brings back. Fails if a member lacks the command for that, unless the caller asks for all.
-fn scope(snapshot: &Unpacked, target: &Target<'_>, options: &Options) -> Result<Scope, String> {
-    let (scope, harm) = if !options.all && is_own(snapshot, target.state) {
-        (Scope::Data, BRINGS_ALL)
-    } else if !snapshot.has_acls && target.state.acl_bootstrap_index().0 > 0 {
-        (Scope::DataAndHistory, "of a snapshot without ACLs deletes the tokens, and may let anybody bootstrap the ACLs")
-    } else {
-        return Ok(Scope::All);
-    };
-    match &target.lacks_command {
-        None => Ok(scope),
-        Some(_) if options.all => Ok(Scope::All),
-        Some(why) => Err(format!("{why}. Until then, a restore {harm}. Nothing was changed; {ALL} accepts that")),
+/// Chooses what a restore brings back. Fails if a member lacks the command for that.
+fn scope(only_data: bool, reopens_bootstrap: bool, lacks_command: Option<&str>) -> Result<Scope, String> {
+    match lacks_command {
+        Some(why) if reopens_bootstrap => Err(format!(
+            "{why}. Until then, a snapshot without ACLs cannot be restored, because anybody could bootstrap the ACLs \
+             afterwards. Nothing was changed"
+        )),
+        Some(why) if only_data => {
+            Err(format!("{why}. Until then, a restore {BRINGS_ALL}. Nothing was changed; {ALL} accepts that"))
+        }
+        _ if only_data => Ok(Scope::Data),
+        _ if reopens_bootstrap => Ok(Scope::DataAndHistory),
+        _ => Ok(Scope::All),
     }
 }
 
@@ -198,4 +200,21 @@ fn left_out(snapshot: &Unpacked, state: &State) -> Option<String> {
 /// Words the warning that the new index may come from a wrong clock.
 fn doubt(why: &str) -> String {
     format!("{why}, and the new index comes from that clock; see \"Indexes after a restore\" in holdfast-cluster(7)")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_restore_reopens_the_bootstrap_while_a_member_is_old() {
+        let old = Some("hf3 is old");
+        for only_data in [false, true] {
+            let refusal = scope(only_data, true, old).err().unwrap();
+            assert!(refusal.contains("without ACLs cannot be restored") && !refusal.contains("--all"), "{refusal}");
+        }
+        assert!(scope(true, false, old).err().unwrap().contains("--all"));
+        assert!(matches!(scope(false, false, old), Ok(Scope::All)));
+        assert!(matches!(scope(false, true, None), Ok(Scope::DataAndHistory)));
+    }
 }

@@ -4,7 +4,7 @@
 //! The file records which cluster the server may join and which bootstrap set it has committed to. A damaged file is
 //! therefore rejected: a guess could split one cluster into two. The checksum catches damage that is still valid JSON.
 //!
-//! Two fields of [`ClusterFile`] are marker files beside it, so that an operator can clear them by deleting a file.
+//! Three fields of [`ClusterFile`] are marker files beside it, so that an operator can clear them by deleting a file.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -27,6 +27,9 @@ const FILE: &str = "cluster.json";
 const DUPLICATE_FILE: &str = "duplicate";
 /// Marker of a server that has lost acknowledged entries. It contains the index of the last.
 const LOST_FILE: &str = "lost-entries";
+/// Marker of a server that has moved. It contains [`ADDRESSES_FORMAT`] and the server's addresses, one to a line.
+const ADDRESSES_FILE: &str = "addresses";
+const ADDRESSES_FORMAT: &str = "format 1";
 /// Version of the format.
 const VERSION: u64 = 1;
 /// Maximum size of a valid file, in bytes.
@@ -90,7 +93,10 @@ pub(crate) fn read(data_dir: &Path) -> Result<ClusterFile, String> {
     let duplicate = read_marker(data_dir, DUPLICATE_FILE)?;
     let duplicate = duplicate.map(|text| if text.is_empty() { "this server is a duplicate".to_owned() } else { text });
     let lost_entries = read_marker(data_dir, LOST_FILE)?.map_or(0, |text| text.parse().unwrap_or(0).max(1));
-    Ok(ClusterFile { duplicate: duplicate.unwrap_or_default(), lost_entries, ..read_json(data_dir)? })
+    let addresses = read_marker(data_dir, ADDRESSES_FILE)?.unwrap_or_default();
+    let addresses = addresses.strip_prefix(ADDRESSES_FORMAT).unwrap_or_default();
+    let addresses = addresses.split_whitespace().map(str::to_owned).collect();
+    Ok(ClusterFile { duplicate: duplicate.unwrap_or_default(), lost_entries, addresses, ..read_json(data_dir)? })
 }
 
 /// Reads the file at the start of a Raft server, before its log is opened. If the server has had peers and its log is
@@ -174,6 +180,8 @@ pub(crate) fn keep(data_dir: &Path, file: &ClusterFile) -> Result<(), String> {
     // The markers come last: recovery clears them only once the server belongs to a new cluster.
     write_whole(&path, text.as_bytes()).map_err(|error| unusable("writing", &path, &error))?;
     keep_marker(data_dir, DUPLICATE_FILE, &file.duplicate)?;
+    let addresses = (!file.addresses.is_empty()).then(|| format!("{ADDRESSES_FORMAT}\n{}", file.addresses.join("\n")));
+    keep_marker(data_dir, ADDRESSES_FILE, &addresses.unwrap_or_default())?;
     keep_marker(data_dir, LOST_FILE, &if file.lost_entries > 0 { file.lost_entries.to_string() } else { String::new() })
 }
 
@@ -197,7 +205,10 @@ mod tests {
     fn cluster_file_round_trips() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(read(folder.path()), Ok(ClusterFile::default()));
-        let marked = ClusterFile { duplicate: "a copy".to_owned(), lost_entries: 7, ..sample() };
+        let addresses = vec!["10.0.0.1:4647".to_owned(), "[fd00::2]:4647".to_owned()];
+        fs::write(folder.path().join("addresses"), include_bytes!("../../../tests/released/addresses-1")).unwrap();
+        assert_eq!(read(folder.path()).unwrap().addresses, addresses);
+        let marked = ClusterFile { duplicate: "a copy".to_owned(), lost_entries: 7, addresses, ..sample() };
         for file in [sample(), ClusterFile::default(), marked, sample()] {
             keep(folder.path(), &file).unwrap();
             assert_eq!(read(folder.path()), Ok(file));

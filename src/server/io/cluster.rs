@@ -99,6 +99,8 @@ pub struct ClusterFile {
     pub(crate) duplicate: String,
     /// Index up to which this server must get lost entries back before it votes; 0 if it has lost none.
     pub(crate) lost_entries: u64,
+    /// This server's latest addresses, the oldest first; empty if it has never moved.
+    pub(crate) addresses: Vec<String>,
 }
 
 /// Returns the ID of the cluster that `founders` bootstrap: a UUID derived from their IDs, independent of their order.

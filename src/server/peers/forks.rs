@@ -3,11 +3,27 @@
 //! Copies that run only with each other look like a cluster whose addresses have all changed, and elect a leader. From
 //! then on the two clusters have the same IDs and different logs. A copy must then not pass for its original even while
 //! that is down. Its hello gives it away: it has met servers that are alive here at other addresses.
+//!
+//! A member that was away while the others moved has met them at other addresses too, but those were their own.
 
 use crate::wire::class::server::DUPLICATE;
 use crate::wire::raft::{Hello, MetServer, ServerHello};
 
 use super::machine::PeerMachine;
+
+/// Maximum number of its own addresses that a server remembers.
+const ADDRESSES_MAX: usize = 32;
+
+/// Returns the addresses that a server is to remember, the oldest first. `former` is that of its last run, if it differs.
+pub(super) fn addresses(stored: &[String], former: Option<&str>, present: &str) -> Vec<String> {
+    let mut all = stored.to_vec();
+    let has_moved = former.is_some() || !stored.is_empty();
+    for address in former.into_iter().chain(has_moved.then_some(present)) {
+        all.retain(|other| other != address);
+        all.push(address.to_owned());
+    }
+    all.split_off(all.len().saturating_sub(ADDRESSES_MAX))
+}
 
 /// Returns the part of `met` that contradicts the hello of a server that has not proved its membership, without the
 /// addresses.
@@ -47,8 +63,14 @@ impl PeerMachine {
         if heard.map(String::as_str).chain(stored).any(|known| known == rpc_addr) {
             return None;
         }
+        // A copy has the former address of its original too, but it has met the other copies since.
+        let own = self.peer_table.own();
+        let has_missed_move = hello.met.iter().any(|met| met.id == own.id && self.addresses.contains(&met.rpc_addr));
+        if has_missed_move && self.met().iter().all(|met| met.id != *id) {
+            return None;
+        }
         let linked = self.peer_table.peers().filter(|(other, _)| *other != id && self.links.is_linked(other));
-        let mut alive = linked.map(|(_, peer)| &peer.server).chain([self.peer_table.own()]);
+        let mut alive = linked.map(|(_, peer)| &peer.server).chain([own]);
         let copied =
             alive.find(|server| hello.met.iter().any(|met| met.id == server.id && met.rpc_addr != server.rpc_addr))?;
         Some(format!(

@@ -17,6 +17,7 @@ use crate::wire::raft::{Beat, RaftFrame, Rules, SecretFile, ServerHello};
 
 use super::bootstrap::asking::Asking;
 use super::bootstrap::{Bootstrap, BootstrapStep, is_majority};
+use super::forks;
 use super::handshake::shortened;
 use super::identity::Identity;
 use super::links::{LinkAction, LinkKind, LinkTiming, Links};
@@ -99,6 +100,8 @@ pub(in crate::server) struct PeerMachine {
     pub(super) own_beat: Beat,
     /// The address of each server in the replicated state at the start, by ID.
     pub(super) recorded: BTreeMap<String, String>,
+    /// This server's latest addresses; empty if it has never moved.
+    pub(super) addresses: Vec<String>,
     /// Whether this server has been removed from the cluster.
     pub(super) removed: bool,
     /// Servers of other regions, by region, as sent in hellos.
@@ -167,6 +170,7 @@ impl PeerMachine {
         let lost_entries = settings.cluster.lost_entries;
         actions.extend((lost_entries > 0).then_some(PeerAction::LostEntries(lost_entries)));
         let mut machine = PeerMachine {
+            addresses: forks::addresses(&settings.cluster.addresses, former, &own.rpc_addr),
             identity: Identity::new(former.is_some(), settings.cluster.duplicate.clone()),
             ignores_former_peers,
             recorded,
@@ -333,6 +337,7 @@ impl PeerMachine {
             }
             file.duplicate.clone_from(&self.identity.excluded);
             file.lost_entries = self.lost_entries;
+            file.addresses.clone_from(&self.addresses);
         });
         self.actions.extend(file.map(PeerAction::Keep));
     }

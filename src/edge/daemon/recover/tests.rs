@@ -95,6 +95,7 @@ fn one_of_three_goes_on_alone_with_all_that_its_log_held() {
     let (folder, own) = folder(&[2, 3]);
     let path = folder.path();
     let old = ClusterFile {
+        addresses: vec!["10.0.0.9:4647".to_owned()],
         cluster_id: "old".to_owned(),
         founders: vec!["a".to_owned()],
         known: vec![("b".to_owned(), "b:4647".to_owned())],

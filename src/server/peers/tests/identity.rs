@@ -193,6 +193,35 @@ fn an_original_that_dials_a_cluster_of_copies_is_not_taken_in() {
 }
 
 #[test]
+fn a_member_that_has_missed_a_move_of_the_others_is_no_copy() {
+    for remembers in [true, false] {
+        let (mut world, _) = started(3);
+        let move_to = |world: &mut World, n: usize, place: usize, join: &[usize]| {
+            let settings = &mut world.hosts[n].settings;
+            (settings.advertise_rpc, settings.join) = (address(place), join.iter().copied().map(address).collect());
+            settings.cluster.addresses.retain(|_| remembers);
+            world.start(n, NO_SNAPSHOTS);
+        };
+        (0..3).for_each(|n| world.kill(n));
+        // Two servers meet, and move apart before they have elected a leader.
+        move_to(&mut world, 0, 3, &[4]);
+        move_to(&mut world, 1, 4, &[3]);
+        world.run(Duration::from_millis(100));
+        assert!(world.leader().is_none() && world.hosts[1].settings.cluster.known.iter().any(|it| it.1 == address(3)));
+        (0..2).for_each(|n| world.kill(n));
+        move_to(&mut world, 0, 5, &[6]);
+        move_to(&mut world, 2, 6, &[5]);
+        world.run(seconds(5));
+        world.kill(0);
+        move_to(&mut world, 0, 5, &[6]);
+        world.run(seconds(5));
+        move_to(&mut world, 1, 4, &[5, 6]);
+        world.run(seconds(10));
+        assert_eq!(world.conditions(1).is_empty() && world.server(1).peers.machine.own_beat.leader != 0, remembers);
+    }
+}
+
+#[test]
 fn wiped_server_that_bootstraps_at_its_former_address_reports_it() {
     let (mut world, [_, wiped, _]) = started(3);
     world.wipe(wiped);

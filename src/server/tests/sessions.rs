@@ -446,6 +446,20 @@ fn a_registration_is_repeated_only_to_a_caller_with_the_secret_of_its_node() {
 }
 
 #[test]
+fn a_registration_that_a_server_repeats_does_not_make_its_connection_the_nodes() {
+    let mut rig = Rig::new();
+    let session = open(&mut rig, Duration::from_secs(60));
+    let direct = stamped(&session, 1, &registration(1, "one").to_bytes());
+    let forwarded = Raw(patched(&direct.0, &Patch { forwarded: true, ..Patch::default() }).unwrap().into());
+    let is_proven = [direct, forwarded].map(|body| {
+        let conn = rig.call("Node.Register", &body);
+        rig.answer::<Raw>(conn).unwrap();
+        rig.server.conns.caller_of(conn).unwrap().proven_node.is_some()
+    });
+    assert_eq!(is_proven, [true, false]);
+}
+
+#[test]
 fn sessions_that_never_acknowledge_keep_only_their_share_of_results() {
     let mut rig = Rig::with(Settings { memory_bytes: 8 << 20, ..settings() }, State::new(), Default::default());
     let sessions = [(); 4].map(|()| open(&mut rig, Duration::ZERO));

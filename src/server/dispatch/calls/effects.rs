@@ -27,8 +27,11 @@ impl Server {
             Phase::Active(active) => (active.fields.hop, active.query.method.row().registers, active.heartbeat_ttl),
             Phase::Parked { .. } => Default::default(),
         };
+        let is_forwarded = matches!(&call.phase, Phase::Active(active) if active.fields.forwarded);
         for effect in effects {
             let effect = match effect {
+                // The stored outcome of a repeated write has the effects of its first call, which may have been direct.
+                Effect::ProveNode(_) | Effect::BindNode(_) if is_forwarded => continue,
                 Effect::ProveNode(node) if node.lacks_secret() => {
                     let caller = self.conns.caller_of(conn);
                     let known = caller.as_ref().and_then(|caller| caller.proven_node.as_ref());

@@ -60,6 +60,7 @@ impl<K: Ord + Copy> Timers<K> {
     }
 
     /// Returns the number of pending deadlines.
+    #[cfg(any(test, debug_assertions))]
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }

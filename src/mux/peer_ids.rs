@@ -91,6 +91,7 @@ impl PeerIds {
     }
 
     /// Panics when the gaps are out of order.
+    #[cfg(any(test, debug_assertions))]
     pub(crate) fn check_invariants(&self) {
         let ordered = self.gaps.windows(2).all(|pair| matches!(pair, [a, b] if a.last < b.first));
         let sound = self.gaps.iter().all(|gap| gap.first <= gap.last && u64::from(gap.last) < self.next);

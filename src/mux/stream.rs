@@ -126,6 +126,7 @@ impl Streams {
     }
 
     /// Iterates over the streams in ID order.
+    #[cfg(any(test, debug_assertions))]
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Stream> {
         self.sorted.iter()
     }

@@ -94,6 +94,7 @@ impl RecvWindow {
     }
 
     /// Panics when the sum of the parts is more than the window.
+    #[cfg(any(test, debug_assertions))]
     pub(crate) fn check_invariants(self, window_bytes: u32) {
         let sum = u64::from(self.credit) + u64::from(self.owed);
         assert!(sum <= u64::from(window_bytes), "credit {} and owed {} of {window_bytes}", self.credit, self.owed);

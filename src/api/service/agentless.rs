@@ -183,7 +183,8 @@ pub(in crate::api) fn guard_operator(
 fn require_no_agent(name: &str, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
     let is_server = ctx.servers.iter().any(|server| server.name.eq_ignore_ascii_case(name));
     if is_server || state.nodes_named(name).any(|node| !node.is_agentless()) {
-        let remedy = "use agent/service/register and deregister on that machine, agent/force-leave if it has just died, or another name";
+        let remedy = "use agent/service/register and deregister on that machine, agent/force-leave if it has just \
+                      died, or another name";
         return Err(coded(400, format_args!("the node {name:?} has an agent or is a server: {remedy}")));
     }
     Ok(())

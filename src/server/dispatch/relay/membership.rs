@@ -33,8 +33,8 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 const CALL_LIMIT: Duration = Duration::from_secs(10);
 
 /// The error of a join that has reached [`CALL_LIMIT`].
-pub(in crate::server::dispatch) const NOT_ADMITTED: &str = "the server answers, but has not admitted this process yet; the logs have the \
-    reason, and a server that was removed while it ran must be restarted";
+pub(in crate::server::dispatch) const NOT_ADMITTED: &str = "the server answers, but has not admitted this process \
+    yet; the logs have the reason, and a server that was removed while it ran must be restarted";
 const NOT_FOR_ENROLLED: &str = "only \"holdfastd agent\" joins by this call; a machine joins a cluster from \"holdfast \
                                 init\" with \"holdfast join\", and any other through its configuration";
 const NEEDS_TOKEN: &str = "Permission denied: this call needs a token of its own that may write the agent";

@@ -33,6 +33,9 @@ use super::auth::secrets::secret_uuid;
 use super::outcome::{Finish, Outcome};
 use super::{Ctx, Request};
 
+/// The name of the token of `acl.initial_token_file`, by which Consul's routes know it.
+const INITIAL_TOKEN_NAME: &str = "Initial Management Token";
+
 /// Succeeds if ACLs are on. Methods that need ACLs call this before they decode anything.
 ///
 /// # Errors
@@ -63,11 +66,6 @@ fn watch_keys() -> Vec<WatchKey> {
 pub(super) fn bootstrap(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     enabled(ctx)?;
     let args: AclBootstrapRequest = arguments(request)?;
-    let given = args.bootstrap_secret;
-    let taken = || state.token_by_secret(&given).is_some() || state.node_by_secret(&given).is_some();
-    if !given.is_empty() && (!is_uuid(&given) || taken()) {
-        return Err(coded(400, "invalid acl token"));
-    }
     let made = state.acl_bootstrap_index().0;
     // A restore can bring back the index in a used file. It also raises the offset, and so makes that file stale.
     let wanted = made.max(state.raised_offset());
@@ -84,6 +82,11 @@ pub(super) fn bootstrap(request: &Request<'_>, state: &State, ctx: &Ctx) -> Hand
             return Err(coded(400, text));
         }
     }
+    let given = args.bootstrap_secret;
+    let taken = || state.token_by_secret(&given).is_some() || state.node_by_secret(&given).is_some();
+    if !given.is_empty() && (!is_uuid(&given) || taken()) {
+        return Err(coded(400, "invalid acl token"));
+    }
     let token = management_token("Bootstrap Token", if given.is_empty() { secret_uuid(ctx, 1) } else { given }, ctx);
     let finish = Finish::AclTokens(vec![token.accessor_id.clone()]);
     Ok(Outcome::Propose { command: Command::AclBootstrap { token: Box::new(token), reset_index: made }, finish })
@@ -95,7 +98,7 @@ pub(crate) fn initial_token(secret: &str, state: &State, ctx: &Ctx) -> Option<Co
     if !ctx.server.acl_enabled || secret.is_empty() || state.token_by_secret(secret).is_some() {
         return None;
     }
-    let token = management_token("Initial Management Token", secret.to_owned(), ctx);
+    let token = management_token(INITIAL_TOKEN_NAME, secret.to_owned(), ctx);
     let command = match state.acl_bootstrap_index().0 {
         0 => Command::AclBootstrap { token: Box::new(token), reset_index: 0 },
         _ => Command::AclUpsertTokens { tokens: vec![token] },

@@ -25,6 +25,7 @@ use crate::conn::large::SharedBody;
 use crate::conn::report::Cause;
 use crate::state::State;
 use crate::wire::class::ErrorCode;
+use crate::wire::hcl;
 use crate::wire::http::{HttpReply, HttpRequest};
 use crate::wire::patch::{Patch, patched};
 
@@ -173,8 +174,10 @@ impl StreamContext<'_> {
     /// Returns the error for a body of `length` bytes, if its route can use none so large.
     fn excess_of(&self, plan: &Plan, (path, is_consul): (&str, bool), length: usize) -> Option<String> {
         let name = if let Plan::Call { method, .. } = plan { method.name } else { "" };
-        let has_values = is_consul && !path.starts_with("/v1/agent/") && !path.starts_with("/v1/session/");
+        let has_values = is_consul && !["/v1/agent/", "/v1/session/", "/v1/acl/"].iter().any(|it| path.starts_with(it));
         let limit = match name {
+            // JSON writes a line break or a quote of a policy's rules as two bytes.
+            "Holdfast.ConsulACLWrite" => 2 * hcl::MAX_TEXT_BYTES + SMALL_BODY_BYTES,
             _ if has_values => self.http.info.agent.max_value_bytes,
             _ if is_consul => SMALL_BODY_BYTES,
             "Holdfast.KVApply" => self.http.info.agent.max_value_bytes,

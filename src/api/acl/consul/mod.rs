@@ -17,7 +17,7 @@ use crate::wire::body::query::{GenericRequest, QueryMeta};
 use crate::wire::class::{ErrorKind, with_status};
 
 pub(in crate::api) use self::write::write;
-use super::{enabled, watch_keys};
+use super::{INITIAL_TOKEN_NAME, enabled, watch_keys};
 use crate::api::answer::{DENIED, HandlerError, HandlerResult, arguments, blocking, body, coded};
 use crate::api::auth::access::{Authorization, Identity, access, identify_for_consul};
 use crate::api::auth::stored::reveal;
@@ -41,9 +41,31 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     if args.ids.len() > MAX_CHANGES {
         return Err(coded(400, format_args!("a read takes at most {MAX_CHANGES} IDs")));
     }
-    blocking(request, ctx, &args.query, state.consul_acl().index(), watch_keys, |meta| {
-        Ok(body(&ConsulAclResponse { meta, ..selected(&args, state, ctx)? }))
+    let index =
+        state.consul_acl().index().max(if args.kind == kind::TOKEN { state.all_tokens_index() } else { Index(0) });
+    blocking(request, ctx, &args.query, index, watch_keys, |meta| {
+        let mut found = selected(&args, state, ctx)?;
+        found.tokens.extend(initial_tokens(&args, state, ctx)?);
+        Ok(body(&ConsulAclResponse { meta, ..found }))
     })
+}
+
+/// Returns the initial management tokens that a read of tokens selects. They are holdfast's own, but Consul's settings
+/// create them.
+fn initial_tokens(args: &ConsulAclReadRequest, state: &State, ctx: &Ctx) -> Result<Vec<ConsulToken>, HandlerError> {
+    let is_selected = args.role.is_empty() && ["", MANAGEMENT_POLICY_ID].contains(&&*args.policy);
+    let all = match args.id.as_str() {
+        _ if args.kind != kind::TOKEN || !args.ids.is_empty() || !is_selected => Vec::new(),
+        "" => state.tokens_from("").collect(),
+        id => state.token(id).into_iter().collect(),
+    };
+    let is_initial = |token: &AclToken| token.name == INITIAL_TOKEN_NAME && !state.is_consul_token(&token.accessor_id);
+    let initial = all.into_iter().filter(|token| token.is_management() && is_initial(&token.body));
+    let shown = |token: &AclToken| {
+        let secret_id = args.secrets.then(|| reveal(Holder::Token(&token.accessor_id), &token.secret_id, state, ctx));
+        Ok(ConsulToken { secret_id: secret_id.transpose()?.unwrap_or_default(), ..in_consuls_form(token) })
+    };
+    initial.map(|token| shown(&token.body)).collect()
 }
 
 /// Returns the reply to a write that has stored one object.

@@ -114,6 +114,11 @@ pub(super) fn parse<T>(body: &[u8], read: fn(&mut Object<'_>) -> Parsed<T>) -> R
     if body.len() > SMALL_BODY_BYTES {
         return Err(refusal(413, &format!("the request body is too large: the limit is {SMALL_BODY_BYTES} bytes")));
     }
+    parse_large(body, read)
+}
+
+/// Like [`parse`], for a route that reads a large body off the event loop.
+pub(super) fn parse_large<T>(body: &[u8], read: fn(&mut Object<'_>) -> Parsed<T>) -> Result<T, Refusal> {
     let value = serde_json::from_slice(body).map_err(|error| format!("Request decode failed: {error}"));
     value.and_then(|value: Value| Object::read(&value, "the body", read)).map_err(|why| refusal(400, &why))
 }

@@ -16,7 +16,7 @@ use crate::wire::body::consul_acl::{
 use crate::wire::body::node::go_time_unix_nanos;
 use crate::wire::body::query::{GenericRequest, WriteRequest};
 
-use super::registration::{Object, Parsed, parse};
+use super::registration::{Object, Parsed, parse, parse_large};
 use super::{ConsulRendering, ConsulRequest, token_in};
 
 /// Parameters that would change a reply, and belong to features that are not served.
@@ -118,9 +118,9 @@ impl ConsulRequest<'_> {
         };
         let mut changes = ConsulAclChanges::default();
         match kind {
-            kind::POLICY => changes.policies.push(parse(body, policy)?),
-            kind::ROLE => changes.roles.push(parse(body, role)?),
-            _ => changes.tokens.push(parse(body, token)?),
+            kind::POLICY => changes.policies.push(parse_large(body, policy)?),
+            kind::ROLE => changes.roles.push(parse_large(body, role)?),
+            _ => changes.tokens.push(parse_large(body, token)?),
         }
         changes.policies.iter_mut().try_for_each(|policy| set_id(&mut policy.id))?;
         changes.roles.iter_mut().try_for_each(|role| set_id(&mut role.id))?;

@@ -108,6 +108,8 @@
 /// `agent`, which is the handler of that method. There it waits in one queue with the operators' maintenances
 /// (`src/agent/changes/mod.rs`) until it is authorized and saved.
 ///
+/// Consul's settings have one table, `src/edge/consul/settings/table.rs`, for a join and for `holdfastd agent`.
+///
 /// `src/agent/checks.rs` runs the checks of the instances and of the node, and `src/edge/node/probe` performs their
 /// probes. Each result is a record (`src/wire/entry/check.rs`). When a status changes, `src/agent/publisher.rs` sends
 /// all instances with their records to the leader. Its handler (`src/api/service/write.rs`) proposes the difference

@@ -2,6 +2,7 @@
 
 mod access;
 mod alias;
+mod default_token;
 mod file_memory;
 mod remote;
 mod schedule;
@@ -125,8 +126,8 @@ pub(crate) struct Checks {
     refused: Vec<String>,
     /// See [`Checks::outdated_at`].
     outdated_at: Option<Instant>,
-    /// Whether a file has replaced a program's instance that is still saved.
-    pub(super) has_dropped: bool,
+    /// Whether a program's instance is still saved that a file has replaced, or whose token has changed.
+    pub(super) has_stale_saved: bool,
     /// The time of the start, until the first configuration has come.
     resumed_at: Option<WallTime>,
     /// For each of Consul's files, the owners outside of it to which its last good version gave a check.
@@ -231,7 +232,8 @@ impl Checks {
             is_unsaved.then_some(Instant::ZERO).or_else(|| check.removal_at())
         };
         self.outdated_at = self.of_programs().flat_map(|one| &one.checks).filter_map(outdated_at).min();
-        self.outdated_at = (self.has_dropped || self.has_unsaved_files()).then_some(Instant::ZERO).or(self.outdated_at);
+        self.outdated_at =
+            (self.has_stale_saved || self.has_unsaved_files()).then_some(Instant::ZERO).or(self.outdated_at);
         let has_new_outputs = self.all().any(CheckState::has_new_output);
         self.has_new_outputs = has_new_outputs;
         let has_remote_aliases = self.all().any(|check| check.definition.is_remote_alias());
@@ -262,7 +264,7 @@ impl Checks {
     /// Replaces the registered instances. The checks whose IDs are in `renewed` start anew.
     pub(super) fn register(&mut self, step: &mut Step<'_>, registered: &[Arc<Definition>], renewed: &[String]) {
         let all = self.configured.iter().chain(registered).cloned().collect();
-        self.has_dropped = false;
+        self.has_stale_saved = false;
         self.replace(step.now, all);
         let mut has_ttl = false;
         for (_, check) in self.all_mut().filter(|(_, check)| renewed.contains(&check.definition.id)) {
@@ -291,7 +293,7 @@ impl Checks {
             // A new or changed file takes the place of a program's instance with the same ID.
             let id = definition.registered_id();
             if id.is_some() && self.instances.iter().any(|one| one.definition.registered_id() == id) {
-                self.has_dropped = true;
+                self.has_stale_saved = true;
                 continue;
             }
             let old = before.iter().position(|old| old.continues_as(&definition)).map(|at| before.swap_remove(at));

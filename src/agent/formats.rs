@@ -15,12 +15,13 @@ pub(super) const OWN_NODE: &str = ".";
 pub(super) fn definition_of(registration: &Registration) -> Definition {
     let Registration { id, name, address, extras, port, tags, meta, checks, namespace, token, accessor, .. } =
         registration.clone();
+    let has_default_token = registration.has_default_token;
     let maintenance = registration.maintenance.clone().map(|reason| CheckDefinition {
         registrant: registration.maintenance_registrant.clone(),
         ..CheckDefinition::new(CheckKind::Maintenance(reason))
     });
     Definition {
-        source: Source::Program(Program { id, extras, meta, token: Token(token), accessor }),
+        source: Source::Program(Program { id, extras, meta, token: Token(token), accessor, has_default_token }),
         namespace,
         name,
         address: address.parse().ok(),
@@ -96,7 +97,7 @@ fn probe_of(check: &RegisteredCheck) -> Probe {
 
 /// Returns `None` for a configured instance.
 pub(super) fn registration_of(definition: &Definition) -> Option<Registration> {
-    let Program { id, extras, meta, token, accessor } = definition.program()?.clone();
+    let Program { id, extras, meta, token, accessor, has_default_token } = definition.program()?.clone();
     let reason = |check: &CheckDefinition| match &check.kind {
         CheckKind::Maintenance(reason) => Some(reason.clone()),
         _ => None,
@@ -116,6 +117,7 @@ pub(super) fn registration_of(definition: &Definition) -> Option<Registration> {
         namespace: definition.namespace.clone(),
         token: token.0,
         accessor,
+        has_default_token,
     })
 }
 
@@ -243,6 +245,7 @@ mod tests {
                 namespace,
                 token,
                 accessor,
+                has_default_token: Some(true),
             };
             assert_eq!(registration_of(&definition_of(&registration)), Some(registration));
         }

@@ -42,6 +42,10 @@ pub struct NodeSetup {
     pub(crate) service_token: Option<Token>,
     /// The token of `node.intro_token_file`.
     pub(crate) intro_token: Option<Token>,
+    /// The token of local callers that send none, with which their instances are published; empty for none.
+    pub(crate) default_token: Token,
+    /// The token with which DNS reads; empty for none.
+    pub(crate) dns_token: Token,
     /// Services with at most one check, which the agent publishes beside those of the configuration.
     pub(crate) services: Vec<Service>,
     /// `node.address`, which takes the place of the machine's address towards the servers.

@@ -71,6 +71,7 @@ impl Agent {
         let of_node = checks.note_files(&setup);
         checks.configure(now, files.configured(&setup), &of_node);
         checks.set_orders(setup.maintenance.clone());
+        checks.follow_default_token(now, &setup.default_token);
         Agent {
             host: Host { settings, setup, address: None },
             lookup_at: Some(now),
@@ -282,8 +283,15 @@ impl Agent {
             self.checks.prefer_changed_files(&self.host.setup, &setup);
             self.host.setup = setup;
             self.configure_checks(now);
+            self.follow_default_token(now);
             self.on_info_changed(now);
         }
+    }
+
+    /// Gives the present default token to the instances whose programs have sent none.
+    pub(super) fn follow_default_token(&mut self, now: Instant) {
+        let setup = Arc::clone(&self.host.setup);
+        self.change_checks(now, |checks| checks.follow_default_token(now, &setup.default_token));
     }
 
     /// Postpones the probes that a short stall has delayed.

@@ -73,6 +73,8 @@ pub(super) struct Publisher {
     has_sent_checks: bool,
     /// Whether the last publication had a token other than the agent's. Only a publication shows that it is revoked.
     has_sent_tokens: bool,
+    /// Whether it had the agent's previous token in the place of a new default one.
+    has_sent_former_default: bool,
     /// Whether the servers had no room for a part of the last publication's checks.
     lacks_room: bool,
     pub(super) token: ServiceToken,
@@ -180,10 +182,14 @@ impl Publisher {
             };
             match definition.details().cloned() {
                 None => configured.push(service),
-                Some(Program { id, meta, extras, token, .. }) => {
+                Some(Program { id, meta, extras, token, has_default_token, .. }) => {
                     let extras = Some(extras).filter(|extras| !extras.is_empty());
                     let is_of_file = definition.program().is_none();
-                    let token = if is_of_file && token.0.is_empty() { tokens.0.clone() } else { token.0 };
+                    // A default token that is also the agent's shares its trial.
+                    let is_on_trial = has_default_token == Some(true) && tokens.1.as_ref() == Some(&token.0);
+                    self.has_sent_former_default |= is_on_trial;
+                    let token =
+                        if is_on_trial || (is_of_file && token.0.is_empty()) { tokens.0.clone() } else { token.0 };
                     registered.push(RegisteredService { id, meta, extras, token, is_of_file, service });
                 }
             }
@@ -219,6 +225,9 @@ impl Publisher {
                 let has_checks = answer.stores_checks || !self.has_sent_checks;
                 self.note_room(step, answer.lacks_room && !has_checks);
                 self.revision = self.revision.max(answer.meta.index);
+                if std::mem::take(&mut self.has_sent_former_default) && answer.token_refusal.as_deref() == Some("") {
+                    self.on_health_changed();
+                }
                 self.on_published(step, &sent, &answer.refused, has_checks);
             }
             Err(error) => self.on_error(step, &sent, error),

@@ -61,6 +61,8 @@ pub(crate) fn setup() -> NodeSetup {
         boot_id: "boot".into(),
         service_token: Some(Token(SERVICE_TOKEN.into())),
         intro_token: None,
+        default_token: Token::default(),
+        dns_token: Token::default(),
         maintenance: Vec::new(),
         instances: Vec::new(),
         checks: Vec::new(),

@@ -86,6 +86,7 @@ use crate::client::keepalive::KeepAliveThread;
 use crate::client::methods::{is_read, takes_stamp};
 use crate::client::retry::CallKind;
 use crate::client::transport::pool::{Pool, unreachable};
+pub(crate) use crate::client::transport::tls_failure::explained;
 
 /// The maximum size of a reply in bytes. The client closes a connection that delivers a longer one.
 pub const MAX_REPLY_BYTES: usize = 64 * 1024 * 1024;

@@ -32,6 +32,8 @@ pub struct LikeConsul {
     pub(crate) allows_by_default: bool,
     /// `consul.ui`
     pub(crate) has_ui: bool,
+    /// `consul.token_only_for_https`
+    pub(crate) token_only_for_https: bool,
     /// `consul.start_empty`
     pub(crate) may_start_empty: bool,
     /// Whether the process joins only a cluster of its own datacenter, and lets every removed server return. No key sets it.
@@ -75,6 +77,15 @@ impl JoinPorts {
     }
 }
 
+/// Reads a truth value of Consul's settings and variables, as Go does.
+pub(crate) fn parse_flag(text: &str) -> Option<bool> {
+    match &*text.to_ascii_lowercase() {
+        "true" | "t" | "1" => Some(true),
+        "false" | "f" | "0" => Some(false),
+        _ => None,
+    }
+}
+
 /// Parses an IP address as Consul's settings may have it.
 pub(crate) fn parse_ip(text: &str) -> Option<IpAddr> {
     text.trim().trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().ok().map(|ip| ip.to_canonical())
@@ -92,6 +103,7 @@ impl LikeConsul {
             is_open: values.flag("consul.open"),
             allows_by_default: values.text("consul.default_policy").as_deref() == Some("allow"),
             has_ui: values.flag("consul.ui"),
+            token_only_for_https: values.flag("consul.token_only_for_https"),
             may_start_empty: values.flag("consul.start_empty"),
             ..LikeConsul::default()
         }
@@ -136,8 +148,18 @@ pub(crate) struct GivenSecrets {
     pub(crate) dns: Token,
     /// For `node.token_file`.
     pub(crate) node: Token,
+    /// For that key too, if there is neither that token nor a default one.
+    pub(crate) agent: Token,
     /// The token that may make the agent join and leave while no server can check one.
     pub(crate) recovery: Token,
+}
+
+/// The Consul agent whose data directory `holdfastd agent` has been given.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct FormerAgent {
+    pub(crate) data_dir: PathBuf,
+    /// Whether Consul would load the tokens that were set through its API.
+    pub(crate) persists_tokens: bool,
 }
 
 /// The configuration that Consul's command line names.

@@ -80,6 +80,8 @@ impl Config {
         json["DNSRecursors"] = self.recursion.recursors.iter().map(ToString::to_string).collect();
         json["DNSTTL"] = format_duration(Duration::from_secs(self.zone.ttl_seconds.into())).into();
         json["DNSTruncate"] = self.zone.truncates.into();
+        json["DNSOnlyPassing"] = self.zone.is_only_passing.into();
+        json["ConsulTokenOnlyForHTTPS"] = self.like_consul.token_only_for_https.into();
         json["ConsulTokenFile"] = json!(path_text(&self.consul_token_file));
         json["HTTPNames"] = json!(self.tls.https.names);
         json["HTTPCertFile"] = json!(path_text(&self.tls.https.cert_file));

@@ -238,6 +238,7 @@ pub const KEYS: &[Key] = &[
     key("dns.domain", Kind::Text, "\"consul\"", "The zone that DNS serves"),
     key("dns.ttl", Kind::Span(secs(0), DAY), "\"0s\"", "How long resolvers may keep the records of DNS"),
     key("dns.truncate", Kind::Flag, "false", "Whether a partial DNS answer over UDP has the truncation flag"),
+    key("dns.only_passing", Kind::Flag, "false", "Whether DNS leaves out the instances that have a warning"),
     key("dns.recursors", Kind::NameServers, "[]", "The name servers that DNS asks for names outside its zone"),
     unset(
         "dns.forward_for",
@@ -247,6 +248,12 @@ pub const KEYS: &[Key] = &[
     ),
     unset("dns.token_file", Kind::Path, "none", "The file with the token with which DNS reads services"),
     unset("consul.token_file", Kind::Path, "none", "The file with the token of local Consul clients that send none"),
+    key(
+        "consul.token_only_for_https",
+        Kind::Flag,
+        "false",
+        "Whether only the clients of listen.consul_https get that token",
+    ),
     unset("consul.cert_file", Kind::Path, "none", "The certificate of listen.consul_https, PEM"),
     unset("consul.key_file", Kind::Path, "none", "The key of that certificate, PEM"),
     unset(

@@ -98,7 +98,7 @@ pub struct Config {
     pub(crate) more_dns: Vec<SocketAddr>,
     /// `consul.local_networks`
     pub(crate) local_networks: Vec<Network>,
-    /// `dns.domain`, `dns.ttl` and `dns.truncate`
+    /// `dns.domain`, `dns.ttl`, `dns.truncate` and `dns.only_passing`
     pub(crate) zone: ZoneOptions,
     /// `dns.recursors` and `dns.forward_for`
     pub recursion: RecursionOptions,
@@ -453,6 +453,7 @@ fn assemble(file: &str, values: &Values, overrides: &Overrides, host_name: &str)
             domain: parse_domain(&values.text("dns.domain").unwrap_or_default()).unwrap_or_default(),
             ttl_seconds: u32::try_from(values.span("dns.ttl").as_secs()).unwrap_or(0),
             truncates: values.flag("dns.truncate"),
+            is_only_passing: values.flag("dns.only_passing"),
         },
         recursion: RecursionOptions {
             recursors: values.listens("dns.recursors"),

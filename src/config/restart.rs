@@ -54,6 +54,8 @@ impl Config {
             ("dns.domain", self.zone.domain != other.zone.domain),
             ("dns.ttl", self.zone.ttl_seconds != other.zone.ttl_seconds),
             ("dns.truncate", self.zone.truncates != other.zone.truncates),
+            ("dns.only_passing", self.zone.is_only_passing != other.zone.is_only_passing),
+            ("consul.token_only_for_https", like.token_only_for_https != other_like.token_only_for_https),
             ("node.enabled", self.node.enabled != other.node.enabled),
             ("node.state_dir", self.node.state_dir != other.node.state_dir),
             ("node.address", self.node.address != other.node.address),

@@ -206,6 +206,30 @@ pub(super) struct Tls {
     pub(super) plain: Vec<u8>,
 }
 
+/// Says why a client's certificate is refused. rustls names only a code, such as `BadSignature`.
+fn refusal_of_client(error: &rustls::Error) -> Option<&'static str> {
+    use rustls::CertificateError as Fault;
+    let rustls::Error::InvalidCertificate(fault) = error else {
+        return (*error == rustls::Error::NoCertificatesPresented).then_some("the client needs a certificate");
+    };
+    Some(match fault {
+        Fault::UnknownIssuer | Fault::BadSignature => "the client's certificate is from a CA that is not trusted here",
+        Fault::Expired | Fault::ExpiredContext { .. } | Fault::NotValidYet | Fault::NotValidYetContext { .. } => {
+            "the client's certificate is not valid at this time"
+        }
+        Fault::InvalidPurpose | Fault::InvalidPurposeContext { .. } => {
+            "the client's certificate lacks the extended key usage clientAuth"
+        }
+        Fault::Other(other) if other.to_string().contains("UnsupportedCertVersion") => {
+            "the client's certificate has the obsolete format of version 1; have it signed with an extension"
+        }
+        Fault::Other(other) if other.to_string().contains("CaUsedAsEndEntity") => {
+            "the client has sent the certificate of a CA as its own"
+        }
+        _ => return None,
+    })
+}
+
 impl Tls {
     pub(super) fn accept(server: &TlsServer) -> Result<Tls, rustls::Error> {
         Ok(Tls::new(rustls::ServerConnection::new(server.config.clone())?.into(), server.verifier.is_some()))
@@ -248,7 +272,11 @@ impl Tls {
             *seen = Some(*byte);
         }
         let taken = self.session.read_tls(bytes).map_err(|error| error.to_string())?;
-        let state = self.session.process_new_packets().map_err(|error| error.to_string())?;
+        let state = self.session.process_new_packets();
+        let state = state.map_err(|error| match (&self.session, refusal_of_client(&error)) {
+            (rustls::Connection::Server(_), Some(meaning)) => format!("{meaning} ({error})"),
+            _ => error.to_string(),
+        })?;
         let end = plain.len() + state.plaintext_bytes_to_read();
         plain.reserve(state.plaintext_bytes_to_read());
         let mut reader = self.session.reader();

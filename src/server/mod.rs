@@ -191,6 +191,7 @@ impl Server {
             max_value_bytes: settings.consul_max_value_bytes,
             is_beside_server: settings.own_server.is_some(),
             is_open: settings.like_consul.is_open,
+            token_only_for_https: settings.like_consul.token_only_for_https,
             join_ports: settings.like_consul.join_ports,
             awaits_join: false,
             has_ui: settings.like_consul.has_ui,

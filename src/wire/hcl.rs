@@ -5,6 +5,7 @@
 //! 8259.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
@@ -62,9 +63,33 @@ pub(crate) fn read(text: &str) -> Result<Vec<Item>, String> {
     read_as(text, Dialect::Policy)
 }
 
-/// Like [`read`], for a file of Consul's configuration.
+/// Like [`read`], for one of Consul's policies.
 pub(crate) fn read_consul(text: &str) -> Result<Vec<Item>, String> {
     read_as(text, Dialect::Consul)
+}
+
+/// Like [`read`], for a file of Consul's configuration. In JSON, Consul takes only the last of two equal keys.
+pub(crate) fn read_consul_file(text: &str) -> Result<Vec<Item>, String> {
+    let mut items = read_consul(text)?;
+    if is_json(text) {
+        drop_repeated(&mut items);
+    }
+    Ok(items)
+}
+
+fn drop_repeated(items: &mut Vec<Item>) {
+    fn within(value: &mut Value) {
+        match value {
+            Value::Object(items) => drop_repeated(items),
+            Value::List(values) => values.iter_mut().for_each(within),
+            _ => {}
+        }
+    }
+    let mut seen = BTreeSet::new();
+    items.reverse();
+    items.retain(|item| seen.insert(item.keys.clone()));
+    items.reverse();
+    items.iter_mut().for_each(|item| within(&mut item.value));
 }
 
 fn read_as(text: &str, dialect: Dialect) -> Result<Vec<Item>, String> {

@@ -2,6 +2,7 @@
 
 mod leaving;
 mod membership;
+mod tokens;
 
 use std::fs;
 use std::io::Write;

@@ -197,7 +197,8 @@ fn consul_check_judges_each_definition_and_setting_without_a_cluster() {
     let check =
         |more: &[&str]| Ran::of(program().args(["consul", "check"]).arg(folder.path()).args(more).output().unwrap());
     assert!(check(&[]).failed(2).contains("no .json or .hcl file"));
-    write("agent.json", r#"{"node_name": "a", "encrypt": "hunter2", "connect": {"enabled": false}}"#);
+    write("ports.hcl", &format!("client_addr = \"{}\"", crate::rig::own_address().ip()));
+    write("agent.json", r#"{"node_name": "a", "encrypt": "hunter2hunter2hunter2w==", "connect": {"enabled": false}}"#);
     write(
         "off.json",
         r#"{"recursors": [], "translate_wan_addrs": false, "watches": null, "partition": "default", "peering": {}}"#,
@@ -210,6 +211,20 @@ fn consul_check_judges_each_definition_and_setting_without_a_cluster() {
         "{text}"
     );
 
+    write("dns.hcl", "retry_join = [\"provider=aws hunter2\"]\nverify_outgoing = true");
+    let text = check(&[]).ok();
+    assert!(
+        text.ends_with("Lost in a container: 2.\n") && text.matches("; in a container lost: ").count() == 2,
+        "{text}"
+    );
+    assert!(text.contains("Not checked:\n- what programs have registered: ") && !text.contains("hunter2"), "{text}");
+    let fixture =
+        |name: &str| Path::new(env!("CARGO_MANIFEST_DIR")).join("src/edge/tls/tests/samples/openssl").join(name);
+    let files = format!("cert_file = {:?} key_file = {:?}", fixture("v1.pem"), fixture("server-key.pem"));
+    write("dns.hcl", &format!("ports {{ https = 1 }} {files}"));
+    let ran = check(&[]);
+    assert!(ran.status == Some(1) && ran.out.contains("format of version 1"), "{ran:?}");
+
     ["off.json", "dns.hcl"].iter().for_each(|name| fs::remove_file(folder.path().join(name)).unwrap());
     write("x.hcl", "watches = []\nservice {");
     write("y.hcl", "\nwatches = [{ type = \"nodes\" }]");
@@ -217,8 +232,8 @@ fn consul_check_judges_each_definition_and_setting_without_a_cluster() {
     let ran = check(&["--json"]);
     let report: Value = serde_json::from_str(&ran.out).unwrap();
     let verdicts: Vec<&Value> = report["items"].as_array().unwrap().iter().map(|item| &item["verdict"]).collect();
-    assert_eq!(verdicts, ["replaced", "unneeded", "unneeded", "served", "served", "lost", "lost", "lost"]);
-    assert_eq!((ran.status, &report["lost"], &report["items"][6]["line"]), (Some(1), &json!(3), &json!(2)));
+    assert_eq!(verdicts, ["unneeded", "unneeded", "replaced", "replaced", "served", "served", "lost", "lost", "lost"]);
+    assert_eq!((ran.status, &report["lost"], &report["items"][7]["line"]), (Some(1), &json!(3), &json!(2)));
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! `holdfast consul import` from a mock of Consul into a real server.
 
+mod rehearsal;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -27,6 +29,8 @@ const ANONYMOUS: &str = "00000000-0000-0000-0000-000000000002";
 struct Script {
     answers: BTreeMap<String, (u16, String)>,
     requests: Vec<String>,
+    /// The number of requests that are refused for the rate limit before each answer, and that have been since the last.
+    limit: (usize, usize),
     /// Runs once, before the keys are sent.
     before_keys: Option<Box<dyn FnOnce() + Send>>,
 }
@@ -37,12 +41,22 @@ struct Mock {
 }
 
 fn serve(mut stream: impl Read + Write, script: &Mutex<Script>) {
-    let lines = BufReader::new(&mut stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
+    let mut reader = BufReader::new(&mut stream);
+    let lines = reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty());
     let head = lines.collect::<Vec<_>>().join("\n");
+    let header = |name: &str| head.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
+    let _ = reader.read_exact(&mut vec![0; header("Content-Length: ").parse().unwrap_or(0)]);
     let Some(path) = head.split([' ', '?']).nth(1).and_then(|path| path.strip_prefix("/v1/")) else { return };
     let mut script = script.lock().unwrap();
     script.before_keys.take_if(|_| path == "kv/").into_iter().for_each(|hook| hook());
-    let (status, body) = script.answers.get(path).cloned().unwrap_or((404, String::new()));
+    // An answer for one token has that after its path.
+    let answer = script.answers.get(&format!("{path} {}", header("X-Consul-Token: "))).or(script.answers.get(path));
+    let mut answer = answer.cloned().unwrap_or((404, String::new()));
+    script.limit.1 = (script.limit.1 + 1) % (script.limit.0 + 1);
+    if script.limit.1 > 0 {
+        answer = (429, "RPC rate limit exceeded".to_owned());
+    }
+    let (status, body) = answer;
     script.requests.push(head);
     let chunk = if body.is_empty() { String::new() } else { format!("{:x}\r\n{body}\r\n", body.len()) };
     let answer = format!("HTTP/1.1 {status} X\r\nTransfer-Encoding: chunked\r\n\r\n{chunk}0\r\n\r\n");
@@ -145,13 +159,16 @@ fn repeated_runs_copy_the_differences_and_report_the_rest() {
     let untouched = here.entry("b");
 
     let held = json!({ "Key": "leader", "Flags": 0, "Value": "cGcy", "Session": "s1" });
-    mock.set("kv/", json!([entry("a", "2"), entry("b", ""), entry("grows", &"x".repeat(600_000)), held]));
-    mock.set("session/list", json!([{ "ID": "s1", "Name": "patroni", "Node": "db1" }]));
+    let locked = json!({ "Key": "state", "Flags": 0, "Value": "cGcy", "Session": "s2" });
+    mock.set("kv/", json!([entry("a", "2"), entry("b", ""), entry("grows", &"x".repeat(600_000)), held, locked]));
+    let patroni = json!({ "ID": "s1", "Name": "patroni", "Node": "db1", "Behavior": "delete" });
+    mock.set("session/list", json!([patroni, { "ID": "s2", "Name": "", "Node": "db1", "Behavior": "release" }]));
     let text = mock.import(&server, &[]).ok();
     assert!(["two leaders", "patroni", "consul.max_value_size"].iter().all(|part| text.contains(part)), "{text}");
-    assert_eq!(here.get("kv/?keys").json(), json!(["a", "b"]));
+    assert_eq!(here.get("kv/?keys").json(), json!(["a", "b", "state"]));
+    assert!(value(&here, "state").unwrap() == "pg2" && here.entry("state")["Session"].is_null());
     assert_eq!((value(&here, "a").unwrap().as_str(), here.entry("b")), ("2", untouched));
-    assert_eq!(counts(&mock.import(&server, &["--json"]).json(), "keys"), [0, 0, 0, 2]);
+    assert_eq!(counts(&mock.import(&server, &["--json"]).json(), "keys"), [0, 0, 0, 3]);
     for head in &mock.script.lock().unwrap().requests {
         assert!(head.starts_with("GET ") && head.contains("consistent HTTP/1.1"), "{head}");
     }
@@ -250,8 +267,22 @@ fn another_cluster_or_one_that_has_lost_its_keys_needs_force() {
 
     // A key that is not copied still shows that Consul has its data.
     mock.set("kv/", json!([{ "Key": "b", "Flags": 0, "Session": "s" }]));
+    mock.set("session/list", json!([{ "ID": "s", "Behavior": "delete" }]));
     mock.import(&server, &[]).ok();
     assert_eq!(value(&here, "b"), None);
+}
+
+#[test]
+fn a_rate_limit_is_waited_out_and_a_refused_list_is_reported() {
+    let (mock, server, here) = start();
+    mock.keys(&[("a", "1")]);
+    mock.set("query", json!([{ "Name": "nearest" }]));
+    mock.answer("connect/intentions", 500, "Connect must be enabled in order to use this endpoint");
+    mock.answer("config/service-resolver", 500, "No cluster leader");
+    mock.script.lock().unwrap().limit = (1, 0);
+    let text = mock.import(&server, &[]).ok();
+    assert!(text.contains("prepared query \"nearest\"") && value(&here, "a").is_some(), "{text}");
+    assert!(text.contains("/v1/config/service-resolver: status 500") && !text.contains("intentions"), "{text}");
 }
 
 #[test]
@@ -331,8 +362,11 @@ fn tokens_keep_their_secrets_and_permissions() {
     assert!(import(&[]).ok().contains("holdfast join-token --agent --consul-keys"));
     assert!(mock.import(&server, &[]).status != Some(0));
 
-    let config = json!({ "Version": "1.7.3", "Datacenter": "dc1" });
-    mock.set("agent/self", json!({ "Config": config, "DebugConfig": { "ACLDefaultPolicy": "allow" } }));
+    let describe = |is_server: bool| {
+        let config = json!({ "Version": "1.7.3", "Datacenter": "dc1", "Server": is_server });
+        mock.set("agent/self", json!({ "Config": config, "DebugConfig": { "ACLDefaultPolicy": "allow" } }));
+    };
+    describe(false);
     let link = |nth| json!([{ "ID": uuid('b', nth) }]);
     let policy = |nth, name: &str, rules: &str| json!({ "ID": uuid('b', nth), "Name": name, "Rules": rules });
     let writes = |prefix: &str| format!("key_prefix {prefix:?} {{ policy = \"write\" }}\nacl = \"read\"");
@@ -340,7 +374,7 @@ fn tokens_keep_their_secrets_and_permissions() {
     let management = json!({ "ID": MANAGEMENT, "Name": "global-management" });
     set_policies(&mock, &[management.clone(), policy(1, "app", &writes("app/")), far, policy(3, "bad", "key {")]);
     mock.set("acl/roles", json!([{ "ID": uuid('b', 4), "Name": "apps", "Policies": link(1) }]));
-    let template = json!([{ "TemplateName": "builtin/service", "TemplateVariables": { "Name": "web" } }]);
+    let template = json!([{ "TemplateName": "builtin/service", "TemplateVariables": { "name": "web" } }]);
     let mut tokens = vec![
         token(0, json!({ "Policies": [{ "ID": MANAGEMENT }] })),
         token(1, json!({ "Roles": link(4), "ExpirationTime": "2200-01-01T00:00:00Z" })),
@@ -356,6 +390,9 @@ fn tokens_keep_their_secrets_and_permissions() {
     mock.set("acl/token/self", tokens[1].clone());
     assert!(import(&[]).failed(2).contains("management token"));
     mock.set("acl/token/self", tokens[0].clone());
+    let text = import(&["--dry-run"]).ok();
+    assert!(text.contains("taken to be deny") && !text.contains("= \"allow\""), "{text}");
+    describe(true);
     let text = import(&[]).ok();
     for part in ["stay management", "default_policy = \"allow\"", "policy \"app\": acl", "policy \"far\"", "4096 bytes"]
     {
@@ -445,7 +482,8 @@ fn tls_and_credentials_come_from_consuls_variables() {
     };
     let name = ("TLS_SERVER_NAME", "server.dc1.consul");
     import(&[("CACERT", "ca.pem")]).failed(3);
-    import(&[("CACERT", "ca.pem"), name, ("CLIENT_CERT", ""), ("CLIENT_KEY", "")]).failed(3);
+    let said = import(&[("CACERT", "ca.pem"), name, ("CLIENT_CERT", ""), ("CLIENT_KEY", "")]).failed(3);
+    assert!(said.contains("requires a client certificate"), "{said}");
     assert!(mock.script.lock().unwrap().requests.is_empty());
     import(&[("CACERT", "ca.pem"), name]).ok();
     import(&[("CAPATH", "."), name]).ok();

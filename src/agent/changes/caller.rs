@@ -41,6 +41,13 @@ impl ProgramCall {
         agent.setup().service_token.as_ref().is_some_and(|token| !token.0.is_empty() && self.has_token(&token.0))
     }
 
+    /// Whether the caller has sent no token where the agent lends its default one, even if it has none just now.
+    pub(super) fn has_default_token(&self, agent: &Agent) -> bool {
+        let is_anonymous = self.request.query.auth_token.is_empty();
+        (self.request.is_token_lent || (is_anonymous && self.peer.is_local))
+            && self.has_token(&agent.setup().default_token.0)
+    }
+
     /// Returns the accessor under which the caller registers a check of the node. The agent's token has none, so that its
     /// checks stay its own when it is replaced.
     pub(super) fn registrant(&self, agent: &Agent) -> &str {
@@ -73,9 +80,10 @@ impl ProgramCall {
             let own = own.filter(|own| self.has_token(&own.token.0) && !agent.is_refused(&own.id));
             let has_token = self.peer.has_acls && !self.request.query.auth_token.is_empty();
             let is_own = losers.is_empty() && names.len() == usize::from(own.is_some());
-            let is_allowed = is_own && (self.peer.is_local || has_token);
+            self.is_own = is_own && (self.peer.is_local || has_token);
             (self.request.names, self.rights, self.accessor) = (names, None, own.map(|own| own.accessor.clone()));
-            return Ok(is_allowed);
+            // The token may have been deleted since the last publication. Renewals are too frequent to ask about.
+            return Ok(self.is_own && (self.lacks_servers || self.request.action == action::SET_CHECK));
         };
         self.accessor = Some(rights.accessor.clone());
         if !rights.has_acls && !self.peer.is_local {

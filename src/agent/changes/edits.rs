@@ -117,6 +117,7 @@ pub(super) fn apply_over(
         let details = Program {
             token: Token(request.query.auth_token.clone()),
             accessor: rights.map(|rights| rights.accessor.clone()).unwrap_or_default(),
+            has_default_token: request.registration.has_default_token,
             ..file.details().cloned().unwrap_or_default()
         };
         let order = orders.iter().find(|order| order.is_of_program && order.covers(file));

@@ -30,18 +30,65 @@ pub(crate) struct TtlResult {
     pub(crate) expires: i64,
 }
 
+/// A registration that is not taken over.
+#[derive(Debug, Default)]
+pub(crate) struct HandoverLoss {
+    /// The ID of the instance; empty for the node, or if it is unknown.
+    pub(crate) instance: String,
+    /// Whether the instance is lost, and not only a check or a maintenance.
+    pub(crate) is_whole: bool,
+    pub(crate) text: String,
+}
+
+/// An instance as the agent will publish it. There is no `Debug`, because it contains a token.
+pub(crate) struct PlannedInstance {
+    pub(crate) id: String,
+    pub(crate) name: String,
+    /// An IP address or a host name; empty for that of the node.
+    pub(crate) address: String,
+    pub(crate) port: u16,
+    pub(crate) tags: Vec<String>,
+    /// The token of the program that has registered the instance, or has added a check to it; `None` for the agent's.
+    pub(crate) token: Option<String>,
+    /// Whether one of Consul's files defines the instance.
+    pub(crate) has_file: bool,
+}
+
 /// The agent's node: its name, its configured instances and its configured checks.
 type Node<'a> = (&'a str, &'a [Definition], &'a [CheckDefinition]);
 
 impl Handover {
-    /// Adds the registrations to those that the agent has, which win because they are newer. Returns a message for each
-    /// that is refused. A repetition changes nothing.
+    /// Returns the instances that a new agent would have after the handover, and the losses.
+    pub(crate) fn rehearse(&self, node: Node<'_>) -> (Vec<PlannedInstance>, Vec<HandoverLoss>) {
+        let mut saved = Registrations::default();
+        let losses = self.apply(node, &mut saved, &mut Vec::new());
+        let registered: Vec<Definition> = saved.0.services.iter().map(|one| definition_of(one)).collect();
+        let has = |all: &[Definition], id: &str| all.iter().any(|one| one.registered_id() == Some(id));
+        let of_files = node.1.iter().filter(|one| one.registered_id().is_some_and(|id| !has(&registered, id)));
+        let plan = |one: &Definition| {
+            let details = one.details().filter(|details| !details.id.is_empty())?;
+            let address = one.address.map(|address| address.to_string()).filter(|_| details.extras.host.is_empty());
+            Some(PlannedInstance {
+                id: details.id.clone(),
+                name: one.name.clone(),
+                address: address.unwrap_or_else(|| details.extras.host.clone()),
+                port: one.port,
+                tags: one.tags.clone(),
+                token: one.program().map(|program| program.token.0.clone()),
+                has_file: has(node.1, &details.id),
+            })
+        };
+        (of_files.chain(&registered).filter_map(plan).collect(), losses)
+    }
+
+    /// Adds the registrations to those that the agent has, which win because they are newer. Returns those
+    /// that are refused. A repetition changes nothing.
     pub(crate) fn apply(
         &self,
         node: Node<'_>,
         saved: &mut Registrations,
         orders: &mut Vec<Maintenance>,
-    ) -> Vec<String> {
+    ) -> Vec<HandoverLoss> {
         let all = saved.0.services.iter().map(|one| Arc::new(definition_of(one))).collect();
         let mut draft = Draft { all, renewed: Vec::new(), files: saved.0.files.clone() };
         let mut losses = Vec::new();
@@ -55,7 +102,8 @@ impl Handover {
                     Some(check) => format!("the registered check {:?}", check.id),
                     None => format!("the maintenance of {:?}", one.id),
                 };
-                losses.push(format!("{subject} is lost: {}", split_status(&why).map_or(&*why, |(_, text)| text)));
+                let text = format!("{subject} is lost: {}", split_status(&why).map_or(&*why, |(_, text)| text));
+                losses.push(HandoverLoss { instance: one.id.clone(), is_whole: !one.name.is_empty(), text });
             }
         }
         let of_files = node.1.iter().filter_map(|one| Some((one.registered_id()?, &one.checks[..])));

@@ -31,7 +31,7 @@ use crate::wire::body::registration::{AgentServiceRequest, Registration, Service
 use crate::wire::class::with_status;
 
 pub(crate) use self::caller::Peer;
-pub(crate) use self::handover::{Handover, TtlResult};
+pub(crate) use self::handover::{Handover, HandoverLoss, PlannedInstance, TtlResult};
 use self::hosts::Hosts;
 use self::program::ProgramCall;
 use super::formats::registration_of;
@@ -116,7 +116,9 @@ impl Call {
 
     fn go_on(&mut self, agent: &Agent) {
         match (&mut self.change, self.stage) {
-            (Change::Program(program), Stage::Asking) => program.rights = program.remembered_rights(agent),
+            (Change::Program(program), Stage::Asking) => {
+                (program.rights, program.lacks_servers) = (program.remembered_rights(agent), true);
+            }
             (Change::Program(program), Stage::Resolving) => program.set_address(Err(())),
             _ => return self.goes_on_at = None,
         }
@@ -338,6 +340,8 @@ impl Changes {
             checks.register(step, all, renewed);
             *all != before || has_other_checks
         });
+        // The token may have changed while the draft was saved.
+        agent.follow_default_token(step.now);
     }
 
     /// Does the work that is possible after an event, and answers the calls that are done or overdue.
@@ -430,7 +434,7 @@ impl Changes {
         if !is_due && self.calls.iter().all(|call| call.stage != Stage::Saving) {
             return;
         }
-        let is_outdated = agent.checks().has_dropped
+        let is_outdated = agent.checks().has_stale_saved
             || agent.checks().has_unsaved_files()
             || draft.files.overridden != agent.checks().saved_files.overridden;
         // After a failure, the contents of the file are unknown.
@@ -457,8 +461,10 @@ impl Changes {
                         self.steps.push_back((program.id, CallStep::Ask(Box::new(question))));
                         let of_read = if agent.is_cut_off { CUT_OFF_PATIENCE } else { READ_PATIENCE };
                         let is_read = action::READS.contains(&&*program.request.action);
-                        let patience = if is_read { of_read } else { PATIENCE };
-                        call.goes_on_at = program.remembered_rights(agent).map(|_| step.now + patience);
+                        let patience = if is_read || (program.is_own && agent.is_cut_off) { of_read } else { PATIENCE };
+                        let can_go_on =
+                            program.remembered_rights(agent).is_some() || (program.is_own && !program.lacks_servers);
+                        call.goes_on_at = can_go_on.then_some(step.now + patience);
                     }
                     Stage::Resolving if self.hosts.resolve(step, &program.request.registration.extras.host) => {
                         call.goes_on_at = Some(step.now + PATIENCE);

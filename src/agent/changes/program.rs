@@ -26,6 +26,10 @@ pub(super) struct ProgramCall {
     pub(super) accessor: Option<String>,
     /// Whether the call sets a check of the node with the token that has last changed those checks.
     pub(super) renews_own_check: bool,
+    /// Whether the call changes only an instance that its token has registered, which needs no server.
+    pub(super) is_own: bool,
+    /// Whether the servers have been asked in vain.
+    pub(super) lacks_servers: bool,
     pub(super) is_resolved: bool,
     /// The maintenance of a configured instance that the call may begin or end.
     pub(super) order: Option<Maintenance>,
@@ -35,8 +39,20 @@ pub(super) struct ProgramCall {
 
 impl ProgramCall {
     pub(super) fn new(id: CallId, request: AgentServiceRequest, peer: Peer) -> ProgramCall {
-        let (rights, accessor, renews_own_check, is_resolved, order, json) = Default::default();
-        ProgramCall { id, request, peer, rights, accessor, renews_own_check, is_resolved, order, json }
+        let (rights, accessor, renews_own_check, is_own, lacks_servers, is_resolved, order, json) = Default::default();
+        ProgramCall {
+            id,
+            request,
+            peer,
+            rights,
+            accessor,
+            renews_own_check,
+            is_own,
+            lacks_servers,
+            is_resolved,
+            order,
+            json,
+        }
     }
 
     /// Takes a queued call as far as it can go. `draft` is `None` while a save is in progress.
@@ -98,6 +114,7 @@ impl ProgramCall {
         for check in &mut self.request.registration.checks {
             check.renewed_at = if check.ttl_millis > 0 { unix_millis(step.wall) } else { 0 };
         }
+        self.request.registration.has_default_token = Some(self.has_default_token(agent));
         let configured = agent.instances().iter().map(|one| &*one.definition).filter(|one| one.program().is_none());
         let configured = (configured.clone().count(), configured.map(Usage::of).sum());
         let machine = edits::Machine { name: &agent.setup().name, configured };

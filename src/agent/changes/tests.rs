@@ -142,10 +142,10 @@ fn renewals_cost_nothing_and_a_long_failure_removes_the_instance() {
     let mut rig = Rig::new();
     rig.call(register()).unwrap();
     assert_eq!(rig.health(), Some(CheckStatus::Critical));
-    for request in [set(true), set(true), register(), set(true)] {
+    for (request, questions) in [(set(true), 1), (set(true), 1), (register(), 2), (set(true), 2)] {
         rig.call(request).unwrap();
         rig.run(7);
-        assert_eq!((rig.health(), rig.saves, rig.questions), (Some(CheckStatus::Passing), 2, 1));
+        assert_eq!((rig.health(), rig.saves, rig.questions), (Some(CheckStatus::Passing), 2, questions));
     }
     rig.has_leader = false;
     rig.run(200);

@@ -23,10 +23,21 @@ fn ids(checks: &[CheckDefinition]) -> Vec<&str> {
 /// Returns a line for each part that is lost or has a fault.
 pub(super) fn problems(files: &ConsulFiles) -> String {
     let lines = files.notes.iter().filter_map(|note| match &note.fate {
-        Fate::Lost(why) | Fate::Fault(why) => Some(format!("{}: {why}\n", note.place())),
+        Fate::Lost(why) | Fate::Fault(why) => Some(format!("{}: {why}\n", note.place.position())),
         _ => None,
     });
     lines.collect()
+}
+
+#[test]
+fn a_repeated_key_adds_to_a_list_in_hcl_and_replaces_everything_in_json() {
+    let hcl = one("service { name = \"a\" tags = [\"x\"] tags = [\"y\"] }").services;
+    assert_eq!(hcl[0].tags, ["x", "y"]);
+    let json = one(r#"{"service": {"name": "gone"}, "service": {"name": "b", "tags": ["x"], "tags": ["y"],
+        "meta": {"a": "1"}, "meta": {"b": "2"}, "check": {"id": "c1", "ttl": "1h"}, "check": {"id": "c2", "ttl": "1h"}}}"#);
+    let [service] = &json.services[..] else { panic!("{:?}", json.services) };
+    assert_eq!((&service.tags[..], ids(&service.checks)), (&["y".to_owned()][..], vec!["c2"]));
+    assert_eq!(service.details().unwrap().meta.len(), 1);
 }
 
 #[test]

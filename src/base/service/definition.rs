@@ -166,6 +166,8 @@ pub(crate) struct Program {
     /// The secret and the accessor of the token that registered the instance.
     pub(crate) token: Token,
     pub(crate) accessor: String,
+    /// Whether that token stands for the agent's default one. `None` until the agent has compared a stored one.
+    pub(crate) has_default_token: Option<bool>,
 }
 
 /// An instance on this machine.

@@ -21,11 +21,13 @@ pub struct ZoneOptions {
     pub(crate) ttl_seconds: u32,
     /// Whether a response over UDP that lacks answers has the truncation flag.
     pub(crate) truncates: bool,
+    /// Whether instances with a warning are left out.
+    pub(crate) is_only_passing: bool,
 }
 
 impl Default for ZoneOptions {
     fn default() -> ZoneOptions {
-        ZoneOptions { domain: DEFAULT_DOMAIN.to_owned(), ttl_seconds: 0, truncates: false }
+        ZoneOptions { domain: DEFAULT_DOMAIN.to_owned(), ttl_seconds: 0, truncates: false, is_only_passing: false }
     }
 }
 

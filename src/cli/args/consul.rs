@@ -7,7 +7,7 @@ use clap::Subcommand;
 /// The commands for a cluster or a machine that moves from Consul.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum ConsulCommand {
-    /// Show which of Consul's definitions and settings carry over; calls no server and changes nothing
+    /// Show which of Consul's settings and instances carry over; asks the local Consul, and changes nothing
     #[command(after_help = "\
 Exit status: 0 if nothing is lost, 1 if something is, 2 for wrong usage.
 

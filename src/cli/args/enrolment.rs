@@ -93,6 +93,9 @@ pub(crate) struct JoinArgs {
     /// Leave Consul's ports alone, so that both agents can run; repeat the command without this to take them
     #[arg(long, requires = "from_consul")]
     pub side_by_side: bool,
+    /// Join although a restriction of Consul's on who may call is lost; "holdfast consul check" lists them
+    #[arg(long, requires = "from_consul")]
+    pub accept_lost_protections: bool,
     /// Let callers in these networks, such as the machine's containers, use Consul's API as local programs do
     #[arg(long, value_name = "NETWORK", value_delimiter = ',', requires = "from_consul")]
     pub local_networks: Vec<String>,

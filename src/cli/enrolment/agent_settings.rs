@@ -9,7 +9,7 @@ use crate::base::service::recursion::RecursionOptions;
 use crate::base::service::zone::ZoneOptions;
 use crate::config::Config;
 use crate::config::consul::ConsulTls;
-use crate::edge::consul::values::quoted;
+use crate::edge::consul::settings::quoted;
 use crate::edge::enrolment::store::TOKEN;
 
 /// The default of `datacenter`, in holdfast as in Consul.
@@ -47,6 +47,8 @@ pub(super) struct AgentSettings {
     pub(super) tls: ConsulTls,
     /// In the order of [`LENT_KEYS`].
     pub(super) lent: [Lent; 2],
+    /// `consul.token_only_for_https`
+    pub(super) token_only_for_https: bool,
 }
 
 impl Default for AgentSettings {
@@ -66,6 +68,7 @@ impl Default for AgentSettings {
             https: Vec::new(),
             tls: ConsulTls::default(),
             lent: Default::default(),
+            token_only_for_https: false,
         }
     }
 }
@@ -86,6 +89,7 @@ impl AgentSettings {
             https: config.listen_consul_https.clone(),
             tls: config.consul_tls.clone(),
             lent: [&config.consul_token_file, &config.dns_token_file].map(lent),
+            token_only_for_https: config.like_consul.token_only_for_https,
             datacenter: config.datacenter.clone(),
             zone: config.zone.clone(),
             recursion: config.recursion.clone(),
@@ -102,13 +106,15 @@ impl AgentSettings {
 
     /// Returns the keys that have a value, other than those for the directory, the ports and the tokens, with the values in TOML.
     fn keys(&self) -> Vec<(String, String)> {
-        let ZoneOptions { domain, ttl_seconds, truncates } = &self.zone;
+        let ZoneOptions { domain, ttl_seconds, truncates, is_only_passing } = &self.zone;
         let keys = [
             ("datacenter", quoted(&self.datacenter)),
             ("node.allow_commands", self.allows_commands.to_string()),
             ("dns.domain", quoted(domain)),
             ("dns.ttl", format!("\"{ttl_seconds}s\"")),
             ("dns.truncate", truncates.to_string()),
+            ("dns.only_passing", is_only_passing.to_string()),
+            ("consul.token_only_for_https", self.token_only_for_https.to_string()),
             ("dns.recursors", list(&self.recursion.recursors)),
             ("consul.local_networks", list(&self.local_networks)),
         ];

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use crate::base::crc32c::crc32c;
-use crate::edge::consul::values::quoted;
+use crate::edge::consul::settings::quoted;
 use crate::edge::enrolment::store::{AUTHORITIES, CERTIFICATE, KEY, TOKEN};
 
 use super::agent_settings::{AgentSettings, Lent, list};
@@ -118,6 +118,9 @@ impl Common<'_> {
             Lent::File(file) => format!("token_file = {}\n", path(file)),
         });
         let callers = match more.lent {
+            _ if more.token_only_for_https => {
+                "Only local clients of the HTTPS port get the default token, as in Consul."
+            }
             [Lent::Agents, _] => {
                 "Every local program may look up services, and register those that the agent may publish."
             }

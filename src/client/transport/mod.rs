@@ -6,4 +6,4 @@ pub(super) mod link;
 mod mux_link;
 pub(super) mod pool;
 pub(super) mod socket;
-mod tls_failure;
+pub(super) mod tls_failure;

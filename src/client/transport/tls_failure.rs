@@ -20,7 +20,7 @@ impl fmt::Display for Rejection {
 impl std::error::Error for Rejection {}
 
 /// Puts the meaning of a rejected certificate in front of its error. Returns any other error unchanged.
-pub(super) fn explained(error: io::Error) -> io::Error {
+pub(crate) fn explained(error: io::Error) -> io::Error {
     let cause = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match cause.and_then(|cause| Some(Rejection { meaning: meaning(cause)?, cause: cause.clone() })) {
         Some(rejection) => io::Error::new(error.kind(), rejection),

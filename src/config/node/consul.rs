@@ -18,9 +18,6 @@ pub(crate) enum Part {
     Check(String, Box<CheckDefinition>),
     /// The subject of something that is left out, and the reason.
     Lost(String, String),
-    /// The name of a setting of Consul's agent, and whether its value is empty or false. The value may be secret, and is
-    /// not kept.
-    Setting(String, bool),
 }
 
 /// The parts of a file, each after its line.
@@ -44,35 +41,41 @@ pub(crate) enum Fate {
     Lost(String),
     /// A file is skipped, or a check does not run, for this reason.
     Fault(String),
-    /// The part is a setting, which the node agent ignores.
-    Setting {
-        is_off: bool,
-    },
+}
+
+/// A definition or a setting, and where it stands.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Place {
+    /// The name of the file without its directory, or a flag.
+    pub(crate) file: String,
+    /// `None` for the whole file.
+    pub(crate) line: Option<usize>,
+    pub(crate) subject: String,
+}
+
+impl Place {
+    pub(crate) fn whole(file: String) -> Place {
+        Place { file, line: None, subject: "the file".to_owned() }
+    }
+
+    pub(crate) fn position(&self) -> String {
+        self.line.map_or_else(|| self.file.clone(), |line| format!("{}:{line}", self.file))
+    }
+
+    /// Returns a message with the position, the subject and a reason.
+    pub(crate) fn message(&self, why: &str) -> String {
+        match self.line {
+            Some(_) => format!("{}: {}: {why}", self.position(), self.subject),
+            None => format!("{}: {why}", self.file),
+        }
+    }
 }
 
 /// The fate of a part, with its place.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Note {
-    /// The name of the file, without its directory.
-    pub(crate) file: String,
-    /// `None` for the whole file.
-    pub(crate) line: Option<usize>,
-    pub(crate) subject: String,
+    pub(crate) place: Place,
     pub(crate) fate: Fate,
-}
-
-impl Note {
-    pub(crate) fn place(&self) -> String {
-        self.line.map_or_else(|| self.file.clone(), |line| format!("{}:{line}", self.file))
-    }
-
-    /// Returns a message with the place, the subject and a reason.
-    pub(crate) fn message(&self, why: &str) -> String {
-        match self.line {
-            Some(_) => format!("{}: {}: {why}", self.place(), self.subject),
-            None => format!("{}: {why}", self.file),
-        }
-    }
 }
 
 /// All that Consul's files define.
@@ -151,7 +154,7 @@ impl ConsulFiles {
                     let kept = self.in_use.get(&path).filter(|old| usage.add(old).is_ok());
                     let result = if kept.is_some() { "its last good version stays in use" } else { "it is skipped" };
                     let fate = Fate::Fault(format!("{why}; {result}"));
-                    new.notes.push(Note { file: file.clone(), line: None, subject: "the file".to_owned(), fate });
+                    new.notes.push(Note { place: Place::whole(file.clone()), fate });
                     let Some(kept) = kept else {
                         let why = format!("the file {file} has this check, but cannot be used");
                         new.unchecked.extend(checked.into_iter().map(|id| (id, why.clone())));
@@ -170,7 +173,7 @@ impl ConsulFiles {
         }
         new.combine(&all, node_checks);
         new.checks.extend(new.unchecked.remove("").map(|why| CheckDefinition::stand_in("", why)));
-        new.notes.sort_by(|one, other| (&one.file, one.line).cmp(&(&other.file, other.line)));
+        new.notes.sort_by_key(|note| (note.place.file.clone(), note.place.line));
         new
     }
 
@@ -181,7 +184,7 @@ impl ConsulFiles {
             match part {
                 Part::Service(one) => _ = service_at.insert(one.registered_id().unwrap_or_default(), at),
                 Part::Check(owner, check) => _ = check_at.insert((owner.as_str(), check.id.as_str()), at),
-                Part::Lost(..) | Part::Setting(..) => {}
+                Part::Lost(..) => {}
             }
         }
         let is_last =
@@ -214,9 +217,8 @@ impl ConsulFiles {
                     (subject, self.add_check(owner, check))
                 }
                 Part::Lost(subject, why) => (subject.clone(), Fate::Lost(why.clone())),
-                Part::Setting(name, is_off) => (name.clone(), Fate::Setting { is_off: *is_off }),
             };
-            self.notes.push(Note { file: file.clone(), line: Some(*line), subject, fate });
+            self.notes.push(Note { place: Place { file: file.clone(), line: Some(*line), subject }, fate });
         }
     }
 

@@ -46,6 +46,8 @@ pub(crate) struct NodeConfig {
     pub(crate) exposed_configuration: Option<String>,
     /// Consul's files outside `node.services_dir`, which `holdfastd agent` names.
     pub(crate) sources: super::consul::ConsulSources,
+    /// The Consul agent that `holdfastd agent` may have replaced.
+    pub(crate) former: Option<super::consul::FormerAgent>,
     /// The definitions in all of Consul's files.
     pub(crate) consul: ConsulFiles,
     /// The TOML files of that directory that describe a service.
@@ -108,8 +110,8 @@ impl NodeConfig {
     /// Returns a message for each file that is skipped, and for each check that cannot run.
     pub(crate) fn faults(&self) -> Vec<String> {
         let of_files = self.consul.notes.iter().filter_map(|note| match &note.fate {
-            Fate::Fault(why) => Some(note.message(why)),
-            Fate::Command => self.command_refusal().map(|why| note.message(why)),
+            Fate::Fault(why) => Some(note.place.message(why)),
+            Fate::Command => self.command_refusal().map(|why| note.place.message(why)),
             _ => None,
         });
         let of_toml = self.all_checks().filter_map(|(owner, check)| {
@@ -156,7 +158,7 @@ impl NodeConfig {
     /// Returns the warnings about all that is configured in vain.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let lost = self.consul.notes.iter().filter_map(|note| match &note.fate {
-            Fate::Lost(why) => Some(note.message(&format!("{why}; it is left out"))),
+            Fate::Lost(why) => Some(note.place.message(&format!("{why}; it is left out"))),
             _ => None,
         });
         self.faults().into_iter().chain(lost).chain(self.warning()).collect()

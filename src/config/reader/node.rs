@@ -221,6 +221,7 @@ impl Values {
             command_user: self.text("node.command_user"),
             exposed_configuration: None,
             sources: Default::default(),
+            former: None,
             consul: ConsulFiles::default(),
             service_files: Vec::new(),
             unused_files: Vec::new(),

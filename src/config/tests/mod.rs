@@ -210,6 +210,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         domain = "Shop.Internal."
         ttl = "5s"
         truncate = true
+        only_passing = true
         recursors = ["10.0.0.2", "[fd00::2]:5353"]
         forward_for = []
         token_file = "/etc/dns.token"
@@ -310,7 +311,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         more_consul: Vec::new(),
         more_dns: vec!["[::1]:53".parse().unwrap()],
         local_networks: Vec::new(),
-        zone: ZoneOptions { domain: "shop.internal".into(), ttl_seconds: 5, truncates: true },
+        zone: ZoneOptions { domain: "shop.internal".into(), ttl_seconds: 5, truncates: true, is_only_passing: true },
         recursion: RecursionOptions {
             recursors: vec!["10.0.0.2:53".parse().unwrap(), "[fd00::2]:5353".parse().unwrap()],
             forward_for: Some(Vec::new()),

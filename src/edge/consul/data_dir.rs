@@ -1,4 +1,4 @@
-//! Reads what programs have registered from the data directory of a Consul agent that has stopped. Changes nothing.
+//! Reads what programs have registered from the data directory of a Consul agent. Changes nothing.
 //!
 //! Consul 1.7.3 and 1.22 keep one JSON file for each service in `services`, for each check in `checks`, and for the last
 //! result of each TTL check in `checks/state`. No message repeats a file's contents, which have tokens.
@@ -17,8 +17,8 @@ use rustix::io::Errno;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::access::{LocalTokens, is_storable};
-use crate::agent::changes::{Handover, TtlResult};
+use super::settings::{LocalTokens, is_storable};
+use crate::agent::changes::{Handover, HandoverLoss, TtlResult};
 use crate::api::http::{StoredCheck, stored_check, stored_service};
 use crate::edge::storage::files::unusable;
 use crate::wire::body::registration::Registration;
@@ -36,8 +36,8 @@ pub(crate) struct ConsulData {
     pub(crate) handover: Handover,
     /// The tokens that were set through the API.
     pub(crate) tokens: LocalTokens,
-    /// A message for each thing that is left out.
-    pub(crate) losses: Vec<String>,
+    /// Each thing that is left out.
+    pub(crate) losses: Vec<HandoverLoss>,
 }
 
 #[derive(Deserialize)]
@@ -61,6 +61,18 @@ pub(crate) fn user_of(dir: &Path) -> Option<u32> {
     })
 }
 
+/// Returns the tokens that were set through the API.
+///
+/// # Errors
+/// Their file cannot be read, or is damaged.
+pub(crate) fn stored_tokens(dir: &Path) -> Result<LocalTokens, String> {
+    let Some(bytes) = Folder::open(dir)?.read(TOKENS_FILE)? else { return Ok(LocalTokens::default()) };
+    let tokens = serde_json::from_slice(&bytes).ok();
+    let tokens = tokens.filter(|it: &LocalTokens| is_storable(&it.default) && is_storable(&it.dns));
+    let path = dir.join(TOKENS_FILE);
+    tokens.ok_or_else(|| format!("{} is damaged; remove it, and write its tokens in Consul's files", path.display()))
+}
+
 impl ConsulData {
     /// Reads the directory. `has_tokens` says whether Consul would load the tokens that were set through its API.
     ///
@@ -77,7 +89,8 @@ impl ConsulData {
             match stored_service(&file) {
                 Ok(service) => _ = by_id.insert(service.id.clone(), service),
                 Err(why) => {
-                    data.losses.push(format!("the registered service {id:?} is lost: {why}"));
+                    let text = format!("the registered service {id:?} is lost: {why}");
+                    data.losses.push(HandoverLoss { instance: id.to_owned(), is_whole: true, text });
                     lost.push(id.to_owned());
                 }
             }
@@ -94,9 +107,9 @@ impl ConsulData {
                 Ok(StoredCheck::Check(check)) => entry.checks.push(*check),
                 Err(why) => {
                     let whose = if owner.is_empty() { "the node".to_owned() } else { format!("the service {owner:?}") };
-                    data.losses.push(format!(
-                        "the registered check {id:?} is lost, and {whose} gets traffic without it: {why}"
-                    ));
+                    let text =
+                        format!("the registered check {id:?} is lost, and {whose} gets traffic without it: {why}");
+                    data.losses.push(HandoverLoss { instance: owner.to_owned(), is_whole: false, text });
                 }
             }
             if addition.maintenance.is_some() || !addition.checks.is_empty() {
@@ -108,13 +121,8 @@ impl ConsulData {
         let states = data.files(states)?.into_iter().filter_map(|it| CheckState::deserialize(it).ok());
         let result = |CheckState { id, status, output, expires }| TtlResult { id, status, output, expires };
         data.handover.ttls = states.map(result).collect();
-        let path = dir.join(TOKENS_FILE);
-        if has_tokens && let Some(bytes) = top.read(TOKENS_FILE)? {
-            let tokens = serde_json::from_slice(&bytes).ok();
-            let tokens = tokens.filter(|it: &LocalTokens| is_storable(&it.default) && is_storable(&it.dns));
-            let damaged =
-                || format!("{} is damaged; remove it, and write its tokens in Consul's files", path.display());
-            data.tokens = tokens.ok_or_else(damaged)?;
+        if has_tokens {
+            data.tokens = stored_tokens(dir)?;
         }
         Ok(data)
     }
@@ -130,7 +138,10 @@ impl ConsulData {
         for name in names {
             match folder.read(&name)?.and_then(|bytes| serde_json::from_slice(&bytes).ok()) {
                 Some(value @ Value::Object(_)) => all.push(value),
-                _ => self.losses.push(format!("{} is damaged, so its contents are lost", path.join(name).display())),
+                _ => {
+                    let text = format!("{} is damaged, so its contents are lost", path.join(name).display());
+                    self.losses.push(HandoverLoss { text, ..HandoverLoss::default() });
+                }
             }
         }
         Ok(all)

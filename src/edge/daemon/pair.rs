@@ -9,11 +9,12 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use crate::config::consul::GivenSecrets;
 use crate::config::node::consul::ConsulFiles;
 use crate::config::{Assignment, Config, LikeConsul, Overrides};
-use crate::edge::consul::agent::{Translation, translate};
-use crate::edge::consul::flags::CommandLine;
 use crate::edge::consul::server_dir::{check_no_consul_data, remember_gossip_key};
+use crate::edge::consul::settings::flags::CommandLine;
+use crate::edge::consul::settings::keys::{Translation, translate};
 use crate::edge::net::interfaces;
 use crate::edge::storage::files::DataFolder;
 use crate::edge::sys::signals::Signals;
@@ -23,11 +24,11 @@ use crate::edge::workers::reload::{ConfigReader, ConfigSource, LoadedConfig};
 use super::{BAD_CONFIGURATION, LEFT, LOST, Listening, STOPPED, dev_summary, relay, report, run_with, serve};
 
 /// The beginnings of the keys that only the agent gets, and of those that both halves get.
-const AGENT_KEYS: &str = "listen.consul listen.dns listen.unix consul.local_networks consul.token_file consul.ui dns. \
+const AGENT_KEYS: &str = "listen.consul listen.dns listen.unix consul.local_networks consul.token_ consul.ui dns. \
                           node. relay. limits.consul_max_conns_per_client consul.cert_file consul.key_file \
                           consul.client_ca_file";
-const SHARED_KEYS: &str =
-    "consul.open consul.default_policy consul.max_value_size limits.memory listen.http_origins rpc.";
+const SHARED_KEYS: &str = "consul.open consul.default_policy consul.max_value_size consul.namespace consul.start_empty \
+     limits.memory listen.http_origins rpc.";
 const AGENT_DEFAULTS: [&str; 6] = [
     "role=relay",
     "node.enabled=true",
@@ -118,10 +119,10 @@ fn run(
         if loaded.config.relay.is_some() {
             return Err("this process starts a relay beside a server: leave role out".to_owned());
         }
-        let data_dir = all.data_dir.as_deref().filter(|_| !loaded.config.like_consul.may_start_empty);
-        data_dir.map_or(Ok(()), check_no_consul_data)?;
+        let data_dir = all.former.as_ref().map(|former| former.data_dir.as_path());
+        data_dir.filter(|_| !loaded.config.like_consul.may_start_empty).map_or(Ok(()), check_no_consul_data)?;
         warn();
-        if let Some(dir) = all.data_dir.as_deref().filter(|_| !all.secrets.cluster.0.is_empty()) {
+        if let Some(dir) = data_dir.filter(|_| !all.secrets.cluster.0.is_empty()) {
             remember_gossip_key(dir)?;
         }
         prepare_log(&loaded.config, &logs);
@@ -187,11 +188,10 @@ fn server_config(mut all: Translation, host_name: &str) -> Result<Config, Vec<St
 fn agent_config(all: Translation, host_name: &str, before: &ConsulFiles) -> Result<Config, Vec<String>> {
     let source = ConfigSource { file: None, overrides: all.overrides, host_name: host_name.to_owned() };
     let mut config = source.read_with(all.sources, before)?;
-    (config.given.consul, config.given.dns, config.given.node) =
-        (all.secrets.consul, all.secrets.dns, all.secrets.node);
+    let (cluster, initial) = Default::default();
+    (config.given, config.node.former) = (GivenSecrets { cluster, initial, ..all.secrets.clone() }, all.former);
     if let Some((expects_acls, join_ports)) = all.as_consul {
         config.like_consul = LikeConsul { is_consul_agent: true, expects_acls, join_ports, ..config.like_consul };
-        config.given.recovery = all.secrets.recovery;
     }
     // The agent beside a server follows whichever cluster that server has.
     if !all.is_server {

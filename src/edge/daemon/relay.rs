@@ -22,7 +22,7 @@ use crate::edge::event_loop::upgrade::{self, Succession};
 use crate::edge::event_loop::{BELL_TOKEN, Channels, EventLoop, LoopParts, Services};
 use crate::edge::node::identity::{self, Fingerprint};
 use crate::edge::node::state_dir::StateDir;
-use crate::edge::node::{registrations, servers_file};
+use crate::edge::node::{from_consul, registrations, servers_file};
 use crate::edge::sys::clock::SystemClock;
 use crate::edge::sys::entropy;
 use crate::edge::sys::signals::Signals;
@@ -36,13 +36,16 @@ use crate::edge::workers::reload::{ConfigReader, LoadedConfig, Reloader};
 
 /// Adds the node's setup to the relay's settings, if `[node]` is enabled. Returns the locked state directory.
 fn set_up_node(loaded: &mut LoadedConfig) -> Result<Option<StateDir>, String> {
-    let (Some(files), Ok(Some(relay))) = (&mut loaded.node, &mut loaded.relay) else { return Ok(None) };
-    let node = &loaded.config.node;
+    let (Some(files), Ok(Some(_))) = (&mut loaded.node, &loaded.relay) else { return Ok(None) };
+    let node = &loaded.config.node.clone();
     let wrong = |why: String| node.state_dir_error(&why);
     let predecessor = upgrade::is_successor().then(std::os::unix::process::parent_id);
     let state_dir = StateDir::open(&node.state_dir, predecessor).map_err(wrong)?;
+    from_consul::inherit_volume(&loaded.config)?;
     let identity = identity::load_or_create(&node.state_dir, &Fingerprint::of_this_machine()).map_err(wrong)?;
     files.take_over(&loaded.config, &identity.id).map_err(wrong)?;
+    loaded.settle_tokens().map_err(wrong)?;
+    let (Some(files), Ok(Some(relay))) = (&loaded.node, &mut loaded.relay) else { return Ok(None) };
     let services = node.services.len() + node.consul.services.len();
     info!("node agent enabled: id={} services={services}", identity.id);
     let boot_id = files.boot_id(&node.state_dir).map_err(|error| wrong(error.to_string()))?;

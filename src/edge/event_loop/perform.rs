@@ -1,6 +1,7 @@
 //! Performs the server's outputs other than socket I/O, and handles the replies of other threads to them.
 
 use crate::base::time::{Clock, Instant};
+use crate::server::io::ServicesReload;
 use crate::server::io::{Input, NodeInput, NodeOutput, Output};
 use crate::server::machine::Machine;
 use crate::server::tasks::backups::BackupReport;
@@ -99,7 +100,7 @@ impl<M: Machine> EventLoop<M> {
             }
             Output::MakeSigningKey { key_id, fresh } => self.fetch_signing_key(key_id, fresh),
             Output::ForgetKey { key_id } => self.ask_files(FileRequest::SetKeyAside(key_id)),
-            Output::ReloadServices => self.start_services_reload(true),
+            Output::ReloadServices(wanted) => self.start_services_reload(Some(wanted)),
             Output::Reload => {
                 self.reopen_audit();
                 self.reload_wanted = true;
@@ -292,13 +293,13 @@ impl<M: Machine> EventLoop<M> {
         self.services.notifier.reloaded();
         self.notify_waiting();
         self.start_reload();
-        self.start_services_reload(false);
+        self.start_services_reload(None);
     }
 
     /// Starts a reload of the services' files that is newly wanted, or that has waited for another reload.
-    fn start_services_reload(&mut self, is_new: bool) {
+    fn start_services_reload(&mut self, wanted: Option<ServicesReload>) {
         let Some(reloader) = &mut self.services.reloader else { return };
-        reloader.wants_services |= is_new;
+        reloader.wants_services = wanted.or(reloader.wants_services.take());
         if let Err(error) = reloader.start_services(&self.services.post) {
             self.follow_ups.push_back(Input::ServicesReloaded(Err(format!("services not reloaded: {error}"))));
         }
@@ -308,7 +309,7 @@ impl<M: Machine> EventLoop<M> {
         let Some(reloader) = &mut self.services.reloader else { return };
         self.reload_wanted |= reloader.ended();
         let result = result.map_err(|errors| errors.join("; ")).and_then(|new| {
-            new.node.warnings().iter().for_each(|warning| log::warn!("{warning}"));
+            new.warnings.iter().for_each(|warning| log::warn!("{warning}"));
             reloader.take_services(*new).ok_or_else(|| "this process has no node".to_owned())
         });
         let result = result.map_err(|why| format!("services not reloaded, the old ones stay in force: {why}"));
@@ -319,7 +320,7 @@ impl<M: Machine> EventLoop<M> {
         // A full reload goes first, because the server may ask for the services again at once.
         self.start_reload();
         self.feed(Input::ServicesReloaded(result));
-        self.start_services_reload(false);
+        self.start_services_reload(None);
     }
 
     /// Tells the server the result of a reload, unless another follows: a caller that asked meanwhile may have changed

@@ -1,18 +1,21 @@
-//! The file in `node.state_dir` through which `join --from-consul` hands the registrations of Consul's agent over.
+//! The file in `node.state_dir` through which the registrations of Consul's agent are handed over, by `join
+//! --from-consul` or at the first start of `holdfastd agent`.
 //!
 //! `join` never writes the agent's own files, which a running agent would overwrite. The agent adds the registrations at
 //! its next start, and then removes them from this file. The rest tells a later `join` that they have been taken.
 
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use super::state_dir::write_json;
-use super::{NodeFiles, maintenance, registrations};
+use super::{NodeFiles, default_token, identity, maintenance, registrations};
 use crate::agent::changes::Handover;
 use crate::config::Config;
-use crate::edge::consul::access::LocalTokens;
+use crate::config::consul::FormerAgent;
+use crate::edge::consul::data_dir::ConsulData;
+use crate::edge::consul::settings::LocalTokens;
 use crate::edge::storage::files::unusable;
 use crate::edge::sys::service_file;
 
@@ -54,6 +57,48 @@ impl Record {
     }
 }
 
+/// Returns the files into which `join` copies the tokens for Consul's API and for DNS.
+pub(crate) fn token_files(state_dir: &Path) -> [PathBuf; 2] {
+    ["consul-token", "dns-token"].map(|name| state_dir.join(name))
+}
+
+/// At the first start of `holdfastd agent`, takes what Consul's agent has left in the data directory.
+///
+/// # Errors
+/// That directory cannot be read, unless `consul.start_empty` is set, or the result cannot be stored.
+pub(in crate::edge) fn inherit_volume(config: &Config) -> Result<(), String> {
+    let (dir, Some(FormerAgent { data_dir, persists_tokens })) = (&config.node.state_dir, &config.node.former) else {
+        return Ok(());
+    };
+    if dir.join(identity::FILE).exists() {
+        return Ok(());
+    }
+    let ConsulData { mut handover, tokens, losses } = match ConsulData::read(data_dir, *persists_tokens) {
+        Ok(data) => data,
+        Err(why) if config.like_consul.may_start_empty => return Ok(log::warn!("{why}")),
+        Err(why) => {
+            let remedy = "\"--set consul.start_empty=true\" starts without what programs had registered with Consul";
+            return Err(format!("{why}; {remedy}"));
+        }
+    };
+    losses.iter().for_each(|loss| log::warn!("{}", loss.text));
+    if !tokens.default.is_empty() {
+        default_token::store(dir, &tokens.default)?;
+    }
+    if !tokens.dns.is_empty() {
+        log::warn!("the token for DNS that was set through Consul's API is lost; write it into acl.tokens.dns");
+    }
+    for one in &mut handover.services {
+        one.namespace.clone_from(&config.consul_namespace);
+        // Consul stores the default token for a program that has sent none, which the agent then finds out.
+        one.has_default_token = one.token.is_empty().then_some(true);
+    }
+    if handover.services.is_empty() && handover.ttls.is_empty() {
+        return Ok(());
+    }
+    Record { has_taken: true, pending: Some(handover), ..Record::default() }.write(dir)
+}
+
 impl NodeFiles {
     /// Moves pending registrations into the agent's own files. After a crash, the next start does that again.
     pub(in crate::edge) fn take_over(&mut self, config: &Config, node_id: &str) -> Result<(), String> {
@@ -63,7 +108,7 @@ impl NodeFiles {
         let (instances, checks) = config.node.to_run();
         let (mut saved, mut orders) = (registrations::load(dir, node_id, false)?, self.maintenance.clone().of(node_id));
         for loss in handover.apply((&config.name, &instances, &checks), &mut saved, &mut orders) {
-            log::warn!("{loss}");
+            log::warn!("{}", loss.text);
         }
         registrations::save(dir, node_id.to_owned(), saved)?;
         maintenance::save(dir, node_id.to_owned(), orders)?;

@@ -5,6 +5,7 @@
 
 mod background_file;
 mod command;
+mod default_token;
 pub(crate) mod exposure;
 pub(crate) mod from_consul;
 mod host_info;
@@ -55,6 +56,8 @@ pub(in crate::edge) struct NodeFiles {
     host_info: HostInfo,
     service_token: Option<Token>,
     intro_token: Option<Token>,
+    /// The default token and the one for DNS, once [`NodeFiles::settle_tokens`] has run.
+    lent_tokens: [Token; 2],
     maintenance: maintenance::Stored,
     /// The TLS configurations of `https` checks.
     pub(in crate::edge) check_tls: Arc<CheckTls>,
@@ -70,14 +73,30 @@ impl NodeFiles {
         let token = |key: &str, file: &Option<PathBuf>, bytes_max: u64| {
             file.as_deref().map(|file| read_token(&node.place_of(key), file, bytes_max)).transpose()
         };
-        let given = Some(config.given.node.clone()).filter(|token| !token.0.is_empty());
         Ok(NodeFiles {
-            service_token: token("node.token_file", &node.token_file, TOKEN_BYTES_MAX)?.or(given),
+            service_token: token("node.token_file", &node.token_file, TOKEN_BYTES_MAX)?,
+            lent_tokens: Default::default(),
             intro_token: token("node.intro_token_file", &node.intro_token_file, INTRO_TOKEN_BYTES_MAX)?,
             host_info: HostInfo::read().map_err(|why| format!("{}: {why}", node.place_of("node.enabled")))?,
             maintenance: maintenance::Stored::read(&node.state_dir).map_err(|why| node.state_dir_error(&why))?,
             check_tls: NodeFiles::read_check_tls(config)?,
         })
+    }
+
+    /// Finds and returns the tokens that [`default_token::in_force`] describes. Under `holdfastd agent`, the services of
+    /// the files may be published with the default one.
+    pub(in crate::edge) fn settle_tokens(
+        &mut self,
+        config: &Config,
+        configured: [&Token; 2],
+        order: Option<&Token>,
+    ) -> Result<[Token; 2], String> {
+        self.lent_tokens = default_token::in_force(config, configured, order)?;
+        if config.like_consul.is_consul_agent && config.node.token_file.is_none() {
+            let all = [&config.given.node, &self.lent_tokens[0], &config.given.agent];
+            self.service_token = all.into_iter().find(|token| !token.0.is_empty()).cloned();
+        }
+        Ok(self.lent_tokens.clone())
     }
 
     /// Reads the CAs that checks trust.
@@ -95,7 +114,14 @@ impl NodeFiles {
 
     /// Returns the setup of the node with this identity.
     pub(in crate::edge) fn setup(&self, config: &Config, id: String, secret: Token, boot_id: String) -> Arc<NodeSetup> {
-        let NodeFiles { host_info, service_token, intro_token, maintenance, .. } = self.clone();
+        let NodeFiles {
+            host_info,
+            service_token,
+            intro_token,
+            lent_tokens: [default_token, dns_token],
+            maintenance,
+            ..
+        } = self.clone();
         let (instances, checks) = config.node.to_run();
         let mut all = instances.iter().flat_map(|one| &one.checks).chain(&checks);
         let runs_commands_as_root =
@@ -116,6 +142,8 @@ impl NodeFiles {
             boot_id,
             service_token,
             intro_token,
+            default_token,
+            dns_token,
             services: Vec::new(),
             instances: instances.into_iter().map(Arc::new).collect(),
             checks,

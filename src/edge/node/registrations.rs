@@ -153,6 +153,15 @@ mod tests {
     }
 
     #[test]
+    fn an_instance_keeps_its_tie_to_the_default_token() {
+        let folder = tempfile::tempdir().unwrap();
+        let fixture = include_bytes!("../../../tests/released/node/registrations-2-default-token");
+        std::fs::write(folder.path().join(FILE), fixture).unwrap();
+        save(folder.path(), "n".to_owned(), load(folder.path(), "n", false).unwrap()).unwrap();
+        assert_eq!(load(folder.path(), "n", false).unwrap().0.services[0].has_default_token, Some(true));
+    }
+
+    #[test]
     fn only_a_local_alias_without_a_caller_gets_a_token() {
         let folder = tempfile::tempdir().unwrap();
         for (fixture, expected) in [

@@ -14,7 +14,8 @@ use crate::base::suggest::{shell_path, shell_word};
 const FOLDERS: [&str; 5] = ["raft", "snapshots", "keyring", "backups", "enrolment"];
 /// The other names in a data or a state directory, up to their first dot.
 const FILES: &str = "format server-id cluster cluster-secret lock engine duplicate lost-entries database-index \
-    database-timeline addresses acl-bootstrap-reset node-identity servers maintenance registrations";
+    database-timeline addresses acl-bootstrap-reset node-identity servers maintenance registrations \
+    default-token";
 /// The files that show a directory to be a data or a state directory.
 const MARKERS: [&str; 3] = ["format", "server-id", "node-identity"];
 /// Directories of the system that may be empty.

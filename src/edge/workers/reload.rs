@@ -15,7 +15,7 @@ use crate::config::node::NodeConfig;
 use crate::config::node::consul::ConsulFiles;
 use crate::config::{Config, Overrides, RelayConfig};
 use crate::conn::Security;
-use crate::server::io::{HeldCertificate, NodeSetup, Relay, Reload, Token};
+use crate::server::io::{HeldCertificate, NodeSetup, Relay, Reload, ServicesReload, Token};
 
 use super::inbox::{InboxMessage, InboxSender};
 use super::keyring::check_wrapping_key;
@@ -85,22 +85,59 @@ pub(crate) struct LoadedConfig {
     pub(in crate::edge) enrolment: Option<HeldCertificate>,
 }
 
-/// The result of reading only `node.services_dir` again.
+/// The result of reading only the agent's services and default tokens again.
 #[derive(Debug)]
 pub(crate) struct ServiceFiles {
-    pub(in crate::edge) node: NodeConfig,
-    check_tls: Arc<node::CheckTls>,
+    node: NodeConfig,
+    files: NodeFiles,
+    pub(in crate::edge) warnings: Vec<String>,
 }
 
 impl ServiceFiles {
-    fn read(mut config: Config) -> Result<ServiceFiles, Vec<String>> {
-        node::services_dir::read(&mut config.node, &config.name)?;
-        let check_tls = NodeFiles::read_check_tls(&config).map_err(|why| vec![why])?;
-        Ok(ServiceFiles { node: config.node, check_tls })
+    fn read(
+        source: &ConfigReader,
+        (mut config, mut files): (Config, NodeFiles),
+        ServicesReload { reads_services, default_token }: ServicesReload,
+    ) -> Result<ServiceFiles, Vec<String>> {
+        // The tokens of `holdfastd agent` are among its settings.
+        if config.like_consul.is_consul_agent {
+            config.given = source.0(&config.node.consul)?.given;
+        }
+        let mut warnings = Vec::new();
+        if reads_services {
+            node::services_dir::read(&mut config.node, &config.name)?;
+            files.check_tls = NodeFiles::read_check_tls(&config).map_err(|why| vec![why])?;
+            warnings = config.node.warnings();
+        }
+        let [default, dns] = configured_tokens(&config)?;
+        files.settle_tokens(&config, [&default, &dns], default_token.as_ref()).map_err(|why| vec![why])?;
+        Ok(ServiceFiles { node: config.node, files, warnings })
     }
 }
 
+/// Returns the token in the file of a key, or else the given one.
+fn token_of(key: &str, path: &Option<PathBuf>, given: &Token) -> Result<Token, Vec<String>> {
+    let token = path.as_deref().map(|path| read_token(key, path, TOKEN_BYTES_MAX));
+    token.unwrap_or_else(|| Ok(given.clone())).map_err(|why| vec![why])
+}
+
+/// Returns the tokens of `consul.token_file` and of `dns.token_file`.
+fn configured_tokens(config: &Config) -> Result<[Token; 2], Vec<String>> {
+    let dns = token_of("dns.token_file", &config.dns_token_file, &config.given.dns)?;
+    Ok([token_of("consul.token_file", &config.consul_token_file, &config.given.consul)?, dns])
+}
+
 impl LoadedConfig {
+    /// Replaces the configured tokens of callers that send none by those in force. Only the process that holds
+    /// `node.state_dir` may call this, and only once.
+    pub(in crate::edge) fn settle_tokens(&mut self) -> Result<(), String> {
+        if let Some(files) = &mut self.node {
+            [self.consul_token, self.dns_token] =
+                files.settle_tokens(&self.config, [&self.consul_token, &self.dns_token], None)?;
+        }
+        Ok(())
+    }
+
     /// Fails if a relay's token cannot be read, or if one of the TLS faults `counts`.
     fn refuse(self, counts: impl Fn(&Fault) -> bool) -> Result<LoadedConfig, Vec<String>> {
         self.relay.as_ref().map_err(|why| vec![why.clone()])?;
@@ -138,7 +175,14 @@ impl ConfigReader {
         if read.config.tls.enrolment_dir != running.tls.enrolment_dir {
             return Err(vec!["enrolment.dir has changed, which needs a restart".to_owned()]);
         }
-        read.refuse(|fault| fault.kind != FaultKind::Membership || !in_force.contains(fault))
+        let mut read = read.refuse(|fault| fault.kind != FaultKind::Membership || !in_force.contains(fault))?;
+        // A new directory takes effect only at a restart.
+        let wanted = std::mem::replace(&mut read.config.node.state_dir, running.node.state_dir.clone());
+        if running.node.enabled {
+            read.settle_tokens().map_err(|why| vec![why])?;
+        }
+        read.config.node.state_dir = wanted;
+        Ok(read)
     }
 }
 
@@ -245,13 +289,8 @@ impl ConfigSource {
             relay.servers.extend(newer);
         }
         let node = config.node.enabled.then(|| NodeFiles::read(&config)).transpose().map_err(|why| vec![why])?;
-        let token = |key, path: &Option<PathBuf>, given: &Token| {
-            let token = path.as_deref().map(|path| read_token(key, path, TOKEN_BYTES_MAX));
-            token.unwrap_or_else(|| Ok(given.clone())).map_err(|why| vec![why])
-        };
-        let dns_token = token("dns.token_file", &config.dns_token_file, &config.given.dns)?;
-        let consul_token = token("consul.token_file", &config.consul_token_file, &config.given.consul)?;
-        let initial_token = token("acl.initial_token_file", &config.initial_token_file, &config.given.initial)?;
+        let [consul_token, dns_token] = configured_tokens(&config)?;
+        let initial_token = token_of("acl.initial_token_file", &config.initial_token_file, &config.given.initial)?;
         Ok(LoadedConfig {
             config,
             tls,
@@ -313,14 +352,14 @@ pub(crate) struct Reloader {
     reading: bool,
     /// Whether another reload was requested during the current one.
     again: bool,
-    /// Whether a reload of only the services' files waits for its turn.
-    pub(in crate::edge) wants_services: bool,
+    /// The reload of only the agent's services and default tokens that waits for its turn.
+    pub(in crate::edge) wants_services: Option<ServicesReload>,
 }
 
 impl Reloader {
     /// Creates a reloader, given the configuration currently in effect.
     pub(in crate::edge) fn new(source: ConfigReader, in_force: LoadedConfig) -> Reloader {
-        Reloader { source, in_force, reading: false, again: false, wants_services: false }
+        Reloader { source, in_force, reading: false, again: false, wants_services: None }
     }
 
     /// Starts a reload and returns `true`. If one is in progress, notes that another is wanted and returns `false`.
@@ -346,9 +385,11 @@ impl Reloader {
     /// # Errors
     /// The thread cannot be spawned.
     pub(in crate::edge) fn start_services(&mut self, inbox: &InboxSender) -> std::io::Result<()> {
-        if !self.reading && std::mem::take(&mut self.wants_services) {
-            let (config, inbox) = (self.in_force.config.clone(), inbox.clone());
-            let read = move || inbox.tell(InboxMessage::ServicesRead(ServiceFiles::read(config).map(Box::new)));
+        if let Some(wanted) = self.wants_services.take_if(|_| !self.reading) {
+            let files = self.in_force.node.clone().ok_or_else(|| std::io::Error::other("this process has no node"))?;
+            let (source, node, inbox) = (self.source.clone(), (self.in_force.config.clone(), files), inbox.clone());
+            let read =
+                move || inbox.tell(InboxMessage::ServicesRead(ServiceFiles::read(&source, node, wanted).map(Box::new)));
             thread::Builder::new().name("reload".to_owned()).spawn(read)?;
             self.reading = true;
         }
@@ -357,7 +398,7 @@ impl Reloader {
 
     /// Adopts the services, and returns the resulting setup of the agent.
     pub(in crate::edge) fn take_services(&mut self, new: ServiceFiles) -> Option<Arc<NodeSetup>> {
-        self.in_force.node.as_mut()?.check_tls = new.check_tls;
+        *self.in_force.node.as_mut()? = new.files;
         self.in_force.config.node = new.node;
         self.renew_setup()
     }

@@ -7,7 +7,7 @@ use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::server::calls::audit;
 use crate::server::context::{Next, ServerContext};
-use crate::server::io::Output;
+use crate::server::io::{Output, ServicesReload, Token};
 use crate::server::tables::calls::{Calls, Step};
 use crate::wire::body::agent::ReloadResponse;
 use crate::wire::body::catalog::CatalogResponse;
@@ -33,6 +33,8 @@ pub(in crate::server) struct Reloads {
     /// The calls that wait for a reload of only the services' files, if one is in progress.
     for_services: Option<Vec<CallId>>,
     next_for_services: Vec<CallId>,
+    /// What those calls ask for.
+    next: ServicesReload,
 }
 
 impl Reloads {
@@ -69,12 +71,23 @@ impl Reloads {
     /// Starts to read the files of `node.services_dir` for Consul's `agent/reload`, and leaves the call waiting. The
     /// caller needs no token, because it cannot choose what the files say.
     pub(in crate::server) fn reload_services(&mut self, cx: &mut ServerContext<'_>, id: CallId, is_allowed: bool) {
-        let now = cx.now;
         if !is_allowed {
             let text = "Permission denied: the files of services are reloaded only over loopback, or with a token \
                         that may write the agent";
             return cx.calls.fail(id, with_status(403, text));
         }
+        self.next.reads_services = true;
+        self.await_services_reload(cx, id);
+    }
+
+    /// Starts to store the token of `agent/token/default`, and leaves the call waiting.
+    pub(in crate::server) fn set_default_token(&mut self, cx: &mut ServerContext<'_>, id: CallId, token: Token) {
+        self.next.default_token = Some(token);
+        self.await_services_reload(cx, id);
+    }
+
+    fn await_services_reload(&mut self, cx: &mut ServerContext<'_>, id: CallId) {
+        let now = cx.now;
         self.next_for_services.retain(|other| is_waiting(cx.calls, *other));
         cx.calls.enter(id, Step::Reloading { deadline: now + RELOAD_WAIT });
         self.next_for_services.push(id);
@@ -86,7 +99,7 @@ impl Reloads {
         let (served, next) = (&mut self.for_services, &mut self.next_for_services);
         if served.is_none() && !next.is_empty() {
             *served = Some(std::mem::take(next));
-            cx.outputs.output(Output::ReloadServices);
+            cx.outputs.output(Output::ReloadServices(std::mem::take(&mut self.next)));
         }
     }
 
@@ -97,7 +110,8 @@ impl Reloads {
         self.start_services_reload(cx);
         for id in served.into_iter().flatten() {
             if is_waiting(cx.calls, id) {
-                audit::relay_command(cx, id, String::new(), error.as_deref().unwrap_or_default());
+                let accessor = cx.calls.active(id).map(|active| std::mem::take(&mut active.accessor));
+                audit::relay_command(cx, id, accessor.unwrap_or_default(), error.as_deref().unwrap_or_default());
                 let done = || ReplyResult::Body(CatalogResponse::default().to_shared());
                 cx.calls.resume(id, Next::Answer(Reply::of(error.clone().map_or_else(done, ReplyResult::Error))));
             }

@@ -108,7 +108,9 @@ fn query(settings: &Settings, token: &Token, lookup: Lookup) -> Query {
     };
     let (datacenter, query) = (settings.datacenter.clone(), options(settings, token));
     let domain = Some(&settings.zone.domain).filter(|it| *it != DEFAULT_DOMAIN).cloned().unwrap_or_default();
-    let body = CatalogRequest { view, name, datacenter, domain, query, ..CatalogRequest::default() }.to_sparse();
+    let passing = settings.zone.is_only_passing;
+    let body =
+        CatalogRequest { view, name, passing, datacenter, domain, query, ..CatalogRequest::default() }.to_sparse();
     own_call(settings, CATALOG, body)
 }
 

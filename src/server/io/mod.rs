@@ -480,6 +480,14 @@ pub enum JobOutcome {
     Overloaded,
 }
 
+/// What an [`Output::ReloadServices`] does besides reading the default tokens.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ServicesReload {
+    pub(crate) reads_services: bool,
+    /// A token from `agent/token/default`, to be stored first.
+    pub(crate) default_token: Option<Token>,
+}
+
 /// An action that the server asks the I/O layer to perform.
 #[derive(Debug)]
 pub enum Output {
@@ -568,8 +576,8 @@ pub enum Output {
     Backup(BackupRequest),
     /// Reloads the configuration, as SIGHUP does. Answered with [`Input::ReloadEnded`].
     Reload,
-    /// Reads only the files of `node.services_dir` again. Answered with [`Input::ServicesReloaded`].
-    ReloadServices,
+    /// Reads only the agent's services and default tokens again. Answered with [`Input::ServicesReloaded`].
+    ReloadServices(ServicesReload),
     /// Begins a graceful shutdown, as SIGTERM does. Answered with [`Input::Stop`].
     Stop,
     /// Begins to leave the cluster. Answered with [`Input::Leave`].

@@ -167,6 +167,8 @@ impl Machine {
             boot_id: format!("boot-{}-{}", self.host, self.now.boots),
             service_token: None,
             intro_token: None,
+            default_token: Token::default(),
+            dns_token: Token::default(),
             maintenance: Vec::new(),
             instances: Vec::new(),
             unchecked: BTreeMap::new(),

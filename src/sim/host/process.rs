@@ -273,7 +273,7 @@ impl Process {
             Output::Leave => self.follow_ups.push_back(Input::Leave),
             // A simulated agent has no server beside it.
             Output::ToOwnServer(_) => {}
-            Output::Reload | Output::ReloadServices => cx.trace.step("reload", &[]),
+            Output::Reload | Output::ReloadServices(_) => cx.trace.step("reload", &[]),
             Output::Monitor(_) => cx.trace.step("monitor", &[]),
             Output::StopAccepting => {
                 cx.trace.step("stop accepting", &[]);

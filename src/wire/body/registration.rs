@@ -31,6 +31,10 @@ pub(crate) mod action {
     pub(crate) const JOIN: &str = "join";
     /// Leaves the cluster, and stops the process.
     pub(crate) const LEAVE: &str = "leave";
+    /// Makes the secret in the note the default token, or ends such an order if that is empty.
+    pub(crate) const SET_TOKEN: &str = "set-token";
+    /// The actions that need the caller's own token with the permission to write the agent.
+    pub(crate) const ON_AGENT: [&str; 3] = [JOIN, LEAVE, SET_TOKEN];
     /// Asks whether the caller may read the metrics of the process.
     pub(crate) const READ_METRICS: &str = "read-metrics";
     pub(crate) const LIST_SERVICES: &str = "list-services";
@@ -67,6 +71,10 @@ wire_structs! {
         /// The secret and the accessor of the token that registered the instance.
         token: String = "Token",
         accessor: String = "Accessor",
+        /// Whether that token stands for the agent's default one, because the program has sent none. Version 0.1.3 and
+        /// Consul do not store this.
+        #[serde(default)]
+        has_default_token: Option<bool> = "DefaultToken",
     }
 
     /// A registered check. It has `ttl_millis`, `http`, `tcp`, `grpc` or an alias.
@@ -131,7 +139,7 @@ wire_structs! {
         status: String = "Status",
         /// Whether the maintenance begins, or a registration removes the checks that it lacks.
         is_on: bool = "On",
-        /// The output of the check, the reason for the maintenance, or the address to join.
+        /// The output of the check, the reason for the maintenance, the address to join, or the default token.
         note: String = "Note",
         /// The services for which the caller's permissions are wanted.
         names: Vec<String> = "Names",

@@ -179,22 +179,22 @@ fn a_refusal_names_its_remedy_and_leaves_the_token_and_the_machine_alone() {
 fn options_win_and_the_join_warns_of_the_losses_that_consul_check_lists() {
     let (fleet, _hf1) = Fleet::init(&[]);
     let consul = ConsulDir::new("node_name = \"a b\"\nbind_addr = \"{{ hunter2 }}\"\nserver = true");
-    consul.write("z.hcl", "ports { dns = -1 https = 8501 }\ndns_config { only_passing = true }");
+    consul.write("z.hcl", "ports { dns = -1 https = 8501 }\ndns_config { only_passing = true }\nalt_domain = \"b\"");
     let checked = fleet.holdfast(&["consul", "check", "--json", consul.folder.path().to_str().unwrap()]);
     let report: Value = serde_json::from_str(&checked.out).unwrap();
     let lost = report["items"].as_array().unwrap().iter().filter(|item| item["verdict"] == "lost");
     let lost: Vec<&str> = lost.map(|item| item["subject"].as_str().unwrap()).collect();
-    assert_eq!(lost, ["node_name", "bind_addr", "ports.https", "dns_config.only_passing"]);
+    assert_eq!(lost, ["node_name", "bind_addr", "ports.https", "alt_domain"]);
 
     let mut web = Machine::new("");
     web.rpc.set_ip([192, 0, 2, 9].into());
     let ran = consul.join(&fleet, &web, &["--name", "web", &fleet.agent_token]);
     let warned: Vec<&str> = lost.into_iter().filter(|subject| ran.err.contains(subject)).collect();
-    assert_eq!((ran.status, warned), (Some(0), vec!["ports.https", "dns_config.only_passing"]), "{ran:?}");
+    assert_eq!((ran.status, warned), (Some(0), vec!["ports.https", "alt_domain"]), "{ran:?}");
     assert!(ran.err.contains("the files of a Consul server"), "{ran:?}");
     let config = fs::read_to_string(web.config()).unwrap();
     let own_dns = format!("\ndns = \"127.0.0.1:{}\"\n", web.rpc.port() + 6);
-    for line in ["\nname = \"web\"\n", "\naddress = \"192.0.2.9\"\n", &own_dns] {
+    for line in ["\nname = \"web\"\n", "\naddress = \"192.0.2.9\"\n", "\nonly_passing = true\n", &own_dns] {
         assert!(config.contains(line), "{line} in {config}");
     }
     assert!(!config.contains("allow_commands"), "{config}");
@@ -259,7 +259,8 @@ fn programs_keep_their_registrations_and_tokens_and_others_get_the_default_token
     let data = with_data(&consul, [&programs, &default]);
     let mut web = Machine::new("");
     let ran = consul.join(&fleet, &web, &["--name", "web", "--side-by-side", &fleet.agent_token]);
-    assert!(ran.err.contains("DNS queries get the anonymous token") && !ran.err.contains("taking over"), "{ran:?}");
+    assert!(!ran.err.contains("the anonymous token") && !ran.err.contains("taking over"), "{ran:?}");
+    assert!(fs::read_to_string(web.dir().join("agent/consul-token")).unwrap().trim() == default);
     web.start();
     web.register("stranger", 403);
     let early = json!({ "Name": "resting", "Port": 99 }).to_string();
@@ -350,6 +351,56 @@ fn without_acls_an_option_gives_local_programs_keys_but_no_variables_also_over_h
     let ran = consul.join(&fleet, &web, &[]);
     assert!(ran.err.contains("an earlier version has lent"), "{ran:?}");
     assert_eq!(printed(&ran)["changed"], false);
+}
+
+#[test]
+fn a_lost_protection_stops_the_join_and_the_default_token_is_lent_only_where_consul_lent_it() {
+    let (fleet, _hf1) = Fleet::init(&[]);
+    let root = fleet.json(&["acl", "token", "create", "--management"]);
+    let consul = ConsulDir::new(&format!("acl {{ enabled = true tokens {{ default = {} }} }}", root["secret"]));
+    consul.write("z.hcl", "addresses { http = \"unix:///nonexistent\" }\nunix_sockets { mode = \"0600\" }");
+    assert_eq!(fleet.holdfast(&["consul", "check", consul.folder.path().to_str().unwrap()]).status, Some(1));
+    let (mut web, token) = (Machine::new(""), fleet.token(&["--agent"]));
+    let said = consul.join(&fleet, &web, &[&token]).failed(1);
+    assert!(said.contains("z.hcl:1: addresses.http") && said.contains("--accept-lost-protections"), "{said}");
+    assert_eq!(fs::read_dir(web.dir()).unwrap().count(), 0);
+    printed(&consul.join(&fleet, &web, &["--accept-lost-protections", &token]));
+    web.start();
+    assert!(web.consul().with_token(root["secret"].as_str().unwrap()).ready().put("password", "p"));
+    assert_eq!(status(&web.consul().with_token(""), "GET", "kv/password"), 403);
+    let again = consul.join(&fleet, &web, &[]);
+    assert!(printed(&again)["changed"] == false && again.err.contains("this protection is lost"), "{again:?}");
+}
+
+#[test]
+fn a_reload_takes_a_new_default_token_from_consuls_files_and_the_join_names_every_unlisted_service() {
+    let (fleet, _hf1) = Fleet::init(&[]);
+    let [old, new] = [(); 2].map(|()| fleet.json(&["acl", "token", "create", "--management"]));
+    let consul = ConsulDir::new("");
+    let write =
+        |token: &Value| consul.write("z.hcl", &format!("acl {{ enabled = true tokens {{ default = {token} }} }}"));
+    write(&old["secret"]);
+    let _data = with_data(&consul, ["deleted", "deleted"]);
+    let mut web = Machine::new("");
+    let ran = consul.join(&fleet, &web, &[&fleet.agent_token]);
+    let is_named = |name| ran.err.contains(&format!("\"{name}\" stays unlisted"));
+    assert!(is_named("api") && is_named("filed") && ran.err.contains("register it again"), "{ran:?}");
+    web.start();
+    let anybody = Consul::at(consul.http).ready();
+    let register = |name: &str| {
+        let body = json!({ "Name": name, "Address": "192.0.2.5" }).to_string();
+        assert_eq!(anybody.request("PUT", "agent/service/register", body).status, 200);
+    };
+    assert_eq!(status(&anybody, "PUT", "agent/maintenance?enable=false"), 200);
+    register("early");
+    write(&new["secret"]);
+    assert_eq!(status(&anybody, "PUT", "agent/reload"), 200);
+    fleet.holdfast(&["acl", "token", "delete", old["accessor"].as_str().unwrap()]);
+    assert_eq!(anybody.get("acl/token/self").json()["AccessorID"], new["accessor"]);
+    register("late");
+    ["late", "early"]
+        .iter()
+        .for_each(|name| _ = until_resolved(consul.dns, &format!("{name}.service.consul"), [192, 0, 2, 5]));
 }
 
 #[test]

@@ -35,3 +35,29 @@ fn a_lent_token_changes_the_node_only_over_loopback() {
         assert_eq!(result.is_ok(), is_permitted, "{token:?} {is_loopback}: {result:?}");
     }
 }
+
+#[test]
+fn a_stored_instance_follows_the_default_token_unless_its_program_has_sent_one() {
+    let stored = |(id, token, has_default_token): (&str, &str, _)| {
+        let [id, name, token] = [id, id, token].map(str::to_owned);
+        Arc::new(Registration { id, name, token, has_default_token, ..Default::default() })
+    };
+    let all = [("old", "a", None), ("other", "o", None), ("lent", "earlier", Some(true)), ("sent", "a", Some(false))];
+    let mut rig = Rig { file: Registrations::new(all.map(stored).into(), None), ..Rig::new() };
+    for default in ["a", "b"] {
+        let setup = Arc::new(NodeSetup { default_token: Token(default.into()), ..setup() });
+        rig.agent = Agent::new(rig.now, Default::default(), setup, Checks::resume(rig.now, rig.wall(), &rig.file));
+        rig.run(1);
+        let tokens: Vec<&str> = rig.file.0.services.iter().map(|one| &*one.token).collect();
+        assert_eq!(tokens, [default, "o", default, "a"]);
+    }
+}
+
+#[test]
+fn a_program_changes_its_own_instance_while_no_server_answers() {
+    let mut rig = Rig::new();
+    rig.call(register()).unwrap();
+    rig.has_leader = false;
+    rig.call(AgentServiceRequest { action: action::DEREGISTER.into(), ..register() }).unwrap();
+    assert!(rig.file.0.services.is_empty());
+}

@@ -24,6 +24,7 @@ impl ConsulRequest<'_> {
             ("services", "", "") => return self.agent_list(action::LIST_SERVICES),
             ("checks", "", "") => return self.agent_list(action::LIST_CHECKS),
             ("leave", "", "") => return self.leave(),
+            ("token", "default" | "acl_token", "") => return self.set_default_token(),
             ("join", address, "") => return self.join(address),
             ("force-leave", node, "") => return self.force_leave(node),
             ("health", "service", _) => return self.agent_health(id),

@@ -40,7 +40,7 @@ pub(crate) struct FileContext<'a> {
     pub(crate) check: fn(&RegisteredCheck) -> CheckDefinition,
 }
 
-/// Returns the definitions and the names of the settings in a file.
+/// Returns the definitions in a file.
 ///
 /// # Errors
 /// The first problem, with its line.
@@ -48,16 +48,11 @@ pub(crate) fn read_file(text: &str, context: FileContext<'_>) -> Result<Parts, S
     // A heredoc would keep the carriage returns.
     let text = text.replace("\r\n", "\n");
     let mut file = File { text: &text, context, parts: Vec::new(), counted: 0 };
-    for item in &hcl::read_consul(&text)? {
+    for item in &hcl::read_consul_file(&text)? {
         match &*name_of(item) {
             "service" | "services" => file.blocks(item)?.into_iter().try_for_each(|block| file.service(block))?,
             "check" | "checks" => file.blocks(item)?.into_iter().try_for_each(|block| file.check(block, None))?,
-            _ => {
-                let value = json_of("setting", &item.value);
-                let is_default = value == "default" && name_of(item) == "partition";
-                let is_off = registration::is_absent(&value) || ["0", "0s"].iter().any(|it| value == *it) || is_default;
-                file.push(item, Part::Setting(item.keys.first().cloned().unwrap_or_default(), is_off))?
-            }
+            _ => file.count(item)?,
         }
     }
     Ok(file.parts.into())
@@ -66,7 +61,7 @@ pub(crate) fn read_file(text: &str, context: FileContext<'_>) -> Result<Parts, S
 /// Returns the owner of each check that stands outside of a service, whatever its fields. The node's ID is empty.
 /// Returns `None` for an error of syntax.
 pub(crate) fn owners_of_lone_checks(text: &str) -> Option<Vec<String>> {
-    let items = hcl::read_consul(text).ok()?;
+    let items = hcl::read_consul_file(text).ok()?;
     let values =
         items.iter().filter(|item| matches!(&*name_of(item), "check" | "checks")).flat_map(|item| match &item.value {
             Value::List(values) => values.as_slice(),
@@ -118,13 +113,16 @@ impl File<'_> {
         self.error(words.find_map(|word| block.field(&normalized(word))).unwrap_or(block.start), why)
     }
 
-    fn push(&mut self, item: &Item, part: Part) -> Parsed<()> {
+    fn count(&mut self, item: &Item) -> Parsed<()> {
         self.counted += 1;
         if self.counted > PARTS_MAX {
             return Err(self.error(item, &format!("a file has at most {PARTS_MAX} definitions and settings")));
         }
-        self.parts.push((hcl::line_of(self.text, item), part));
         Ok(())
+    }
+
+    fn push(&mut self, item: &Item, part: Part) -> Parsed<()> {
+        self.count(item).map(|()| self.parts.push((hcl::line_of(self.text, item), part)))
     }
 
     /// Returns the definitions of an item, which is one object or a list of them. Empty ones are left out.
@@ -360,10 +358,11 @@ fn json_of(name: &str, value: &Value) -> Json {
     }
 }
 
-/// Adds a repeated block to the earlier one. Any other value replaces the earlier one.
+/// Adds a repeated block or list to the earlier one. Any other value replaces the earlier one.
 fn merge(old: &mut Json, new: Json) {
     match (old, new) {
         (Json::Object(old), Json::Object(new)) => old.extend(new),
+        (Json::Array(old), Json::Array(new)) => old.extend(new),
         (old, new) => *old = new,
     }
 }

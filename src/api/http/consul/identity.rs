@@ -35,6 +35,8 @@ pub(crate) struct ConsulAgent {
     pub(crate) is_beside_server: bool,
     /// `consul.open`
     pub(crate) is_open: bool,
+    /// `consul.token_only_for_https`
+    pub(crate) token_only_for_https: bool,
     /// The ports by which an address to join is understood.
     pub(crate) join_ports: crate::config::consul::JoinPorts,
     /// Whether the agent has no server to ask until `agent/join` gives it one.

@@ -1,13 +1,13 @@
-//! Consul's routes by which machines join and leave.
+//! Consul's routes that change an agent itself: by which machines join and leave, and get a default token.
 
 use crate::api::http::reply::refusal;
 use crate::api::http::routes::PlanResult;
 use crate::api::node::leave::{ForceLeaveRequest, NODE_FORCE_LEAVE};
 use crate::wire::body::operator::RaftPeerRequest;
 use crate::wire::body::query::WriteRequest;
-use crate::wire::body::registration::{AGENT_SERVICE, action};
+use crate::wire::body::registration::{AGENT_SERVICE, TOKEN_BYTES_MAX, action};
 
-use super::{ConsulRendering, ConsulRequest, token_in};
+use super::{ConsulRendering, ConsulRequest, registration, token_in};
 
 const NO_AGENT: &str = "this process has no node agent; remove a server with \"holdfast leave\" or operator/raft/peer";
 
@@ -31,6 +31,19 @@ impl ConsulRequest<'_> {
     pub(super) fn leave(&self) -> PlanResult {
         self.only("PUT")?;
         self.call_about_agent(action::LEAVE, String::new())
+    }
+
+    /// Plans `agent/token/default`.
+    pub(super) fn set_default_token(&self) -> PlanResult {
+        self.only("PUT")?;
+        let token = registration::parse(&self.request.body, |object| object.text("Token"))?;
+        if token.len() >= TOKEN_BYTES_MAX || token.contains(char::is_control) {
+            return Err(refusal(400, &format!("Token must be one line of less than {TOKEN_BYTES_MAX} bytes")));
+        }
+        if !self.info.has_node {
+            return Err(refusal(501, "this process has no node agent; its default token is that of consul.token_file"));
+        }
+        self.call_about_agent(action::SET_TOKEN, token)
     }
 
     fn call_about_agent(&self, action: &str, note: String) -> PlanResult {

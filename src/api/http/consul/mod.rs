@@ -143,8 +143,8 @@ impl<'a> ConsulRequest<'a> {
     fn token(&self) -> String {
         let token = token_in(self.request, &self.query);
         let HttpInfo { is_loopback, is_in_local_network, is_local_with_tls, .. } = *self.info;
-        let is_local =
-            || (is_loopback || is_in_local_network || is_local_with_tls) && !super::probes::is_probe(self.request);
+        let is_plain = (is_loopback || is_in_local_network) && !self.info.agent.token_only_for_https;
+        let is_local = || (is_plain || is_local_with_tls) && !super::probes::is_probe(self.request);
         if token.is_empty() && is_local() { self.info.consul_token.0.clone() } else { token }
     }
 

@@ -89,7 +89,11 @@ impl<'a> Catalog<'a> {
         let instances = self.services_named(name).flat_map(|service| self.state.instances_of(service));
         let servers = if name == SERVERS_SERVICE { self.servers() } else { Vec::new() };
         let servers = servers.into_iter().filter(|it| it.is_live_server()).filter_map(|it| Found::at(it.address()));
-        instances.filter(|it| it.may_be_returned() && self.is_shown(it)).map(Found::of).chain(servers)
+        let is_wanted = |it: &Instance| !self.args.passing || it.worst_check() == CheckStatus::Passing;
+        instances
+            .filter(move |it| it.may_be_returned() && is_wanted(it) && self.is_shown(it))
+            .map(Found::of)
+            .chain(servers)
     }
 
     fn found_node(&self, name: &str) -> Option<Found<'a>> {

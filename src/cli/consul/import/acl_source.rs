@@ -20,7 +20,7 @@ use super::compare::{Kind, Name};
 use super::http::Consul;
 use super::report::Report;
 use super::survey::Source;
-use super::{Run, items, text};
+use super::{Fields, Run, items, text};
 
 const UNREADABLE: &str = "holdfast cannot read the policy. Correct it in Consul, and import again.";
 const DEPENDENT: &str = "This has a policy or role that is not copied, without which it might be allowed too much.";
@@ -123,7 +123,7 @@ impl<'a> Reader<'a> {
 
     fn policy(&mut self, json: &Value) {
         let [id, name, description, rules] = ["ID", "Name", "Description", "Rules"].map(|it| text(json, it).to_owned());
-        let (label, datacenters) = (format!("policy {name:?}"), texts(&json["Datacenters"]));
+        let (label, datacenters) = (format!("policy {name:?}"), texts(json.field("Datacenters")));
         let rules = if id == MANAGEMENT_POLICY_ID { String::new() } else { rules };
         let parsed = ConsulRules::parse(&rules);
         self.is_copied.insert(Name::of(Kind::Policy, &id), parsed.is_ok());
@@ -158,18 +158,18 @@ impl<'a> Reader<'a> {
     fn identities(&mut self, json: &Value, label: &str) -> (Vec<ConsulServiceIdentity>, Vec<ConsulNodeIdentity>) {
         let service = |name: &str, it: &Value| ConsulServiceIdentity {
             service_name: name.to_owned(),
-            datacenters: texts(&it["Datacenters"]),
+            datacenters: texts(it.field("Datacenters")),
         };
         let node =
             |name: &str, datacenter: &str| ConsulNodeIdentity { node_name: name.into(), datacenter: datacenter.into() };
         let mut services: Vec<_> =
-            items(&json["ServiceIdentities"]).iter().map(|it| service(text(it, "ServiceName"), it)).collect();
-        let mut nodes: Vec<_> = items(&json["NodeIdentities"])
+            items(json.field("ServiceIdentities")).iter().map(|it| service(text(it, "ServiceName"), it)).collect();
+        let mut nodes: Vec<_> = items(json.field("NodeIdentities"))
             .iter()
             .map(|it| node(text(it, "NodeName"), text(it, "Datacenter")))
             .collect();
-        for it in items(&json["TemplatedPolicies"]) {
-            let (name, datacenters) = (text(&it["TemplateVariables"], "Name"), texts(&it["Datacenters"]));
+        for it in items(json.field("TemplatedPolicies")) {
+            let (name, datacenters) = (text(it.field("TemplateVariables"), "Name"), texts(it.field("Datacenters")));
             match text(it, "TemplateName") {
                 "builtin/service" => services.push(service(name, it)),
                 "builtin/node" if self.is_elsewhere(&datacenters) => nodes.push(node(name, &datacenters[0])),
@@ -187,7 +187,7 @@ impl<'a> Reader<'a> {
 
     fn role(&mut self, json: &Value) {
         let [id, name, description] = ["ID", "Name", "Description"].map(|it| text(json, it).to_owned());
-        let (label, policies) = (format!("role {name:?}"), self.links(Kind::Policy, &json["Policies"]));
+        let (label, policies) = (format!("role {name:?}"), self.links(Kind::Policy, json.field("Policies")));
         self.is_copied.insert(Name::of(Kind::Role, &id), policies.is_some());
         let Some(policies) = policies else { return self.report.omit(DEPENDENT, label) };
         self.management_roles.extend(policies.iter().any(|it| it.id == MANAGEMENT_POLICY_ID).then(|| id.clone()));
@@ -206,14 +206,14 @@ impl<'a> Reader<'a> {
         if ["", "<hidden>"].contains(&secret) {
             return Err(Failure::Other(format!("Consul hides the secret of the {label}: use a management token")));
         }
-        match (self.links(Kind::Policy, &json["Policies"]), self.links(Kind::Role, &json["Roles"])) {
+        match (self.links(Kind::Policy, json.field("Policies")), self.links(Kind::Role, json.field("Roles"))) {
             _ if (1..=now_unix_nanos).contains(&expires_unix_nanos) => {}
             (Some(policies), Some(roles)) => {
                 let has_built_in = policies.iter().any(|it| it.id == MANAGEMENT_POLICY_ID)
                     || roles.iter().any(|it| self.management_roles.contains(&it.id));
                 let is_restricted = self.restricts(Kind::Policy, &policies) || self.restricts(Kind::Role, &roles);
                 let is_management = has_built_in && !is_restricted && accessor != ANONYMOUS_ACCESSOR;
-                if !is_management && (json["Legacy"] == true || !text(json, "Rules").is_empty()) {
+                if !is_management && (*json.field("Legacy") == true || !text(json, "Rules").is_empty()) {
                     self.report.omit(LEGACY, label);
                     return Ok(());
                 }
@@ -226,7 +226,7 @@ impl<'a> Reader<'a> {
                     accessor_id: accessor.to_owned(),
                     secret_id: secret.to_owned(),
                     description: text(json, "Description").to_owned(),
-                    local: json["Local"] == true,
+                    local: *json.field("Local") == true,
                     created_unix_nanos: time(json, "CreateTime")?,
                     policies,
                     roles,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde::Deserialize;
+use serde_json::Value;
 
 use crate::api::kv::check_key;
 use crate::api::kv::encoding::decode_value;
@@ -18,7 +18,7 @@ use super::compare::{Change, Comparison, Inventory, Kind, Name, Plan, Stored, su
 use super::record::{Journal, Part};
 use super::report::Report;
 use super::survey::Target;
-use super::{Run, changed_meanwhile};
+use super::{Fields, Run, changed_meanwhile, items, text};
 
 /// Size of the values that one pass keeps in memory, in bytes. Further ones wait for the next pass.
 const PASS_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -26,7 +26,8 @@ const PASS_BYTES_MAX: usize = 256 * 1024 * 1024;
 const NAMES_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;
 const KEY_OVERHEAD_BYTES: usize = 256;
 
-const HELD: &str = "A session holds the key in Consul. Its program creates it again after the move.";
+const HELD: &str = "The key ends with its session in Consul. Its program creates it again after the move.";
+const UNLOCKED: &str = "The key is copied without the lock that a session holds in Consul.";
 const HELD_HERE: &str = "A session holds the key in holdfast, so the key stays as it is there.";
 const INVALID: &str = "holdfast cannot store a key with this name. Its programs need another name.";
 const TOO_LARGE: &str = "The value exceeds the servers' consul.max_value_size. Raise that, and import again.";
@@ -34,39 +35,38 @@ const TOO_LARGE: &str = "The value exceeds the servers' consul.max_value_size. R
 /// The flags and the value of a key; `None` if they wait for the next pass.
 type Contents = Option<(u64, Vec<u8>)>;
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Entry {
-    key: String,
-    flags: u64,
-    value: Option<String>,
-    session: Option<String>,
-}
-
 /// Reads all keys of both clusters. One request reads Consul's, so they are those of one moment. Also returns whether
 /// Consul has no key at all.
 pub(super) fn plan(run: &Run<'_>, target: &Target, report: &mut Report) -> Result<(Plan<Contents>, bool), Failure> {
     const PATH: &str = "kv/?recurse";
     let (stored, held) = read_stored(run)?;
     let (mut comparison, mut value_bytes, mut name_bytes) = (Comparison::new(stored), 0, 0);
+    let sessions = run.consul.get("session/list")?;
+    let deleting = items(&sessions).iter().filter(|session| text(session, "Behavior") == "delete");
+    let deleting: BTreeSet<&str> = deleting.map(|session| text(session, "ID")).collect();
     run.progress.begin_keys("Reading Consul's keys", None);
-    let answer = run.consul.each(PATH, &mut |entry: Entry| {
+    let answer = run.consul.each(PATH, &mut |entry| {
         run.progress.add(1);
-        name_bytes += KEY_OVERHEAD_BYTES + entry.key.len();
+        let (key, flags) =
+            parts_of(&entry).ok_or_else(|| Failure::Other("Consul's list of keys is damaged".to_owned()))?;
+        name_bytes += KEY_OVERHEAD_BYTES + key.len();
         if name_bytes > NAMES_BYTES_MAX {
             return Err(Failure::Other("Consul has too many keys: the import handles about 7 million".to_owned()));
         }
-        let (name, value) = (Name::of(Kind::Key, &entry.key), entry.value.as_deref().unwrap_or_default());
-        let value = decode_value(value.as_bytes());
+        let (name, value) = (Name::of(Kind::Key, key), decode_value(text(&entry, "Value").as_bytes()));
         let value = value.ok_or_else(|| Failure::Other(format!("Consul's value of the {name} is not in base64")))?;
         // A key that is not offered is deleted, so that no outdated copy stays behind.
-        match obstacle(&entry, value.len(), target.value_bytes_max) {
+        let session = text(&entry, "Session");
+        match deleting.contains(session).then_some(HELD).or(obstacle(key, value.len(), target.value_bytes_max)) {
             Some(why) => report.omit(why, &name),
             None => {
-                let digest = name.digest([&entry.flags.to_be_bytes()[..], &value]);
+                if !session.is_empty() {
+                    report.omit(UNLOCKED, &name);
+                }
+                let digest = name.digest([&flags.to_be_bytes()[..], &value]);
                 comparison.offer(name, digest, || {
                     value_bytes += value.len();
-                    (value_bytes <= PASS_BYTES_MAX).then_some((entry.flags, value))
+                    (value_bytes <= PASS_BYTES_MAX).then_some((flags, value))
                 });
             }
         }
@@ -83,12 +83,16 @@ pub(super) fn plan(run: &Run<'_>, target: &Target, report: &mut Report) -> Resul
     Ok((plan, name_bytes == 0))
 }
 
-/// Returns the reason why a key is not copied, if there is one.
-fn obstacle(entry: &Entry, value_bytes: usize, value_bytes_max: usize) -> Option<&'static str> {
-    if entry.session.as_ref().is_some_and(|id| !id.is_empty()) {
-        Some(HELD)
+/// Returns the name and the flags of a key, if it has all its fields in their forms.
+fn parts_of(entry: &Value) -> Option<(&str, u64)> {
+    let has_value = matches!(entry.field("Value"), Value::Null | Value::String(_));
+    entry.field("Key").as_str().zip(entry.field("Flags").as_u64()).filter(|_| has_value)
+}
+
+/// Returns the reason why holdfast cannot store a key, if there is one.
+fn obstacle(key: &str, value_bytes: usize, value_bytes_max: usize) -> Option<&'static str> {
     // Consul's JSON has this character in place of each byte that is not UTF-8.
-    } else if check_key(&entry.key, false).is_err() || entry.key.contains(char::REPLACEMENT_CHARACTER) {
+    if check_key(key, false).is_err() || key.contains(char::REPLACEMENT_CHARACTER) {
         Some(INVALID)
     } else {
         (value_bytes > value_bytes_max).then_some(TOO_LARGE)

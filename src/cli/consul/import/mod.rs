@@ -7,8 +7,6 @@ mod acl;
 mod acl_order;
 mod acl_source;
 mod compare;
-mod environment;
-mod http;
 mod keys;
 mod nodes;
 mod record;
@@ -17,18 +15,17 @@ mod survey;
 
 use std::io::Write;
 
-use serde_json::Value;
-
 use crate::cli::progress::Progress;
 use crate::cli::{Context, Exit, Failure, output};
 use crate::client::{self, Client};
 use crate::console::log_line;
 use crate::wire::class::{split_status, without_hops};
 
-use self::http::Consul;
 use self::record::{Found, Journal, Part};
 use self::report::{Report, some_of};
 use self::survey::{Source, Target};
+use super::http::{self, Consul};
+use super::{Fields, environment, items, text};
 
 /// Maximum number of passes. Each copies as many values as [`keys`] keeps in memory.
 const PASSES_MAX: usize = 256;
@@ -132,14 +129,4 @@ fn changed_meanwhile(part: Part) -> Failure {
         "somebody else has changed holdfast's {} during the import, which has stopped",
         part.words()
     ))
-}
-
-/// Returns a field that is a text. Go writes an empty one as null, or omits it.
-fn text<'a>(object: &'a Value, field: &str) -> &'a str {
-    object[field].as_str().unwrap_or_default()
-}
-
-/// Returns the items of a list, which may be null.
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
 }

@@ -23,7 +23,7 @@ use crate::wire::entry::kv::SERF_HEALTH;
 use super::compare::{Change, Comparison, Inventory, Kind, Name, Plan, Stored, sum_of};
 use super::record::{Journal, Part};
 use super::report::Report;
-use super::{Run, changed_meanwhile, items, rejection, text};
+use super::{Fields, Run, changed_meanwhile, items, rejection, text};
 
 const REFUSED: &str = "holdfast cannot store this part of the catalog. A service that is not copied cannot be found, \
                        nor can those of such a node. A check that is not copied keeps no traffic away.";
@@ -44,23 +44,23 @@ struct Objects {
 impl Objects {
     /// Adds a node, given the answers of `catalog/node` and `health/node`.
     fn add_node(&mut self, described: &Value, checks: &Value) {
-        let (node, address) = (text(&described["Node"], "Node"), text(&described["Node"], "Address"));
+        let (node, address) = (text(described.field("Node"), "Node"), text(described.field("Node"), "Address"));
         let name = |kind, id: &str| Name { node: node.to_lowercase(), kind, id: id.to_owned() };
-        let [id, tagged, meta] = ["ID", "TaggedAddresses", "Meta"].map(|field| &described["Node"][field]);
+        let [id, tagged, meta] = ["ID", "TaggedAddresses", "Meta"].map(|field| described.field("Node").field(field));
         let body = json!({ "Node": node, "ID": id, "Address": address, "TaggedAddresses": tagged, "NodeMeta": meta });
         if !self.add(name(Kind::Node, ""), &body, address) {
             return;
         }
         let part = |field: &str, value: &Value| json!({ "Node": node, "SkipNodeUpdate": true, field: value });
-        for (id, service) in described["Services"].as_object().into_iter().flatten() {
+        for (id, service) in described.field("Services").as_object().into_iter().flatten() {
             self.add(name(Kind::Service, id), &part("Service", service), address);
         }
         for row in items(checks) {
-            let mut check: Value = CHECK_FIELDS.into_iter().map(|field| (field, row[field].clone())).collect();
+            let mut check: Value = CHECK_FIELDS.into_iter().map(|field| (field, row.field(field).clone())).collect();
             let check_name = name(Kind::Check, text(row, "CheckID"));
             // The servers would show a name of their own.
             if text(row, "Name").is_empty() {
-                check["Name"] = row["CheckID"].clone();
+                check["Name"] = row.field("CheckID").clone();
             }
             if CheckStatus::parse(text(row, "Status")).is_none() {
                 check["Status"] = CheckStatus::Critical.as_str().into();
@@ -139,9 +139,9 @@ impl Catalog<'_> {
         let mut objects = Objects::default();
         for name in names {
             let checks = self.view(view::NODE_HEALTH, name)?;
-            if items(&checks).iter().all(|check| check["CheckID"] != SERF_HEALTH) {
+            if items(&checks).iter().all(|check| *check.field("CheckID") != SERF_HEALTH) {
                 let described = self.view(view::NODE, name)?;
-                if text(&described["Node"], "Node").eq_ignore_ascii_case(name) {
+                if text(described.field("Node"), "Node").eq_ignore_ascii_case(name) {
                     objects.add_node(&described, &checks);
                 }
             }

@@ -10,9 +10,9 @@ use crate::wire::body::operator::AgentSelfResponse;
 use crate::wire::body::query::GenericRequest;
 
 use super::acl_source::read_one;
-use super::http::Consul;
+use super::http::{Consul, Refusal};
 use super::report::Report;
-use super::{Run, items, text};
+use super::{Fields, Run, items, text};
 
 const SESSIONS: &str = "Sessions and their locks do not move. Programs that write keys or hold locks must move \
                         together, or there would be two leaders: stop them all, import once more, and then switch \
@@ -20,10 +20,15 @@ const SESSIONS: &str = "Sessions and their locks do not move. Programs that writ
 const DATACENTERS: &str = "Each datacenter needs a holdfast cluster and an import of its own.";
 const NO_ACLS: &str = "The holdfast servers have no ACLs, so no token protects the keys. Set acl.enabled on all of \
                        them, and import again.";
-const UNREPLICATED: &str = "This datacenter does not replicate tokens, so it lists only its local ones. Set \
-                            acl.enable_token_replication in Consul, and import again.";
+const UNREPLICATED: &str = "This datacenter is not known to replicate tokens, so it may list only its local ones. Set \
+                            acl.enable_token_replication in Consul, and import again from a server.";
 const KEY_LISTS: &str = "Consul has acl.enable_key_list_policy, which holdfast lacks, so tokens that may read keys can \
                          also list them here";
+const FROM_CLIENT: &str = "This agent is a client, which does not know the settings that Consul's servers enforce, so the \
+                           stricter values are assumed. That includes acl.enable_key_list_policy, which holdfast lacks: \
+                           tokens that may read keys can also list them here. To be sure, set CONSUL_HTTP_ADDR to a \
+                           server, and import again.";
+const UNREAD: &str = "Consul has refused this list, so the report may lack objects that are not copied. Import again.";
 
 /// The lists of features that holdfast lacks: the path, the name of an item, the field that identifies it, the meaning.
 const FEATURES: [[&str; 4]; 6] = [
@@ -52,7 +57,9 @@ pub(super) struct Source {
     /// The raft IDs of the servers, which tell the cluster from another one with the same datacenter.
     pub(super) servers: Vec<String>,
     pub(super) has_acls: bool,
-    /// Whether the default policy is `allow`, if the agent tells.
+    /// Whether the agent is a server. Only the servers' settings for ACLs are enforced, and a client's may differ.
+    is_server: bool,
+    /// Whether the default policy is `allow`, if a server tells.
     allows_by_default: Option<bool>,
     lacks_global_tokens: bool,
     /// Whether listing keys needs more than the permission to read them.
@@ -66,7 +73,7 @@ impl Source {
             403 => not_management(&format!("{} answers: {}", consul.address, refusal.text)),
             _ => consul.refused("agent/self", &refusal),
         })?;
-        let (config, debug, address) = (&agent["Config"], &agent["DebugConfig"], &consul.address);
+        let (config, debug, address) = (agent.field("Config"), agent.field("DebugConfig"), &consul.address);
         let (version, datacenter) = (text(config, "Version").to_owned(), text(config, "Datacenter").to_owned());
         if version.contains("holdfast") || datacenter.is_empty() {
             let who = if datacenter.is_empty() { "another program" } else { "holdfast itself" };
@@ -79,17 +86,22 @@ impl Source {
             Err(refusal) if matches!(refusal.status, 400 | 403) => return Err(not_management(&refusal.text)),
             Err(refusal) => return Err(consul.refused("acl/token/self", &refusal)),
         };
-        let policy = [debug, &debug["ACLResolverSettings"]].into_iter().find_map(|it| it["ACLDefaultPolicy"].as_str());
+        let policy = [debug, debug.field("ACLResolverSettings")]
+            .into_iter()
+            .find_map(|it| it.field("ACLDefaultPolicy").as_str());
         let is_secondary = !["", &datacenter].contains(&text(debug, "PrimaryDatacenter"));
-        let lacks_global_tokens = has_acls && is_secondary && debug["ACLTokenReplication"] == false;
+        let is_server = *config.field("Server") == true;
+        let lacks_global_tokens =
+            has_acls && is_secondary && !(is_server && *debug.field("ACLTokenReplication") == true);
         Ok(Source {
             version,
             datacenter,
             servers: servers(consul)?,
             has_acls,
-            allows_by_default: policy.map(|it| it == "allow"),
+            is_server,
+            allows_by_default: policy.filter(|_| is_server).map(|it| it == "allow"),
             lacks_global_tokens,
-            guards_key_lists: has_acls && debug["ACLEnableKeyListPolicy"] == true,
+            guards_key_lists: has_acls && *debug.field("ACLEnableKeyListPolicy") == true,
         })
     }
 }
@@ -97,7 +109,7 @@ impl Source {
 fn servers(consul: &Consul) -> Result<Vec<String>, Failure> {
     const PATH: &str = "operator/raft/configuration";
     let raft = consul.get(PATH)?;
-    let ids = items(&raft["Servers"]).iter().flat_map(|server| text(server, "ID").split_whitespace());
+    let ids = items(raft.field("Servers")).iter().flat_map(|server| text(server, "ID").split_whitespace());
     let mut ids: Vec<String> = ids.map(str::to_owned).collect();
     if ids.is_empty() {
         return Err(Failure::Other(format!("Consul at {} names no server in /v1/{PATH}", consul.address)));
@@ -115,14 +127,16 @@ fn not_management(why: &str) -> Failure {
 
 /// Fails unless a token has the management policy, and no other one that may take something away from it.
 fn require_management(consul: &Consul, token: &Value) -> Result<(), Failure> {
-    let mut links = items(&token["Policies"]).to_vec();
-    for role in items(&token["Roles"]) {
-        links.extend(read_one(consul, "role", text(role, "ID"))?.iter().flat_map(|it| items(&it["Policies"])).cloned());
+    let mut links = items(token.field("Policies")).to_vec();
+    for role in items(token.field("Roles")) {
+        links.extend(
+            read_one(consul, "role", text(role, "ID"))?.iter().flat_map(|it| items(it.field("Policies"))).cloned(),
+        );
     }
-    if links.iter().all(|link| link["ID"] != MANAGEMENT_POLICY_ID) {
+    if links.iter().all(|link| *link.field("ID") != MANAGEMENT_POLICY_ID) {
         return Err(not_management("this one lacks the policy global-management"));
     }
-    for link in links.iter().filter(|link| link["ID"] != MANAGEMENT_POLICY_ID) {
+    for link in links.iter().filter(|link| *link.field("ID") != MANAGEMENT_POLICY_ID) {
         let policy = read_one(consul, "policy", text(link, "ID"))?.unwrap_or_default();
         if text(&policy, "Rules").to_ascii_lowercase().contains("deny") {
             return Err(not_management(&format!(
@@ -137,8 +151,8 @@ fn require_management(consul: &Consul, token: &Value) -> Result<(), Failure> {
 /// Fails if only the agent has no ACLs. The servers then still filter its lists.
 fn require_no_acls(consul: &Consul) -> Result<(), Failure> {
     let members = consul.get("agent/members")?;
-    let has_acls = |tags: &Value| tags["role"] == "consul" && !["", "0"].contains(&text(tags, "acls"));
-    if items(&members).iter().any(|member| member["Status"] == 1 && has_acls(&member["Tags"])) {
+    let has_acls = |tags: &Value| *tags.field("role") == "consul" && !["", "0"].contains(&text(tags, "acls"));
+    if items(&members).iter().any(|member| *member.field("Status") == 1 && has_acls(member.field("Tags"))) {
         let why = "Consul's servers have ACLs, but this agent has none: set CONSUL_HTTP_ADDR to a server";
         return Err(Failure::Usage(why.to_owned()));
     }
@@ -187,6 +201,9 @@ pub(super) fn advise(source: &Source, target: &Target, report: &mut Report) {
         report.objection = Some(KEY_LISTS);
         report.advice.push(format!("{KEY_LISTS}."));
     }
+    if source.has_acls && !source.is_server {
+        report.advice.push(FROM_CLIENT.to_owned());
+    }
     let (theirs, ours) = (&source.datacenter, &target.datacenter);
     if theirs != ours {
         report.advice.push(format!(
@@ -208,8 +225,13 @@ pub(super) fn advise(source: &Source, target: &Target, report: &mut Report) {
             "Consul's default policy is deny. Set consul.default_policy = \"deny\" on all servers. Otherwise, callers \
              gain whatever no rule denies them."
         }
+        (true, true, None) if target.allows_by_default => {
+            "Consul's default policy is unknown, so it is taken to be deny. Set consul.default_policy = \"deny\" on all \
+             servers, unless Consul's servers allow by default. Otherwise, callers gain whatever no rule denies them."
+        }
         (true, true, None) => {
-            "Consul does not tell its default policy. Set consul.default_policy to it on all servers."
+            "Consul's default policy is unknown, so it is taken to be deny, as it is here. If Consul's servers allow by \
+             default, callers lose whatever no rule grants them."
         }
         _ => return,
     };
@@ -229,9 +251,14 @@ pub(super) fn find_omissions(consul: &Consul, source: &Source, report: &mut Repo
         report.omit(UNREPLICATED, "the global tokens");
     }
     for [path, word, field, meaning] in FEATURES {
-        // A version or an edition that lacks a feature refuses its list.
-        let list = consul.try_get(path)?.unwrap_or_default();
-        let is_builtin = |item: &Value| matches!(path, "namespaces" | "partitions") && item[field] == "default";
+        let list = consul.try_get(path)?.unwrap_or_else(|Refusal { status, text }| {
+            // A version or an edition may lack the feature, and ACLs or the service mesh may be off.
+            if !matches!(status, 400 | 401 | 404 | 405 | 501) && !text.contains("must be enabled") {
+                report.omit(UNREAD, format_args!("/v1/{path}: status {status}: {text}"));
+            }
+            Value::Null
+        });
+        let is_builtin = |item: &Value| matches!(path, "namespaces" | "partitions") && *item.field(field) == "default";
         for item in items(&list).iter().filter(|item| !is_builtin(item)) {
             report.omit(meaning, format_args!("{word} {:?}", text(item, field)));
         }

@@ -9,18 +9,20 @@ use crate::base::network::Network;
 use crate::base::service::recursion::RecursionOptions;
 use crate::base::suggest::{shell_path, shell_word};
 use crate::cli::args::JoinArgs;
-use crate::cli::enrolment::agent_settings::{AgentSettings, DEFAULT_DATACENTER};
+use crate::cli::enrolment::agent_settings::{AgentSettings, DEFAULT_DATACENTER, Lent};
 use crate::cli::enrolment::machine::{ConsulPort, Machine, Plan};
 use crate::cli::{Failure, output};
 use crate::config::consul::ConsulTls;
-use crate::config::node::consul::Fate;
 use crate::console::log_line;
-use crate::edge::consul::values::{ConsulSettings, Loss};
+use crate::edge::consul::settings::{ConsulSettings, Finding, Mode, Verdict};
 use crate::edge::enrolment::store::Credentials;
 use crate::edge::net::own_address::{machine_addresses, route_source};
 use crate::edge::node::services_dir;
 
 use super::handover::Inheritance;
+
+const STILL_LENT: &str = "every program on this machine gets the default token at the agent's own port, which none did in \
+                          Consul; to end that, set consul.token_only_for_https = true, and restart the agent";
 
 /// Consul's settings, and the command line that they complete.
 pub(super) struct TakeOver {
@@ -31,6 +33,8 @@ pub(super) struct TakeOver {
     pub(super) dir: PathBuf,
     pub(super) consul: ConsulSettings,
     warnings: Vec<String>,
+    /// A message for each protection that is lost.
+    protections: Vec<String>,
 }
 
 /// Takes an address other than loopback out of `--advertise`, and leaves its port there.
@@ -67,17 +71,19 @@ impl TakeOver {
         // Collecting the components drops a final slash, which would count as a change.
         let dir: PathBuf = std::path::absolute(dir).map_err(|error| Failure::in_file(dir, error))?.iter().collect();
         let paths = machine.list_for_agent(&dir)?;
-        let (mut args, mut consul) = (args.clone(), ConsulSettings::read(&paths));
+        let (mut args, mut consul) = (args.clone(), ConsulSettings::read(Mode::Join, &paths));
         let address = take_node_address(&mut args.machine.advertise);
-        let is_overridden = |loss: &Loss| match &*loss.note.subject {
+        let is_overridden = |loss: &Finding| match &*loss.place.subject {
             "node_name" => args.machine.name.is_some(),
             "advertise_addr" | "bind_addr" => address.is_some(),
             _ => false,
         };
-        let (mut refusals, mut warnings) = (Vec::new(), Vec::new());
-        for Loss { note, is_fatal } in consul.losses.iter().filter(|loss| !is_overridden(loss)) {
-            if let Fate::Lost(why) = &note.fate {
-                if *is_fatal { &mut refusals } else { &mut warnings }.push(note.message(why));
+        let (mut refusals, mut protections, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
+        for loss in consul.losses().filter(|loss| !is_overridden(loss)) {
+            match loss.verdict {
+                Verdict::Refused => refusals.push(loss.message()),
+                Verdict::Protection => protections.push(loss.message()),
+                _ => warnings.push(loss.message()),
             }
         }
         if !refusals.is_empty() {
@@ -95,7 +101,7 @@ impl TakeOver {
         consul.address = address.or(consul.address);
         let has_consuls_name = args.machine.name.is_none() && consul.name.is_some();
         args.machine.name = args.machine.name.or(consul.name.take());
-        Ok(TakeOver { args, has_consuls_name, dir, consul, warnings })
+        Ok(TakeOver { args, has_consuls_name, dir, consul, warnings, protections })
     }
 
     /// Returns the networks of `--local-networks` or else the `present` ones, and the addresses at which the machine's own
@@ -150,6 +156,11 @@ impl TakeOver {
             ))));
         }
         let (consul, mut warnings) = (&self.consul, self.warnings.clone());
+        let has_moved = kept.is_some() && plan.agent.services_dir.as_ref() == Some(&self.dir);
+        warnings.extend(self.lost_protections(has_moved)?);
+        // The programs of a machine that has moved may depend on the token by now.
+        let token_only_for_https = consul.guards_api && (!has_moved || plan.agent.token_only_for_https);
+        warnings.extend((consul.guards_api && !token_only_for_https).then(|| STILL_LENT.to_owned()));
         let mut further = |port: ConsulPort, addresses: &[SocketAddr]| {
             machine.further_addresses(plan, port, addresses, self.args.side_by_side, &mut warnings)
         };
@@ -177,7 +188,8 @@ impl TakeOver {
             consul: http,
             https,
             tls,
-            lent: inherited.lent(machine, &plan.agent),
+            lent: self.without_unserved_dns(inherited.lent(machine, &plan.agent), token_only_for_https),
+            token_only_for_https: token_only_for_https || (machine.is_edited() && plan.agent.token_only_for_https),
             dns,
         };
         if self.args.side_by_side && machine.is_edited() {
@@ -192,6 +204,27 @@ impl TakeOver {
         Ok(inherited)
     }
 
+    /// Returns a warning for each protection that is lost.
+    ///
+    /// # Errors
+    /// There is one, the machine has not moved yet, and the operator has not accepted the loss.
+    fn lost_protections(&self, has_moved: bool) -> Result<impl Iterator<Item = String>, Failure> {
+        if !self.protections.is_empty() && !has_moved && !self.args.accept_lost_protections {
+            return Err(Failure::Other(output::clean(&format!(
+                "nothing was changed, because a protection would be lost: in {}: {}; to join without it, add \
+                 --accept-lost-protections",
+                shell_path(&self.dir),
+                self.protections.join("; ")
+            ))));
+        }
+        Ok(self.protections.iter().map(|text| format!("this protection is lost: {text}")))
+    }
+
+    /// Lends no token to DNS if Consul served neither that nor its API to every local program.
+    fn without_unserved_dns(&self, [api, dns]: [Lent; 2], is_guarded: bool) -> [Lent; 2] {
+        [api, if is_guarded && self.consul.dns.is_empty() { Lent::Anonymous } else { dns }]
+    }
+
     /// Returns the files of the HTTPS port. Side by side they stay as they are, and a fault is only a warning.
     fn certificate(
         &self,
@@ -199,15 +232,10 @@ impl TakeOver {
         present: &AgentSettings,
         warnings: &mut Vec<String>,
     ) -> Result<ConsulTls, Failure> {
-        let ConsulSettings { tls, http, .. } = &self.consul;
+        let tls = &self.consul.tls;
         match machine.check_certificate(tls) {
             Err(Failure::Other(why) | Failure::Usage(why)) if self.args.side_by_side => warnings.push(why),
             checked => checked?,
-        }
-        if tls.client_ca_file.is_some() && http.is_empty() {
-            let text = "the HTTPS port demands certificates as before, but the agent's own port in listen.consul serves \
-                        this machine's programs without one";
-            warnings.push(text.to_owned());
         }
         Ok(if self.args.side_by_side { &present.tls } else { tls }.clone())
     }

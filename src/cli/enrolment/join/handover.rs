@@ -4,22 +4,22 @@
 //! [`Inheritance::finish`] once the machine is enrolled. A run that is interrupted between them can be repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::agent::changes::Handover;
-use crate::agent::io::Registrations;
 use crate::base::service::zone::LINK_ADDRESS;
 use crate::base::suggest::shell_path;
+use crate::cli::consul::local::LocalConsul;
 use crate::cli::enrolment::agent_settings::{AgentSettings, Lent};
 use crate::cli::enrolment::machine::{Machine, Plan, remove};
 use crate::cli::{Failure, output};
 use crate::client::Client;
 use crate::config::node::consul::ConsulFiles;
 use crate::console::log_line;
-use crate::edge::consul::access::LocalTokens;
 use crate::edge::consul::data_dir::{self, ConsulData};
+use crate::edge::consul::settings::{LocalTokens, is_storable};
 use crate::edge::enrolment::store::{Credentials, read_text, write_text};
-use crate::edge::node::from_consul::Record;
+use crate::edge::node::from_consul::{self, Record};
 use crate::edge::node::services_dir;
 use crate::server::io::RenewalError;
 use crate::wire::body::kv::KvReadRequest;
@@ -30,12 +30,14 @@ use super::Join;
 use super::checks::{query, servers_of};
 use super::from_consul::TakeOver;
 
-/// The files in the agent's state directory with the tokens for Consul's API and for DNS.
-const TOKEN_FILES: [&str; 2] = ["consul-token", "dns-token"];
 /// The name of a key and of a service with which permissions are tried. Neither need exist.
 const TRIAL_NAME: &str = "holdfast-join";
 
 const IMPORT: &str = "\"holdfast consul import\" copies Consul's tokens";
+const UNKNOWN_TOKEN: &str = "\"holdfast consul import\" copies the token if Consul still has it; otherwise its program must \
+                             register it again with a valid one";
+const UNSTORED_DEFAULT: &str = "Consul has stored no default token; if one was set through its API, programs without a \
+                                token lack it now: run \"consul acl set-agent-token default SECRET\" again";
 const NO_KEYS: &str = "Consul had no ACLs, but here programs without a token cannot use keys or sessions, and a list of \
                        keys looks empty to them; if they need to, join with --reset and a token from \"holdfast \
                        join-token --agent --consul-keys\", after which they must register their services again";
@@ -53,6 +55,8 @@ pub(super) struct Inheritance {
     record: Option<Record>,
     /// The record with the contents of Consul's data directory, if this run takes them.
     taken: Option<Record>,
+    /// The ID and the service of each instance that will be published with a program's token, by the ID.
+    of_programs: BTreeMap<String, String>,
     /// The tokens of callers that send none; `None` leaves them as they are.
     tokens: Option<LocalTokens>,
     has_acls: bool,
@@ -61,7 +65,7 @@ pub(super) struct Inheritance {
 }
 
 fn token_files(machine: &Machine) -> [PathBuf; 2] {
-    TOKEN_FILES.map(|name| machine.data_dir.join(name))
+    from_consul::token_files(&machine.data_dir)
 }
 
 /// Returns the tokens that were once set through Consul's API, as their files have them now. Nothing but the file can
@@ -82,9 +86,36 @@ fn warn(text: &str) {
     log_line(&format!("warning: {}", output::clean(text)));
 }
 
-/// Reads Consul's data directory, if its files name one that exists.
-fn read_data(from: &TakeOver, name: &str, warnings: &mut Vec<String>) -> Result<Option<Record>, Failure> {
-    let Some(dir) = from.consul.data_dir.as_deref().filter(|dir| dir.is_absolute() && dir.exists()) else {
+fn data_dir(from: &TakeOver) -> Option<&Path> {
+    from.consul.data_dir.as_deref().filter(|dir| dir.is_absolute() && dir.exists())
+}
+
+/// Returns the tokens that were set through the API of a Consul that still runs. `before` are those of an earlier run.
+fn tokens_of_running(from: &TakeOver, before: LocalTokens, warnings: &mut Vec<String>) -> Result<LocalTokens, Failure> {
+    let acls = &from.consul.acls;
+    let stored = data_dir(from).filter(|_| acls.persists_tokens).map(data_dir::stored_tokens).transpose();
+    let stored = stored.map_err(|why| Failure::Other(output::clean(&why)))?.unwrap_or_default();
+    if !stored.default.is_empty() {
+        return Ok(stored);
+    }
+    let asked = LocalConsul::find(&from.consul).and_then(|local| local.default_token().map_err(|it| it.to_string()));
+    let default = match asked {
+        Ok(found) => found.map(|(secret, _)| secret).filter(|it| *it != acls.local.default && is_storable(it)),
+        Err(why) => {
+            warnings.push(format!("a default token that was set through Consul's API would be missing: {why}"));
+            Some(before.default)
+        }
+    };
+    Ok(LocalTokens { default: default.unwrap_or_default(), ..stored })
+}
+
+/// Reads Consul's data directory, if its files name one that exists. Also returns [`Inheritance::of_programs`].
+fn read_data(
+    from: &TakeOver,
+    name: &str,
+    warnings: &mut Vec<String>,
+) -> Result<Option<(Record, BTreeMap<String, String>)>, Failure> {
+    let Some(dir) = data_dir(from) else {
         let text = "no file of Consul's has the whole path of an existing data_dir, so registered services and \
                     maintenance are not taken over; write it into one, and join again";
         warnings.push(text.to_owned());
@@ -96,16 +127,16 @@ fn read_data(from: &TakeOver, name: &str, warnings: &mut Vec<String>) -> Result<
             shell_path(dir)
         ))));
     }
-    let has_tokens = from.consul.acls.as_ref().is_some_and(|acls| acls.persists_tokens);
+    let has_tokens = from.consul.acls.are_on() && from.consul.acls.persists_tokens;
     let data = ConsulData::read(dir, has_tokens).map_err(|why| Failure::Other(output::clean(&why)))?;
     let paths = services_dir::list(&from.dir).map_err(|error| Failure::in_file(&from.dir, error))?;
     let files = ConsulFiles::default().updated(services_dir::read_consul_files(&paths, name), (&[], &[]));
-    warnings.extend(data.losses);
-    let node = (name, &files.services[..], &files.checks[..]);
-    warnings.extend(data.handover.apply(node, &mut Registrations::default(), &mut Vec::new()));
+    let (planned, refused) = data.handover.rehearse((name, &files.services, &files.checks));
+    warnings.extend(data.losses.into_iter().chain(refused).map(|loss| loss.text));
+    let of_programs = planned.into_iter().filter(|one| one.token.is_some()).map(|one| (one.id, one.name)).collect();
     let mut record = Record::default();
     (record.has_taken, record.tokens, record.pending) = (true, data.tokens, Some(data.handover));
-    Ok(Some(record))
+    Ok(Some((record, of_programs)))
 }
 
 impl Inheritance {
@@ -120,7 +151,7 @@ impl Inheritance {
         plan: &Plan,
         warnings: &mut Vec<String>,
     ) -> Result<Inheritance, Failure> {
-        let (acls, present) = (from.consul.acls.as_ref(), &plan.agent);
+        let (acls, present) = (Some(&from.consul.acls).filter(|acls| acls.are_on()), &plan.agent);
         let (has_acls, denies) = (acls.is_some(), acls.and_then(|acls| acls.denies));
         let stored = machine.as_user(|| Record::read(&machine.data_dir))?;
         // Version 0.1.2 wrote no record. If it has taken Consul's ports, Consul's data is out of date.
@@ -128,23 +159,37 @@ impl Inheritance {
             && present.consul.iter().chain(&present.dns).any(|address| address.ip() != LINK_ADDRESS);
         if stored.is_none() && has_moved && keeps_enrolment {
             warnings.extend((has_acls && present.lent[0] == Lent::Agents).then(|| MOVED_EARLIER.to_owned()));
-            return Ok(Inheritance { record: None, taken: None, tokens: None, has_acls, denies });
+            return Ok(Inheritance {
+                record: None,
+                taken: None,
+                of_programs: BTreeMap::new(),
+                tokens: None,
+                has_acls,
+                denies,
+            });
         }
         warnings.extend(acls.filter(|acls| acls.is_inferred).map(|_| INFERRED_ACLS.to_owned()));
-        let record = stored.unwrap_or_else(|| {
+        let mut record = stored.unwrap_or_else(|| {
             let mut new = Record::default();
             new.has_taken = has_moved;
             new
         });
         let takes = !record.has_taken && !from.args.side_by_side;
-        let taken = if takes { read_data(from, &plan.name, warnings)? } else { None };
-        let of_api = match &taken {
-            Some(taken) => taken.tokens.clone(),
-            None => machine.as_user(|| as_edited(&record.tokens, machine))?,
-        };
-        let tokens = acls.map(|acls| acls.tokens.in_force(&of_api));
-
-        Ok(Inheritance { record: Some(record), taken, tokens, has_acls, denies })
+        let (mut taken, of_programs) = if takes { read_data(from, &plan.name, warnings)? } else { None }.unzip();
+        let mut of_api = machine.as_user(|| as_edited(&record.tokens, machine))?;
+        if let Some(taken) = &mut taken {
+            // Consul may have had the token of a run side by side only in its memory.
+            taken.tokens = taken.tokens.or(&of_api);
+            of_api = taken.tokens.clone();
+        } else if has_acls && !record.has_taken && from.args.side_by_side {
+            record.tokens = tokens_of_running(from, of_api, warnings)?;
+            of_api = record.tokens.clone();
+        }
+        let tokens = acls.map(|acls| acls.local.in_force(&of_api));
+        let may_lack_default = takes && tokens.as_ref().is_some_and(|tokens| tokens.default.is_empty());
+        warnings.extend(may_lack_default.then(|| UNSTORED_DEFAULT.to_owned()));
+        let of_programs = of_programs.unwrap_or_default();
+        Ok(Inheritance { record: Some(record), taken, of_programs, tokens, has_acls, denies })
     }
 
     /// Returns the tokens of callers that send none. An editor's choice of another than the agent's own stays.
@@ -163,7 +208,7 @@ impl Inheritance {
     pub(super) fn prepare(&self, machine: &Machine) -> Result<bool, Failure> {
         machine.as_user(|| {
             if let Some(record) = &self.record
-                && Record::read(&machine.data_dir)?.is_none()
+                && Record::read(&machine.data_dir)?.is_none_or(|stored| stored.tokens != record.tokens)
             {
                 record.write(&machine.data_dir)?;
             }
@@ -227,12 +272,20 @@ impl Inheritance {
             if one.token.is_empty() || !self.has_acls {
                 lent.clone_into(&mut one.token);
             }
-            names.entry(one.token.clone()).or_default().extend(Some(one.name.clone()).filter(|name| !name.is_empty()));
+            one.has_default_token = Some(one.token == lent);
+            // A further check makes the instance of a file the program's.
+            let name = self.of_programs.get(&one.id).filter(|_| !one.name.is_empty() || !one.checks.is_empty());
+            names.entry(one.token.clone()).or_default().extend(name.cloned());
         }
         for (token, names) in names {
-            let rights = cluster.rights(&token, names.iter().cloned().collect())?.unwrap_or_default();
+            let rights = cluster.rights(&token, names.iter().cloned().collect())?;
+            let remedy = match rights {
+                _ if !self.has_acls => "the join token must permit it",
+                None => UNKNOWN_TOKEN,
+                Some(_) => "give its token a policy that permits it",
+            };
+            let rights = rights.unwrap_or_default();
             for name in names.iter().filter(|name| !rights.writable.contains(name)) {
-                let remedy = if self.has_acls { IMPORT } else { "the join token must permit it" };
                 warn(&format!("the service {name:?} stays unlisted until its token may publish it here; {remedy}"));
             }
             for one in handover.services.iter_mut().filter(|one| one.token == token) {

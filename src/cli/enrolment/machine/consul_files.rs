@@ -10,7 +10,7 @@ use crate::cli::enrolment::agent_settings::{AgentSettings, LENT_KEYS, Lent};
 use crate::cli::{Failure, output};
 use crate::config::consul::ConsulTls;
 use crate::config::{Config, Overrides};
-use crate::edge::consul::values::quoted;
+use crate::edge::consul::settings::quoted;
 use crate::edge::node::services_dir;
 use crate::edge::sys::as_user::as_user;
 use crate::edge::sys::service_user::{self, GROUPS, USERS};

@@ -5,10 +5,9 @@ use std::fs;
 
 use super::interfaces;
 use crate::config::{Admit, Config};
-use crate::edge::consul::agent::{Translation, translate};
-use crate::edge::consul::flags::{self, CommandLine};
 use crate::edge::consul::server_dir::{check_no_consul_data, remember_gossip_key};
-use crate::edge::consul::verdicts::judge_path;
+use crate::edge::consul::settings::flags::CommandLine;
+use crate::edge::consul::settings::keys::{Translation, translate};
 
 const KEY: &str = "-encrypt=YSBnb3NzaXAga2V5IGZvciB0aGVzZSB0ZXN0cyAzMmI=";
 
@@ -76,7 +75,7 @@ fn acls_and_the_gossip_key_decide_which_servers_are_admitted() {
     assert_eq!((like.admit, like.allows_by_default), (Admit::File, false));
     assert!(read(three, &[acls]).unwrap_err().contains("need the setting encrypt"));
     let secrets = read(one, &[acls]).unwrap().secrets;
-    assert_eq!([secrets.initial.0, secrets.consul.0, secrets.dns.0, secrets.node.0], ["my root", "d", "d", "d"]);
+    assert_eq!([secrets.initial.0, secrets.consul.0, secrets.dns.0, secrets.agent.0], ["my root", "d", "d", "a"]);
 }
 
 #[test]
@@ -130,13 +129,6 @@ fn a_lost_setting_is_named_once_and_an_unneeded_one_never() {
         matches!(&warnings[..], [wan, watches] if wan.contains("join-wan") && watches.contains("watches")),
         "{warnings:?}"
     );
-}
-
-#[test]
-fn every_flag_has_a_verdict() {
-    for path in flags::settings() {
-        assert_ne!(judge_path(path).2, "holdfast has no such setting", "{path}");
-    }
 }
 
 #[test]

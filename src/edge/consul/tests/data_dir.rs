@@ -22,13 +22,13 @@ fn recorded() -> ConsulData {
 #[test]
 fn registrations_keep_their_tokens_results_and_maintenance() {
     let data = recorded();
-    let losses = data.losses.join("\n");
+    let losses: String = data.losses.iter().map(|loss| &*loss.text).collect();
     assert_eq!((data.losses.len(), &*data.tokens.default), (2, "default-secret"), "{losses}");
     assert!(losses.contains("\"px\" is lost: Kind: the service mesh") && losses.contains("never accepted over HTTP"));
     let read = vec![(PathBuf::from("a.hcl"), files::parse(FILES, "web1"))];
     let files = ConsulFiles::default().updated(read, (&[], &[]));
     let (node, mut saved, mut orders) = (("web1", &files.services[..], &[][..]), Registrations::default(), Vec::new());
-    assert_eq!(data.handover.apply(node, &mut saved, &mut orders), [""; 0]);
+    assert_eq!(data.handover.apply(node, &mut saved, &mut orders).len(), 0);
     let with_id = |id: &str| saved.0.services.iter().find(|one| one.id == id).unwrap();
 
     let api = with_id("api-1");
@@ -43,16 +43,19 @@ fn registrations_keep_their_tokens_results_and_maintenance() {
     assert_eq!((&*saved.0.files.ttls[0].id, orders.len()), ("filed-ttl", 0));
 
     let before = saved.clone();
-    assert_eq!(data.handover.apply(node, &mut saved, &mut orders), [""; 0]);
+    assert_eq!(data.handover.apply(node, &mut saved, &mut orders).len(), 0);
     assert!(saved == before);
 
     // Without a program's check, the instance stays the file's.
     let (mut handover, mut saved) = (data.handover, Registrations::default());
     handover.services.retain(|one| one.id == "filed" && one.checks.is_empty());
-    assert_eq!(handover.apply(node, &mut saved, &mut orders), [""; 0]);
+    assert_eq!(handover.apply(node, &mut saved, &mut orders).len(), 0);
     assert!(saved.0.services.is_empty() && orders[0].reason == "move" && orders[0].id.as_deref() == Some("filed"));
     let lost = handover.apply(("web1", &[], &[]), &mut saved, &mut orders);
-    assert_eq!(lost, ["the maintenance of \"filed\" is lost: Unknown service ID \"filed\""]);
+    assert_eq!(
+        Vec::from_iter(lost.iter().map(|loss| &loss.text)),
+        ["the maintenance of \"filed\" is lost: Unknown service ID \"filed\""]
+    );
 }
 
 #[test]
@@ -66,7 +69,10 @@ fn a_damaged_file_is_a_loss_and_an_open_snapshot_shows_a_running_consul() {
     }
     fs::write(dir.path().join("acl-tokens.json"), "hunter2").unwrap();
     let losses = ConsulData::read(dir.path(), false).unwrap().losses;
-    assert!(losses.len() == 1 && losses[0].ends_with("services/ab is damaged, so its contents are lost"), "{losses:?}");
+    assert!(
+        losses.len() == 1 && losses[0].text.ends_with("services/ab is damaged, so its contents are lost"),
+        "{losses:?}"
+    );
     assert!(ConsulData::read(dir.path(), true).is_err_and(|why| why.contains("acl-tokens.json is damaged")));
     assert_eq!(user_of(dir.path()), None);
     let _open = fs::File::open(dir.path().join("serf/local.snapshot")).unwrap();
@@ -101,7 +107,7 @@ fn no_link_is_followed_and_no_pipe_is_read() {
     mknodat(CWD, dir.join("services/cd"), FileType::Fifo, Mode::RUSR, 0).unwrap();
     let data = ConsulData::read(dir, true).unwrap();
     assert!(data.handover.services.is_empty());
-    assert_eq!(data.losses.iter().filter(|loss| loss.contains("is damaged")).count(), 2);
+    assert_eq!(data.losses.iter().filter(|loss| loss.text.contains("is damaged")).count(), 2);
     symlink(&target, dir.join("acl-tokens.json")).unwrap();
     assert!(ConsulData::read(dir, true).is_err_and(|why| why.contains("acl-tokens.json is damaged")));
 }

@@ -4,14 +4,14 @@ use std::path::Path;
 
 use crate::base::service::recursion::RECURSORS_MAX;
 use crate::base::service::zone::ZoneOptions;
-use crate::edge::consul::reader::{PATH_BYTES_MAX, Reader, VALUES_MAX, flatten};
-use crate::edge::consul::values::ConsulSettings;
+use crate::edge::consul::settings::read::{PATH_BYTES_MAX, Reader, VALUES_MAX, flatten};
+use crate::edge::consul::settings::{ConsulSettings, Mode, Verdict};
 use crate::wire::hcl::Value;
 
 fn read(texts: &[&str]) -> ConsulSettings {
-    let mut reader = Reader::default();
+    let mut reader = Reader::new(Mode::Join, Vec::new());
     texts.iter().for_each(|text| reader.add_file(Path::new("a.hcl"), Ok((*text).to_owned())));
-    ConsulSettings::of(&mut reader)
+    ConsulSettings::of(reader)
 }
 
 fn addresses(settings: &ConsulSettings) -> String {
@@ -28,8 +28,11 @@ fn a_later_file_wins_and_blocks_are_merged() {
     assert_eq!((settings.name.as_deref(), settings.datacenter.as_deref()), (Some("b"), Some("east")));
     assert_eq!(format!("{:?}", settings.meta), r#"{"Rack": "4", "os": "x"}"#);
     assert_eq!(addresses(&settings), "[127.0.0.1:1] [127.0.0.1:53] None");
-    assert_eq!(settings.zone, ZoneOptions { domain: "shop.internal".into(), ttl_seconds: 5, truncates: true });
-    assert!(settings.allows_commands && !settings.is_server && settings.losses.is_empty());
+    assert_eq!(
+        settings.zone,
+        ZoneOptions { domain: "shop.internal".into(), ttl_seconds: 5, truncates: true, is_only_passing: false }
+    );
+    assert!(settings.allows_commands && !settings.is_server && settings.losses().count() == 0);
 }
 
 #[test]
@@ -38,7 +41,7 @@ fn the_recursors_of_all_files_add_up() {
     assert_eq!(format!("{:?}", settings.recursors), "[10.0.0.2:53, [::2]:54, 10.0.0.3:53]");
     let many: Vec<String> = (1..20).map(|nth| format!("10.0.0.{}", nth / 2)).collect();
     let settings = read(&[&format!("recursors = {many:?}")]);
-    assert_eq!((settings.recursors.len(), settings.losses.len()), (RECURSORS_MAX, 1));
+    assert_eq!((settings.recursors.len(), settings.losses().count()), (RECURSORS_MAX, 1));
 }
 
 #[test]
@@ -47,9 +50,9 @@ fn limits_apply_before_values_are_copied() {
     assert!(flatten("ports", &Value::List(vec![Value::Bool(true); 9]), 2, &mut values).is_err());
     assert_eq!(values.len(), 2);
     let losses =
-        |key: &str, count: usize| read(&[&format!("ports {{ {key} = [{}] }}", "1,".repeat(count))]).losses.len();
+        |key: &str, count: usize| read(&[&format!("ports {{ {key} = [{}] }}", "1,".repeat(count))]).losses().count();
     assert_eq!(
-        [losses("a", VALUES_MAX), losses("a", VALUES_MAX + 1), losses(&"a".repeat(PATH_BYTES_MAX), 1)],
+        [losses("dns", VALUES_MAX), losses("dns", VALUES_MAX + 1), losses(&"a".repeat(PATH_BYTES_MAX), 1)],
         [0, 1, 1]
     );
 }
@@ -65,7 +68,8 @@ fn addresses_follow_consuls_precedence() {
         ("ports { http = -1 dns = -1 } bind_addr = \"{{ x }}\" advertise_addr = \"::2\"", "[] [] Some(::2)"),
     ] {
         let settings = read(&[text]);
-        assert_eq!((&*addresses(&settings), settings.losses.len()), (wanted, 0), "{text}");
+        let losses = settings.losses().filter(|loss| loss.verdict != Verdict::Protection);
+        assert_eq!((&*addresses(&settings), losses.count()), (wanted, 0), "{text}");
     }
 }
 
@@ -81,14 +85,14 @@ fn each_value_that_does_not_carry_over_is_named_once_and_never_shown() {
         ("node_meta { a = \"hunter2\\n\" }", "node_meta.a", false),
         ("recursors = [\"10.0.0.2\", \"hunter2.example.org\"]", "recursors", false),
         ("dns_config { recursor_timeout = \"9s\" }", "dns_config.recursor_timeout", false),
-        ("dns_config { only_passing = true }", "dns_config.only_passing", false),
         ("dns_config { service_ttl { \"*\" = \"9s\" db = \"0s\" } }", "dns_config.service_ttl.*", false),
         ("dns_config { service_ttl { db = \"9s\" } }", "dns_config.service_ttl.db", false),
         ("encrypt = \"hunter2\" ports {", "the file", true),
     ] {
         let settings = read(&[text]);
-        let losses: Vec<_> = settings.losses.iter().map(|loss| (&*loss.note.subject, loss.is_fatal)).collect();
+        let losses: Vec<_> =
+            settings.losses().map(|loss| (&*loss.place.subject, loss.verdict == Verdict::Refused)).collect();
         assert_eq!((losses, settings.zone.ttl_seconds), (vec![(subject, is_fatal)], 0), "{text}");
-        assert!(!format!("{:?}", settings.losses[0].note).contains("hunter2"), "{text}");
+        assert!(!format!("{:?}", settings.findings).contains("hunter2"), "{text}");
     }
 }

@@ -1,4 +1,4 @@
-//! Dispatch for node agents only: Consul's `agent/join` and `agent/leave`.
+//! Dispatch for node agents only: Consul's `agent/join`, `agent/leave` and `agent/token/default`.
 //!
 //! The agent decides who may make these calls, and passes them on to the server in its process, if there is one. A call is
 //! answered once the table of servers shows its effect.
@@ -18,7 +18,7 @@ use crate::server::Server;
 use crate::server::calls::audit;
 use crate::server::context::{Next, context};
 use crate::server::forwarding::Purpose;
-use crate::server::io::{Output, ServerOrder};
+use crate::server::io::{Output, ServerOrder, Token};
 use crate::server::relay::authorization::ANONYMOUS;
 use crate::server::tables::calls::Step;
 use crate::wire::body::catalog::CatalogResponse;
@@ -43,7 +43,7 @@ const NEEDS_RECOVERY_TOKEN: &str =
 const NEEDS_PLACE: &str = "Permission denied: without ACLs, this call is taken only over loopback";
 
 impl Server {
-    /// Begins a join or a departure.
+    /// Begins a join, a departure or a change of the default token.
     pub(super) fn on_membership_call(&mut self, now: Instant, id: CallId, request: AgentServiceRequest) {
         let (Some(relay), like) = (&self.relay, &self.settings.like_consul) else { return };
         if request.action == action::JOIN && !like.is_consul_agent {
@@ -62,10 +62,10 @@ impl Server {
         if like.expects_acls && self.forwarding.servers.neighbours().is_empty() {
             return self.end_membership_call(now, id, Err(with_status(403, NEEDS_RECOVERY_TOKEN)));
         }
-        self.on_agent_step(now, id, CallStep::Ask(Box::new(request)));
+        self.on_agent_step(now, id, CallStep::Ask(Box::new(AgentServiceRequest { note: String::new(), ..request })));
     }
 
-    /// Carries out a join or a departure if its caller's permissions allow that.
+    /// Carries out such a call if its caller's permissions allow that.
     pub(super) fn on_membership_rights(&mut self, now: Instant, id: CallId, rights: &ServiceRights) {
         let conn = self.calls.get(id).and_then(|call| call.origin.conn());
         let is_near = self.settings.like_consul.is_open && conn.is_some_and(|it| self.conns.is_in_local_network(it));
@@ -80,6 +80,12 @@ impl Server {
         };
         if let Some(text) = refusal {
             return self.end_membership_call(now, id, Err(with_status(403, text)));
+        }
+        if request.action == action::SET_TOKEN {
+            return match rights.has_acls {
+                true => self.reloads.set_default_token(context!(self, now), id, Token(request.note)),
+                false => self.end_membership_call(now, id, Err(with_status(400, "ACL support disabled"))),
+            };
         }
         self.calls.enter(id, Step::ChangingMembership { deadline: now + CALL_LIMIT });
         if request.action == action::JOIN {

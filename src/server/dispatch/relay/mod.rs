@@ -76,6 +76,8 @@ impl Server {
     pub(super) fn on_node_setup(&mut self, now: Instant, result: Result<Arc<NodeSetup>, String>) {
         if let Some((relay, setup)) = self.settings.relay.as_mut().zip(result.as_ref().ok()) {
             relay.node = Some(Arc::clone(setup));
+            self.http.info.consul_token.0.clone_from(&setup.default_token.0);
+            self.reload_dns_token(now, setup.dns_token.clone());
             self.with_agent(now, |agent, cx, links| agent.reload(cx, links));
             self.health.check_soon();
         }

@@ -34,7 +34,7 @@ impl Server {
         let is_loopback = is_loopback || (is_open && relay.server_rules.lacks_acls());
         let peer = Peer { is_local: is_loopback || is_in_local_network, is_loopback, is_open, has_acls };
         match AgentServiceRequest::from_bytes(&active.query.body) {
-            Ok(request) if [action::JOIN, action::LEAVE].contains(&&*request.action) => {
+            Ok(request) if action::ON_AGENT.contains(&&*request.action) => {
                 return self.on_membership_call(now, id, request);
             }
             Ok(request) if request.action == action::RELOAD => {
@@ -70,7 +70,7 @@ impl Server {
         active.answered_remotely = matches!(&question.phase, Phase::Active(asked) if asked.answered_remotely);
         let asked = text_at(&active.query.body, &["Op"]).unwrap_or_default();
         let (is_reload, is_scrape) = (asked == action::RELOAD, asked == action::READ_METRICS);
-        let is_membership = [action::JOIN, action::LEAVE].contains(&asked);
+        let is_membership = action::ON_AGENT.contains(&asked);
         let body = match result {
             ReplyResult::Body(body) if is_membership => {
                 let denied = |_| ServiceRights { has_acls: true, ..ServiceRights::default() };

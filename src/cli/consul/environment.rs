@@ -14,12 +14,13 @@ use rustls_pki_types::ServerName;
 use crate::base::secret;
 use crate::base::service::Trust;
 use crate::client::TlsSettings;
+use crate::config::consul::parse_flag;
 use crate::config::node::url::CheckUrl;
 use crate::edge::node::{server_verifier, verifier_of};
 use crate::edge::storage::files::read_whole;
 use crate::wire::pem::{self, PemError};
 
-use super::http::Consul;
+use super::http::{ANSWER_TIMEOUT, Consul};
 
 const DEFAULT_ADDRESS: &str = "127.0.0.1:8500";
 /// Maximum size of a token's file, in bytes.
@@ -58,17 +59,13 @@ pub(super) fn consul(lookup: impl Fn(&str) -> Option<String>) -> Result<Consul, 
         origin: lookup("CONSUL_HTTP_ADDR").map_or("the built-in default", |_| "CONSUL_HTTP_ADDR"),
         address,
         token,
+        answer_timeout: ANSWER_TIMEOUT,
+        needs_all: true,
     })
 }
 
-/// Reads a truth value as Go's `ParseBool` does.
 fn flag(lookup: &impl Lookup, name: &str) -> Result<Option<bool>, String> {
-    match lookup(name).map(|value| value.to_ascii_lowercase()).as_deref() {
-        None => Ok(None),
-        Some("1" | "t" | "true") => Ok(Some(true)),
-        Some("0" | "f" | "false") => Ok(Some(false)),
-        Some(_) => Err(format!("{name} must be true or false")),
-    }
+    lookup(name).map(|value| parse_flag(&value).ok_or_else(|| format!("{name} must be true or false"))).transpose()
 }
 
 fn token(lookup: &impl Lookup) -> Result<String, String> {

@@ -1,12 +1,13 @@
-//! Reads from Consul's HTTP API. This client can only send GET, and follows no redirect.
+//! Reads from Consul's HTTP API. This client changes nothing there, and follows no redirect.
 
 use std::cell::Cell;
 use std::fmt;
 use std::io::{self, BufReader, Read, Write};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use serde::Deserializer;
-use serde::de::{DeserializeOwned, Error as _, SeqAccess, Visitor};
+use serde::de::{Error as _, SeqAccess, Visitor};
 use serde_json::Value;
 
 use crate::cli::{Failure, output};
@@ -17,9 +18,11 @@ use crate::wire::http::response::Head;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time within which Consul must send the whole answer to a request.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for a list that is read item by item. Consul encodes all of it before it sends the first byte.
 const LIST_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// The first and the longest pause after Consul has refused a request for its rate limit.
+const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 /// Maximum size of an answer, or of one item of a list that is read item by item, in bytes.
 const JSON_BYTES_MAX: u64 = 128 * 1024 * 1024;
 /// Maximum size of a response's head, and size of one read, in bytes.
@@ -29,6 +32,7 @@ const ERROR_BYTES_MAX: u64 = 16 * 1024;
 const ERROR_CHARS_SHOWN: usize = 200;
 
 /// The way to a Consul agent. It has no `Debug`, because it has secrets.
+#[derive(Clone)]
 pub(super) struct Consul {
     /// `host:port`, or the path of a socket.
     pub(super) address: String,
@@ -42,7 +46,14 @@ pub(super) struct Consul {
     pub(super) token: String,
     /// The credentials of basic authentication in base64, or an empty text.
     pub(super) auth: String,
+    /// Time for an answer. A request is repeated for half as long while Consul is too busy for it.
+    pub(super) answer_timeout: Duration,
+    /// Whether an answer from which Consul has left something out is an error.
+    pub(super) needs_all: bool,
 }
+
+/// A path below `/v1/`, and the question in the body, if there is one.
+type Ask<'a> = (&'a str, Option<&'a Value>);
 
 /// A response that is not a success.
 pub(super) struct Refusal {
@@ -59,21 +70,30 @@ impl Consul {
 
     /// Like [`Consul::get`], for a caller that expects some refusals.
     pub(super) fn try_get(&self, path: &str) -> Result<Result<Value, Refusal>, Failure> {
+        self.exchange(path, None)
+    }
+
+    /// Returns the answer to a question that is the body of a POST.
+    pub(super) fn ask(&self, path: &str, question: &Value) -> Result<Value, Failure> {
+        self.exchange(path, Some(question))?.map_err(|refusal| self.refused(path, &refusal))
+    }
+
+    fn exchange(&self, path: &str, question: Option<&Value>) -> Result<Result<Value, Refusal>, Failure> {
         let left = Cell::new(JSON_BYTES_MAX);
-        match self.open(path, ANSWER_TIMEOUT, &left)? {
+        match self.open((path, question), self.answer_timeout, &left)? {
             Ok(body) => serde_json::from_reader(BufReader::new(body)).map(Ok).map_err(|it| self.unreadable(path, it)),
             Err(refusal) => Ok(Err(refusal)),
         }
     }
 
     /// Passes the items of a list to `each` while they arrive. Returns the refusal, if there is one.
-    pub(super) fn each<T: DeserializeOwned>(
+    pub(super) fn each(
         &self,
         path: &str,
-        each: &mut dyn FnMut(T) -> Result<(), Failure>,
+        each: &mut dyn FnMut(Value) -> Result<(), Failure>,
     ) -> Result<Result<(), Refusal>, Failure> {
         let (left, mut failure) = (Cell::new(JSON_BYTES_MAX), None);
-        let body = match self.open(path, LIST_TIMEOUT, &left)? {
+        let body = match self.open((path, None), LIST_TIMEOUT, &left)? {
             Ok(body) => body,
             Err(refusal) => return Ok(Err(refusal)),
         };
@@ -84,7 +104,7 @@ impl Consul {
 
     /// Returns the failure for a refusal that ends the run.
     pub(super) fn refused(&self, path: &str, Refusal { status, text }: &Refusal) -> Failure {
-        let remedy = if *status == 403 { "; the import needs a management token in CONSUL_HTTP_TOKEN" } else { "" };
+        let remedy = if *status == 403 { "; set CONSUL_HTTP_TOKEN to a management token" } else { "" };
         self.failure(path, &format!("status {status}: {text}{remedy}"))
     }
 
@@ -107,10 +127,33 @@ impl Consul {
         self.failure(path, &format!("the answer is not Consul's JSON at line {}:{}", error.line(), error.column()))
     }
 
+    /// Like [`Consul::open_once`], but waits while Consul limits the rate of requests.
+    fn open<'a>(
+        &self,
+        ask: Ask<'_>,
+        limit: Duration,
+        left: &'a Cell<u64>,
+    ) -> Result<Result<Body<'a>, Refusal>, Failure> {
+        let (until, mut pause) = (Instant::now() + self.answer_timeout / 2, RETRY_PAUSES.0);
+        loop {
+            match self.open_once(ask, limit, left)? {
+                Err(Refusal { status: 429 | 503, .. }) if Instant::now() < until => thread::sleep(pause),
+                answer => return Ok(answer),
+            }
+            pause = RETRY_PAUSES.1.min(pause * 2);
+        }
+    }
+
     /// Sends a request, and reads the head of its response. The body fails once it has used up `left` bytes.
-    fn open<'a>(&self, path: &str, limit: Duration, left: &'a Cell<u64>) -> Result<Result<Body<'a>, Refusal>, Failure> {
-        let (mut stream, head, received) = self.send(path, limit).map_err(|error| self.unreached(path, &error))?;
-        if head.field_in(&received, "x-consul-results-filtered-by-acls") == Some(b"true") {
+    fn open_once<'a>(
+        &self,
+        ask @ (path, _): Ask<'_>,
+        limit: Duration,
+        left: &'a Cell<u64>,
+    ) -> Result<Result<Body<'a>, Refusal>, Failure> {
+        let (mut stream, head, received) =
+            self.send(ask, limit).map_err(|error| self.unreached(path, &client::explained(error)))?;
+        if self.needs_all && head.field_in(&received, "x-consul-results-filtered-by-acls") == Some(b"true") {
             return Err(self.failure(path, "the token may not see everything: use one that has only global-management"));
         }
         stream = Box::new(io::Cursor::new(head.rest_in(&received).to_vec()).chain(stream));
@@ -128,15 +171,17 @@ impl Consul {
     }
 
     /// Returns the connection, the head of the response, and all bytes that have been received.
-    fn send(&self, path: &str, limit: Duration) -> io::Result<(Box<dyn Read>, Head, Vec<u8>)> {
+    fn send(&self, (path, question): Ask<'_>, limit: Duration) -> io::Result<(Box<dyn Read>, Head, Vec<u8>)> {
         let Consul { prefix, authority, .. } = self;
         // The agent's own routes ignore the parameter.
         let query = if path.contains('?') { "&consistent" } else { "?consistent" };
-        let mut request = format!("GET {prefix}/v1/{path}{query} HTTP/1.1\r\nHost: {authority}\r\n");
+        let (method, body) = question.map_or(("GET", String::new()), |json| ("POST", json.to_string()));
+        let mut request = format!("{method} {prefix}/v1/{path}{query} HTTP/1.1\r\nHost: {authority}\r\n");
         for (start, value) in [("X-Consul-Token: ", &self.token), ("Authorization: Basic ", &self.auth)] {
             request.extend([start, value, "\r\n"].into_iter().filter(|_| !value.is_empty()));
         }
-        request.push_str("Connection: close\r\n\r\n");
+        request.extend(question.map(|_| format!("Content-Length: {}\r\n", body.len())));
+        request.extend(["Connection: close\r\n\r\n", &body]);
         let mut socket = client::connect(&self.address, Instant::now() + CONNECT_TIMEOUT)?;
         socket.set_fixed_deadline(Instant::now() + limit);
         let mut stream = match &self.tls {
@@ -205,13 +250,13 @@ impl Read for Body<'_> {
 }
 
 /// Visits a list without keeping it.
-struct Items<'a, T> {
-    each: &'a mut dyn FnMut(T) -> Result<(), Failure>,
+struct Items<'a> {
+    each: &'a mut dyn FnMut(Value) -> Result<(), Failure>,
     left: &'a Cell<u64>,
     failure: &'a mut Option<Failure>,
 }
 
-impl<'de, T: DeserializeOwned> Visitor<'de> for Items<'_, T> {
+impl<'de> Visitor<'de> for Items<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

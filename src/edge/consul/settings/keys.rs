@@ -1,0 +1,209 @@
+//! Translates the command line and the files of `consul agent` into holdfast's configuration keys.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use super::flags::CommandLine;
+use super::process::{Process, decode_gossip_key};
+use super::read::Reader;
+use super::table::Verdict;
+use super::values::{ConsulSettings, quoted};
+use crate::base::secret::{self, Token};
+use crate::config::Overrides;
+use crate::config::consul::{ConsulSources, FormerAgent, GivenSecrets, JoinPorts, OPEN};
+use crate::edge::consul::server_dir::{self, OWN_DIR};
+use crate::edge::net::interfaces::InterfaceAddress;
+use crate::edge::node::services_dir;
+
+/// The configuration of the process.
+#[derive(Clone, Debug, Default)]
+pub(in crate::edge) struct Translation {
+    /// The keys of the server, if there is one, and of the agent.
+    pub(in crate::edge) overrides: Overrides,
+    pub(in crate::edge) is_server: bool,
+    pub(in crate::edge) secrets: GivenSecrets,
+    pub(in crate::edge) sources: ConsulSources,
+    /// Consul's data directory, unless the data is temporary.
+    pub(in crate::edge) former: Option<FormerAgent>,
+    /// The agent's part of `LikeConsul`, if the process is `holdfastd agent`: whether it has ACLs, and its ports.
+    pub(in crate::edge) as_consul: Option<(bool, JoinPorts)>,
+    /// Whether TERM, and whether INT, makes the process leave its cluster.
+    pub(in crate::edge) leaves_on: [bool; 2],
+    /// The warnings to log at the start.
+    pub(in crate::edge) warnings: Vec<String>,
+}
+
+/// The settings, and the keys that they have become so far.
+struct Translator<'a> {
+    consul: &'a ConsulSettings,
+    is_dev: bool,
+    keys: Vec<String>,
+    warnings: Vec<String>,
+}
+
+/// Translates a command line and the files that it names.
+///
+/// # Errors
+/// Each reason why the process must not start.
+pub(in crate::edge) fn translate(
+    line: &CommandLine,
+    interfaces: Vec<InterfaceAddress>,
+) -> Result<Translation, Vec<String>> {
+    let (files, skipped) = services_dir::list_sources(&line.sources).map_err(|why| vec![why])?;
+    let warnings =
+        skipped.iter().map(|path| format!("{} is not read: its name must end with .hcl or .json", secret::path(path)));
+    let consul = &ConsulSettings::of(Reader::of_agent(line, &files, interfaces));
+    let ConsulSettings { is_server, acls, process, .. } = consul;
+    let mut it = Translator { consul, is_dev: line.is_dev, keys: Vec::new(), warnings: warnings.collect() };
+    let mut errors = Vec::new();
+    it.agent_keys();
+    let data_dir: Option<PathBuf> = consul.data_dir.clone().filter(|_| !line.is_dev);
+    errors.extend((data_dir.is_none() && !line.is_dev).then(|| "-data-dir is needed, unless -dev is given".to_owned()));
+    if let Some(own) = data_dir.as_ref().map(|dir| dir.join(OWN_DIR)) {
+        let (key, dir) = if *is_server { ("data_dir", own) } else { ("node.state_dir", own.join("agent")) };
+        it.set(key, quoted(&dir.to_string_lossy()));
+    }
+    let mut key = process.gossip_key.clone();
+    if *is_server {
+        let stored = data_dir.as_deref().filter(|_| key.is_none()).map(server_dir::stored_gossip_key);
+        let stored = stored.transpose().map_err(|why| errors.push(why)).ok().flatten().flatten();
+        key = key.or(stored.map(|text| decode_gossip_key(&text).unwrap_or(text)));
+        let has_key = key.as_ref().is_some_and(|key| !key.is_empty());
+        errors.extend(it.server_keys(has_key, data_dir.as_deref().is_some_and(server_dir::had_gossip_key)).err());
+    } else {
+        errors.extend(it.client_keys().err());
+    }
+    for finding in &consul.findings {
+        match finding.verdict {
+            Verdict::Served | Verdict::Taken | Verdict::Unneeded => {}
+            Verdict::Replaced | Verdict::Lost | Verdict::Changed => it.warnings.push(finding.message()),
+            Verdict::Protection | Verdict::Refused => errors.push(finding.message()),
+        }
+    }
+    if !errors.is_empty() {
+        return Err(errors);
+    }
+    let (set, log) = (it.keys.into_iter().map(Into::into).chain(line.set.iter().cloned()), process.log_filter.clone());
+    let local = acls.local.in_force(&Default::default());
+    let (cluster, consul, dns) = (Token(key.unwrap_or_default()), Token(local.default), Token(local.dns));
+    Ok(Translation {
+        overrides: Overrides { set: set.collect(), log, dev: line.is_dev, awaits_join: true, ..Overrides::default() },
+        is_server: *is_server,
+        secrets: GivenSecrets { cluster, consul, dns, ..acls.secrets.clone() },
+        sources: line.sources.clone(),
+        former: data_dir.map(|data_dir| FormerAgent { data_dir, persists_tokens: acls.persists_tokens }),
+        as_consul: Some((acls.is_enabled, process.ports)),
+        leaves_on: process.leaves_on,
+        warnings: it.warnings,
+    })
+}
+
+fn list(items: &[impl ToString]) -> String {
+    format!("{:?}", items.iter().map(ToString::to_string).collect::<Vec<_>>())
+}
+
+impl Translator<'_> {
+    fn set(&mut self, key: &str, value: impl std::fmt::Display) {
+        self.keys.push(format!("{key}={value}"));
+    }
+
+    fn agent_keys(&mut self) {
+        let agent = self.consul;
+        for (key, value) in [("name", &agent.name), ("datacenter", &agent.datacenter)] {
+            value.iter().for_each(|value| self.set(key, quoted(value)));
+        }
+        agent.meta.iter().for_each(|(key, value)| self.set(&format!("node.meta.{key}"), quoted(value)));
+        let address = agent.address.or((self.is_dev && !agent.names_address).then_some(Ipv4Addr::LOCALHOST.into()));
+        address.iter().for_each(|address| self.set("node.address", address));
+        agent.tls.files().for_each(|(key, file)| self.set(key, quoted(&file.to_string_lossy())));
+        for (key, value) in [
+            ("listen.consul", list(&agent.http)),
+            ("listen.consul_https", list(&agent.https)),
+            ("listen.dns", list(&agent.dns)),
+            ("consul.open", true.to_string()),
+            ("consul.ui", agent.process.has_ui.to_string()),
+            ("dns.domain", quoted(&agent.zone.domain)),
+            ("dns.ttl", format!("{}s", agent.zone.ttl_seconds)),
+            ("dns.truncate", agent.zone.truncates.to_string()),
+            ("dns.recursors", list(&agent.recursors)),
+            ("node.allow_commands", agent.allows_commands.to_string()),
+            // Container runtimes kill a process 10 seconds after they have asked it to stop.
+            ("rpc.drain_timeout", "2s".to_owned()),
+            ("listen.http", "127.0.0.1:0".to_owned()),
+        ] {
+            self.set(key, value);
+        }
+        if agent.zone.is_only_passing {
+            self.set("dns.only_passing", true);
+        }
+        agent.process.limits.iter().for_each(|(key, value)| self.set(key, value));
+    }
+
+    fn server_keys(&mut self, has_key: bool, had_key: bool) -> Result<(), String> {
+        let ConsulSettings { address, acls, process: Process { bind, ports, join, founders, .. }, .. } = self.consul;
+        let bind = bind.unwrap_or(if self.is_dev { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED }.into());
+        self.set("listen.rpc", SocketAddr::new(bind, ports.server));
+        if ports.gossip != JoinPorts::default().gossip {
+            self.set("listen.join", SocketAddr::new(bind, ports.gossip));
+        }
+        address.iter().for_each(|address| self.set("advertise.rpc", SocketAddr::new(*address, ports.server)));
+        let admit = match has_key {
+            true => "file",
+            false if acls.is_enabled || had_key => "secret",
+            false => "all",
+        };
+        for (key, value) in [
+            ("cluster.bootstrap_expect", &*founders.to_string()),
+            ("cluster.count_any", "true"),
+            ("cluster.join", &list(join)),
+            ("cluster.admit", admit),
+            // Replaced containers leave their nodes behind, which Consul removes after this time.
+            ("heartbeat.purge_after", "72h"),
+            ("acl.enabled", &acls.is_enabled.to_string()),
+            ("consul.default_policy", if acls.is_enabled && acls.denies != Some(true) { "allow" } else { "deny" }),
+        ] {
+            self.set(key, value);
+        }
+        if had_key && !has_key {
+            let text = "encrypt is missing, but this server has had it, so it admits no new server: give the key again, or \
+                        admit everybody with \"--set cluster.admit=all\"";
+            self.warnings.push(text.to_owned());
+        }
+        // A single server may name itself, or its clients, in a join list that all share.
+        if acls.is_enabled && !has_key && !had_key && *founders != 1 {
+            return Err(
+                "several servers with ACLs need the setting encrypt, or anybody could join as a server and read \
+                        every token: give all of them one key from \"openssl rand -base64 32\""
+                    .to_owned(),
+            );
+        }
+        Ok(())
+    }
+
+    fn client_keys(&mut self) -> Result<(), String> {
+        let ConsulSettings { acls, process, .. } = self.consul;
+        for (key, value) in [("role", "relay"), ("node.enabled", "true"), ("listen.rpc", "127.0.0.1:0")] {
+            self.set(key, value);
+        }
+        self.set("relay.servers", list(&process.join));
+        self.set("consul.default_policy", if acls.is_enabled && acls.denies == Some(true) { "deny" } else { "allow" });
+        if !acls.is_enabled {
+            self.warnings.push(format!("unless the servers have ACLs, {OPEN}"));
+        }
+        if process.founders > 0 {
+            return Err("-bootstrap and -bootstrap-expect need -server".to_owned());
+        }
+        if !process.join.is_empty() {
+            return Ok(());
+        }
+        if process.has_join_list {
+            return Err("an agent without -server needs a server in -retry-join".to_owned());
+        }
+        if acls.is_enabled && acls.secrets.recovery.0.is_empty() {
+            return Err("with ACLs, a client needs -retry-join, or acl.tokens.agent_recovery for agent/join".to_owned());
+        }
+        self.warnings
+            .push("there is no -retry-join: this agent waits for agent/join, unless it has joined before".into());
+        Ok(())
+    }
+}

@@ -1,0 +1,134 @@
+//! The values of Consul's settings that only `holdfastd agent` takes: membership, limits and the log.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use base64::Engine;
+
+use super::read::Reader;
+use super::table::Verdict;
+use crate::base::time::{format_duration, parse_go_duration};
+use crate::config::CONSUL_VALUE_BYTES_MAX;
+use crate::config::consul::JoinPorts;
+
+/// The least value of `locks.min_ttl`.
+const TTL_MIN: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(super) struct Process {
+    /// The address at which a server listens for the others.
+    pub(super) bind: Option<IpAddr>,
+    pub(super) ports: JoinPorts,
+    /// The addresses of the servers to join.
+    pub(super) join: Vec<String>,
+    /// Whether the settings have a list to join, if only with entries that are lost.
+    pub(super) has_join_list: bool,
+    /// The number of servers that found the cluster; 0 if this process waits for one.
+    pub(super) founders: u8,
+    /// The key of `encrypt`, in hexadecimal.
+    pub(super) gossip_key: Option<String>,
+    /// Whether TERM, and whether INT, makes the process leave its cluster.
+    pub(super) leaves_on: [bool; 2],
+    pub(super) has_ui: bool,
+    pub(super) log_filter: Option<String>,
+    /// The limits, as keys with their values.
+    pub(super) limits: Vec<(&'static str, String)>,
+}
+
+/// Returns a gossip key in hexadecimal, given its Base64.
+pub(super) fn decode_gossip_key(text: &str) -> Option<String> {
+    let bytes = base64::engine::general_purpose::STANDARD.decode(text.trim()).ok()?;
+    [16, 24, 32].contains(&bytes.len()).then(|| hex::encode(bytes))
+}
+
+fn log_filter(text: &str) -> Option<String> {
+    match &*text.to_ascii_lowercase() {
+        "err" => Some("error".to_owned()),
+        level => level.parse::<log::LevelFilter>().ok().map(|_| level.to_owned()),
+    }
+}
+
+impl Reader {
+    pub(super) fn process(&mut self, is_server: bool) -> Process {
+        let usual = JoinPorts::default();
+        let ports = JoinPorts {
+            server: self.port("ports.server", usual.server),
+            gossip: self.port("ports.serf_lan", usual.gossip),
+        };
+        let count =
+            self.value("bootstrap_expect", "a number from 0 to 7", |text| text.parse().ok().filter(|it| *it <= 7));
+        let is_alone = self.is_on("bootstrap") || (self.is_dev && is_server);
+        let key = "16, 24 or 32 bytes in Base64, as \"consul keygen\" prints";
+        Process {
+            bind: is_server.then(|| self.address("bind_addr")).flatten(),
+            ports,
+            join: self.join_list(ports),
+            has_join_list: self.get("retry_join").is_some(),
+            founders: count.filter(|count| *count > 0).unwrap_or(is_alone.into()),
+            gossip_key: self.value("encrypt", key, decode_gossip_key),
+            leaves_on: [
+                self.switch("leave_on_terminate").unwrap_or(!is_server),
+                !self.switch("skip_leave_on_interrupt").unwrap_or(is_server),
+            ],
+            has_ui: self.switch("ui_config.enabled").unwrap_or(self.is_dev),
+            log_filter: self.value("log_level", "trace, debug, info, warn or err", log_filter),
+            limits: self.limits(),
+        }
+    }
+
+    fn port(&mut self, path: &str, default: u16) -> u16 {
+        self.value(path, "a port from 1 to 65535", |text| text.parse().ok().filter(|port| *port > 0)).unwrap_or(default)
+    }
+
+    fn join_list(&mut self, ports: JoinPorts) -> Vec<String> {
+        let mut found = Vec::new();
+        for given in self.all("retry_join") {
+            if given.text.contains("provider=") {
+                self.lose(&given, Verdict::Lost, "no cloud is asked for the servers; write their names");
+                continue;
+            }
+            for word in self.evaluated(&given, Verdict::Refused).unwrap_or_default().split_whitespace() {
+                match ports.server_address(word) {
+                    Some(address) if found.contains(&address) => {}
+                    Some(address) => found.push(address),
+                    None => {
+                        let why = "must be a host name or an IP address, with or without a port";
+                        self.lose(&given, Verdict::Refused, why);
+                    }
+                }
+            }
+        }
+        found
+    }
+
+    fn limits(&mut self) -> Vec<(&'static str, String)> {
+        let mut time = |path: &str| self.value(path, "a duration such as 300s", parse_go_duration);
+        let times = [
+            ("rpc.max_query_time", time("max_query_time")),
+            ("rpc.default_query_time", time("default_query_time")),
+            ("locks.min_ttl", time("session_ttl_min").map(|ttl| ttl.max(TTL_MIN))),
+        ];
+        let conns = self.value("limits.http_max_conns_per_client", "a number", |text| text.parse::<usize>().ok());
+        let bytes = self.size("limits.kv_max_value_size").max(self.size("limits.txn_max_req_len"));
+        // A limit below holdfast's default protects nothing here.
+        let numbers = [
+            (
+                "limits.consul_max_conns_per_client",
+                conns.filter(|it| *it == 0 || *it > 1000).map(|it| it.min(1_000_000)),
+            ),
+            ("consul.max_value_size", bytes.filter(|bytes| *bytes > 512 * 1024)),
+        ];
+        let times = times.into_iter().filter_map(|(key, time)| Some((key, format_duration(time?))));
+        times.chain(numbers.into_iter().filter_map(|(key, number)| Some((key, number?.to_string())))).collect()
+    }
+
+    /// Returns a limit on the size of a value, as far as holdfast allows it.
+    fn size(&mut self, path: &str) -> Option<usize> {
+        let bytes = self.value(path, "a number", |text| text.parse::<usize>().ok())?;
+        if let Some(given) = self.get(path).filter(|_| bytes > CONSUL_VALUE_BYTES_MAX) {
+            let why = format!("a value or a transaction has at most {CONSUL_VALUE_BYTES_MAX} bytes");
+            self.lose(&given, Verdict::Changed, &why);
+        }
+        Some(bytes.min(CONSUL_VALUE_BYTES_MAX))
+    }
+}

@@ -1,0 +1,202 @@
+//! Decides which token is the agent's default one, and keeps the facts for that in a file in `node.state_dir`.
+//!
+//! A token from `agent/token/default` wins. Without one, the configured token applies. A machine that has moved from
+//! Consul has that token in two places, Consul's files and the copy that `join` has made, and the later change counts.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::from_consul::{Record, token_files};
+use super::services_dir;
+use super::state_dir::write_json;
+use crate::base::secret::Token;
+use crate::config::Config;
+use crate::edge::consul::settings::{ConsulSettings, LocalTokens, Mode, Verdict};
+use crate::edge::storage::files::unusable;
+use crate::edge::sys::service_file;
+use crate::wire::body::registration::token_digest;
+
+const FILE: &str = "default-token.json";
+const FORMAT: u32 = 1;
+const FILE_BYTES_MAX: u64 = 64 << 10;
+
+const HIDDEN: &str = "the default token that was set through agent/token/default hides another one in the files; set an \
+                      empty token there to use that";
+
+/// The contents of the file. It has no `Debug`, because it contains a token.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+struct Stored {
+    format: u32,
+    /// The token that was set through the API; empty for none.
+    of_api: String,
+    /// The default token and the one for DNS.
+    in_files: [Followed; 2],
+}
+
+/// The history of one token of Consul's files.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+struct Followed {
+    /// The digest of the token when the files were last read; empty before.
+    seen: String,
+    /// The digest of the configured token when the one in the files changed; empty if it never has.
+    replaces: String,
+}
+
+impl Followed {
+    /// Returns the later of the two tokens. With `is_pinned`, the configured one was set through Consul's API.
+    fn follow<'a>(&mut self, (in_files, configured): (&'a str, &'a str), is_pinned: bool, unpins: bool) -> &'a str {
+        let seen = std::mem::replace(&mut self.seen, token_digest(in_files));
+        let has_changed = !seen.is_empty() && seen != self.seen;
+        if if is_pinned && self.replaces.is_empty() { unpins } else { has_changed } {
+            self.replaces = token_digest(configured);
+        }
+        if self.replaces == token_digest(configured) { in_files } else { configured }
+    }
+}
+
+impl Stored {
+    fn read(state_dir: &Path) -> Result<Stored, String> {
+        let path = state_dir.join(FILE);
+        let bytes = match service_file::read(&path, FILE_BYTES_MAX) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Stored::default()),
+            read => read.map_err(|error| unusable("reading", &path, &error))?,
+        };
+        let stored = serde_json::from_slice(&bytes).ok().filter(|stored: &Stored| stored.format == FORMAT);
+        let remedy = "delete it, and set the default token again";
+        stored.ok_or_else(|| format!("{} is damaged or from a newer version; {remedy}", path.display()))
+    }
+
+    fn write(&self, state_dir: &Path) -> Result<(), String> {
+        write_json(&state_dir.join(FILE), &Stored { format: FORMAT, ..self.clone() })
+    }
+}
+
+/// Stores a token as if it had been set through the API.
+pub(super) fn store(state_dir: &Path, token: &str) -> Result<(), String> {
+    Stored { of_api: token.to_owned(), ..Stored::read(state_dir)? }.write(state_dir)
+}
+
+/// Returns the tokens in Consul's files, unless one of these cannot be read.
+fn of_consuls_files(config: &Config) -> Option<LocalTokens> {
+    let paths = services_dir::list(config.node.services_dir.as_deref()?).ok()?;
+    let consul = ConsulSettings::read(Mode::Join, &paths);
+    let is_whole = consul.losses().all(|loss| loss.verdict != Verdict::Refused);
+    (is_whole && consul.acls.are_on()).then(|| consul.acls.local.in_force(&LocalTokens::default()))
+}
+
+/// Returns the default token and the one for DNS, given the `configured` ones. `order` is a new token from the API.
+///
+/// # Errors
+/// The stored facts cannot be read, or `order` cannot be stored.
+pub(in crate::edge) fn in_force(
+    config: &Config,
+    configured: [&Token; 2],
+    order: Option<&Token>,
+) -> Result<[Token; 2], String> {
+    let state_dir = &config.node.state_dir;
+    let before = Stored::read(state_dir)?;
+    let mut stored = Stored { of_api: order.map_or(&before.of_api, |token| &token.0).clone(), ..before.clone() };
+    let (mut tokens, mut hides) = (configured.map(|token| token.0.clone()), false);
+    if let Some(record) = Record::read(state_dir)?
+        && let Some(files) = of_consuls_files(config)
+    {
+        let unpins = order.is_some_and(|token| token.0.is_empty());
+        let is_pinned = [!record.tokens.default.is_empty(), !record.tokens.dns.is_empty()];
+        // DNS had the default token unless it had one of its own.
+        let follows = tokens[0] == tokens[1] && files.default == files.dns;
+        let (in_files, copies) = ([&files.default, &files.dns], token_files(state_dir));
+        let sources: [&Option<PathBuf>; 2] = [&config.consul_token_file, &config.dns_token_file];
+        // An editor may have chosen another file.
+        for nth in (0..2).filter(|nth| sources[*nth].as_ref().is_none_or(|file| *file == copies[*nth])) {
+            let pair = (in_files[nth].as_str(), configured[nth].0.as_str());
+            let (is_pinned, unpins) = (is_pinned[nth] || (follows && is_pinned[0]), unpins && (nth == 0 || follows));
+            stored.in_files[nth].follow(pair, is_pinned, unpins).clone_into(&mut tokens[nth]);
+        }
+        hides = is_pinned[0] && !["", &tokens[0]].contains(&&*files.default);
+    }
+    if !stored.of_api.is_empty() {
+        hides = !["", &stored.of_api].contains(&&*tokens[0]);
+        let former = tokens[0].clone();
+        tokens.iter_mut().filter(|token| **token == former).for_each(|token| token.clone_from(&stored.of_api));
+    }
+    if hides && order.is_none() {
+        log::warn!("{HIDDEN}");
+    }
+    if stored != before
+        && let Err(why) = stored.write(state_dir)
+    {
+        order.map_or_else(|| Ok(log::warn!("{why}")), |_| Err(why.clone()))?;
+    }
+    Ok(tokens.map(Token))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::config::Overrides;
+
+    /// A machine that has moved from Consul.
+    struct Moved(tempfile::TempDir, Config);
+
+    impl Moved {
+        fn new(of_api: &str) -> Moved {
+            let dir = tempfile::tempdir().unwrap();
+            let text = format!(
+                "role = 'relay'\nrelay.servers = ['a:1']\nnode.enabled = true\nnode.state_dir = {0:?}\n\
+                 node.services_dir = {1:?}",
+                dir.path(),
+                dir.path().join("consul.d")
+            );
+            fs::create_dir(dir.path().join("consul.d")).unwrap();
+            let mut record = Record::default();
+            record.tokens.default = of_api.to_owned();
+            record.write(dir.path()).unwrap();
+            Moved(dir, Config::parse("", &text, &Overrides::default(), "h").unwrap())
+        }
+
+        fn tokens(&self, in_files: &str, configured: &str, order: Option<&str>) -> String {
+            let text = format!("acl {{ enabled = true tokens {{ default = {in_files} }} }}");
+            fs::write(self.0.path().join("consul.d/a.hcl"), text).unwrap();
+            let (configured, order) = (Token(configured.to_owned()), order.map(|it| Token(it.to_owned())));
+            in_force(&self.1, [&configured; 2], order.as_ref()).unwrap().map(|token| token.0).concat()
+        }
+    }
+
+    #[test]
+    fn the_later_change_counts_and_the_api_wins_until_it_is_cleared() {
+        let moved = Moved::new("");
+        for (in_files, configured, order, expected) in [
+            (r#""a""#, "e", None, "ee"),
+            (r#""b""#, "e", None, "bb"),
+            (r#""b""#, "e", None, "bb"),
+            (r#""b""#, "f", None, "ff"),
+            (r#""c""#, "f", Some("x"), "xx"),
+            (r#""d""#, "f", None, "xx"),
+            (r#""d""#, "f", Some(""), "dd"),
+            (r#""""#, "f", None, ""),
+        ] {
+            assert_eq!(moved.tokens(in_files, configured, order), expected, "{in_files} {configured} {order:?}");
+        }
+    }
+
+    #[test]
+    fn a_token_from_consuls_api_wins_too() {
+        let moved = Moved::new("p");
+        for (in_files, order, expected) in
+            [(r#""a""#, None, "pp"), (r#""b""#, None, "pp"), (r#""b""#, Some(""), "bb"), (r#""c""#, None, "cc")]
+        {
+            assert_eq!(moved.tokens(in_files, "p", order), expected, "{in_files} {order:?}");
+        }
+    }
+
+    #[test]
+    fn format_1_is_read() {
+        let moved = Moved::new("");
+        fs::write(moved.0.path().join(FILE), include_bytes!("../../../tests/released/node/default-token-1")).unwrap();
+        assert_eq!([None, Some("")].map(|order| moved.tokens(r#""b""#, "e", order)), ["xx", "bb"]);
+    }
+}

@@ -441,6 +441,10 @@ fn no_token_is_allowed_more_than_in_consul_in_silence() {
     assert!(import(&[]).failed(1).contains("can also list them") && !reads(0, "a"));
     assert!(warned(import(&["--force"])).contains("can also list them"));
     mock.set("agent/self", json!({ "Config": config }));
+    let lists = json!({ "ID": uuid('b', 9), "Name": "lists", "Rules": r#"key_prefix "" { policy = "list" }"# });
+    set_policies(&mock, &[management.clone(), denies(1), lists]);
+    assert!(import(&[]).failed(1).contains("can also list them"));
+    set_policies(&mock, &[management.clone(), denies(1)]);
     let report = import(&["--json"]).json();
     assert_eq!(report["management_tokens"], json!([uuid('a', 0), uuid('a', 2)]));
     assert!(report["omitted"].to_string().contains(&uuid('a', 1)), "{report}");

@@ -248,12 +248,15 @@ const MAY_COMPARE_PHRASES: &[(&str, &str)] = &[
     ("edge/workers/logging.rs", "Truncating log file"),
     ("edge/workers/resolver.rs", ""),
     // Consul has one status for a missing token and for a refusal.
-    ("cli/consul/import/", "refusal.text"),
+    ("cli/consul/", "refusal.text"),
+    ("cli/consul/import/survey.rs", "must be enabled"),
     // The decoder's public error type names its cause by a constant, which quotes no input.
     ("", ".what == "),
     // These phrases are not errors.
     ("base/secret.rs", "PRIVATE KEY"),
     ("wire/pem", "label"),
+    ("api/acl/consul/mod.rs", "INITIAL_TOKEN_NAME"),
+    ("edge/storage/cluster_file.rs", "ADDRESSES_FORMAT"),
     ("api/", "permission =="),
     ("edge/net/own_address.rs", "host LOCAL"),
     ("", "event.message"),

@@ -50,6 +50,8 @@ pub(crate) struct PlannedInstance {
     pub(crate) tags: Vec<String>,
     /// The token of the program that has registered the instance, or has added a check to it; `None` for the agent's.
     pub(crate) token: Option<String>,
+    /// The token in the instance's file, which applies if the agent's may not publish it; empty for none.
+    pub(crate) file_token: String,
     /// Whether one of Consul's files defines the instance.
     pub(crate) has_file: bool,
 }
@@ -75,6 +77,7 @@ impl Handover {
                 port: one.port,
                 tags: one.tags.clone(),
                 token: one.program().map(|program| program.token.0.clone()),
+                file_token: if one.program().is_none() { details.token.0.clone() } else { String::new() },
                 has_file: has(node.1, &details.id),
             })
         };

@@ -245,9 +245,9 @@ impl Changes {
     }
 
     /// Handles the failure of a [`CallStep::Ask`]. Returns whether the call must fail too.
-    pub(crate) fn needs_rights(&mut self, now: Instant, id: CallId, is_denied: bool) -> bool {
+    pub(crate) fn needs_rights(&mut self, now: Instant, id: CallId, is_refused: bool) -> bool {
         let Some(call) = self.asking(id) else { return false };
-        call.goes_on_at = call.goes_on_at.filter(|_| !is_denied).and(Some(now));
+        call.goes_on_at = call.goes_on_at.filter(|_| !is_refused).and(Some(now));
         call.goes_on_at.is_none()
     }
 

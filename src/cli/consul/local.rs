@@ -79,7 +79,7 @@ impl LocalConsul {
     pub(super) fn token(&self, secret: &str) -> Result<Option<Value>, Failure> {
         const PATH: &str = "acl/token/self";
         match self.with(Some(secret)).try_get(PATH)? {
-            Err(refusal) if matches!(refusal.status, 400 | 403) => Ok(None),
+            Err(refusal) if matches!(refusal.status, 400 | 403) && refusal.text.contains("not found") => Ok(None),
             answer => answer.map(Some).map_err(|refusal| self.consul.refused(PATH, &refusal)),
         }
     }
@@ -103,6 +103,11 @@ impl LocalConsul {
             );
         }
         Ok(found)
+    }
+
+    /// Returns the agent's checks by their IDs, as far as the caller may read them.
+    pub(super) fn checks(&self) -> Result<Value, Failure> {
+        self.consul.get("agent/checks")
     }
 
     /// Returns the instances that the catalog has on a node, as far as the caller may read them.

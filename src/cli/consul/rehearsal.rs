@@ -6,8 +6,7 @@ use serde_json::Value;
 
 use super::local::LocalConsul;
 use super::{Fields, items, text};
-use crate::agent::changes::{HandoverLoss, PlannedInstance};
-use crate::base::secret;
+use crate::agent::changes::{Handover, HandoverLoss, PlannedInstance};
 use crate::cli::Failure;
 use crate::config::node::consul::ConsulFiles;
 use crate::edge::consul::data_dir::ConsulData;
@@ -15,7 +14,9 @@ use crate::edge::consul::settings::{ConsulSettings, LocalTokens};
 use crate::wire::body::catalog::SERVERS_SERVICE;
 use crate::wire::body::consul_acl::ANONYMOUS_SECRET;
 
-const AGAIN: &str = "have its program register it again with a valid token, or deregister it";
+const REGISTER_AGAIN: &str = "have its program register it again with a valid token, or deregister it";
+const NOT_IMPORTED: &str =
+    "whether holdfast has Consul's present tokens: run \"holdfast consul import\" before the join";
 
 /// The effect of the move on an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,7 +24,7 @@ pub(super) enum Effect {
     Vanishes,
     /// The instance loses a check or a maintenance.
     LosesPart,
-    /// The instance gets the values of a file that Consul has not read.
+    /// The instance gets the values of a file that Consul has not read, or depends on another token.
     Changes,
     Appears,
 }
@@ -71,11 +72,12 @@ impl Outlook {
             let (node, has_acls) = (local.node.as_deref().unwrap_or(name), consul.acls.are_on());
             let of_tokens = if has_acls { outlook.check_tokens(&local, &planned, &tokens) } else { Ok(()) };
             let compared = of_tokens.and_then(|()| outlook.compare(&local, (node, has_acls), &planned, has_data));
-            compared.map_err(|failure| failure.to_string())
+            compared.and_then(|()| outlook.check_ttls(&local, &handover)).map_err(|failure| failure.to_string())
         });
         outlook
             .unchecked
             .extend(asked.err().map(|why| format!("the tokens, and the instances that Consul lists: {why}")));
+        outlook.unchecked.extend(consul.acls.are_on().then(|| NOT_IMPORTED.to_owned()));
         outlook.instances.sort();
         outlook
     }
@@ -89,9 +91,8 @@ impl Outlook {
     ) -> Result<(), Failure> {
         self.lost_token = match local.default_token()? {
             Some((secret, accessor)) if secret != tokens.default => Some(format!(
-                "Consul's default token, with the accessor {}, is in none of its files; write it into \
-                 acl.tokens.default, or join with --side-by-side first",
-                secret::quoted(&accessor)
+                "Consul's default token, with the accessor {accessor}, is in none of its files; write it into \
+                 acl.tokens.default, unless a join with --side-by-side has copied it or will"
             )),
             None if !tokens.default.is_empty() && local.token(&tokens.default)?.is_none() => {
                 Some("Consul does not know the default token in its files".to_owned())
@@ -102,6 +103,9 @@ impl Outlook {
         for (one, token) in planned.iter().filter_map(|one| Some((one, one.token.as_ref()?))) {
             by_token.entry(if token.is_empty() { &tokens.default } else { token }).or_default().push(one);
         }
+        for one in planned.iter().filter(|one| !one.file_token.is_empty()) {
+            by_token.entry(&one.file_token).or_default().push(one);
+        }
         for (token, instances) in by_token {
             let token = if token.is_empty() { ANONYMOUS_SECRET } else { token };
             let wanted: Vec<_> = instances.iter().map(|one| ("service", &*one.name, "write")).collect();
@@ -109,13 +113,30 @@ impl Outlook {
             let allowed = if is_known { local.allows(Some(token), &wanted)? } else { vec![false; wanted.len()] };
             let fault = if is_known { "may not publish it" } else { "has been deleted or has expired" };
             for (one, _) in instances.into_iter().zip(allowed).filter(|(_, is_allowed)| !is_allowed) {
-                let what =
-                    if one.has_file { "has registered it again, or has added a check" } else { "has registered it" };
-                self.instances.push((
-                    one.id.clone(),
-                    Effect::Vanishes,
-                    format!("the token that {what} {fault}; {AGAIN}"),
-                ));
+                if one.token.is_none() {
+                    let why = format!("the token in its file {fault}; it is listed only if the join token permits it");
+                    self.instances.push((one.id.clone(), Effect::Changes, why));
+                    continue;
+                }
+                let what = if one.has_file { "changed it or added a check to it" } else { "registered it" };
+                let why = format!("a program {what}, and its token {fault}; {REGISTER_AGAIN}");
+                self.instances.push((one.id.clone(), Effect::Vanishes, why));
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds the TTL checks that pass only by the status with which they were registered, which Consul does not store.
+    fn check_ttls(&mut self, local: &LocalConsul, handover: &Handover) -> Result<(), Failure> {
+        let checks = handover.services.iter().flat_map(|one| one.checks.iter().map(move |check| (&one.id, check)));
+        let unrenewed: Vec<_> =
+            checks.filter(|(_, it)| it.ttl_millis > 0 && handover.ttls.iter().all(|ttl| ttl.id != it.id)).collect();
+        let listed = if unrenewed.is_empty() { Value::Null } else { local.checks()? };
+        for (owner, check) in unrenewed {
+            if matches!(text(&listed[&check.id], "Status"), "passing" | "warning") {
+                let whose = if owner.is_empty() { "every instance of the machine" } else { "it" };
+                let why = format!("{whose} is critical until the TTL check {:?} is renewed; renew it once", check.id);
+                self.instances.push((owner.clone(), Effect::Vanishes, why));
             }
         }
         Ok(())

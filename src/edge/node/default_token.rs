@@ -38,8 +38,8 @@ struct Stored {
 /// The history of one token of Consul's files.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Followed {
-    /// The digest of the token when the files were last read; empty before.
-    seen: String,
+    /// The token when the files were last read whole; `None` before.
+    last: Option<String>,
     /// The digest of the configured token when the one in the files changed; empty if it never has.
     replaces: String,
 }
@@ -47,8 +47,14 @@ struct Followed {
 impl Followed {
     /// Returns the later of the two tokens. With `is_pinned`, the configured one was set through Consul's API.
     fn follow<'a>(&mut self, (in_files, configured): (&'a str, &'a str), is_pinned: bool, unpins: bool) -> &'a str {
-        let seen = std::mem::replace(&mut self.seen, token_digest(in_files));
-        let has_changed = !seen.is_empty() && seen != self.seen;
+        let last = self.last.replace(in_files.to_owned());
+        if last.is_none() && !is_pinned && in_files != configured {
+            log::warn!(
+                "a token in Consul's files is not the configured one; \"holdfast join --from-consul\" copies it"
+            );
+        }
+        // An agent that has not lent the previous token of the files lends no later one either.
+        let has_changed = last.is_some_and(|last| last != in_files && (last.is_empty() || !configured.is_empty()));
         if if is_pinned && self.replaces.is_empty() { unpins } else { has_changed } {
             self.replaces = token_digest(configured);
         }
@@ -70,6 +76,14 @@ impl Stored {
 
     fn write(&self, state_dir: &Path) -> Result<(), String> {
         write_json(&state_dir.join(FILE), &Stored { format: FORMAT, ..self.clone() })
+    }
+
+    /// Returns the tokens that Consul's files had when they were last read whole.
+    fn last_in_files(&self) -> Option<LocalTokens> {
+        let [default, dns] = self.in_files.clone().map(|followed| followed.last);
+        let (default, dns) = (default.clone().or(dns.clone())?, dns.or(default)?);
+        log::warn!("Consul's files have an error, or no ACLs any more, so the default token stays as it was");
+        Some(LocalTokens { default, dns })
     }
 }
 
@@ -100,7 +114,7 @@ pub(in crate::edge) fn in_force(
     let mut stored = Stored { of_api: order.map_or(&before.of_api, |token| &token.0).clone(), ..before.clone() };
     let (mut tokens, mut hides) = (configured.map(|token| token.0.clone()), false);
     if let Some(record) = Record::read(state_dir)?
-        && let Some(files) = of_consuls_files(config)
+        && let Some(files) = of_consuls_files(config).or_else(|| before.last_in_files())
     {
         let unpins = order.is_some_and(|token| token.0.is_empty());
         let is_pinned = [!record.tokens.default.is_empty(), !record.tokens.dns.is_empty()];
@@ -120,6 +134,9 @@ pub(in crate::edge) fn in_force(
         hides = !["", &stored.of_api].contains(&&*tokens[0]);
         let former = tokens[0].clone();
         tokens.iter_mut().filter(|token| **token == former).for_each(|token| token.clone_from(&stored.of_api));
+    }
+    if config.like_consul.token_only_for_https && configured[1].0.is_empty() {
+        tokens[1].clear();
     }
     if hides && order.is_none() {
         log::warn!("{HIDDEN}");
@@ -172,6 +189,7 @@ mod tests {
         for (in_files, configured, order, expected) in [
             (r#""a""#, "e", None, "ee"),
             (r#""b""#, "e", None, "bb"),
+            ("{{", "e", None, "bb"),
             (r#""b""#, "e", None, "bb"),
             (r#""b""#, "f", None, "ff"),
             (r#""c""#, "f", Some("x"), "xx"),
@@ -191,6 +209,17 @@ mod tests {
         {
             assert_eq!(moved.tokens(in_files, "p", order), expected, "{in_files} {order:?}");
         }
+    }
+
+    #[test]
+    fn a_first_token_is_lent_but_none_that_replaces_a_withheld_one() {
+        for (before, expected) in [(r#""""#, "bb"), (r#""a""#, "")] {
+            let moved = Moved::new("");
+            assert_eq!([before, r#""b""#].map(|in_files| moved.tokens(in_files, "", None)), ["", expected]);
+        }
+        let mut guarded = Moved::new("");
+        guarded.1.like_consul.token_only_for_https = true;
+        assert_eq!(guarded.tokens(r#""""#, "", Some("x")), "x");
     }
 
     #[test]

@@ -10,7 +10,7 @@ use rustix::process::geteuid;
 
 use crate::base::size::{TEXT_FILE_BYTES_MAX, read_within};
 use crate::base::{encoding, secret};
-use crate::config::consul::ConsulSources;
+use crate::config::consul::{ConsulSources, GivenSecrets};
 use crate::config::node::NodeConfig;
 use crate::config::node::consul::ConsulFiles;
 use crate::config::{Config, Overrides, RelayConfig};
@@ -89,6 +89,7 @@ pub(crate) struct LoadedConfig {
 #[derive(Debug)]
 pub(crate) struct ServiceFiles {
     node: NodeConfig,
+    given: GivenSecrets,
     files: NodeFiles,
     pub(in crate::edge) warnings: Vec<String>,
 }
@@ -99,19 +100,24 @@ impl ServiceFiles {
         (mut config, mut files): (Config, NodeFiles),
         ServicesReload { reads_services, default_token }: ServicesReload,
     ) -> Result<ServiceFiles, Vec<String>> {
+        let mut warnings = Vec::new();
         // The tokens of `holdfastd agent` are among its settings.
         if config.like_consul.is_consul_agent {
-            config.given = source.0(&config.node.consul)?.given;
+            match source.0(&config.node.consul) {
+                Ok(Config { given, .. }) => config.given = GivenSecrets { cluster: config.given.cluster, ..given },
+                Err(errors) => {
+                    warnings.push(format!("the tokens of the files stay as they were: {}", errors.join("; ")))
+                }
+            }
         }
-        let mut warnings = Vec::new();
         if reads_services {
             node::services_dir::read(&mut config.node, &config.name)?;
             files.check_tls = NodeFiles::read_check_tls(&config).map_err(|why| vec![why])?;
-            warnings = config.node.warnings();
+            warnings.extend(config.node.warnings());
         }
         let [default, dns] = configured_tokens(&config)?;
         files.settle_tokens(&config, [&default, &dns], default_token.as_ref()).map_err(|why| vec![why])?;
-        Ok(ServiceFiles { node: config.node, files, warnings })
+        Ok(ServiceFiles { node: config.node, given: config.given, files, warnings })
     }
 }
 
@@ -399,7 +405,7 @@ impl Reloader {
     /// Adopts the services, and returns the resulting setup of the agent.
     pub(in crate::edge) fn take_services(&mut self, new: ServiceFiles) -> Option<Arc<NodeSetup>> {
         *self.in_force.node.as_mut()? = new.files;
-        self.in_force.config.node = new.node;
+        (self.in_force.config.node, self.in_force.config.given) = (new.node, new.given);
         self.renew_setup()
     }
 
@@ -501,7 +507,7 @@ impl Reloader {
         rest.dns_token_file.clone_from(&new.config.dns_token_file);
         rest.consul_token_file.clone_from(&new.config.consul_token_file);
         let (cluster, initial) = (rest.given.cluster, rest.given.initial);
-        rest.given = crate::config::consul::GivenSecrets { cluster, initial, ..new.config.given.clone() };
+        rest.given = GivenSecrets { cluster, initial, ..new.config.given.clone() };
         rest.backup_every = new.config.backup_every;
         rest.backup_keep = new.config.backup_keep;
         if reload.relay.is_some() {

@@ -93,7 +93,7 @@ impl fmt::Debug for Lookups {
 }
 
 /// Whether an error says that the servers could not serve a call, as opposed to judging it.
-fn is_outage(ErrorCode { class, kind }: ErrorCode) -> bool {
+pub(super) fn is_outage(ErrorCode { class, kind }: ErrorCode) -> bool {
     matches!(class, Class::NotSent | Class::Broken | Class::NotLeader | Class::LeadershipLost)
         || matches!(kind, ErrorKind::TimedOut | ErrorKind::Overloaded | ErrorKind::OverBudget)
 }

@@ -47,7 +47,9 @@ fn instances_without_a_token_follow_the_default_one() {
     assert_eq!(anybody.request("PUT", "agent/reload", "").status, 200);
     assert_eq!((register(&anybody, "web", 7), set(&anybody, "x")), (200, 403));
 
-    assert_eq!(set(&root, &second.0), 200);
+    fs::write(files.path().join("bad.hcl"), "service {").unwrap();
+    assert_eq!((set(&root, &second.0), anybody.request("PUT", "agent/reload", "").status), (200, 200));
+    fs::remove_file(files.path().join("bad.hcl")).unwrap();
     assert!(root.done("DELETE", &first.1, ""));
     assert_published(&agent, &root, 1);
     write(&third.0).unwrap();

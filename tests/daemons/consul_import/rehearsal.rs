@@ -16,9 +16,12 @@ fn the_check_names_each_instance_that_the_move_affects() {
     }
     let check = json!({ "CheckID": "c", "Name": "c", "ServiceID": "shop" });
     store("checks", "b1", json!({ "Token": "deleted", "Check": check, "ChkType": { "TTL": 9_000_000_000_u64 } }));
+    let check = json!({ "CheckID": "of-node", "Name": "d" });
+    store("checks", "b2", json!({ "Token": "valid", "Check": check, "ChkType": { "TTL": 9_000_000_000_u64 } }));
+    mock.set("agent/checks", json!({ "c": { "Status": "critical" }, "of-node": { "Status": "passing" } }));
     let text = format!(
         "node_name = \"n\" data_dir = {:?} ports {{ http = {} }} acl {{ enabled = true }}\n\
-         services = [{{ name = \"shop\" }}, {{ name = \"new\" }}, {{ name = \"edited\" port = 2 }}]",
+         services = [{{ name = \"shop\" }}, {{ name = \"filed\" token = \"deleted\" }}, {{ name = \"new\" }}, {{ name = \"edited\" port = 2 }}]",
         data.path(),
         mock.address.port()
     );
@@ -27,7 +30,7 @@ fn the_check_names_each_instance_that_the_move_affects() {
     mock.set("acl/token/self", json!({ "AccessorID": "of-default", "SecretID": "hunter2" }));
     mock.set("internal/acl/authorize", (0..9).map(|_| json!({ "Allow": true })).collect());
     mock.set("internal/acl/authorize narrow", json!([{ "Allow": false }]));
-    let names = ["billing", "kept", "narrowed", "shop", "edited", "elsewhere", "consul"];
+    let names = ["billing", "kept", "narrowed", "shop", "edited", "elsewhere", "filed", "consul"];
     let services: Value = names.into_iter().map(|name| (name, json!({ "ID": name, "Service": name }))).collect();
     mock.set("catalog/node/n", json!({ "Services": services }));
 
@@ -35,10 +38,11 @@ fn the_check_names_each_instance_that_the_move_affects() {
     let ran = check();
     let report: Value = ran.out.parse().unwrap();
     let effects = report["instances"].as_array().unwrap().iter().map(|it| format!("{} {}", it["id"], it["effect"]));
-    let expected =
-        "billing vanishes, edited changes, elsewhere vanishes, narrowed vanishes, new appears, shop vanishes";
+    let expected = " vanishes, billing vanishes, edited changes, elsewhere vanishes, filed changes, \
+                    narrowed vanishes, new appears, shop vanishes";
     assert_eq!(effects.collect::<Vec<_>>().join(", ").replace('"', ""), expected, "{ran:?}");
-    assert_eq!((ran.status, &report["lost"], &report["unchecked"]), (Some(1), &json!(5), &json!([])));
+    assert_eq!((ran.status, &report["lost"]), (Some(1), &json!(6)));
+    assert!(report["unchecked"][0].to_string().contains("consul import") && report["unchecked"][1].is_null());
     assert!(report["default_token"].to_string().contains("of-default") && !ran.out.contains("hunter2"), "{ran:?}");
 
     fs::write(files.path().join("b.hcl"), format!("client_addr = \"{}\"", crate::rig::own_address().ip())).unwrap();

@@ -8,7 +8,7 @@ use crate::wire::body::registration::Registration;
 
 use super::registration::{is_absent, normalized};
 
-const TOKEN: &str = "a check is published with the token of the agent or of its service; see holdfast-agent(7)";
+const CHECK_TOKEN: &str = "a check is published with the token of the agent or of its service; see holdfast-agent(7)";
 
 /// A field, whether its value is lost, and the consequence.
 type Rule = (&'static str, fn(&Value) -> bool, &'static str);
@@ -26,7 +26,7 @@ const OF_CHECK: [Rule; 7] = [
         |value| value.as_str().and_then(go_duration).is_some_and(|nanos| (1..100_000_000).contains(&nanos)),
         "it is raised to 100 ms",
     ),
-    ("token", |_| true, TOKEN),
+    ("token", |_| true, CHECK_TOKEN),
     (
         "deregister_critical_service_after",
         |value| value.as_str().and_then(go_duration) != Some(0),

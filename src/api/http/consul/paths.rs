@@ -52,9 +52,7 @@ pub(super) fn feature_of(path: &str) -> Option<&'static str> {
         ("query", _) => "prepared queries",
         ("event", _) => "events and exec",
         ("acl", _) => "legacy ACLs, auth methods, binding rules, templates and replication",
-        ("agent", "token") => {
-            "an agent's tokens: edit the file of consul.token_file or dns.token_file, and send SIGHUP"
-        }
+        ("agent", "token") => "an agent's tokens other than the default one, which holdfast does not need",
         ("snapshot", _) => "Consul's snapshots: use holdfast operator snapshot",
         ("operator", "keyring") => "gossip",
         ("coordinate", _) => "network coordinates",

@@ -22,6 +22,8 @@ use super::report::Report;
 use super::survey::Source;
 use super::{Fields, Run, items, text};
 
+const KEY_LISTS: &str = "A policy has the level list, so Consul's servers are taken to have acl.enable_key_list_policy, \
+                         which holdfast lacks: tokens that may read keys can also list them here";
 const UNREADABLE: &str = "holdfast cannot read the policy. Correct it in Consul, and import again.";
 const DEPENDENT: &str = "This has a policy or role that is not copied, without which it might be allowed too much.";
 const LEGACY: &str = "The token has rules of Consul's legacy API. Give it a policy instead, and import again.";
@@ -58,7 +60,13 @@ pub(super) fn read(
     run.progress.begin_objects("Reading Consul's policies and tokens", items(&policies).len() + items(&tokens).len());
     let mut reader = Reader::new(&source.datacenter, report);
     for listed in items(&policies) {
-        read_one(consul, "policy", text(listed, "ID"))?.iter().for_each(|policy| reader.policy(policy));
+        if let Some(policy) = read_one(consul, "policy", text(listed, "ID"))? {
+            reader.policy(&policy);
+            // The level has a meaning only with that setting.
+            if !source.is_server && text(&policy, "Rules").to_ascii_lowercase().contains("\"list\"") {
+                reader.report.objection = Some(KEY_LISTS);
+            }
+        }
         run.progress.add(1);
     }
     items(&roles).iter().for_each(|role| reader.role(role));

@@ -1,6 +1,6 @@
 //! Compares and copies the keys. Every write is a check-and-set, so none replaces a write that the run has not seen.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
@@ -27,6 +27,7 @@ const NAMES_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;
 const KEY_OVERHEAD_BYTES: usize = 256;
 
 const HELD: &str = "The key ends with its session in Consul. Its program creates it again after the move.";
+const JUST_HELD: &str = "A session has taken the key during the import. Import again.";
 const UNLOCKED: &str = "The key is copied without the lock that a session holds in Consul.";
 const HELD_HERE: &str = "A session holds the key in holdfast, so the key stays as it is there.";
 const INVALID: &str = "holdfast cannot store a key with this name. Its programs need another name.";
@@ -42,8 +43,8 @@ pub(super) fn plan(run: &Run<'_>, target: &Target, report: &mut Report) -> Resul
     let (stored, held) = read_stored(run)?;
     let (mut comparison, mut value_bytes, mut name_bytes) = (Comparison::new(stored), 0, 0);
     let sessions = run.consul.get("session/list")?;
-    let deleting = items(&sessions).iter().filter(|session| text(session, "Behavior") == "delete");
-    let deleting: BTreeSet<&str> = deleting.map(|session| text(session, "ID")).collect();
+    let deletes = |session| (text(session, "ID"), text(session, "Behavior") == "delete");
+    let deletes: BTreeMap<&str, bool> = items(&sessions).iter().map(deletes).collect();
     run.progress.begin_keys("Reading Consul's keys", None);
     let answer = run.consul.each(PATH, &mut |entry| {
         run.progress.add(1);
@@ -57,7 +58,11 @@ pub(super) fn plan(run: &Run<'_>, target: &Target, report: &mut Report) -> Resul
         let value = value.ok_or_else(|| Failure::Other(format!("Consul's value of the {name} is not in base64")))?;
         // A key that is not offered is deleted, so that no outdated copy stays behind.
         let session = text(&entry, "Session");
-        match deleting.contains(session).then_some(HELD).or(obstacle(key, value.len(), target.value_bytes_max)) {
+        let of_session = match deletes.get(session) {
+            None if !session.is_empty() => Some(JUST_HELD),
+            deletes => deletes.and_then(|deletes| deletes.then_some(HELD)),
+        };
+        match of_session.or(obstacle(key, value.len(), target.value_bytes_max)) {
             Some(why) => report.omit(why, &name),
             None => {
                 if !session.is_empty() {

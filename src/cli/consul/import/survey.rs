@@ -26,7 +26,8 @@ const KEY_LISTS: &str = "Consul has acl.enable_key_list_policy, which holdfast l
                          also list them here";
 const FROM_CLIENT: &str = "This agent is a client, which does not know the settings that Consul's servers enforce, so the \
                            stricter values are assumed. That includes acl.enable_key_list_policy, which holdfast lacks: \
-                           tokens that may read keys can also list them here. To be sure, set CONSUL_HTTP_ADDR to a \
+                           tokens that may read keys can also list them here. In a secondary datacenter, global tokens \
+                           may be missing. To be sure, set CONSUL_HTTP_ADDR to a \
                            server, and import again.";
 const UNREAD: &str = "Consul has refused this list, so the report may lack objects that are not copied. Import again.";
 
@@ -58,7 +59,7 @@ pub(super) struct Source {
     pub(super) servers: Vec<String>,
     pub(super) has_acls: bool,
     /// Whether the agent is a server. Only the servers' settings for ACLs are enforced, and a client's may differ.
-    is_server: bool,
+    pub(super) is_server: bool,
     /// Whether the default policy is `allow`, if a server tells.
     allows_by_default: Option<bool>,
     lacks_global_tokens: bool,

@@ -11,11 +11,12 @@ use crate::server::calls::audit;
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::context::{Next, context};
 use crate::server::io::Work;
+use crate::server::lookups::is_outage;
 use crate::server::tables::calls::{Call, Origin, Phase, Step};
 use crate::server::tables::parked::Query;
 use crate::wire::body::catalog::CatalogResponse;
 use crate::wire::body::registration::{AgentServiceRequest, ServiceRights, action};
-use crate::wire::class::{Class, ErrorCode, OUTCOME_UNKNOWN};
+use crate::wire::class::{ErrorCode, OUTCOME_UNKNOWN};
 use crate::wire::msgpack::{Bytes, Msg};
 use crate::wire::patch::text_at;
 
@@ -85,8 +86,9 @@ impl Server {
             }
             ReplyResult::Body(body) => body,
             ReplyResult::Error(text) | ReplyResult::BadArguments(text) => {
-                let is_denied = code.class == Class::Refused && code.kind.is_denial();
-                if !is_reload && !is_scrape && !is_membership && !relay.agent.changes.needs_rights(now, id, is_denied) {
+                let is_refused = !is_outage(code);
+                if !is_reload && !is_scrape && !is_membership && !relay.agent.changes.needs_rights(now, id, is_refused)
+                {
                     return self.with_agent(now, |agent, cx, links| agent.advance_changes(cx, links));
                 }
                 relay.agent.changes.forget(id);

@@ -220,6 +220,8 @@ pub struct Hello {
     pub takes_lock_waiters: bool,
     /// Whether the sender has dialled an address that it only remembers, and that its configuration does not name.
     pub is_guessing: bool,
+    /// The sender's latest addresses; empty if it has never moved.
+    pub addresses: Vec<String>,
 }
 
 /// A caller that waits for a lock.

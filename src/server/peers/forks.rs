@@ -63,16 +63,16 @@ impl PeerMachine {
         if heard.map(String::as_str).chain(stored).any(|known| known == rpc_addr) {
             return None;
         }
+        let linked = self.peer_table.peers().filter(|(other, _)| *other != id && self.links.is_linked(other));
+        let linked = linked.map(|(_, peer)| (&peer.server, peer.hello.as_ref().map_or(&[][..], |it| &it.addresses)));
+        let alive: Vec<_> = linked.chain([(self.peer_table.own(), &*self.addresses)]).collect();
+        let met_at = |server: &ServerHello| hello.met.iter().find(|met| met.id == server.id).map(|met| &met.rpc_addr);
         // A copy has the former address of its original too, but it has met the other copies since.
-        let own = self.peer_table.own();
-        let has_missed_move = hello.met.iter().any(|met| met.id == own.id && self.addresses.contains(&met.rpc_addr));
+        let has_missed_move = alive.iter().any(|(server, former)| met_at(server).is_some_and(|at| former.contains(at)));
         if has_missed_move && self.met().iter().all(|met| met.id != *id) {
             return None;
         }
-        let linked = self.peer_table.peers().filter(|(other, _)| *other != id && self.links.is_linked(other));
-        let mut alive = linked.map(|(_, peer)| &peer.server).chain([own]);
-        let copied =
-            alive.find(|server| hello.met.iter().any(|met| met.id == server.id && met.rpc_addr != server.rpc_addr))?;
+        let (copied, _) = alive.iter().find(|(server, _)| met_at(server).is_some_and(|at| *at != server.rpc_addr))?;
         Some(format!(
             "{DUPLICATE}: it has been linked to a copy of {}, so one of the two clusters is a copy",
             copied.name

@@ -35,7 +35,7 @@ pub(super) fn shortened(reason: &str) -> String {
 /// Removes from the answer to `theirs` what is disclosed only to a peer that has proved its membership.
 fn bare(hello: Hello, theirs: &Hello) -> Hello {
     let met = contradicting(hello.met, theirs);
-    Hello { known: Vec::new(), regions: Vec::new(), acknowledged: Vec::new(), met, ..hello }
+    Hello { known: Vec::new(), regions: Vec::new(), acknowledged: Vec::new(), addresses: Vec::new(), met, ..hello }
 }
 
 impl PeerMachine {
@@ -63,6 +63,7 @@ impl PeerMachine {
             takes_lock_waiters: true,
             is_guessing: self.links.is_guess(conn),
             memory_bytes: self.memory_bytes,
+            addresses: self.addresses.clone(),
         }
     }
 

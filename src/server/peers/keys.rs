@@ -265,7 +265,8 @@ impl KeyExchange {
         let has = |id: &&String| files.iter().any(|(there, _)| there == *id);
         let missing: BTreeSet<String> = key_ids.iter().filter(|id| !has(id)).cloned().collect();
         let is_news = !missing.is_subset(&self.wanted) || self.ask_at.is_none();
-        self.checked = Some(index);
+        // A server that replays the log may be alone for a moment, and must check again once it can ask others.
+        self.checked = ring.is_shared.then_some(index);
         self.wanted = missing;
         if let Some(newest) = key_ids.last()
             && !self.wanted.contains(newest)

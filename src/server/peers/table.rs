@@ -55,6 +55,8 @@ pub(in crate::server) struct HelloInfo {
     /// The server's `limits.memory`.
     pub(super) memory_bytes: u64,
     pub(super) takes_lock_waiters: bool,
+    /// The server's latest addresses.
+    pub(super) addresses: Vec<String>,
 }
 
 /// All servers of the region that are known.
@@ -156,6 +158,7 @@ impl PeerTable {
             newest_command: hello.newest_command,
             memory_bytes: hello.memory_bytes,
             takes_lock_waiters: hello.takes_lock_waiters,
+            addresses: hello.addresses.clone(),
         });
         peer.heard = Some(now);
         // A hello comes from a running process, so the server is no longer leaving.

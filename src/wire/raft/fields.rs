@@ -149,7 +149,7 @@ arrays! {
     Hello {
         version, cluster_id, server, bootstrap_expect, founders, known, regions, removed;
         challenge, rules, newest_command, acknowledged, met, takes_fragments, memory_bytes, takes_lock_waiters,
-        is_guessing
+        is_guessing, addresses
     }
     LockWaiter { lock, id }
     MetServer { id, rpc_addr }

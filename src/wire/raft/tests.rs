@@ -127,6 +127,7 @@ fn any_hello() -> impl Strategy<Value = RaftFrame> {
                 takes_fragments: !removed,
                 takes_lock_waiters: removed,
                 is_guessing: !removed,
+                addresses: vec![version.to_string(); usize::from(removed)],
                 memory_bytes: version / 7,
                 met: vec![MetServer { id: version.to_string(), rpc_addr: String::new() }; usize::from(removed)],
             };

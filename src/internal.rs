@@ -8,6 +8,11 @@ pub mod api {
     pub use crate::api::{
         Caller, Ctx, RaftStatus, ServerEntry, ServerInfo, finish, method, run_call, run_streaming, streaming_method,
     };
+    pub mod acl {
+        pub use crate::api::acl::jwt::Jwt;
+        pub use crate::api::acl::jwt::config::JwtConfig;
+        pub use crate::api::acl::jwt::keys::KeySource;
+    }
     pub mod auth {
         pub mod identity {
             pub use crate::api::auth::identity::Signer;
@@ -231,8 +236,11 @@ pub mod wire {
         pub mod consul_acl {
             pub use crate::wire::entry::consul_acl::{
                 ConsulAclChanges, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity,
-                ConsulToken,
+                ConsulTemplate, ConsulToken,
             };
+        }
+        pub mod consul_auth {
+            pub use crate::wire::entry::consul_auth::{ConsulAuthMethod, ConsulBindingRule, JwtKey};
         }
         pub mod enrolment {
             pub use crate::wire::entry::enrolment::{

@@ -37,6 +37,10 @@ const OUTPUT_PAUSE: Duration = Duration::from_secs(60);
 
 const ID_TAKEN: &str = "a file of the agent has a check with this ID; remove that, or register the instance anew";
 
+/// The start of the IDs of Nomad's instances, and the time for which one that the servers refuse is kept.
+const NOMAD_ID_START: &str = "_nomad-";
+const HIDDEN_FOR: Duration = Duration::from_secs(3600);
+
 /// An instance with the states of its checks.
 #[derive(Debug)]
 pub(crate) struct Instance {
@@ -124,6 +128,8 @@ pub(crate) struct Checks {
     verdicts: BTreeMap<String, Verdict>,
     /// The IDs of the instances that the servers refuse.
     refused: Vec<String>,
+    /// The time at which to remove each of Nomad's instances among these.
+    unwanted_at: BTreeMap<String, Instant>,
     /// See [`Checks::outdated_at`].
     outdated_at: Option<Instant>,
     /// Whether a program's instance is still saved that a file has replaced, or whose token has changed.
@@ -201,11 +207,19 @@ impl Checks {
     }
 
     /// Notes the instances that the servers refuse, whose aliases are then critical.
-    pub(super) fn set_refused(&mut self, ids: &[String]) {
+    pub(super) fn set_refused(&mut self, now: Instant, ids: &[String]) {
         if self.refused != ids {
+            let end = |id: &String| (id.clone(), self.unwanted_at.get(id).copied().unwrap_or(now + HIDDEN_FOR));
+            self.unwanted_at = ids.iter().filter(|id| id.starts_with(NOMAD_ID_START)).map(end).collect();
             self.refused = ids.to_vec();
             self.update_due();
         }
+    }
+
+    /// Returns the time at which to remove an instance that `agent/services` hides. Nomad registers an instance again only
+    /// if that list lacks it, and deregisters only what the list has.
+    pub(super) fn hidden_until(&self, instance: &Instance) -> Option<Instant> {
+        self.unwanted_at.get(&instance.definition.program()?.id).copied()
     }
 
     /// Replaces the orders of maintenance.
@@ -231,7 +245,8 @@ impl Checks {
             let is_unsaved = check.unsaved().is_some() || self.with_unsaved_verdict(&check.definition).is_some();
             is_unsaved.then_some(Instant::ZERO).or_else(|| check.removal_at())
         };
-        self.outdated_at = self.of_programs().flat_map(|one| &one.checks).filter_map(outdated_at).min();
+        let of_checks = self.of_programs().flat_map(|one| &one.checks).filter_map(outdated_at);
+        self.outdated_at = of_checks.chain(self.of_programs().filter_map(|one| self.hidden_until(one))).min();
         self.outdated_at =
             (self.has_stale_saved || self.has_unsaved_files()).then_some(Instant::ZERO).or(self.outdated_at);
         let has_new_outputs = self.all().any(CheckState::has_new_output);
@@ -454,9 +469,11 @@ impl Checks {
     }
 
     /// Returns the registered instances with the present status of their TTL checks and the verdicts of their aliases,
-    /// without those that have been critical for too long.
+    /// without those that have been critical or hidden for too long.
     pub(super) fn to_save(&self, now: Instant) -> Vec<Arc<Definition>> {
-        let stays = |one: &&Instance| one.checks.iter().filter_map(CheckState::removal_at).all(|at| at > now);
+        let stays = |one: &&Instance| {
+            one.checks.iter().filter_map(CheckState::removal_at).chain(self.hidden_until(one)).all(|at| at > now)
+        };
         let current = |instance: &Instance| {
             let mut definition = Arc::clone(&instance.definition);
             for (nth, check) in instance.checks.iter().enumerate() {

@@ -368,7 +368,7 @@ impl Agent {
             Channel::Leave | Channel::Alias => {}
             Channel::Services => {
                 self.publisher.on_answer(step, result);
-                self.checks.set_refused(&self.publisher.refused_ids);
+                self.checks.set_refused(step.now, &self.publisher.refused_ids);
                 self.registration.on_published(step, result.map(drop));
             }
         }

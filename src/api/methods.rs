@@ -250,9 +250,12 @@ methods! {
     "Holdfast.CatalogRegister" Heavy agentless => service::agentless::register, "node:write" (nomad "no such call"),
         Audit::with(&[Name("Node")]);
     "Holdfast.Connections" Light => operator::raft::connections, "operator:read" (nomad "no such call"), COMMON;
-    "Holdfast.ConsulACLRead" Heavy => acl::consul::read, "management" (nomad "no such call"), ALWAYS;
+    "Holdfast.ConsulACLRead" Heavy => acl::consul::read, "acl, or management" (nomad "no such call"), ALWAYS;
     "Holdfast.ConsulACLSelf" Light => acl::consul::own, "filtered" (nomad "no such call"), COMMON;
-    "Holdfast.ConsulACLWrite" Heavy => acl::consul::write, "management" (nomad "no such call"), COMMON;
+    "Holdfast.ConsulACLWrite" Heavy => acl::consul::write, "acl, or management" (nomad "no such call"), COMMON;
+    "Holdfast.ConsulLogin" Heavy small(cost::never) => acl::consul::login::login, "none" (nomad "no such call"),
+        Audit::with(&[Name("AuthMethod"), Secret("BearerToken")]);
+    "Holdfast.ConsulLogout" Light => acl::consul::login::logout, "own secret" (nomad "no such call"), COMMON;
     "Holdfast.Drain" Light remedy => agent::drain, "agent:write" (nomad "no such call"), ALWAYS;
     "Holdfast.Enrol" Heavy repeatable small(cost::never) => enrolment::enrol,
         "a join token, or management" (nomad "no such call"),

@@ -63,6 +63,7 @@ use crate::wire::body::operator::ConnectionsResponse;
 use crate::wire::body::query::{GenericResponse, WriteMeta};
 use crate::wire::body::session::{SessionKey, WriteStamp};
 
+use self::acl::jwt::keys::{FetchedKeys, KeySource};
 use self::answer::{body, into_outcome, stored};
 use self::outcome::{Finish, Outcome, Reply, ReplyResult, Resolved};
 
@@ -330,6 +331,8 @@ pub struct Ctx {
     pub older_signer: Option<Arc<auth::identity::Signer>>,
     /// Encrypts and decrypts the items of variables, once there is a key.
     pub sealer: Option<Arc<var::encryption::VariableCipher>>,
+    /// The recent results of fetching the keys of auth methods.
+    pub fetched_keys: Arc<BTreeMap<KeySource, FetchedKeys>>,
     /// The number in `acl-bootstrap-reset` of the data folder, when that file is there.
     pub acl_bootstrap_reset: Option<u64>,
     /// The reason why that file cannot be used, if it is there.
@@ -389,6 +392,7 @@ impl Ctx {
             is_abandoned: None,
             older_signer: None,
             sealer: None,
+            fetched_keys: Arc::default(),
             acl_bootstrap_reset: None,
             acl_bootstrap_reset_fault: None,
             lock_waiters: 0,

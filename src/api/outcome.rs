@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::api::acl::jwt::keys::KeySource;
 use crate::api::operator::archive_stream::ArchiveStream;
 use crate::api::service::results::StoredChecks;
 use crate::base::id::Index;
@@ -49,6 +50,8 @@ pub enum Outcome {
         /// The continuation that builds the reply.
         finish: Finish,
     },
+    /// Fetch the keys of an auth method, then run the handler a last time, whatever the result is.
+    FetchKeys(KeyWait),
     /// Change the cluster's membership or leader, through raft's own configuration.
     Cluster {
         /// The change to make.
@@ -56,6 +59,14 @@ pub enum Outcome {
         /// The reply to send once the change is made.
         reply: Box<Reply>,
     },
+}
+
+/// A wait for the keys of an auth method, which arrive in [`super::Ctx::fetched_keys`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyWait {
+    pub(crate) source: KeySource,
+    /// The longest wait.
+    pub(crate) limit: Duration,
 }
 
 /// A change to the cluster that is not a write to the state. IDs are server UUIDs.
@@ -294,9 +305,9 @@ pub enum Finish {
     ServicePublishWithChecks(Vec<RefusedService>, Option<String>, StoredChecks),
     /// A resent write that its handler answered without a change. The entry only takes the write's sequence number.
     Decided(ReplyResult),
-    /// Holdfast.ConsulACLWrite that has created or updated one object.
+    /// Holdfast.ConsulACLWrite that has created or updated one object, and Holdfast.ConsulLogin.
     ConsulAcl {
-        /// `policy`, `role` or `token`.
+        /// One of [`consul_acl::kind`].
         kind: String,
         /// The object's ID or accessor.
         id: String,

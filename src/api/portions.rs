@@ -18,6 +18,8 @@ pub(crate) const DATA: Cap = Cap(48);
 pub(crate) const RESULTS: Cap = Cap(8);
 /// The history of variables, which uses a part of [`DATA`] while the data does not need it.
 pub(crate) const HISTORY: Cap = Cap(3);
+/// The tokens of logins, which are part of [`DATA`].
+pub(crate) const LOGINS: Cap = Cap(12);
 pub(crate) const CONNECTIONS: Cap = Cap(32);
 /// The buffer of past events.
 pub(crate) const EVENTS: Cap = Cap(4);

@@ -6,7 +6,7 @@
 //!
 //! The request that asks for a replay is not trusted to be the original one, and its caller may have lost permissions
 //! since. Variables, locks, roles and created tokens are therefore shown only to a request that may see them now. For a
-//! bootstrap and an exchange, the session's key is the only credential, so it counts no more once the conversion
+//! bootstrap, an exchange and a login, the session's key is the only credential, so it counts no more once the conversion
 //! has marked it as stored. It suffices for a node's identity only if no backup can have it.
 
 mod fingerprint;
@@ -321,6 +321,7 @@ fn is_result_of(method: &Method, kept: &Finish, answered: &StoredResult) -> bool
         Finish::AclTokens(_) if answered.tag == CommandTag::AclBootstrap as u64 => &["ACL.Bootstrap"],
         Finish::AclTokens(_) => &["ACL.UpsertTokens"],
         Finish::AclRoles(_) => &["ACL.UpsertRoles", "Holdfast.RoleCas"],
+        Finish::ConsulAcl { .. } if answered.tag == CommandTag::ConsulLogin as u64 => &["Holdfast.ConsulLogin"],
         Finish::ConsulAcl { .. } => &["Holdfast.ConsulACLWrite"],
         Finish::OneTimeToken(_) => &["ACL.UpsertOneTimeToken"],
         Finish::Exchanged(_) => &["ACL.ExchangeOneTimeToken"],
@@ -363,7 +364,10 @@ fn may_see(
         Finish::Exchanged(accessor) => may_see_by_key(accessor),
         Finish::OneTimeToken(_) => matches!(run_again(), Outcome::Propose { finish, .. } if finish == *kept),
         Finish::AclTokens(ids) if answered.tag == CommandTag::AclBootstrap as u64 => ids.iter().all(may_see_by_key),
-        Finish::AclTokens(_) | Finish::AclRoles(_) | Finish::ConsulAcl { .. } => {
+        Finish::ConsulAcl { id, .. } if answered.tag == CommandTag::ConsulLogin as u64 => may_see_by_key(id),
+        Finish::ConsulAcl { id, .. } => WriteOnly::from_bytes(request.body)
+            .is_ok_and(|args| super::acl::consul::may_see_written(&args.write.auth_token, id, state, ctx)),
+        Finish::AclTokens(_) | Finish::AclRoles(_) => {
             begin(request, state, ctx, |args: &WriteOnly| &args.write.auth_token).is_ok_and(|(_, by)| by.acl.management)
         }
         _ => true,

@@ -71,6 +71,7 @@ use self::budget::Budget;
 use self::calls::audit::gate::AuditGate;
 pub(crate) use self::calls::audit::is_anonymous_refusal;
 use self::calls::jobs::Jobs;
+use self::calls::key_fetches::KeyFetches;
 use self::calls::quotas::QuotaMonitor;
 use self::calls::reloads::Reloads;
 use self::conns::Connections;
@@ -151,6 +152,7 @@ pub struct Server {
     parking: Parking,
     lock_queue: LockQueue,
     reloads: Reloads,
+    key_fetches: KeyFetches,
     top_calls: TopCalls,
 
     // Streams.
@@ -225,6 +227,7 @@ impl Server {
             audit_gate: AuditGate::default(),
             lock_queue: LockQueue::default(),
             reloads: Reloads::default(),
+            key_fetches: KeyFetches::default(),
             top_calls: TopCalls::default(),
             writes: ConsensusQueue::default(),
             http,

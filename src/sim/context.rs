@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use crate::api::acl::jwt::keys::KeySource;
 use crate::base::id::{CallId, Index};
 use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
@@ -111,6 +112,8 @@ pub enum ProcessEvent {
     Ran(CallId, Box<JobOutcome>),
     /// A signing key reaches the loop: the one wanted, or a new one in any case.
     SigningKey(Option<String>, bool),
+    /// A fetch of the keys of an auth method ends.
+    KeysFetched(KeySource),
     /// The loop writes to sockets, at the end of its turn.
     Flush,
     /// A lingering close reaches its deadline.

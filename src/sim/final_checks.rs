@@ -47,6 +47,7 @@ impl World {
         self.check_space(&mut left);
         self.check_memory(&mut left);
         self.check_keys(&mut left);
+        self.check_logins(&mut left);
         if several && self.ground.watch.leader().is_none() {
             left.push("no server leads at the end".to_owned());
         }

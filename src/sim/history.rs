@@ -10,6 +10,7 @@ use crate::wire::body::session::SessionKey;
 
 use super::agents::Machines;
 use super::clients::kv::{KvReply, KvRequest};
+use super::clients::logins::LoginRequest;
 use super::clients::services::{ServiceReply, ServiceRequest};
 use super::clients::sessions::{SessionOp, Stamped};
 use super::clients::variables::{VarReply, VarRequest};
@@ -126,6 +127,8 @@ pub enum Request {
     },
     /// A request that changes the keyring.
     Key(KeyRequest),
+    /// A login, a logout, or the set-up of their auth method.
+    Login(LoginRequest),
     /// A request about variables or locks.
     Var(VarRequest),
     /// A variable write with a session ID and sequence number.
@@ -160,6 +163,7 @@ impl Request {
     pub fn node(&self) -> Option<NodeNumber> {
         match self {
             Request::Ping
+            | Request::Login(_)
             | Request::List { .. }
             | Request::Var(_)
             | Request::Transfer { .. }
@@ -189,7 +193,7 @@ impl Request {
             Request::Ping | Request::Get { .. } | Request::List { .. } | Request::CallNode { .. } => false,
             // These requests change who is a member, and nothing that anybody reads.
             Request::Transfer { .. } | Request::Remove { .. } | Request::Session(_) => false,
-            Request::Key(_) => false,
+            Request::Key(_) | Request::Login(_) => false,
             _ => true,
         }
     }
@@ -259,6 +263,8 @@ pub enum Reply {
     Service(ServiceReply),
     /// An opened session: its ID and key. The key is empty if the reply has none.
     Session(u64, SessionKey),
+    /// The secret of a new token.
+    Secret(String),
     /// Nodes by number, and the index.
     Nodes(u64, BTreeMap<NodeNumber, Seen>),
 }

@@ -34,6 +34,7 @@ pub(crate) mod history;
 pub(crate) mod host;
 pub(crate) mod invariants;
 mod key_checks;
+mod login_checks;
 pub(crate) mod memory;
 pub(crate) mod mutants;
 pub(crate) mod nemesis;

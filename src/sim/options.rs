@@ -13,6 +13,7 @@ use crate::mux::limits::Limits as MuxLimits;
 use crate::server::io::{ClusterFile, ClusterSecrets, Relay, Settings, Token};
 use crate::wire::raft::KeyFile;
 
+use super::clients::logins::ROOT;
 use super::forming::Forming;
 use super::host::site::{HostNumber, address, replica_id, server_id};
 use super::host::space::SmallDisk;
@@ -101,6 +102,8 @@ pub struct Options {
     pub has_full_memory: bool,
     /// Whether a client registers services without an agent, and creates sessions that name checks.
     pub has_catalog: bool,
+    /// Whether the servers have ACLs, and jobs log in. The only other client with a token is the administrator.
+    pub has_logins: bool,
     /// Bytes of a yamux window.
     pub window_bytes: u32,
     /// Percentage of jobs that find the handler queue full.
@@ -156,6 +159,7 @@ impl Options {
             small_disk: None,
             has_full_memory: false,
             has_catalog: false,
+            has_logins: false,
             sync_delays: Vec::new(),
             enforces_audit: false,
         }
@@ -243,6 +247,16 @@ impl Options {
         };
         let has_outage = (1..=3).contains(&(seed % 16));
         Options { consul_clients: 3, drill: has_outage.then_some(Scenario::Outage).or(usual.drill), ..usual }
+    }
+
+    /// Derives the options of a cluster of any kind whose clients are jobs that log in.
+    pub fn with_logins(seed: u64) -> Options {
+        let usual = match seed % 3 {
+            0 => Options::cluster(seed),
+            1 => Options::relayed(seed),
+            _ => Options::with_database(seed),
+        };
+        Options { has_logins: true, nodes: 0, others: 0, keepers: 0, lockers: 0, sessions: 0, ..usual }
     }
 
     /// Derives the options of a cluster whose clients connect through a relay.
@@ -430,8 +444,9 @@ impl Options {
     /// previous one stored.
     pub(crate) fn settings(&self, host: HostNumber, life: usize, cluster: ClusterFile) -> Settings {
         let founders = (0..self.servers).filter(|other| *other != host).map(address);
+        let token = Token(if self.has_logins { ROOT } else { "" }.to_owned());
         let (join, relay) = match self.is_relay(host) {
-            true => (Vec::new(), Some(Relay { servers: founders.collect(), ..RELAY })),
+            true => (Vec::new(), Some(Relay { servers: founders.collect(), token: token.clone(), ..RELAY })),
             false if self.has_database() => (Vec::new(), None),
             false => (founders.collect(), None),
         };
@@ -445,6 +460,8 @@ impl Options {
             name: self.name(host),
             audit: self.enforces_audit || base.audit,
             enforces_audit: self.enforces_audit,
+            acl_enabled: self.has_logins && !self.is_relay(host),
+            initial_token: if self.is_relay(host) { Token::default() } else { token },
             server_id: server_id(host),
             region: REGION.to_owned(),
             advertise_rpc: address(host),

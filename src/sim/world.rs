@@ -15,6 +15,7 @@ use super::check;
 use super::clients::client::{Client, PATIENCE};
 use super::clients::keepers::{Follower, Keeper, Locker, lock_path};
 use super::clients::kv::KvRole;
+use super::clients::logins::JobRunner;
 use super::clients::services::ServiceRole;
 use super::clients::sessions::{ClientSession, SessionRole};
 use super::clients::workload::{Administrator, Role};
@@ -518,6 +519,9 @@ fn clients(cx: &mut SimContext) -> Vec<Client> {
     }
     if cx.options.has_catalog {
         clients.push(Client::new(clients.len(), &ANY, vec![Role::Service(ServiceRole::Catalog)]));
+    }
+    if cx.options.has_logins {
+        clients.push(Client::new(clients.len(), &MUX, vec![Role::JobRunner(JobRunner::default()); 4]));
     }
     if cx.options.restores {
         clients.push(Client::new(clients.len(), &EVENTS, vec![Role::Restorer(false)]));

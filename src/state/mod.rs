@@ -320,6 +320,8 @@ impl State {
             Command::AclWriteRoles { roles } => self.acl.write_roles(at, roles),
             Command::AclDeleteRoles { ids } => self.acl.delete_roles(at, ids),
             Command::ConsulAclWrite { changes, must_exist } => self.acl.write_consul(at, changes, *must_exist),
+            Command::ConsulAuthWrite { changes, must_exist } => self.acl.write_consul_auth(at, changes, *must_exist),
+            Command::ConsulLogin { token, method_index, keys } => self.acl.log_in(at, token, *method_index, keys),
             Command::OneTimeTokenUpsert { token } => self.acl.one_time.upsert(at, token),
             Command::OneTimeTokenTake { secret_id } => self.acl.one_time.take(at, secret_id),
             Command::OneTimeTokensExpire => self.acl.one_time.expire(at),

@@ -87,6 +87,11 @@ impl WatchKey {
         WatchKey::of(7, "")
     }
 
+    /// Returns the key of the tokens that logins create, which [`WatchKey::acl`] leaves out.
+    pub(crate) fn logins() -> WatchKey {
+        WatchKey::of(7, "logins")
+    }
+
     /// Returns the key of the namespaces table.
     pub(crate) fn namespaces() -> WatchKey {
         WatchKey::of(8, "")

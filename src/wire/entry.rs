@@ -18,6 +18,7 @@ pub(crate) mod catalog;
 pub(crate) mod check;
 mod codec;
 pub(crate) mod consul_acl;
+pub(crate) mod consul_auth;
 pub(crate) mod enrolment;
 mod extras;
 pub(crate) mod guarded;
@@ -575,8 +576,7 @@ commands! {
     },
     /// Applies a command, unless the objects that it affects have changed since the caller's permissions were checked.
     95 "GuardedRequestType" Guarded(body: guarded::Guarded),
-    /// Stores and deletes Consul's policies, roles and tokens, all or none (Holdfast.ConsulACLWrite). No other
-    /// command removes such a token.
+    /// Stores and deletes Consul's policies, roles and tokens, all or none (Holdfast.ConsulACLWrite).
     96 "ConsulACLRequestType" ConsulAclWrite {
         /// The changes. Indexes are set from the entry, and a token without a secret keeps the one that it has.
         changes: Box<consul_acl::ConsulAclChanges> as boxed,
@@ -637,6 +637,22 @@ commands! {
         end: RestoreEnd,
         /// As in [`Command::RestoreFinish`].
         min_index: u64,
+    },
+    /// Like [`Command::ConsulAclWrite`], with templated policies, auth methods, binding rules and tokens of logins.
+    106 "ConsulACLRequestType" ConsulAuthWrite {
+        /// The changes.
+        changes: Box<consul_acl::ConsulAclChanges> as boxed,
+        /// As in [`Command::ConsulAclWrite`]. It does not apply to auth methods.
+        must_exist: Option<bool>,
+    },
+    /// Creates the token of a login (Holdfast.ConsulLogin). Refused if its auth method has been deleted since.
+    107 "ConsulACLRequestType" ConsulLogin {
+        /// The complete token.
+        token: Box<consul_acl::ConsulToken> as boxed,
+        /// The ModifyIndex of the method that has judged the login.
+        method_index: u64,
+        /// Unless empty, the method's new keys. They are stored if the method still has that index.
+        keys: Vec<consul_auth::JwtKey>,
     },
 }
 

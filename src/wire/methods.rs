@@ -105,6 +105,8 @@ pub(crate) const METHODS: &[MethodSpec] = &[
     read("Holdfast.ConsulACLRead"),
     read("Holdfast.ConsulACLSelf"),
     write("Holdfast.ConsulACLWrite"),
+    write("Holdfast.ConsulLogin"),
+    write("Holdfast.ConsulLogout"),
     local("Holdfast.Drain"),
     unstamped_write("Holdfast.Enrol"),
     write("Holdfast.EnrolmentGrant"),

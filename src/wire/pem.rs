@@ -140,6 +140,17 @@ pub(crate) fn authorities(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, 
     Ok(found)
 }
 
+/// Returns the first public key or certificate.
+///
+/// # Errors
+/// There is none, or it is damaged.
+#[cfg(feature = "core")]
+pub(crate) fn public_key(bytes: &[u8]) -> Result<Vec<u8>, PemError> {
+    let blocks = blocks(bytes, PemContents::Certificates)?;
+    let block = blocks.iter().find(|block| matches!(block.label, "PUBLIC KEY" | "CERTIFICATE"));
+    block.ok_or_else(|| absent("public key", &blocks))?.der()
+}
+
 /// The first private key.
 ///
 /// # Errors

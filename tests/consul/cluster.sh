@@ -55,12 +55,13 @@ has() { answers "http://$consul_address/v1/$1" "$2"; }
 get() { curl -fsS -m 5 "http://$consul_address/v1/$1"; }
 put() { curl -sS --fail-with-body -m 5 -X PUT -d "${2:-}" "http://$consul_address/v1/$1"; }
 
-# start_cluster PORT: starts the server hf1 from `init` and the agent web1 from `join`, whose RPC port is PORT.
+# start_cluster PORT [OPTION]: starts the server hf1 from `init` and the agent web1 from `join`, whose RPC port is PORT.
+# The option is for its join token.
 start_cluster() {
     consul_address=127.0.0.1:$(($1 + 3))
     check "init makes a server" holdfast init --dir hf1 --name hf1 --advertise 127.0.0.1:14647
     holdfastd -c hf1/holdfastd.toml >server.log 2>&1 &
-    await "the server gives a join token" sh -c 'holdfast join-token --agent >agent.token'
+    await "the server gives a join token" sh -c "holdfast join-token --agent ${2:-} >agent.token"
     check "join makes an agent" holdfast join --dir web1 --name web1 --advertise "127.0.0.1:$1" agent.token
     holdfastd -c web1/relay.toml >agent.log 2>&1 &
     await "the agent is in the catalog" has health/node/web1 'any(.Status == "passing")'

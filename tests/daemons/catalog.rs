@@ -48,7 +48,7 @@ fn nodes_members_and_servers_are_read_as_in_consul() {
         ("agent/connect/ca/roots", 501, "service mesh"),
         ("query", 501, "prepared queries"),
         ("event/list", 501, "events"),
-        ("acl/login", 501, "ACLs"),
+        ("acl/oidc/auth-url", 501, "ACLs"),
         ("snapshot", 501, "snapshots"),
         ("operator/keyring", 501, "(gossip)"),
         ("agent/members?segment=a", 400, "segments"),

@@ -51,7 +51,7 @@ fn tokens_are_managed_through_consuls_routes_and_named_in_the_audit_log() {
     for gone in [root.get(&path), app.get("acl/token/self")] {
         assert!(gone.status == 403 && gone.text().starts_with("ACL not found"), "{gone:?}");
     }
-    assert_eq!([root.get("acl/role/name/none").status, root.get("acl/auth-methods").status], [404, 501]);
+    assert_eq!([root.get("acl/role/name/none").status, root.get("acl/replication").status], [404, 501]);
     assert_eq!(root.request("PUT", "acl/token", r#"{"Rules":"key \"\" {}"}"#).status, 400);
 
     let is_write = |line: &str| line.contains("Holdfast.KVApply") && line.contains(text(&token, "AccessorID"));

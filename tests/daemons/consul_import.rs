@@ -1,5 +1,6 @@
 //! `holdfast consul import` from a mock of Consul into a real server.
 
+mod logins;
 mod rehearsal;
 
 use std::collections::BTreeMap;
@@ -80,7 +81,7 @@ impl Mock {
         mock.set("agent/self", json!({ "Config": { "Version": "1.22.0", "Datacenter": "dc1" } }));
         mock.answer("acl/token/self", 401, "ACL support disabled");
         mock.servers(&["s1", "s2"]);
-        for path in ["agent/members", "catalog/nodes", "catalog/datacenters", "session/list"] {
+        for path in ["agent/members", "catalog/nodes", "catalog/datacenters", "session/list", "acl/auth-methods"] {
             mock.set(path, json!([]));
         }
         mock
@@ -369,7 +370,7 @@ fn tokens_keep_their_secrets_and_permissions() {
     describe(false);
     let link = |nth| json!([{ "ID": uuid('b', nth) }]);
     let policy = |nth, name: &str, rules: &str| json!({ "ID": uuid('b', nth), "Name": name, "Rules": rules });
-    let writes = |prefix: &str| format!("key_prefix {prefix:?} {{ policy = \"write\" }}\nacl = \"read\"");
+    let writes = |prefix: &str| format!("key_prefix {prefix:?} {{ policy = \"write\" }}\nmesh = \"read\"");
     let far = json!({ "ID": uuid('b', 2), "Name": "far", "Rules": writes(""), "Datacenters": ["dc2"] });
     let management = json!({ "ID": MANAGEMENT, "Name": "global-management" });
     set_policies(&mock, &[management.clone(), policy(1, "app", &writes("app/")), far, policy(3, "bad", "key {")]);
@@ -394,14 +395,16 @@ fn tokens_keep_their_secrets_and_permissions() {
     assert!(text.contains("taken to be deny") && !text.contains("= \"allow\""), "{text}");
     describe(true);
     let text = import(&[]).ok();
-    for part in ["stay management", "default_policy = \"allow\"", "policy \"app\": acl", "policy \"far\"", "4096 bytes"]
+    for part in
+        ["stay management", "default_policy = \"allow\"", "policy \"app\": mesh", "policy \"far\"", "4096 bytes"]
     {
         assert!(text.contains(part), "{part}: {text}");
     }
     let status = |nth, key: &str| admin.with_token(&uuid('5', nth)).request("PUT", &format!("kv/{key}"), "").status;
     assert_eq!([0, 1, 2, 3, 4, 309].map(|nth| status(nth, "app/k")), [200, 200, 403, 403, 403, 200]);
     assert!(status(1, "other") == 403 && Consul::of(&server).put("app/k", "") && admin.done("DELETE", "kv/app/k", ""));
-    assert_eq!(admin.get(&format!("acl/token/{}", uuid('a', 2))).json()["ServiceIdentities"][0]["ServiceName"], "web");
+    let copied = admin.get(&format!("acl/token/{}", uuid('a', 2))).json();
+    assert_eq!(copied["TemplatedPolicies"][0]["TemplateVariables"]["Name"], "web");
     assert_eq!(counts(&import(&["--json"]).json(), "tokens"), [0, 0, 0, 304]);
 
     // A policy is created again under its name, and most tokens go.

@@ -35,6 +35,7 @@ mod consul_clients;
 mod consul_command;
 mod consul_files;
 mod consul_import;
+mod consul_login;
 mod consul_moved;
 mod data_dir_format;
 mod data_folder;

@@ -15,6 +15,7 @@ pub mod daemon;
 pub mod dns;
 pub mod hostile;
 pub mod http;
+pub mod issuer;
 pub mod msgpack;
 pub mod nodes;
 pub mod peer;

@@ -19,6 +19,7 @@ mod full_memory;
 mod health;
 mod keys;
 mod lease;
+mod logins;
 mod many_writers;
 mod mutants;
 mod one_server;

@@ -36,7 +36,10 @@ pub(super) fn render(
     let (visible, wanted) = (agent.instances().iter().filter(is_visible), &request.id);
     let with_id = || visible.clone().find(|one| agent.consul_id(&one.definition) == *wanted);
     let found = match &*request.action {
-        action::LIST_SERVICES => visible.map(|one| service(agent, &one.definition)).collect(),
+        action::LIST_SERVICES => {
+            let listed = visible.filter(|one| agent.checks().hidden_until(one).is_none());
+            listed.map(|one| service(agent, &one.definition)).collect()
+        }
         action::LIST_CHECKS => {
             let of_node = node_checks(agent, shown).into_iter().filter(|_| rights.reads_node);
             of_node.chain(visible.flat_map(|one| checks(agent, one, refusal(agent, one), shown))).collect()

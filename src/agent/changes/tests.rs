@@ -2,6 +2,7 @@
 
 mod aliases;
 mod lent_token;
+mod nomad;
 
 use super::caller::NOT_LOCAL;
 use super::*;

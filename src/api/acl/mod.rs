@@ -2,7 +2,8 @@
 //!
 //! Source: Nomad `nomad/acl_endpoint.go`.
 
-pub(super) mod consul;
+pub(crate) mod consul;
+pub(crate) mod jwt;
 pub(super) mod one_time;
 pub(super) mod policies;
 pub(super) mod roles;
@@ -59,7 +60,7 @@ pub(super) fn begin<T: Msg>(
 
 /// Returns the keys that blocking queries on tokens, policies and roles watch.
 fn watch_keys() -> Vec<WatchKey> {
-    vec![WatchKey::acl()]
+    vec![WatchKey::acl(), WatchKey::logins()]
 }
 
 /// ACL.Bootstrap. Succeeds once; a repeat needs the previous bootstrap's index in the data directory's reset file.

@@ -67,10 +67,12 @@ impl WrittenObjects {
                 named(roles.iter().map(|role| id_or_name(state.role(&role.id).is_some(), &role.id, &role.name)))
             }
             Command::AclUpsertPolicies { policies } => named(policies.iter().map(|policy| &policy.name)),
-            Command::ConsulAclWrite { changes, .. } => {
+            Command::ConsulAclWrite { changes, .. } | Command::ConsulAuthWrite { changes, .. } => {
                 let (policies, roles) = (changes.policies.iter(), changes.roles.iter());
                 let names = policies.map(|policy| &policy.name).chain(roles.map(|role| &role.name));
-                let stored = names.chain(changes.tokens.iter().map(|token| &token.accessor_id));
+                let names = names.chain(changes.methods.iter().map(|method| &method.name));
+                let ids = changes.tokens.iter().map(|token| &token.accessor_id);
+                let stored = names.chain(ids).chain(changes.binding_rules.iter().map(|rule| &rule.id));
                 let operation = match (changes.stored_count(), changes.deleted().count()) {
                     (_, 0) => "store",
                     (0, _) => "delete",
@@ -78,6 +80,7 @@ impl WrittenObjects {
                 };
                 named(stored.chain(changes.deleted())).by(operation)
             }
+            Command::ConsulLogin { token, .. } => named([&token.auth_method, &token.subject]),
             Command::NamespaceUpsert { namespaces } => named(namespaces.iter().map(|namespace| &namespace.name)),
             Command::NodePoolUpsert { pools } => named(pools.iter().map(|pool| &pool.name)),
             Command::CheckAndSet { write, .. } => match write {

@@ -294,6 +294,7 @@ pub(crate) fn may_be_allowed(method: &str, auth_token: &str, state: &State, ctx:
     }
     identify_for_consul(auth_token, state, ctx).is_ok_and(|Authorization { identity, acl }| match permission {
         "management" => acl.management,
+        "acl, or management" => acl.management || acl.writes_consul_acls().is_some(),
         rule if rule.contains(':') => {
             acl.management || !acl.policies.is_empty() || matches!(identity, Identity::Node(_))
         }

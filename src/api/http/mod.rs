@@ -33,6 +33,7 @@ pub(crate) use self::consul::{StoredCheck, stored_check, stored_service};
 pub(crate) use self::origin_policy::{OriginPolicy, is_health_check};
 pub(crate) use self::origin_policy::{token_of, token_to_verify};
 pub(crate) use self::probes::{PROBE_HEADER, is_probe};
+pub(crate) use self::query::go_duration;
 use self::query::{Query, percent_decode};
 pub(crate) use self::render::{MetaHeaders, Rendering};
 pub(crate) use self::reply::PATH_RULE;

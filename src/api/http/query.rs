@@ -288,7 +288,7 @@ pub(super) fn parse_bool(text: &str) -> Result<bool, String> {
 }
 
 /// Parses a Go duration string, with an optional sign, into nanoseconds.
-pub(super) fn go_duration(text: &str) -> Option<i64> {
+pub(crate) fn go_duration(text: &str) -> Option<i64> {
     let (negative, rest) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(text)),

@@ -98,6 +98,9 @@ const CONSUL: RowSchema = RowSchema {
     is_consuls: true,
 };
 
+/// The claims that a binding rule selects by.
+const CLAIMS: RowSchema = RowSchema { fields: &[], maps: &["value", "list"], is_consuls: false };
+
 /// An expression, for one pass over a list.
 #[derive(Debug)]
 pub(in crate::api) struct Filter {
@@ -177,6 +180,11 @@ impl Filter {
     /// Like [`Filter::matches_row`], for a row of Consul's API, whose metadata may lack any key.
     pub(in crate::api) fn matches_consul_row(&self, row: &[u8]) -> Result<bool, String> {
         self.passes(row, &CONSUL)
+    }
+
+    /// Like [`Filter::matches_row`], for the claims of a login, any of which may be absent.
+    pub(in crate::api) fn matches_claims(&self, claims: &[u8]) -> Result<bool, String> {
+        self.passes(claims, &CLAIMS)
     }
 }
 

@@ -214,6 +214,7 @@ impl World {
             | Outcome::ProposeFromReserve(_)
             | Outcome::Queue(_)
             | Outcome::MakeKey { .. }
+            | Outcome::FetchKeys(_)
             | Outcome::Cluster { .. }) => CallResult::Other(other),
         }
     }

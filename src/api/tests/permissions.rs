@@ -31,7 +31,9 @@ fn wants(name: &str) -> Requirement {
         "a token" => Requirement::Token,
         "own secret" | "own session" => Requirement::Proof,
         "filtered" => Requirement::CutDown,
-        "management" | "own, or management" | "a join token, or management" => Requirement::Management,
+        "management" | "own, or management" | "a join token, or management" | "acl, or management" => {
+            Requirement::Management
+        }
         _ => match right.split(':').next() {
             // Rules for variables are part of a namespace's rules.
             Some("variables") => Requirement::Rule("namespace"),

@@ -535,6 +535,7 @@ impl<M: Machine> EventLoop<M> {
             InboxMessage::Reloaded(result) => self.end_reload(result),
             InboxMessage::ServicesRead(result) => self.end_services_reload(result),
             InboxMessage::Succeeded(result) => self.end_succession(result),
+            InboxMessage::KeysFetched(source, result) => self.feed(Input::KeysFetched(source, result)),
             InboxMessage::Renewed(result) => self.end_renewal(result),
             InboxMessage::PublicCertificateRead(reading) => self.end_public_reading(*reading),
             InboxMessage::BackedUp(report) => self.feed(Input::BackedUp(*report)),

@@ -11,8 +11,8 @@ use crate::edge::enrolment::renew::{self, RenewalResult};
 use crate::edge::workers::audit::Audit;
 use crate::edge::workers::file_worker::FileRequest;
 use crate::edge::workers::inbox::InboxMessage;
-use crate::edge::workers::logging;
 use crate::edge::workers::reload::{LoadedConfig, Reloader, ServiceFiles};
+use crate::edge::workers::{key_fetch, logging};
 
 impl<M: Machine> EventLoop<M> {
     pub(super) fn drain_outputs(&mut self) {
@@ -86,6 +86,11 @@ impl<M: Machine> EventLoop<M> {
                 let Services { reloader: Some(reloader), keyring, post, .. } = &self.services else { return };
                 if let Err(error) = renew::start(*order, reloader.config(), keyring.clone(), post) {
                     self.follow_ups.push_back(Input::Renewed(Box::new(Err(error.to_string().into()))));
+                }
+            }
+            Output::FetchKeys { source, delay } => {
+                if let Err(error) = key_fetch::start(source.clone(), delay, &self.services.post) {
+                    self.follow_ups.push_back(Input::KeysFetched(source, Err(error.to_string())));
                 }
             }
             Output::Backup(request) => {

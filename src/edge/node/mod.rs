@@ -38,6 +38,7 @@ use self::command::Commands;
 use self::host_info::HostInfo;
 pub(in crate::edge) use self::probe::CheckTls;
 use self::probe::Prober;
+pub(in crate::edge) use self::probe::download;
 pub(crate) use self::probe::{server_verifier, verifier_of};
 pub(in crate::edge) use self::state_dir::check_state_dir;
 use self::stats::Sampler;

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crossbeam_channel::{Receiver, Sender};
 use mio::{Registry, Token, Waker};
 
+use crate::api::acl::jwt::keys::KeySource;
 use crate::api::auth::identity::Signer;
 use crate::api::var::encryption::VariableCipher;
 use crate::base::id::CallId;
@@ -18,6 +19,7 @@ use crate::edge::tls::public::Reading;
 use crate::server::io::{JobOutcome, NodeInput, ServerOrder};
 use crate::server::tasks::backups::BackupReport;
 use crate::state::State;
+use crate::wire::body::consul_acl::JwtKey;
 use crate::wire::raft::KeyFile;
 
 use super::reload::{LoadedConfig, ServiceFiles};
@@ -68,6 +70,8 @@ pub(crate) enum InboxMessage {
     },
     /// The ticket of a sync of the audit log, and whether its lines are on disk.
     AuditSynced(u64, bool),
+    /// The keys of an auth method were fetched, or that failed.
+    KeysFetched(KeySource, Result<Vec<JwtKey>, String>),
     /// Nothing to handle. Dropping this shows its sender that the loop has handled its earlier messages.
     Receipt(Sender<()>),
     /// A signing key was loaded or generated, or that failed.

@@ -7,6 +7,7 @@ mod fair_queue;
 pub(crate) mod file_worker;
 pub(crate) mod handler_pool;
 pub(crate) mod inbox;
+pub(super) mod key_fetch;
 pub(crate) mod keyring;
 pub(crate) mod logging;
 pub(crate) mod reload;

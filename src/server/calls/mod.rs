@@ -5,6 +5,7 @@ pub(super) mod audit;
 pub(super) mod handlers;
 pub(super) mod http;
 pub(super) mod jobs;
+pub(super) mod key_fetches;
 pub(super) mod parsing;
 pub(super) mod proposing;
 pub(super) mod quotas;

@@ -27,6 +27,7 @@ use crate::server::calls::handlers::{self, is_heavy};
 use crate::server::calls::http::HttpWork;
 use crate::server::calls::http::Scraper;
 use crate::server::calls::jobs::JobPurpose;
+use crate::server::calls::key_fetches;
 use crate::server::calls::parsing::SCANNED_BYTES_MAX;
 use crate::server::calls::proposing;
 use crate::server::calls::reloads;
@@ -332,6 +333,7 @@ impl Server {
                 Next::Wait
             }
             Outcome::MakeKey { finish } => self.make_key(now, id, finish),
+            Outcome::FetchKeys(wait) => self.key_fetches.await_keys(context!(self, now), id, wait),
             Outcome::Cluster { change, reply } => self.peers.change_cluster(context!(self, now), id, change, *reply),
         }
     }
@@ -391,6 +393,7 @@ impl Server {
             let next = match cx.calls.active(id).map(|active| active.step()) {
                 Some(Step::Forwarded(_)) => self.forwarding.on_forward_timeout(cx, id),
                 Some(Step::AtNode { .. }) => self.forwarding.on_node_due(cx, id),
+                Some(Step::FetchingKeys { .. }) => key_fetches::end_wait(cx.calls, id),
                 Some(Step::Reloading { .. }) => Next::Fail(reloads::overdue()),
                 Some(Step::ChangingMembership { .. }) => Next::fail(super::relay::membership::NOT_ADMITTED),
                 Some(Step::Queued { .. }) => {

@@ -120,6 +120,9 @@ impl Server {
                 self.reloads.on_reload_ended(context!(self, now), result)
             }
             Input::ServicesReloaded(result) => self.on_node_setup(now, result),
+            Input::KeysFetched(source, result) => {
+                self.ctx.fetched_keys = self.key_fetches.on_fetched(context!(self, now), source, result);
+            }
             Input::Renewed(result) => self.on_renewed(now, *result),
             Input::Stop => self.on_stop(now),
             Input::Leave => self.on_leave(now),

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::api::acl::jwt::keys::KeySource;
 use crate::api::auth::identity::Signer;
 use crate::api::http::RenderOptions;
 use crate::api::operator::archive_stream::ArchiveStream;
@@ -29,6 +30,7 @@ use crate::conn::Security;
 use crate::conn::tls::TlsClient;
 use crate::consensus::{Notice, Proposal};
 use crate::state::State;
+use crate::wire::body::consul_acl::JwtKey;
 use crate::wire::http::HttpReply;
 use crate::wire::raft::KeyFile;
 
@@ -228,6 +230,8 @@ pub enum Input<'a> {
     ReloadEnded(Result<Vec<String>, String>),
     /// An [`Output::ReloadServices`] has ended. Holds the node's new setup, or the reason why the old one stays.
     ServicesReloaded(Result<Arc<NodeSetup>, String>),
+    /// The result of [`Output::FetchKeys`].
+    KeysFetched(KeySource, Result<Vec<JwtKey>, String>),
     /// The result of [`Output::Renew`].
     Renewed(Box<Result<Renewed, RenewalError>>),
     /// SIGTERM or SIGINT: drain and stop; the second one ends at once.
@@ -559,6 +563,13 @@ pub enum Output {
     Node(NodeOutput),
     /// Stores the servers in the state directory of a node agent. Not answered.
     RememberServers(Box<KnownServers>),
+    /// Fetches the keys of an auth method. Always answered with [`Input::KeysFetched`].
+    FetchKeys {
+        /// The place of the keys.
+        source: KeySource,
+        /// The time to wait first.
+        delay: Duration,
+    },
     /// Gets and stores a new certificate. Answered with [`Input::Renewed`].
     Renew(Box<RenewalOrder>),
     /// Ends the service manager's wait for the start, because the process will not serve until an operator acts.

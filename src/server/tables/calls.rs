@@ -261,6 +261,8 @@ pub(in crate::server) enum Step {
     Queued { deadline: Instant },
     /// Waiting for a key to be on disk, and then in the log.
     MakingKey,
+    /// Waiting for the keys of an auth method.
+    FetchingKeys { deadline: Instant },
     /// Waiting for the result of a reload.
     Reloading { deadline: Instant },
     /// Waiting for this process to join or leave a cluster.
@@ -363,9 +365,10 @@ impl Call {
                 Step::Reloading { deadline } | Step::ChangingMembership { deadline } | Step::Sharing { deadline } => {
                     Some(*deadline)
                 }
-                Step::CatchingUp { deadline } | Step::Queued { deadline } | Step::AtNode { deadline, .. } => {
-                    Some(*deadline)
-                }
+                Step::CatchingUp { deadline }
+                | Step::FetchingKeys { deadline }
+                | Step::Queued { deadline }
+                | Step::AtNode { deadline, .. } => Some(*deadline),
                 Step::Forwarded(elsewhere) => Some(elsewhere.deadline),
                 Step::Running { .. }
                 | Step::Ready(_)

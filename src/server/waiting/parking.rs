@@ -208,6 +208,7 @@ impl Parking {
             | Outcome::ToNode(_)
             | Outcome::Queue(_)
             | Outcome::MakeKey { .. }
+            | Outcome::FetchKeys(_)
             | Outcome::Cluster { .. } => {
                 self.resolve(cx.outputs, group, Reply::error(ErrorKind::Other, "internal error"));
             }

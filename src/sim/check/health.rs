@@ -20,7 +20,7 @@ fn is_write(operation: &Operation) -> Option<bool> {
     match &operation.asked {
         _ if operation.client == SERVER => None,
         Request::Ping | Request::CallNode { .. } | Request::Transfer { .. } | Request::Remove { .. } => None,
-        Request::Var(VarRequest::Glance { .. }) | Request::Key(_) => None,
+        Request::Var(VarRequest::Glance { .. }) | Request::Key(_) | Request::Login(_) => None,
         Request::Session(_) => Some(true),
         request => Some(request.writes()),
     }

@@ -143,6 +143,7 @@ impl Node {
             Request::Ping | Request::Get { .. } | Request::List { .. } | Request::CallNode { .. } => return Some(self),
             Request::Var(_) | Request::Key(_) | Request::Transfer { .. } | Request::Remove { .. } => return Some(self),
             Request::Stamped(_)
+            | Request::Login(_)
             | Request::Session(_)
             | Request::Kv(_)
             | Request::Service(_)

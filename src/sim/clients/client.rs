@@ -203,7 +203,7 @@ impl Client {
             return self.act_after(cx, lane, Duration::from_millis(100));
         };
         self.seq += 1;
-        let (method, body) = requests::request(&request, &cx.fleet);
+        let (method, body) = requests::request(&request, &cx.fleet, cx.options.has_logins);
         transport.call(stream, self.seq, method, &body);
         let life = cx.life_at(self.host);
         let operation = cx.history.ask(self.number, life, now, request.clone());
@@ -358,7 +358,7 @@ impl Client {
             Ok(Some(reply)) => reply,
             Err(why) => return self.garbled(cx, &why),
         };
-        let (method, _) = requests::request(request, &[]);
+        let (method, _) = requests::request(request, &[], false);
         if head.seq != *seq || head.service_method != method {
             let why = format!("asked {seq} {method}, answered {} {}", head.seq, head.service_method);
             return self.garbled(cx, &why);

@@ -5,6 +5,7 @@ pub(crate) mod client;
 pub(crate) mod keepers;
 mod keys;
 pub(crate) mod kv;
+pub(crate) mod logins;
 pub(crate) mod requests;
 mod restorer;
 pub(crate) mod services;

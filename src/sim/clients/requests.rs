@@ -16,6 +16,7 @@ use crate::wire::body::operator::{LeadershipTransferResponse, RaftPeerByIdReques
 use crate::wire::body::query::{GenericResponse, QueryOptions, WriteRequest};
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw, Result};
 
+use super::logins::{LoginRequest, ROOT};
 use super::{keys, sessions, variables};
 use crate::sim::context::FleetNode;
 use crate::sim::history::{NodeNumber, Reply, Request, Seen};
@@ -26,12 +27,12 @@ use crate::sim::options::REGION;
 pub(crate) const NONCE: &str = "sim.nonce";
 
 /// Returns the method and encoded body of a request.
-pub(crate) fn request(request: &Request, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) {
+pub(crate) fn request(request: &Request, fleet: &[FleetNode], has_acls: bool) -> (&'static str, Vec<u8>) {
     let of = |node: &NodeNumber| fleet.get(*node);
     let id = |node: &NodeNumber| of(node).map_or_else(String::new, |node| node.id.clone());
     let secret = |node: &NodeNumber| of(node).map_or_else(String::new, |node| node.secret.clone());
     let by_node = |node: &NodeNumber| WriteRequest { auth_token: secret(node), ..write_request() };
-    let write = write_request();
+    let write = WriteRequest { auth_token: if has_acls { ROOT } else { "" }.to_owned(), ..write_request() };
     let meta = |nonce: &u64| BTreeMap::from([(NONCE.to_owned(), nonce.to_string())]);
     match request {
         Request::Ping => ("Status.Ping", vec![0x80]),
@@ -115,6 +116,7 @@ pub(crate) fn request(request: &Request, fleet: &[FleetNode]) -> (&'static str, 
             let request = RaftPeerByIdRequest { id: server_id(*host), write };
             ("Operator.RaftRemovePeerByID", request.to_bytes())
         }
+        Request::Login(request) => request.encode(),
         Request::Var(request) => variables::request(request),
         Request::Stamped(stamped) => sessions::stamped_request(stamped),
         Request::Session(request) => sessions::request(request),
@@ -274,6 +276,7 @@ pub(crate) fn answer(request: &Request, body: &[u8], fleet: &[FleetNode]) -> std
             if right { Ok(Reply::Fine) } else { Err(format!("{request:?} was answered with {:?}", reply.to)) }
         }
         Request::Remove { .. } | Request::Key(_) => Ok(Reply::Fine),
+        Request::Login(_) => LoginRequest::decode_reply(body).map_err(undecodable),
         Request::Var(request) => variables::answer(request, body).map(Reply::Var),
         Request::Stamped(stamped) => variables::answer(&stamped.write, body).map(Reply::Var),
         Request::Session(request) => sessions::answer(request, body),

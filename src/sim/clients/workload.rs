@@ -7,6 +7,7 @@ use crate::state::node::NodeStatus;
 
 use super::keepers::{Follower, Keeper, Locker};
 use super::kv::KvRole;
+use super::logins::JobRunner;
 use super::services::ServiceRole;
 use super::sessions::SessionRole;
 use crate::sim::context::SimContext;
@@ -63,6 +64,8 @@ pub(crate) enum Role {
     Restorer(bool),
     /// Rotates and removes keys.
     KeyOperator,
+    /// Logs in and out.
+    JobRunner(JobRunner),
     /// Writes exactly once.
     Once(SessionRole),
     /// Uses Consul's keys and sessions.
@@ -157,6 +160,7 @@ impl Role {
                 true => LaneAction::Restore,
                 false => LaneAction::Sleep(cx.rng.jitter(Duration::from_secs(20))),
             },
+            Role::JobRunner(runner) => LaneAction::Ask(Request::Login(runner.next(cx))),
             Role::Once(once) => once.next(cx),
             Role::Kv(role) => role.next(cx),
             Role::Service(role) => role.next(cx),
@@ -218,6 +222,10 @@ impl Role {
                 }
                 // A transfer is not asked for again, whatever became of it.
                 if matches!(request, Request::Transfer { .. }) { ADMINISTRATOR_LOOKS } else { Duration::from_secs(1) }
+            }
+            Role::JobRunner(runner) => {
+                runner.learn(request, outcome);
+                cx.rng.jitter(Duration::from_millis(500))
             }
             Role::Once(once) => once.learn(cx, request, outcome),
             Role::Kv(role) => role.learn(cx, request, outcome),

@@ -29,6 +29,7 @@ use super::site::{HostNumber, replica_id, server_id};
 use super::sockets::Socket;
 use super::writer::ConsensusThread;
 use crate::sim::agents::registrants::LocalCall;
+use crate::sim::clients::logins;
 use crate::sim::context::{Event, ProcessEvent, SimContext};
 use crate::sim::history::{OperationId, Outcome, Reply, Request, SERVER};
 use crate::sim::mutants::cluster::ClusterMutants;
@@ -254,6 +255,10 @@ impl Process {
                 let wait = cx.a_while(Duration::from_millis(50));
                 cx.after(wait, Event::Process(self.life, ProcessEvent::SigningKey(key_id, fresh)));
             }
+            Output::FetchKeys { source, delay } => {
+                let wait = delay + cx.a_while(Duration::from_millis(300));
+                cx.after(wait, Event::Process(self.life, ProcessEvent::KeysFetched(source)));
+            }
             Output::ForgetKey { key_id } => self.set_key_aside(cx, &key_id),
             Output::Log { text, .. } => {
                 cx.trace.bytes(text.as_bytes());
@@ -432,6 +437,10 @@ impl Process {
             ProcessEvent::RunJob(key) => self.jobs.run(cx, self.life, key, &self.current_state),
             ProcessEvent::Ran(job, outcome) => self.feed(cx, Input::Ran { job, outcome: *outcome }),
             ProcessEvent::SigningKey(wanted, fresh) => self.signing_key(cx, wanted, fresh),
+            ProcessEvent::KeysFetched(source) => {
+                let result = logins::fetch(cx, &source);
+                self.feed(cx, Input::KeysFetched(source, result));
+            }
             ProcessEvent::Node(input) => self.feed(cx, Input::Node(input)),
             ProcessEvent::ReloadAgent => self.reload_agent(cx),
             ProcessEvent::Flush => self.flush(cx),

@@ -5,12 +5,14 @@
 //! Source: Consul 1.22 `acl`.
 
 mod parse;
+mod templates;
 mod translation;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
+pub(crate) use self::templates::TEMPLATES;
 pub(crate) use self::translation::equivalent;
 
 /// A kind of resource whose rules have names. Those for sessions and agents name a node.
@@ -95,6 +97,7 @@ impl NameRules {
 pub(crate) struct ConsulRules {
     /// The rules by [`Resource`].
     named: [NameRules; 5],
+    acl: Option<Level>,
     operator: Option<Level>,
     /// Whether the policy has `operator = "write"`, which allows only `force-leave` of a client.
     writes_operator: bool,
@@ -129,7 +132,7 @@ impl ConsulRules {
         rules
     }
 
-    /// Returns the rules that do not have their effect here, in the order of the text, such as `acl = "write"`.
+    /// Returns the rules that do not have their effect here, in the order of the text, such as `mesh = "write"`.
     pub(crate) fn ignored(&self) -> Vec<String> {
         self.ignored.clone()
     }
@@ -197,6 +200,11 @@ impl ConsulAcl {
     /// Returns the decision about reading the cluster's configuration, or `None` without a rule.
     pub(super) fn decide_operator(&self) -> Option<bool> {
         self.policies.iter().filter_map(|policy| policy.operator).max().map(|level| level.grants(Need::Read))
+    }
+
+    /// Returns the decision about Consul's ACLs, or `None` without a rule.
+    pub(super) fn decide_acl(&self, need: Need) -> Option<bool> {
+        self.policies.iter().filter_map(|policy| policy.acl).max().map(|level| level.grants(need))
     }
 
     /// Returns the decision about `force-leave`, or `None` without a rule.

@@ -59,7 +59,7 @@ pub(crate) fn with_digests(
                 replace(&mut token.secret_id, source, Some(Holder::Token(&token.accessor_id)));
             }
         }
-        Command::ConsulAclWrite { changes, .. } => {
+        Command::ConsulAclWrite { changes, .. } | Command::ConsulAuthWrite { changes, .. } => {
             for token in &mut changes.tokens {
                 replace(&mut token.secret_id, source, Some(Holder::Token(&token.accessor_id)));
             }
@@ -69,6 +69,9 @@ pub(crate) fn with_digests(
         | Command::MachineProfileEnrol { token, .. }
         | Command::ExpiringProfileEnrol { token, .. }
         | Command::EnrolmentTokenReplace { token, .. } => {
+            replace(&mut token.secret_id, source, Some(Holder::Token(&token.accessor_id)));
+        }
+        Command::ConsulLogin { token, .. } => {
             replace(&mut token.secret_id, source, Some(Holder::Token(&token.accessor_id)));
         }
         Command::AuthorityReplace(new) => replace(&mut new.key, source, Some(Holder::Authority)),
@@ -106,12 +109,15 @@ pub(crate) fn has_secret(command: &Command) -> bool {
         Command::LocksExpire { locks } => locks.iter().any(|name| is_secret(&name.lock_id)),
         Command::AclBootstrap { token, .. } => is_secret(&token.secret_id),
         Command::AclUpsertTokens { tokens } => tokens.iter().any(|token| is_secret(&token.secret_id)),
-        Command::ConsulAclWrite { changes, .. } => changes.tokens.iter().any(|token| is_secret(&token.secret_id)),
+        Command::ConsulAclWrite { changes, .. } | Command::ConsulAuthWrite { changes, .. } => {
+            changes.tokens.iter().any(|token| is_secret(&token.secret_id))
+        }
         Command::Enrol { token: Some(token), .. }
         | Command::EnrolReplacing { token: Some(token), .. }
         | Command::MachineProfileEnrol { token, .. }
         | Command::ExpiringProfileEnrol { token, .. }
         | Command::EnrolmentTokenReplace { token, .. } => is_secret(&token.secret_id),
+        Command::ConsulLogin { token, .. } => is_secret(&token.secret_id),
         Command::AuthorityReplace(new) => is_secret(&new.key),
         Command::OneTimeTokenUpsert { token } => is_secret(&token.one_time_secret_id),
         Command::OneTimeTokenTake { secret_id } => is_secret(secret_id),

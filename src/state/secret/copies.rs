@@ -164,18 +164,26 @@ impl State {
             Command::AclDeleteTokens { accessor_ids } | Command::AclExpireTokens { accessor_ids } => {
                 accessor_ids.iter().flat_map(|id| [Holder::Token(id).key(), Holder::OneTime(id).key()]).collect()
             }
-            Command::ConsulAclWrite { changes, .. } => {
+            Command::ConsulAuthWrite { changes, .. } if !changes.deleted_methods.is_empty() => {
+                self.keys_of_copies(Holder::Token("")).chain(self.keys_of_copies(Holder::OneTime(""))).collect()
+            }
+            Command::ConsulAclWrite { changes, .. } | Command::ConsulAuthWrite { changes, .. } => {
                 let deleted = changes.deleted_tokens.iter();
                 deleted.flat_map(|id| [Holder::Token(id).key(), Holder::OneTime(id).key()]).collect()
             }
             Command::OneTimeTokenUpsert { .. } | Command::OneTimeTokenTake { .. } | Command::OneTimeTokensExpire => {
-                let first: Arc<str> = Holder::OneTime("").key().into();
-                let keys = self.secret_copies.rows.range(Arc::clone(&first)..).map(|(key, _)| key.to_string());
-                keys.take_while(|key| key.starts_with(&*first)).collect()
+                self.keys_of_copies(Holder::OneTime("")).collect()
             }
             _ => return,
         };
         self.drop_unheld(keys);
+    }
+
+    /// Returns the keys of the copies whose holders are of the kind of `unnamed`.
+    fn keys_of_copies(&self, unnamed: Holder<'_>) -> impl Iterator<Item = String> + use<'_> {
+        let first: Arc<str> = unnamed.key().into();
+        let keys = self.secret_copies.rows.range(Arc::clone(&first)..).map(|(key, _)| key.to_string());
+        keys.take_while(move |key| key.starts_with(&*first))
     }
 
     /// Drops the copies of a token that has been deleted.

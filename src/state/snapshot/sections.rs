@@ -75,6 +75,7 @@ sections! {
     var::history::rows::SECTION => history,
     recovery::SECTION => recovery,
     absent_servers::SECTION => absent_servers,
+    acl::consul_tables::auth::SECTION,
 }
 
 // Checks the list at compile time.

@@ -1,6 +1,9 @@
 //! Consul's policies, roles and tokens, as the log, snapshots and the `Holdfast.ConsulACL*` methods have them.
 
+use crate::wire::body::consul_acl::MANAGEMENT_POLICY_ID;
 use crate::wire_structs;
+
+use super::consul_auth::{ConsulAuthMethod, ConsulBindingRule};
 
 wire_structs! {
     /// A policy. The built-in one always exists, and only its name and description can be written.
@@ -45,6 +48,16 @@ wire_structs! {
         datacenter: String = "Datacenter",
     }
 
+    /// One of Consul's built-in templated policies.
+    pub struct ConsulTemplate {
+        /// Name of the template, such as `builtin/dns`.
+        template: String = "TemplateName",
+        /// The template's variable `Name`, if it has one.
+        variable: String = "Variable",
+        /// The datacenters in which the policy applies; empty for all.
+        datacenters: Vec<String> = "Datacenters",
+    }
+
     /// A role.
     pub struct ConsulRole {
         /// A UUID.
@@ -63,6 +76,10 @@ wire_structs! {
         create_index: u64 = "CreateIndex",
         /// Index of the last change. Ignored in a write.
         modify_index: u64 = "ModifyIndex",
+        + {
+            /// The role's templated policies.
+            templates: Vec<ConsulTemplate> = "TemplatedPolicies",
+        }
     }
 
     /// A token. The anonymous one always exists, and neither expires nor gets another secret.
@@ -94,6 +111,14 @@ wire_structs! {
         create_index: u64 = "CreateIndex",
         /// Index of the last change. Ignored in a write.
         modify_index: u64 = "ModifyIndex",
+        + {
+            /// The token's templated policies.
+            templates: Vec<ConsulTemplate> = "TemplatedPolicies",
+            /// The auth method, if the token is from a login. Such a token is never a management token.
+            auth_method: String = "AuthMethod",
+            /// The claim `sub` of that login, if it is known.
+            subject: String = "Subject",
+        }
     }
 
     /// Changes that are applied together: first the deletions, then policies, roles and tokens.
@@ -113,17 +138,56 @@ wire_structs! {
         /// Unless empty, the datacenter by which the limits of policies and identities are judged from now on. An
         /// import gives that of Consul. Until then, each server takes its own.
         datacenter: String = "Datacenter",
+        + {
+            /// The auth methods to store, before anything that names them.
+            methods: Vec<ConsulAuthMethod> = "AuthMethods",
+            /// The binding rules to store.
+            binding_rules: Vec<ConsulBindingRule> = "BindingRules",
+            /// Names of the auth methods to delete, together with their rules and tokens.
+            deleted_methods: Vec<String> = "DeletedAuthMethods",
+            /// IDs of the binding rules to delete.
+            deleted_binding_rules: Vec<String> = "DeletedBindingRules",
+        }
+    }
+}
+
+impl ConsulRole {
+    /// Whether the role has the built-in management policy.
+    pub(crate) fn links_management(&self) -> bool {
+        self.policies.iter().any(|link| link.id == MANAGEMENT_POLICY_ID)
+    }
+
+    /// Returns the number of the role's links, identities and templated policies.
+    pub(crate) fn grant_count(&self) -> usize {
+        self.policies.len() + self.service_identities.len() + self.node_identities.len() + self.templates.len()
+    }
+}
+
+impl ConsulToken {
+    /// Returns the number of the token's links, identities and templated policies.
+    pub(crate) fn grant_count(&self) -> usize {
+        let identities = self.service_identities.len() + self.node_identities.len() + self.templates.len();
+        self.policies.len() + self.roles.len() + identities
     }
 }
 
 impl ConsulAclChanges {
     /// Returns the number of objects that are stored.
     pub(crate) fn stored_count(&self) -> usize {
-        self.policies.len() + self.roles.len() + self.tokens.len()
+        self.policies.len() + self.roles.len() + self.tokens.len() + self.methods.len() + self.binding_rules.len()
     }
 
-    /// Returns the IDs of the objects that are deleted.
+    /// Returns the IDs of the objects that are deleted, and last the names of the auth methods.
     pub(crate) fn deleted(&self) -> impl Iterator<Item = &String> {
-        self.deleted_policies.iter().chain(&self.deleted_roles).chain(&self.deleted_tokens)
+        let ids = self.deleted_policies.iter().chain(&self.deleted_roles).chain(&self.deleted_tokens);
+        ids.chain(&self.deleted_binding_rules).chain(&self.deleted_methods)
+    }
+
+    /// Whether the changes use an extension, which `ConsulAclWrite` cannot carry.
+    pub(crate) fn is_extended(&self) -> bool {
+        use crate::wire::msgpack::Fields;
+        self.extension_count() > 0
+            || self.roles.iter().any(|role| role.extension_count() > 0)
+            || self.tokens.iter().any(|token| token.extension_count() > 0)
     }
 }

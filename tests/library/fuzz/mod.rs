@@ -6,6 +6,7 @@
 
 mod consul_files;
 mod http;
+mod jwt;
 mod links;
 mod recursors;
 mod server;

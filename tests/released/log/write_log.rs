@@ -22,8 +22,10 @@ use holdfast::internal::state::{ApplyResult, State, snapshot};
 use holdfast::internal::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval};
 use holdfast::internal::wire::entry::check::{CheckList, NodeReport};
 use holdfast::internal::wire::entry::consul_acl::{
-    ConsulAclChanges, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity, ConsulToken,
+    ConsulAclChanges, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity, ConsulTemplate,
+    ConsulToken,
 };
+use holdfast::internal::wire::entry::consul_auth::{ConsulAuthMethod, ConsulBindingRule, JwtKey};
 use holdfast::internal::wire::entry::enrolment::{
     Departures, EnrolledRole, Enrolment, Grant, JoinTerms, JoinTokenRecord, NewAuthority, Renewal,
 };
@@ -179,6 +181,7 @@ pub fn entries() -> Vec<Entry> {
     own_restore(&mut log);
     log.push(Command::ServersMayReturn { ids: names(&["b", "a"]) });
     restore_without_acls(&mut log);
+    logins(&mut log);
     log.entries
 }
 
@@ -1271,4 +1274,49 @@ fn restore_without_acls(log: &mut Log) {
     log.push(Command::RestoreBegin(RestoreBegin { id: 105, total_bytes: saved.len() as u64 }));
     log.push(Command::RestoreChunk(RestoreChunk { id: 105, offset: 0, bytes: Bytes(saved) }));
     log.push(Command::RestoreKeepingAcls { end, min_index: 0 });
+}
+
+/// Stores auth methods, rules and a templated policy, logs in, deletes a method with its rules and tokens, and restores it.
+fn logins(log: &mut Log) {
+    let write = |fill: &dyn Fn(&mut ConsulAclChanges)| {
+        let mut changes = Box::<ConsulAclChanges>::default();
+        fill(&mut changes);
+        Command::ConsulAuthWrite { changes, must_exist: None }
+    };
+    let key =
+        |id: &str| JwtKey { id: id.into(), kind: "Ed25519".into(), public: Bytes(vec![7; 32]), ..JwtKey::default() };
+    let method = |name: &str| ConsulAuthMethod {
+        name: name.into(),
+        config: "{}".into(),
+        keys: vec![key("a")],
+        ..<_>::default()
+    };
+    let rule = |method: &str| ConsulBindingRule { id: method.into(), auth_method: method.into(), ..<_>::default() };
+    let login = |id: &str, method_index: u64, keys: Vec<JwtKey>| {
+        let mut token = Box::<ConsulToken>::default();
+        (token.accessor_id, token.secret_id) = (id.into(), format!("secret of {id}"));
+        (token.auth_method, token.subject) = ("Jobs".into(), "web".into());
+        token.policies = vec![ConsulLink { id: "00000000-0000-0000-0000-000000000001".into(), ..<_>::default() }];
+        token.templates = vec![ConsulTemplate { template: "builtin/dns".into(), ..<_>::default() }];
+        Command::ConsulLogin { token, method_index, keys }
+    };
+    log.push(write(&|changes| changes.binding_rules = vec![rule("jobs")]));
+    log.push(write(&|changes| {
+        (changes.methods, changes.binding_rules) = (vec![method("Jobs"), method("ci")], vec![rule("jobs"), rule("ci")]);
+    }));
+    let stored = log.state.api_index().0;
+    log.push(login("l1", stored - 1, Vec::new()));
+    log.push(login("l1", stored, vec![key("b")]));
+    log.push(login("l1", stored, Vec::new()));
+    log.push(write(&|changes| changes.methods = vec![method("Jobs")]));
+    log.push(login("l2", stored, vec![key("c")]));
+    let saved = snapshot_bytes(&log.state);
+    log.push(write(&|changes| {
+        (changes.deleted_methods, changes.deleted_binding_rules) = (names(&["JOBS"]), names(&["ci"]))
+    }));
+    log.push(login("l3", stored, Vec::new()));
+    let end = RestoreEnd { id: 107, sha256: Bytes(digest(&SHA256, &saved).as_ref().into()) };
+    log.push(Command::RestoreBegin(RestoreBegin { id: 107, total_bytes: saved.len() as u64 }));
+    log.push(Command::RestoreChunk(RestoreChunk { id: 107, offset: 0, bytes: Bytes(saved) }));
+    log.push(Command::RestoreFinish { end, min_index: 0 });
 }

@@ -1,5 +1,10 @@
-//! Handlers that read Consul's policies, roles and tokens. Writes are in [`mod@write`].
+//! Handlers that read Consul's ACLs. Writes are in [`mod@write`], and logins in [`login`].
 
+mod authority;
+mod binding;
+pub(crate) mod login;
+mod methods;
+mod names;
 mod write;
 
 use crate::base::id::Index;
@@ -10,33 +15,29 @@ use crate::state::weight::Weight;
 use crate::wire::body::acl::AclToken;
 use crate::wire::body::consul_acl::{
     ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, ConsulAclReadRequest, ConsulAclResponse, ConsulLink, ConsulRole, ConsulToken,
-    MANAGEMENT_POLICY_ID, MANAGEMENT_POLICY_NAME, MAX_CHANGES, kind,
+    HIDDEN_SECRET, MANAGEMENT_POLICY_ID, MANAGEMENT_POLICY_NAME, MAX_CHANGES, kind,
 };
 use crate::wire::body::node::go_time_unix_nanos;
 use crate::wire::body::query::{GenericRequest, QueryMeta};
 use crate::wire::class::{ErrorKind, with_status};
 
+use self::authority::Authority;
+pub(in crate::api) use self::authority::may_see_written;
+pub(crate) use self::names::check_template;
 pub(in crate::api) use self::write::write;
 use super::{INITIAL_TOKEN_NAME, enabled, watch_keys};
 use crate::api::answer::{DENIED, HandlerError, HandlerResult, arguments, blocking, body, coded};
-use crate::api::auth::access::{Authorization, Identity, access, identify_for_consul};
+use crate::api::auth::access::{Identity, identify_for_consul};
 use crate::api::auth::stored::reveal;
 use crate::api::memory::check_list;
 use crate::api::{Ctx, Request};
 
-/// Checks that ACLs are on, and that the caller has a management token.
-fn manager(auth_token: &str, state: &State, ctx: &Ctx) -> Result<Authorization, HandlerError> {
-    enabled(ctx)?;
-    let access = access(auth_token, state, ctx)?;
-    access.require_management().map(|()| access)
-}
-
 /// Holdfast.ConsulACLRead.
 pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: ConsulAclReadRequest = arguments(request)?;
-    manager(&args.query.auth_token, state, ctx)?;
-    if !["", kind::POLICY, kind::ROLE, kind::TOKEN].contains(&args.kind.as_str()) {
-        return Err(coded(400, "Kind must be policy, role, token or empty"));
+    let (authority, _) = Authority::Reads.require(&args.query.auth_token, state, ctx)?;
+    if !args.kind.is_empty() && !kind::ALL.contains(&args.kind.as_str()) {
+        return Err(coded(400, format_args!("Kind must be empty, or one of {}", kind::ALL.join(", "))));
     }
     if args.ids.len() > MAX_CHANGES {
         return Err(coded(400, format_args!("a read takes at most {MAX_CHANGES} IDs")));
@@ -44,15 +45,20 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let index =
         state.consul_acl().index().max(if args.kind == kind::TOKEN { state.all_tokens_index() } else { Index(0) });
     blocking(request, ctx, &args.query, index, watch_keys, |meta| {
-        let mut found = selected(&args, state, ctx)?;
-        found.tokens.extend(initial_tokens(&args, state, ctx)?);
+        let mut found = selected(&args, authority, state, ctx)?;
+        found.tokens.extend(initial_tokens(&args, authority, state, ctx)?);
         Ok(body(&ConsulAclResponse { meta, ..found }))
     })
 }
 
 /// Returns the initial management tokens that a read of tokens selects. They are holdfast's own, but Consul's settings
 /// create them.
-fn initial_tokens(args: &ConsulAclReadRequest, state: &State, ctx: &Ctx) -> Result<Vec<ConsulToken>, HandlerError> {
+fn initial_tokens(
+    args: &ConsulAclReadRequest,
+    authority: Authority,
+    state: &State,
+    ctx: &Ctx,
+) -> Result<Vec<ConsulToken>, HandlerError> {
     let is_selected = args.role.is_empty() && ["", MANAGEMENT_POLICY_ID].contains(&&*args.policy);
     let all = match args.id.as_str() {
         _ if args.kind != kind::TOKEN || !args.ids.is_empty() || !is_selected => Vec::new(),
@@ -62,8 +68,12 @@ fn initial_tokens(args: &ConsulAclReadRequest, state: &State, ctx: &Ctx) -> Resu
     let is_initial = |token: &AclToken| token.name == INITIAL_TOKEN_NAME && !state.is_consul_token(&token.accessor_id);
     let initial = all.into_iter().filter(|token| token.is_management() && is_initial(&token.body));
     let shown = |token: &AclToken| {
-        let secret_id = args.secrets.then(|| reveal(Holder::Token(&token.accessor_id), &token.secret_id, state, ctx));
-        Ok(ConsulToken { secret_id: secret_id.transpose()?.unwrap_or_default(), ..in_consuls_form(token) })
+        let secret_id = match authority {
+            _ if !args.secrets => String::new(),
+            Authority::Manages => reveal(Holder::Token(&token.accessor_id), &token.secret_id, state, ctx)?,
+            _ => HIDDEN_SECRET.to_owned(),
+        };
+        Ok(ConsulToken { secret_id, ..in_consuls_form(token) })
     };
     initial.map(|token| shown(&token.body)).collect()
 }
@@ -72,7 +82,7 @@ fn initial_tokens(args: &ConsulAclReadRequest, state: &State, ctx: &Ctx) -> Resu
 pub(in crate::api) fn finish(kind: &str, id: &str, index: Index, state: &State, ctx: &Ctx) -> HandlerResult {
     let select = |secrets| {
         let args = ConsulAclReadRequest { kind: kind.to_owned(), id: id.to_owned(), secrets, ..Default::default() };
-        selected(&args, state, ctx)
+        selected(&args, Authority::Manages, state, ctx)
     };
     // An update has succeeded even if the key of the token's secret is lost.
     let is_update = state.consul_acl().token(id).is_some_and(|token| token.body.create_index < index.0);
@@ -119,21 +129,34 @@ pub(in crate::api) fn in_consuls_form(token: &AclToken) -> ConsulToken {
 }
 
 /// Returns the objects that a read selects.
-fn selected(args: &ConsulAclReadRequest, state: &State, ctx: &Ctx) -> Result<ConsulAclResponse, HandlerError> {
+fn selected(
+    args: &ConsulAclReadRequest,
+    authority: Authority,
+    state: &State,
+    ctx: &Ctx,
+) -> Result<ConsulAclResponse, HandlerError> {
     let tables = state.consul_acl();
     let has = |links: &[ConsulLink], id: &str| id.is_empty() || links.iter().any(|link| link.id == id);
     let policies = rows(args, kind::POLICY, tables.policies(), |id| tables.policy(id), |it| tables.policy_by_name(it));
     let mut roles = rows(args, kind::ROLE, tables.roles(), |id| tables.role(id), |name| tables.role_by_name(name));
     roles.retain(|role| has(&role.body.policies, &args.policy));
-    let mut tokens = rows(args, kind::TOKEN, tables.tokens(), |id| tables.token(id), |_| None);
+    let is_of_method = |name: &str| args.auth_method.is_empty() || args.auth_method.eq_ignore_ascii_case(name);
+    let methods = rows(args, kind::METHOD, tables.methods(), |name| tables.method(name), |_| None);
+    let mut rules = rows(args, kind::BINDING_RULE, tables.binding_rules(), |id| tables.binding_rule(id), |_| None);
+    rules.retain(|rule| is_of_method(&rule.auth_method));
+    let of_tokens = if args.kind == kind::LOGIN { kind::LOGIN } else { kind::TOKEN };
+    let mut tokens = rows(args, of_tokens, tables.tokens(), |id| tables.token(id), |_| None);
+    tokens.retain(|token| is_of_method(&token.body.auth_method));
     tokens.retain(|token| has(&token.body.policies, &args.policy) && has(&token.body.roles, &args.role));
     tokens.retain(|token| !token.view.is_expired(ctx.wall.unix_nanos()));
     let weights = policies.iter().map(|row| row.weight()).chain(roles.iter().map(|row| row.weight()));
+    let weights = weights.chain(methods.iter().map(|row| row.weight())).chain(rules.iter().map(|row| row.weight()));
     check_list(weights.chain(tokens.iter().map(|row| row.weight())), state, ctx)?;
     let with_secret = |token: &TokenRow| {
         let secret_id = match token.body.accessor_id.as_str() {
             _ if !args.secrets => String::new(),
             ANONYMOUS_ACCESSOR => ANONYMOUS_SECRET.to_owned(),
+            _ if !authority.reveals(&token.body, tables) => HIDDEN_SECRET.to_owned(),
             accessor => reveal(Holder::Token(accessor), &token.body.secret_id, state, ctx)?,
         };
         Ok(ConsulToken { secret_id, ..shown_token(token, tables) })
@@ -144,6 +167,8 @@ fn selected(args: &ConsulAclReadRequest, state: &State, ctx: &Ctx) -> Result<Con
         tokens: tokens.into_iter().map(with_secret).collect::<Result<_, HandlerError>>()?,
         datacenter: tables.datacenter(&ctx.server.datacenter).to_owned(),
         meta: QueryMeta::default(),
+        methods: methods.into_iter().cloned().collect(),
+        binding_rules: rules.into_iter().cloned().collect(),
     })
 }
 

@@ -11,20 +11,20 @@ use crate::state::acl::consul_tables::ConsulTables;
 use crate::state::secret::is_digest;
 use crate::wire::body::consul_acl::{
     ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, ConsulAclChanges, ConsulAclWriteRequest, ConsulLink, ConsulNodeIdentity,
-    ConsulPolicy, ConsulRole, ConsulServiceIdentity, ConsulToken, MANAGEMENT_POLICY_ID, MAX_CHANGES, kind, mode,
+    ConsulPolicy, ConsulRole, ConsulServiceIdentity, ConsulTemplate, ConsulToken, MANAGEMENT_POLICY_ID, MAX_CHANGES,
+    kind, mode,
 };
 use crate::wire::entry::Command;
 
-use super::{manager, shown_token};
+use super::authority::Authority;
+use super::names::{NAME_BYTES_MAX, TEXT_BYTES_MAX, check_length, check_template, is_identity_name, is_object_name};
+use super::{methods, shown_token};
 use crate::api::answer::{HandlerResult, arguments, coded};
 use crate::api::auth::owner::Owner;
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::{Ctx, Request};
 
-/// Maximum length of a name, and of a secret or a description, in bytes.
-const NAME_BYTES_MAX: usize = 256;
-const TEXT_BYTES_MAX: usize = 4096;
 /// Maximum number of links and identities of a role or a token.
 const LINKS_MAX: usize = 1024;
 /// The start of the IDs that Consul keeps for built-in objects.
@@ -35,27 +35,42 @@ type Checked<T = ()> = Result<T, String>;
 /// Holdfast.ConsulACLWrite.
 pub(in crate::api) fn write(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: ConsulAclWriteRequest = arguments(request)?;
-    let access = manager(&args.write.auth_token, state, ctx)?;
-    let ConsulAclWriteRequest { mode, mut changes, .. } = args;
+    let (authority, access) = Authority::Writes.require(&args.write.auth_token, state, ctx)?;
+    let (mode, mut changes) = (args.mode.trim_end_matches(mode::EXTENDED), args.changes);
+    // A copy may give a token another secret, and the datacenter decides which policies restrict a management token.
+    let is_import = (mode == mode::COPY && changes.stored_count() > 0) || !changes.datacenter.is_empty();
+    access.require(authority == Authority::Manages || !is_import)?;
     if changes.deleted_tokens.iter().any(|id| access.owner() == Owner::Token(id)) {
         return Err(coded(400, "Deletion of the request's authorization token is not permitted"));
     }
-    let must_exist = match mode.as_str() {
+    let must_exist = match mode {
         mode::COPY => None,
         mode::CREATE | mode::CLONE => Some(false),
         mode::UPDATE => Some(true),
         _ => return Err(coded(400, "Mode must be create, update, clone or empty")),
     };
-    let write = Write { mode: &mode, tables: state.consul_acl(), state, ctx };
+    let write = Write { mode, tables: state.consul_acl(), state, ctx };
     write.complete(&mut changes).map_err(|why| coded(400, why))?;
+    authority.permit(&changes, write.tables)?;
+    if let Some(method) = changes.methods.first_mut().filter(|_| mode != mode::COPY)
+        && let Some(wait) = methods::fetch_keys(method, request.last_run, ctx).map_err(|why| coded(400, why))?
+    {
+        return Ok(Outcome::FetchKeys(wait));
+    }
+    let method = changes.methods.first().map(|method| (kind::METHOD, &method.name));
+    let rule = changes.binding_rules.first().map(|rule| (kind::BINDING_RULE, &rule.id));
     let policy = changes.policies.first().map(|policy| (kind::POLICY, &policy.id));
     let role = changes.roles.first().map(|role| (kind::ROLE, &role.id));
     let token = changes.tokens.first().map(|token| (kind::TOKEN, &token.accessor_id));
-    let finish = match policy.or(role).or(token).filter(|_| must_exist.is_some()) {
+    let finish = match policy.or(role).or(token).or(method).or(rule).filter(|_| must_exist.is_some()) {
         Some((kind, id)) => Finish::ConsulAcl { kind: kind.to_owned(), id: id.clone() },
         None => Finish::WriteMeta,
     };
-    Ok(Outcome::Propose { command: Command::ConsulAclWrite { changes: Box::new(changes), must_exist }, finish })
+    let command = match Box::new(changes) {
+        changes if changes.is_extended() => Command::ConsulAuthWrite { changes, must_exist },
+        changes => Command::ConsulAclWrite { changes, must_exist },
+    };
+    Ok(Outcome::Propose { command, finish })
 }
 
 /// A write that is being checked.
@@ -77,9 +92,12 @@ impl Write<'_> {
             return Err(format!("a write of the mode {} takes one object", self.mode));
         }
         check_length("Datacenter", &changes.datacenter, NAME_BYTES_MAX)?;
-        if changes.deleted().any(|id| !is_uuid(id)) {
+        let id_count = changes.deleted().count() - changes.deleted_methods.len();
+        if changes.deleted().take(id_count).any(|id| !is_uuid(id)) {
             return Err("the ID to delete is not a valid UUID".to_owned());
         }
+        changes.deleted_methods.iter().try_for_each(|name| check_length("Name", name, NAME_BYTES_MAX))?;
+        methods::complete(changes, self.mode, self.tables, self.ctx)?;
         self.check_deleted_tokens(&changes.deleted_tokens)?;
         changes.policies.iter_mut().try_for_each(|policy| self.complete_policy(policy))?;
         let policies: BTreeSet<&str> = changes.policies.iter().map(|policy| policy.id.as_str()).collect();
@@ -120,11 +138,10 @@ impl Write<'_> {
             _ if !is_uuid(id) => return Err(format!("Invalid {kind}: ID is not a valid UUID")),
             _ => {}
         }
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_/".contains(&byte);
         if name.is_empty() {
             return Err(format!("Invalid {kind}: no Name is set"));
         }
-        if name.len() > NAME_BYTES_MAX || !name.bytes().all(is_allowed) {
+        if !is_object_name(name) {
             return Err(format!("Invalid {kind}: invalid Name. Only alphanumeric characters, '-' and '_' are allowed"));
         }
         check_length(&format!("Invalid {kind} {name}: Description"), description, TEXT_BYTES_MAX)
@@ -146,7 +163,7 @@ impl Write<'_> {
     fn complete_role(&self, role: &mut ConsulRole, written_policies: &BTreeSet<&str>) -> Checked {
         self.complete_head("Role", &mut role.id, &role.name, &role.description)?;
         role.policies = self.policy_links(&role.policies, written_policies)?;
-        check_identities(role.policies.len(), &role.service_identities, &role.node_identities)
+        check_identities(role.grant_count(), &role.service_identities, &role.node_identities, &role.templates)
             .map_err(|why| format!("Invalid Role {}: {why}", role.name))
     }
 
@@ -172,13 +189,17 @@ impl Write<'_> {
         let id_of = |name: &str| Some(self.tables.role_by_name(name)?.body.id.clone());
         token.roles =
             self.links("role", &token.roles, |id| roles.contains(id) || self.tables.role(id).is_some(), id_of)?;
-        let links = token.policies.len() + token.roles.len();
+        let ConsulToken { service_identities, node_identities, templates, .. } = &*token;
         check_length("Description", &token.description, TEXT_BYTES_MAX)
-            .and_then(|()| check_identities(links, &token.service_identities, &token.node_identities))
+            .and_then(|()| check_length("Subject", &token.subject, NAME_BYTES_MAX))
+            .and_then(|()| check_identities(token.grant_count(), service_identities, node_identities, templates))
             .map_err(|why| format!("Invalid Token {}: {why}", token.accessor_id))
     }
 
     fn complete_new_token(&self, token: &mut ConsulToken) -> Checked {
+        if !token.auth_method.is_empty() || !token.subject.is_empty() {
+            return Err("Invalid Token: only a login creates a token with an AuthMethod".to_owned());
+        }
         let now = self.ctx.wall.unix_nanos();
         for (nth, id) in [(0, &mut token.accessor_id), (1, &mut token.secret_id)] {
             if id.is_empty() {
@@ -205,6 +226,7 @@ impl Write<'_> {
         let ConsulToken { accessor_id, secret_id, .. } = token;
         if accessor_id == ANONYMOUS_ACCESSOR {
             secret_id.clear();
+            token.auth_method.clear();
             return Ok(());
         }
         if !is_uuid(accessor_id) {
@@ -235,6 +257,10 @@ impl Write<'_> {
         if !secret.is_empty() && !is_same_secret {
             return Err("Changing a token's SecretID is not permitted".to_owned());
         }
+        if !["", &known.auth_method].contains(&&*token.auth_method) {
+            return Err(format!("Cannot change AuthMethod of {accessor}"));
+        }
+        (token.auth_method, token.subject) = (known.auth_method.clone(), known.subject.clone());
         if token.local != known.local {
             return Err(format!("Cannot toggle local mode of {accessor}"));
         }
@@ -274,26 +300,25 @@ impl Write<'_> {
     }
 }
 
-fn check_length(what: &str, text: &str, bytes_max: usize) -> Checked {
-    if text.len() > bytes_max { Err(format!("{what} is longer than {bytes_max} bytes")) } else { Ok(()) }
-}
-
-/// Checks the identities of a role or a token that also has so many links.
-fn check_identities(links: usize, services: &[ConsulServiceIdentity], nodes: &[ConsulNodeIdentity]) -> Checked {
-    if links + services.len() + nodes.len() > LINKS_MAX {
+/// Checks the identities and templated policies of a role or a token that has so many of these and of links.
+fn check_identities(
+    count: usize,
+    services: &[ConsulServiceIdentity],
+    nodes: &[ConsulNodeIdentity],
+    templates: &[ConsulTemplate],
+) -> Checked {
+    if count > LINKS_MAX {
         return Err(format!("it has more than {LINKS_MAX} policies, roles and identities"));
     }
     if nodes.iter().any(|node| node.datacenter.is_empty()) {
         return Err("a node identity is missing the datacenter field".to_owned());
     }
-    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_".contains(&byte);
-    let is_valid = |name: &str| (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed);
     let mut names =
         services.iter().map(|service| &service.service_name).chain(nodes.iter().map(|node| &node.node_name));
-    match names.find(|name| !is_valid(name)) {
+    match names.find(|name| !is_identity_name(name)) {
         Some(name) => Err(format!(
             "the identity {name:?} has an invalid name. Only lowercase alphanumeric characters, '-' and '_' are allowed"
         )),
-        None => Ok(()),
+        None => templates.iter().try_for_each(|policy| check_template(&policy.template, &policy.variable)),
     }
 }

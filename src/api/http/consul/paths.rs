@@ -51,7 +51,7 @@ pub(super) fn feature_of(path: &str) -> Option<&'static str> {
         | ("agent" | "catalog" | "health", "connect" | "ingress" | "gateway-services") => "the service mesh",
         ("query", _) => "prepared queries",
         ("event", _) => "events and exec",
-        ("acl", _) => "legacy ACLs, auth methods, binding rules, templates and replication",
+        ("acl", _) => "legacy ACLs, OIDC logins, the list of templates, and replication",
         ("agent", "token") => "an agent's tokens other than the default one, which holdfast does not need",
         ("snapshot", _) => "Consul's snapshots: use holdfast operator snapshot",
         ("operator", "keyring") => "gossip",

@@ -79,7 +79,7 @@ impl<'a> Object<'a> {
     }
 
     /// Like [`Object::texts`], for an object.
-    fn text_pairs(&mut self, name: &str) -> Parsed<BTreeMap<String, String>> {
+    pub(super) fn text_pairs(&mut self, name: &str) -> Parsed<BTreeMap<String, String>> {
         let pairs: BTreeMap<String, Option<String>> = self.get(name, "an object of strings")?;
         Ok(pairs.into_iter().map(|(key, value)| (key, value.unwrap_or_default())).collect())
     }

@@ -235,6 +235,8 @@ const NOT_OVER_HTTP: &[&str] = &[
     "Holdfast.ConsulACLRead",
     "Holdfast.ConsulACLSelf",
     "Holdfast.ConsulACLWrite",
+    "Holdfast.ConsulLogin",
+    "Holdfast.ConsulLogout",
     "Holdfast.CARead",
     "Holdfast.CARetire",
     "Holdfast.CARotate",

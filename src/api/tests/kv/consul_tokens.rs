@@ -1,5 +1,8 @@
 //! Consul's policies, roles and tokens: their storage, their management, and their effect on callers.
 
+mod acl_rule;
+mod logins;
+
 use super::super::acl_world::ROOT_ACCESSOR;
 use super::*;
 use crate::api::auth::access::{identify, is_unknown_token};
@@ -61,13 +64,25 @@ fn world_with_token() -> World {
 }
 
 impl World {
-    /// Writes as the server does: with digests and encrypted copies in place of secrets.
     fn write_acls(&mut self, mode: &str, changes: ConsulAclChanges) -> Result<ConsulAclResponse, String> {
+        self.write_acls_as(ROOT, mode, changes)
+    }
+
+    fn write_acls_as(
+        &mut self,
+        token: &str,
+        mode: &str,
+        changes: ConsulAclChanges,
+    ) -> Result<ConsulAclResponse, String> {
+        let write = WriteRequest { auth_token: token.into(), ..WriteRequest::default() };
+        self.call_acls("Holdfast.ConsulACLWrite", &ConsulAclWriteRequest::new(mode, changes, write))
+    }
+
+    /// Writes as the server does: with digests and encrypted copies in place of secrets. Keys are never fetched.
+    fn call_acls(&mut self, name: &str, request: &impl Msg) -> Result<ConsulAclResponse, String> {
         self.ctx.seed += 1;
-        let write = WriteRequest { auth_token: ROOT.into(), ..WriteRequest::default() };
-        let body = ConsulAclWriteRequest { mode: mode.into(), changes, write }.to_bytes();
-        let method = method("Holdfast.ConsulACLWrite").unwrap();
-        let mut outcome = run_call(method, &body, 0, &self.caller, false, &self.state, &self.ctx);
+        let mut outcome =
+            run_call(method(name).unwrap(), &request.to_bytes(), 0, &self.caller, true, &self.state, &self.ctx);
         if let Outcome::Propose { command, finish: then } = outcome {
             let resolved = self.write(for_log(command, &self.state, &self.ctx));
             outcome = finish(&then, &resolved, &self.state, &self.ctx);

@@ -20,9 +20,17 @@ fn the_default_token_is_not_lent_to_the_routes_for_policies_roles_and_tokens() {
     info.consul_token.0 = ROOT.to_owned();
     world.consul_token_with(1, "");
     let (read, body) = (format!("GET acl/token/{}", accessor(1)), serde_json::json!({}));
-    for line in ["PUT acl/token", &read, "GET acl/tokens", "GET acl/policies", "GET acl/roles"] {
+    for line in [
+        "PUT acl/token",
+        &read,
+        "GET acl/tokens",
+        "GET acl/policies",
+        "GET acl/roles",
+        "GET acl/auth-methods",
+        "PUT acl/binding-rule",
+    ] {
         let (status, text) = world.ask_consul_port(&info, line, &body);
-        assert!(status == 403 && text.contains("send a management token"), "{line}: {status} {text}");
+        assert!(status == 403 && text.contains("send a token with the rule acl"), "{line}: {status} {text}");
     }
     assert_eq!(world.ask_consul_port(&info, &format!("{read}?token={ROOT}"), &body).0, 200);
     let (status, own) = world.ask_consul_port(&info, "GET acl/token/self", &body);

@@ -1,4 +1,4 @@
-//! Compares and copies Consul's policies, roles and tokens.
+//! Compares and copies Consul's policies, roles, auth methods, binding rules and tokens.
 //!
 //! A token vanishes when it expires, so the sum leaves out the tokens that do. Their indexes show whether somebody else
 //! has written them. The table has no check-and-set, so an object is read again just before it is replaced or
@@ -12,8 +12,8 @@ use crate::cli::Failure;
 use crate::wire::body::acl::WhoAmIResponse;
 use crate::wire::body::consul_acl::{
     ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, ConsulAclChanges, ConsulAclReadRequest, ConsulAclResponse,
-    ConsulAclWriteRequest, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity,
-    ConsulToken, MANAGEMENT_POLICY_ID, MAX_CHANGES, mode,
+    ConsulAclWriteRequest, ConsulAuthMethod, ConsulBindingRule, ConsulLink, ConsulNodeIdentity, ConsulPolicy,
+    ConsulRole, ConsulServiceIdentity, ConsulTemplate, ConsulToken, MANAGEMENT_POLICY_ID, MAX_CHANGES, mode,
 };
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 
@@ -28,12 +28,15 @@ const MANAGEMENT_POLICY_NAME: &str = "global-management";
 const BATCH_BYTES: usize = 256 * 1024;
 const OWN: &str = "One of holdfast's management tokens has the same secret, so the token's programs go on working.";
 const REFUSED: &str = "holdfast refuses the token. Its programs need another one.";
+const REFUSED_RULE: &str = "holdfast refuses the binding rule, so logins lack what it binds.";
 
-/// A policy, a role or a token. It has no `Debug`, because a token has its secret.
+/// One of the objects. It has no `Debug`, because a token has its secret.
 #[derive(Clone)]
 pub(super) enum Object {
     Policy(ConsulPolicy),
     Role(ConsulRole),
+    Method(ConsulAuthMethod),
+    Rule(ConsulBindingRule),
     Token(ConsulToken),
 }
 
@@ -42,6 +45,8 @@ impl Object {
         match self {
             Object::Policy(it) => Name::of(Kind::Policy, &it.id),
             Object::Role(it) => Name::of(Kind::Role, &it.id),
+            Object::Method(it) => Name::of(Kind::Method, &it.name.to_ascii_lowercase()),
+            Object::Rule(it) => Name::of(Kind::Rule, &it.id),
             Object::Token(it) => Name::of(Kind::Token, &it.accessor_id),
         }
     }
@@ -59,6 +64,12 @@ impl Object {
                 let identities = identities(&it.service_identities, &it.node_identities);
                 json!([it.name, it.description, ids(&it.policies), identities])
             }
+            Object::Method(it) => {
+                json!([it.name, it.display_name, it.description, it.max_token_ttl_nanos, it.token_locality, it.config])
+            }
+            Object::Rule(it) => {
+                json!([it.description, it.auth_method, it.selector, it.bind_type, it.bind_name, it.bind_variable])
+            }
             Object::Token(it) => {
                 let own = json!([it.secret_id, it.local, it.expires_unix_nanos]);
                 let identities = identities(&it.service_identities, &it.node_identities);
@@ -66,7 +77,15 @@ impl Object {
                 json!([own, it.description, ids(&it.policies), ids(&it.roles), identities])
             }
         };
-        self.name().digest([contents.to_string()])
+        let (templates, method): (&[ConsulTemplate], &str) = match self {
+            Object::Role(it) => (&it.templates, ""),
+            Object::Token(it) => (&it.templates, &it.auth_method),
+            _ => (&[], ""),
+        };
+        // An object without these has the digest that earlier records have counted.
+        let templates: BTreeSet<_> = templates.iter().map(|it| (&it.template, &it.variable, &it.datacenters)).collect();
+        let further = (!templates.is_empty() || !method.is_empty()).then(|| json!([templates, method]));
+        self.name().digest([contents].iter().chain(&further).map(Value::to_string))
     }
 
     fn expires(&self) -> bool {
@@ -77,11 +96,8 @@ impl Object {
     fn is_pristine(&self) -> bool {
         match self {
             Object::Policy(it) => it.id == MANAGEMENT_POLICY_ID && it.name == MANAGEMENT_POLICY_NAME,
-            Object::Role(_) => false,
-            Object::Token(it) => {
-                let links = it.policies.len() + it.roles.len() + it.service_identities.len() + it.node_identities.len();
-                it.accessor_id == ANONYMOUS_ACCESSOR && links == 0
-            }
+            Object::Token(it) => it.accessor_id == ANONYMOUS_ACCESSOR && it.grant_count() == 0,
+            _ => false,
         }
     }
 
@@ -123,6 +139,8 @@ impl Table {
         let mut table = Table::default();
         reply.policies.into_iter().for_each(|it| table.put(it.modify_index, Object::Policy(it)));
         reply.roles.into_iter().for_each(|it| table.put(it.modify_index, Object::Role(it)));
+        reply.methods.into_iter().for_each(|it| table.put(it.modify_index, Object::Method(it)));
+        reply.binding_rules.into_iter().for_each(|it| table.put(it.modify_index, Object::Rule(it)));
         reply.tokens.into_iter().for_each(|it| table.put(it.modify_index, Object::Token(it)));
         Ok(table)
     }
@@ -255,9 +273,15 @@ pub(super) fn copy(
         let (mut bytes, mut names) = (0, BTreeSet::new());
         let fits = |change: &&Change<Object>| {
             let had_room = bytes < BATCH_BYTES;
-            bytes += if let Some((_, Object::Policy(it))) = &change.new { it.rules.len() } else { 0 };
+            bytes += match &change.new {
+                Some((_, Object::Policy(it))) => it.rules.len(),
+                Some((_, Object::Method(it))) => it.config.len(),
+                _ => 0,
+            };
             // The servers apply a write's deletions first, so it must not have two steps for one object.
-            had_room && names.insert(change.name.clone())
+            // The deletion of a method also deletes its tokens, so those that stay must have left it in an earlier write.
+            let must_lead = change.name.kind == Kind::Method && change.new.is_none();
+            had_room && (names.is_empty() || !must_lead) && names.insert(change.name.clone())
         };
         let batch;
         (batch, rest) = rest.split_at(rest.iter().take(MAX_CHANGES).take_while(fits).count());
@@ -286,15 +310,16 @@ fn write(
     after.apply(batch);
     journal.announce(Part::Acl, table.sum, after.sum)?;
     let changes = ConsulAclChanges { datacenter: table.datacenter.clone(), ..changes_of(batch) };
-    let request = ConsulAclWriteRequest { mode: mode::COPY.to_owned(), changes, write: run.context.write() };
+    let request = ConsulAclWriteRequest::new(mode::COPY, changes, run.context.write());
     let Err(error) = run.client.call::<_, ConsulAclResponse>("Holdfast.ConsulACLWrite", &request) else {
         *table = after;
         return Ok(());
     };
     let why = rejection(error)?;
     match batch {
-        [change] if change.name.kind == Kind::Token && change.name.id != ANONYMOUS_ACCESSOR => {
-            report.omit(REFUSED, format_args!("{}: {why}", change.name));
+        [change] if matches!(change.name.kind, Kind::Token | Kind::Rule) && change.name.id != ANONYMOUS_ACCESSOR => {
+            let meaning = if change.name.kind == Kind::Token { REFUSED } else { REFUSED_RULE };
+            report.omit(meaning, format_args!("{}: {why}", change.name));
             report.uncount(change);
             if change.old.is_none() || change.new.is_none() {
                 return Ok(());
@@ -318,6 +343,8 @@ fn changes_of(batch: &[Change<Object>]) -> ConsulAclChanges {
         match (new, name.kind) {
             (Some((_, Object::Policy(it))), _) => all.policies.push(it.clone()),
             (Some((_, Object::Role(it))), _) => all.roles.push(it.clone()),
+            (Some((_, Object::Method(it))), _) => all.methods.push(it.clone()),
+            (Some((_, Object::Rule(it))), _) => all.binding_rules.push(it.clone()),
             (Some((_, Object::Token(it))), _) => all.tokens.push(it.clone()),
             (None, Kind::Policy) if id == MANAGEMENT_POLICY_ID => {
                 all.policies.push(ConsulPolicy { id, name: MANAGEMENT_POLICY_NAME.to_owned(), ..Default::default() });
@@ -331,6 +358,8 @@ fn changes_of(batch: &[Change<Object>]) -> ConsulAclChanges {
             }
             (None, Kind::Policy) => all.deleted_policies.push(id),
             (None, Kind::Role) => all.deleted_roles.push(id),
+            (None, Kind::Method) => all.deleted_methods.push(id),
+            (None, Kind::Rule) => all.deleted_binding_rules.push(id),
             (None, _) => all.deleted_tokens.push(id),
         }
     }

@@ -13,7 +13,7 @@ fn unique_name(object: &Object) -> Option<(Kind, String)> {
     match object {
         Object::Policy(it) => Some((Kind::Policy, it.name.to_ascii_lowercase())),
         Object::Role(it) => Some((Kind::Role, it.name.to_ascii_lowercase())),
-        Object::Token(_) => None,
+        _ => None,
     }
 }
 
@@ -31,7 +31,7 @@ pub(super) fn steps<'a>(
         match &mut renamed {
             Object::Policy(it) => it.name = format!("replaced-{}", it.id),
             Object::Role(it) => it.name = format!("replaced-{}", it.id),
-            Object::Token(_) => return None,
+            _ => return None,
         }
         Some(Change { name: change.name.clone(), old: change.old, new: Some((renamed.digest(), renamed)) })
     };

@@ -5,13 +5,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
+use crate::api::acl::consul::check_template;
 use crate::api::http::go_time_of;
 use crate::base::ascii::path_segment;
 use crate::cli::Failure;
 use crate::state::acl::consul::ConsulRules;
 use crate::wire::body::consul_acl::{
-    ANONYMOUS_ACCESSOR, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity, ConsulToken,
-    MANAGEMENT_POLICY_ID,
+    ANONYMOUS_ACCESSOR, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity,
+    ConsulTemplate, ConsulToken, HIDDEN_SECRET, MANAGEMENT_POLICY_ID,
 };
 use crate::wire::body::node::go_time_unix_nanos;
 
@@ -20,7 +21,7 @@ use super::compare::{Kind, Name};
 use super::http::Consul;
 use super::report::Report;
 use super::survey::Source;
-use super::{Fields, Run, items, text};
+use super::{Fields, Run, auth_source, items, text};
 
 const KEY_LISTS: &str = "A policy has the level list, so Consul's servers are taken to have acl.enable_key_list_policy, \
                          which holdfast lacks: tokens that may read keys can also list them here";
@@ -30,6 +31,7 @@ const LEGACY: &str = "The token has rules of Consul's legacy API. Give it a poli
 const IGNORED: &str = "The policy is copied, but these of its rules grant nothing in holdfast.";
 const ELSEWHERE: &str = "This is copied, but is for other datacenters, and grants nothing here.";
 const TEMPLATED: &str = "This is copied without its templated policy. Give it an ordinary policy, and import again.";
+const OF_LOGIN: &str = "The token is copied, but global-management grants nothing to the token of a login.";
 const RESTRICTED: &str = "The token is copied, but is no management token, because another of its policies restricts \
                           global-management. It keeps its access to keys, sessions, services and nodes.";
 
@@ -58,7 +60,10 @@ pub(super) fn read(
     // In this order, every link is to an object that is read, or that has been deleted.
     let (tokens, roles, policies) = (consul.get("acl/tokens")?, consul.get("acl/roles")?, consul.get("acl/policies")?);
     run.progress.begin_objects("Reading Consul's policies and tokens", items(&policies).len() + items(&tokens).len());
+    let objects = auth_source::read(consul, report)?;
     let mut reader = Reader::new(&source.datacenter, report);
+    reader.is_copied.extend(objects.iter().map(|object| (object.name(), true)));
+    reader.objects = objects;
     for listed in items(&policies) {
         if let Some(policy) = read_one(consul, "policy", text(listed, "ID"))? {
             reader.policy(&policy);
@@ -106,7 +111,7 @@ struct Reader<'a> {
     datacenter: &'a str,
     report: &'a mut Report,
     objects: Vec<Object>,
-    /// The policies and roles that have been read, each with whether it is copied.
+    /// The objects other than tokens that have been read, each with whether it is copied.
     is_copied: BTreeMap<Name, bool>,
     management_roles: BTreeSet<String>,
     /// The policies and roles that keep a token from being a management token.
@@ -162,7 +167,25 @@ impl<'a> Reader<'a> {
         links.iter().any(|link| self.restricting.contains(&Name::of(kind, &link.id)))
     }
 
-    /// Returns the identities of a role or token, including the templated policies that stand for one.
+    /// Returns the templated policies of a role or token.
+    fn templates(&mut self, json: &Value, label: &str) -> Vec<ConsulTemplate> {
+        let mut all = Vec::new();
+        for it in items(json.field("TemplatedPolicies")) {
+            let (template, variable) = (text(it, "TemplateName"), text(it.field("TemplateVariables"), "Name"));
+            let (datacenters, label) = (texts(it.field("Datacenters")), format!("{label}: {template}"));
+            if check_template(template, variable).is_err() {
+                self.report.omit(TEMPLATED, label);
+                continue;
+            }
+            if self.is_elsewhere(&datacenters) {
+                self.report.omit(ELSEWHERE, label);
+            }
+            all.push(ConsulTemplate { template: template.to_owned(), variable: variable.to_owned(), datacenters });
+        }
+        all
+    }
+
+    /// Returns the identities of a role or token.
     fn identities(&mut self, json: &Value, label: &str) -> (Vec<ConsulServiceIdentity>, Vec<ConsulNodeIdentity>) {
         let service = |name: &str, it: &Value| ConsulServiceIdentity {
             service_name: name.to_owned(),
@@ -170,21 +193,12 @@ impl<'a> Reader<'a> {
         };
         let node =
             |name: &str, datacenter: &str| ConsulNodeIdentity { node_name: name.into(), datacenter: datacenter.into() };
-        let mut services: Vec<_> =
+        let services: Vec<_> =
             items(json.field("ServiceIdentities")).iter().map(|it| service(text(it, "ServiceName"), it)).collect();
-        let mut nodes: Vec<_> = items(json.field("NodeIdentities"))
+        let nodes: Vec<_> = items(json.field("NodeIdentities"))
             .iter()
             .map(|it| node(text(it, "NodeName"), text(it, "Datacenter")))
             .collect();
-        for it in items(json.field("TemplatedPolicies")) {
-            let (name, datacenters) = (text(it.field("TemplateVariables"), "Name"), texts(it.field("Datacenters")));
-            match text(it, "TemplateName") {
-                "builtin/service" => services.push(service(name, it)),
-                "builtin/node" if self.is_elsewhere(&datacenters) => nodes.push(node(name, &datacenters[0])),
-                "builtin/node" => nodes.push(node(name, self.datacenter)),
-                template => self.report.omit(TEMPLATED, format_args!("{label}: {template}")),
-            }
-        }
         let of_services = services.iter().filter(|it| self.is_elsewhere(&it.datacenters)).map(|it| &it.service_name);
         let of_nodes = nodes.iter().filter(|it| it.datacenter != self.datacenter).map(|it| &it.node_name);
         for name in of_services.chain(of_nodes).collect::<Vec<_>>() {
@@ -203,15 +217,24 @@ impl<'a> Reader<'a> {
             self.restricting.insert(Name::of(Kind::Role, &id));
         }
         let (service_identities, node_identities) = self.identities(json, &label);
-        let role =
-            ConsulRole { id, name, description, policies, service_identities, node_identities, ..<_>::default() };
+        let templates = self.templates(json, &label);
+        let role = ConsulRole {
+            id,
+            name,
+            description,
+            policies,
+            service_identities,
+            node_identities,
+            templates,
+            ..<_>::default()
+        };
         self.objects.push(Object::Role(role));
     }
 
     fn token(&mut self, json: &Value, secret: &str, now_unix_nanos: i64) -> Result<(), Failure> {
         let (accessor, expires_unix_nanos) = (text(json, "AccessorID"), time(json, "ExpirationTime")?);
         let label = Name::of(Kind::Token, accessor).to_string();
-        if ["", "<hidden>"].contains(&secret) {
+        if ["", HIDDEN_SECRET].contains(&secret) {
             return Err(Failure::Other(format!("Consul hides the secret of the {label}: use a management token")));
         }
         match (self.links(Kind::Policy, json.field("Policies")), self.links(Kind::Role, json.field("Roles"))) {
@@ -220,17 +243,25 @@ impl<'a> Reader<'a> {
                 let has_built_in = policies.iter().any(|it| it.id == MANAGEMENT_POLICY_ID)
                     || roles.iter().any(|it| self.management_roles.contains(&it.id));
                 let is_restricted = self.restricts(Kind::Policy, &policies) || self.restricts(Kind::Role, &roles);
-                let is_management = has_built_in && !is_restricted && accessor != ANONYMOUS_ACCESSOR;
+                let method = Name::of(Kind::Method, &text(json, "AuthMethod").to_ascii_lowercase());
+                let auth_method = if self.is_copied.contains_key(&method) { text(json, "AuthMethod") } else { "" };
+                let is_management =
+                    has_built_in && !is_restricted && auth_method.is_empty() && accessor != ANONYMOUS_ACCESSOR;
                 if !is_management && (*json.field("Legacy") == true || !text(json, "Rules").is_empty()) {
                     self.report.omit(LEGACY, label);
                     return Ok(());
                 }
-                if has_built_in && is_restricted {
+                if has_built_in && !auth_method.is_empty() {
+                    self.report.omit(OF_LOGIN, &label);
+                } else if has_built_in && is_restricted {
                     self.report.omit(RESTRICTED, &label);
                 }
                 self.report.management.extend(is_management.then(|| accessor.to_owned()));
                 let (service_identities, node_identities) = self.identities(json, &label);
+                let templates = self.templates(json, &label);
                 self.objects.push(Object::Token(ConsulToken {
+                    templates,
+                    auth_method: auth_method.to_owned(),
                     accessor_id: accessor.to_owned(),
                     secret_id: secret.to_owned(),
                     description: text(json, "Description").to_owned(),

@@ -10,6 +10,8 @@ use ring::digest::{Context, SHA256};
 pub(super) enum Kind {
     Policy,
     Role,
+    Method,
+    Rule,
     Token,
     Key,
     Node,
@@ -18,14 +20,25 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    pub(super) const ALL: [Kind; 7] =
-        [Kind::Policy, Kind::Role, Kind::Token, Kind::Key, Kind::Node, Kind::Service, Kind::Check];
+    pub(super) const ALL: [Kind; 9] = [
+        Kind::Policy,
+        Kind::Role,
+        Kind::Method,
+        Kind::Rule,
+        Kind::Token,
+        Kind::Key,
+        Kind::Node,
+        Kind::Service,
+        Kind::Check,
+    ];
 
     /// Returns the singular and the plural. The singular is part of every digest.
     pub(super) fn words(self) -> (&'static str, &'static str) {
         match self {
             Kind::Policy => ("policy", "policies"),
             Kind::Role => ("role", "roles"),
+            Kind::Method => ("auth-method", "auth-methods"),
+            Kind::Rule => ("binding-rule", "binding-rules"),
             Kind::Token => ("token", "tokens"),
             Kind::Key => ("key", "keys"),
             Kind::Node => ("node", "nodes"),

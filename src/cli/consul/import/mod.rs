@@ -6,6 +6,7 @@
 mod acl;
 mod acl_order;
 mod acl_source;
+mod auth_source;
 mod compare;
 mod keys;
 mod nodes;

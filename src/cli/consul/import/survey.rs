@@ -32,7 +32,7 @@ const FROM_CLIENT: &str = "This agent is a client, which does not know the setti
 const UNREAD: &str = "Consul has refused this list, so the report may lack objects that are not copied. Import again.";
 
 /// The lists of features that holdfast lacks: the path, the name of an item, the field that identifies it, the meaning.
-const FEATURES: [[&str; 4]; 6] = [
+const FEATURES: [[&str; 4]; 5] = [
     ["query", "prepared query", "Name", "holdfast has no prepared queries, so their names do not resolve."],
     [
         "connect/intentions",
@@ -41,12 +41,6 @@ const FEATURES: [[&str; 4]; 6] = [
         "holdfast has no service mesh, and enforces no intention.",
     ],
     ["config/service-resolver", "resolver", "Name", "holdfast has no service mesh, and no configuration entries."],
-    [
-        "acl/auth-methods",
-        "auth method",
-        "Name",
-        "Nobody can log in for a token. The tokens of earlier logins are copied.",
-    ],
     ["namespaces", "namespace", "Name", "holdfast takes only the default namespace of Consul Enterprise."],
     ["partitions", "partition", "Name", "holdfast takes only the default partition of Consul Enterprise."],
 ];

@@ -200,7 +200,7 @@ fn connect(address: SocketAddr, registry: &Registry, token: Token) -> io::Result
 }
 
 /// Returns a short reason that stays the same as long as the fault does, because each new reason is written to the log.
-fn reason(error: &io::Error) -> String {
+pub(super) fn reason(error: &io::Error) -> String {
     match error.kind() {
         ErrorKind::ConnectionRefused => "connection refused".to_owned(),
         // Timing decides which of these a closed connection causes.

@@ -2,6 +2,7 @@
 //! costs a descriptor and delays no other.
 
 mod attempt;
+mod download;
 mod exchange;
 mod grpc;
 mod http;
@@ -24,6 +25,7 @@ use mio::{Events, Poll, Token, Waker};
 use rustls::ClientConfig;
 
 use self::attempt::Attempt;
+pub(in crate::edge) use self::download::download;
 pub(in crate::edge) use self::trust::CheckTls;
 pub(crate) use self::trust::{server_verifier, verifier_of};
 use crate::base::service::{

@@ -107,7 +107,10 @@ pub(crate) fn server_verifier(trust: &Trust, ca_file: Option<&Path>) -> Result<A
 }
 
 fn config(trust: &Trust, ca_file: Option<&Path>) -> Result<ClientConfig, String> {
-    let verifier = server_verifier(trust, ca_file)?;
+    config_with(server_verifier(trust, ca_file)?)
+}
+
+pub(super) fn config_with(verifier: Arc<dyn ServerCertVerifier>) -> Result<ClientConfig, String> {
     let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
     let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     let mut config = builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();

@@ -66,7 +66,11 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
         Command::MachinesGrant { grant, .. } if grant.policies.is_empty() && grant.roles.is_empty() => {
             Shortage::Exhausted
         }
-        Command::ConsulAclWrite { changes, .. } if changes.stored_count() == 0 => Shortage::Exhausted,
+        Command::ConsulAclWrite { changes, .. } | Command::ConsulAuthWrite { changes, .. }
+            if changes.stored_count() == 0 =>
+        {
+            Shortage::Exhausted
+        }
         Command::CheckAndSet { write, .. } if write.is_delete() => Shortage::Exhausted,
         _ => Shortage::Reserve,
     }

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use crate::api::acl::consul::login;
 use crate::api::enrolment::lacks_authority_key;
 use crate::api::quotas::used_in;
 use crate::api::{DATABASE_UNREACHABLE, ServerStatus};
@@ -162,6 +163,7 @@ impl Observations {
         certain.extend(self.refused_certificate(cx));
         certain.extend(super::public_certificate::conditions(&self.tls.public, cx.ctx.wall.unix_seconds()));
         certain.extend(large_state(cx.current_state.load().bytes_about()));
+        certain.extend(login::condition(&cx.current_state.load(), cx.ctx));
         certain.extend(liveness::condition(&cx.current_state.load()));
         certain.extend(self.outdated_agents.check(&cx.current_state.load()));
         certain.extend(self.audit(cx.now, cx.settings.enforces_audit));

@@ -68,6 +68,10 @@ impl ConsulRules {
         let word = word_of(item).ok_or_else(|| format!(r#"write {kind} = "read""#))?;
         let level = (!word.is_empty()).then(|| level_of(word, false, kind)).transpose()?;
         self.restricts |= level == Some(Level::Deny);
+        if kind == "acl" {
+            self.acl = level;
+            return Ok(());
+        }
         let is_served = |level: &Level| *level == Level::Deny || (kind == "operator" && *level == Level::Read);
         if kind == "operator" {
             (self.operator, self.writes_operator) = (level.filter(is_served), level == Some(Level::Write));

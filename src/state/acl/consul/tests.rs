@@ -170,7 +170,6 @@ fn rules_without_effect_are_listed_up_to_a_limit() {
     let text = r#"acl = "write" operator = "write" keyring = "deny" query_prefix "" { policy = "read" }
         agent "a" { policy = "read" } service "s" { policy = "read" intentions = "write" } namespace "n" {}"#;
     let wanted = [
-        r#"acl = "write""#,
         r#"operator = "write""#,
         r#"query_prefix "" { policy = "read" }"#,
         r#"intentions in service "s""#,

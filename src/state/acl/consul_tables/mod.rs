@@ -4,9 +4,10 @@
 //! holdfast with the same accessor, secret and expiration time, by which all code that is not about Consul knows it.
 //!
 //! **Invariants:** the indexes match the tables. A view is a management token exactly if its token links the built-in
-//! policy, directly or by a role, and none that restricts it. The anonymous token has no secret, and its view is never
-//! handed out.
+//! policy, directly or by a role, and none that restricts it, and is not from a login. The anonymous token has no secret,
+//! and its view is never handed out.
 
+pub(in crate::state) mod auth;
 pub(in crate::state) mod rows;
 mod writes;
 
@@ -23,9 +24,12 @@ use crate::state::secret::{Presented, SecretIndex};
 use crate::state::table::Table;
 use crate::state::weight::{ENTRY_BYTES, RULES_COPIES, Weight};
 use crate::wire::body::consul_acl::{
-    ANONYMOUS_ACCESSOR, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity, ConsulToken,
-    MANAGEMENT_POLICY_ID, MANAGEMENT_POLICY_NAME,
+    ANONYMOUS_ACCESSOR, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity,
+    ConsulTemplate, ConsulToken, MANAGEMENT_POLICY_ID, MANAGEMENT_POLICY_NAME,
 };
+
+use self::auth::AuthTables;
+pub(crate) use self::auth::{login_bytes, no_method};
 
 /// The rules of the built-in policy. They judge the tokens that link it without being management tokens: the anonymous
 /// token, and those that another policy restricts.
@@ -104,7 +108,7 @@ impl TokenRow {
     }
 }
 
-/// The rules of a service identity or a node identity.
+/// The rules of a service identity, a node identity or a templated policy.
 #[derive(Clone, Debug, PartialEq)]
 struct IdentityRules {
     /// Empty for all.
@@ -112,7 +116,11 @@ struct IdentityRules {
     rules: Arc<ConsulRules>,
 }
 
-fn identity_rules(services: &[ConsulServiceIdentity], nodes: &[ConsulNodeIdentity]) -> Vec<IdentityRules> {
+fn identity_rules(
+    services: &[ConsulServiceIdentity],
+    nodes: &[ConsulNodeIdentity],
+    templates: &[ConsulTemplate],
+) -> Vec<IdentityRules> {
     let of_services = services.iter().map(|identity| IdentityRules {
         datacenters: identity.datacenters.clone(),
         rules: Arc::new(ConsulRules::of_service_identity(&identity.service_name)),
@@ -121,7 +129,11 @@ fn identity_rules(services: &[ConsulServiceIdentity], nodes: &[ConsulNodeIdentit
         datacenters: vec![identity.datacenter.clone()],
         rules: Arc::new(ConsulRules::of_node_identity(&identity.node_name)),
     });
-    of_services.chain(of_nodes).collect()
+    let of_templates = templates.iter().map(|policy| IdentityRules {
+        datacenters: policy.datacenters.clone(),
+        rules: Arc::new(ConsulRules::of_template(&policy.template, &policy.variable)),
+    });
+    of_services.chain(of_nodes).chain(of_templates).collect()
 }
 
 /// Names in lower case, each with the ID of its object. A name has several IDs only in the middle of a write.
@@ -152,13 +164,14 @@ pub(crate) struct ConsulTables {
     pub(super) expirations: OrdSet<(i64, Arc<str>)>,
     /// The datacenter that an import has named; empty before that.
     datacenter: String,
+    auth: AuthTables,
 }
 
 impl Default for ConsulTables {
     fn default() -> ConsulTables {
         let (policies, roles, tokens) = (Table::weighed(), Table::weighed(), Table::weighed());
-        let (policy_names, role_names, secrets, expirations, datacenter) = Default::default();
-        ConsulTables { policies, roles, tokens, policy_names, role_names, secrets, expirations, datacenter }
+        let (policy_names, role_names, secrets, expirations, datacenter, auth) = Default::default();
+        ConsulTables { policies, roles, tokens, policy_names, role_names, secrets, expirations, datacenter, auth }
     }
 }
 
@@ -184,7 +197,8 @@ impl ConsulTables {
     }
 
     pub(super) fn weight(&self) -> usize {
-        self.policies.weight() + self.roles.weight() + self.tokens.weight()
+        let of_auth = self.auth.methods.weight() + self.auth.rules.weight();
+        self.policies.weight() + self.roles.weight() + self.tokens.weight() + of_auth
     }
 
     /// Returns the datacenter by which limits are judged at a server in the datacenter `own`.
@@ -251,6 +265,22 @@ impl ConsulTables {
         token.policies.iter().chain(by_roles).map(|link| link.id.as_str()).collect()
     }
 
+    /// Whether a token has the built-in management policy, directly or by a role, whatever its other policies are.
+    pub(crate) fn links_management(&self, token: &ConsulToken) -> bool {
+        token.policies.iter().any(|link| link.id == MANAGEMENT_POLICY_ID)
+            || self.roles_of(token).any(|role| role.body.links_management())
+    }
+
+    /// Like [`ConsulTables::policy_ids`], for the policies that take effect. The role of a login's token may have got
+    /// the built-in one since.
+    fn effective_policy_ids<'a>(&'a self, token: &'a ConsulToken) -> BTreeSet<&'a str> {
+        let mut ids = self.policy_ids(token);
+        if !token.auth_method.is_empty() {
+            ids.remove(MANAGEMENT_POLICY_ID);
+        }
+        ids
+    }
+
     fn identities_of<'a>(&'a self, token: &'a TokenRow) -> impl Iterator<Item = &'a IdentityRules> {
         token.identities.iter().chain(self.roles_of(&token.body).flat_map(|role| &role.identities))
     }
@@ -260,7 +290,7 @@ impl ConsulTables {
     pub(crate) fn grant(&self, token: &TokenRow, own: &str) -> Option<Vec<Arc<ConsulRules>>> {
         let here = self.datacenter(own);
         let applies = |datacenters: &[String]| datacenters.is_empty() || datacenters.iter().any(|name| name == here);
-        let policies = self.policy_ids(&token.body).into_iter().filter_map(|id| self.policy(id));
+        let policies = self.effective_policy_ids(&token.body).into_iter().filter_map(|id| self.policy(id));
         let policies = policies.filter(|policy| applies(&policy.body.datacenters)).map(|policy| policy.rules.clone());
         let identities = self.identities_of(token).filter(|identity| applies(&identity.datacenters));
         policies.chain(identities.map(|identity| Some(Arc::clone(&identity.rules)))).collect()
@@ -292,6 +322,10 @@ impl ConsulTables {
         assert_eq!(self.secrets.pairs(), self.views_from("").count());
         assert_eq!((self.policy_names.0.len(), self.role_names.0.len()), (self.policies.len(), self.roles.len()));
         assert_eq!(self.expirations.len(), self.views_from("").filter(|it| it.expires_unix_nanos.is_some()).count());
+        let logins = || self.tokens().map(|token| &token.body).filter(|token| !token.auth_method.is_empty());
+        assert_eq!(self.login_bytes(), logins().map(login_bytes).sum::<usize>());
+        assert!(logins().all(|token| self.method(&token.auth_method).is_some()));
+        assert!(self.binding_rules().all(|rule| self.method(&rule.auth_method).is_some()));
         assert!(self.tokens().all(|token| *token.view == self.view_of(&token.body)));
     }
 }
@@ -323,8 +357,9 @@ impl Weight for RoleRow {
 
 impl Weight for TokenRow {
     fn weight(&self) -> usize {
-        let ConsulToken { description, policies, roles, .. } = &self.body;
+        let ConsulToken { description, policies, roles, auth_method, subject, .. } = &self.body;
         let links = texts_weight(policies.iter().chain(roles).map(|link| &link.id));
-        VIEW_BYTES + self.view.weight() + description.len() + links + self.identities.weight()
+        let texts = description.len() + 2 * (auth_method.len() + subject.len());
+        VIEW_BYTES + self.view.weight() + texts + links + self.identities.weight()
     }
 }

@@ -9,15 +9,16 @@ use crate::state::acl::tokens::{AclTables, changed};
 use crate::state::secret::conversion::Conversion;
 use crate::state::secret::copies::Holder;
 use crate::state::table::EntryPosition;
+use crate::state::watch::WatchKey;
 use crate::state::{Applied, refused};
 use crate::wire::body::acl::AclToken;
 use crate::wire::body::consul_acl::{
-    ANONYMOUS_ACCESSOR, ConsulAclChanges, ConsulPolicy, ConsulRole, ConsulToken, MANAGEMENT_POLICY_ID,
+    ANONYMOUS_ACCESSOR, ConsulAclChanges, ConsulPolicy, ConsulRole, ConsulToken, JwtKey, MANAGEMENT_POLICY_ID,
 };
 use crate::wire::body::node::go_time;
 use crate::wire::class::with_status;
 
-use super::{ConsulTables, Names, PolicyRow, RoleRow, TokenRow, identity_rules};
+use super::{ConsulTables, Names, PolicyRow, RoleRow, TokenRow, identity_rules, no_method};
 
 /// Maximum length of the part of a token's description that its view has in its name, in characters.
 const NAME_CHARS_MAX: usize = 128;
@@ -41,7 +42,7 @@ impl ConsulTables {
     pub(super) fn put_role(&mut self, index: Index, body: ConsulRole) {
         self.remove_role(index, &body.id);
         self.role_names.0.insert(Names::key(&body.name, &body.id));
-        let identities = identity_rules(&body.service_identities, &body.node_identities);
+        let identities = identity_rules(&body.service_identities, &body.node_identities, &body.templates);
         self.roles.put(index, body.id.as_str().into(), Arc::new(RoleRow { body, identities }));
     }
 
@@ -54,24 +55,26 @@ impl ConsulTables {
     pub(super) fn put_token(&mut self, index: Index, body: ConsulToken) {
         self.remove_token(index, &body.accessor_id);
         let accessor: Arc<str> = body.accessor_id.as_str().into();
-        let identities = identity_rules(&body.service_identities, &body.node_identities);
+        let identities = identity_rules(&body.service_identities, &body.node_identities, &body.templates);
         let row = TokenRow { view: Arc::new(self.view_of(&body)), body, identities };
         if !row.is_anonymous() {
             self.secrets.add(&row.body.secret_id, &accessor);
             self.expirations.extend(row.view.expires_unix_nanos.map(|at| (at, Arc::clone(&accessor))));
         }
+        self.auth.count(&row.body, true);
         self.tokens.put(index, accessor, Arc::new(row));
     }
 
     fn remove_token(&mut self, index: Index, accessor_id: &str) {
         if let Some(old) = self.tokens.remove(index, accessor_id) {
+            self.auth.count(&old.body, false);
             self.secrets.remove(&old.body.secret_id, accessor_id);
             self.expirations.remove(&(old.body.expires_unix_nanos, Arc::from(accessor_id)));
         }
     }
 
     pub(super) fn view_of(&self, token: &ConsulToken) -> Token {
-        let ids = self.policy_ids(token);
+        let ids = self.effective_policy_ids(token);
         let is_management = ids.contains(MANAGEMENT_POLICY_ID) && !ids.iter().any(|id| self.restricts(id));
         let expires_unix_nanos = Some(token.expires_unix_nanos).filter(|at| *at != 0);
         let body = AclToken {
@@ -153,6 +156,41 @@ impl AclTables {
         }
     }
 
+    /// Applies `ConsulAuthWrite`.
+    pub(in crate::state) fn write_consul_auth(
+        &mut self,
+        at: EntryPosition,
+        changes: &ConsulAclChanges,
+        must_exist: Option<bool>,
+    ) -> Applied {
+        let applied = self.write_consul(at, changes, must_exist);
+        if !applied.result.is_refusal() {
+            self.consul.auth.methods.touch(at.index);
+        }
+        applied
+    }
+
+    /// Applies `ConsulLogin`.
+    pub(in crate::state) fn log_in(
+        &mut self,
+        at: EntryPosition,
+        token: &ConsulToken,
+        method_index: u64,
+        keys: &[JwtKey],
+    ) -> Applied {
+        if self.consul.method(&token.auth_method).is_none_or(|method| method.create_index > method_index) {
+            return refused(with_status(403, no_method(&token.auth_method)));
+        }
+        let changes = ConsulAclChanges { tokens: vec![token.clone()], ..ConsulAclChanges::default() };
+        let applied = self.write_consul_auth(at, &changes, Some(false));
+        if applied.result.is_refusal() {
+            return applied;
+        }
+        self.consul.set_keys(at.index, (&token.auth_method, method_index), keys);
+        // A new token changes nobody's permissions.
+        Applied { touched: [WatchKey::logins()].into(), ..applied }
+    }
+
     fn remove_consul_token(&mut self, index: Index, accessor_id: &str) {
         if self.consul.view(accessor_id).is_some() {
             self.consul.remove_token(index, accessor_id);
@@ -180,7 +218,11 @@ impl AclTables {
         };
         let before = self.consul.clone();
         changes.deleted_tokens.iter().for_each(|id| self.remove_consul_token(index, id));
+        for token in changes.deleted_methods.iter().flat_map(|name| before.tokens_of_method(name)) {
+            self.remove_consul_token(index, &token.accessor_id);
+        }
         let tables = &mut self.consul;
+        tables.change_auth(index, changes, indexes)?;
         changes.deleted_roles.iter().for_each(|id| tables.remove_role(index, id));
         changes.deleted_policies.iter().for_each(|id| tables.remove_policy(index, id));
         for policy in &changes.policies {

@@ -128,6 +128,12 @@ impl Acl {
         self.consul_allows(ConsulAcl::decide_force_leave, || self.has_own_policies())
     }
 
+    /// Whether the rule `acl` allows writing Consul's ACLs, or `None` if it does not even allow reading them. The default
+    /// policy does not apply.
+    pub(crate) fn writes_consul_acls(&self) -> Option<bool> {
+        self.consul().filter(|it| it.decide_acl(Need::Read) == Some(true))?.decide_acl(Need::Write)
+    }
+
     /// Whether Consul's policies show the sessions of a node, whoever has created them.
     pub(crate) fn reads_sessions_of(&self, node: &str) -> bool {
         self.consul_allows_on(Resource::Session, node, Need::Read, |policy| policy.operator)

@@ -3,12 +3,18 @@
 //! - `Holdfast.ConsulACLRead` takes a [`ConsulAclReadRequest`]. With only `secrets` set, it lists everything.
 //! - `Holdfast.ConsulACLWrite` takes a [`ConsulAclWriteRequest`], and applies all of its changes or none.
 //! - `Holdfast.ConsulACLSelf` takes a `GenericRequest`, and returns the caller's own token.
+//! - `Holdfast.ConsulLogin` takes a [`ConsulLoginRequest`], and returns a new token.
+//! - `Holdfast.ConsulLogout` deletes the caller's token, if that is from a login.
 //!
-//! All reply with a [`ConsulAclResponse`]. The first two need a management token.
+//! All reply with a [`ConsulAclResponse`]. The first two need a management token, or Consul's rule `acl`.
+
+use std::collections::BTreeMap;
 
 pub(crate) use crate::wire::entry::consul_acl::{
-    ConsulAclChanges, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity, ConsulToken,
+    ConsulAclChanges, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity, ConsulTemplate,
+    ConsulToken,
 };
+pub(crate) use crate::wire::entry::consul_auth::{ConsulAuthMethod, ConsulBindingRule, JwtKey};
 use crate::wire_structs;
 
 use super::query::{QueryMeta, QueryOptions, WriteRequest};
@@ -21,6 +27,8 @@ pub(crate) const MANAGEMENT_POLICY_NAME: &str = "global-management";
 pub(crate) const ANONYMOUS_ACCESSOR: &str = "00000000-0000-0000-0000-000000000002";
 /// The text that Consul shows as the secret of that token.
 pub(crate) const ANONYMOUS_SECRET: &str = "anonymous";
+/// The text that Consul shows in place of a secret that the caller may not see.
+pub(crate) const HIDDEN_SECRET: &str = "<hidden>";
 /// Maximum number of objects that one write may store or delete.
 pub(crate) const MAX_CHANGES: usize = 256;
 
@@ -29,6 +37,11 @@ pub(crate) mod kind {
     pub(crate) const POLICY: &str = "policy";
     pub(crate) const ROLE: &str = "role";
     pub(crate) const TOKEN: &str = "token";
+    pub(crate) const METHOD: &str = "auth-method";
+    pub(crate) const BINDING_RULE: &str = "binding-rule";
+    /// The tokens of one auth method. As a kind of its own, it is refused by servers that would list all tokens.
+    pub(crate) const LOGIN: &str = "login";
+    pub(crate) const ALL: [&str; 6] = [POLICY, ROLE, TOKEN, METHOD, BINDING_RULE, LOGIN];
 }
 
 /// The values of [`ConsulAclWriteRequest::mode`].
@@ -44,6 +57,16 @@ pub(crate) mod mode {
     pub(crate) const UPDATE: &str = "update";
     /// Creates a token like the given one, of which only the accessor and the description are read.
     pub(crate) const CLONE: &str = "clone";
+    /// Follows the mode if the changes use an extension, so that a server which would drop that refuses the write.
+    pub(crate) const EXTENDED: &str = "+extended";
+}
+
+impl ConsulAclWriteRequest {
+    /// Creates a request in one of the modes.
+    pub(crate) fn new(mode: &str, changes: ConsulAclChanges, write: WriteRequest) -> ConsulAclWriteRequest {
+        let mode = [mode, if changes.is_extended() { mode::EXTENDED } else { "" }].concat();
+        ConsulAclWriteRequest { mode, changes, write }
+    }
 }
 
 wire_structs! {
@@ -60,7 +83,7 @@ wire_structs! {
     pub struct ConsulAclReadRequest {
         /// One of [`kind`]; empty for all kinds.
         kind: String = "Kind",
-        /// Unless empty, selects the object with this ID or accessor.
+        /// Unless empty, selects the object with this ID or accessor, or the auth method with this name.
         id: String = "ID",
         /// Unless empty, selects the objects with these IDs or accessors, in this order. At most [`MAX_CHANGES`].
         ids: Vec<String> = "IDs",
@@ -73,6 +96,21 @@ wire_structs! {
         /// Whether tokens come with their secrets.
         secrets: bool = "Secrets",
         ..query: QueryOptions,
+        + {
+            /// Unless empty, selects the binding rules or the logins of the auth method with this name.
+            auth_method: String = "AuthMethod",
+        }
+    }
+
+    /// Arguments of Holdfast.ConsulLogin.
+    pub struct ConsulLoginRequest {
+        /// Name of the auth method.
+        auth_method: String = "AuthMethod",
+        /// The JWT.
+        bearer_token: String = "BearerToken",
+        /// Becomes a part of the token's description.
+        meta: BTreeMap<String, String> = "Meta",
+        ..write: WriteRequest,
     }
 
     /// The objects that were read, in the order of their IDs. After a creation, update or clone, the stored one.
@@ -86,5 +124,11 @@ wire_structs! {
         /// In the reply to a read: the datacenter by which the servers judge the limits of policies and identities.
         datacenter: String = "Datacenter",
         ..meta: QueryMeta,
+        + {
+            /// The auth methods.
+            methods: Vec<ConsulAuthMethod> = "AuthMethods",
+            /// The binding rules.
+            binding_rules: Vec<ConsulBindingRule> = "BindingRules",
+        }
     }
 }

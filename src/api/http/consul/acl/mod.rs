@@ -1,5 +1,6 @@
-//! Consul's routes for policies, roles and tokens, and its bootstrap.
+//! Consul's routes that manage its ACL objects, and its bootstrap.
 
+mod auth;
 pub(super) mod render;
 
 use serde_json::Value;
@@ -11,7 +12,7 @@ use crate::api::http::routes::PlanResult;
 use crate::wire::body::acl::AclBootstrapRequest;
 use crate::wire::body::consul_acl::{
     ConsulAclChanges, ConsulAclReadRequest, ConsulAclWriteRequest, ConsulLink, ConsulNodeIdentity, ConsulPolicy,
-    ConsulRole, ConsulServiceIdentity, ConsulToken, kind, mode,
+    ConsulRole, ConsulServiceIdentity, ConsulTemplate, ConsulToken, kind, mode,
 };
 use crate::wire::body::node::go_time_unix_nanos;
 use crate::wire::body::query::{GenericRequest, WriteRequest};
@@ -19,10 +20,18 @@ use crate::wire::body::query::{GenericRequest, WriteRequest};
 use super::registration::{Object, Parsed, parse, parse_large};
 use super::{ConsulRendering, ConsulRequest, token_in};
 
+/// The route of each kind of object, and that of its list.
+const KINDS: [(&str, &str); 5] = [
+    (kind::POLICY, "policies"),
+    (kind::ROLE, "roles"),
+    (kind::TOKEN, "tokens"),
+    (kind::METHOD, "auth-methods"),
+    (kind::BINDING_RULE, "binding-rules"),
+];
 /// Parameters that would change a reply, and belong to features that are not served.
-const UNSERVED_PARAMETERS: [&str; 3] = ["authmethod", "servicename", "expanded"];
-const NOT_LENT: &str = "Permission denied: the agent's default token does not apply to policies, roles and tokens; send a \
-                        management token in X-Consul-Token, or set CONSUL_HTTP_TOKEN";
+const UNSERVED_PARAMETERS: [&str; 2] = ["servicename", "expanded"];
+const NOT_LENT: &str = "Permission denied: the agent's default token does not apply to ACLs; send a token with the rule \
+                        acl in X-Consul-Token, or set CONSUL_HTTP_TOKEN";
 
 impl ConsulRequest<'_> {
     /// Plans a request for a path below `/v1/acl/`.
@@ -33,22 +42,20 @@ impl ConsulRequest<'_> {
         let is_lent = token_in(self.request, &self.query) != self.token();
         match path.split_once('/').unwrap_or((path, "")) {
             ("bootstrap", "") => self.bootstrap(),
-            // A secret that these routes create or show would work beyond Consul's routes, where no token is lent.
-            ("policies" | "roles" | "tokens" | kind::POLICY | kind::ROLE | kind::TOKEN, _)
-                if is_lent && path != "token/self" =>
-            {
-                Err(refusal(403, NOT_LENT))
-            }
-            ("policies", "") => self.list_acls(kind::POLICY),
-            ("roles", "") => self.list_acls(kind::ROLE),
-            ("tokens", "") => self.list_acls(kind::TOKEN),
+            ("login", "") => self.login(),
+            ("logout", "") => self.logout(),
             (kind::TOKEN, "self") => {
                 self.only("GET")?;
                 let rendering = if is_lent { ConsulRendering::AclLentToken } else { ConsulRendering::AclToken };
                 self.call("Holdfast.ConsulACLSelf", &GenericRequest { query: self.read()? }, rendering)
             }
-            (kind @ (kind::POLICY | kind::ROLE | kind::TOKEN), rest) => self.acl_object(kind, rest),
-            _ => Err(self.not_served()),
+            (word, rest) => match KINDS.into_iter().find(|(kind, list)| word == *kind || (word, rest) == (*list, "")) {
+                None => Err(self.not_served()),
+                // A secret that these routes create or show would work beyond Consul's routes, where no token is lent.
+                Some(_) if is_lent => Err(refusal(403, NOT_LENT)),
+                Some((kind, _)) if word == kind => self.acl_object(kind, rest),
+                Some((kind, _)) => self.list_acls(kind),
+            },
         }
     }
 
@@ -67,8 +74,10 @@ impl ConsulRequest<'_> {
 
     fn list_acls(&self, kind: &str) -> PlanResult {
         self.only("GET")?;
-        let (kind, policy, role) = (kind.to_owned(), self.query.text("policy"), self.query.text("role"));
-        let arguments = ConsulAclReadRequest { kind, policy, role, query: self.read()?, ..Default::default() };
+        let [policy, role, auth_method] = ["policy", "role", "authmethod"].map(|name| self.query.text(name));
+        let kind = if kind == kind::TOKEN && !auth_method.is_empty() { kind::LOGIN } else { kind }.to_owned();
+        let arguments =
+            ConsulAclReadRequest { kind, policy, role, auth_method, query: self.read()?, ..Default::default() };
         self.call("Holdfast.ConsulACLRead", &arguments, ConsulRendering::AclList)
     }
 
@@ -81,7 +90,9 @@ impl ConsulRequest<'_> {
         };
         match (self.request.method.as_str(), rest.split_once('/')) {
             (_, Some(("name", ""))) => Err(refusal(400, &format!("Missing {kind} Name"))),
-            (_, Some(("name", name))) if !matches!(kind, kind::TOKEN) => self.only("GET").and_then(|()| read("", name)),
+            (_, Some(("name", name))) if matches!(kind, kind::POLICY | kind::ROLE) => {
+                self.only("GET").and_then(|()| read("", name))
+            }
             (_, Some((id, "clone"))) if matches!(kind, kind::TOKEN) => {
                 self.only("PUT").and_then(|()| self.store_acl(kind, mode::CLONE, id))
             }
@@ -94,6 +105,8 @@ impl ConsulRequest<'_> {
                 match kind {
                     kind::POLICY => changes.deleted_policies.push(rest.to_owned()),
                     kind::ROLE => changes.deleted_roles.push(rest.to_owned()),
+                    kind::METHOD => changes.deleted_methods.push(rest.to_owned()),
+                    kind::BINDING_RULE => changes.deleted_binding_rules.push(rest.to_owned()),
                     _ => changes.deleted_tokens.push(rest.to_owned()),
                 }
                 self.write_acls(mode::COPY, changes, ConsulRendering::True)
@@ -120,16 +133,20 @@ impl ConsulRequest<'_> {
         match kind {
             kind::POLICY => changes.policies.push(parse_large(body, policy)?),
             kind::ROLE => changes.roles.push(parse_large(body, role)?),
+            kind::METHOD => changes.methods.push(auth::method(body)?),
+            kind::BINDING_RULE => changes.binding_rules.push(parse_large(body, auth::binding_rule)?),
             _ => changes.tokens.push(parse_large(body, token)?),
         }
         changes.policies.iter_mut().try_for_each(|policy| set_id(&mut policy.id))?;
         changes.roles.iter_mut().try_for_each(|role| set_id(&mut role.id))?;
+        changes.methods.iter_mut().try_for_each(|method| set_id(&mut method.name))?;
+        changes.binding_rules.iter_mut().try_for_each(|rule| set_id(&mut rule.id))?;
         changes.tokens.iter_mut().try_for_each(|token| set_id(&mut token.accessor_id))?;
         self.write_acls(mode, changes, rendering(kind))
     }
 
     fn write_acls(&self, mode: &str, changes: ConsulAclChanges, rendering: ConsulRendering) -> PlanResult {
-        let arguments = ConsulAclWriteRequest { mode: mode.to_owned(), changes, write: self.write() };
+        let arguments = ConsulAclWriteRequest::new(mode, changes, self.write());
         self.call("Holdfast.ConsulACLWrite", &arguments, rendering)
     }
 }
@@ -167,14 +184,13 @@ fn role(object: &mut Object<'_>) -> Parsed<ConsulRole> {
         policies: list(object, "Policies", link)?,
         service_identities: list(object, "ServiceIdentities", service_identity)?,
         node_identities: list(object, "NodeIdentities", node_identity)?,
+        templates: list(object, "TemplatedPolicies", template)?,
         ..ConsulRole::default()
     })
 }
 
 fn token(object: &mut Object<'_>) -> Parsed<ConsulToken> {
     skip_generated(object)?;
-    let ttl =
-        object.take("ExpirationTTL").map_or(Some(0), |ttl| ttl.as_str().map_or_else(|| ttl.as_i64(), go_duration));
     let expires = match object.text("ExpirationTime")?.as_str() {
         "" | "0001-01-01T00:00:00Z" => Some(0),
         // The epoch itself must not stand for a token that never expires.
@@ -190,9 +206,30 @@ fn token(object: &mut Object<'_>) -> Parsed<ConsulToken> {
         node_identities: list(object, "NodeIdentities", node_identity)?,
         local: object.get("Local", "true or false")?,
         expires_unix_nanos: expires.ok_or("ExpirationTime must be a time such as 2030-01-31T12:00:00Z")?,
-        ttl_nanos: ttl.ok_or("ExpirationTTL must be a duration such as \"24h\", or nanoseconds")?,
+        ttl_nanos: nanos(object, "ExpirationTTL")?,
+        templates: list(object, "TemplatedPolicies", template)?,
+        auth_method: object.text("AuthMethod")?,
         ..ConsulToken::default()
     })
+}
+
+fn nanos(object: &mut Object<'_>, name: &str) -> Parsed<i64> {
+    let nanos = object.take(name).map_or(Some(0), |it| it.as_str().map_or_else(|| it.as_i64(), go_duration));
+    nanos.ok_or_else(|| format!("{name} must be a duration such as \"24h\", or nanoseconds"))
+}
+
+fn template(object: &mut Object<'_>) -> Parsed<ConsulTemplate> {
+    object.take("TemplateID");
+    Ok(ConsulTemplate {
+        template: object.text("TemplateName")?,
+        variable: template_variable(object, "TemplateVariables")?,
+        datacenters: object.texts("Datacenters")?,
+    })
+}
+
+/// Reads the variables of a templated policy, of which there is only one.
+fn template_variable(object: &mut Object<'_>, name: &str) -> Parsed<String> {
+    object.take(name).map_or(Ok(String::new()), |value| Object::read(value, name, |it| it.text("Name")))
 }
 
 fn list<T>(object: &mut Object<'_>, name: &str, read: fn(&mut Object<'_>) -> Parsed<T>) -> Parsed<Vec<T>> {

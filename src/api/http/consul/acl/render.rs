@@ -1,4 +1,4 @@
-//! Renders Consul's policies, roles and tokens, and the errors of its ACL routes that clients recognize.
+//! Renders Consul's ACL objects, and the errors of its ACL routes that clients recognize.
 
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
@@ -8,13 +8,14 @@ use crate::api::http::ConsulRendering;
 use crate::api::http::reply::{json_reply, text_reply};
 use crate::wire::body::acl::AclTokenUpsertResponse;
 use crate::wire::body::consul_acl::{
-    ConsulAclResponse, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity, ConsulToken,
+    ConsulAclResponse, ConsulAuthMethod, ConsulBindingRule, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole,
+    ConsulServiceIdentity, ConsulTemplate, ConsulToken,
 };
 use crate::wire::body::node::go_time;
 use crate::wire::class::ErrorKind;
 use crate::wire::class::server::after_bootstrap_is_done;
 use crate::wire::http::HttpReply;
-use crate::wire::json::{go_time_text, push_base64};
+use crate::wire::json::{go_duration_text, go_time_text, push_base64};
 
 /// Renders the objects of a reply as a list, or the only one.
 pub(in crate::api::http::consul) fn objects(
@@ -25,7 +26,8 @@ pub(in crate::api::http::consul) fn objects(
     let is_list = kind == ConsulRendering::AclList;
     let policies = response.policies.iter().map(|one| policy(one, is_list));
     let all = policies.chain(response.roles.iter().map(role)).chain(response.tokens.iter().map(token));
-    let mut texts = all.map(|object| object.to_string());
+    let all = all.chain(response.methods.iter().map(|one| method(one, is_list)));
+    let mut texts = all.chain(response.binding_rules.iter().map(binding_rule)).map(|object| object.to_string());
     if is_list {
         return json_reply(200, format!("[{}]", texts.collect::<Vec<_>>().join(",")), pretty);
     }
@@ -66,7 +68,8 @@ fn policy(policy: &ConsulPolicy, is_in_list: bool) -> Value {
 fn role(role: &ConsulRole) -> Value {
     let object = json!({ "ID": role.id, "Name": role.name, "Description": role.description });
     let [services, nodes] = identities(&role.service_identities, &role.node_identities);
-    finished(object, [("Policies", links(&role.policies)), services, nodes], (role.create_index, role.modify_index))
+    let lists = [("Policies", links(&role.policies)), services, nodes, templates(&role.templates)];
+    finished(object, lists, (role.create_index, role.modify_index))
 }
 
 fn token(token: &ConsulToken) -> Value {
@@ -76,15 +79,61 @@ fn token(token: &ConsulToken) -> Value {
         "CreateTime": time(token.created_unix_nanos),
     });
     let [services, nodes] = identities(&token.service_identities, &token.node_identities);
-    let lists = [("Policies", links(&token.policies)), ("Roles", links(&token.roles)), services, nodes];
+    let lists = [
+        ("Policies", links(&token.policies)),
+        ("Roles", links(&token.roles)),
+        services,
+        nodes,
+        templates(&token.templates),
+    ];
     let mut object = finished(object, lists, (token.create_index, token.modify_index));
     if token.expires_unix_nanos != 0 {
         object["ExpirationTime"] = time(token.expires_unix_nanos);
     }
-    if !token.secret_id.is_empty() {
-        object["SecretID"] = token.secret_id.as_str().into();
+    with_texts(object, [("SecretID", &token.secret_id), ("AuthMethod", &token.auth_method)])
+}
+
+/// Adds to an object the texts that are not empty.
+fn with_texts<const N: usize>(mut object: Value, texts: [(&str, &String); N]) -> Value {
+    texts.into_iter().filter(|(_, text)| !text.is_empty()).for_each(|(name, text)| object[name] = text.as_str().into());
+    object
+}
+
+fn method(method: &ConsulAuthMethod, is_in_list: bool) -> Value {
+    let ConsulAuthMethod { name, display_name, description, token_locality, create_index, modify_index, .. } = method;
+    let mut object = json!({ "Name": name, "Type": "jwt", "CreateIndex": create_index, "ModifyIndex": modify_index });
+    if !is_in_list {
+        object["Config"] = serde_json::from_str(&method.config).unwrap_or_default();
+    }
+    let ttl = Some(method.max_token_ttl_nanos).filter(|nanos| *nanos > 0).map(go_duration_text).unwrap_or_default();
+    let texts = [("DisplayName", display_name), ("Description", description), ("TokenLocality", token_locality)];
+    with_texts(with_texts(object, texts), [("MaxTokenTTL", &ttl)])
+}
+
+fn binding_rule(rule: &ConsulBindingRule) -> Value {
+    let mut object = json!({
+        "ID": rule.id, "Description": rule.description, "AuthMethod": rule.auth_method, "Selector": rule.selector,
+        "BindType": rule.bind_type, "BindName": rule.bind_name, "CreateIndex": rule.create_index,
+        "ModifyIndex": rule.modify_index,
+    });
+    if !rule.bind_variable.is_empty() {
+        object["BindVars"] = json!({ "Name": rule.bind_variable });
     }
     object
+}
+
+fn templates(all: &[ConsulTemplate]) -> (&'static str, Value) {
+    let one = |ConsulTemplate { template, variable, datacenters }: &ConsulTemplate| {
+        let mut object = json!({ "TemplateName": template });
+        if !variable.is_empty() {
+            object["TemplateVariables"] = json!({ "Name": variable });
+        }
+        if !datacenters.is_empty() {
+            object["Datacenters"] = json!(datacenters);
+        }
+        object
+    };
+    ("TemplatedPolicies", all.iter().map(one).collect())
 }
 
 fn links(links: &[ConsulLink]) -> Value {

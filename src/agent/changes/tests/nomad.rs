@@ -1,0 +1,33 @@
+//! Tests of Nomad's instances whose token has ended.
+
+use super::*;
+use crate::agent::changes::lists;
+
+#[test]
+fn a_refused_instance_of_nomads_is_hidden_and_removed_after_an_hour() {
+    let mut rig = Rig::new();
+    let ids = ["_nomad-task-1", "_nomad-task-2", "other"].map(str::to_owned);
+    for id in ids.clone() {
+        let registration = Registration { id: id.clone(), checks: Vec::new(), ..register().registration };
+        rig.call(AgentServiceRequest { id, registration, ..register() }).unwrap();
+    }
+    let refuse = |rig: &mut Rig, ids: &[String]| {
+        let now = rig.now;
+        rig.agent.change_checks(now, |checks| {
+            checks.set_refused(now, ids);
+            false
+        });
+        let request = AgentServiceRequest { action: action::LIST_SERVICES.into(), ..Default::default() };
+        let rights = ServiceRights { readable: vec!["vault".into()], ..Default::default() };
+        let listed: serde_json::Value =
+            serde_json::from_slice(&lists::render(&rig.agent, &request, &rights, true).unwrap()).unwrap();
+        listed.as_object().unwrap().keys().cloned().collect::<Vec<_>>()
+    };
+    assert_eq!(refuse(&mut rig, &ids), ["other"]);
+    rig.now += Duration::from_secs(3590);
+    rig.run(1);
+    assert_eq!(refuse(&mut rig, &ids[1..]), ["_nomad-task-1", "other"]);
+    assert_eq!(rig.file.0.services.len(), 3);
+    rig.run(15);
+    assert_eq!(rig.file.0.services.iter().map(|one| &*one.id).collect::<Vec<_>>(), ["_nomad-task-1", "other"]);
+}

@@ -1,0 +1,157 @@
+//! Holdfast.ConsulLogin and Holdfast.ConsulLogout: exchange a JWT for a token, and delete that token.
+//!
+//! A login needs no token. A refusal writes nothing, and the tokens of all logins have a part of the memory as their
+//! quota.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::api::acl::enabled;
+use crate::api::acl::jwt::Jwt;
+use crate::api::acl::jwt::config::JwtConfig;
+use crate::api::answer::{HandlerError, HandlerResult, arguments, coded};
+use crate::api::auth::access::{Identity, identify};
+use crate::api::auth::secrets::secret_uuid;
+use crate::api::memory::smallest_limit;
+use crate::api::outcome::{Finish, KeyWait, Outcome};
+use crate::api::{Ctx, Request, portions};
+use crate::base::health::{Condition, Severity};
+use crate::state::State;
+use crate::state::acl::consul_tables::{ConsulTables, login_bytes, no_method};
+use crate::wire::body::consul_acl::{ConsulLoginRequest, ConsulToken, kind};
+use crate::wire::body::operator::WriteOnly;
+use crate::wire::class::{ErrorKind, PERMISSION_DENIED, with_status};
+use crate::wire::entry::Command;
+
+use super::binding;
+use super::methods::NEEDED_KEYS_WAIT;
+use super::names::{NAME_BYTES_MAX, TEXT_BYTES_MAX};
+
+/// Maximum length of a JWT, in bytes.
+const JWT_BYTES_MAX: usize = 16 * 1024;
+/// Longest wait for newer keys if a known one has signed the JWT.
+const KNOWN_KEYS_WAIT: Duration = Duration::from_millis(1500);
+/// The parts of the quota, in percent, from which health warns, and from which a subject may have only its own part.
+const WARNING_PERCENT: usize = 50;
+const SHARED_PERCENT: usize = 75;
+const SUBJECT_PERCENT: usize = 5;
+
+const REMEDY: &str = "delete the tokens of dead machines, which /v1/acl/tokens?authmethod=NAME lists on Consul's port, \
+                      or raise limits.memory";
+
+fn denied(why: impl std::fmt::Display) -> HandlerError {
+    HandlerError::new(ErrorKind::Denied, with_status(403, why))
+}
+
+fn invalid(why: &str) -> HandlerError {
+    denied(format_args!("{PERMISSION_DENIED}: the auth method does not accept the JWT: {why}"))
+}
+
+/// Holdfast.ConsulLogin. It ignores the caller's token.
+pub(in crate::api) fn login(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let ConsulLoginRequest { auth_method, bearer_token, meta, .. } = arguments(request)?;
+    enabled(ctx)?;
+    let tables = state.consul_acl();
+    let method = tables.method(&auth_method).ok_or_else(|| denied(no_method(&auth_method)))?;
+    let description = if meta.is_empty() { String::new() } else { format!(": {}", json!(meta)) };
+    let description = format!("token created via login{description}");
+    if description.len() > TEXT_BYTES_MAX || bearer_token.len() > JWT_BYTES_MAX {
+        return Err(coded(400, format_args!("Meta may have {TEXT_BYTES_MAX} bytes, and BearerToken {JWT_BYTES_MAX}")));
+    }
+    let config = JwtConfig::parse(&method.config)?;
+    let jwt = Jwt::parse(&bearer_token).ok_or_else(|| invalid("it is malformed"))?;
+    if !jwt.has_algorithm_in(&config.algorithms) {
+        return Err(invalid("its algorithm is not allowed"));
+    }
+    let fetched = config.source.as_ref().and_then(|it| ctx.fetched_keys.get(it)).filter(|it| it.is_fresh(ctx.wall));
+    let keys = fetched.and_then(|it| it.result.as_deref().ok()).unwrap_or(&method.keys);
+    let (is_signed, accepted) = (jwt.is_signed_by(keys), config.check(&jwt.claims, ctx.wall));
+    let lacks_key = !is_signed && !jwt.names_one_of(keys);
+    if let Some(source) = &config.source
+        && accepted.is_ok()
+    {
+        if !request.last_run && (lacks_key || fetched.is_none()) {
+            let limit = if lacks_key { NEEDED_KEYS_WAIT } else { KNOWN_KEYS_WAIT };
+            return Ok(Outcome::FetchKeys(KeyWait { source: source.clone(), limit }));
+        }
+        if lacks_key && fetched.is_none_or(|it| it.result.is_err()) {
+            let setting = source.setting();
+            return Err(coded(
+                500,
+                format_args!("the JWT's key is unknown, and {setting} fails: see the leader's log"),
+            ));
+        }
+    }
+    // Only the holder of a genuine JWT learns what the method expects.
+    if !is_signed {
+        return Err(invalid("none of its keys has signed it"));
+    }
+    accepted.map_err(invalid)?;
+    let (now, subject) = (ctx.wall.unix_nanos(), jwt.claims.get("sub").and_then(|it| it.as_str()).unwrap_or_default());
+    let mut token = ConsulToken {
+        accessor_id: secret_uuid(ctx, 0),
+        secret_id: secret_uuid(ctx, 1),
+        description,
+        local: method.token_locality != "global",
+        created_unix_nanos: now,
+        expires_unix_nanos: if method.max_token_ttl_nanos > 0 {
+            now.saturating_add(method.max_token_ttl_nanos)
+        } else {
+            0
+        },
+        auth_method: method.name.clone(),
+        subject: subject[..subject.floor_char_boundary(NAME_BYTES_MAX)].to_owned(),
+        ..ConsulToken::default()
+    };
+    let variables = config.variables(jwt.claims).map_err(|why| invalid(&why))?;
+    binding::apply(&mut token, &variables, tables, tables.datacenter(&ctx.server.datacenter));
+    if token.grant_count() == 0 {
+        return Err(denied(format_args!(
+            "{PERMISSION_DENIED}: no binding rule binds anything that exists to this JWT"
+        )));
+    }
+    check_quota(&token, tables, ctx)?;
+    let finish = Finish::ConsulAcl { kind: kind::TOKEN.to_owned(), id: token.accessor_id.clone() };
+    let keys = if *keys == *method.keys { Vec::new() } else { keys.to_vec() };
+    let command = Command::ConsulLogin { token: Box::new(token), method_index: method.modify_index, keys };
+    Ok(Outcome::Propose { command, finish })
+}
+
+/// Returns so many bytes in percent of the quota.
+fn percent(bytes: usize, ctx: &Ctx) -> usize {
+    bytes / (portions::LOGINS.of(smallest_limit(ctx).0) / 100).max(1)
+}
+
+fn check_quota(token: &ConsulToken, tables: &ConsulTables, ctx: &Ctx) -> Result<(), HandlerError> {
+    let whose = match percent(tables.login_bytes() + login_bytes(token), ctx) {
+        100.. => "logins",
+        SHARED_PERCENT.. if percent(tables.login_bytes_like(token), ctx) >= SUBJECT_PERCENT => "this subject's logins",
+        _ => return Ok(()),
+    };
+    let text = format_args!("the tokens of {whose} have used up their part of limits.memory; {REMEDY}");
+    Err(HandlerError::new(ErrorKind::OverQuota, with_status(429, text)))
+}
+
+/// Returns the condition while the tokens of logins approach their quota.
+pub(crate) fn condition(state: &State, ctx: &Ctx) -> Option<Condition> {
+    let bytes = Some(state.consul_acl().login_bytes()).filter(|bytes| *bytes > 0)?;
+    let taken = Some(percent(bytes, ctx)).filter(|taken| *taken >= WARNING_PERCENT)?;
+    let cause = format!(
+        "the tokens of logins take {taken} % of their part of limits.memory; from {SHARED_PERCENT} %, logins may be refused"
+    );
+    let severity = if taken < SHARED_PERCENT { Severity::Notice } else { Severity::Degraded };
+    Some(Condition { severity, ..Condition::degraded("login_tokens", cause, REMEDY) })
+}
+
+/// Holdfast.ConsulLogout.
+pub(in crate::api) fn logout(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: WriteOnly = arguments(request)?;
+    enabled(ctx)?;
+    let identity = identify(&args.write.auth_token, state, ctx).map(|access| access.identity);
+    let Ok(identity @ Identity::Token(_)) = identity else { return Err(denied("ACL not found")) };
+    let token = identity.consul_token(state).filter(|token| !token.body.auth_method.is_empty());
+    let command = token.and_then(|it| state.deletion_of_consul_tokens(std::slice::from_ref(&it.body.accessor_id)));
+    let command = command.ok_or_else(|| denied(format_args!("{PERMISSION_DENIED}: the token is not from a login")))?;
+    Ok(Outcome::Propose { command, finish: Finish::WriteMeta })
+}

@@ -1,0 +1,115 @@
+//! Validates the auth methods and binding rules of a write, and completes them for the log.
+
+use std::time::Duration;
+
+use crate::api::Ctx;
+use crate::api::acl::jwt::config::JwtConfig;
+use crate::api::auth::secrets::secret_uuid;
+use crate::api::outcome::KeyWait;
+use crate::base::uuid::is_uuid;
+use crate::state::acl::consul_tables::{ConsulTables, no_method};
+use crate::wire::body::consul_acl::{ConsulAclChanges, ConsulAuthMethod, ConsulBindingRule, mode};
+
+use super::binding;
+use super::names::{NAME_BYTES_MAX, TEXT_BYTES_MAX, check_length, is_object_name};
+
+/// Maximum numbers of auth methods and of binding rules.
+const METHODS_MAX: usize = 256;
+const RULES_MAX: usize = 4096;
+/// Longest wait for keys without which a call fails.
+pub(super) const NEEDED_KEYS_WAIT: Duration = Duration::from_secs(12);
+
+/// Checks a method, and gives it the keys that are known without a fetch.
+fn complete_method(method: &mut ConsulAuthMethod, tables: &ConsulTables) -> Result<(), String> {
+    if !is_object_name(&method.name) || method.name.contains('/') {
+        return Err("invalid Name. Only alphanumeric characters, '-' and '_' are allowed".to_owned());
+    }
+    check_length("DisplayName", &method.display_name, TEXT_BYTES_MAX)?;
+    check_length("Description", &method.description, TEXT_BYTES_MAX)?;
+    if method.max_token_ttl_nanos < 0 {
+        return Err("MaxTokenTTL must not be negative".to_owned());
+    }
+    if !["", "local", "global"].contains(&&*method.token_locality) {
+        return Err("TokenLocality must be local or global".to_owned());
+    }
+    let config = JwtConfig::parse(&method.config).map_err(|why| format!("Config: {why}"))?;
+    method.keys = config.read_pem().map_err(|why| format!("Config: {why}"))?;
+    let has_same_source =
+        |known: &&ConsulAuthMethod| JwtConfig::parse(&known.config).is_ok_and(|it| it.source == config.source);
+    if let Some(known) = tables.method(&method.name).filter(|_| config.source.is_some()).filter(has_same_source) {
+        method.keys.clone_from(&known.keys);
+    }
+    Ok(())
+}
+
+fn complete_rule(
+    rule: &mut ConsulBindingRule,
+    (mode, written): (&str, &[ConsulAuthMethod]),
+    tables: &ConsulTables,
+    ctx: &Ctx,
+) -> Result<(), String> {
+    match (mode, tables.binding_rule(&rule.id)) {
+        (mode::CREATE, _) if rule.id.is_empty() => rule.id = secret_uuid(ctx, 0),
+        (mode::CREATE, _) => return Err("a new one must not have an ID".to_owned()),
+        _ if !is_uuid(&rule.id) => return Err("ID is not a valid UUID".to_owned()),
+        (mode::UPDATE, None) => return Err("cannot find the rule to update".to_owned()),
+        (mode::UPDATE, Some(known)) if rule.auth_method.is_empty() => rule.auth_method.clone_from(&known.auth_method),
+        (mode::UPDATE, Some(known)) if !known.auth_method.eq_ignore_ascii_case(&rule.auth_method) => {
+            return Err("its AuthMethod cannot change".to_owned());
+        }
+        _ => {}
+    }
+    check_length("Description", &rule.description, TEXT_BYTES_MAX)?;
+    check_length("Selector", &rule.selector, TEXT_BYTES_MAX)?;
+    check_length("BindName", &rule.bind_name, 4 * NAME_BYTES_MAX)?;
+    check_length("BindVars", &rule.bind_variable, 4 * NAME_BYTES_MAX)?;
+    let name = &rule.auth_method;
+    let method = written.iter().find(|it| it.name.eq_ignore_ascii_case(name)).or(tables.method(name));
+    binding::check(rule, &JwtConfig::parse(&method.ok_or_else(|| no_method(name))?.config)?)
+}
+
+/// Checks the methods and rules of a write in this mode.
+pub(super) fn complete(
+    changes: &mut ConsulAclChanges,
+    mode: &str,
+    tables: &ConsulTables,
+    ctx: &Ctx,
+) -> Result<(), String> {
+    for method in &mut changes.methods {
+        complete_method(method, tables).map_err(|why| format!("Invalid Auth Method: {why}"))?;
+    }
+    for rule in &mut changes.binding_rules {
+        complete_rule(rule, (mode, &changes.methods), tables, ctx)
+            .map_err(|why| format!("Invalid Binding Rule: {why}"))?;
+    }
+    let methods = changes.methods.iter().filter(|method| tables.method(&method.name).is_none()).count();
+    let rules = changes.binding_rules.iter().filter(|rule| tables.binding_rule(&rule.id).is_none()).count();
+    if tables.methods().len() + methods > METHODS_MAX || tables.binding_rules().len() + rules > RULES_MAX {
+        return Err(format!("a cluster may have {METHODS_MAX} auth methods and {RULES_MAX} binding rules"));
+    }
+    Ok(())
+}
+
+/// Gives a method the keys at its URL. Returns the wait for them, unless the call `has_waited`.
+///
+/// # Errors
+/// The keys cannot be fetched, and the method has none from before. Nomad looks for the first words.
+pub(super) fn fetch_keys(
+    method: &mut ConsulAuthMethod,
+    has_waited: bool,
+    ctx: &Ctx,
+) -> Result<Option<KeyWait>, String> {
+    let Some(source) = JwtConfig::parse(&method.config)?.source else { return Ok(None) };
+    if !has_waited {
+        return Ok(Some(KeyWait { source, limit: NEEDED_KEYS_WAIT }));
+    }
+    match ctx.fetched_keys.get(&source).filter(|fetched| fetched.is_fresh(ctx.wall)).map(|it| &it.result) {
+        Some(Ok(keys)) => method.keys = keys.to_vec(),
+        _ if !method.keys.is_empty() => {}
+        failure => {
+            let why = failure.and_then(|result| result.as_ref().err()).map_or("no answer in time", String::as_str);
+            return Err(format!("Invalid Auth Method: error checking {}: {why}", source.setting()));
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,169 @@
+//! Logins: what their claims bind, their keys, their quota and their end.
+
+use ring::signature::{Ed25519KeyPair, KeyPair};
+use serde_json::{Value, json};
+
+use super::*;
+use crate::api::acl::consul::login::condition;
+use crate::api::acl::jwt::keys::{FetchedKeys, KeySource};
+use crate::api::auth::identity::base64url;
+use crate::base::time::WallTime;
+use crate::wire::body::operator::WriteOnly;
+
+const URL: &str = "http://issuer/";
+
+fn key(number: u8) -> Ed25519KeyPair {
+    Ed25519KeyPair::from_seed_unchecked(&[number; 32]).unwrap()
+}
+
+pub(super) fn request(number: u8, mut claims: Value) -> ConsulLoginRequest {
+    claims["iat"] = (NOW / SECOND).into();
+    let parts = [json!({ "alg": "EdDSA", "kid": number.to_string() }), claims];
+    let signed = parts.map(|part| base64url(part.to_string().as_bytes())).join(".");
+    let bearer_token = format!("{signed}.{}", base64url(key(number).sign(signed.as_bytes()).as_ref()));
+    ConsulLoginRequest { auth_method: "jobs".into(), bearer_token, ..Default::default() }
+}
+
+pub(super) fn of_rule([selector, bind_type, bind_name]: [&str; 3]) -> ConsulAclChanges {
+    let [auth_method, selector, bind_type, bind_name] = ["jobs", selector, bind_type, bind_name].map(str::to_owned);
+    let rule = ConsulBindingRule { auth_method, selector, bind_type, bind_name, ..Default::default() };
+    ConsulAclChanges { binding_rules: vec![rule], ..Default::default() }
+}
+
+pub(super) fn of_method() -> ConsulAclChanges {
+    let config = json!({
+        "JWKSURL": URL, "ClaimMappings": { "svc": "service", "/a/team": "team" }, "ListClaimMappings": { "in": "groups" },
+    });
+    let method = ConsulAuthMethod { name: "jobs".into(), config: config.to_string(), ..Default::default() };
+    ConsulAclChanges { methods: vec![method], ..Default::default() }
+}
+
+impl World {
+    /// Makes the last fetch find these keys, or fail if there are none.
+    pub(super) fn fetch(&mut self, numbers: &[u8]) {
+        let source = KeySource { url: URL.into(), is_issuer: false, authorities: String::new() };
+        let jwk = |it: &u8| json!({ "kty": "OKP", "crv": "Ed25519", "kid": it.to_string(), "x": base64url(key(*it).public_key().as_ref()) });
+        let set = json!({ "keys": numbers.iter().map(jwk).collect::<Value>() }).to_string();
+        let result = source.fetch(|_| Ok(set.clone().into_bytes())).map(Arc::from);
+        self.ctx.fetched_keys = Arc::new([(source, FetchedKeys { at: self.ctx.wall, result })].into());
+    }
+
+    pub(super) fn log_in(&mut self, number: u8, claims: Value) -> Result<ConsulToken, String> {
+        self.call_acls("Holdfast.ConsulLogin", &request(number, claims)).map(|mut reply| reply.tokens.remove(0))
+    }
+
+    fn log_out(&mut self, token: &str) -> Result<(), String> {
+        let write = WriteRequest { auth_token: token.into(), ..Default::default() };
+        self.call_acls("Holdfast.ConsulLogout", &WriteOnly { write }).map(drop)
+    }
+
+    fn would_fetch(&self, login: &ConsulLoginRequest) -> bool {
+        let (method, body) = (method("Holdfast.ConsulLogin").unwrap(), login.to_bytes());
+        matches!(run_call(method, &body, 0, &self.caller, false, &self.state, &self.ctx), Outcome::FetchKeys(_))
+    }
+}
+
+fn world_with_method() -> World {
+    let mut world = world_with_token();
+    world.copy(role(&[POLICY]));
+    world.fetch(&[1]);
+    world.write_acls(mode::CREATE, of_method()).unwrap();
+    for rule in [
+        [r#""service" in value"#, "service", "${value.service}"],
+        [r#""service" not in value"#, "role", "${value.team}"],
+        [r#""admins" in list.groups and value.team != "x""#, "policy", "${value.team}"],
+    ] {
+        world.write_acls(mode::CREATE, of_rule(rule)).unwrap();
+    }
+    world
+}
+
+#[test]
+fn claims_bind_as_data() {
+    let mut world = world_with_method();
+    for (claims, wanted) in [
+        (json!({ "svc": "Web" }), "web"),
+        (json!({ "svc": 7, "a": { "team": "ops" } }), "7"),
+        (json!({ "a": { "team": "ops" } }), "ops"),
+        (json!({ "svc": "web", "a": { "team": "app" }, "in": "admins" }), "app web"),
+        (json!({ "a": { "team": "app" }, "in": ["adminsx"] }), ""),
+        (json!({ "a": { "team": "global-management" }, "in": ["admins"] }), ""),
+        (json!({ "svc": "", "a": { "team": "ops" } }), ""),
+        (json!({ "svc": "${value.team}", "a": { "team": "ops" } }), ""),
+        (json!({ "svc": "a\" { policy = \"write\" } key_prefix \"" }), ""),
+        (json!({ "svc": "\u{212a}v" }), ""),
+        (json!({ "svc": ["web"] }), ""),
+    ] {
+        let token = world.log_in(1, claims.clone()).inspect_err(|why| assert!(why.contains("403"))).unwrap_or_default();
+        let names = token.policies.iter().chain(&token.roles).map(|link| link.name.as_str());
+        let names: Vec<_> = names.chain(token.service_identities.iter().map(|it| it.service_name.as_str())).collect();
+        assert_eq!(names.join(" "), wanted, "{claims}");
+    }
+    for rule in [["(", "role", "a"], ["other == 1", "role", "a"], ["", "role", "${value.no}"], ["", "key", "a"]] {
+        assert!(world.write_acls(mode::CREATE, of_rule(rule)).unwrap_err().contains("Invalid Binding Rule"));
+    }
+    assert!(world.write_acls(mode::CREATE, of_rule(["", "templated-policy", "builtin/${value.team}"])).is_err());
+}
+
+#[test]
+fn a_logins_token_never_becomes_a_management_token() {
+    let (mut world, claims) = (world_with_method(), json!({ "a": { "team": "ops" } }));
+    let secret = world.log_in(1, claims.clone()).unwrap().secret_id;
+    world.copy(role(&[POLICY, MANAGEMENT_POLICY_ID]));
+    assert!(!world.is_manager(&secret) && world.may_set(&secret, "app/a") && !world.may_set(&secret, "db/a"));
+    assert!(world.log_in(1, claims).unwrap_err().contains("no binding rule"));
+}
+
+#[test]
+fn keys_are_fetched_when_unknown_or_old_and_outlive_their_key_set() {
+    let (mut world, claims) = (world_with_method(), || json!({ "svc": "web" }));
+    let forged = request(1, claims()).bearer_token.rsplit_once('.').unwrap().0.to_owned() + ".AAAA";
+    let forged = ConsulLoginRequest { bearer_token: forged, ..request(1, claims()) };
+    let logins = [request(1, claims()), forged, request(2, json!({ "aud": "x" })), request(2, claims())];
+    assert_eq!(logins.each_ref().map(|login| world.would_fetch(login)), [false, false, false, true]);
+    world.ctx.wall = WallTime::from_unix_nanos(NOW + 61 * SECOND);
+    assert!(world.would_fetch(&logins[0]));
+
+    world.fetch(&[2]);
+    assert!(world.log_in(1, claims()).unwrap_err().contains("403") && world.log_in(2, claims()).is_ok());
+    world.reload_kv();
+    world.fetch(&[]);
+    assert!(world.log_in(1, claims()).unwrap_err().contains("500") && world.log_in(2, claims()).is_ok());
+    world.write_acls(mode::UPDATE, of_method()).unwrap();
+    world.copy(ConsulAclChanges { deleted_methods: vec!["jobs".into()], ..Default::default() });
+    assert!(world.write_acls(mode::CREATE, of_method()).unwrap_err().contains("error checking JWKSURL"));
+}
+
+#[test]
+fn tokens_end_with_a_logout_or_with_their_method() {
+    let mut world = world_with_method();
+    let [first, second] = [(); 2].map(|()| world.log_in(1, json!({ "svc": "web" })).unwrap());
+    assert!(world.write_acls(mode::CLONE, of_token(second.clone())).is_err());
+    let updated =
+        world.write_acls(mode::UPDATE, of_token(ConsulToken { auth_method: String::new(), ..second.clone() }));
+    assert_eq!(updated.unwrap().tokens[0].auth_method, "jobs");
+    assert_eq!(
+        [TEXT, ROOT, "", &first.secret_id, &first.secret_id].map(|it| world.log_out(it).is_ok()),
+        [false, false, false, true, false]
+    );
+    world.copy(ConsulAclChanges { deleted_methods: vec!["JOBS".into()], ..Default::default() });
+    let left = world.consul_acls();
+    assert_eq!((left.tokens.len(), left.binding_rules.len(), world.state.consul_acl().login_bytes()), (2, 0, 0));
+    assert!(world.log_in(1, json!({})).unwrap_err().contains("ACL not found"));
+}
+
+#[test]
+fn one_subject_cannot_use_up_the_quota_and_health_warns_first() {
+    let mut world = world_with_method();
+    world.ctx.memory_bytes = 2 << 20;
+    let mut warned = 0;
+    let refusal = loop {
+        match world.log_in(1, json!({ "sub": "greedy", "svc": "web" })) {
+            Ok(_) => warned += usize::from(condition(&world.state, &world.ctx).is_some()),
+            Err(why) => break why,
+        }
+    };
+    assert!(refusal.contains("this subject's") && warned > 10, "{warned} {refusal}");
+    let others = (0..1000).take_while(|nth| world.log_in(1, json!({ "sub": nth.to_string(), "svc": "web" })).is_ok());
+    assert!((10..30).contains(&others.count()));
+}

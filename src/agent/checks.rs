@@ -4,6 +4,7 @@ mod access;
 mod alias;
 mod default_token;
 mod file_memory;
+mod nomad;
 mod remote;
 mod schedule;
 mod state;
@@ -36,10 +37,6 @@ const STALL_MIN: Duration = Duration::from_millis(100);
 const OUTPUT_PAUSE: Duration = Duration::from_secs(60);
 
 const ID_TAKEN: &str = "a file of the agent has a check with this ID; remove that, or register the instance anew";
-
-/// The start of the IDs of Nomad's instances, and the time for which one that the servers refuse is kept.
-const NOMAD_ID_START: &str = "_nomad-";
-const HIDDEN_FOR: Duration = Duration::from_secs(3600);
 
 /// An instance with the states of its checks.
 #[derive(Debug)]
@@ -128,7 +125,7 @@ pub(crate) struct Checks {
     verdicts: BTreeMap<String, Verdict>,
     /// The IDs of the instances that the servers refuse.
     refused: Vec<String>,
-    /// The time at which to remove each of Nomad's instances among these.
+    /// The time at which to remove each of Nomad's instances that is hidden.
     unwanted_at: BTreeMap<String, Instant>,
     /// See [`Checks::outdated_at`].
     outdated_at: Option<Instant>,
@@ -209,17 +206,10 @@ impl Checks {
     /// Notes the instances that the servers refuse, whose aliases are then critical.
     pub(super) fn set_refused(&mut self, now: Instant, ids: &[String]) {
         if self.refused != ids {
-            let end = |id: &String| (id.clone(), self.unwanted_at.get(id).copied().unwrap_or(now + HIDDEN_FOR));
-            self.unwanted_at = ids.iter().filter(|id| id.starts_with(NOMAD_ID_START)).map(end).collect();
+            self.hide_refused(now, ids);
             self.refused = ids.to_vec();
             self.update_due();
         }
-    }
-
-    /// Returns the time at which to remove an instance that `agent/services` hides. Nomad registers an instance again only
-    /// if that list lacks it, and deregisters only what the list has.
-    pub(super) fn hidden_until(&self, instance: &Instance) -> Option<Instant> {
-        self.unwanted_at.get(&instance.definition.program()?.id).copied()
     }
 
     /// Replaces the orders of maintenance.
@@ -322,6 +312,7 @@ impl Checks {
                 false => self.instances.push(Instance { definition, checks }),
             }
         }
+        self.forget_removed();
         let circular = in_alias_circles(self.instances.iter().map(|one| &*one.definition));
         self.circular = circular.into_iter().map(str::to_owned).collect();
         self.update_questions();

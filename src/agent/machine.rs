@@ -294,6 +294,11 @@ impl Agent {
         self.change_checks(now, |checks| checks.follow_default_token(now, &setup.default_token));
     }
 
+    /// Drops Nomad's instances of a token that has logged out.
+    pub(crate) fn on_logout(&mut self, now: Instant, token: &str) {
+        self.checks.on_logout(now, token);
+    }
+
     /// Postpones the probes that a short stall has delayed.
     pub(crate) fn after_gap(&mut self, now: Instant) {
         self.checks.absorb_stall(now);

@@ -156,7 +156,7 @@ fn needed(method: &str, argument: &[u8]) -> Option<String> {
              namespace for --topic Variable, and a management token for other topics or for all"
                 .to_owned()
         }
-        (_, "management" | "own, or management") => "a management token".to_owned(),
+        (_, "management" | "own, or management" | "acl, or management") => "a management token".to_owned(),
         ("Node.Deregister" | "Node.UpdateDrain" | "Node.UpdateEligibility", _) => {
             "node:write and, for a node without an agent, the permission to publish its services".to_owned()
         }

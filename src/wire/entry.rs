@@ -651,7 +651,14 @@ commands! {
         token: Box<consul_acl::ConsulToken> as boxed,
         /// The ModifyIndex of the method that has judged the login.
         method_index: u64,
-        /// Unless empty, the method's new keys. They are stored if the method still has that index.
+    },
+    /// Replaces the fetched keys of an auth method, unless the method has changed. Proposed by the leader.
+    108 "ConsulACLRequestType" ConsulKeysSet {
+        /// Name of the method.
+        method: String,
+        /// The ModifyIndex that the method must have.
+        method_index: u64,
+        /// The keys, of which the issuer may have withdrawn all.
         keys: Vec<consul_auth::JwtKey>,
     },
 }

@@ -50,12 +50,12 @@ fn a_job_logs_in_through_a_rotation_and_an_outage_of_its_keys() {
     assert!(job.done("POST", "acl/logout", "") && job.get("acl/token/self").status == 403);
 
     issuer.script.lock().unwrap().key = 1;
-    assert_eq!([log_in(1).status, log_in(0).status], [200, 403]);
+    assert_eq!([log_in(9).status, log_in(0).status], [403, 403]);
     let before = issuer.script.lock().unwrap().requests;
     std::thread::scope(|scope| (0..20).for_each(|_| _ = scope.spawn(|| assert_eq!(log_in(9).status, 403))));
     assert!(issuer.script.lock().unwrap().requests - before < 10);
     issuer.script.lock().unwrap().response = Some("HTTP/1.1 503 X\r\n\r\n".to_owned());
-    assert_eq!([log_in(2).status, log_in(1).status], [500, 200]);
+    assert_eq!([2, 0, 1, 1].map(|key| log_in(key).status), [500, 500, 200, 200]);
     assert_eq!(done(root.get("acl/tokens?authmethod=jobs")).as_array().unwrap().len(), 2);
     assert!(root.done("DELETE", "acl/auth-method/jobs", ""));
     assert_eq!(

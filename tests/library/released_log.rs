@@ -42,7 +42,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-103", 103),
     ("command-104", 104),
     ("command-105", 105),
-    ("command-107", 107),
+    ("command-108", 108),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

@@ -15,7 +15,7 @@ impl<M: Machine> EventLoop<M> {
         match output {
             ClusterOutput::Consensus(inputs) => self.send_to_consensus(inputs),
             ClusterOutput::Dial { ticket, address, timeout } => self.dial(ticket, &address, timeout),
-            ClusterOutput::KeepCluster(file) => self.ask_files(FileRequest::KeepCluster(file)),
+            ClusterOutput::KeepCluster(file) => self.ask_files(FileRequest::KeepCluster(Box::new(file))),
             ClusterOutput::KeepSecret(file) => self.ask_files(FileRequest::KeepSecret(file)),
             ClusterOutput::ReadKeys(key_ids) => self.ask_files(FileRequest::ReadKeys(key_ids)),
             ClusterOutput::PutBackKeys(key_ids) => self.ask_files(FileRequest::PutBackKeys(key_ids)),
@@ -59,7 +59,7 @@ impl<M: Machine> EventLoop<M> {
             // The server repeats a renaming until it sees the effect.
             None | Some(FileRequest::SetKeyAside(_) | FileRequest::PutBackKeys(_)) => {}
             // The server is waiting for this write, so retry it after the thread's next reply.
-            Some(FileRequest::KeepCluster(file)) => self.cluster_to_keep = Some(file),
+            Some(FileRequest::KeepCluster(file)) => self.cluster_to_keep = Some(*file),
             Some(FileRequest::KeepSecret(file)) => self.secret_to_keep = Some(file),
             Some(FileRequest::ReadKeys(_)) => self.follow_ups.push_back(Input::KeyFiles(Vec::new())),
             Some(FileRequest::KeepKey(key_id, _)) => {
@@ -72,7 +72,7 @@ impl<M: Machine> EventLoop<M> {
     /// Feeds a reply of the file worker to the server, after retrying the writes that did not fit into its queue.
     pub(super) fn feed_file_reply(&mut self, reply: Input<'_>) {
         if let Some(file) = self.cluster_to_keep.take() {
-            self.ask_files(FileRequest::KeepCluster(file));
+            self.ask_files(FileRequest::KeepCluster(Box::new(file)));
         }
         if let Some(file) = self.secret_to_keep.take() {
             self.ask_files(FileRequest::KeepSecret(file));

@@ -144,7 +144,10 @@ pub(in crate::edge) fn in_force(
     if stored != before
         && let Err(why) = stored.write(state_dir)
     {
-        order.map_or_else(|| Ok(log::warn!("{why}")), |_| Err(why.clone()))?;
+        if order.is_some() {
+            return Err(why);
+        }
+        log::warn!("{why}");
     }
     Ok(tokens.map(Token))
 }

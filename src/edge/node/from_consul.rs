@@ -75,7 +75,10 @@ pub(in crate::edge) fn inherit_volume(config: &Config) -> Result<(), String> {
     }
     let ConsulData { mut handover, tokens, losses } = match ConsulData::read(data_dir, *persists_tokens) {
         Ok(data) => data,
-        Err(why) if config.like_consul.may_start_empty => return Ok(log::warn!("{why}")),
+        Err(why) if config.like_consul.may_start_empty => {
+            log::warn!("{why}");
+            return Ok(());
+        }
         Err(why) => {
             let remedy = "\"--set consul.start_empty=true\" starts without what programs had registered with Consul";
             return Err(format!("{why}; {remedy}"));

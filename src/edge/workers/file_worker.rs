@@ -25,7 +25,7 @@ const RETRY: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(in crate::edge) enum FileRequest {
     /// Writes the cluster file. Answered with [`InboxMessage::ClusterKept`] only once the file is durable, so possibly never.
-    KeepCluster(ClusterFile),
+    KeepCluster(Box<ClusterFile>),
     /// Writes the cluster secret. Answered with [`InboxMessage::SecretKept`] only once the file is durable.
     KeepSecret(SecretFile),
     /// Answered with [`InboxMessage::KeyFiles`].

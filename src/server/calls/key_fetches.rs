@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::api::acl::consul::key_updates;
 use crate::api::acl::jwt::keys::{FetchedKeys, KeySource};
 use crate::api::outcome::KeyWait;
 use crate::base::id::CallId;
 use crate::base::time::Instant;
+use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::{Next, ServerContext};
 use crate::server::io::Output;
 use crate::server::tables::calls::{Calls, Step};
@@ -78,7 +80,7 @@ impl KeyFetches {
         Next::Wait
     }
 
-    /// Resumes the calls that have waited for a fetch. Returns the results that their handlers must see.
+    /// Stores the keys of a fetch, and resumes the calls that have waited for it. Returns the results that their handlers must see.
     pub(in crate::server) fn on_fetched(
         &mut self,
         cx: &mut ServerContext<'_>,
@@ -87,10 +89,16 @@ impl KeyFetches {
     ) -> Arc<BTreeMap<KeySource, FetchedKeys>> {
         let (mut all, wall) = (BTreeMap::clone(&cx.ctx.fetched_keys), cx.ctx.wall);
         if let Err(why) = &result
-            && all.get(&source).is_none_or(|last| last.result.as_ref().err() != Some(why))
+            && all.get(&source).is_none_or(|last| last.error.as_ref() != Some(why))
         {
             cx.outputs
                 .log(Level::Warn, format!("cannot fetch the keys of an auth method: url={source:?} error={why:?}"));
+        }
+        if let (Ok(keys), true) = (&result, cx.ctx.is_leader) {
+            // No member lacks this command, or it could not read the methods.
+            for update in key_updates(&source, keys, cx.current_state.load().consul_acl()) {
+                cx.writes.propose_own(update, OwnProposal::Other);
+            }
         }
         if let Some(fetches) = self.0.get_mut(&source) {
             for id in fetches.waiting.take().into_iter().flatten() {
@@ -105,7 +113,8 @@ impl KeyFetches {
             }
         }
         all.retain(|_, fetched| fetched.is_fresh(wall));
-        all.insert(source, FetchedKeys { at: wall, result: result.map(Arc::from) });
+        let fetched = FetchedKeys::new(wall, result, all.get(&source));
+        all.insert(source, fetched);
         Arc::new(all)
     }
 }

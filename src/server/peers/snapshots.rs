@@ -447,4 +447,4 @@ impl Transfers {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -18,6 +18,8 @@ wire_structs! {
         token_locality: String = "TokenLocality",
         /// Consul's `Config`, as a JSON object.
         config: String = "Config",
+        /// The URL in `config` from which keys are fetched, if there is one. Ignored in a request.
+        key_url: String = "KeyURL",
         /// The keys in `config`, or those that were last fetched. Ignored in a request.
         keys: Vec<JwtKey> = "Keys",
         /// Index of the entry that created the method. Ignored in a write.

@@ -1292,31 +1292,33 @@ fn logins(log: &mut Log) {
         ..<_>::default()
     };
     let rule = |method: &str| ConsulBindingRule { id: method.into(), auth_method: method.into(), ..<_>::default() };
-    let login = |id: &str, method_index: u64, keys: Vec<JwtKey>| {
+    let login = |id: &str, method_index: u64| {
         let mut token = Box::<ConsulToken>::default();
         (token.accessor_id, token.secret_id) = (id.into(), format!("secret of {id}"));
         (token.auth_method, token.subject) = ("Jobs".into(), "web".into());
         token.policies = vec![ConsulLink { id: "00000000-0000-0000-0000-000000000001".into(), ..<_>::default() }];
         token.templates = vec![ConsulTemplate { template: "builtin/dns".into(), ..<_>::default() }];
-        Command::ConsulLogin { token, method_index, keys }
+        Command::ConsulLogin { token, method_index }
     };
     log.push(write(&|changes| changes.binding_rules = vec![rule("jobs")]));
     log.push(write(&|changes| {
         (changes.methods, changes.binding_rules) = (vec![method("Jobs"), method("ci")], vec![rule("jobs"), rule("ci")]);
     }));
     let stored = log.state.api_index().0;
-    log.push(login("l1", stored - 1, Vec::new()));
-    log.push(login("l1", stored, vec![key("b")]));
-    log.push(login("l1", stored, Vec::new()));
+    log.push(login("l1", stored - 1));
+    log.push(login("l1", stored));
+    log.push(login("l1", stored));
+    log.push(Command::ConsulKeysSet { method: "jobs".into(), method_index: stored, keys: vec![key("b")] });
     log.push(write(&|changes| changes.methods = vec![method("Jobs")]));
-    log.push(login("l2", stored, vec![key("c")]));
+    log.push(login("l2", stored));
+    log.push(Command::ConsulKeysSet { method: "jobs".into(), method_index: stored, keys: Vec::new() });
     let saved = snapshot_bytes(&log.state);
     log.push(write(&|changes| {
         (changes.deleted_methods, changes.deleted_binding_rules) = (names(&["JOBS"]), names(&["ci"]))
     }));
-    log.push(login("l3", stored, Vec::new()));
-    let end = RestoreEnd { id: 107, sha256: Bytes(digest(&SHA256, &saved).as_ref().into()) };
-    log.push(Command::RestoreBegin(RestoreBegin { id: 107, total_bytes: saved.len() as u64 }));
-    log.push(Command::RestoreChunk(RestoreChunk { id: 107, offset: 0, bytes: Bytes(saved) }));
+    log.push(login("l3", stored));
+    let end = RestoreEnd { id: 108, sha256: Bytes(digest(&SHA256, &saved).as_ref().into()) };
+    log.push(Command::RestoreBegin(RestoreBegin { id: 108, total_bytes: saved.len() as u64 }));
+    log.push(Command::RestoreChunk(RestoreChunk { id: 108, offset: 0, bytes: Bytes(saved) }));
     log.push(Command::RestoreFinish { end, min_index: 0 });
 }

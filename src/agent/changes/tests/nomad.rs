@@ -31,3 +31,23 @@ fn a_refused_instance_of_nomads_is_hidden_and_removed_after_an_hour() {
     rig.run(15);
     assert_eq!(rig.file.0.services.iter().map(|one| &*one.id).collect::<Vec<_>>(), ["_nomad-task-1", "other"]);
 }
+
+#[test]
+fn a_logout_removes_nomads_instances_of_its_token() {
+    let mut rig = Rig::new();
+    let register_as = |rig: &mut Rig, id: &str, token: &str| {
+        let registration = Registration { id: id.into(), checks: Vec::new(), ..register().registration };
+        let mut request = AgentServiceRequest { id: id.into(), registration, ..register() };
+        request.query.auth_token = token.into();
+        rig.call(request).unwrap();
+    };
+    for (id, token) in [("_nomad-task-1", "a"), ("_nomad-task-2", "b"), ("other", "a")] {
+        register_as(&mut rig, id, token);
+    }
+    rig.agent.on_logout(rig.now, "a");
+    rig.run(1);
+    assert_eq!(rig.file.0.services.iter().map(|one| &*one.id).collect::<Vec<_>>(), ["_nomad-task-2", "other"]);
+    register_as(&mut rig, "_nomad-task-1", "c");
+    rig.run(1);
+    assert_eq!(rig.file.0.services.len(), 3);
+}

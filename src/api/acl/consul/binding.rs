@@ -16,7 +16,7 @@ use crate::wire::msgpack::owned;
 
 use super::names::{check_template, is_identity_name, is_object_name};
 
-/// Replaces each `${value.NAME}` in a name with the value in lower case.
+/// Replaces each `${value.NAME}` in a name with the value.
 fn substituted<'a>(pattern: &str, value_of: impl Fn(&str) -> Option<&'a str>) -> Result<String, String> {
     let mut parts = pattern.split("${");
     let mut name = parts.next().unwrap_or_default().to_owned();
@@ -24,7 +24,7 @@ fn substituted<'a>(pattern: &str, value_of: impl Fn(&str) -> Option<&'a str>) ->
         let (variable, rest) = part.split_once('}').ok_or("a ${ lacks its }")?;
         let value = variable.trim().strip_prefix("value.").and_then(&value_of);
         let value = value.ok_or_else(|| format!("{variable:?} is not value.NAME with a name from ClaimMappings"))?;
-        name.extend([&*value.to_ascii_lowercase(), rest]);
+        name.extend([value, rest]);
     }
     Ok(name)
 }
@@ -55,11 +55,13 @@ pub(super) fn check(rule: &ConsulBindingRule, config: &JwtConfig) -> Result<(), 
     target(rule, |name| config.has_value(name).then_some("x")).map(drop)
 }
 
-/// Gives a token what the rules of its method bind. A rule binds nothing if it needs a claim that is absent or empty, if
-/// its name is invalid or unknown, or if it would bind the built-in management policy.
+/// Gives a token what the rules of its method bind. A rule binds nothing if it needs a claim that is absent, is empty
+/// or has capitals, if its name is invalid or unknown, or if it would bind the built-in management policy.
 pub(super) fn apply(token: &mut ConsulToken, variables: &Value, tables: &ConsulTables, datacenter: &str) {
     let packed = owned(|e| pack(variables, e));
-    let value_of = |name: &str| variables["value"][name].as_str().filter(|value| !value.is_empty());
+    // Names ignore letter case and selectors do not, so a capital would get past a selector.
+    let is_usable = |value: &&str| !value.is_empty() && !value.bytes().any(|byte| byte.is_ascii_uppercase());
+    let value_of = |name: &str| variables["value"][name].as_str().filter(is_usable);
     let link = |id: &String| ConsulLink { id: id.clone(), name: String::new() };
     let method = token.auth_method.clone();
     for rule in tables.binding_rules().filter(|rule| rule.auth_method.eq_ignore_ascii_case(&method)) {

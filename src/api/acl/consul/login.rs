@@ -32,10 +32,11 @@ use super::names::{NAME_BYTES_MAX, TEXT_BYTES_MAX};
 const JWT_BYTES_MAX: usize = 16 * 1024;
 /// Longest wait for newer keys if a known one has signed the JWT.
 const KNOWN_KEYS_WAIT: Duration = Duration::from_millis(1500);
-/// The parts of the quota, in percent, from which health warns, and from which a subject may have only its own part.
-const WARNING_PERCENT: usize = 50;
-const SHARED_PERCENT: usize = 75;
-const SUBJECT_PERCENT: usize = 5;
+/// The part of the quota from which health warns, in percent.
+const WARNING_PERCENT: usize = 40;
+/// The parts of the quota from which one subject and one method are limited, each with the part that it may then have.
+const SUBJECT_PERCENT: (usize, usize) = (60, 2);
+const METHOD_PERCENT: (usize, usize) = (90, 10);
 
 const REMEDY: &str = "delete the tokens of dead machines, which /v1/acl/tokens?authmethod=NAME lists on Consul's port, \
                       or raise limits.memory";
@@ -65,7 +66,7 @@ pub(in crate::api) fn login(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
         return Err(invalid("its algorithm is not allowed"));
     }
     let fetched = config.source.as_ref().and_then(|it| ctx.fetched_keys.get(it)).filter(|it| it.is_fresh(ctx.wall));
-    let keys = fetched.and_then(|it| it.result.as_deref().ok()).unwrap_or(&method.keys);
+    let keys = fetched.and_then(|it| it.keys.as_deref()).unwrap_or(&method.keys);
     let (is_signed, accepted) = (jwt.is_signed_by(keys), config.check(&jwt.claims, ctx.wall));
     let lacks_key = !is_signed && !jwt.names_one_of(keys);
     if let Some(source) = &config.source
@@ -75,7 +76,7 @@ pub(in crate::api) fn login(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
             let limit = if lacks_key { NEEDED_KEYS_WAIT } else { KNOWN_KEYS_WAIT };
             return Ok(Outcome::FetchKeys(KeyWait { source: source.clone(), limit }));
         }
-        if lacks_key && fetched.is_none_or(|it| it.result.is_err()) {
+        if lacks_key && fetched.is_none_or(|it| it.error.is_some()) {
             let setting = source.setting();
             return Err(coded(
                 500,
@@ -113,8 +114,7 @@ pub(in crate::api) fn login(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
     }
     check_quota(&token, tables, ctx)?;
     let finish = Finish::ConsulAcl { kind: kind::TOKEN.to_owned(), id: token.accessor_id.clone() };
-    let keys = if *keys == *method.keys { Vec::new() } else { keys.to_vec() };
-    let command = Command::ConsulLogin { token: Box::new(token), method_index: method.modify_index, keys };
+    let command = Command::ConsulLogin { token: Box::new(token), method_index: method.modify_index };
     Ok(Outcome::Propose { command, finish })
 }
 
@@ -124,9 +124,12 @@ fn percent(bytes: usize, ctx: &Ctx) -> usize {
 }
 
 fn check_quota(token: &ConsulToken, tables: &ConsulTables, ctx: &Ctx) -> Result<(), HandlerError> {
-    let whose = match percent(tables.login_bytes() + login_bytes(token), ctx) {
-        100.. => "logins",
-        SHARED_PERCENT.. if percent(tables.login_bytes_like(token), ctx) >= SUBJECT_PERCENT => "this subject's logins",
+    let taken = percent(tables.login_bytes() + login_bytes(token), ctx);
+    let exceeds = |bytes, (from, most)| taken >= from && percent(bytes, ctx) >= most;
+    let whose = match tables.login_bytes_like(token) {
+        _ if taken >= 100 => "logins",
+        [_, bytes] if exceeds(bytes, SUBJECT_PERCENT) => "this subject's logins",
+        [bytes, _] if exceeds(bytes, METHOD_PERCENT) => "this auth method",
         _ => return Ok(()),
     };
     let text = format_args!("the tokens of {whose} have used up their part of limits.memory; {REMEDY}");
@@ -137,10 +140,11 @@ fn check_quota(token: &ConsulToken, tables: &ConsulTables, ctx: &Ctx) -> Result<
 pub(crate) fn condition(state: &State, ctx: &Ctx) -> Option<Condition> {
     let bytes = Some(state.consul_acl().login_bytes()).filter(|bytes| *bytes > 0)?;
     let taken = Some(percent(bytes, ctx)).filter(|taken| *taken >= WARNING_PERCENT)?;
+    let (limited, _) = SUBJECT_PERCENT;
     let cause = format!(
-        "the tokens of logins take {taken} % of their part of limits.memory; from {SHARED_PERCENT} %, logins may be refused"
+        "the tokens of logins take {taken} % of their part of limits.memory; from {limited} %, logins may be refused"
     );
-    let severity = if taken < SHARED_PERCENT { Severity::Notice } else { Severity::Degraded };
+    let severity = if taken < limited { Severity::Notice } else { Severity::Degraded };
     Some(Condition { severity, ..Condition::degraded("login_tokens", cause, REMEDY) })
 }
 

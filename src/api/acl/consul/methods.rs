@@ -1,14 +1,19 @@
-//! Validates the auth methods and binding rules of a write, and completes them for the log.
+//! Validates the auth methods and binding rules of a write, completes them for the log, and keeps their keys.
 
 use std::time::Duration;
 
+use serde_json::Value;
+
 use crate::api::Ctx;
 use crate::api::acl::jwt::config::JwtConfig;
+use crate::api::acl::jwt::keys::{KINDS, KeySource};
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::outcome::KeyWait;
 use crate::base::uuid::is_uuid;
+use crate::config::node::url::CheckUrl;
 use crate::state::acl::consul_tables::{ConsulTables, no_method};
-use crate::wire::body::consul_acl::{ConsulAclChanges, ConsulAuthMethod, ConsulBindingRule, mode};
+use crate::wire::body::consul_acl::{ConsulAclChanges, ConsulAuthMethod, ConsulBindingRule, JwtKey, mode};
+use crate::wire::entry::Command;
 
 use super::binding;
 use super::names::{NAME_BYTES_MAX, TEXT_BYTES_MAX, check_length, is_object_name};
@@ -34,6 +39,7 @@ fn complete_method(method: &mut ConsulAuthMethod, tables: &ConsulTables) -> Resu
     }
     let config = JwtConfig::parse(&method.config).map_err(|why| format!("Config: {why}"))?;
     method.keys = config.read_pem().map_err(|why| format!("Config: {why}"))?;
+    method.key_url = config.source.as_ref().map(|source| source.url.clone()).unwrap_or_default();
     let has_same_source =
         |known: &&ConsulAuthMethod| JwtConfig::parse(&known.config).is_ok_and(|it| it.source == config.source);
     if let Some(known) = tables.method(&method.name).filter(|_| config.source.is_some()).filter(has_same_source) {
@@ -103,13 +109,39 @@ pub(super) fn fetch_keys(
     if !has_waited {
         return Ok(Some(KeyWait { source, limit: NEEDED_KEYS_WAIT }));
     }
-    match ctx.fetched_keys.get(&source).filter(|fetched| fetched.is_fresh(ctx.wall)).map(|it| &it.result) {
-        Some(Ok(keys)) => method.keys = keys.to_vec(),
-        _ if !method.keys.is_empty() => {}
-        failure => {
-            let why = failure.and_then(|result| result.as_ref().err()).map_or("no answer in time", String::as_str);
-            return Err(format!("Invalid Auth Method: error checking {}: {why}", source.setting()));
-        }
+    let fetched = ctx.fetched_keys.get(&source).filter(|fetched| fetched.is_fresh(ctx.wall));
+    if let Some(keys) = fetched.and_then(|fetched| fetched.keys.as_deref()) {
+        method.keys = keys.to_vec();
     }
-    Ok(None)
+    let why = match fetched.map(|fetched| &fetched.error) {
+        _ if !method.keys.is_empty() => return Ok(None),
+        None => "no answer in time".to_owned(),
+        Some(None) => format!("the key set has no signing key of {KINDS}"),
+        Some(Some(error)) => error.clone(),
+    };
+    Err(format!("Invalid Auth Method: error checking {}: {why}", source.setting()))
+}
+
+/// Returns the commands that store fetched keys in the methods that have other ones, so that they outlast this leader.
+pub(crate) fn key_updates(source: &KeySource, keys: &[JwtKey], tables: &ConsulTables) -> Vec<Command> {
+    let has_source =
+        |it: &&ConsulAuthMethod| JwtConfig::parse(&it.config).is_ok_and(|it| it.source.as_ref() == Some(source));
+    let outdated = tables.methods().filter(|it| it.key_url == source.url && it.keys != keys).filter(has_source);
+    let update = |it: &ConsulAuthMethod| Command::ConsulKeysSet {
+        method: it.name.clone(),
+        method_index: it.modify_index,
+        keys: keys.to_vec(),
+    };
+    outdated.map(update).collect()
+}
+
+/// Returns a method without the credentials in its URL.
+pub(super) fn without_secrets(method: &ConsulAuthMethod) -> ConsulAuthMethod {
+    let Some(url) = CheckUrl::parse(&method.key_url).ok().filter(|url| url.credentials.is_some()) else {
+        return method.clone();
+    };
+    let (key_url, mut config) = (url.without_secrets(), serde_json::from_str(&method.config).unwrap_or(Value::Null));
+    let values = config.as_object_mut().into_iter().flat_map(|fields| fields.values_mut());
+    values.filter(|value| **value == method.key_url).for_each(|value| *value = key_url.as_str().into());
+    ConsulAuthMethod { config: config.to_string(), key_url, ..method.clone() }
 }

@@ -23,6 +23,7 @@ use crate::wire::class::{ErrorKind, with_status};
 
 use self::authority::Authority;
 pub(in crate::api) use self::authority::may_see_written;
+pub(crate) use self::methods::key_updates;
 pub(crate) use self::names::check_template;
 pub(in crate::api) use self::write::write;
 use super::{INITIAL_TOKEN_NAME, enabled, watch_keys};
@@ -161,13 +162,14 @@ fn selected(
         };
         Ok(ConsulToken { secret_id, ..shown_token(token, tables) })
     };
+    let shown_method = if authority == Authority::Reads { methods::without_secrets } else { Clone::clone };
     Ok(ConsulAclResponse {
         policies: policies.into_iter().map(|policy| policy.body.clone()).collect(),
         roles: roles.into_iter().map(|role| shown_role(role, tables)).collect(),
         tokens: tokens.into_iter().map(with_secret).collect::<Result<_, HandlerError>>()?,
         datacenter: tables.datacenter(&ctx.server.datacenter).to_owned(),
         meta: QueryMeta::default(),
-        methods: methods.into_iter().cloned().collect(),
+        methods: methods.into_iter().map(shown_method).collect(),
         binding_rules: rules.into_iter().cloned().collect(),
     })
 }

@@ -232,6 +232,9 @@ impl Write<'_> {
         if !is_uuid(accessor_id) {
             return Err("Invalid Token: AccessorID is not a valid UUID".to_owned());
         }
+        if self.state.machine_of_token(accessor_id).is_some() {
+            return Err(format!("Invalid Token: AccessorID {accessor_id} is already in use"));
+        }
         // An accessor is no secret: logs and lists show it.
         if accessor_id == secret_id || self.state.token_by_secret(accessor_id).is_some() {
             return Err("Invalid Token: AccessorID is the secret of a token".to_owned());

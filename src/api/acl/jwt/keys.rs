@@ -22,7 +22,7 @@ pub(super) const RSA: &str = "RSA";
 pub(super) const P256: &str = "P-256";
 pub(super) const P384: &str = "P-384";
 pub(super) const ED25519: &str = "Ed25519";
-const KINDS: &str = "RSA of 2048 to 8192 bits, ECDSA on P-256 or P-384, or Ed25519";
+pub(in crate::api) const KINDS: &str = "RSA of 2048 to 8192 bits, ECDSA on P-256 or P-384, or Ed25519";
 
 /// Maximum number of keys in a key set, and maximum length of a key's ID and algorithm in bytes.
 const KEYS_MAX: usize = 256;
@@ -51,10 +51,18 @@ impl std::fmt::Debug for KeySource {
 #[derive(Clone, Debug)]
 pub struct FetchedKeys {
     pub(crate) at: WallTime,
-    pub(crate) result: Result<Arc<[JwtKey]>, String>,
+    /// The keys that it has found, or else those of the fresh attempt before it.
+    pub(crate) keys: Option<Arc<[JwtKey]>>,
+    pub(crate) error: Option<String>,
 }
 
 impl FetchedKeys {
+    /// Records the result of an attempt that follows `before`.
+    pub(crate) fn new(now: WallTime, result: Result<Vec<JwtKey>, String>, before: Option<&FetchedKeys>) -> FetchedKeys {
+        let (error, kept) = (result.as_ref().err().cloned(), before.filter(|before| before.is_fresh(now)));
+        FetchedKeys { at: now, keys: result.ok().map(Arc::from).or_else(|| kept?.keys.clone()), error }
+    }
+
     pub(crate) fn is_fresh(&self, now: WallTime) -> bool {
         u128::from(now.unix_nanos().abs_diff(self.at.unix_nanos())) < FRESH_FOR.as_nanos()
     }
@@ -92,8 +100,7 @@ pub(super) fn of_set(set: &Value) -> Result<Vec<JwtKey>, String> {
     if all.len() > KEYS_MAX {
         return Err(format!("the key set has more than {KEYS_MAX} keys"));
     }
-    let keys: Vec<JwtKey> = all.iter().filter_map(of_jwk).collect();
-    if keys.is_empty() { Err(format!("the key set has no signing key of {KINDS}")) } else { Ok(keys) }
+    Ok(all.iter().filter_map(of_jwk).collect())
 }
 
 fn of_jwk(jwk: &Value) -> Option<JwtKey> {

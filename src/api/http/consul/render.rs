@@ -46,6 +46,8 @@ pub enum ConsulRendering {
     Sessions,
     /// The constant `true`.
     True,
+    /// The same for a logout, after which a node agent drops Nomad's instances of that token.
+    Logout,
     /// No body.
     Empty,
     /// The results or the errors of a transaction that only reads.
@@ -156,7 +158,7 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
         ConsulRendering::Metrics { .. } => {
             text_reply(403, "Permission denied: except over loopback, the metrics need a token that may read the agent")
         }
-        ConsulRendering::True => json(200, "true".to_owned()),
+        ConsulRendering::True | ConsulRendering::Logout => json(200, "true".to_owned()),
     })
 }
 

@@ -49,14 +49,17 @@ const HIDDEN_ACLS: &str = "Consul's files show no ACLs, so programs without a to
 const MOVED_EARLIER: &str = "Consul had ACLs, but an earlier version has lent the agent's token to this machine's programs, \
                              so they register services without one; join with --reset and a token to end that";
 
+/// The names of the services of some instances, by their IDs.
+type ServicesById = BTreeMap<String, String>;
+
 /// The registrations and tokens that this machine's programs had in Consul.
 pub(super) struct Inheritance {
     /// The record as it is stored, or is to be before the configuration; `None` for a machine that needs none.
     record: Option<Record>,
     /// The record with the contents of Consul's data directory, if this run takes them.
     taken: Option<Record>,
-    /// The ID and the service of each instance that will be published with a program's token, by the ID.
-    of_programs: BTreeMap<String, String>,
+    /// The instances that will be published with a program's token.
+    of_programs: ServicesById,
     /// The tokens of callers that send none; `None` leaves them as they are.
     tokens: Option<LocalTokens>,
     has_acls: bool,
@@ -114,7 +117,7 @@ fn read_data(
     from: &TakeOver,
     name: &str,
     warnings: &mut Vec<String>,
-) -> Result<Option<(Record, BTreeMap<String, String>)>, Failure> {
+) -> Result<Option<(Record, ServicesById)>, Failure> {
     let Some(dir) = data_dir(from) else {
         let text = "no file of Consul's has the whole path of an existing data_dir, so registered services and \
                     maintenance are not taken over; write it into one, and join again";

@@ -103,6 +103,12 @@ impl Server {
                     let metrics = self.scrape(now, prometheus, view.pretty, &scraper);
                     return self.stream_context(now).1.http_send(conn, metrics, view.gzip);
                 }
+                if let Rendering::Consul(ConsulRendering::Logout) = view.kind
+                    && let (ReplyResult::Body(_), Phase::Active(active)) = (result, &call.phase)
+                {
+                    let token = text_at(&active.query.body, &["AuthToken"]).unwrap_or_default();
+                    self.with_agent(now, |agent, cx, links| agent.on_logout(cx, links, token));
+                }
                 if let Some(shared) = shared {
                     return self.respond_shared(now, conn, shared);
                 }

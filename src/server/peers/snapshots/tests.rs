@@ -4,7 +4,7 @@ use super::*;
 
 /// A link that records its frames.
 #[derive(Default)]
-struct Recorder(Vec<RaftFrame>);
+pub(in crate::server::peers) struct Recorder(pub(in crate::server::peers) Vec<RaftFrame>);
 
 impl LinkSender for Recorder {
     fn to_replica(&self, _: u64) -> Option<ConnId> {

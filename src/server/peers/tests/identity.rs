@@ -194,7 +194,8 @@ fn an_original_that_dials_a_cluster_of_copies_is_not_taken_in() {
 
 #[test]
 fn a_member_that_has_missed_a_move_of_the_others_is_no_copy() {
-    for remembers in [true, false] {
+    // The server at address 6 has not been met, and must learn the former addresses of the other one.
+    for (remembers, join) in [(true, &[5][..]), (true, &[6]), (false, &[5, 6])] {
         let (mut world, _) = started(3);
         let move_to = |world: &mut World, n: usize, place: usize, join: &[usize]| {
             let settings = &mut world.hosts[n].settings;
@@ -215,7 +216,7 @@ fn a_member_that_has_missed_a_move_of_the_others_is_no_copy() {
         world.kill(0);
         move_to(&mut world, 0, 5, &[6]);
         world.run(seconds(5));
-        move_to(&mut world, 1, 4, &[5, 6]);
+        move_to(&mut world, 1, 4, join);
         world.run(seconds(10));
         assert_eq!(world.conditions(1).is_empty() && world.server(1).peers.machine.own_beat.leader != 0, remembers);
     }

@@ -4,6 +4,10 @@
 use std::time::Duration;
 
 use super::{World, cluster};
+use crate::base::time::Instant;
+use crate::server::peers::keys::{KeyContext, KeyExchange};
+use crate::server::peers::snapshots::tests::Recorder;
+use crate::wire::raft::RaftFrame;
 
 const ROTATE: &str = "/v1/operator/keyring/rotate";
 
@@ -147,4 +151,19 @@ fn replacement_key_is_requested_once_on_a_full_disk() {
     world.run(Duration::from_secs(5));
     assert_eq!(world.leader(), Some(leader), "{:#?}", world.hosts[leader].lines);
     assert_eq!(world.server(leader).current_state.load().signing_keys().len(), 2);
+}
+
+#[test]
+fn a_check_of_the_keys_while_alone_is_repeated_among_others() {
+    let (world, leader) = cluster();
+    let state = world.server(leader).current_state.load_full();
+    let (now, voters) = (Instant::ZERO, &[][..]);
+    let ring =
+        |is_shared| KeyContext { now, state: &state, replica: 1, voters, is_shared, shares_log: false, waits: false };
+    let (mut keys, mut links) = (KeyExchange::default(), Recorder::default());
+    for is_shared in [false, true] {
+        keys.look(&ring(true));
+        keys.on_files(&ring(is_shared), &mut links, Vec::new());
+    }
+    assert!(matches!(links.0[..], [RaftFrame::KeysWanted { .. }]));
 }

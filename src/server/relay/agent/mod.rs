@@ -180,6 +180,11 @@ impl NodeAgent {
         self.step(cx, links, |_, _| {});
     }
 
+    /// Drops Nomad's instances of a token that has logged out.
+    pub(in crate::server) fn on_logout(&mut self, cx: &mut ServerContext<'_>, links: &mut Links<'_>, token: &str) {
+        self.step(cx, links, |agent, step| agent.on_logout(step.now, token));
+    }
+
     fn step_with_changes<R>(
         &mut self,
         cx: &mut ServerContext<'_>,

@@ -30,19 +30,19 @@ pub(super) struct AuthTables {
     /// Its index is that of the last command that earlier builds lack.
     pub(super) methods: Table<ConsulAuthMethod>,
     pub(super) rules: Table<ConsulBindingRule>,
-    /// The memory of the tokens of each method and subject, and that of all, in bytes.
-    subject_bytes: OrdMap<(String, String), usize>,
+    /// The memory of the tokens of each method, of each of its subjects, and of all, in bytes.
+    owner_bytes: OrdMap<(String, Option<String>), usize>,
     login_bytes: usize,
 }
 
 impl Default for AuthTables {
     fn default() -> AuthTables {
-        AuthTables { methods: Table::weighed(), rules: Table::weighed(), subject_bytes: OrdMap::new(), login_bytes: 0 }
+        AuthTables { methods: Table::weighed(), rules: Table::weighed(), owner_bytes: OrdMap::new(), login_bytes: 0 }
     }
 }
 
-fn subject_of(token: &ConsulToken) -> (String, String) {
-    (token.auth_method.to_ascii_lowercase(), token.subject.clone())
+fn owners_of(token: &ConsulToken) -> [(String, Option<String>); 2] {
+    [None, Some(token.subject.clone())].map(|subject| (token.auth_method.to_ascii_lowercase(), subject))
 }
 
 /// Returns the memory of a login's token. Unlike its weight, that does not change with its secret or its view.
@@ -58,16 +58,18 @@ impl AuthTables {
         if token.auth_method.is_empty() {
             return;
         }
-        let (subject, bytes) = (subject_of(token), login_bytes(token));
+        let bytes = login_bytes(token);
         let changed = |sum: usize| if is_stored { sum + bytes } else { sum - bytes };
         self.login_bytes = changed(self.login_bytes);
-        match changed(self.subject_bytes.get(&subject).copied().unwrap_or(0)) {
-            0 => self.subject_bytes.remove(&subject),
-            sum => self.subject_bytes.insert(subject, sum),
-        };
+        for owner in owners_of(token) {
+            match changed(self.owner_bytes.get(&owner).copied().unwrap_or(0)) {
+                0 => self.owner_bytes.remove(&owner),
+                sum => self.owner_bytes.insert(owner, sum),
+            };
+        }
     }
 
-    fn put_method(&mut self, index: Index, method: ConsulAuthMethod) {
+    pub(super) fn put_method(&mut self, index: Index, method: ConsulAuthMethod) {
         self.methods.put(index, method.name.to_ascii_lowercase().into(), Arc::new(method));
     }
 
@@ -105,9 +107,9 @@ impl ConsulTables {
         self.auth.login_bytes
     }
 
-    /// Returns the memory of the tokens that have the method and the subject of this one, in bytes.
-    pub(crate) fn login_bytes_like(&self, token: &ConsulToken) -> usize {
-        self.auth.subject_bytes.get(&subject_of(token)).copied().unwrap_or(0)
+    /// Returns the memory of the tokens with the method of this one, and of those with its subject too, in bytes.
+    pub(crate) fn login_bytes_like(&self, token: &ConsulToken) -> [usize; 2] {
+        owners_of(token).map(|owner| self.auth.owner_bytes.get(&owner).copied().unwrap_or(0))
     }
 
     /// Deletes and stores methods and rules. The caller has deleted the tokens of the deleted methods.
@@ -140,13 +142,6 @@ impl ConsulTables {
         let mut needed = changes.binding_rules.iter().map(|rule| &rule.auth_method).chain(of_tokens);
         needed.find(|name| self.method(name).is_none()).map_or(Ok(()), |name| Err(no_method(name)))
     }
-
-    /// Replaces the fetched keys of a method, unless the method has changed since `modify_index`.
-    pub(super) fn set_keys(&mut self, index: Index, (name, modify_index): (&str, u64), keys: &[JwtKey]) {
-        if let Some(method) = self.method(name).filter(|known| known.modify_index == modify_index && !keys.is_empty()) {
-            self.auth.put_method(index, ConsulAuthMethod { keys: keys.to_vec(), ..method.clone() });
-        }
-    }
 }
 
 /// Returns the error for an auth method that does not exist.
@@ -157,7 +152,11 @@ pub(crate) fn no_method(name: &str) -> String {
 impl Weight for ConsulAuthMethod {
     fn weight(&self) -> usize {
         let key = |key: &JwtKey| 2 * ENTRY_BYTES + key.id.len() + key.public.0.len();
-        let texts = 2 * self.name.len() + self.display_name.len() + self.description.len() + self.config.len();
+        let texts = 2 * self.name.len()
+            + self.display_name.len()
+            + self.description.len()
+            + self.config.len()
+            + self.key_url.len();
         texts + self.keys.iter().map(key).sum::<usize>()
     }
 }
@@ -174,7 +173,7 @@ impl Weight for ConsulBindingRule {
 pub(in crate::state) const SECTION: Section = Section {
     tag: tag::CONSUL_AUTH,
     name: "Consul's auth methods",
-    introduced_with: Some(CommandTag::ConsulLogin),
+    introduced_with: Some(CommandTag::ConsulKeysSet),
     index: |state| state.acl.consul.auth.methods.index(),
     rows,
     restore_row,

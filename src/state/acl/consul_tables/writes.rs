@@ -13,7 +13,8 @@ use crate::state::watch::WatchKey;
 use crate::state::{Applied, refused};
 use crate::wire::body::acl::AclToken;
 use crate::wire::body::consul_acl::{
-    ANONYMOUS_ACCESSOR, ConsulAclChanges, ConsulPolicy, ConsulRole, ConsulToken, JwtKey, MANAGEMENT_POLICY_ID,
+    ANONYMOUS_ACCESSOR, ConsulAclChanges, ConsulAuthMethod, ConsulPolicy, ConsulRole, ConsulToken, JwtKey,
+    MANAGEMENT_POLICY_ID,
 };
 use crate::wire::body::node::go_time;
 use crate::wire::class::with_status;
@@ -170,14 +171,22 @@ impl AclTables {
         applied
     }
 
-    /// Applies `ConsulLogin`.
-    pub(in crate::state) fn log_in(
+    /// Applies `ConsulKeysSet`.
+    pub(in crate::state) fn set_keys(
         &mut self,
         at: EntryPosition,
-        token: &ConsulToken,
+        name: &str,
         method_index: u64,
         keys: &[JwtKey],
     ) -> Applied {
+        if let Some(method) = self.consul.method(name).filter(|known| known.modify_index == method_index) {
+            self.consul.auth.put_method(at.index, ConsulAuthMethod { keys: keys.to_vec(), ..method.clone() });
+        }
+        Applied::default()
+    }
+
+    /// Applies `ConsulLogin`.
+    pub(in crate::state) fn log_in(&mut self, at: EntryPosition, token: &ConsulToken, method_index: u64) -> Applied {
         if self.consul.method(&token.auth_method).is_none_or(|method| method.create_index > method_index) {
             return refused(with_status(403, no_method(&token.auth_method)));
         }
@@ -186,7 +195,6 @@ impl AclTables {
         if applied.result.is_refusal() {
             return applied;
         }
-        self.consul.set_keys(at.index, (&token.auth_method, method_index), keys);
         // A new token changes nobody's permissions.
         Applied { touched: [WatchKey::logins()].into(), ..applied }
     }

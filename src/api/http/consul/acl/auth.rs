@@ -28,7 +28,7 @@ impl ConsulRequest<'_> {
     pub(super) fn logout(&self) -> PlanResult {
         self.only("POST")?;
         let write = WriteRequest { auth_token: token_in(self.request, &self.query), ..self.write() };
-        self.call("Holdfast.ConsulLogout", &WriteOnly { write }, ConsulRendering::True)
+        self.call("Holdfast.ConsulLogout", &WriteOnly { write }, ConsulRendering::Logout)
     }
 }
 

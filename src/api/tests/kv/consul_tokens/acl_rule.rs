@@ -73,7 +73,7 @@ fn templated_policies_grant_their_rules() {
     ] {
         assert_eq!(with(template, variable).as_deref(), wanted, "{template}");
     }
-    assert_eq!(world.state.newest_command(), CommandTag::ConsulLogin as u64);
+    assert_eq!(world.state.newest_command(), CommandTag::ConsulKeysSet as u64);
 }
 
 /// Returns a world whose objects are numbered. Tokens 0 and 1 are management tokens, by the built-in policy and by role

@@ -4,13 +4,16 @@ use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::{Value, json};
 
 use super::*;
+use crate::api::acl::consul::key_updates;
 use crate::api::acl::consul::login::condition;
 use crate::api::acl::jwt::keys::{FetchedKeys, KeySource};
 use crate::api::auth::identity::base64url;
 use crate::base::time::WallTime;
 use crate::wire::body::operator::WriteOnly;
 
-const URL: &str = "http://issuer/";
+const URL: &str = "http://user:hunter2@issuer/";
+/// Stands for a fetch that fails.
+const DOWN: &[u8] = &[0];
 
 fn key(number: u8) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[number; 32]).unwrap()
@@ -39,13 +42,18 @@ pub(super) fn of_method() -> ConsulAclChanges {
 }
 
 impl World {
-    /// Makes the last fetch find these keys, or fail if there are none.
+    /// Makes the last fetch find these keys, as the first of a new leader.
     pub(super) fn fetch(&mut self, numbers: &[u8]) {
         let source = KeySource { url: URL.into(), is_issuer: false, authorities: String::new() };
         let jwk = |it: &u8| json!({ "kty": "OKP", "crv": "Ed25519", "kid": it.to_string(), "x": base64url(key(*it).public_key().as_ref()) });
         let set = json!({ "keys": numbers.iter().map(jwk).collect::<Value>() }).to_string();
-        let result = source.fetch(|_| Ok(set.clone().into_bytes())).map(Arc::from);
-        self.ctx.fetched_keys = Arc::new([(source, FetchedKeys { at: self.ctx.wall, result })].into());
+        let result = source.fetch(|_| if numbers == DOWN { Err("down".into()) } else { Ok(set.clone().into_bytes()) });
+        for update in
+            result.iter().flat_map(|keys| key_updates(&source, keys, self.state.consul_acl())).collect::<Vec<_>>()
+        {
+            self.write(update);
+        }
+        self.ctx.fetched_keys = Arc::new([(source, FetchedKeys::new(self.ctx.wall, result, None))].into());
     }
 
     pub(super) fn log_in(&mut self, number: u8, claims: Value) -> Result<ConsulToken, String> {
@@ -82,7 +90,8 @@ fn world_with_method() -> World {
 fn claims_bind_as_data() {
     let mut world = world_with_method();
     for (claims, wanted) in [
-        (json!({ "svc": "Web" }), "web"),
+        (json!({ "svc": "web" }), "web"),
+        (json!({ "a": { "team": "Ops" } }), ""),
         (json!({ "svc": 7, "a": { "team": "ops" } }), "7"),
         (json!({ "a": { "team": "ops" } }), "ops"),
         (json!({ "svc": "web", "a": { "team": "app" }, "in": "admins" }), "app web"),
@@ -125,13 +134,26 @@ fn keys_are_fetched_when_unknown_or_old_and_outlive_their_key_set() {
     assert!(world.would_fetch(&logins[0]));
 
     world.fetch(&[2]);
-    assert!(world.log_in(1, claims()).unwrap_err().contains("403") && world.log_in(2, claims()).is_ok());
+    assert!(world.log_in(1, claims()).unwrap_err().contains("403"));
     world.reload_kv();
-    world.fetch(&[]);
+    world.fetch(DOWN);
     assert!(world.log_in(1, claims()).unwrap_err().contains("500") && world.log_in(2, claims()).is_ok());
     world.write_acls(mode::UPDATE, of_method()).unwrap();
-    world.copy(ConsulAclChanges { deleted_methods: vec!["jobs".into()], ..Default::default() });
-    assert!(world.write_acls(mode::CREATE, of_method()).unwrap_err().contains("error checking JWKSURL"));
+    for found in [&[], DOWN] {
+        world.fetch(found);
+        assert!(world.log_in(2, claims()).is_err());
+        assert!(world.write_acls(mode::CREATE, of_method()).unwrap_err().contains("error checking JWKSURL"));
+    }
+}
+
+#[test]
+fn only_a_writer_sees_the_credentials_of_a_url() {
+    let mut world = world_with_method();
+    for (nth, level) in [(1, "read"), (2, "write")] {
+        let token = world.consul_token_with(nth, &format!("acl = {level:?}"));
+        let read: ConsulAclResponse = world.call_as(&token, "Holdfast.ConsulACLRead", &[]).body();
+        assert_eq!(format!("{:?}", read.methods).contains("hunter2"), level == "write");
+    }
 }
 
 #[test]
@@ -165,5 +187,8 @@ fn one_subject_cannot_use_up_the_quota_and_health_warns_first() {
     };
     assert!(refusal.contains("this subject's") && warned > 10, "{warned} {refusal}");
     let others = (0..1000).take_while(|nth| world.log_in(1, json!({ "sub": nth.to_string(), "svc": "web" })).is_ok());
-    assert!((10..30).contains(&others.count()));
+    assert!((15..30).contains(&others.count()));
+    let other = ConsulToken { auth_method: "other".into(), ..Default::default() };
+    assert_eq!(world.state.consul_acl().login_bytes_like(&other), [0, 0]);
+    assert!(world.log_in(1, json!({ "svc": "web" })).unwrap_err().contains("this auth method"));
 }

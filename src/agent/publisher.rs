@@ -319,7 +319,7 @@ impl Publisher {
         (!self.refused.is_empty()).then(|| {
             let cause = format!("the servers refuse {} of this machine's services", self.refused.len());
             let remedy = "see the log for their reason: they lack memory or disk space, or node.token_file or the \
-                          registering token lacks submit-job or a service rule in the namespace";
+                          registering token was deleted, or lacks submit-job or a service rule in the namespace";
             Condition::degraded("services_refused", cause, remedy)
         })
     }

@@ -186,6 +186,22 @@ impl Filter {
     pub(in crate::api) fn matches_claims(&self, claims: &[u8]) -> Result<bool, String> {
         self.passes(claims, &CLAIMS)
     }
+
+    /// Returns the map and the key of each claim that the expression reads or looks for.
+    pub(in crate::api) fn claims(&self) -> Vec<(&str, &str)> {
+        let (mut open, mut claims) = (vec![&self.expr], Vec::new());
+        while let Some(expr) = open.pop() {
+            match expr {
+                Expr::Or(parts) | Expr::And(parts) => open.extend(parts),
+                Expr::Not(part) => open.push(part),
+                Expr::Match { selector, op, .. } => match (&selector[..], op) {
+                    ([map, key, ..], _) | ([map], Op::In(key)) => claims.push((&**map, &**key)),
+                    _ => {}
+                },
+            }
+        }
+        claims
+    }
 }
 
 /// Recurses no deeper than [`MAX_FILTER_DEPTH`] lets an expression nest.

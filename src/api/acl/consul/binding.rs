@@ -16,21 +16,24 @@ use crate::wire::msgpack::owned;
 
 use super::names::{check_template, is_identity_name, is_object_name};
 
+/// The value of a claim, or what is wrong with it.
+type Claim<'a> = Result<&'a str, &'static str>;
+
 /// Replaces each `${value.NAME}` in a name with the value.
-fn substituted<'a>(pattern: &str, value_of: impl Fn(&str) -> Option<&'a str>) -> Result<String, String> {
+fn substituted<'a>(pattern: &str, value_of: impl Fn(&str) -> Claim<'a>) -> Result<String, String> {
     let mut parts = pattern.split("${");
     let mut name = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let (variable, rest) = part.split_once('}').ok_or("a ${ lacks its }")?;
-        let value = variable.trim().strip_prefix("value.").and_then(&value_of);
-        let value = value.ok_or_else(|| format!("{variable:?} is not value.NAME with a name from ClaimMappings"))?;
+        let value = variable.trim().strip_prefix("value.").ok_or("is not value.NAME").and_then(&value_of);
+        let value = value.map_err(|why| format!("{variable:?} {why}"))?;
         name.extend([value, rest]);
     }
     Ok(name)
 }
 
 /// Returns the name and the variable that a rule binds.
-fn target<'a>(rule: &ConsulBindingRule, value_of: impl Fn(&str) -> Option<&'a str>) -> Result<[String; 2], String> {
+fn target<'a>(rule: &ConsulBindingRule, value_of: impl Fn(&str) -> Claim<'a>) -> Result<[String; 2], String> {
     let variable = substituted(&rule.bind_variable, &value_of).map_err(|why| format!("BindVars: {why}"))?;
     let name = substituted(&rule.bind_name, &value_of).map_err(|why| format!("BindName: {why}"))?;
     let is_valid = match &*rule.bind_type {
@@ -44,51 +47,87 @@ fn target<'a>(rule: &ConsulBindingRule, value_of: impl Fn(&str) -> Option<&'a st
     if is_valid { Ok([name, variable]) } else { Err(format!("BindName is no valid name of a {}", rule.bind_type)) }
 }
 
-fn selects(rule: &ConsulBindingRule, variables: &[u8]) -> Result<bool, String> {
-    if rule.selector.is_empty() { Ok(true) } else { Filter::parse(&rule.selector)?.matches_claims(variables) }
+/// A name without a mapping is an error, because `!=` would match every login.
+fn selects(rule: &ConsulBindingRule, config: &JwtConfig, variables: &[u8]) -> Result<bool, String> {
+    if rule.selector.is_empty() {
+        return Ok(true);
+    }
+    let filter = Filter::parse(&rule.selector)?;
+    match filter.claims().into_iter().find(|(map, name)| !config.maps(map, name)) {
+        Some((map, name)) => Err(format!("the auth method maps no claim to {map}.{name}")),
+        None => filter.matches_claims(variables),
+    }
 }
 
 /// Checks a rule of the method that has this configuration.
 pub(super) fn check(rule: &ConsulBindingRule, config: &JwtConfig) -> Result<(), String> {
     let no_claims = owned(|e| pack(&json!({ "value": {}, "list": {} }), e));
-    selects(rule, &no_claims).map_err(|why| format!("Selector is invalid: {why}"))?;
-    target(rule, |name| config.has_value(name).then_some("x")).map(drop)
+    selects(rule, config, &no_claims).map_err(|why| format!("Selector is invalid: {why}"))?;
+    target(rule, |name| config.maps("value", name).then_some("x").ok_or("is not in ClaimMappings")).map(drop)
 }
 
-/// Gives a token what the rules of its method bind. A rule binds nothing if it needs a claim that is absent, is empty
-/// or has capitals, if its name is invalid or unknown, or if it would bind the built-in management policy.
-pub(super) fn apply(token: &mut ConsulToken, variables: &Value, tables: &ConsulTables, datacenter: &str) {
+/// Gives a token what the rules of its method bind.
+///
+/// # Errors
+/// No rule binds anything. The text has the reason of the first rule that fails, if any does.
+pub(super) fn apply(
+    token: &mut ConsulToken,
+    config: &JwtConfig,
+    variables: &Value,
+    tables: &ConsulTables,
+    datacenter: &str,
+) -> Result<(), String> {
     let packed = owned(|e| pack(variables, e));
-    // Names ignore letter case and selectors do not, so a capital would get past a selector.
-    let is_usable = |value: &&str| !value.is_empty() && !value.bytes().any(|byte| byte.is_ascii_uppercase());
-    let value_of = |name: &str| variables["value"][name].as_str().filter(is_usable);
-    let link = |id: &String| ConsulLink { id: id.clone(), name: String::new() };
-    let method = token.auth_method.clone();
+    let (method, mut failure) = (token.auth_method.clone(), None);
     for rule in tables.binding_rules().filter(|rule| rule.auth_method.eq_ignore_ascii_case(&method)) {
-        let (Ok(true), Ok([name, variable])) = (selects(rule, &packed), target(rule, value_of)) else { continue };
-        match &*rule.bind_type {
-            "service" => {
-                let identity = ConsulServiceIdentity { service_name: name, datacenters: Vec::new() };
-                add(&mut token.service_identities, Some(identity));
-            }
-            "node" => {
-                let identity = ConsulNodeIdentity { node_name: name, datacenter: datacenter.to_owned() };
-                add(&mut token.node_identities, Some(identity));
-            }
-            "policy" => {
-                let id = tables.policy_by_name(&name).map(|policy| &policy.body.id);
-                add(&mut token.policies, id.filter(|id| *id != MANAGEMENT_POLICY_ID).map(link));
-            }
-            "role" => {
-                let role = tables.role_by_name(&name).filter(|role| !role.body.links_management());
-                add(&mut token.roles, role.map(|role| link(&role.body.id)));
-            }
-            _ => add(&mut token.templates, Some(ConsulTemplate { template: name, variable, datacenters: Vec::new() })),
-        }
+        let bound = selects(rule, config, &packed).and_then(|is_selected| {
+            if is_selected { bind(token, rule, variables, tables, datacenter) } else { Ok(()) }
+        });
+        failure = failure.or_else(|| bound.err().map(|why| format!("rule {}: {why}", rule.id)));
     }
+    if token.grant_count() > 0 { Ok(()) } else { Err(failure.unwrap_or_else(|| "no selector matches".to_owned())) }
 }
 
-fn add<T: PartialEq>(all: &mut Vec<T>, new: Option<T>) {
-    let new = new.filter(|new| !all.contains(new));
-    all.extend(new);
+fn bind(
+    token: &mut ConsulToken,
+    rule: &ConsulBindingRule,
+    variables: &Value,
+    tables: &ConsulTables,
+    datacenter: &str,
+) -> Result<(), String> {
+    let [name, variable] = target(rule, |name| match variables["value"][name].as_str() {
+        None | Some("") => Err("is absent or empty"),
+        // Names ignore letter case and selectors do not, so a capital would get past a selector.
+        Some(value) if value.bytes().any(|byte| byte.is_ascii_uppercase()) => Err("has capitals"),
+        Some(value) => Ok(value),
+    })?;
+    let link = |found: Option<(&String, bool)>| match found {
+        None => Err(format!("the {} {name:?} does not exist", rule.bind_type)),
+        Some((_, true)) => Err("a login never gets global-management".to_owned()),
+        Some((id, false)) => Ok(ConsulLink { id: id.clone(), name: String::new() }),
+    };
+    match &*rule.bind_type {
+        "service" => {
+            add(&mut token.service_identities, ConsulServiceIdentity { service_name: name, datacenters: Vec::new() });
+        }
+        "node" => {
+            add(&mut token.node_identities, ConsulNodeIdentity { node_name: name, datacenter: datacenter.to_owned() });
+        }
+        "policy" => {
+            let policy = tables.policy_by_name(&name).map(|it| (&it.body.id, it.body.id == MANAGEMENT_POLICY_ID));
+            add(&mut token.policies, link(policy)?);
+        }
+        "role" => {
+            let role = tables.role_by_name(&name).map(|it| (&it.body.id, it.body.links_management()));
+            add(&mut token.roles, link(role)?);
+        }
+        _ => add(&mut token.templates, ConsulTemplate { template: name, variable, datacenters: Vec::new() }),
+    }
+    Ok(())
+}
+
+fn add<T: PartialEq>(all: &mut Vec<T>, new: T) {
+    if !all.contains(&new) {
+        all.push(new);
+    }
 }

@@ -106,12 +106,9 @@ pub(in crate::api) fn login(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
         ..ConsulToken::default()
     };
     let variables = config.variables(jwt.claims).map_err(|why| invalid(&why))?;
-    binding::apply(&mut token, &variables, tables, tables.datacenter(&ctx.server.datacenter));
-    if token.grant_count() == 0 {
-        return Err(denied(format_args!(
-            "{PERMISSION_DENIED}: no binding rule binds anything that exists to this JWT"
-        )));
-    }
+    binding::apply(&mut token, &config, &variables, tables, tables.datacenter(&ctx.server.datacenter)).map_err(
+        |why| denied(format_args!("{PERMISSION_DENIED}: no binding rule binds anything to this JWT: {why}")),
+    )?;
     check_quota(&token, tables, ctx)?;
     let finish = Finish::ConsulAcl { kind: kind::TOKEN.to_owned(), id: token.accessor_id.clone() };
     let command = Command::ConsulLogin { token: Box::new(token), method_index: method.modify_index };

@@ -192,9 +192,11 @@ impl JwtConfig {
         }
     }
 
-    /// Whether a claim is mapped to `value.NAME`.
-    pub(crate) fn has_value(&self, name: &str) -> bool {
-        self.values.values().any(|variable| variable == name)
+    /// Whether a claim is mapped to this name in `map`, which is `value` or `list`.
+    pub(crate) fn maps(&self, map: &str, name: &str) -> bool {
+        [("value", &self.values), ("list", &self.lists)]
+            .iter()
+            .any(|(it, mappings)| *it == map && mappings.values().any(|variable| variable == name))
     }
 
     /// Returns the object that selectors see, with `value` and `list`. An absent claim is absent there too.

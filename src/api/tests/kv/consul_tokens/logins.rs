@@ -115,6 +115,29 @@ fn claims_bind_as_data() {
 }
 
 #[test]
+fn a_selector_with_an_unmapped_name_is_refused_and_binds_nothing() {
+    let mut world = world_with_method();
+    for selector in [r#"value.teem != "dev""#, r#""teem" not in value"#, r#"list is empty or not "a" in list.team"#] {
+        let refusal = world.write_acls(mode::CREATE, of_rule([selector, "service", "prod"])).unwrap_err();
+        assert!(refusal.contains("maps no claim to"), "{refusal}");
+    }
+    world.write_acls(mode::CREATE, of_rule([r#"value.team != "dev""#, "service", "prod"])).unwrap();
+    let mut renamed = of_method();
+    renamed.methods[0].config = renamed.methods[0].config.replace(r#""team""#, r#""unit""#);
+    world.write_acls(mode::UPDATE, renamed).unwrap();
+    assert!(world.log_in(1, json!({ "a": { "team": "dev" } })).unwrap_err().contains("no binding rule"));
+}
+
+#[test]
+fn a_refusal_says_why_a_rule_binds_nothing() {
+    let mut world = world_with_method();
+    for (team, why) in [("qa", r#"the role "qa" does not exist"#), ("Ops", "has capitals"), ("", "absent or empty")] {
+        let refusal = world.log_in(1, json!({ "a": { "team": team } })).unwrap_err();
+        assert!(refusal.contains(why), "{refusal}");
+    }
+}
+
+#[test]
 fn a_logins_token_never_becomes_a_management_token() {
     let (mut world, claims) = (world_with_method(), json!({ "a": { "team": "ops" } }));
     let secret = world.log_in(1, claims.clone()).unwrap().secret_id;

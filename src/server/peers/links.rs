@@ -372,9 +372,8 @@ impl Links {
     /// Returns the next deadline.
     pub(super) fn next(&self) -> Option<Instant> {
         let targets = self.targets.values().filter_map(|target| match target.state {
-            DialState::Idle(at) if self.is_wanted(target) => Some(at),
             DialState::Underway(since, Some(_)) => Some(since + SETTLE_TIMEOUT),
-            _ => None,
+            _ => target.dial_at().filter(|_| self.is_wanted(target)),
         });
         let outgoing = self.outgoing.values().filter(|link| !link.over).map(|link| match link.id {
             Some(_) => link.beat_at.min(link.answered + self.pace.dead),
@@ -401,7 +400,7 @@ impl Links {
         let mut wants = Vec::new();
         for (address, target) in &mut self.targets {
             match target.state {
-                DialState::Idle(at) if at <= now => {
+                _ if target.dial_at().is_some_and(|at| at <= now) => {
                     let wanted = target.id.as_ref().is_none_or(|id| !self.by_id.contains_key(id));
                     if wanted {
                         target.state = DialState::Underway(now, None);

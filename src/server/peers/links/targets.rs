@@ -28,8 +28,9 @@ pub(super) enum DialState {
     Underway(Instant, Option<ConnId>),
     /// A connection is there.
     Up(ConnId),
-    /// The address leads to this server. A name may gain other addresses, so it can be tried again from the given time.
-    Itself(Option<Instant>),
+    /// The address has led to this server. It can be tried again from the given time, since a name may gain other
+    /// addresses, and an address may move to another server.
+    Itself(Instant),
 }
 
 /// The origin of an address.
@@ -58,6 +59,15 @@ impl Target {
     /// Whether the address is implied and no server has been found there. It is then dialled only once.
     fn is_trial(&self) -> bool {
         self.source == Source::Implied && self.id.is_none()
+    }
+
+    /// Returns the time of the next dial. An own address has one only if another server is said to be there.
+    pub(super) fn dial_at(&self) -> Option<Instant> {
+        match self.state {
+            DialState::Idle(at) => Some(at),
+            DialState::Itself(at) if self.id.is_some() => Some(at),
+            _ => None,
+        }
     }
 }
 
@@ -97,7 +107,7 @@ impl Links {
             target.source = target.source.max(source);
             if let Some(id) = id
                 && target.id.as_deref() != Some(id)
-                && !matches!(target.state, DialState::Up(_))
+                && (target.id.is_none() || !matches!(target.state, DialState::Up(_)))
             {
                 target.id = Some(id.to_owned());
                 target.failures = 0;
@@ -184,23 +194,29 @@ impl Links {
         if let Some(link) = self.outgoing.get(&conn)
             && let Some(target) = self.targets.get_mut(&link.address)
         {
-            let is_name = link.address.parse::<SocketAddr>().is_err();
-            target.state = DialState::Itself(is_name.then_some(now + REDIAL_MAX));
+            target.state = DialState::Itself(now + REDIAL_MAX);
         }
     }
 
     /// Returns the time at which [`Links::retry_names`] next has work.
     pub(in crate::server::peers) fn names_due(&self) -> Option<Instant> {
-        let due = |target: &Target| if let DialState::Itself(at) = target.state { at } else { None };
-        self.targets.values().filter_map(due).min()
+        self.targets.iter().filter_map(|(address, target)| name_due(address, target)).min()
     }
 
     /// Resolves and dials again the names that led to this server.
     pub(in crate::server::peers) fn retry_names(&mut self, now: Instant) {
-        for target in self.targets.values_mut() {
-            if matches!(target.state, DialState::Itself(Some(at)) if at <= now) {
-                (target.state, target.id) = (DialState::Idle(now), None);
+        for (address, target) in &mut self.targets {
+            if name_due(address, target).is_some_and(|at| at <= now) {
+                target.state = DialState::Idle(now);
+                target.id.take_if(|id| self.by_id.contains_key(id));
             }
         }
+    }
+}
+
+fn name_due(address: &str, target: &Target) -> Option<Instant> {
+    match target.state {
+        DialState::Itself(at) if address.parse::<SocketAddr>().is_err() => Some(at),
+        _ => None,
     }
 }

@@ -35,6 +35,27 @@ fn an_address_is_dialled_again_with_growing_waits() {
 }
 
 #[test]
+fn an_address_that_led_to_this_server_is_dialled_once_another_is_said_to_be_there() {
+    for (address, is_reported_early) in [("b:1", false), ("10.0.0.2:1", false), ("b:1", true)] {
+        let (mut links, address) = (links(), Arc::<str>::from(address));
+        links.add_target(at(0), &address, None, true);
+        let _ = links.due(at(0));
+        links.on_ready(at(0), ConnId(7), &address);
+        if is_reported_early {
+            links.add_target(at(1), &address, Some("b"), false);
+        }
+        links.mark_own_address(at(2), ConnId(7));
+        links.on_closed(at(2), ConnId(7), Some(&address));
+        if !is_reported_early {
+            assert_eq!(links.next(), None);
+            links.add_target(at(3), &address, Some("b"), false);
+        }
+        assert_eq!(links.next(), Some(at(2) + REDIAL_MAX));
+        assert_eq!(links.due(at(2) + REDIAL_MAX), [LinkAction::Dial(address)]);
+    }
+}
+
+#[test]
 fn a_link_without_an_answer_is_closed_and_dialled_anew() {
     let mut links = links();
     links.add_target(at(0), "b:1", None, true);

@@ -50,7 +50,7 @@ pub(super) struct Outlook {
     pub(super) instances: Vec<(String, Effect, String)>,
     /// The reason why local callers would not get the default token that they have now, if there is one.
     pub(super) lost_token: Option<String>,
-    /// What could not be checked, each with the reason.
+    /// The parts of the move that could not be checked, each with the reason.
     pub(super) unchecked: Vec<String>,
 }
 

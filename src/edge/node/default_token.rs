@@ -33,6 +33,22 @@ struct Stored {
     of_api: String,
     /// The default token and the one for DNS.
     in_files: [Followed; 2],
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    inherited_dns: Option<InheritedDns>,
+}
+
+/// A token for DNS that was set through the API of the Consul whose volume this agent has taken over.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct InheritedDns {
+    token: String,
+    /// The digest of the token for DNS in the settings at that time. No route clears the inherited token, so it ends
+    /// when this one changes.
+    hides: String,
+}
+
+/// Returns the digest of the token that DNS has of its own, or of an empty one if DNS uses the default token.
+fn own_dns_digest([default, dns]: [&Token; 2]) -> String {
+    token_digest(if dns == default { "" } else { &dns.0 })
 }
 
 /// The history of one token of Consul's files.
@@ -87,9 +103,11 @@ impl Stored {
     }
 }
 
-/// Stores a token as if it had been set through the API.
-pub(super) fn store(state_dir: &Path, token: &str) -> Result<(), String> {
-    Stored { of_api: token.to_owned(), ..Stored::read(state_dir)? }.write(state_dir)
+/// Stores the tokens that were set through Consul's API, which win over the `configured` ones.
+pub(super) fn inherit(state_dir: &Path, tokens: LocalTokens, configured: [&Token; 2]) -> Result<(), String> {
+    let dns = Some(tokens.dns).filter(|token| !token.is_empty());
+    let inherited_dns = dns.map(|token| InheritedDns { token, hides: own_dns_digest(configured) });
+    Stored { of_api: tokens.default, inherited_dns, ..Stored::read(state_dir)? }.write(state_dir)
 }
 
 /// Returns the tokens in Consul's files, unless one of these cannot be read.
@@ -137,6 +155,10 @@ pub(in crate::edge) fn in_force(
     }
     if config.like_consul.token_only_for_https && configured[1].0.is_empty() {
         tokens[1].clear();
+    }
+    stored.inherited_dns.take_if(|inherited| inherited.hides != own_dns_digest(configured));
+    if let Some(inherited) = &stored.inherited_dns {
+        tokens[1].clone_from(&inherited.token);
     }
     if hides && order.is_none() {
         log::warn!("{HIDDEN}");
@@ -223,6 +245,17 @@ mod tests {
         let mut guarded = Moved::new("");
         guarded.1.like_consul.token_only_for_https = true;
         assert_eq!(guarded.tokens(r#""""#, "", Some("x")), "x");
+    }
+
+    #[test]
+    fn an_inherited_dns_token_ends_only_with_another_one_in_the_settings() {
+        let moved = Moved::new("");
+        let fixture = include_bytes!("../../../tests/released/node/default-token-1-dns");
+        fs::write(moved.0.path().join(FILE), fixture).unwrap();
+        for (configured, expected) in [(["a", "a"], "ad"), (["b", "b"], "bd"), (["b", "c"], "bc"), (["b", "b"], "bb")] {
+            let configured = configured.map(|token| Token(token.to_owned()));
+            assert_eq!(in_force(&moved.1, configured.each_ref(), None).unwrap().map(|it| it.0).concat(), expected);
+        }
     }
 
     #[test]

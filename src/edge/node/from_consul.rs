@@ -85,11 +85,8 @@ pub(in crate::edge) fn inherit_volume(config: &Config) -> Result<(), String> {
         }
     };
     losses.iter().for_each(|loss| log::warn!("{}", loss.text));
-    if !tokens.default.is_empty() {
-        default_token::store(dir, &tokens.default)?;
-    }
-    if !tokens.dns.is_empty() {
-        log::warn!("the token for DNS that was set through Consul's API is lost; write it into acl.tokens.dns");
+    if tokens != LocalTokens::default() {
+        default_token::inherit(dir, tokens, [&config.given.consul, &config.given.dns])?;
     }
     for one in &mut handover.services {
         one.namespace.clone_from(&config.consul_namespace);

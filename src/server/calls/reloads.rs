@@ -33,7 +33,7 @@ pub(in crate::server) struct Reloads {
     /// The calls that wait for a reload of only the services' files, if one is in progress.
     for_services: Option<Vec<CallId>>,
     next_for_services: Vec<CallId>,
-    /// What those calls ask for.
+    /// The work that the waiting calls ask of the next reload.
     next: ServicesReload,
 }
 

@@ -484,7 +484,7 @@ pub enum JobOutcome {
     Overloaded,
 }
 
-/// What an [`Output::ReloadServices`] does besides reading the default tokens.
+/// The work of an [`Output::ReloadServices`], besides reading the default tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServicesReload {
     pub(crate) reads_services: bool,

@@ -131,6 +131,18 @@ fn the_first_start_takes_registrations_and_maintenance_from_the_volume() {
 }
 
 #[test]
+fn the_first_start_takes_the_token_for_dns_from_the_volume() {
+    let (rpc, dir) = (own_address(), tempfile::tempdir().unwrap());
+    fs::write(dir.path().join("acl-tokens.json"), r#"{"dns":"root"}"#).unwrap();
+    for host in [1, 2] {
+        let (mut agent, root) = start_with_policy(rpc, dir.path(), &["-hcl=acl { enable_token_persistence = true }"]);
+        assert_eq!((register(&root, "web", host), register(&root.with_token(""), "web", 9)), (200, 403));
+        until_dig(&agent, "web", Ok(vec![host]));
+        agent.stop();
+    }
+}
+
+#[test]
 fn only_passing_keeps_an_instance_with_a_warning_out_of_dns() {
     let dir = tempfile::tempdir().unwrap();
     let agent = start(own_address(), dir.path(), &["-dev", "-hcl=dns_config { only_passing = true }"]);

@@ -228,7 +228,9 @@ pub mod wire {
     pub mod entry {
         pub use crate::wire::entry::{Command, Entry, NEWEST_COMMAND};
         pub mod catalog {
-            pub use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval};
+            pub use crate::wire::entry::catalog::{
+                CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval, CatalogStep,
+            };
         }
         pub mod check {
             pub use crate::wire::entry::check::{CheckList, NodeReport};

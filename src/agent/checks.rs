@@ -4,8 +4,10 @@ mod access;
 mod alias;
 mod default_token;
 mod file_memory;
+mod index;
 mod nomad;
 mod remote;
+mod replacing;
 mod schedule;
 mod state;
 #[cfg(test)]
@@ -18,13 +20,16 @@ use std::time::Duration;
 use log::Level;
 
 use crate::base::service::{
-    CheckDefinition, CheckStatus, Definition, ID_BYTES_MAX, Maintenance, NODE_MAINTENANCE, claim_id, in_alias_circles,
+    CheckDefinition, CheckStatus, Definition, ID_BYTES_MAX, Maintenance, NODE_MAINTENANCE, SERVICES_PER_NODE_MAX,
 };
 use crate::base::time::{Instant, WallTime};
 use crate::wire::entry::check::{CheckList, CheckRecord, kind};
 
 use self::access::Verdict;
+pub(super) use self::index::Key;
+use self::index::{Index, NODE};
 use self::remote::Round;
+use self::replacing::carry_over;
 use self::state::CheckState;
 pub(super) use self::state::{NOT_PASSED, Shown, unix_millis};
 use super::formats::definition_of;
@@ -36,7 +41,9 @@ const STALL_MIN: Duration = Duration::from_millis(100);
 /// Pause between two publications of a node that change only outputs.
 const OUTPUT_PAUSE: Duration = Duration::from_secs(60);
 
-const ID_TAKEN: &str = "a file of the agent has a check with this ID; remove that, or register the instance anew";
+/// Pause between two saves of the times of renewals, for every [`RENEWALS_A_PAUSE`] instances.
+const RENEWALS_PAUSE: Duration = Duration::from_millis(4);
+const RENEWALS_A_PAUSE: usize = 16;
 
 /// An instance with the states of its checks.
 #[derive(Debug)]
@@ -44,6 +51,7 @@ pub(crate) struct Instance {
     pub(crate) definition: Arc<Definition>,
     /// In the order of the definition's checks, which checks of files or their stand-in may follow.
     pub(super) checks: Vec<CheckState>,
+    pub(super) key: Key,
 }
 
 impl Instance {
@@ -51,23 +59,34 @@ impl Instance {
     pub(crate) fn is_failing(&self) -> bool {
         self.checks.iter().any(|check| check.is_critical() && !check.definition.is_maintenance())
     }
-
-    /// Whether `other` is a later definition of this instance.
-    fn continues_as(&self, other: &Definition) -> bool {
-        let own = &self.definition;
-        own.registered_id() == other.registered_id() && (own.details().is_some() || own.identity() == other.identity())
-    }
 }
 
-/// Returns the states of checks. One that is unchanged keeps its results and its schedule, and the others stay in `old`.
-fn carry_over(now: Instant, definitions: &[CheckDefinition], old: &mut Vec<CheckState>) -> Vec<CheckState> {
-    let state_of = |definition: &CheckDefinition| match old.iter().position(|one| one.continues_as(definition)) {
-        Some(at) => old.remove(at).redefined(definition.clone()),
-        None => CheckState::new(now, definition.clone()),
-    };
-    let mut states: Vec<CheckState> = definitions.iter().map(state_of).collect();
-    old.iter_mut().for_each(|old| states.iter_mut().for_each(|new| new.inherit_run(now, old)));
-    states
+/// The changes that no publication has carried yet.
+#[derive(Debug, Default)]
+pub(super) struct Unpublished {
+    /// Whether a change concerns all instances.
+    pub(super) is_all: bool,
+    pub(super) keys: BTreeSet<Key>,
+    /// The hashes of the IDs of the instances that have been removed.
+    pub(super) withdrawn: BTreeSet<u64>,
+}
+
+impl Unpublished {
+    fn add(&mut self, key: Key) {
+        self.is_all |= key == NODE;
+        self.keys.extend((!self.is_all).then_some(key));
+    }
+
+    fn withdraw(&mut self, instance: &Instance) {
+        self.keys.remove(&instance.key);
+        // Programs may come and go for as long as no server answers.
+        self.is_all |= instance.key == NODE || self.withdrawn.len() >= SERVICES_PER_NODE_MAX;
+        self.withdrawn.extend(instance.id_hash().filter(|_| !self.is_all));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        !self.is_all && self.keys.is_empty() && self.withdrawn.is_empty()
+    }
 }
 
 /// Returns the fields that name an instance in the log.
@@ -109,26 +128,34 @@ pub(crate) struct Checks {
     /// The instances that get a critical check in place of one that a file has for them, by ID, each with the reason.
     unchecked: BTreeMap<String, String>,
     last_ticket: u64,
-    /// The tickets of the probes in progress, and of those among them whose checks have been removed or changed.
-    probing: BTreeSet<u64>,
-    abandoned: Vec<u64>,
-    /// The earliest time at which a check is due, which is asked for after every input of the relay.
-    due: Option<Instant>,
+    last_key: Key,
+    index: Index,
+    pub(super) unpublished: Unpublished,
+    /// The IDs of the checks in files, which no other check may have.
+    ids_in_files: BTreeSet<String>,
+    /// Whether a file and a program use the same ID for an instance or for a check.
+    has_clashes: bool,
+    /// The earliest time at which the times of renewals are saved, and whether they have changed.
+    renewals_at: Instant,
+    has_new_renewals: bool,
+    /// The last time at which no server could be called, until the critical checks count from it.
+    cut_off_at: Option<Instant>,
     /// The earliest time at which new outputs are reported.
     outputs_at: Instant,
-    has_new_outputs: bool,
     has_stale_alias: bool,
     /// The IDs of the instances whose aliases lead into a circle, which files and programs can close together.
-    circular: Vec<String>,
+    circular: BTreeSet<String>,
     round: Round,
     /// The permissions of the local aliases that need one, by the ID of the alias.
     verdicts: BTreeMap<String, Verdict>,
     /// The IDs of the instances that the servers refuse.
-    refused: Vec<String>,
+    refused: BTreeSet<String>,
     /// The time at which to remove each of Nomad's instances that is hidden.
     unwanted_at: BTreeMap<String, Instant>,
-    /// See [`Checks::outdated_at`].
-    outdated_at: Option<Instant>,
+    /// The last result of [`Checks::has_unsaved_files`].
+    files_differ: bool,
+    /// The number of changes that follow the whole in the saved file; `None` until this process has written it.
+    pub(super) amended: Option<usize>,
     /// Whether a program's instance is still saved that a file has replaced, or whose token has changed.
     pub(super) has_stale_saved: bool,
     /// The time of the start, until the first configuration has come.
@@ -143,7 +170,7 @@ impl Checks {
     /// Returns the instances that programs have registered with an earlier process.
     pub(crate) fn resume(now: Instant, wall: WallTime, stored: &Registrations) -> Checks {
         let mut checks = Checks { resumed_at: Some(wall), saved_files: stored.0.files.clone(), ..Checks::default() };
-        checks.replace(now, stored.0.services.iter().map(|one| Arc::new(definition_of(one))).collect());
+        checks.replace(now, stored.0.services.iter().map(|one| Arc::new(definition_of(one))).collect(), false);
         checks.all_mut().for_each(|(_, check)| check.resume_ttl(now, wall));
         checks.recheck(now);
         checks
@@ -163,7 +190,7 @@ impl Checks {
 
     /// Returns each check with its instance, or with `None` if it is the node's.
     fn all_mut(&mut self) -> impl Iterator<Item = (Option<&Definition>, &mut CheckState)> {
-        let of_instances = self.instances.iter_mut().flat_map(|Instance { definition, checks }| {
+        let of_instances = self.instances.iter_mut().flat_map(|Instance { definition, checks, .. }| {
             let owner = Some(&**definition);
             checks.iter_mut().map(move |check| (owner, check))
         });
@@ -204,52 +231,37 @@ impl Checks {
     }
 
     /// Notes the instances that the servers refuse, whose aliases are then critical.
-    pub(super) fn set_refused(&mut self, now: Instant, ids: &[String]) {
-        if self.refused != ids {
+    pub(super) fn set_refused(&mut self, now: Instant, ids: &BTreeSet<String>) {
+        if self.refused != *ids {
             self.hide_refused(now, ids);
-            self.refused = ids.to_vec();
+            self.refused.clone_from(ids);
             self.update_due();
         }
     }
 
     /// Replaces the orders of maintenance.
     pub(super) fn set_orders(&mut self, orders: Vec<Maintenance>) {
-        self.orders = orders;
+        (self.orders, self.unpublished.is_all) = (orders, true);
         self.update_due();
     }
 
     /// Returns the time at which to call [`Checks::on_due`].
     pub(crate) fn due(&self) -> Option<Instant> {
         let others = [
-            self.has_new_outputs.then_some(self.outputs_at),
-            (self.has_stale_alias || !self.abandoned.is_empty()).then_some(Instant::ZERO),
+            (!self.index.with_new_output.is_empty()).then_some(self.outputs_at),
+            (self.has_stale_alias || !self.index.abandoned.is_empty()).then_some(Instant::ZERO),
+            self.has_new_renewals.then_some(self.renewals_at),
         ];
-        others.into_iter().flatten().chain(self.due).min()
+        others.into_iter().flatten().chain(self.next_check_at()).min()
     }
 
-    fn update_due(&mut self) {
-        self.due = self.all().filter_map(CheckState::due).min();
-        let awaited = self.all().filter_map(CheckState::awaited).collect();
-        self.abandoned.extend(std::mem::replace(&mut self.probing, awaited).difference(&self.probing));
-        let outdated_at = |check: &CheckState| {
-            let is_unsaved = check.unsaved().is_some() || self.with_unsaved_verdict(&check.definition).is_some();
-            is_unsaved.then_some(Instant::ZERO).or_else(|| check.removal_at())
-        };
-        let of_checks = self.of_programs().flat_map(|one| &one.checks).filter_map(outdated_at);
-        self.outdated_at = of_checks.chain(self.of_programs().filter_map(|one| self.hidden_until(one))).min();
-        self.outdated_at =
-            (self.has_stale_saved || self.has_unsaved_files()).then_some(Instant::ZERO).or(self.outdated_at);
-        let has_new_outputs = self.all().any(CheckState::has_new_output);
-        self.has_new_outputs = has_new_outputs;
-        let has_remote_aliases = self.all().any(|check| check.definition.is_remote_alias());
-        self.round.has_aliases = has_remote_aliases;
-        self.round.verdict_at = self.oldest_verdict().map(|it| it.ask_at);
-        self.has_stale_alias = !self.stale_aliases().is_empty();
+    fn next_check_at(&self) -> Option<Instant> {
+        self.index.due.first().map(|(at, _)| *at)
     }
 
     /// Makes up for a stall of the process, so that the missed probes do not start together.
     pub(super) fn absorb_stall(&mut self, now: Instant) {
-        let Some(stall) = self.due.map(|due| now - due).filter(|late| *late > STALL_MIN) else { return };
+        let Some(stall) = self.next_check_at().map(|due| now - due).filter(|late| *late > STALL_MIN) else { return };
         self.all_mut().for_each(|(_, check)| check.postpone(now, stall));
         self.update_due();
     }
@@ -259,7 +271,7 @@ impl Checks {
         self.of_node = carry_over(now, of_node, &mut self.of_node);
         let all = configured.iter().chain(self.registered()).cloned().collect();
         self.configured = configured;
-        self.replace(now, all);
+        self.replace(now, all, false);
         if let Some(wall) = self.resumed_at.take() {
             self.resume_file_ttls(now, wall);
             self.update_due();
@@ -270,164 +282,127 @@ impl Checks {
     pub(super) fn register(&mut self, step: &mut Step<'_>, registered: &[Arc<Definition>], renewed: &[String]) {
         let all = self.configured.iter().chain(registered).cloned().collect();
         self.has_stale_saved = false;
-        self.replace(step.now, all);
-        let mut has_ttl = false;
-        for (_, check) in self.all_mut().filter(|(_, check)| renewed.contains(&check.definition.id)) {
-            check.renew(step);
-            check.critical_since = step.now;
-            has_ttl |= check.definition.ttl().is_some();
+        self.replace(step.now, all, true);
+        let (owners, mut has_ttl) = (BTreeSet::from_iter(renewed.iter().map(|id| self.owner_of_check(id))), false);
+        for key in &owners {
+            for (_, check) in self.checks_of_mut(*key).into_iter().filter(|(_, it)| renewed.contains(&it.definition.id))
+            {
+                check.renew(step);
+                check.critical_since = step.now;
+                has_ttl |= check.definition.ttl().is_some();
+            }
         }
         if has_ttl {
             self.save_renewals(step);
         }
-        self.update_due();
-    }
-
-    fn replace(&mut self, now: Instant, mut all: Vec<Arc<Definition>>) {
-        let mut kept = self.hide_overridden(&mut all);
-        let mut before = std::mem::take(&mut self.instances);
-        before.extend(self.registered_node.take());
-        let mut replaced = Vec::new();
-        let of_files = all.iter().filter(|one| one.program().is_none()).flat_map(|one| &one.checks);
-        let of_files =
-            of_files.chain(kept.values().flatten()).chain(self.of_node.iter().map(|check| &check.definition));
-        let taken: BTreeSet<String> = of_files.map(|check| check.id.clone()).filter(|id| !id.is_empty()).collect();
-        let mut used = taken.clone();
-        used.extend(all.iter().flat_map(|one| &one.checks).map(|check| check.id.clone()));
-        for definition in all {
-            // A new or changed file takes the place of a program's instance with the same ID.
-            let id = definition.registered_id();
-            if id.is_some() && self.instances.iter().any(|one| one.definition.registered_id() == id) {
-                self.has_stale_saved = true;
-                continue;
-            }
-            let old = before.iter().position(|old| old.continues_as(&definition)).map(|at| before.swap_remove(at));
-            let mut old = old.map(|old| old.checks).unwrap_or_default();
-            let mut to_run = self.checks_to_run(&definition, &taken, &mut used);
-            to_run.extend(id.and_then(|id| kept.remove(id)).unwrap_or_default());
-            let checks = carry_over(now, &to_run, &mut old);
-            replaced.push(Instance { definition: Arc::clone(&definition), checks: old });
-            match definition.is_node() {
-                true => self.registered_node = Some(Instance { definition, checks }),
-                false => self.instances.push(Instance { definition, checks }),
-            }
-        }
-        self.forget_removed();
-        let circular = in_alias_circles(self.instances.iter().map(|one| &*one.definition));
-        self.circular = circular.into_iter().map(str::to_owned).collect();
-        self.update_questions();
-        self.follow_moved_checks(replaced.into_iter().chain(before), &taken);
-        self.place(now);
-    }
-
-    /// Returns the checks that an instance gets, so that it never passes unchecked. `taken` has the IDs of the checks in
-    /// files, which no other check may have. `used` has the IDs of all checks, and gets those of the renamed ones.
-    fn checks_to_run(
-        &self,
-        instance: &Definition,
-        taken: &BTreeSet<String>,
-        used: &mut BTreeSet<String>,
-    ) -> Vec<CheckDefinition> {
-        let runnable = |check: &CheckDefinition| match instance.program().filter(|_| taken.contains(&check.id)) {
-            Some(owner) => {
-                let id = claim_id(&format!("{}:{}", check.id, owner.id), used);
-                CheckDefinition { id, remove_after: None, ..check.clone() }.unserved(ID_TAKEN)
-            }
-            None => check.clone(),
-        };
-        let id = instance.registered_id().unwrap_or(&instance.name);
-        let stand_in = self.unchecked.get(id).map(|why| CheckDefinition::stand_in(id, why.clone()));
-        instance.checks.iter().map(runnable).chain(stand_in).collect()
-    }
-
-    /// Passes the status of each former check to the one that now has its ID, but never between a file and a program.
-    fn follow_moved_checks(&mut self, former: impl Iterator<Item = Instance>, taken: &BTreeSet<String>) {
-        for Instance { definition, checks } in former {
-            let continues = |id: &String| !id.is_empty() && taken.contains(id) == definition.program().is_none();
-            for old in checks.into_iter().filter(|old| continues(&old.definition.id)) {
-                if let Some((_, new)) = self.all_mut().find(|(_, new)| new.definition.id == old.definition.id) {
-                    new.succeed(old);
-                }
-            }
-        }
+        self.update_due_of(owners);
     }
 
     /// Removes all instances and checks. The tickets continue.
     pub(super) fn clear(&mut self) {
-        let abandoned = self.abandoned.iter().chain(&self.probing).copied().collect();
-        *self = Checks { last_ticket: self.last_ticket, abandoned, ..Checks::default() };
+        self.instances.iter().map(|one| one.key).chain([NODE]).for_each(|key| self.index.forget(key));
+        let abandoned = std::mem::take(&mut self.index.abandoned);
+        *self = Checks { last_ticket: self.last_ticket, ..Checks::default() };
+        self.index.abandoned = abandoned;
     }
 
     /// Forgets the results of all probes, after a start or a pause.
     pub(super) fn recheck(&mut self, now: Instant) {
         self.all_mut().for_each(|(_, check)| check.recheck(now));
+        self.unpublished.is_all = true;
         self.place(now);
+        self.update_due();
     }
 
-    /// Schedules the new probes.
-    fn place(&mut self, now: Instant) {
-        let probes = self.all_mut().filter(|(_, check)| check.definition.probe().is_some());
-        schedule::place(now, probes.map(|(_, check)| &mut check.schedule));
-        self.update_due();
+    /// Passes each check of an owner to `change`, and reports it if that returns `true`. Returns whether any did.
+    fn change(
+        &mut self,
+        step: &mut Step<'_>,
+        key: Key,
+        mut change: impl FnMut(&mut Step<'_>, &mut CheckState) -> bool,
+    ) -> bool {
+        let mut has_news = false;
+        for (owner, check) in self.checks_of_mut(key) {
+            if change(step, check) {
+                report(step, owner, check);
+                has_news = true;
+            }
+        }
+        if has_news {
+            self.unpublished.add(key);
+        }
+        has_news
     }
 
     /// Does the work that is due. Returns whether to publish.
     pub(super) fn on_due(&mut self, step: &mut Step<'_>) -> bool {
         let (now, mut last_ticket) = (step.now, self.last_ticket);
-        step.actions.extend(self.abandoned.drain(..).map(|ticket| Action::Io(NodeOutput::CancelProbe(ticket))));
-        let reports_outputs = self.has_new_outputs && self.outputs_at <= now;
+        let abandoned = std::mem::take(&mut self.index.abandoned);
+        step.actions.extend(abandoned.into_iter().map(|ticket| Action::Io(NodeOutput::CancelProbe(ticket))));
+        let mut owners: BTreeSet<Key> = self.index.due.range(..=(now, Key::MAX)).map(|(_, key)| *key).collect();
+        let reports_outputs = !self.index.with_new_output.is_empty() && self.outputs_at <= now;
         if reports_outputs {
             self.outputs_at = now + OUTPUT_PAUSE;
+            owners.extend(&self.index.with_new_output);
         }
         let mut has_changed = false;
-        for (owner, check) in self.all_mut() {
-            let is_news = check.due().is_some_and(|at| at <= now) && check.on_due(step, &mut last_ticket);
-            if is_news || (reports_outputs && check.has_new_output()) {
-                report(step, owner, check);
-                has_changed = true;
-            }
+        for key in &owners {
+            has_changed |= self.change(step, *key, |step, check| {
+                let is_news = check.due().is_some_and(|at| at <= now) && check.on_due(step, &mut last_ticket);
+                is_news || (reports_outputs && check.has_new_output())
+            });
         }
         self.last_ticket = last_ticket;
-        has_changed |= self.follow_aliases(step);
-        self.update_due();
+        if self.follow_aliases(step) {
+            has_changed = true;
+            owners.extend(self.alias_owners());
+        }
+        if self.has_new_renewals {
+            self.save_renewals(step);
+        }
+        self.update_due_of(owners);
         has_changed
     }
 
-    fn save_renewals(&self, step: &mut Step<'_>) {
-        let ttls = self.all().filter(|check| check.definition.ttl().is_some());
-        let times = ttls.map(|check| (check.definition.id.clone(), check.renewed_at)).collect();
-        step.actions.push(Action::Io(NodeOutput::SaveRenewals(times)));
+    /// Saves the times of all renewals, now or after a pause that grows with their number.
+    fn save_renewals(&mut self, step: &mut Step<'_>) {
+        self.has_new_renewals = step.now < self.renewals_at;
+        if !self.has_new_renewals {
+            let ttls = self.all().filter(|check| check.definition.ttl().is_some());
+            let times = ttls.map(|check| (check.definition.id.clone(), check.renewed_at)).collect();
+            step.actions.push(Action::Io(NodeOutput::SaveRenewals(times)));
+            self.renewals_at = step.now + RENEWALS_PAUSE * (self.instances.len() / RENEWALS_A_PAUSE) as u32;
+        }
     }
 
-    /// Passes a result to the check that `is_meant` selects, if any. Returns whether to publish.
+    /// Passes a result to the check with this ID, if there is one. Returns whether to publish.
     fn update(
         &mut self,
         step: &mut Step<'_>,
-        is_meant: impl Fn(&CheckState) -> bool,
-        change: impl FnOnce(&mut Step<'_>, &mut CheckState) -> bool,
+        id: &str,
+        mut change: impl FnMut(&mut Step<'_>, &mut CheckState) -> bool,
     ) -> bool {
-        let Some((owner, check)) = self.all_mut().find(|(_, check)| is_meant(check)) else { return false };
-        let is_news = change(step, check);
-        if is_news {
-            report(step, owner, check);
-        }
-        self.update_due();
+        let key = self.owner_of_check(id);
+        let is_news = self.change(step, key, |step, check| check.definition.id == id && change(step, check));
+        self.update_due_of([key]);
         is_news
     }
 
     /// Records the result of a probe, unless a reload has removed its check. Returns whether to publish.
     pub(super) fn on_probed(&mut self, step: &mut Step<'_>, ticket: u64, result: (CheckStatus, &str)) -> bool {
-        self.probing.remove(&ticket);
-        self.update(step, |check| check.ticket() == Some(ticket), |step, check| check.on_answered(step, result))
+        let Some(key) = self.index.by_ticket.get(&ticket).copied() else { return false };
+        let is_news = self.change(step, key, |step, it| it.ticket() == Some(ticket) && it.on_answered(step, result));
+        self.update_due_of([key]);
+        self.index.abandoned.remove(&ticket);
+        is_news
     }
 
     /// Renews the TTL check with this ID. Returns whether its status has changed.
     pub(super) fn set_ttl(&mut self, step: &mut Step<'_>, id: &str, status: CheckStatus, output: &str) -> bool {
-        let renew = |step: &mut Step<'_>, check: &mut CheckState| {
+        let has_changed = self.update(step, id, |step, check| {
             check.renew(step);
             check.set(step.now, Some(status), output)
-        };
-        let has_changed = self.update(step, |check| check.definition.id == id, renew);
+        });
         self.save_renewals(step);
         has_changed
     }
@@ -438,14 +413,28 @@ impl Checks {
         self.update_due();
     }
 
-    /// Restarts the time after which instances with a critical check are removed.
-    pub(super) fn postpone_removals(&mut self, now: Instant) {
-        self.all_mut().for_each(|(_, check)| check.critical_since = now);
-        self.update_due();
+    /// Restarts the time after which instances with a critical check are removed, for as long as `is_cut_off`.
+    pub(super) fn postpone_removals(&mut self, now: Instant, is_cut_off: bool) {
+        self.cut_off_at = if is_cut_off { Some(now) } else { self.cut_off_at };
+        let is_needed = !is_cut_off || self.index.outdated.first().is_some_and(|(at, _)| *at <= now);
+        if let Some(since) = self.cut_off_at.take_if(|_| is_needed) {
+            let owners: Vec<Key> = self.index.outdated.iter().map(|(_, key)| *key).collect();
+            for key in &owners {
+                self.checks_of_mut(*key)
+                    .into_iter()
+                    .for_each(|(_, it)| it.critical_since = it.critical_since.max(since));
+            }
+            self.summarize(owners);
+        }
+    }
+
+    /// Returns the instances of the configuration, and those of programs.
+    pub(super) fn by_source(&self) -> (&[Instance], &[Instance]) {
+        self.instances.split_at(self.instances.partition_point(|one| one.definition.program().is_none()))
     }
 
     fn of_programs(&self) -> impl Iterator<Item = &Instance> {
-        self.registered_node.iter().chain(self.instances.iter().filter(|one| one.definition.program().is_some()))
+        self.registered_node.iter().chain(self.by_source().1)
     }
 
     /// Returns the node's registered checks and the registered instances, as they are saved.
@@ -456,7 +445,11 @@ impl Checks {
     /// Returns the time from which [`Checks::to_save`] differs from [`Checks::registered`], or the facts about
     /// the files are unsaved.
     pub(super) fn outdated_at(&self) -> Option<Instant> {
-        self.outdated_at
+        (self.has_stale_saved || self.files_differ).then_some(Instant::ZERO).or(self
+            .index
+            .outdated
+            .first()
+            .map(|it| it.0))
     }
 
     /// Returns the registered instances with the present status of their TTL checks and the verdicts of their aliases,
@@ -477,6 +470,11 @@ impl Checks {
             }
             definition
         };
-        self.of_programs().filter(stays).map(current).collect()
+        let outdated: BTreeSet<Key> = self.index.outdated.range(..=(now, Key::MAX)).map(|(_, key)| *key).collect();
+        let to_save = |one: &Instance| match outdated.contains(&one.key) {
+            true => stays(&one).then(|| current(one)),
+            false => Some(Arc::clone(&one.definition)),
+        };
+        self.of_programs().filter_map(to_save).collect()
     }
 }

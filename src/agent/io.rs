@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::changes::Amendment;
 use super::formats::lacks_caller;
 use crate::base::secret::Token;
 use crate::base::service::{CheckDefinition, Definition, Maintenance, Probe, Service};
@@ -191,6 +192,8 @@ pub enum NodeOutput {
     SaveMaintenance(String, Vec<Maintenance>),
     /// Replaces the stored registrations of the node with this ID. Answered with [`NodeInput::RegistrationsSaved`].
     SaveRegistrations(String, Registrations),
+    /// Adds changes to the stored registrations. Answered likewise.
+    AmendRegistrations(Amendment),
     /// Replaces the stored times of the TTL checks' last renewals, in milliseconds since the Unix epoch by the check's ID.
     /// It gets no answer, and need not be durable.
     SaveRenewals(BTreeMap<String, i64>),

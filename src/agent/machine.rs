@@ -123,7 +123,7 @@ impl Agent {
     pub(crate) fn change_checks(&mut self, now: Instant, change: impl FnOnce(&mut Checks) -> bool) -> bool {
         let has_changed = change(&mut self.checks);
         if has_changed {
-            self.publisher.publish_now(now, false);
+            self.publisher.on_checks_changed(Some(now));
         }
         has_changed
     }
@@ -135,18 +135,25 @@ impl Agent {
 
     /// Returns the ID that the user has given the instance with this long ID, unless `id` is a given one itself.
     pub(crate) fn given_id(&self, id: &str) -> Option<&str> {
-        let name = service_of_long_id(id)?;
+        let name = service_of_long_id(id).filter(|_| self.checks.with_id(id).is_none())?;
         let mut all = self.instances().iter().map(|one| &*one.definition);
-        if all.clone().any(|one| one.registered_id() == Some(id)) {
-            return None;
-        }
         all.find(|one| one.name == name && long_id(one, self.setup(), self.host.address) == id)?.registered_id()
+    }
+
+    /// Returns the instance that Consul's API shows under this ID.
+    pub(crate) fn shown_as(&self, id: &str) -> Option<&Instance> {
+        let has_long_id = |one: &&Instance| {
+            one.definition.details().is_none()
+                && id.starts_with(&one.definition.name)
+                && self.consul_id(&one.definition) == id
+        };
+        let configured = || service_of_long_id(id).and_then(|_| self.checks.by_source().0.iter().find(has_long_id));
+        configured().or_else(|| self.checks.with_id(id))
     }
 
     /// Returns the instance of the configuration that has this ID.
     pub(crate) fn configured(&self, id: &str) -> Option<&Definition> {
-        let mut configured = self.instances().iter().map(|one| &*one.definition).filter(|one| one.program().is_none());
-        configured.find(|one| (one.details().is_some() || id.starts_with(&one.name)) && self.consul_id(one) == id)
+        self.shown_as(id).map(|one| &*one.definition).filter(|one| one.program().is_none())
     }
 
     /// Returns the instance or the node to which one of Consul's files gives the check with this ID.
@@ -156,8 +163,7 @@ impl Agent {
             let (source, checks) = (Source::ConsulFile(Program::default()), checks.clone());
             return Some(Arc::new(Definition { source, checks, ..Definition::default() }));
         }
-        let mut all = self.instances().iter().map(|one| &one.definition);
-        all.find(|one| one.program().is_none() && one.check(check_id).is_some()).cloned()
+        self.checks.defining_check(check_id).map(|one| &one.definition).find(|one| one.program().is_none()).cloned()
     }
 
     /// Gives the instances of Consul's files the address of their host name, where `None` is the node's.
@@ -197,7 +203,7 @@ impl Agent {
 
     /// Whether the servers have refused the instance with this ID in the last publication.
     pub(crate) fn is_refused(&self, id: &str) -> bool {
-        self.publisher.refused_ids.iter().any(|refused| refused == id)
+        self.publisher.refused_ids.contains(id)
     }
 
     /// Sets the health conditions of the process, which are published with the checks.
@@ -258,11 +264,12 @@ impl Agent {
             self.checks.presume_verdicts(&own);
         }
         if self.checks.due().is_some_and(|at| at <= step.now) && self.checks.on_due(step) {
-            self.publisher.on_health_changed();
+            self.publisher.on_checks_changed(None);
         }
+        // A program may fail its check because the servers are down, and would not register again.
+        self.checks.postpone_removals(step.now, !can_call);
         if !can_call {
-            // A program may fail its check because the servers are down, and would not register again.
-            return self.checks.postpone_removals(step.now);
+            return;
         }
         if self.lookup_at.is_some_and(|at| at <= step.now) {
             self.lookup_at = Some(step.now + LOOKUP_LIMIT);
@@ -272,7 +279,7 @@ impl Agent {
         let Some(info) = self.host.info() else { return };
         self.registration.on_due(step, info);
         if self.registration.is_holder() {
-            self.publisher.on_due(step, info, &self.checks);
+            self.publisher.on_due(step, info, &mut self.checks);
         }
     }
 
@@ -346,14 +353,14 @@ impl Agent {
 
     pub(crate) fn on_probed(&mut self, step: &mut Step<'_>, ticket: u64, result: (CheckStatus, &str)) {
         if self.checks.on_probed(step, ticket, result) {
-            self.publisher.on_health_changed();
+            self.publisher.on_checks_changed(None);
         }
     }
 
     /// Handles the result of the call in a channel.
     pub(crate) fn on_answer(&mut self, step: &mut Step<'_>, channel: Channel, result: Result<&[u8], &Refusal>) {
         if channel == Channel::Alias && self.checks.on_alias_answer(step, result) {
-            self.publisher.on_health_changed();
+            self.publisher.on_checks_changed(None);
         }
         let Some(info) = self.host.info() else { return };
         match channel {

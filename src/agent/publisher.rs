@@ -3,8 +3,12 @@
 //! **Invariant:** at most one publication is in flight, and each carries the current set, never a stored request. One
 //! that ends without an answer may still take effect after its successor, so the current set is then repeated at
 //! growing intervals. The servers write only differences.
+//!
+//! Once the servers have the whole set, a change of some instances is published as a part with only these (`part.rs`).
 
-use std::collections::BTreeMap;
+mod part;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use log::Level;
@@ -14,15 +18,17 @@ use crate::base::health::Condition;
 use crate::base::service::{CheckStatus, Program};
 use crate::base::time::Instant;
 use crate::conn::Refusal;
+use crate::state::service::id_hash;
 use crate::wire::body::health::HealthCondition;
-use crate::wire::body::node_agent::{PublishedChecks, RegisteredService};
+use crate::wire::body::node_agent::{PUBLISH, PUBLISH_PART, PublishedChecks, RegisteredService};
 use crate::wire::body::registration::OwnRights;
-use crate::wire::body::service::{PublishedService, RefusedService, ServicePublishResponse};
+use crate::wire::body::service::{PublishedService, RefusedService, ServicePublishRequest, ServicePublishResponse};
 use crate::wire::class::{Class, ErrorKind};
 use crate::wire::entry::check::{CheckList, NodeReport};
 use crate::wire::msgpack::{Msg, Raw};
 
-use super::checks::{Checks, NOT_PASSED, Shown, describe};
+use self::part::Selection;
+use super::checks::{Checks, Instance, NOT_PASSED, Shown, Unpublished, describe};
 use super::io::{NodeOutput, Permissions};
 use super::requests::{HostInfo, consul_id, decode};
 use super::step::{Action, Channel, REFUSED, Step, UNAVAILABLE, is_lasting, wording};
@@ -43,18 +49,56 @@ const VERDICT_WAIT: Duration = Duration::from_secs(1);
 
 const UNPUBLISHED: &str = "services_unpublished";
 
+const TOO_MANY: &str = "a node has at most 256 instances, with 1 MiB of tags, until all servers are upgraded";
+
+/// An instance as a publication names it.
+#[derive(Debug)]
+struct Named {
+    hash: u64,
+    /// The ID that Consul's API shows.
+    id: String,
+    /// The fields for the log.
+    fields: String,
+}
+
+/// The publication in flight.
+#[derive(Debug)]
+struct Sent {
+    instances: Vec<Named>,
+    /// The instances that no publication has room for.
+    left_out: Vec<Named>,
+    covered: Option<Vec<[u64; 2]>>,
+}
+
+/// A publication of the whole set that is in progress.
+#[derive(Debug, Default)]
+struct Pass {
+    /// The hash from which the next part goes on; `None` once the last is sent.
+    next: Option<u64>,
+    /// The token in use and the new one, and the servers' least favourable verdict on the latter.
+    tokens: (String, Option<String>),
+    verdict: Option<String>,
+    /// Whether it repeats a set that the servers have.
+    is_repeat: bool,
+}
+
 /// The state machine that publishes the instances.
 #[derive(Debug, Default)]
 pub(super) struct Publisher {
-    /// Time of the next publication; `None` if the servers have the current set.
+    /// Time of the next publication of the whole set, and of the next one of the changes.
     due: Option<Instant>,
+    part_due: Option<Instant>,
+    pass: Option<Pass>,
+    /// The revision of the stored instances after the last publication, unless the servers have given none.
+    part_revision: Option<u64>,
+    /// Whether the servers have refused a part, and have given no revision since.
+    lacks_parts: bool,
     /// The earliest time to which a change of health may advance it.
     not_before: Instant,
     /// The end of its wait for verdicts, once that has begun.
     waits_until: Option<Instant>,
-    /// The names of the instances in the publication in flight.
-    in_flight: Option<Vec<String>>,
-    /// Whether the last publication that was sent has the present set and health.
+    in_flight: Option<Sent>,
+    /// Whether the publications that were sent have the present set and health, apart from the checks' own changes.
     is_sent: bool,
     /// See [`Publisher::is_current`].
     is_current: bool,
@@ -82,11 +126,9 @@ pub(super) struct Publisher {
     pub(super) permissions: Option<Permissions>,
     /// The error of the last publication.
     error: Option<Refusal>,
-    /// The instances that the last publication was refused for, each with the wording of its reason.
-    refused: Vec<(String, String)>,
-    /// The ID of each instance in the last publication that was sent, and those that were last refused.
-    sent_ids: Vec<String>,
-    pub(super) refused_ids: Vec<String>,
+    /// The instances that were last refused, by their hashes, each with the wording of its reason.
+    refused: BTreeMap<u64, (Named, String)>,
+    pub(super) refused_ids: BTreeSet<String>,
 }
 
 /// Returns whether an instance passes, and the reason if not, which holds also if its checks are not stored. It has
@@ -110,7 +152,8 @@ impl Publisher {
 
     /// Returns the time at which to call [`Publisher::on_due`].
     pub(super) fn due(&self) -> Option<Instant> {
-        self.due.filter(|_| self.in_flight.is_none())
+        let of_pass = self.pass.as_ref().map(|_| Instant::ZERO);
+        [of_pass, self.due, self.part_due].into_iter().flatten().min().filter(|_| self.in_flight.is_none())
     }
 
     /// Whether the servers have answered a publication with the present set and health. Pending repeats, and retries of
@@ -119,7 +162,13 @@ impl Publisher {
         self.is_current
     }
 
-    /// Publishes a change of health as soon as the pause or the backoff allows.
+    /// Publishes the checks' own changes: at the time `now`, or else as soon as the pause or the backoff allows.
+    pub(super) fn on_checks_changed(&mut self, now: Option<Instant>) {
+        self.not_before = now.unwrap_or(self.not_before);
+        (self.part_due, self.is_current) = (Some(self.not_before), false);
+    }
+
+    /// Publishes the whole set as soon as the pause or the backoff allows.
     pub(super) fn on_health_changed(&mut self) {
         (self.is_sent, self.is_current) = (false, false);
         self.due = Some(self.not_before);
@@ -148,20 +197,80 @@ impl Publisher {
         }
     }
 
-    /// Sends the current set, if that is due.
-    pub(super) fn on_due(&mut self, step: &mut Step<'_>, info: HostInfo<'_>, checks: &Checks) {
+    /// Chooses the instances of the next publication, and begins a pass if that is needed.
+    fn select(&mut self, now: Instant, info: HostInfo<'_>, checks: &mut Checks) -> Selection {
+        let Unpublished { is_all, keys, .. } = &checks.unpublished;
+        let is_partial =
+            self.is_sent && self.part_revision.is_some() && !is_all && keys.len() < checks.instances().len();
+        let begins = self.pass.is_none() && (!is_partial || self.due.is_some_and(|at| at <= now));
+        if begins {
+            let tokens = self.token.offer(info.setup.service_token.as_ref());
+            let mut pass = Pass { tokens, is_repeat: self.is_current, ..Pass::default() };
+            (self.due, self.is_sent, self.part_revision) = (None, true, None);
+            (self.has_sent_tokens, self.has_sent_checks, checks.unpublished.is_all) = (false, false, false);
+            let whole = Selection::whole(checks);
+            let is_whole = whole.keys.len() == checks.instances().len() || self.lacks_parts;
+            pass.next = (!is_whole).then_some(0);
+            self.pass = Some(pass);
+            if is_whole {
+                checks.unpublished = Unpublished::default();
+                return whole;
+            }
+        }
+        let mut none = None;
+        Selection::part(checks, info, self.pass.as_mut().map_or(&mut none, |pass| &mut pass.next))
+    }
+
+    /// Sends the current set or a part of it, if that is due.
+    pub(super) fn on_due(&mut self, step: &mut Step<'_>, info: HostInfo<'_>, checks: &mut Checks) {
         if self.due().is_none_or(|at| at > step.now) {
             return;
         }
-        if checks.expects_verdict() && *self.waits_until.get_or_insert(step.now + VERDICT_WAIT) > step.now {
-            self.due = self.waits_until;
+        let waits = self.pass.is_none() && checks.expects_verdict();
+        if waits && *self.waits_until.get_or_insert(step.now + VERDICT_WAIT) > step.now {
+            self.due = self.due.max(self.due.and(self.waits_until));
+            self.part_due = self.part_due.and(self.waits_until);
             return;
         }
         self.waits_until = None;
-        let tokens = self.token.offer(info.setup.service_token.as_ref());
+        let Selection { keys, covered, .. } = self.select(step.now, info, checks);
+        self.part_due = (!checks.unpublished.is_empty()).then_some(step.now);
+        let selected = || keys.iter().filter_map(|key| checks.instance(*key));
+        let mut request = self.request(info, selected(), checks);
+        (request.covered, request.revision) =
+            (covered.iter().flatten().flatten().copied().collect(), self.part_revision);
+        if std::mem::take(&mut self.has_new_conditions) {
+            self.conditions_at = step.now + CONDITIONS_PAUSE;
+        }
+        let named = |Instance { definition, .. }: &Instance| {
+            let id = consul_id(definition, info.setup, Some(info.address));
+            Named { hash: id_hash(&id), id, fields: describe(definition) }
+        };
+        let left_out =
+            checks.instances().iter().take_while(|_| covered.is_none()).skip(keys.len()).map(named).collect();
+        let method = if covered.is_some() { PUBLISH_PART } else { PUBLISH };
+        self.in_flight = Some(Sent { instances: selected().map(named).collect(), left_out, covered });
+        step.actions.push(Action::Call {
+            channel: Channel::Services,
+            method,
+            body: request.to_shared(),
+            limit: REPLY_LIMIT,
+        });
+    }
+
+    fn request<'a>(
+        &mut self,
+        info: HostInfo<'_>,
+        instances: impl Iterator<Item = &'a Instance>,
+        checks: &Checks,
+    ) -> ServicePublishRequest {
+        let tokens = match &self.pass {
+            Some(pass) => pass.tokens.clone(),
+            None => self.token.offer(info.setup.service_token.as_ref()),
+        };
         let node = NodeReport { checks: checks.node_records(Shown::Published), conditions: self.conditions.clone() };
-        let (mut configured, mut registered, mut stale, mut lists) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        for (position, instance) in (0..).zip(checks.instances()) {
+        let (mut services, mut registered, mut stale, mut lists) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        for (position, instance) in (0..).zip(instances) {
             let (definition, records) = (&*instance.definition, checks.records(instance, Shown::Published));
             let (mut passing, mut reason) = summary(&records, &node.checks);
             if passing.is_none() && self.is_health_stale {
@@ -181,7 +290,7 @@ impl Publisher {
                 reason,
             };
             match definition.details().cloned() {
-                None => configured.push(service),
+                None => services.push(service),
                 Some(Program { id, meta, extras, token, has_default_token, .. }) => {
                     let extras = Some(extras).filter(|extras| !extras.is_empty());
                     let is_of_file = definition.program().is_none();
@@ -195,43 +304,65 @@ impl Publisher {
             }
             lists.push(records);
         }
-        self.has_sent_tokens = registered.iter().any(|one| !one.token.is_empty() && one.token != tokens.0);
+        self.has_sent_tokens |= registered.iter().any(|one| !one.token.is_empty() && one.token != tokens.0);
         let has_extras = registered.iter().any(|one| one.extras.is_some());
-        self.has_sent_checks = has_extras || !node.is_empty() || lists.iter().any(|list| !list.is_empty());
-        let published = PublishedChecks { instances: lists, node, is_stale: self.is_health_stale };
-        let body = info.publication(configured, registered, (stale, published), tokens);
-        if std::mem::take(&mut self.has_new_conditions) {
-            self.conditions_at = step.now + CONDITIONS_PAUSE;
-        }
-        (self.due, self.is_sent) = (None, true);
-        let definitions = || checks.instances().iter().map(|one| &*one.definition);
-        self.sent_ids = definitions().map(|one| consul_id(one, info.setup, Some(info.address))).collect();
-        self.in_flight = Some(definitions().map(describe).collect());
-        step.actions.push(Action::Call {
-            channel: Channel::Services,
-            method: "Holdfast.ServicePublish",
-            body,
-            limit: REPLY_LIMIT,
-        });
+        self.has_sent_checks |= has_extras || !node.is_empty() || lists.iter().any(|list| !list.is_empty());
+        let checks = Some(PublishedChecks { instances: lists, node, is_stale: self.is_health_stale });
+        // Only all instances together can show that a new token suffices.
+        let (service_token, new_token) = (tokens.0, tokens.1.filter(|_| self.pass.is_some()));
+        ServicePublishRequest { service_token, new_token, services, registered, stale, checks, ..info.publication() }
     }
 
     /// Handles the result of the publication in flight.
     pub(super) fn on_answer(&mut self, step: &mut Step<'_>, result: Result<&[u8], &Refusal>) {
         let Some(sent) = self.in_flight.take() else { return };
-        match decode::<ServicePublishResponse>(result) {
-            Ok(answer) => {
-                self.token.on_verdict(step, answer.token_refusal.as_deref());
-                self.remember(step, &answer.own_rights);
-                let has_checks = answer.stores_checks || !self.has_sent_checks;
-                self.note_room(step, answer.lacks_room && !has_checks);
-                self.revision = self.revision.max(answer.meta.index);
-                if std::mem::take(&mut self.has_sent_former_default) && answer.token_refusal.as_deref() == Some("") {
-                    self.on_health_changed();
-                }
-                self.on_published(step, &sent, &answer.refused, has_checks);
+        let answer = match decode::<ServicePublishResponse>(result) {
+            Ok(answer) if !answer.is_outdated => answer,
+            Ok(_) => return self.begin_anew(step.now),
+            Err(Refusal { kind: ErrorKind::UnknownMethod | ErrorKind::NeedsUpgrade, .. }) if sent.covered.is_some() => {
+                self.lacks_parts = true;
+                return self.begin_anew(step.now);
             }
-            Err(error) => self.on_error(step, &sent, error),
+            Err(error) => return self.on_error(step, &sent, error),
+        };
+        let (index, is_of_change) = (answer.meta.index, self.pass.is_none());
+        self.revision = self.revision.max(index);
+        self.part_revision = answer.revision.map(|before| if index > 0 { index } else { before });
+        self.lacks_parts &= answer.revision.is_none();
+        if let Some(pass) = self.pass.as_mut().filter(|pass| pass.verdict.as_ref().is_none_or(String::is_empty)) {
+            pass.verdict.clone_from(&answer.token_refusal);
         }
+        let ended = self.pass.take_if(|pass| pass.next.is_none());
+        if let Some(Pass { verdict, .. }) = &ended {
+            self.token.on_verdict(step, verdict.as_deref());
+            if std::mem::take(&mut self.has_sent_former_default) && verdict.as_deref() == Some("") {
+                self.on_health_changed();
+            }
+        }
+        // The other instances may be judged differently now.
+        if self.remember(step, &answer.own_rights) && is_of_change {
+            self.on_health_changed();
+        }
+        let has_checks = answer.stores_checks || !self.has_sent_checks;
+        if ended.is_some() || !has_checks {
+            self.note_room(step, answer.lacks_room && !has_checks);
+        }
+        self.note_refusals(step, sent, &answer.refused);
+        self.is_current |= self.is_sent && self.part_due.is_none() && self.pass.as_ref().is_none_or(|it| it.is_repeat);
+        self.not_before = step.now + PAUSE;
+        self.part_due = self.part_due.map(|_| self.not_before);
+        if ended.is_some() {
+            self.on_published(step, has_checks && !self.lacks_room);
+        } else if is_of_change && (!self.refused.is_empty() || !has_checks || self.has_sent_tokens) {
+            let pause = if answer.refused.is_empty() { *REFUSED.end() } else { *REFUSED.start() };
+            self.due = self.due.into_iter().chain([step.within(pause)]).min();
+        }
+    }
+
+    /// Drops the pass in progress, and publishes the whole set.
+    fn begin_anew(&mut self, now: Instant) {
+        self.pass = None;
+        self.publish_now(now, false);
     }
 
     fn note_room(&mut self, step: &mut Step<'_>, lacks_room: bool) {
@@ -242,43 +373,55 @@ impl Publisher {
         }
     }
 
-    fn remember(&mut self, step: &mut Step<'_>, rights: &Raw) {
-        if let Some(rights) = OwnRights::from_bytes(&rights.0).ok().filter(|_| !rights.is_nil()) {
-            self.store(step, rights);
-        }
+    /// Stores the rights that a reply has, if any. Returns whether they are new.
+    fn remember(&mut self, step: &mut Step<'_>, rights: &Raw) -> bool {
+        OwnRights::from_bytes(&rights.0)
+            .ok()
+            .filter(|_| !rights.is_nil())
+            .is_some_and(|rights| self.store(step, rights))
     }
 
-    pub(super) fn store(&mut self, step: &mut Step<'_>, rights: OwnRights) {
+    /// Returns whether the rights are new.
+    pub(super) fn store(&mut self, step: &mut Step<'_>, rights: OwnRights) -> bool {
         let new = Permissions(Box::new(rights));
-        if self.permissions.as_ref() != Some(&new) {
+        let is_new = self.permissions.as_ref() != Some(&new);
+        if is_new {
             step.actions.push(Action::Io(NodeOutput::SavePermissions(new.clone())));
             self.permissions = Some(new);
         }
+        is_new
     }
 
-    /// `has_checks` is false if the servers have stored only each instance's summary, being short of space.
-    fn on_published(&mut self, step: &mut Step<'_>, sent: &[String], refused: &[RefusedService], has_checks: bool) {
-        if self.error.take().is_some() && !sent.is_empty() {
+    /// Replaces the refusals of the instances that a publication covers, and logs the new ones.
+    fn note_refusals(&mut self, step: &mut Step<'_>, sent: Sent, refused: &[RefusedService]) {
+        if self.error.take().is_some() && !sent.instances.is_empty() {
             step.log(Level::Info, "the services are published again".to_owned());
         }
-        let before = std::mem::take(&mut self.refused);
+        let mut before = BTreeMap::new();
+        for [first, last] in sent.covered.unwrap_or_else(|| vec![[0, u64::MAX]]) {
+            before.extend(self.refused.extract_if(first..=last, |_, _| true));
+        }
+        before.values().for_each(|(instance, _)| _ = self.refused_ids.remove(&instance.id));
+        let reasons: BTreeMap<u64, &str> = refused.iter().map(|one| (one.position, &*one.reason)).collect();
+        let by_servers = (0..).zip(sent.instances).filter_map(|(position, one)| Some((one, *reasons.get(&position)?)));
         let mut new = BTreeMap::new();
-        for RefusedService { position, reason } in refused {
-            let Some(instance) = usize::try_from(*position).ok().and_then(|at| sent.get(at)) else { continue };
-            let refusal = (instance.clone(), wording(reason));
-            if !before.contains(&refusal) {
-                new.entry(reason).and_modify(|(_, others)| *others += 1).or_insert((instance, 0));
+        for (instance, reason) in by_servers.chain(sent.left_out.into_iter().map(|one| (one, TOO_MANY))) {
+            let words = wording(reason);
+            if before.get(&instance.hash).is_none_or(|(old, said)| (&old.fields, said) != (&instance.fields, &words)) {
+                new.entry(reason).and_modify(|(_, others)| *others += 1).or_insert((instance.fields.clone(), 0));
             }
-            self.refused.push(refusal);
+            self.refused_ids.insert(instance.id.clone());
+            self.refused.insert(instance.hash, (instance, words));
         }
         for (reason, (instance, others)) in new {
             let others = if others > 0 { format!(" others={others}") } else { String::new() };
             step.log(Level::Error, format!("the servers refuse a service: {instance}{others} reason={reason:?}"));
         }
-        let positions = refused.iter().filter_map(|one| usize::try_from(one.position).ok());
-        self.refused_ids = positions.filter_map(|at| self.sent_ids.get(at).cloned()).collect();
-        self.is_current = self.is_sent;
-        self.not_before = step.now + PAUSE;
+    }
+
+    /// Schedules the next publication of the whole set. `has_checks` is false if the servers have stored only each
+    /// instance's summary, being short of space.
+    fn on_published(&mut self, step: &mut Step<'_>, has_checks: bool) {
         if self.due.is_some() {
             self.due = Some(self.not_before);
             return;
@@ -295,12 +438,12 @@ impl Publisher {
         self.due = repeat.into_iter().chain(retry).min().map(|time| step.within(time));
     }
 
-    fn on_error(&mut self, step: &mut Step<'_>, sent: &[String], error: Refusal) {
+    fn on_error(&mut self, step: &mut Step<'_>, sent: &Sent, error: Refusal) {
         let is_refused = error.class == Class::Refused;
         if !error.class.surely_not_applied() {
             self.repeats = Some(Backoff::default());
         }
-        if !sent.is_empty()
+        if !(sent.instances.is_empty() && sent.covered.is_none())
             && self.error.as_ref().is_none_or(|last| is_refused && wording(&last.text) != wording(&error.text))
         {
             step.log(Level::Warn, format!("the services are not published: error={:?}", error.text));
@@ -308,6 +451,7 @@ impl Publisher {
         // A failed check must not wait long after a shortage has ended.
         let at = step.back_off(&mut self.backoff, if is_lasting(&error) { REFUSED } else { UNAVAILABLE });
         (self.due, self.not_before, self.error) = (Some(at), at, Some(error));
+        (self.pass, self.part_due, self.is_sent) = (None, None, false);
     }
 
     /// Returns the condition that will last until an operator acts, if any.

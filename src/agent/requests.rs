@@ -9,12 +9,10 @@ use crate::api::service::write::instance_id;
 use crate::base::service::Definition;
 use crate::conn::Refusal;
 use crate::state::node::NodeStatus;
-use crate::wire::body::node_agent::{
-    AGENT_VERSION, BOOT_ID, Claimant, NodeHolderRequest, PINGS, PublishedChecks, RegisteredService,
-};
+use crate::wire::body::node_agent::{AGENT_VERSION, BOOT_ID, Claimant, NodeHolderRequest, PINGS};
 use crate::wire::body::node_call::{AgentFields, NodeArgument, NodeHead, NodeRegisterRequest, NodeUpdateStatusRequest};
 use crate::wire::body::query::{QueryOptions, WriteRequest};
-use crate::wire::body::service::{PublishedService, ServicePublishRequest};
+use crate::wire::body::service::ServicePublishRequest;
 use crate::wire::class::Class;
 use crate::wire::msgpack::{Msg, Raw};
 use crate::wire_structs;
@@ -174,25 +172,9 @@ impl HostInfo<'_> {
         NodeHolderRequest { node_id: self.setup.id.clone(), claimant: self.claimant(), query }.to_shared()
     }
 
-    /// Returns the body of Holdfast.ServicePublish.
-    pub(super) fn publication(
-        self,
-        services: Vec<PublishedService>,
-        registered: Vec<RegisteredService>,
-        (stale, checks): (Vec<u64>, PublishedChecks),
-        (service_token, new_token): (String, Option<String>),
-    ) -> Arc<[u8]> {
-        let request = ServicePublishRequest {
-            node_id: self.setup.id.clone(),
-            service_token,
-            services,
-            write: self.write(&self.setup.secret.0),
-            agent: self.agent(),
-            stale,
-            new_token,
-            registered,
-            checks: Some(checks),
-        };
-        request.to_shared()
+    /// Returns a publication without instances and tokens.
+    pub(super) fn publication(self) -> ServicePublishRequest {
+        let (node_id, write) = (self.setup.id.clone(), self.write(&self.setup.secret.0));
+        ServicePublishRequest { node_id, write, agent: self.agent(), ..ServicePublishRequest::default() }
     }
 }

@@ -3,6 +3,7 @@
 mod aliases;
 mod checks;
 mod node;
+mod parts;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -91,6 +92,8 @@ struct Rig {
     probes: Vec<u64>,
     log: Vec<String>,
     has_session: bool,
+    /// Answers the publications, in the place of `answers`.
+    server: Option<parts::Server>,
 }
 
 impl Rig {
@@ -107,6 +110,7 @@ impl Rig {
             probes: Vec::new(),
             log: Vec::new(),
             has_session: false,
+            server: None,
         }
     }
 
@@ -123,6 +127,9 @@ impl Rig {
         let wall = WallTime::from_unix_nanos(2_000_000_000_000);
         let mut step = Step { now: self.now, wall, rng: &mut self.rng, actions: Vec::new() };
         event(&mut self.agent, &mut step);
+        if self.agent.instances().len() < 1000 {
+            self.agent.checks().check_invariants();
+        }
         let actions = step.actions;
         self.perform(actions);
     }
@@ -131,8 +138,11 @@ impl Rig {
         for action in actions {
             match action {
                 Action::Call { channel, method, body, .. } => {
-                    self.calls.push((method, body));
-                    if let Some(answer) = self.answers[method].clone() {
+                    self.calls.push((method, Arc::clone(&body)));
+                    if let Some(server) = self.server.as_mut().filter(|_| channel == Channel::Services) {
+                        let answer = server.call(method, &body);
+                        self.answer(channel, answer.as_ref().cloned().map_err(String::as_str));
+                    } else if let Some(answer) = self.answers[method].clone() {
                         self.answer(channel, answer);
                     }
                 }

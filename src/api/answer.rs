@@ -6,13 +6,16 @@ use std::borrow::Cow;
 use std::fmt;
 use std::time::Duration;
 
+use ring::digest;
+
 use crate::base::id::Index;
 use crate::state::watch::WatchKey;
+use crate::wire::body::catalog::VERSION;
 use crate::wire::body::query::{QueryMeta, QueryOptions};
 use crate::wire::class::{ErrorKind, PERMISSION_DENIED, with_status};
 use crate::wire::msgpack::{DecodeError, Decoder, Kind, Msg};
 
-use super::outcome::{Effect, Outcome, Park, Reply, ReplyResult};
+use super::outcome::{Effect, Outcome, Park, Reply, ReplyResult, Shown};
 use super::{Ctx, Request};
 
 /// The error for a caller that lacks a permission.
@@ -169,6 +172,19 @@ pub(super) fn blocking_on_part(
     request: &Request<'_>,
     ctx: &Ctx,
     query: &QueryOptions,
+    changes: (Index, impl FnOnce(Index) -> bool),
+    keys: impl FnOnce() -> Vec<WatchKey>,
+    answer: impl FnOnce(QueryMeta) -> HandlerResult,
+) -> HandlerResult {
+    blocking_on_selection(request, ctx, (query, false), changes, keys, answer)
+}
+
+/// Like [`blocking_on_part`]. If the query has a filter or `is_selective`, it may show none of a change to its part. It
+/// then also waits while its answer is the one that it would have got when it began to wait.
+pub(super) fn blocking_on_selection(
+    request: &Request<'_>,
+    ctx: &Ctx,
+    (query, is_selective): (&QueryOptions, bool),
     (index, has_changed): (Index, impl FnOnce(Index) -> bool),
     keys: impl FnOnce() -> Vec<WatchKey>,
     answer: impl FnOnce(QueryMeta) -> HandlerResult,
@@ -179,12 +195,36 @@ pub(super) fn blocking_on_part(
     if let Some(skipped) = ctx.skipped_indexes.iter().find(|skipped| skipped.contains(&seen)) {
         return answer(query_meta(ctx, index.max(skipped.end)));
     }
+    let park = |shown| {
+        let max_query_time = Duration::from_nanos(u64::try_from(query.max_query_time).unwrap_or(0));
+        Ok(Outcome::Park(Park { keys: keys(), max_query_time, shown, effects: Vec::new() }))
+    };
+    let shown = ctx.shown.filter(|_| !request.last_run);
+    let known = shown.map_or(seen, |shown| shown.index);
     // Some clients start with index 1, although they have seen no reply.
-    if !request.last_run && (seen >= index || (seen > 1 && !has_changed(Index(seen)))) {
-        let wait = Duration::from_nanos(u64::try_from(query.max_query_time).unwrap_or(0));
-        return Ok(Outcome::Park(Park { keys: keys(), max_query_time: wait, effects: Vec::new() }));
+    if !request.last_run && (known >= index || (known > 1 && !has_changed(Index(known)))) {
+        // A server that is behind does not know the answer that the caller has.
+        let compares = shown.is_none() && (is_selective || !query.filter.is_empty()) && seen <= index;
+        return park(if compares { contents(index, &answer(query_meta(ctx, index))) } else { shown });
     }
     // No row has the index that the reply above gives out, and the next reply must not fall below it.
     let is_given_out = ctx.skipped_indexes.iter().any(|skipped| skipped.end == seen);
-    answer(query_meta(ctx, if is_given_out { index.max(seen) } else { index }))
+    let outcome = answer(query_meta(ctx, if is_given_out { index.max(seen) } else { index }));
+    match shown.and_then(|old| contents(index, &outcome).filter(|new| new.digest == old.digest)) {
+        Some(same) => park(Some(same)),
+        None => outcome,
+    }
+}
+
+/// Returns the contents of a successful answer, without the fields that change with every write or with the time.
+fn contents(index: u64, outcome: &HandlerResult) -> Option<Shown> {
+    let Ok(Outcome::Reply(Reply { result: ReplyResult::Body(body), .. })) = outcome else { return None };
+    let (mut d, mut sum) = (Decoder::new(body), digest::Context::new(&digest::SHA256));
+    for _ in 0..d.map().ok()?? {
+        let (name, value) = (d.str().ok()?, d.raw().ok()?);
+        if !["Index", "LastContact", VERSION].contains(&name) {
+            sum.update(value);
+        }
+    }
+    Some(Shown { index, digest: *sum.finish().as_ref().first_chunk()? })
 }

@@ -2,14 +2,20 @@
 //!
 //! The limits keep one call below about a millisecond. `tests/bench/turns` measures the result.
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use memchr::memmem::Finder;
 
+use super::list::page::page_size;
+use super::memory::LISTED_ROW_BYTES;
+use super::service::catalog::shows_only_trouble;
+use crate::base::service::TAG_BYTES_MAX;
+use crate::state::node::Node;
+use crate::state::service::Instance;
 use crate::state::var::VarOutcome;
 use crate::state::weight::Weight as _;
 use crate::state::{ApplyResult, State};
-use crate::wire::body::catalog::{SERVERS_SERVICE, view};
+use crate::wire::body::catalog::{CatalogRequest, SERVERS_SERVICE, view};
 use crate::wire::body::query::{QueryOptions, has_filter};
 use crate::wire::msgpack::{Decoder, Msg};
 use crate::wire::patch::text_at;
@@ -40,6 +46,9 @@ const SMALL_WEIGHT: usize = 320 * 1024;
 /// Estimated size of an instance in a reply, and a generous one of its tags and metadata, in bytes.
 const INSTANCE_BYTES: u64 = 512;
 const INSTANCE_TAG_BYTES: u64 = 8 * 1024;
+
+/// Most rows that are visited on the event loop to estimate the size of a list.
+const SIZED_ROWS_MAX: usize = 512;
 
 /// Most tokens or roles that the reply to a write lists if it is built on the event loop.
 const SMALL_WRITTEN_ROWS: usize = 8;
@@ -124,43 +133,126 @@ pub(super) fn one_service(body: &[u8], state: &State) -> bool {
 /// Whether a read of Consul's catalog is small. The namespace is not known here, so namesakes in others count too.
 pub(super) fn catalog(body: &[u8], state: &State) -> bool {
     let (view, name) = (view_of(body), text_at(body, &["Name"]).unwrap_or_default());
-    // The servers are matched with all nodes by name.
-    if !views_one_service(view) || name.eq_ignore_ascii_case(SERVERS_SERVICE) {
-        return is_small_scan(body, state);
+    if !views_one_service(view) {
+        let bytes = selection_bytes(body, state, SMALL_STATE_ROWS);
+        return (bytes.is_some_and(|bytes| bytes <= SMALL_WEIGHT as u64) && !has_filter(body))
+            || is_small_scan(body, state);
     }
     let services = || state.services_named(name).take(SMALL_STATE_ROWS + 1);
     // DNS follows host names into other services.
     let has_hosts = || services().flat_map(|it| state.instances_of(it)).any(|it| it.unresolved_host().is_some());
     let (rows, bytes) = services().fold((0, 0), |(rows, bytes), it| (rows + it.counts.all(), bytes + it.check_bytes));
-    rows <= SMALL_STATE_ROWS && bytes <= SMALL_WEIGHT && !has_filter(body) && (view != view::ENDPOINTS || !has_hosts())
+    // Each server is matched with the nodes that have its name.
+    let has_namesakes =
+        || name.eq_ignore_ascii_case(SERVERS_SERVICE) && state.namesakes().nth(SMALL_STATE_ROWS).is_some();
+    rows <= SMALL_STATE_ROWS
+        && bytes <= SMALL_WEIGHT
+        && !has_filter(body)
+        && !has_namesakes()
+        && (view != view::ENDPOINTS || !has_hosts())
 }
 
-/// Returns the estimated size of the data that a call may list. Most reads may list the whole state.
+/// Returns the sum of some sizes, unless there are more than `most`.
+fn sum_of_few(mut sizes: impl Iterator<Item = u64>, most: usize) -> Option<u64> {
+    Some(sizes.by_ref().take(most).sum()).filter(|_| sizes.next().is_none())
+}
+
+/// Returns the size of the nodes and instances that a read of the catalog selects by a node's name, by a status or by
+/// metadata. Returns `None` for any other read, and if there are more than `most`.
+fn selection_bytes(body: &[u8], state: &State, most: usize) -> Option<u64> {
+    let CatalogRequest { view, name, node_meta, .. } = CatalogRequest::from_bytes(body).ok()?;
+    let view = view::base(&view);
+    let of_node = |node: &Arc<Node>| {
+        INSTANCE_BYTES + (node.rest.len() + state.node_report(&node.id).map_or(0, |it| it.checks.bytes())) as u64
+    };
+    // Each check repeats the tags.
+    let of_instance = |it: &Instance| {
+        (INSTANCE_BYTES + it.tag_bytes() as u64) * (1 + it.checks.iter().count() as u64) + it.checks.bytes() as u64
+    };
+    let nodes = match view {
+        // Thousands of dead nodes can share a name, and each is compared with the others.
+        _ if state.namesakes().nth(SMALL_STATE_ROWS).is_some() => return None,
+        view::NODE | view::NODE_SERVICES | view::NODE_HEALTH | view::NODE_ENDPOINTS | view::ALIAS => {
+            state.nodes_named(&name).chain(state.node(&name.to_ascii_lowercase())).collect()
+        }
+        view::CHECKS if node_meta.is_empty() && shows_only_trouble(&name) => {
+            let nodes = (state.node_troubles() <= most).then(|| state.troubled_nodes())?;
+            // The status of a node that is down depends on its instances, which are troubled too.
+            return sum_of_few(nodes.map(of_node).chain(state.troubled_instances().map(of_instance)), most);
+        }
+        _ => state.nodes_with_meta(node_meta.iter().map(|(key, value)| (&**key, &**value)), most)?,
+    };
+    let shown = nodes.iter().filter(|_| !matches!(view, view::NODES | view::NODE_ENDPOINTS));
+    let instances = shown.flat_map(|node| state.instances_on(&node.id)).map(|it| of_instance(it));
+    sum_of_few(nodes.iter().map(|node| of_node(node)).chain(instances), most)
+}
+
+/// Returns the estimated size of the data that a call may list.
 pub(crate) fn listed_bytes(method: &Method, body: &[u8], state: &State) -> u64 {
-    if method.access == Access::Write || method.row().is_vital() {
-        return 0;
+    match method.row().lists {
+        _ if method.access == Access::Write || method.row().is_vital() => 0,
+        Some(bytes) if body.len() <= SMALL_BODY_BYTES => bytes(body, state).min(state.bytes_about()),
+        _ => state.bytes_about(),
     }
-    let Some(name) = service_looked_up(method, body) else { return state.bytes_about() };
+}
+
+/// For a method that lists neither keys, variables nor instances.
+pub(super) fn settings_bytes(_: &[u8], state: &State) -> u64 {
+    let instances: usize = state.service_namespaces().map(|(_, usage)| usage.instances).sum();
+    let others = instances + state.var_count() + state.kv_usage().variables as usize;
+    (state.weight() + state.row_count().saturating_sub(others) * LISTED_ROW_BYTES) as u64
+}
+
+/// For a method that lists the names and the tags of services.
+pub(super) fn names_bytes(_: &[u8], state: &State) -> u64 {
+    let (services, tags) = state.service_and_tag_counts();
+    (services * LISTED_ROW_BYTES) as u64 + tag_bytes(state).min(tags as u64 * TAG_BYTES_MAX as u64)
+}
+
+fn tag_bytes(state: &State) -> u64 {
+    state.service_namespaces().map(|(_, usage)| usage.tag_bytes as u64).sum()
+}
+
+fn one_service_bytes(name: &str, state: &State) -> u64 {
     let (instances, check_bytes) = (state.services_named(name))
         .fold((0, 0), |(rows, bytes), it| (rows + it.counts.all() as u64, bytes + it.check_bytes as u64));
-    let all_tags: u64 = state.service_namespaces().map(|(_, usage)| usage.tag_bytes as u64).sum();
-    instances * INSTANCE_BYTES + check_bytes + all_tags.min(instances * INSTANCE_TAG_BYTES)
+    instances * INSTANCE_BYTES + check_bytes + tag_bytes(state).min(instances * INSTANCE_TAG_BYTES)
 }
 
-/// Returns the name of the service, if a call reads only one.
-fn service_looked_up<'a>(method: &Method, body: &'a [u8]) -> Option<&'a str> {
-    let name = match method.name {
-        _ if body.len() > SMALL_BODY_BYTES => None,
-        "ServiceRegistration.GetService" | "Holdfast.ServiceInstances" => text_at(body, &["ServiceName"]),
-        // The address or the status of a node takes no more room than a service.
-        "Holdfast.Catalog"
-            if views_one_service(view_of(body)) || matches!(view_of(body), view::NODE_ENDPOINTS | view::ALIAS) =>
-        {
-            text_at(body, &["Name"])
-        }
-        _ => None,
-    };
-    name.filter(|name| !name.is_empty())
+/// For a method that lists the instances of the service in `ServiceName`, or else any.
+pub(super) fn instances_bytes(body: &[u8], state: &State) -> u64 {
+    let name = text_at(body, &["ServiceName"]).filter(|name| !name.is_empty());
+    name.map_or(u64::MAX, |name| one_service_bytes(name, state))
+}
+
+/// For a read of Consul's catalog.
+pub(super) fn catalog_bytes(body: &[u8], state: &State) -> u64 {
+    let view = view_of(body);
+    if views_one_service(view) {
+        return one_service_bytes(text_at(body, &["Name"]).unwrap_or_default(), state);
+    }
+    selection_bytes(body, state, SIZED_ROWS_MAX).unwrap_or_else(|| match view {
+        view::NODE_ENDPOINTS | view::ALIAS => 0,
+        view::NODES | view::MEMBERS => settings_bytes(body, state),
+        view::SERVICES => names_bytes(body, state),
+        _ => u64::MAX,
+    })
+}
+
+/// For a list of Consul's keys.
+pub(super) fn kv_list_bytes(body: &[u8], state: &State) -> u64 {
+    let prefixes = [Some(text_at(body, &["Prefix"]).unwrap_or_default()), text_at(body, &["Redirect", "Key"])];
+    let rows = prefixes.into_iter().flatten().flat_map(|prefix| state.kv_under(prefix, ""));
+    sum_of_few(rows.map(|row| LISTED_ROW_BYTES as u64 + row.usage().bytes), SIZED_ROWS_MAX).unwrap_or(u64::MAX)
+}
+
+/// For a list of variables or of their locks, which has no items.
+pub(super) fn var_list_bytes(body: &[u8], state: &State) -> u64 {
+    let Ok(query) = QueryOptions::decode(&mut Decoder::new(body)) else { return 0 };
+    let namespace = namespace_or_default(&query.namespace);
+    let is_short = namespace != ALL_NAMESPACES && !state.has_more_vars_under(namespace, &query.prefix, SIZED_ROWS_MAX);
+    let rows = if is_short { SIZED_ROWS_MAX } else { state.var_count() };
+    (rows.min(page_size(&query)) * 2 * LISTED_ROW_BYTES) as u64
 }
 
 fn view_of(body: &[u8]) -> &str {

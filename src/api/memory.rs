@@ -12,7 +12,7 @@ pub(crate) const ROW_OVERHEAD_BYTES: u64 = 320;
 /// Size up to which a list is always built, in bytes.
 pub(super) const SMALL_LIST_BYTES: usize = 4 * 1024 * 1024;
 /// Size of the fixed fields of a row in a list, in bytes.
-const LISTED_ROW_BYTES: usize = 256;
+pub(super) const LISTED_ROW_BYTES: usize = 256;
 
 /// Returns the estimated memory of the state.
 pub(crate) fn state_bytes(state: &State) -> usize {

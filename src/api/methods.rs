@@ -81,6 +81,8 @@ pub(crate) struct Row {
     pub(crate) uploads: bool,
     /// Decides from a request's body, in place of the weight, whether the handler may run on the event loop.
     pub(super) small: Option<fn(&[u8], &State) -> bool>,
+    /// Estimates from a request's body the size of the data that a read may list. Without it, that is the whole state.
+    pub(super) lists: Option<fn(&[u8], &State) -> u64>,
 }
 
 impl Row {
@@ -113,6 +115,7 @@ impl Row {
             downloads: false,
             uploads: false,
             small: None,
+            lists: None,
         }
     }
 
@@ -193,19 +196,19 @@ methods! {
     "ACL.GetBindingRule" Light => acl::not_served, "not served" (nomad "management"), COMMON;
     "ACL.GetBindingRules" Light => acl::not_served, "not served" (nomad "management"), COMMON;
     "ACL.GetClaimPolicies" Light without_acls => acl::claim_policies, "nobody" (nomad "identity of a workload"), COMMON;
-    "ACL.GetPolicies" Heavy => acl::policies::get_set, "own, or management", COMMON;
-    "ACL.GetPolicy" Heavy => acl::policies::get, "own, or management", COMMON;
+    "ACL.GetPolicies" Heavy lists(cost::settings_bytes) => acl::policies::get_set, "own, or management", COMMON;
+    "ACL.GetPolicy" Heavy lists(cost::settings_bytes) => acl::policies::get, "own, or management", COMMON;
     "ACL.GetRoleByID" Light => acl::roles::get_by_id, "own, or management", COMMON;
     "ACL.GetRoleByName" Light => acl::roles::get_by_name, "own, or management", COMMON;
-    "ACL.GetRolesByID" Heavy => acl::roles::get_set, "own, or management", COMMON;
+    "ACL.GetRolesByID" Heavy lists(cost::settings_bytes) => acl::roles::get_set, "own, or management", COMMON;
     "ACL.GetToken" Light => acl::tokens::get, "own, or management", ALWAYS;
-    "ACL.GetTokens" Heavy => acl::tokens::get_set,
+    "ACL.GetTokens" Heavy lists(cost::settings_bytes) => acl::tokens::get_set,
         "management", Audit::with(&[AllNames("AccessorIDS")]).records(Always);
     "ACL.ListAuthMethods" Light => acl::list_auth_methods, "filtered" (nomad "none"), COMMON;
     "ACL.ListBindingRules" Light => acl::list_binding_rules, "management", COMMON;
-    "ACL.ListPolicies" Heavy => acl::policies::list, "filtered", COMMON;
-    "ACL.ListRoles" Heavy => acl::roles::list, "filtered", COMMON;
-    "ACL.ListTokens" Heavy => acl::tokens::list, "management", COMMON;
+    "ACL.ListPolicies" Heavy lists(cost::settings_bytes) => acl::policies::list, "filtered", COMMON;
+    "ACL.ListRoles" Heavy lists(cost::settings_bytes) => acl::roles::list, "filtered", COMMON;
+    "ACL.ListTokens" Heavy lists(cost::settings_bytes) => acl::tokens::list, "management", COMMON;
     "ACL.Login" Light => acl::not_served, "not served" (nomad "none"), COMMON;
     "ACL.OIDCAuthURL" Light => acl::not_served, "not served" (nomad "none"), COMMON;
     "ACL.OIDCCompleteAuth" Light => acl::not_served, "not served" (nomad "none"), COMMON;
@@ -239,18 +242,23 @@ methods! {
     "Holdfast.AgentSelf" Light => agent::agent_self, "agent:read", COMMON;
     "Holdfast.AgentService" Light vital at_agent => service::catalog::rights,
         "filtered" (nomad "no such call"), COMMON;
-    "Holdfast.CARead" Heavy => admin::read_authority, "operator:read" (nomad "no such call"), COMMON;
+    "Holdfast.CARead" Heavy lists(cost::settings_bytes) => admin::read_authority,
+        "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.CARetire" Light => admin::retire_authorities, "management" (nomad "no such call"), COMMON;
     "Holdfast.CARotate" Heavy small(cost::never) => admin::rotate_authority,
         "management" (nomad "no such call"), COMMON;
-    "Holdfast.Catalog" Heavy small(cost::catalog) => service::catalog::read, "filtered" (nomad "no such call"), COMMON;
+    "Holdfast.Catalog" Heavy small(cost::catalog) lists(cost::catalog_bytes) => service::catalog::read,
+        "filtered" (nomad "no such call"), COMMON;
+    "Holdfast.CatalogBatch" Heavy agentless small(cost::never) => service::agentless::batch,
+        "management" (nomad "no such call"), COMMON;
     "Holdfast.CatalogDeregister" Heavy agentless => service::agentless::deregister,
         "node:write" (nomad "no such call"),
         Audit::with(&[Name("Node"), Name("ServiceID"), Name("CheckID")]);
     "Holdfast.CatalogRegister" Heavy agentless => service::agentless::register, "node:write" (nomad "no such call"),
         Audit::with(&[Name("Node")]);
     "Holdfast.Connections" Light => operator::raft::connections, "operator:read" (nomad "no such call"), COMMON;
-    "Holdfast.ConsulACLRead" Heavy => acl::consul::read, "acl, or management" (nomad "no such call"), ALWAYS;
+    "Holdfast.ConsulACLRead" Heavy lists(cost::settings_bytes) => acl::consul::read,
+        "acl, or management" (nomad "no such call"), ALWAYS;
     "Holdfast.ConsulACLSelf" Light => acl::consul::own, "filtered" (nomad "no such call"), COMMON;
     "Holdfast.ConsulACLWrite" Heavy => acl::consul::write, "acl, or management" (nomad "no such call"), COMMON;
     "Holdfast.ConsulLogin" Heavy small(cost::never) => acl::consul::login::login, "none" (nomad "no such call"),
@@ -263,7 +271,8 @@ methods! {
     "Holdfast.EnrolmentGrant" Heavy => enrolment::grants::grant, "management" (nomad "no such call"), COMMON;
     "Holdfast.EnrolmentLeave" Heavy repeatable small(cost::never) => enrolment::leave::leave,
         "own secret" (nomad "no such call"), ALWAYS;
-    "Holdfast.EnrolmentList" Heavy => admin::list, "operator:read" (nomad "no such call"), COMMON;
+    "Holdfast.EnrolmentList" Heavy lists(cost::settings_bytes) => admin::list,
+        "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.EnrolmentRenew" Heavy vital small(cost::never) => enrolment::renew,
         "none" (nomad "no such call"), ALWAYS;
     "Holdfast.EnrolmentRevoke" Light => admin::revoke, "management" (nomad "no such call"), COMMON;
@@ -272,22 +281,25 @@ methods! {
     "Holdfast.Health" Light vital => operator::health::own, "none" (nomad "no such call"), COMMON;
     "Holdfast.Join" Light => agent::join, "agent:write" (nomad "none"), COMMON.records(AsIgnored);
     "Holdfast.JoinTokenCreate" Light => admin::create_join_token, "management" (nomad "no such call"), COMMON;
-    "Holdfast.JoinTokenList" Heavy => admin::list_join_tokens, "operator:read" (nomad "no such call"), COMMON;
+    "Holdfast.JoinTokenList" Heavy lists(cost::settings_bytes) => admin::list_join_tokens,
+        "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.JoinTokenRevoke" Heavy => admin::revoke_join_token, "management" (nomad "no such call"), COMMON;
     "Holdfast.KVApply" Light batched small(cost::kv_write) => kv::write::apply,
         "variables:write" (nomad "no such call"), Audit::with(&[KeyOps]);
     "Holdfast.KVBatch" Light => kv::write::apply_batch, "variables:write" (nomad "no such call"),
         Audit::with(&[Objects("Writes", &["Verb", "Key"])]);
-    "Holdfast.KVList" Heavy small(cost::kv_list) => kv::read::list, "filtered" (nomad "no such call"),
-        Audit::with(&[Name("Prefix")]).records(WithValues);
+    "Holdfast.KVList" Heavy small(cost::kv_list) lists(cost::kv_list_bytes) => kv::read::list,
+        "filtered" (nomad "no such call"), Audit::with(&[Name("Prefix")]).records(WithValues);
     "Holdfast.KVRead" Light small(cost::kv_read) => kv::read::read, "variables:read" (nomad "no such call"),
         Audit::with(&[Name("Key")]);
     "Holdfast.KVSessionCreate" Light => kv::session::create, "variables:write" (nomad "no such call"), COMMON;
     "Holdfast.KVSessionCreateChecked" Heavy => kv::session::create, "variables:write" (nomad "no such call"), COMMON;
     "Holdfast.KVSessionDestroy" Light small(cost::kv_session) => kv::session::destroy,
         "own session" (nomad "no such call"), COMMON;
-    "Holdfast.KVSessionList" Heavy => kv::session::list, "filtered" (nomad "no such call"), COMMON;
-    "Holdfast.KVSessionNode" Heavy => kv::session::list_of_node, "filtered" (nomad "no such call"), COMMON;
+    "Holdfast.KVSessionList" Heavy lists(cost::settings_bytes) => kv::session::list,
+        "filtered" (nomad "no such call"), COMMON;
+    "Holdfast.KVSessionNode" Heavy lists(cost::settings_bytes) => kv::session::list_of_node,
+        "filtered" (nomad "no such call"), COMMON;
     "Holdfast.KVSessionRead" Light => kv::session::read, "filtered" (nomad "no such call"), COMMON;
     "Holdfast.KVSessionRenew" Light repeatable keepalive => kv::session::renew,
         "own session" (nomad "no such call"), COMMON;
@@ -296,7 +308,8 @@ methods! {
     "Holdfast.KVTxnRead" Heavy small(cost::never) => kv::txn::read, "variables:read" (nomad "no such call"),
         Audit::with(&[KeyOps]).records(Afterwards);
     "Holdfast.LockBreak" Light => var::lock::lock_break, "variables:destroy" (nomad "no such call"), NAMESPACED;
-    "Holdfast.LockList" Heavy => var::lock::lock_list, "filtered" (nomad "no such call"), NAMESPACED;
+    "Holdfast.LockList" Heavy lists(cost::var_list_bytes) => var::lock::lock_list,
+        "filtered" (nomad "no such call"), NAMESPACED;
     "Holdfast.LockRead" Light => var::lock::lock_read, "variables:lock-read" (nomad "no such call"), NAMESPACED;
     "Holdfast.NamespaceCas" Light => check_and_set::put_namespace, "management" (nomad "no such call"), COMMON;
     "Holdfast.NamespaceDeleteCas" Light => check_and_set::delete_namespace, "management" (nomad "no such call"), COMMON;
@@ -321,17 +334,22 @@ methods! {
     "Holdfast.ServerConditions" Light vital regional => operator::health::of_servers,
         "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.Servers" Light any_region watches_servers => status::servers, "none" (nomad "no such call"), COMMON;
-    "Holdfast.ServiceHealth" Heavy => service::read::health, "namespace:read-job" (nomad "no such call"), NAMESPACED;
-    "Holdfast.ServiceInstances" Heavy => service::read::instances,
+    "Holdfast.ServiceHealth" Heavy lists(cost::names_bytes) => service::read::health,
+        "namespace:read-job" (nomad "no such call"), NAMESPACED;
+    "Holdfast.ServiceInstances" Heavy lists(cost::instances_bytes) => service::read::instances,
         "namespace:read-job" (nomad "no such call"), NAMESPACED;
     "Holdfast.ServiceMaintenance" Light => to_node::pass_on, "node:write" (nomad "no such call"),
         Audit::with(&[Name("ServiceName")]).in_namespace().records(Always);
     "Holdfast.ServicePublish" Light vital of_node repeatable => service::write::publish,
         "own secret" (nomad "no such call"),
         Audit::with(&[Secret("ServiceToken"), Secret("HoldfastNewToken"), Objects("Services", &["Namespace", "Name"])]);
-    "Holdfast.ServiceSummaries" Heavy => service::read::summaries,
+    "Holdfast.ServicePublishPart" Light vital of_node repeatable => service::write::publish,
+        "own secret" (nomad "no such call"),
+        Audit::with(&[Secret("ServiceToken"), Secret("HoldfastNewToken"), Objects("Services", &["Namespace", "Name"])]);
+    "Holdfast.ServiceSummaries" Heavy lists(cost::names_bytes) => service::read::summaries,
         "namespace:read-job" (nomad "no such call"), NAMESPACED;
-    "Holdfast.SilentNodes" Heavy => node::silence::list, "node:read" (nomad "no such call"), COMMON;
+    "Holdfast.SilentNodes" Heavy lists(cost::settings_bytes) => node::silence::list,
+        "node:read" (nomad "no such call"), COMMON;
     "Holdfast.Top" Light regional => operator::top::clients, "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.VariableHistory" Heavy small(cost::never) => var::history::list,
         "variables:read" (nomad "no such call"), NAMESPACED;
@@ -350,9 +368,9 @@ methods! {
     "Keyring.ListPublic" Light => keyring::list_public, "none", COMMON;
     "Keyring.Rotate" Light => keyring::rotate, "operator:keyring-rotate", ALWAYS;
     "Namespace.DeleteNamespaces" Light => namespace::delete, "management", COMMON;
-    "Namespace.GetNamespace" Heavy => namespace::get, "namespace", COMMON;
-    "Namespace.GetNamespaces" Heavy => namespace::get_set, "management", COMMON;
-    "Namespace.ListNamespaces" Heavy => namespace::list, "filtered", COMMON;
+    "Namespace.GetNamespace" Heavy lists(cost::settings_bytes) => namespace::get, "namespace", COMMON;
+    "Namespace.GetNamespaces" Heavy lists(cost::settings_bytes) => namespace::get_set, "management", COMMON;
+    "Namespace.ListNamespaces" Heavy lists(cost::settings_bytes) => namespace::list, "filtered", COMMON;
     "Namespace.UpsertNamespaces" Light => namespace::upsert, "management", COMMON;
     "Node.BatchDeregister" Heavy agentless => node::admin::batch_deregister, "node:write", COMMON;
     "Node.Deregister" Light agentless => node::admin::deregister, "node:write", COMMON;
@@ -361,7 +379,7 @@ methods! {
     "Node.GetAllocs" Light => node::client::get_allocs, "node:read", COMMON;
     "Node.GetClientAllocs" Light of_node => node::client::get_client_allocs, "own secret", COMMON;
     "Node.GetNode" Light small(cost::one_node) => node::read::get_node, "node:read, or own pool", COMMON;
-    "Node.List" Heavy => node::read::list, "node:read", COMMON;
+    "Node.List" Heavy lists(cost::settings_bytes) => node::read::list, "node:read", COMMON;
     "Node.Register" Light heartbeat of_node registers => registration::register, "own secret", COMMON;
     "Node.UpdateAlloc" Light of_node => node::client::update_alloc, "own secret", COMMON;
     "Node.UpdateDrain" Light agentless => node::admin::update_drain, "node:write, or own", COMMON;
@@ -372,10 +390,11 @@ methods! {
     "NodeMeta.Apply" Light => to_node::pass_on, "node:write", ALWAYS;
     "NodeMeta.Read" Light => to_node::pass_on, "node:read", COMMON;
     "NodePool.DeleteNodePools" Heavy => node::pool::delete, "node_pool:delete", COMMON;
-    "NodePool.GetNodePool" Heavy => node::pool::get, "node_pool:read", COMMON;
-    "NodePool.List" Heavy => node::pool::list, "filtered", COMMON;
+    "NodePool.GetNodePool" Heavy lists(cost::settings_bytes) => node::pool::get, "node_pool:read", COMMON;
+    "NodePool.List" Heavy lists(cost::settings_bytes) => node::pool::list, "filtered", COMMON;
     "NodePool.ListJobs" Light => node::pool::jobs, "node_pool:read, and namespace:list-jobs", COMMON;
-    "NodePool.ListNodes" Heavy => node::read::list_of_pool, "node_pool:read, and node:read", COMMON;
+    "NodePool.ListNodes" Heavy lists(cost::settings_bytes) => node::read::list_of_pool,
+        "node_pool:read, and node:read", COMMON;
     "NodePool.UpsertNodePools" Light => node::pool::upsert, "node_pool:write", COMMON;
     "Operator.AutopilotGetConfiguration" Light => autopilot::configuration, "operator:read", COMMON;
     "Operator.AutopilotSetConfiguration" Light => autopilot::set_configuration, "operator:write", COMMON;
@@ -394,9 +413,9 @@ methods! {
     "Search.PrefixSearch" Heavy => search::prefix, "filtered", COMMON;
     "ServiceRegistration.DeleteByID" Light agentless => service::delete::delete, "namespace:submit-job, or own",
         NAMESPACED;
-    "ServiceRegistration.GetService" Heavy small(cost::one_service) => service::read::get,
+    "ServiceRegistration.GetService" Heavy small(cost::one_service) lists(cost::instances_bytes) => service::read::get,
         "namespace:read-job", NAMESPACED;
-    "ServiceRegistration.List" Heavy => service::read::list, "namespace:read-job", NAMESPACED;
+    "ServiceRegistration.List" Heavy lists(cost::names_bytes) => service::read::list, "namespace:read-job", NAMESPACED;
     "Session.Close" Light of_session => session::close, "own session" (nomad "no such call"), SESSION;
     "Session.KeepAlive" Light repeatable keepalive of_session => session::keep_alive,
         "own session" (nomad "no such call"), SESSION;
@@ -411,7 +430,7 @@ methods! {
     "Status.RaftStats" Light regional => status::raft_stats, "none", COMMON;
     "System.GarbageCollect" Light => stubs::collect_garbage, "management", COMMON;
     "Variables.Apply" Light batched => var::write::apply, "variables:write", Audit::with(&[Var]).in_namespace();
-    "Variables.List" Heavy small(cost::var_list) => var::read::list,
+    "Variables.List" Heavy small(cost::var_list) lists(cost::var_list_bytes) => var::read::list,
         "filtered", Audit::with(&[Name("Prefix")]).in_namespace().records(WithLockIds);
     "Variables.Read" Light => var::read::read, "variables:read", NAMESPACED;
     "Variables.RenewLock" Light vital => var::lock::renew_lock, "variables:write", NAMESPACED;

@@ -55,12 +55,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use crate::api::service::results::StoredChecks;
 use crate::base::time::WallTime;
 use crate::state::{ApplyResult, State};
 use crate::wire::body::health::HealthCondition;
 use crate::wire::body::operator::ConnectionsResponse;
 use crate::wire::body::query::{GenericResponse, WriteMeta};
+use crate::wire::body::service::ServicePublishResponse;
 use crate::wire::body::session::{SessionKey, WriteStamp};
 
 use self::acl::jwt::keys::{FetchedKeys, KeySource};
@@ -226,12 +226,8 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
         Finish::KvWrite => kv::write::finish(resolved, ctx),
         Finish::KvSessionCreated(id) => kv::session::finish_create(id, index),
         Finish::KvSessionRenewed(id) => kv::session::finish_renew(id, index, state, ctx),
-        Finish::ServicePublish(refused) => service::write::finish_publish(refused, None, &StoredChecks::None, index),
-        Finish::ServicePublishWithToken(refused, why) => {
-            service::write::finish_publish(refused, Some(why.clone()), &StoredChecks::None, index)
-        }
-        Finish::ServicePublishWithChecks(refused, why, stored) => {
-            service::write::finish_publish(refused, why.clone(), stored, index)
+        Finish::ServicePublish(reply) => {
+            Ok(body(&ServicePublishResponse { meta: WriteMeta { index: index.0 }, ..(**reply).clone() }))
         }
         Finish::Decided(ReplyResult::Error(text)) => Err(stored(text)),
         Finish::Decided(result) => Ok(Outcome::Reply(Reply::of(result.clone()))),
@@ -321,6 +317,10 @@ pub struct Ctx {
     /// Session ID and sequence number of the current write. A generated lock ID derives from them, so a retry gets the
     /// same.
     pub stamp: Option<Arc<WriteStamp>>,
+    /// For a publication, whether every server is known to take parts, and thus nodes with more than 256 instances.
+    pub takes_parts: bool,
+    /// For a parked query that runs again, the value of its last [`Park::shown`](outcome::Park::shown).
+    pub shown: Option<outcome::Shown>,
     /// Credentials of the servers linked to this one, by server ID. None is empty.
     pub passes: Arc<BTreeMap<String, SessionKey>>,
     /// Signs node identities, once there is a key.
@@ -387,6 +387,8 @@ impl Ctx {
             heartbeat_ttl: Duration::ZERO,
             seed: 0,
             stamp: None,
+            shown: None,
+            takes_parts: false,
             passes: Arc::default(),
             signer: None,
             is_abandoned: None,

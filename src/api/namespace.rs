@@ -30,7 +30,7 @@ pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerRe
     let filter = page::filter(&args.query, ctx)?;
     let index = state.namespaces_index().max(access.changed_at(state));
     blocking(request, ctx, &args.query, index, watch_keys, |mut meta| {
-        let rows = state.namespaces_from(page::first_key(&args.query)).map(|namespace| &**namespace);
+        let rows = state.namespaces_in(&page::span(&args.query)).map(|namespace| &**namespace);
         let is_visible = |name: &str| access.acl.sees_namespace(name);
         let (namespaces, next) = page::by_key(&args.query, filter.as_ref(), rows, |row| &row.name, is_visible)?;
         meta.next_token = next;

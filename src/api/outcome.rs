@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use crate::api::acl::jwt::keys::KeySource;
 use crate::api::operator::archive_stream::ArchiveStream;
-use crate::api::service::results::StoredChecks;
 use crate::base::id::Index;
 use crate::state::ApplyResult;
 use crate::state::acl::rules::{Acl, JobCapability, VarCapability};
@@ -14,7 +13,7 @@ use crate::state::events::{Event, Payload, TOPIC_SERVICE, TOPIC_VARIABLE};
 use crate::state::var::Var;
 use crate::state::watch::WatchKey;
 use crate::wire::body::consul_acl;
-use crate::wire::body::service::RefusedService;
+use crate::wire::body::service::ServicePublishResponse;
 use crate::wire::body::session::SessionKey;
 use crate::wire::class::{Class, ErrorCode, ErrorKind};
 use crate::wire::entry::Command;
@@ -193,7 +192,7 @@ pub struct Ping {
 }
 
 /// A wait for a change.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Park {
     /// Wake on any of these.
     pub keys: Vec<WatchKey>,
@@ -201,6 +200,15 @@ pub struct Park {
     pub max_query_time: Duration,
     /// Side effects to perform at once, when the call is first parked.
     pub effects: Vec<Effect>,
+    /// The answer that the caller has, for a query that shows only a selection of what it watches.
+    pub shown: Option<Shown>,
+}
+
+/// The contents of a blocking query's answer at an index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shown {
+    pub(super) index: u64,
+    pub(super) digest: [u8; 16],
 }
 
 /// The continuation of a write: the parts of the request that are needed to build the reply.
@@ -297,12 +305,8 @@ pub enum Finish {
     KvSessionCreated(Arc<str>),
     /// Holdfast.KVSessionRenew: the session's ID.
     KvSessionRenewed(Arc<str>),
-    /// Holdfast.ServicePublish: the instances that were refused.
-    ServicePublish(Vec<RefusedService>),
-    /// Holdfast.ServicePublish with a new token: also the reason why that was not used, which is empty if it was.
-    ServicePublishWithToken(Vec<RefusedService>, String),
-    /// Holdfast.ServicePublish whose checks the servers support, with that reason if there is a new token.
-    ServicePublishWithChecks(Vec<RefusedService>, Option<String>, StoredChecks),
+    /// Holdfast.ServicePublish and its parts, with the reply apart from its index.
+    ServicePublish(Box<ServicePublishResponse>),
     /// A resent write that its handler answered without a change. The entry only takes the write's sequence number.
     Decided(ReplyResult),
     /// Holdfast.ConsulACLWrite that has created or updated one object, and Holdfast.ConsulLogin.
@@ -443,7 +447,7 @@ pub struct VariablePermissions(Acl);
 
 impl VariablePermissions {
     pub(super) fn of(acl: Acl) -> VariablePermissions {
-        VariablePermissions(acl)
+        VariablePermissions(acl.into_lasting())
     }
 
     pub(super) fn may_list(&self, namespace: &str, path: &str) -> bool {

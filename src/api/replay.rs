@@ -95,9 +95,7 @@ fn encode(finish: &Finish, e: &mut Encoder) {
         | Finish::SessionOpen { .. }
         | Finish::SessionKept { .. }
         | Finish::KvSessionRenewed(_)
-        | Finish::ServicePublish(_)
-        | Finish::ServicePublishWithChecks(..)
-        | Finish::ServicePublishWithToken(..) => {}
+        | Finish::ServicePublish(_) => {}
         Finish::Nothing => head(Kind::Nothing, 0),
         Finish::NodeRegister { node_id, direct, sign } | Finish::NodeUpdateStatus { node_id, direct, sign } => {
             let is_register = matches!(finish, Finish::NodeRegister { .. });

@@ -48,6 +48,7 @@ impl World {
         self.check_memory(&mut left);
         self.check_keys(&mut left);
         self.check_logins(&mut left);
+        super::watch_checks::check(&mut self.ground);
         if several && self.ground.watch.leader().is_none() {
             left.push("no server leads at the end".to_owned());
         }

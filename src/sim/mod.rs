@@ -50,6 +50,7 @@ pub(crate) mod scenarios;
 mod space_checks;
 pub(crate) mod trace;
 pub(crate) mod uplinks;
+mod watch_checks;
 pub(crate) mod world;
 
 pub use mutants::fault::Mutant;

@@ -12,6 +12,7 @@ use crate::state::events::Events;
 use crate::state::node::NodeStatus;
 use crate::state::secret::commands::{Source, with_digests};
 use crate::state::service::Instance;
+use crate::state::watch::Touched;
 use crate::state::{Applied, ApplyResult, snapshot};
 use crate::wire::entry::session::SessionStamp;
 use crate::wire::entry::{Command, Entry as WireEntry};
@@ -168,6 +169,14 @@ impl Oracle {
         self.entries.values().scan(State::new(), |state, entry| {
             apply(state, entry);
             Some(state.clone())
+        })
+    }
+
+    /// Like [`Oracle::states`], each with the data that its entry has changed.
+    pub(super) fn changes(&self) -> impl Iterator<Item = (State, Touched)> {
+        self.entries.values().scan(State::new(), |state, entry| {
+            let (.., applied) = apply(state, entry);
+            Some((state.clone(), applied.touched))
         })
     }
 

@@ -10,6 +10,7 @@ use crate::base::id::Index;
 use crate::state::events::{self, Payload};
 use crate::state::node::Node;
 use crate::state::section::{Section, tag};
+use crate::state::table::Span;
 use crate::state::table::{EntryPosition, Table};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, State};
@@ -47,6 +48,8 @@ wire_structs! {
 pub(super) struct Liveness {
     agents: Table<AgentLiveness>,
     by_contact: [usize; Contact::ALL.len()],
+    /// The agents that are not heard.
+    pub(super) unheard: OrdSet<Arc<str>>,
     /// The agents that send only heartbeats.
     pingless: OrdSet<Arc<str>>,
 }
@@ -62,6 +65,9 @@ impl Liveness {
         if !node.sends_pings() {
             self.pingless.insert(Arc::clone(&node.id));
         }
+        if agent.contact != Contact::Heard {
+            self.unheard.insert(Arc::clone(&node.id));
+        }
         self.by_contact[agent.contact as usize] += 1;
         self.agents.put(index, Arc::clone(&agent.node_id), Arc::new(agent));
     }
@@ -70,6 +76,7 @@ impl Liveness {
         if let Some(old) = self.agents.remove(index, node_id) {
             self.by_contact[old.contact as usize] -= 1;
             self.pingless.remove(node_id);
+            self.unheard.remove(node_id);
         }
     }
 
@@ -169,6 +176,11 @@ impl State {
         self.liveness.agents.rows().map(Arc::as_ref)
     }
 
+    /// Returns the agents that are not heard, and whose nodes' IDs are in a span.
+    pub(crate) fn unheard_agents<'a>(&'a self, span: &Span) -> impl Iterator<Item = &'a AgentLiveness> + use<'a> {
+        span.read(|range| self.liveness.unheard.range::<_, Arc<str>>(range)).filter_map(|id| self.agent(id))
+    }
+
     /// Returns the index of the last change to the liveness of any agent.
     pub(crate) fn liveness_index(&self) -> Index {
         self.liveness.agents.index()
@@ -194,7 +206,7 @@ pub(super) const SECTION: Section = Section {
     restore_row,
     restore_index: |state, index| {
         state.liveness.agents.touch(index);
-        state.note_namesake_liveness(index);
+        state.forget_liveness_changes(index);
     },
     reconcile: |_, _, _| {},
     on_restore: |_, _, _| {},

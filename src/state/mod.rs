@@ -43,6 +43,7 @@ use ring::digest;
 use smallvec::SmallVec;
 
 use crate::base::id::{Index, Term};
+use crate::state::table::{Span, SpanRows};
 use crate::wire::body::kv::KvTxnOutcome;
 use crate::wire::entry::{Command, Entry};
 
@@ -226,13 +227,16 @@ impl State {
     /// Applies a command, and the changes to services, to Consul sessions and to the copies of secrets that follow.
     fn apply_in_full(&mut self, at: EntryPosition, command: &Command) -> Applied {
         let (floor, had_mass_silence) = (self.kv.highest_floor(), self.has_mass_silence());
+        let troubles = self.node_troubles();
         let mut applied = self.apply_command(at, command);
         self.kv.wake_if_floor_rose(floor, &mut applied);
         self.drop_ended_copies(command.inner());
         self.liveness.follow_nodes(at.index, &applied);
         self.review_ties(at, command.inner(), &applied, had_mass_silence);
-        let mut applied = self.follow_nodes(at, applied);
+        let has_followed = matches!(command.inner(), Command::CatalogBatch { .. });
+        let mut applied = if has_followed { applied } else { self.follow_nodes(at, applied) };
         self.review_bindings(at, command.inner(), &mut applied);
+        self.note_machines(at.index, command.inner(), troubles, &mut applied);
         debug_assert!(
             applied.events.is_empty() || self.events_index() >= at.index,
             "a restart would hide these events"
@@ -391,6 +395,9 @@ impl State {
             Command::CatalogRegisterDefined { registration, namespace, permitted, definitions } => {
                 self.register_in_catalog(at, (registration, definitions), namespace, permitted.as_deref())
             }
+            Command::CatalogBatch { steps, namespace, permitted } => {
+                self.apply_catalog_batch(at, steps, namespace, permitted.as_deref())
+            }
             Command::CatalogDeregister { removal, permitted } => {
                 self.carry_out(at, self.plan_removal(removal), permitted.as_deref())
             }
@@ -449,6 +456,11 @@ impl State {
     /// its timing reveals nothing about other secrets.
     pub(crate) fn node_by_secret(&self, secret_id: &str) -> Option<&Arc<Node>> {
         self.nodes.by_secret(secret_id)
+    }
+
+    /// Returns the nodes whose IDs are in a span.
+    pub(crate) fn nodes_in(&self, span: &Span) -> SpanRows<'_, &Arc<Node>> {
+        self.nodes.table().rows_in(span)
     }
 
     /// Returns the nodes in ID order, starting at the first ID at or after `from`.

@@ -9,6 +9,7 @@ use crate::base::id::Index;
 use crate::state::acl::{hashes, normalize_nil};
 use crate::state::section::{NomadRows, Section, tag};
 use crate::state::table::{EntryPosition, Table};
+use crate::state::table::{Span, SpanRows};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, State, refused};
 use crate::wire::body::namespace::Namespace;
@@ -138,6 +139,11 @@ impl State {
     /// Returns the namespace with this name.
     pub fn namespace(&self, name: &str) -> Option<&Arc<Namespace>> {
         self.namespaces.table.row(name)
+    }
+
+    /// Returns the namespaces whose names are in a span.
+    pub(crate) fn namespaces_in(&self, span: &Span) -> SpanRows<'_, &Arc<Namespace>> {
+        self.namespaces.table.rows_in(span)
     }
 
     /// Returns the namespaces in name order, starting at the first name at or after `from`.

@@ -4,10 +4,12 @@
 //!
 //! **Invariant:** the index never decreases, except when a restored snapshot replaces the whole state.
 
+mod span;
 mod tree;
 
 use std::sync::Arc;
 
+pub(crate) use self::span::{Span, SpanRows, first_after_all_under};
 use self::tree::Tree;
 use crate::base::id::Index;
 use crate::state::restore::Restoring;
@@ -168,6 +170,16 @@ impl<T> Table<T> {
     /// Returns the rows whose keys have this prefix, in key order, starting at the first key at or after `from`.
     pub(super) fn rows_under<'a>(&'a self, prefix: &str, from: &str) -> impl Iterator<Item = &'a Arc<T>> + use<'a, T> {
         self.rows.under(prefix, from)
+    }
+
+    /// Returns the rows of a span in its order.
+    pub(crate) fn rows_in<'a>(&'a self, span: &Span) -> SpanRows<'a, &'a Arc<T>> {
+        // No text has this byte.
+        let (from, below) = (span.from.as_bytes(), span.below.as_ref().map_or(&[0xff][..], String::as_bytes));
+        match span.is_reversed {
+            true => Box::new(self.rows.between_descending(from, below)),
+            false => Box::new(self.rows.between(from, below)),
+        }
     }
 
     /// Returns whether more than `most` keys have this prefix. Reads no row.

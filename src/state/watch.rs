@@ -22,6 +22,8 @@ pub(crate) const PREFIX_BYTES_MAX: usize = 253;
 pub struct Touched {
     /// Keys of the changed objects and tables.
     pub keys: SmallVec<[WatchKey; 2]>,
+    /// The [`WatchKey::machine`] of each node that has changed or has another liveness.
+    pub names: Vec<WatchKey>,
     /// Namespace and path of each changed variable. Each also affects all prefixes of its path.
     pub vars: SmallVec<[(Arc<str>, Arc<str>); 1]>,
     /// Whether the whole state was replaced, so that every parked query must run again (R1.95).
@@ -37,7 +39,7 @@ impl<const N: usize> From<[WatchKey; N]> for Touched {
 impl Touched {
     /// Returns whether nothing changed.
     pub fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.vars.is_empty() && !self.everything
+        self.keys.is_empty() && self.names.is_empty() && self.vars.is_empty() && !self.everything
     }
 }
 
@@ -49,6 +51,11 @@ impl WatchKey {
     /// Returns the key of one node, whether or not it exists.
     pub fn node(id: &str) -> WatchKey {
         WatchKey::of(1, id)
+    }
+
+    /// Returns the key of the nodes that have this name in any letter case, whether or not there is one.
+    pub(crate) fn machine(name: &str) -> WatchKey {
+        WatchKey::of(41, &name.to_ascii_lowercase())
     }
 
     /// Returns the key of the nodes table.

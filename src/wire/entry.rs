@@ -661,6 +661,16 @@ commands! {
         /// The keys, of which the issuer may have withdrawn all.
         keys: Vec<consul_auth::JwtKey>,
     },
+    /// Makes changes like [`Command::CatalogRegisterDefined`] and [`Command::CatalogDeregister`], all of them or none. A
+    /// node may have 4,096 instances (Holdfast.CatalogBatch, and Holdfast.CatalogRegister beyond 256).
+    109 "ServiceRegistrationUpsertRequestType" CatalogBatch {
+        /// The changes, in their order.
+        steps: Vec<catalog::CatalogStep>,
+        /// The namespace of the instances.
+        namespace: String,
+        /// As in [`Command::CatalogRegister`].
+        permitted: Option<Vec<String>>,
+    },
 }
 
 impl Command {
@@ -687,6 +697,18 @@ impl Command {
     #[cfg(feature = "core")]
     pub(crate) fn write_count(&self) -> usize {
         if let Command::KvBatch { ops } = self { ops.len().clamp(1, kv::BATCH_WRITES_MAX) } else { 1 }
+    }
+
+    /// Returns the registrations of nodes without an agent that the command has.
+    pub(crate) fn catalog_registrations(&self) -> impl Iterator<Item = &catalog::CatalogRegistration> {
+        let (one, steps) = match self {
+            Command::CatalogRegister { registration, .. } | Command::CatalogRegisterDefined { registration, .. } => {
+                (Some(&**registration), &[][..])
+            }
+            Command::CatalogBatch { steps, .. } => (None, &steps[..]),
+            _ => (None, &[][..]),
+        };
+        one.into_iter().chain(steps.iter().filter_map(|step| step.registration.as_ref()))
     }
 
     /// Returns the updates of a command that records the liveness of node agents.

@@ -377,7 +377,8 @@ class Holdfast(Process):
         self.rpc_port = reserve_port(stack)
         self.rpc_address = f"127.0.0.1:{self.rpc_port}"
         self.listen = f'[listen]\nrpc = "{self.rpc_address}"\n'
-        self.listen += f'http = "127.0.0.1:{reserve_port(stack)}"\nconsul' if consul else "http"
+        self.http_port = reserve_port(stack) if consul else self.port
+        self.listen += f'http = "127.0.0.1:{self.http_port}"\nconsul' if consul else "http"
         self.listen += f' = "127.0.0.1:{self.port}"\n'
         self.consul_limit = "consul_max_conns_per_client = 0\n" if consul else ""
         self.programs, self.server_name = BIN, f"hf{self.port}"

@@ -323,6 +323,23 @@ fn external_nodes_are_copied_with_their_services_and_checks() {
     assert_eq!(here.get("catalog/node/rds").json(), Value::Null);
 }
 
+#[test]
+fn many_external_nodes_take_few_log_entries() {
+    let (mock, server, here) = start();
+    mock.set("catalog/nodes", (0..30).map(|nth| json!({ "Node": format!("n{nth}") })).collect());
+    for node in (0..30).map(|nth| format!("n{nth}")) {
+        let services = (0..10).map(|nth| (format!("s{nth}"), json!({ "ID": format!("s{nth}"), "Service": "db" })));
+        let body = json!({ "Node": { "Node": node, "Address": "192.0.2.1" }, "Services": Value::from_iter(services) });
+        mock.set(&format!("catalog/node/{node}"), body);
+        mock.set(&format!("health/node/{node}"), json!([]));
+    }
+    mock.import(&server, &[]).ok();
+    let nodes = (0..30).map(|nth| here.get(&format!("catalog/node/n{nth}")).json()["Services"].take());
+    let rows: Vec<Value> = nodes.flat_map(|all| all.as_object().unwrap().clone().into_values()).collect();
+    let indexes = rows.iter().map(|row| row["CreateIndex"].as_u64().unwrap());
+    assert_eq!((indexes.len(), std::collections::BTreeSet::from_iter(indexes).len()), (300, 2));
+}
+
 fn uuid(start: char, nth: usize) -> String {
     format!("{start}0000000-0000-4000-8000-{nth:012}")
 }

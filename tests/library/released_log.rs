@@ -43,6 +43,7 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-104", 104),
     ("command-105", 105),
     ("command-108", 108),
+    ("command-109", 109),
 ];
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {

@@ -160,3 +160,9 @@ fn calls_streams_and_stops_that_take_too_long_are_caught() {
     }
     .catch_delays("relay");
 }
+
+#[test]
+#[ignore = "needs an optimized build"]
+fn a_watcher_of_a_node_that_misses_a_change_is_caught() {
+    catch(Mutant::ServiceLoseNameTouch, &[&["a watcher of", "has lost a change"]]);
+}

@@ -104,7 +104,7 @@ impl Hosts {
 
     /// Gives instances the addresses that have yet to be saved.
     pub(super) fn update(&self, all: &mut [Arc<Definition>]) {
-        for one in all {
+        for one in all.iter_mut().take_while(|_| self.has_unsaved()) {
             let found = self.resolved.get_key_value(host_of(one));
             if let Some((_, address)) = found.filter(|(host, address)| is_outdated(one, host, **address)) {
                 let Definition { address: own, source, .. } = Arc::make_mut(one);

@@ -1,5 +1,6 @@
 //! Renders the agent's instances and checks in Consul's JSON.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
@@ -19,6 +20,16 @@ pub(super) const REFUSED: &str = "the node agent has this instance, but the serv
     it, or its token has ended or may not publish it, in which case register it with another token; the agent's \
     log says which";
 
+/// Returns the instances that a read is about.
+pub(super) fn wanted<'a>(agent: &'a Agent, request: &AgentServiceRequest) -> impl Iterator<Item = &'a Instance> {
+    let (one, many) = match &*request.action {
+        action::READ_SERVICE | action::HEALTH_BY_ID => (agent.shown_as(&request.id), &[][..]),
+        _ => (None, agent.instances()),
+    };
+    let is_by_name = request.action == action::HEALTH_BY_NAME;
+    one.into_iter().chain(many.iter().filter(move |one| !is_by_name || one.definition.name == request.id))
+}
+
 /// Answers a read with the instances and the checks that the caller may see. A filter is applied afterwards, on the
 /// handler pool.
 pub(super) fn render(
@@ -29,12 +40,12 @@ pub(super) fn render(
 ) -> Result<Vec<u8>, String> {
     let writes_node = rights.has_acls && rights.writes_node && !request.is_token_lent;
     let shown = if is_loopback || writes_node { Shown::Private } else { Shown::Last };
+    let readable = BTreeSet::from_iter(&rights.readable);
     let is_visible = |one: &&Instance| {
         let one = &one.definition;
-        (one.details().is_some() || one.namespace == rights.namespace) && rights.readable.contains(&one.name)
+        (one.details().is_some() || one.namespace == rights.namespace) && readable.contains(&one.name)
     };
-    let (visible, wanted) = (agent.instances().iter().filter(is_visible), &request.id);
-    let with_id = || visible.clone().find(|one| agent.consul_id(&one.definition) == *wanted);
+    let (mut visible, wanted) = (wanted(agent, request).filter(is_visible), &request.id);
     let found = match &*request.action {
         action::LIST_SERVICES => {
             let listed = visible.filter(|one| agent.checks().hidden_until(one).is_none());
@@ -45,14 +56,15 @@ pub(super) fn render(
             of_node.chain(visible.flat_map(|one| checks(agent, one, refusal(agent, one), shown))).collect()
         }
         action::READ_SERVICE => {
-            let instance = with_id().ok_or_else(|| with_status(404, format_args!("unknown service: {wanted:?}")))?;
+            let instance =
+                visible.next().ok_or_else(|| with_status(404, format_args!("unknown service: {wanted:?}")))?;
             service(agent, &instance.definition).1
         }
         action::HEALTH_BY_ID => {
             let unknown = || json!({ "AggregatedStatus": "critical", "Service": null, "Checks": null });
-            with_id().map_or_else(unknown, |one| health(agent, one, rights))
+            visible.next().map_or_else(unknown, |one| health(agent, one, rights))
         }
-        _ => visible.filter(|one| one.definition.name == *wanted).map(|one| health(agent, one, rights)).collect(),
+        _ => visible.map(|one| health(agent, one, rights)).collect(),
     };
     Ok(found.to_string().into_bytes())
 }

@@ -4,6 +4,7 @@
 //! a time, with all changes that wait for it. Only the status of a TTL check takes effect before it is saved, so that a
 //! failing disk keeps no failed instance listed.
 
+mod amendment;
 mod caller;
 mod edits;
 mod handover;
@@ -24,12 +25,14 @@ use log::Level;
 
 use crate::base::health::Condition;
 use crate::base::id::CallId;
-use crate::base::service::{Definition, Maintenance, SERVICES_PER_NODE_MAX};
+use crate::base::service::{Definition, Maintenance};
 use crate::base::time::Instant;
 use crate::wire::body::node_agent::MaintenanceRequest;
 use crate::wire::body::registration::{AgentServiceRequest, Registration, ServiceRights, action};
 use crate::wire::class::with_status;
 
+pub(crate) use self::amendment::Amendment;
+use self::amendment::Difference;
 pub(crate) use self::caller::Peer;
 pub(crate) use self::handover::{Handover, HandoverLoss, PlannedInstance, TtlResult};
 use self::hosts::Hosts;
@@ -40,9 +43,11 @@ use super::machine::Agent;
 use super::step::{Action, Step};
 
 /// Maximum number of calls that wait for the servers' verdict, of programs' calls, and of operators' calls.
-const ASKING_MAX: usize = 2 * SERVICES_PER_NODE_MAX;
+const ASKING_MAX: usize = 512;
 const PROGRAM_CALLS_MAX: usize = 2 * ASKING_MAX;
-const ORDER_CALLS_MAX: usize = SERVICES_PER_NODE_MAX;
+const ORDER_CALLS_MAX: usize = 256;
+/// Number of records up to which the file of registrations is always replaced, which then costs no more than appending.
+const FEW_RECORDS: usize = 16;
 /// Time allowed until a program's change is saved, and then for its publication.
 const PROGRAM_LIMIT: Duration = Duration::from_secs(10);
 const PUBLICATION_WAIT: Duration = Duration::from_secs(1);
@@ -151,7 +156,8 @@ struct Draft {
 
 /// The contents that are being saved. They may outlast their calls.
 enum Save {
-    Registrations(Draft),
+    /// The draft, and the number of changes that then follow the whole in the file.
+    Registrations(Draft, Option<usize>),
     /// The orders, and the lines for the log.
     Orders(Vec<Maintenance>, Vec<String>),
 }
@@ -284,7 +290,7 @@ impl Changes {
         let (now, saved) = (step.now, self.calls.iter_mut().filter(|call| call.stage == Stage::Saving));
         if let Err(why) = result {
             let (what, is_news) = match save {
-                Save::Registrations(_) => ("its registered services", self.failed_at.replace(now).is_none()),
+                Save::Registrations(..) => ("its registered services", self.failed_at.replace(now).is_none()),
                 Save::Orders(..) => ("the change of maintenance", true),
             };
             let text = format!("the node cannot save {what}: {why}");
@@ -301,7 +307,7 @@ impl Changes {
             }
         }
         match save {
-            Save::Registrations(draft) => self.adopt(step, agent, &draft),
+            Save::Registrations(draft, amended) => self.adopt(step, agent, draft, amended),
             Save::Orders(orders, lines) => {
                 lines.into_iter().for_each(|line| step.log(Level::Info, line));
                 agent.change_checks(now, |checks| {
@@ -312,36 +318,42 @@ impl Changes {
         }
     }
 
-    fn adopt(&mut self, step: &mut Step<'_>, agent: &mut Agent, Draft { all, renewed, files }: &Draft) {
+    fn adopt(&mut self, step: &mut Step<'_>, agent: &mut Agent, draft: Draft, amended: Option<usize>) {
+        let Draft { all, renewed, files } = draft;
         self.failed_at = None;
-        self.hosts.on_saved(all);
-        let before: Vec<_> = agent.checks().registered().cloned().collect();
-        for (these, others, verb) in [(&before, all, "deregistered"), (all, &before, "registered")] {
-            let instances = these.iter().filter(|one| !one.is_node());
-            for one in instances.filter(|one| others.iter().all(|it| it.registered_id() != one.registered_id())) {
-                let id = one.registered_id().unwrap_or_default();
-                step.log(Level::Info, format!("service {verb}: service={} id={id:?} port={}", one.name, one.port));
-            }
+        self.hosts.on_saved(&all);
+        let Difference { put, removed } = Difference::of(agent.checks().registered(), &all);
+        let added = put.iter().filter(|(old, _)| old.is_none()).map(|(_, new)| (new, "registered"));
+        for (one, verb) in removed.iter().map(|old| (old, "deregistered")).chain(added).filter(|it| !it.0.is_node()) {
+            let id = one.registered_id().unwrap_or_default();
+            step.log(Level::Info, format!("service {verb}: service={} id={id:?} port={}", one.name, one.port));
         }
-        for id in renewed {
-            let owner = |all: &[Arc<Definition>]| {
-                all.iter().find(|one| one.check(id).is_some()).and_then(|one| one.registered_id()).map(str::to_owned)
-            };
-            if let Some((from, to)) = owner(&before).zip(owner(all)).filter(|(from, to)| from != to) {
+        for id in &renewed {
+            let owner = |one: &&Definition| one.check(id).and(one.registered_id()).map(str::to_owned);
+            let from = put.iter().filter_map(|(old, _)| old.as_ref()).chain(&removed).find_map(owner);
+            if let Some((from, to)) = from.zip(put.iter().map(|(_, new)| new).find_map(owner)).filter(|it| it.0 != it.1)
+            {
                 step.log(
                     Level::Warn,
                     format!("a check has moved to another owner: check={id:?} from={from:?} to={to:?}"),
                 );
             }
         }
+        let has_changed = !put.is_empty() || !removed.is_empty();
+        // A reload may have brought another default token while the draft was saved.
+        let may_have_old_token = put.iter().any(|(_, new)| {
+            new.program()
+                .is_some_and(|it| it.token != agent.setup().default_token && it.has_default_token != Some(false))
+        });
         agent.change_checks(step.now, |checks| {
             let has_other_checks = checks.saved_files.overridden != files.overridden;
-            checks.saved_files.clone_from(files);
-            checks.register(step, all, renewed);
-            *all != before || has_other_checks
+            (checks.saved_files, checks.amended) = (files, amended);
+            checks.register(step, &all, &renewed);
+            (has_changed && !checks.unpublished.is_empty()) || has_other_checks
         });
-        // The token may have changed while the draft was saved.
-        agent.follow_default_token(step.now);
+        if may_have_old_token {
+            agent.follow_default_token(step.now);
+        }
     }
 
     /// Does the work that is possible after an event, and answers the calls that are done or overdue.
@@ -434,18 +446,34 @@ impl Changes {
         if !is_due && self.calls.iter().all(|call| call.stage != Stage::Saving) {
             return;
         }
-        let is_outdated = agent.checks().has_stale_saved
-            || agent.checks().has_unsaved_files()
-            || draft.files.overridden != agent.checks().saved_files.overridden;
+        let (checks, node_id) = (agent.checks(), agent.setup().id.clone());
+        let difference = Difference::of(checks.registered(), &draft.all);
         // After a failure, the contents of the file are unknown.
-        if self.failed_at.is_none() && !is_outdated && draft.all.iter().eq(agent.checks().registered()) {
-            self.saving = Some(Save::Registrations(draft));
+        let is_known = self.failed_at.is_none() && !checks.has_stale_saved;
+        let has_same_files = !checks.has_unsaved_files() && draft.files.overridden == checks.saved_files.overridden;
+        if is_known && has_same_files && difference.is_empty() {
+            self.saving = Some(Save::Registrations(draft, checks.amended));
             return self.on_saved(step, Some(agent), Ok(()));
         }
-        let all = draft.all.iter().filter_map(|one| registration_of(one)).map(Arc::new).collect();
-        let all = Registrations::new(all, None).with_files(draft.files.clone());
-        step.actions.push(Action::Io(NodeOutput::SaveRegistrations(agent.setup().id.clone(), all)));
-        self.saving = Some(Save::Registrations(draft));
+        // The file is replaced once it has as many changes as records, which spreads that cost over the changes.
+        let records = draft.all.len() + draft.files.ttls.len();
+        let amendment = Amendment::of(&difference, [&checks.saved_files, &draft.files]).zip(checks.amended);
+        let amendment = amendment.map(|(new, before)| (before + new.records(), new));
+        let (amended, output) = match amendment.filter(|it| is_known && records > FEW_RECORDS && it.0 <= records) {
+            Some((amended, amendment)) => (amended, NodeOutput::AmendRegistrations(amendment)),
+            None => {
+                let all = draft.all.iter().filter_map(|one| registration_of(one)).map(Arc::new).collect();
+                (
+                    0,
+                    NodeOutput::SaveRegistrations(
+                        node_id,
+                        Registrations::new(all, None).with_files(draft.files.clone()),
+                    ),
+                )
+            }
+        };
+        step.actions.push(Action::Io(output));
+        self.saving = Some(Save::Registrations(draft, Some(amended)));
     }
 
     fn advance_programs(&mut self, step: &mut Step<'_>, agent: &mut Agent, mut draft: Option<&mut Draft>) {

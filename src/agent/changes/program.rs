@@ -1,5 +1,6 @@
 //! The steps of a call with which a program registers a service, sets a check or reads either.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -115,8 +116,8 @@ impl ProgramCall {
             check.renewed_at = if check.ttl_millis > 0 { unix_millis(step.wall) } else { 0 };
         }
         self.request.registration.has_default_token = Some(self.has_default_token(agent));
-        let configured = agent.instances().iter().map(|one| &*one.definition).filter(|one| one.program().is_none());
-        let configured = (configured.clone().count(), configured.map(Usage::of).sum());
+        let configured = agent.checks().by_source().0.iter().map(|one| &*one.definition);
+        let configured = (configured.len(), configured.map(Usage::of).sum());
         let machine = edits::Machine { name: &agent.setup().name, configured };
         let (request, rights) = (&self.request, self.rights.as_ref());
         match file {
@@ -138,12 +139,8 @@ impl ProgramCall {
         let is_agent = self.has_agents_token(agent);
         let Some(rights) = &mut self.rights else {
             // Without servers, a read is answered only if the agent knows the permissions for all these names.
-            let shown = agent.instances().iter().map(|one| &one.definition).filter(|one| match &*self.request.action {
-                action::READ_SERVICE | action::HEALTH_BY_ID => agent.consul_id(one) == self.request.id,
-                action::HEALTH_BY_NAME => one.name == self.request.id,
-                _ => true,
-            });
-            self.request.names = shown.map(|one| one.name.clone()).collect();
+            let names: BTreeSet<_> = lists::wanted(agent, &self.request).map(|one| &one.definition.name).collect();
+            self.request.names = names.into_iter().cloned().collect();
             return Ok(Stage::Asking);
         };
         rights.reads_node |= is_agent;
@@ -168,9 +165,8 @@ impl ProgramCall {
     }
 
     fn set_check(&mut self, step: &mut Step<'_>, agent: &mut Agent) -> Result<Stage, String> {
-        let registered: Vec<_> = agent.checks().registered().cloned().collect();
-        let in_files = agent.owner_in_files(&self.request.id);
-        let target = in_files.as_deref().or_else(|| edits::target(&registered, &self.request));
+        let owner = agent.owner_in_files(&self.request.id).or_else(|| self.registered_target(agent).cloned());
+        let target = owner.as_deref();
         if !self.authorize(agent, target, &[])? {
             return Ok(Stage::Asking);
         }
@@ -188,6 +184,19 @@ impl ProgramCall {
         Ok(if has_changed { Stage::Unsaved } else { Stage::Done })
     }
 
+    /// Like [`edits::target`], among the registrations that are in force.
+    fn registered_target<'a>(&self, agent: &'a Agent) -> Option<&'a Arc<Definition>> {
+        let (checks, id) = (agent.checks(), &self.request.id);
+        let is_of_program = |one: &&Arc<Definition>| one.program().is_some();
+        match &*self.request.action {
+            action::SET_CHECK | action::REMOVE_CHECK => {
+                checks.defining_check(id).map(|it| &it.definition).find(is_of_program)
+            }
+            _ if id.is_empty() => checks.registered().next().filter(|first| first.is_node()),
+            _ => checks.with_id(id).map(|one| &one.definition).filter(is_of_program),
+        }
+    }
+
     /// Returns the status that the call gives a check.
     fn status(&self) -> CheckStatus {
         CheckStatus::parse(&self.request.status).unwrap_or(CheckStatus::Critical)
@@ -200,7 +209,7 @@ impl ProgramCall {
             action::MAINTAIN => !self.request.is_on,
             other => other == action::REGISTER,
         };
-        let registered = edits::target(agent.checks().registered(), &self.request);
+        let registered = self.registered_target(agent).map(Arc::as_ref);
         let instance = registered.or_else(|| agent.configured(&self.request.id)).filter(|_| should_list)?;
         let is_ordered = agent.checks().orders.iter().any(|order| !order.is_of_program && order.covers(instance));
         if self.request.action == action::MAINTAIN && is_ordered {

@@ -24,6 +24,7 @@ struct Rig {
     peer: Peer,
     disk: Result<(), String>,
     saves: usize,
+    amendments: usize,
     questions: usize,
     has_leader: bool,
     /// The saved registrations, with the renewals as a start merges them in.
@@ -47,6 +48,7 @@ impl Rig {
             peer,
             disk: Ok(()),
             saves: 0,
+            amendments: 0,
             questions: 0,
             has_leader: true,
             file: Registrations::default(),
@@ -70,6 +72,11 @@ impl Rig {
                         saves += 1;
                         self.file = if self.disk.is_ok() { all } else { self.file.clone() };
                     }
+                    Action::Io(NodeOutput::AmendRegistrations(amendment)) => {
+                        saves += 1;
+                        self.amendments += 1;
+                        self.disk.iter().for_each(|()| amendment.clone().apply(&mut self.file));
+                    }
                     Action::Io(NodeOutput::SaveMaintenance(..)) => saves += 1,
                     Action::Io(NodeOutput::SaveRenewals(times)) => self.file = self.file.clone().with_renewals(&times),
                     Action::Io(NodeOutput::Resolve(host)) => {
@@ -90,6 +97,7 @@ impl Rig {
                 self.saves += 1;
                 self.changes.on_saved(&mut step, Some(&mut self.agent), self.disk.clone());
             }
+            self.agent.checks().check_invariants();
         }
     }
 
@@ -374,4 +382,35 @@ fn a_read_of_one_service_needs_no_permission_for_the_others() {
         let Some((_, CallStep::Ask(asked))) = rig.changes.poll_step() else { panic!("{action}") };
         assert_eq!(asked.names.len().min(1), count, "{action}");
     }
+}
+
+#[test]
+fn a_change_among_many_instances_is_appended_and_survives_a_restart() {
+    let (mut rig, mut rng) = (Rig::new(), Rng::from_seed(1));
+    let numbered = |nth: u64, mut request: AgentServiceRequest| {
+        request.id = format!("{}{nth}", request.id);
+        request.registration.id.clone_from(&request.id);
+        for check in &mut request.registration.checks {
+            (check.id, check.ttl_millis, check.remove_after_millis) = (format!("c{nth}"), 10_000_000, 0);
+        }
+        request
+    };
+    (0..60).for_each(|nth| _ = rig.call(numbered(nth, register())).unwrap());
+    let (saves, amendments) = (rig.saves, rig.amendments);
+    for _ in 0..200 {
+        let gone = AgentServiceRequest { action: action::DEREGISTER.into(), id: "v".into(), ..Default::default() };
+        let request = [register(), register(), gone, set(true), set(false)][rng.below(5) as usize].clone();
+        let _ = rig.call(numbered(rng.below(60), request));
+        let registered = rig.agent.checks().registered().filter_map(|one| registration_of(one));
+        let without_times = |mut one: Registration| {
+            one.checks.iter_mut().for_each(|check| check.renewed_at = 0);
+            one
+        };
+        let saved = rig.file.0.services.iter().map(|one| without_times(Registration::clone(one)));
+        assert!(saved.eq(registered.map(without_times)));
+    }
+    assert!((1..=5).contains(&((rig.saves - saves) - (rig.amendments - amendments))), "the file is seldom replaced");
+    let count = rig.agent.instances().len();
+    rig.restart_after(1);
+    assert_eq!(rig.agent.instances().len(), count);
 }

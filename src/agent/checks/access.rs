@@ -33,7 +33,7 @@ impl Question {
     /// Returns the question on which an alias depends. An alias needs no permission to follow its own service.
     fn of(alias: &CheckDefinition, owner: &Definition, checks: &Checks) -> Option<Question> {
         let CheckKind::Alias { instance, token: Some(token), .. } = &alias.kind else { return None };
-        let target = &checks.instances.iter().find(|one| one.definition.registered_id() == Some(instance))?.definition;
+        let target = &checks.with_id(instance)?.definition;
         (target.name != owner.name).then(|| Question { token: token.clone(), service: target.name.clone() })
     }
 
@@ -63,7 +63,10 @@ fn saved_verdict(check: &CheckDefinition, service: &str) -> Option<bool> {
 impl Checks {
     /// Finds the aliases that need a verdict, after the instances have changed.
     pub(super) fn update_questions(&mut self) {
-        let all = self.of_programs().flat_map(|one| one.checks.iter().map(move |it| (&it.definition, one)));
+        let owners = self.registered_node.iter().chain(self.alias_owners().filter_map(|key| self.instance(key)));
+        let all = owners
+            .filter(|one| one.definition.program().is_some())
+            .flat_map(|one| one.checks.iter().map(move |it| (&it.definition, one)));
         let needed = all.filter_map(|(check, owner)| {
             let question = Question::of(check, &owner.definition, self)?;
             let known = self.verdicts.values().find(|it| it.question == question).cloned();
@@ -104,7 +107,7 @@ impl Checks {
             let may_read = !own.has_acls || (token_digest(&token.0) == own.token_digest && is_covered());
             verdict.may_read = may_read.then_some(true);
         }
-        self.update_due();
+        self.update_due_of(Vec::from_iter(self.alias_owners()));
     }
 
     /// Returns the verdict to ask for next.
@@ -122,6 +125,6 @@ impl Checks {
             verdict.may_read = may_read.or(verdict.may_read);
             verdict.ask_at = now + if may_read.is_some() { REFRESH } else { RETRY };
         }
-        self.update_due();
+        self.update_due_of(Vec::from_iter(self.alias_owners()));
     }
 }

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use crate::agent::step::Step;
 use crate::base::service::CheckStatus;
 
+use super::Checks;
 use super::state::CheckState;
-use super::{Checks, Instance, report};
 
 const CRITICAL: Option<CheckStatus> = Some(CheckStatus::Critical);
 const IN_MAINTENANCE: Followed<'static> = Followed::Unavailable("is in maintenance");
+const UNKNOWN: Followed<'static> = Followed::Unavailable("is not registered");
 const UNDECIDED: &str = "the alias waits until a server has checked its token";
 
 /// The health of an alias's target.
@@ -33,25 +34,14 @@ pub(super) fn output_of(status: Option<CheckStatus>, check: &str) -> String {
 /// Works out the results of aliases. An alias that follows another one sees that one's new result, never its last.
 struct Resolver<'a> {
     checks: &'a Checks,
-    /// The instances whose status has not been worked out yet, by ID.
-    open: BTreeMap<&'a str, &'a Instance>,
-    /// The status of the other instances, and of the node under the empty ID.
+    /// The status of the instances that have been examined, and of the node under the empty ID.
     known: BTreeMap<&'a str, Followed<'a>>,
 }
 
 impl<'a> Resolver<'a> {
     /// An alias of the node leaves out the node's own aliases, and the aliases in any other circle are critical.
     fn new(checks: &'a Checks) -> Resolver<'a> {
-        let with_ids = checks.instances.iter().filter_map(|one| Some((one.definition.registered_id()?, one)));
-        let mut resolver = Resolver { checks, open: with_ids.collect(), known: BTreeMap::new() };
-        for (ids, why) in
-            [(&checks.refused, "the servers refuse"), (&checks.circular, "leads into a circle of aliases")]
-        {
-            for id in ids {
-                resolver.open.remove(id.as_str());
-                resolver.known.insert(id, Followed::Unavailable(why));
-            }
-        }
+        let mut resolver = Resolver { checks, known: BTreeMap::new() };
         let of_node = resolver.worst(checks.node_checks().filter(|it| it.definition.alias().is_none()));
         resolver.known.insert("", of_node);
         resolver
@@ -70,14 +60,29 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// Returns the status of an instance. Each is examined once, so their number bounds the recursion.
+    /// Returns the status of an instance. Each is examined once, after its targets, so a long chain needs no deep stack.
     fn status_of(&mut self, id: &'a str) -> Followed<'a> {
-        if let Some(instance) = self.open.remove(id) {
-            let is_ordered = self.checks.orders.iter().any(|order| order.covers(&instance.definition));
-            let status = if is_ordered { IN_MAINTENANCE } else { self.worst(instance.checks.iter()) };
+        let (checks, mut path) = (self.checks, Vec::new());
+        let mut next = Some(id).filter(|id| !self.known.contains_key(id));
+        while let Some(id) = next.or_else(|| path.pop()) {
+            self.known.insert(id, UNKNOWN);
+            let mut targets =
+                checks.with_id(id).into_iter().flat_map(|it| &it.checks).filter_map(|it| it.definition.alias());
+            next = targets.find(|target| !self.known.contains_key(target));
+            if next.is_some() {
+                path.push(id);
+                continue;
+            }
+            let status = match checks.with_id(id) {
+                _ if checks.circular.contains(id) => Followed::Unavailable("leads into a circle of aliases"),
+                _ if checks.refused.contains(id) => Followed::Unavailable("the servers refuse"),
+                None => UNKNOWN,
+                Some(one) if checks.orders.iter().any(|order| order.covers(&one.definition)) => IN_MAINTENANCE,
+                Some(one) => self.worst(one.checks.iter()),
+            };
             self.known.insert(id, status);
         }
-        self.known.get(id).copied().unwrap_or(Followed::Unavailable("is not registered"))
+        self.known.get(id).copied().unwrap_or(UNKNOWN)
     }
 
     /// Returns the status and the output of an alias that follows the instance with this ID.
@@ -102,7 +107,7 @@ impl<'a> Resolver<'a> {
 impl Checks {
     /// Returns the new status and output of each alias whose result is out of date, by the alias's ID.
     pub(super) fn stale_aliases(&self) -> BTreeMap<String, (Option<CheckStatus>, String)> {
-        let mut aliases = self.all().filter_map(|check| Some((check, check.definition.alias()?))).peekable();
+        let mut aliases = self.aliases().filter_map(|check| Some((check, check.definition.alias()?))).peekable();
         if aliases.peek().is_none() {
             return BTreeMap::new();
         }
@@ -115,10 +120,10 @@ impl Checks {
     /// Updates the aliases. Returns whether one has changed.
     pub(super) fn follow_aliases(&mut self, step: &mut Step<'_>) -> bool {
         let stale = self.stale_aliases();
-        for (owner, check) in self.all_mut().take_while(|_| !stale.is_empty()) {
-            let Some((status, output)) = stale.get(&check.definition.id) else { continue };
-            check.set(step.now, *status, output);
-            report(step, owner, check);
+        for key in Vec::from_iter(self.alias_owners().take_while(|_| !stale.is_empty())) {
+            self.change(step, key, |step, check| {
+                stale.get(&check.definition.id).map(|(status, output)| check.set(step.now, *status, output)).is_some()
+            });
         }
         !stale.is_empty()
     }

@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use super::Checks;
 use crate::base::secret::Token;
-use crate::base::service::{CheckKind, Definition, Source};
+use crate::base::service::{CheckKind, Definition, Program, Source};
 use crate::base::time::Instant;
 
 /// Returns the definition with the default token, unless it needs no change. One that was stored without a record of
 /// its caller counts as having the default token if the two are equal.
 fn with_default(old: &Definition, default: &Token) -> Option<Definition> {
-    let mut program = old.program()?.clone();
-    match (program.has_default_token, program.token == *default) {
+    let program = old.program()?;
+    let mut program = match (program.has_default_token, program.token == *default) {
         (Some(false), _) | (Some(true), true) => return None,
-        (None, is_same) => program.has_default_token = Some(is_same),
-        (Some(true), false) => program.accessor.clear(),
-    }
+        (None, is_same) => Program { has_default_token: Some(is_same), ..program.clone() },
+        (Some(true), false) => Program { accessor: String::new(), ..program.clone() },
+    };
     let mut checks = old.checks.clone();
     if program.has_default_token == Some(true) {
         let former = Some(std::mem::replace(&mut program.token, default.clone()));
@@ -33,15 +33,14 @@ fn with_default(old: &Definition, default: &Token) -> Option<Definition> {
 impl Checks {
     /// Returns whether a registration has changed.
     pub(in crate::agent) fn follow_default_token(&mut self, now: Instant, default: &Token) -> bool {
-        let changed: Vec<_> = self.registered().map(|old| with_default(old, default)).collect();
-        if changed.iter().all(Option::is_none) {
+        if self.registered().all(|old| with_default(old, default).is_none()) {
             return false;
         }
-        let registered = self.registered().zip(changed).map(|(old, new)| new.map_or_else(|| Arc::clone(old), Arc::new));
+        let registered =
+            self.registered().map(|old| with_default(old, default).map_or_else(|| Arc::clone(old), Arc::new));
         let all = self.configured.iter().cloned().chain(registered).collect();
         self.has_stale_saved = true;
-        self.replace(now, all);
-        self.update_due();
+        self.replace(now, all, false);
         true
     }
 }

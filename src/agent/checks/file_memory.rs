@@ -32,9 +32,10 @@ impl Checks {
     /// Gives the TTL checks of files the results that an earlier process has saved.
     pub(super) fn resume_file_ttls(&mut self, now: Instant, wall: WallTime) {
         let saved = self.saved_files.ttls.clone();
+        let saved: BTreeMap<_, _> = saved.iter().map(|ttl| ((&*ttl.owner, ttl.id.clone()), ttl)).collect();
         for (owner, check) in self.all_mut().filter(|(_, check)| check.definition.ttl().is_some()) {
             let owner = owner.and_then(|one| one.registered_id()).unwrap_or_default();
-            if let Some(ttl) = saved.iter().find(|ttl| ttl.owner == owner && ttl.id == check.definition.id) {
+            if let Some(ttl) = saved.get(&(owner, check.definition.id.clone())) {
                 check.set(now, CheckStatus::parse(&ttl.status).or(Some(CheckStatus::Critical)), &ttl.output);
                 check.release_output();
                 check.renewed_at = ttl.renewed_at;
@@ -45,7 +46,7 @@ impl Checks {
 
     /// Returns the owner, the ID, the status and the output of each TTL check to save, and its last renewal.
     fn file_ttls(&self) -> impl Iterator<Item = ([&str; 4], i64)> {
-        let instances = self.instances.iter().filter(|one| one.definition.program().is_none());
+        let instances = self.by_source().0.iter();
         let owners = instances.filter_map(|one| Some((one.definition.registered_id()?, &one.checks)));
         owners.chain([("", &self.of_node)]).flat_map(|(owner, checks)| {
             let ttls = checks.iter().filter(|check| check.definition.ttl().is_some());
@@ -81,8 +82,11 @@ impl Checks {
 
     /// Gives the place of each program's instance back to the file whose definition a reload has changed.
     pub(in crate::agent) fn prefer_changed_files(&mut self, old: &NodeSetup, new: &NodeSetup) {
-        let changed = new.instances.iter().filter(|one| !old.instances.contains(one));
-        changed.filter_map(|one| one.registered_id()).for_each(|id| _ = self.saved_files.overridden.remove(id));
+        let is_changed =
+            |id: &str| new.instances.iter().any(|it| it.registered_id() == Some(id) && !old.instances.contains(it));
+        let count = self.saved_files.overridden.len();
+        self.saved_files.overridden.retain(|id, _| !is_changed(id));
+        self.amended.take_if(|_| self.saved_files.overridden.len() != count);
     }
 
     /// Removes the files' instances whose place a program's has taken. Returns the checks that run on for each ID.

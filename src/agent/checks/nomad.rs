@@ -2,6 +2,7 @@
 //!
 //! Nomad registers an instance again only if `agent/services` lacks it, and deregisters only what that list has.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Checks, Instance};
@@ -20,7 +21,7 @@ impl Checks {
     }
 
     /// Hides those among the instances that the servers refuse, and no others.
-    pub(super) fn hide_refused(&mut self, now: Instant, refused: &[String]) {
+    pub(super) fn hide_refused(&mut self, now: Instant, refused: &BTreeSet<String>) {
         self.unwanted_at.retain(|id, at| refused.contains(id) || *at <= now);
         for id in refused.iter().filter(|id| id.starts_with(ID_START)) {
             self.unwanted_at.entry(id.clone()).or_insert(now + HIDDEN_FOR);
@@ -38,7 +39,6 @@ impl Checks {
 
     /// Forgets the instances that are gone, so that a new one with the same ID is not hidden.
     pub(super) fn forget_removed(&mut self) {
-        let instances = &self.instances;
-        self.unwanted_at.retain(|id, _| instances.iter().any(|one| one.definition.registered_id() == Some(id)));
+        self.unwanted_at.retain(|id, _| self.index.key_of(id).is_some());
     }
 }

@@ -16,7 +16,6 @@ use crate::wire::body::registration::AGENT_SERVICE;
 use super::Checks;
 use super::access::Question;
 use super::alias::output_of;
-use super::state::CheckState;
 
 /// Pause between two rounds over all aliases.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -58,7 +57,7 @@ impl Checks {
             self.round.in_flight = Some(Asked::Permission(verdict.question.clone()));
             return;
         }
-        let all = self.all().map(|check| &check.definition);
+        let all = self.aliases().map(|check| &check.definition);
         let next = all.filter(|check| check.is_remote_alias() && check.id > self.round.last).min_by_key(|it| &it.id);
         let kind = next.map(|check| check.kind.clone());
         self.round.last = next.map(|check| check.id.clone()).unwrap_or_default();
@@ -100,7 +99,8 @@ impl Checks {
             }
         };
         let id = self.round.last.clone();
-        let is_meant = |check: &CheckState| check.definition.id == id && check.definition.kind == kind;
-        self.update(step, is_meant, |step, check| check.set(step.now, Some(status), &output))
+        self.update(step, &id, |step, check| {
+            check.definition.kind == kind && check.set(step.now, Some(status), &output)
+        })
     }
 }

@@ -27,6 +27,10 @@ impl Schedule {
         Schedule { interval: interval.max(Duration::from_millis(1)), slot: None, next_at: Instant::ZERO }
     }
 
+    pub(super) fn is_placed(&self) -> bool {
+        self.slot.is_some()
+    }
+
     pub(super) fn next_at(&self) -> Instant {
         self.next_at
     }

@@ -21,7 +21,7 @@ fn chain(length: usize, has_verdicts: bool) -> Rig {
 #[test]
 fn no_alias_of_the_longest_chain_fails_at_a_start() {
     let mut rig = chain(crate::base::service::SERVICES_PER_NODE_MAX - 1, true);
-    rig.answers.insert(AGENT_SERVICE, None);
+    rig.answers.extend([(AGENT_SERVICE, None), (crate::wire::body::node_agent::PUBLISH_PART, None)]);
     rig.run(seconds(1));
     assert!(rig.agent.instances().iter().all(|it| !it.is_failing()));
     assert_eq!(rig.log.iter().find(|line| line.contains("check fails")), None);

@@ -22,7 +22,7 @@ fn older_servers_get_the_sum_of_the_instances_and_the_nodes_checks() {
     let checks = vec![check("app", "http://u:hunter2@a/up?key=hunter2"), check("db", "http://b")];
     let instances = vec![Arc::new(Definition { name: "web".into(), checks, ..Definition::default() })];
     let setup = NodeSetup { services: Vec::new(), instances, checks: vec![check("disk", "http://c")], ..setup() };
-    for (failing, passing, reason) in [(0, true, ""), (2, false, "db: status 503"), (3, false, "node check disk")] {
+    for (failing, passing, reason) in [(0, true, ""), (3, false, "db: status 503"), (1, false, "node check disk")] {
         let mut rig = Rig::new(setup.clone());
         rig.probe = None;
         for ticket in 1..=3 {
@@ -34,11 +34,11 @@ fn older_servers_get_the_sum_of_the_instances_and_the_nodes_checks() {
         rig.run(seconds(1));
         let (summary, checks) = (rig.published().pop().unwrap(), rig.last_checks());
         assert_eq!((summary.passing, summary.reason.as_str()), (Some(passing), reason));
-        assert_eq!(checks.node.checks.worst() == CheckStatus::Critical, failing == 3);
+        assert_eq!(checks.node.checks.worst() == CheckStatus::Critical, failing == 1);
         let shown: Vec<_> = checks.instances[0].iter().map(|one| (one.number, one.target, one.output)).collect();
         assert_eq!(
             shown,
-            [(1, "http://a/up", ""), (2, "http://b/", if failing == 2 { "status 503\nbody" } else { "" })]
+            [(1, "http://a/up", ""), (2, "http://b/", if failing == 3 { "status 503\nbody" } else { "" })]
         );
     }
 }

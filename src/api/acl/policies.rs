@@ -135,7 +135,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let held = ReadablePolicies::by(&access, state);
     let filter = page::filter(&args.query, ctx)?;
     blocking(request, ctx, &args.query, state.policies_index().max(access.changed_at(state)), watch_keys, |mut meta| {
-        let rows = state.policies_from(page::first_key(&args.query)).map(|policy| &policy.body);
+        let rows = state.policies_in(&page::span(&args.query)).map(|policy| &policy.body);
         let is_visible = |name: &str| held.has(name);
         let (policies, next) = page::by_key(&args.query, filter.as_ref(), rows, |policy| &policy.name, is_visible)?;
         meta.next_token = next;

@@ -124,7 +124,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let (args, access) = begin::<GenericRequest>(request, state, ctx, |args| &args.query.auth_token)?;
     let filter = page::filter(&args.query, ctx)?;
     blocking(request, ctx, &args.query, state.roles_index().max(access.changed_at(state)), watch_keys, |mut meta| {
-        let rows = state.roles_from(page::first_key(&args.query)).map(|role| &**role);
+        let rows = state.roles_in(&page::span(&args.query)).map(|role| &**role);
         let is_visible = |id: &str| may_read(&access, id);
         let (roles, next) = page::by_key(&args.query, filter.as_ref(), rows, |role| &role.id, is_visible)?;
         meta.next_token = next;

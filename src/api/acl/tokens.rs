@@ -120,25 +120,31 @@ fn page<'a>(
 ) -> Result<(Vec<&'a Arc<Token>>, String), HandlerError> {
     let query = &args.query;
     let by_accessor = !query.prefix.is_empty() || args.global_only;
-    let place =
-        move |token: &Token| (if by_accessor { 0 } else { token.body.create_index }, token.body.accessor_id.clone());
-    let begin = begin_of(query, by_accessor)?;
+    let place = |token: &'a Token| (if by_accessor { 0 } else { token.body.create_index }, &*token.body.accessor_id);
+    let (begin, has_begun) = (begin_of(query, by_accessor)?, !query.next_token.is_empty());
+    let order = |one: (u64, &str), other: (u64, &str)| if query.reverse { other.cmp(&one) } else { one.cmp(&other) };
     let has_prefix = |token: &&Arc<Token>| token.body.accessor_id.starts_with(&query.prefix);
-    let mut rows: Vec<&Arc<Token>> = state
+    let mut rows: Vec<_> = state
         .tokens_from(&query.prefix)
         .take_while(has_prefix)
         .chain(state.consul_acl().views_from(&query.prefix).take_while(has_prefix))
         .filter(|token| token.body.global || !args.global_only)
+        .map(|token| (place(token), token))
+        .filter(|(place, _)| !has_begun || order(*place, (begin.0, &begin.1)).is_ge())
         .collect();
-    rows.sort_by_cached_key(|token| place(token));
-    let from = begin.clone();
-    let rows = rows.into_iter().filter(move |token| query.reverse || place(token) >= from);
-    let rows = page::in_order(query, rows, move |token| place(token) > begin);
+    // No index has the tokens in the order of their creation, so only those of this page are sorted.
+    let needed = if filter.is_none() { page::page_size(query).saturating_add(1) } else { usize::MAX };
+    if needed < rows.len() {
+        rows.select_nth_unstable_by(needed, |one, other| order(one.0, other.0));
+        rows.truncate(needed);
+    }
+    rows.sort_by(|one, other| order(one.0, other.0));
+    let rows = rows.into_iter().map(|(_, token)| token);
     let (tokens, next) = page::page(query, rows, |token| {
         page::passes(filter, || AclToken { secret_id: String::new(), ..token.body.clone() }.to_bytes())
     })?;
-    let token_of = |token: &Arc<Token>| match place(token) {
-        (_, accessor_id) if by_accessor => accessor_id,
+    let token_of = |token: &'a Arc<Token>| match place(token) {
+        (_, accessor_id) if by_accessor => accessor_id.to_owned(),
         (create_index, accessor_id) => format!("{create_index}.{accessor_id}"),
     };
     Ok((tokens, next.map_or_else(String::new, token_of)))

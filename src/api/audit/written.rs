@@ -110,6 +110,13 @@ impl WrittenObjects {
                 let checks = new.checks.iter().map(|check| &check.id);
                 named([&new.node].into_iter().chain(instance).chain(checks)).within(namespace)
             }
+            Command::CatalogBatch { steps, namespace, .. } => {
+                let names = steps.iter().flat_map(|step| match &step.registration {
+                    Some(new) => [Some(&new.node), new.instance.as_ref().map(|instance| &instance.details.id)],
+                    None => [Some(&step.removal.node), Some(&step.removal.service_id)],
+                });
+                named(names.flatten().filter(|name| !name.is_empty())).within(namespace)
+            }
             Command::ServiceDelete(name) => named([&name.service, &name.id]).within(&name.namespace),
             Command::Enrol { enrolment: new, .. }
             | Command::MachineProfileEnrol { enrolment: new, .. }

@@ -233,7 +233,7 @@ pub(in crate::api) fn identify_for_consul(
     let consul = identity.consul_token(state).filter(|_| !acl.management);
     let consul = consul.and_then(|token| state.consul_acl().grant(token, &ctx.server.datacenter));
     let acl = match consul {
-        Some(policies) => acl.with_consul(ConsulAcl { policies, allows_by_default: ctx.server.consul_allows }),
+        Some(policies) => acl.with_consul(ConsulAcl::new(policies, ctx.server.consul_allows)),
         None => acl,
     };
     Ok(Authorization { identity, acl })
@@ -350,5 +350,5 @@ fn policy_names<'a>(token: &'a Token, state: &'a State) -> Vec<&'a str> {
 
 fn acl_of(names: &[&str], state: &State) -> Acl {
     let rules = |name: &&str| state.policy(name).map(|policy| Arc::<Rules>::clone(&policy.rules));
-    Acl { management: false, policies: names.iter().filter_map(rules).collect() }
+    Acl::of(names.iter().filter_map(rules).collect())
 }

@@ -11,6 +11,7 @@ use crate::base::id::Index;
 use crate::state::State;
 use crate::state::acl::rules::VarCapability;
 use crate::state::kv::KvRow;
+use crate::state::table::first_after_all_under;
 use crate::state::watch::{PREFIX_BYTES_MAX, WatchKey};
 use crate::wire::body::kv::batch::{BATCH_KEYS_MAX, join_replies};
 use crate::wire::body::kv::{KvListRequest, KvReadRequest, KvReadResponse, KvRedirect};
@@ -247,17 +248,4 @@ fn parent_of(prefix: &str) -> Option<&str> {
 fn folder_of<'a>(key: &'a str, prefix: &str, separator: &str) -> Option<&'a str> {
     let at = key.get(prefix.len()..).filter(|_| !separator.is_empty())?.find(separator)?;
     key.get(..prefix.len() + at + separator.len())
-}
-
-/// Returns the least text that sorts after all texts with this prefix, or `None` if there is none.
-fn first_after_all_under(prefix: &str) -> Option<String> {
-    let mut text = prefix.to_owned();
-    // UTF-8 sorts like the code points, and a range of characters skips the surrogates.
-    while let Some(last) = text.pop() {
-        if let Some(next) = (last..=char::MAX).nth(1) {
-            text.push(next);
-            return Some(text);
-        }
-    }
-    None
 }

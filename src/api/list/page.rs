@@ -3,6 +3,7 @@
 //! The token names the first row of the next page, so it stays valid if a row is deleted meanwhile. Source: Nomad
 //! `nomad/state/paginator`.
 
+use crate::state::table::Span;
 use crate::wire::body::query::QueryOptions;
 use crate::wire::msgpack::Msg;
 
@@ -42,13 +43,26 @@ pub(in crate::api) fn passes_as_consul(
     filter.map_or(Ok(true), |filter| filter.matches_consul_row(&encode()).map_err(unreadable))
 }
 
-/// Returns the key from which a table is read for [`in_order`], if its keys are the page tokens.
-pub(in crate::api) fn first_key(query: &QueryOptions) -> &str {
-    if query.reverse { &query.prefix } else { query.prefix.as_str().max(&query.next_token) }
+/// Returns the keys of a query's page, if they are also the page tokens.
+pub(in crate::api) fn span(query: &QueryOptions) -> Span {
+    Span::new(&query.prefix, &query.next_token, query.reverse)
 }
 
-/// Returns one page of the visible rows whose keys have the query's prefix, and the next page's token. `rows` must
-/// ascend by `key` from [`first_key`].
+/// Returns the spans of a page whose keys begin with one of these ascending namespaces, a zero byte and `prefix`.
+/// `first` is the key that the page token names, or is empty.
+pub(in crate::api) fn spans(
+    query: &QueryOptions,
+    mut namespaces: Vec<&str>,
+    prefix: &str,
+    first: &str,
+) -> impl Iterator<Item = Span> {
+    if query.reverse {
+        namespaces.reverse();
+    }
+    namespaces.into_iter().map(move |namespace| Span::new(&[namespace, "\0", prefix].concat(), first, query.reverse))
+}
+
+/// Returns one page of the visible ones among the rows of the query's [`span`], and the next page's token.
 pub(in crate::api) fn by_key<'a, T: Msg>(
     query: &QueryOptions,
     filter: Option<&Filter>,
@@ -56,25 +70,8 @@ pub(in crate::api) fn by_key<'a, T: Msg>(
     key: fn(&T) -> &str,
     is_visible: impl Fn(&str) -> bool,
 ) -> Result<(Vec<&'a T>, String), HandlerError> {
-    let rows = rows.take_while(|row| key(row).starts_with(&query.prefix)).filter(|row| is_visible(key(row)));
-    let rows = in_order(query, rows, |row| *key(row) > *query.next_token);
-    let (rows, next) = page(query, rows, |row| passes(filter, || row.to_bytes()))?;
+    let (rows, next) = page(query, rows.filter(|row| is_visible(key(row))), |row| passes(filter, || row.to_bytes()))?;
     Ok((rows, next.map_or("", key).to_owned()))
-}
-
-/// Returns rows in the requested order. `rows` must be ascending, and start at the page's first row. For a reversed
-/// list it must start at the very first row, and rows that are `beyond` the page's start are skipped.
-pub(in crate::api) fn in_order<'a, T: 'a>(
-    query: &'a QueryOptions,
-    rows: impl Iterator<Item = T> + 'a,
-    beyond: impl Fn(&T) -> bool + 'a,
-) -> Box<dyn Iterator<Item = T> + 'a> {
-    if !query.reverse {
-        return Box::new(rows);
-    }
-    let all: Vec<T> = rows.collect();
-    let begins = !query.next_token.is_empty();
-    Box::new(all.into_iter().rev().skip_while(move |row| begins && beyond(row)))
 }
 
 /// Collects one page of wanted rows, and returns it with the first row of the next page.
@@ -98,6 +95,6 @@ pub(in crate::api) fn page<T>(
 }
 
 /// Returns the maximum number of rows on a page.
-fn page_size(query: &QueryOptions) -> usize {
+pub(in crate::api) fn page_size(query: &QueryOptions) -> usize {
     usize::try_from(query.per_page).ok().filter(|n| *n > 0).unwrap_or(usize::MAX)
 }

@@ -54,12 +54,8 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         for node in state.nodes_from("") {
             pools.entry(&*node.node_pool).or_insert_with(|| Arc::new(implicit_pool(&node.node_pool, "")));
         }
-        let (prefix, token) = (args.query.prefix.as_str(), args.query.next_token.as_str());
-        let shown = |pool: &NodePool| {
-            !pool.name.is_empty() && pool.name.starts_with(prefix) && access.acl.reads_node_pool(&pool.name)
-        };
-        let rows = pools.into_values().filter(|pool| shown(pool) && (args.query.reverse || *pool.name >= *token));
-        let rows = page::in_order(&args.query, rows, |pool| *pool.name > *token);
+        let shown = pools.into_values().filter(|pool| !pool.name.is_empty() && access.acl.reads_node_pool(&pool.name));
+        let rows = page::span(&args.query).select(shown, |pool| pool.name.clone());
         let (node_pools, next) = page::page(&args.query, rows, |row| page::passes(filter.as_ref(), || row.to_bytes()))?;
         meta.next_token = next.map_or_else(String::new, |pool| pool.name.clone());
         check_list(node_pools.iter().map(|row| row.weight()), state, ctx)?;

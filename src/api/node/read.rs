@@ -118,9 +118,7 @@ fn page<'a>(
     pool: Option<&'a str>,
     filter: Option<&Filter>,
 ) -> Result<(Vec<&'a Arc<Node>>, String), HandlerError> {
-    let rows = state.nodes_from(page::first_key(query)).take_while(|node| node.id.starts_with(&query.prefix));
-    let rows = rows.filter(move |node| pool.is_none_or(|pool| *node.node_pool == *pool));
-    let rows = page::in_order(query, rows, move |node| *node.id > *query.next_token);
+    let rows = state.nodes_in(&page::span(query)).filter(|node| pool.is_none_or(|pool| *node.node_pool == *pool));
     let (nodes, next) = page::page(query, rows, |node| {
         let Some(filter) = filter else { return Ok(true) };
         filter.matches(&owned(|e| node.encode(e))).map_err(page::unreadable)

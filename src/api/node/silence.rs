@@ -4,6 +4,7 @@
 use crate::state::State;
 use crate::state::liveness::AgentLiveness;
 use crate::state::node::{Node, NodeStatus};
+use crate::state::table::Span;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::silent_nodes::{SilentNode, SilentNodes};
 use crate::wire::entry::liveness::Contact;
@@ -25,13 +26,20 @@ pub(super) fn word(node: &Node, agent: &AgentLiveness) -> Option<&'static str> {
     }
 }
 
-/// Returns the silent and the stopped nodes in the order of their IDs, each with its agent and its [`word`].
-pub(crate) fn silent_nodes(state: &State) -> impl Iterator<Item = (&Node, &AgentLiveness, &'static str)> {
-    let unheard = state.agents().len().saturating_sub(state.agent_count(Contact::Heard));
-    state.agents().filter(|agent| agent.contact != Contact::Heard).take(unheard).filter_map(|agent| {
+/// Returns the silent and the stopped nodes whose IDs are in a span, each with its agent and its [`word`].
+fn silent_in<'a>(
+    state: &'a State,
+    span: &Span,
+) -> impl Iterator<Item = (&'a Node, &'a AgentLiveness, &'static str)> + use<'a> {
+    state.unheard_agents(span).filter_map(|agent| {
         let node = &**state.node(&agent.node_id)?;
         Some((node, agent, word(node, agent)?))
     })
+}
+
+/// Returns all such nodes, in the order of their IDs.
+pub(crate) fn silent_nodes(state: &State) -> impl Iterator<Item = (&Node, &AgentLiveness, &'static str)> {
+    silent_in(state, &Span::new("", "", false))
 }
 
 /// Holdfast.SilentNodes. Silence wakes no watcher, so this never blocks, but its index changes whenever the list does.
@@ -40,15 +48,12 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let access = access(&query.auth_token, state, ctx)?;
     access.require(access.acl.node_read())?;
     let filter = page::filter(query, ctx)?;
-    let rows = silent_nodes(state)
-        .filter(|(node, ..)| *node.id >= *page::first_key(query) && node.id.starts_with(&query.prefix))
-        .map(|(node, agent, word)| SilentNode {
-            id: node.id.to_string(),
-            name: node.name.to_string(),
-            silence: word.to_owned(),
-            since: agent.since,
-        });
-    let rows = page::in_order(query, rows, |row| row.id > query.next_token);
+    let rows = silent_in(state, &page::span(query)).map(|(node, agent, word)| SilentNode {
+        id: node.id.to_string(),
+        name: node.name.to_string(),
+        silence: word.to_owned(),
+        since: agent.since,
+    });
     let (nodes, next) = page::page(query, rows, |row| page::passes(filter.as_ref(), || row.to_bytes()))?;
     check_list(nodes.iter().map(|row| row.id.len() + super::size::escaped_bytes(row.name.as_bytes())), state, ctx)?;
     let mut meta = aged(query_meta(ctx, state.nodes_index().max(state.liveness_index()).0), ctx.health_unrecorded_for);

@@ -192,7 +192,7 @@ pub(in crate::api) fn servers(request: &Request<'_>, state: &State, ctx: &Ctx) -
     if reply.mark == args.known && !request.last_run {
         let max_query_time = Duration::from_nanos(u64::try_from(args.query.max_query_time).unwrap_or(0));
         let keys = generation.map(|_| WatchKey::authority()).into_iter().collect();
-        return Ok(Outcome::Park(Park { keys, max_query_time, effects: Vec::new() }));
+        return Ok(Outcome::Park(Park { keys, max_query_time, ..Park::default() }));
     }
     if !args.challenge.is_empty() && !ctx.server.gossip_secret.0.is_empty() {
         reply.proof = gossip_proof(&ctx.server.gossip_secret, &args.challenge, &reply.cluster);

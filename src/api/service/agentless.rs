@@ -1,6 +1,8 @@
 //! Handlers that register and remove nodes without an agent, with their instances and checks.
 
-use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded};
+use std::sync::Arc;
+
+use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded, stored};
 use crate::api::auth::access::{Authorization, Identity, consul_access};
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::methods::Row;
@@ -11,12 +13,13 @@ use crate::base::service::{
     CheckStatus, check_id, check_meta, check_registered_name, check_registered_tags, in_field, parse_address_or_host,
 };
 use crate::base::uuid::is_uuid;
-use crate::state::State;
 use crate::state::node::Node;
-use crate::state::service::catalog::Plan;
+use crate::state::service::ServiceUsage;
+use crate::state::service::catalog::{BATCH_INSTANCES_MAX, FIRST_INSTANCES_MAX, Plan};
+use crate::state::{ApplyResult, State};
 use crate::wire::body::query::{GenericResponse, WriteMeta, WriteRequest};
 use crate::wire::entry::Command;
-use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval};
+use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval, CatalogStep};
 use crate::wire::entry::check::kind;
 use crate::wire::entry::kv::SERF_HEALTH;
 use crate::wire_structs;
@@ -27,6 +30,10 @@ use super::write::NAMESPACE_MAX;
 
 pub(crate) const CATALOG_REGISTER: &str = "Holdfast.CatalogRegister";
 pub(crate) const CATALOG_DEREGISTER: &str = "Holdfast.CatalogDeregister";
+pub(crate) const CATALOG_BATCH: &str = "Holdfast.CatalogBatch";
+/// Maximum number of changes in a batch, and its size in bytes.
+pub(crate) const BATCH_STEPS_MAX: usize = 256;
+const BATCH_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
 /// The error for a caller that is not on loopback, or whose forwarder cannot vouch for that.
 pub(crate) const NOT_LOCAL: &str = "Permission denied: without ACLs, a node that has no agent can be changed only over \
                                     loopback, at a server, a trusted relay or a registered agent of its region; an \
@@ -45,6 +52,12 @@ wire_structs! {
         /// For each check, its definition as a JSON object, or an empty text.
         definitions: Vec<String> = "Definitions",
         ..registration: CatalogRegistration,
+        ..write: WriteRequest,
+    }
+
+    /// Arguments of Holdfast.CatalogBatch.
+    pub struct BatchRequest {
+        steps: Vec<CatalogStep> = "Steps",
         ..write: WriteRequest,
     }
 
@@ -69,27 +82,81 @@ pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) 
     if request.body.len() > REQUEST_BYTES_MAX {
         return Err(coded(413, format_args!("the registration is too large: the limit is {REQUEST_BYTES_MAX} bytes")));
     }
-    normalize(&mut new)
+    prepare(&mut new, &definitions, || secret_uuid(ctx, 0), state, ctx)?;
+    let plan =
+        state.plan_registration(&new, &definitions, namespace, BATCH_INSTANCES_MAX).map_err(|why| coded(400, why))?;
+    let permitted = permitted(&plan, &access, ctx)?;
+    require_room(&plan, namespace, state)?;
+    let others = |node: &Arc<Node>| {
+        let is_known =
+            new.instance.as_ref().is_some_and(|it| state.instance_with_id(&node.id, &it.details.id).is_some());
+        state.instance_count_on(&node.id) - usize::from(is_known)
+    };
+    let is_large = new.instance.is_some() && state.agentless_node(&new.node).map_or(0, others) >= FIRST_INSTANCES_MAX;
+    let namespace = namespace.clone();
+    let command = if is_large {
+        let steps = vec![CatalogStep { registration: Some(new), definitions, ..CatalogStep::default() }];
+        Command::CatalogBatch { steps, namespace, permitted }
+    } else if definitions.iter().all(String::is_empty) {
+        Command::CatalogRegister { registration: Box::new(new), namespace, permitted }
+    } else {
+        Command::CatalogRegisterDefined { registration: Box::new(new), namespace, permitted, definitions }
+    };
+    Ok(outcome(&plan, command, state))
+}
+
+/// Validates a registration, and completes it with its datacenter and, if it has no ID, with `new_id`.
+fn prepare(
+    new: &mut CatalogRegistration,
+    definitions: &[String],
+    new_id: impl FnOnce() -> String,
+    state: &State,
+    ctx: &Ctx,
+) -> Result<(), HandlerError> {
+    normalize(new)
         .and_then(|()| definitions.iter().try_for_each(|it| check_definition(it)))
         .map_err(|why| coded(400, why))?;
     require_no_agent(&new.node, state, ctx)?;
     if new.node_id.is_empty() {
-        new.node_id = secret_uuid(ctx, 0);
+        new.node_id = new_id();
     } else if state.agentless_node(&new.node).is_some_and(|node| *node.id != *new.node_id) {
         return Err(coded(400, "the node has another ID: leave ID out, or deregister the node first"));
     } else if state.node(&new.node_id).is_none() && state.agent_of(&new.node_id).is_some() {
         return Err(coded(400, "the ID belongs to a machine that has joined as an agent: leave ID out"));
     }
     new.datacenter.clone_from(&ctx.server.datacenter);
-    let plan = state.plan_registration(&new, &definitions, namespace).map_err(|why| coded(400, why))?;
-    let permitted = permitted(&plan, &access, ctx)?;
-    require_room(&plan, namespace, state)?;
-    let (registration, namespace) = (Box::new(new), namespace.clone());
-    let command = match definitions.iter().all(String::is_empty) {
-        true => Command::CatalogRegister { registration, namespace, permitted },
-        false => Command::CatalogRegisterDefined { registration, namespace, permitted, definitions },
-    };
-    Ok(outcome(&plan, command, state))
+    Ok(())
+}
+
+/// Holdfast.CatalogBatch. A removal concerns only nodes without an agent.
+pub(in crate::api) fn batch(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let BatchRequest { mut steps, write } = arguments(request)?;
+    consul_access(&write.auth_token, state, ctx)?.require_management()?;
+    require_place(request, ctx)?;
+    if steps.len() > BATCH_STEPS_MAX || request.body.len() > BATCH_BYTES_MAX {
+        return Err(coded(
+            413,
+            format_args!("a batch has at most {BATCH_STEPS_MAX} changes and {BATCH_BYTES_MAX} bytes"),
+        ));
+    }
+    for (nth, CatalogStep { registration, definitions, .. }) in (0..).zip(&mut steps) {
+        registration.iter_mut().try_for_each(|new| prepare(new, definitions, || secret_uuid(ctx, nth), state, ctx))?;
+    }
+    let namespace = &ctx.server.consul_namespace;
+    let command = Command::CatalogBatch { steps, namespace: namespace.clone(), permitted: None };
+    let (after, result) = state.trial(command.clone());
+    if let ApplyResult::Refused(why) = result {
+        return Err(stored(&why));
+    }
+    let ServiceUsage { instances, tag_bytes } = after.service_usage(namespace);
+    if instances > NAMESPACE_MAX.instances || tag_bytes > NAMESPACE_MAX.tag_bytes {
+        return Err(full(namespace));
+    }
+    Ok(Outcome::Propose { command, finish: Finish::WriteMeta })
+}
+
+fn full(namespace: &str) -> HandlerError {
+    coded(400, format_args!("namespace {namespace:?} is full; remove some instances"))
 }
 
 /// Holdfast.CatalogDeregister. Succeeds also if there is nothing to remove.
@@ -112,7 +179,7 @@ pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx
     }
     // The command knows an instance only by the ID that its user has given.
     let node_id = state.agentless_node(&removal.node).map_or("", |node| &node.id);
-    if state.instances_on(node_id).all(|it| it.consul_id() != removal.service_id) {
+    if state.instance_with_id(node_id, &removal.service_id).is_none() {
         if let Some(instance) = state.instances_on(node_id).find(|it| *it.spec.name.id == removal.service_id) {
             instance.consul_id().clone_into(&mut removal.service_id);
         } else if let Some(why) = misdirected(&removal.service_id, node_id, &access, state, ctx) {
@@ -205,11 +272,7 @@ fn require_room(plan: &Plan, namespace: &str, state: &State) -> Result<(), Handl
         (stored.is_none() && usage.instances >= NAMESPACE_MAX.instances)
             || (growth > 0 && usage.tag_bytes + growth > NAMESPACE_MAX.tag_bytes)
     });
-    if exceeds {
-        Err(coded(400, format_args!("namespace {namespace:?} is full; remove some instances")))
-    } else {
-        Ok(())
-    }
+    if exceeds { Err(full(namespace)) } else { Ok(()) }
 }
 
 fn outcome(plan: &Plan, command: Command, state: &State) -> Outcome {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use ring::digest::{SHA256, digest};
 
@@ -63,17 +62,19 @@ pub(super) fn keep_last_address(one: &mut RegisteredService, node: &Node, state:
     let has_address = |old: &InstanceDetails| {
         old.id == one.id && old.extras.as_ref().is_some_and(|old| old.host == extras.host && !old.is_unresolved)
     };
-    if let Some(stored) = state.instances_on(&node.id).find(|it| it.details.as_deref().is_some_and(has_address)) {
+    if let Some(stored) =
+        state.instance_with_id(&node.id, &one.id).filter(|it| it.details.as_deref().is_some_and(has_address))
+    {
         (one.service.address, extras.is_unresolved) = (stored.spec.address.to_string(), false);
     }
 }
 
-/// Returns the stored instances of a node whose IDs are not in a publication.
+/// Returns those of the stored instances whose IDs are not in a publication.
 pub(super) fn vacated<'a>(
     node: &'a Node,
     configured: &[PublishedService],
     registered: &[RegisteredService],
-    state: &'a State,
+    stored: &[&'a Instance],
 ) -> Vec<&'a Instance> {
     let of_program = |one: &RegisteredService| {
         let details =
@@ -82,7 +83,7 @@ pub(super) fn vacated<'a>(
     };
     let specs = configured.iter().map(|one| spec_of(node, one, None)).chain(registered.iter().map(of_program));
     let ids: BTreeSet<_> = specs.flatten().map(|spec| spec.name.id).collect();
-    state.instances_on(&node.id).map(Arc::as_ref).filter(|it| !ids.contains(&it.spec.name.id)).collect()
+    stored.iter().copied().filter(|it| !ids.contains(&it.spec.name.id)).collect()
 }
 
 /// Validates a published instance, and derives its ID.

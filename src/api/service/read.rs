@@ -15,6 +15,7 @@ use crate::base::id::Index;
 use crate::state::State;
 use crate::state::acl::rules::JobCapability;
 use crate::state::service::{Instance, Scope, Service, instance_key, service_key};
+use crate::state::table::{Span, SpanRows};
 use crate::wire::body::node_agent::NodeChecksResponse;
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::{GenericRequest, QueryMeta, QueryOptions};
@@ -82,35 +83,19 @@ impl<'a> Reader<'a> {
         blocking_on_part(request, ctx, self.query, (index, has_changed), || vec![scope.watch_key()], answer)
     }
 
-    /// Returns a namespace's services that have the query's prefix, starting at the key `from` if that is later.
-    fn services(&self, namespace: &'a str, from: &str) -> impl Iterator<Item = &'a Service> + use<'a> {
-        let prefix = self.query.prefix.as_str();
-        let services = self.state.services_from(from.max(service_key(namespace, prefix).as_str()));
-        services.take_while(move |service| *service.namespace == *namespace && service.name.starts_with(prefix))
+    /// Returns a namespace's services that have the query's prefix.
+    fn services(&self, namespace: &str) -> SpanRows<'a, &'a Service> {
+        self.state.services_in(&Span::new(&service_key(namespace, &self.query.prefix), "", false))
     }
 
-    /// Returns a namespace's instances of the service `name`, or of all services with the query's prefix for `None`.
-    /// Starts at the key `from` if that is later.
-    fn instances(
-        &self,
-        namespace: &'a str,
-        name: Option<&'a str>,
-        from: &str,
-    ) -> impl Iterator<Item = &'a Arc<Instance>> + use<'a> {
-        let prefix = self.query.prefix.as_str();
-        let instances = self.state.instances_from(from.max(service_key(namespace, name.unwrap_or(prefix)).as_str()));
-        instances.take_while(move |instance| {
-            let stored = &instance.spec.name;
-            *stored.namespace == *namespace
-                && name.map_or_else(|| stored.service.starts_with(prefix), |name| *stored.service == *name)
-        })
+    /// Returns a namespace's instances of a service, starting at the key `from` if that is later.
+    fn instances(&self, namespace: &str, name: &str, from: &str) -> SpanRows<'a, &'a Arc<Instance>> {
+        self.state.instances_in(&Span::new(&(service_key(namespace, name) + "\0"), from, false))
     }
 
-    /// Returns the key that the query's page token names, and the key at which to start reading in ascending order.
-    fn page_keys(&self) -> (String, String) {
-        let key = self.query.next_token.replace('.', "\0").replace("%2E", ".").replace("%25", "%");
-        let from = if self.query.reverse { String::new() } else { key.clone() };
-        (key, from)
+    /// Returns the key that the query's page token names.
+    fn first_key(&self) -> String {
+        self.query.next_token.replace('.', "\0").replace("%2E", ".").replace("%25", "%")
     }
 }
 
@@ -137,7 +122,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         tags: healthy_tags(service).map(|tag| copy(tag)).collect(),
     };
     reader.blocking(request, ctx, &Scope::listed(reader.namespace, ""), |meta| {
-        let healthy = |namespace| reader.services(namespace, "").filter(|service| service.counts.healthy() > 0);
+        let healthy = |namespace| reader.services(namespace).filter(|service| service.counts.healthy() > 0);
         let mut all: Vec<(_, Vec<_>)> = reader.namespaces().into_iter().map(|it| (it, healthy(it).collect())).collect();
         all.retain(|(_, services)| !services.is_empty());
         if takes_json(request, all.iter().map(|(_, services)| services.len()).sum()) {
@@ -169,7 +154,7 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
         }
         let (first_namespace, first_id) = token.split_once('.').unwrap_or((token, ""));
         let from = [first_namespace, name, first_id].join("\0");
-        let rows = reader.namespaces().into_iter().flat_map(|namespace| reader.instances(namespace, Some(name), &from));
+        let rows = reader.namespaces().into_iter().flat_map(|namespace| reader.instances(namespace, name, &from));
         let matches = |it: &Instance| {
             Ok(it.unresolved_host().is_none()
                 && page::passes(filter.as_ref(), || owned(|e| it.encode_registration(e)))?)
@@ -216,19 +201,13 @@ pub(in crate::api) fn instances(request: &Request<'_>, state: &State, ctx: &Ctx)
     let name = Some(service_name.as_str()).filter(|name| !name.is_empty());
     let scope = if node_id.is_empty() { Scope::all(reader.namespace, &service_name) } else { Scope::node(&node_id) };
     reader.blocking(request, ctx, &scope, |mut meta| {
-        let (namespaces, (first, from)) = (reader.namespaces(), reader.page_keys());
-        let rows: Box<dyn Iterator<Item = &Arc<Instance>> + '_> = if node_id.is_empty() {
-            Box::new(namespaces.iter().flat_map(|namespace| reader.instances(namespace, name, &from)))
-        } else {
-            Box::new(state.instances_on(&node_id).filter(|instance| {
-                let stored = &instance.spec.name;
-                namespaces.contains(&&*stored.namespace)
-                    && name.is_none_or(|name| *stored.service == *name)
-                    && instance_key(stored) >= from
-            }))
-        };
+        let (first, prefix) =
+            (reader.first_key(), name.map_or_else(|| query.prefix.clone(), |name| [name, "\0"].concat()));
+        let rows = page::spans(&query, reader.namespaces(), &prefix, &first).flat_map(|span| match &*node_id {
+            "" => state.instances_in(&span),
+            node_id => span.select(state.instances_on(node_id), |it| instance_key(&it.spec.name)),
+        });
         let rows = rows.filter(|instance| instance.spec.name.service.starts_with(&query.prefix));
-        let rows = page::in_order(&query, rows, |instance| instance_key(&instance.spec.name) > first);
         let passes = |it: &Instance, stands_in| {
             page::passes(filter.as_ref(), || owned(|e| encode_checked(it, stands_in, &reader.access.acl, state, e)))
         };
@@ -272,9 +251,9 @@ pub(in crate::api) fn summaries(request: &Request<'_>, state: &State, ctx: &Ctx)
     let filter = page::filter(&query, ctx)?;
     let key_of = |service: &Service| service_key(&service.namespace, &service.name);
     reader.blocking(request, ctx, &Scope::all(reader.namespace, ""), |mut meta| {
-        let (first, from) = reader.page_keys();
-        let rows = reader.namespaces().into_iter().flat_map(|namespace| reader.services(namespace, &from));
-        let rows = page::in_order(&query, rows, |service| key_of(service) > first);
+        let first = reader.first_key();
+        let rows =
+            page::spans(&query, reader.namespaces(), &query.prefix, &first).flat_map(|it| state.services_in(&it));
         let (rows, next) = page::page(&query, rows, |row| page::passes(filter.as_ref(), || summary(row).to_bytes()))?;
         meta.next_token = next.map_or_else(String::new, |next| token_of(&key_of(next)));
         Ok(body(&ServiceSummariesResponse { services: rows.into_iter().map(summary).collect(), meta }))
@@ -290,7 +269,7 @@ pub(in crate::api) fn health(request: &Request<'_>, state: &State, ctx: &Ctx) ->
         let is_hidden = |name: &str| !reader.access.acl.allows_jobs(name, JobCapability::ReadJob);
         let is_partial = reader.namespace == "*" && state.namespaces_from("").any(|it| is_hidden(&it.name));
         let mut health = ServiceHealth { is_partial, ..ServiceHealth::default() };
-        for service in reader.namespaces().into_iter().flat_map(|namespace| reader.services(namespace, "")) {
+        for service in reader.namespaces().into_iter().flat_map(|namespace| reader.services(namespace)) {
             health.add(&counted(service));
         }
         Ok(body(&ServiceHealthResponse { health, meta }))

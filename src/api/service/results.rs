@@ -6,19 +6,18 @@
 use std::collections::BTreeMap;
 
 use crate::api::{Ctx, RefusalScope};
-use crate::base::service::{CONFIGURED_CHECKS_MAX, CheckStatus, REGISTERED_CHECKS_MAX, SERVICES_PER_NODE_MAX};
+use crate::base::service::{CheckStatus, PUBLISHED_CHECKS_MAX};
 use crate::state::State;
 use crate::state::service::{Instance, Kept};
 use crate::wire::body::health::HealthCondition;
 use crate::wire::body::node_agent::PublishedChecks;
+use crate::wire::body::service::ServicePublishResponse;
 use crate::wire::entry::check::{CheckList, CheckRecord, NodeReport, kind};
 use crate::wire::entry::liveness::Contact;
 use crate::wire::msgpack::Raw;
 
 /// The output of a new check that has no result.
 pub(super) const NO_RESULT: &str = "the check has no result yet";
-/// Maximum number of checks of a node's instances. Each may have a maintenance too.
-const RECORDS_MAX: usize = CONFIGURED_CHECKS_MAX + REGISTERED_CHECKS_MAX + SERVICES_PER_NODE_MAX;
 
 /// Returns whether an instance whose checks have no result keeps its stored health. `is_stale` is true if the agent says
 /// that this health is from before an outage or a reboot. Only an instance that lookups have returned meanwhile needs no
@@ -90,19 +89,6 @@ fn settled(published: &CheckList, before: Option<(&CheckList, bool)>, owner: Opt
     }))
 }
 
-/// The part of a publication's checks that the servers store.
-#[derive(Clone, Debug, PartialEq)]
-pub enum StoredChecks {
-    /// The publication has no checks.
-    None,
-    /// The servers have room only for failures and removals.
-    NoRoom,
-    /// Some are omitted. The reply has these encoded rights of the service token.
-    Partial(Raw),
-    /// All are stored. The reply has the rights too.
-    All(Raw),
-}
-
 /// The check results of one publication.
 pub(super) struct Results<'a> {
     /// Empty if the agent has sent none.
@@ -145,13 +131,15 @@ impl<'a> Results<'a> {
         }
     }
 
-    /// Returns the part of the checks that is stored. `rights` is `None` for an agent that sends no checks.
-    pub(super) fn stored(&self, rights: Option<impl FnOnce() -> Raw>) -> StoredChecks {
+    /// Tells in a reply which of the checks are stored. `rights` is `None` for an agent that sends no checks.
+    pub(super) fn describe(&self, rights: Option<impl FnOnce() -> Raw>, reply: &mut ServicePublishResponse) {
         match rights {
-            _ if self.only_worsens => StoredChecks::NoRoom,
-            None => StoredChecks::None,
-            Some(rights) if self.is_complete => StoredChecks::All(rights()),
-            Some(rights) => StoredChecks::Partial(rights()),
+            _ if self.only_worsens => reply.lacks_room = true,
+            None => {}
+            Some(rights) => {
+                (reply.stores_checks, reply.lacks_room, reply.own_rights) =
+                    (self.is_complete, !self.is_complete, rights());
+            }
         }
     }
 
@@ -187,7 +175,7 @@ impl<'a> Results<'a> {
         self.records += published.iter().count();
         let before = stored.filter(|stored| keeps_health(stored, self.published.is_stale, self.state));
         let before = before.map(|stored| (&stored.checks, stored.passes_checks()));
-        (self.records <= RECORDS_MAX).then(|| settled(published, before, INSTANCE))
+        (self.records <= PUBLISHED_CHECKS_MAX).then(|| settled(published, before, INSTANCE))
     }
 
     /// Returns the reason why an instance with these settled checks fails, if it does.

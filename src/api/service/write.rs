@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::api::answer::{HandlerResult, arguments, body, namespace_or_default};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded, namespace_or_default};
 use crate::api::auth::access::{AuthError, Authorization, Identity, identify_for_consul};
 use crate::api::auth::node::{PresentedToken, prove, require_tls_name};
 use crate::api::auth::owner::Owner;
@@ -12,15 +12,15 @@ use crate::api::node::holder::require_holder;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::reserve::{Claim, InstanceReserve, Part, ReservedWrite, Writer};
 use crate::api::{Ctx, RefusalScope, Request};
-use crate::base::id::{CallId, Index};
-use crate::base::service::{REGISTERED_BYTES_MAX, SERVICES_PER_NODE_MAX};
+use crate::base::id::CallId;
+use crate::base::service::{PUBLISHED_INSTANCES_MAX, REGISTERED_BYTES_MAX, SERVICES_PER_NODE_MAX};
 use crate::state::State;
 use crate::state::node::Node;
 use crate::state::service::{Instance, ServiceUsage};
 use crate::state::weight::Row;
-use crate::wire::body::node_agent::{PublishedChecks, RegisteredService};
-use crate::wire::body::query::WriteMeta;
+use crate::wire::body::node_agent::{PUBLISH_PART, PublishedChecks, RegisteredService};
 use crate::wire::body::service::{PublishedService, RefusedService, ServicePublishRequest, ServicePublishResponse};
+use crate::wire::class::ErrorKind;
 use crate::wire::class::server::{CHANGE_REFUSED, REGISTRANT_DENIED, TOKEN_REMEDY};
 use crate::wire::entry::Command;
 use crate::wire::entry::check::CheckList;
@@ -28,7 +28,7 @@ use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, S
 
 pub(crate) use super::published::instance_id;
 use super::published::{keep_last_address, own_rights, printable_reason, publishes, spec_of, vacated};
-use super::results::{Results, StoredChecks, all_failed, keeps_health};
+use super::results::{Results, all_failed, keeps_health};
 
 /// The most that the instances of one namespace may take. Publishes that are in flight together may exceed it.
 pub(super) const NAMESPACE_MAX: ServiceUsage = ServiceUsage { instances: 200_000, tag_bytes: 64 << 20 };
@@ -46,7 +46,25 @@ fn service_key(name: &InstanceName, details: Option<&InstanceDetails>) -> Servic
 /// The permissions of a service token.
 type Grant = Result<Authorization, AuthError>;
 
-/// Holdfast.ServicePublish. An unchanged set writes nothing, and its reply has the index 0.
+/// Returns the stored instances that a part replaces.
+fn covered_by_part<'a>(
+    covered: &[u64],
+    node: &Node,
+    state: &'a State,
+    ctx: &Ctx,
+) -> Result<Vec<&'a Instance>, HandlerError> {
+    if !ctx.takes_parts && state.instance_count_on(&node.id) <= PUBLISHED_INSTANCES_MAX {
+        return Err(HandlerError::new(ErrorKind::NeedsUpgrade, "all servers must run this version first"));
+    }
+    let (ranges, []) = covered.as_chunks() else { return Err(coded(400, "the covered hashes must be pairs")) };
+    if !covered.is_sorted() {
+        return Err(coded(400, "the covered hashes must ascend"));
+    }
+    let ranges: Vec<_> = ranges.iter().map(|[first, last]| *first..=*last).collect();
+    Ok(state.instances_within(&node.id, &ranges).into_iter().map(Arc::as_ref).collect())
+}
+
+/// Holdfast.ServicePublish and Holdfast.ServicePublishPart. An unchanged set writes nothing, and its reply has the index 0.
 pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let ServicePublishRequest {
         node_id,
@@ -58,13 +76,27 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
         new_token,
         mut registered,
         checks,
+        covered,
+        revision,
     } = arguments(request)?;
     require_tls_name(request, ctx)?;
     let node = state.node(&node_id).ok_or(NODE_NOT_FOUND)?;
     require_proof(prove(node, &PresentedToken::new(&write.auth_token), request.caller, state, ctx))?;
     require_holder(node, &agent)?;
+    let (is_part, stored_revision) = (request.method == PUBLISH_PART, state.services_revision(&node.id));
+    let stored = match is_part {
+        true => covered_by_part(&covered, node, state, ctx)?,
+        false => state.instances_on(&node.id).map(Arc::as_ref).collect(),
+    };
+    let mut reply = ServicePublishResponse {
+        revision: (is_part || ctx.takes_parts).then_some(stored_revision),
+        ..Default::default()
+    };
+    if revision.is_some_and(|expected| expected != stored_revision) {
+        return Ok(body(&ServicePublishResponse { is_outdated: true, ..reply }));
+    }
     registered.iter_mut().for_each(|one| one.service.namespace.clone_from(&ctx.server.consul_namespace));
-    registered.iter_mut().take(SERVICES_PER_NODE_MAX).for_each(|one| keep_last_address(one, node, state));
+    registered.iter_mut().take(PUBLISHED_INSTANCES_MAX).for_each(|one| keep_last_address(one, node, state));
     let old = identify_for_consul(&service_token, state, ctx);
     let of_files = registered.iter().filter(|one| one.is_of_file).map(|one| &one.service);
     let (grant, token_refusal) = match new_token.as_ref().map(|token| identify_for_consul(token, state, ctx)) {
@@ -76,7 +108,7 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     };
     let (stale, has_checks, checks) = (BTreeSet::from_iter(stale), checks.is_some(), checks.unwrap_or_default());
     let compare = |reserve| {
-        let mut difference = Difference::new(node, grant.clone(), reserve, &checks, state, ctx);
+        let mut difference = Difference::new((node, &stored), grant.clone(), reserve, &checks, state, ctx);
         let refused = difference.add_all(&services, &registered, &stale);
         (difference, refused)
     };
@@ -98,16 +130,19 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
         (std::mem::take(&mut difference.details), std::mem::take(&mut difference.results.by_instance));
     let token = new_token.filter(|_| token_refusal.as_deref() == Some("")).unwrap_or(service_token);
     let rights = || own_rights(&token, grant.as_ref().ok(), node, state, ctx);
-    let stored = difference.results.stored(has_checks.then_some(rights));
+    difference.results.describe(has_checks.then_some(rights), &mut reply);
     let update = difference.into_update();
-    if update.put.is_empty() && update.remove.is_empty() && report.is_none() {
-        return finish_publish(&refused, token_refusal, &stored, Index(0));
+    if update.remove.len() > PUBLISHED_INSTANCES_MAX {
+        // The entry would be too large with the other changes.
+        let command = Command::ServicesUpdate(ServicesUpdate { put: Vec::new(), ..update });
+        let finish = Finish::ServicePublish(Box::new(ServicePublishResponse { is_outdated: true, ..reply }));
+        return Ok(Outcome::Propose { command, finish });
     }
-    let finish = match (token_refusal, stored) {
-        (Some(why), StoredChecks::None) => Finish::ServicePublishWithToken(refused, why),
-        (None, StoredChecks::None) => Finish::ServicePublish(refused),
-        (why, stored) => Finish::ServicePublishWithChecks(refused, why, stored),
-    };
+    let reply = ServicePublishResponse { refused, token_refusal, ..reply };
+    if update.put.is_empty() && update.remove.is_empty() && report.is_none() {
+        return Ok(body(&reply));
+    }
+    let finish = Finish::ServicePublish(Box::new(reply));
     let command = if !checks.is_empty() || report.is_some() || details.values().any(|one| one.extras.is_some()) {
         Command::ServicesCheck { update, details, checks, report }
     } else if details.is_empty() {
@@ -118,23 +153,6 @@ pub(in crate::api) fn publish(request: &Request<'_>, state: &State, ctx: &Ctx) -
     Ok(match claims {
         Some(claims) => Outcome::ProposeFromReserve(Box::new(ReservedWrite { command, finish, claims })),
         None => Outcome::Propose { command, finish },
-    })
-}
-
-/// Builds the reply of Holdfast.ServicePublish.
-pub(in crate::api) fn finish_publish(
-    refused: &[RefusedService],
-    token_refusal: Option<String>,
-    stored: &StoredChecks,
-    index: Index,
-) -> HandlerResult {
-    let (refused, meta) = (refused.to_vec(), WriteMeta { index: index.0 });
-    let answer = ServicePublishResponse { refused, meta, token_refusal, ..ServicePublishResponse::default() };
-    Ok(match stored.clone() {
-        StoredChecks::None => body(&answer),
-        StoredChecks::NoRoom => body(&ServicePublishResponse { lacks_room: true, ..answer }),
-        StoredChecks::Partial(own_rights) => body(&ServicePublishResponse { lacks_room: true, own_rights, ..answer }),
-        StoredChecks::All(own_rights) => body(&ServicePublishResponse { stores_checks: true, own_rights, ..answer }),
     })
 }
 
@@ -154,6 +172,8 @@ struct InstanceChange<'a> {
 /// Compares the instances that a node publishes with the stored ones.
 struct Difference<'a> {
     node: &'a Node,
+    /// The instances that the publication replaces.
+    stored: &'a [&'a Instance],
     grant: Grant,
     state: &'a State,
     ctx: &'a Ctx,
@@ -177,7 +197,7 @@ struct Difference<'a> {
 
 impl<'a> Difference<'a> {
     fn new(
-        node: &'a Node,
+        (node, stored): (&'a Node, &'a [&'a Instance]),
         grant: Grant,
         reserve: Option<InstanceReserve>,
         checks: &'a PublishedChecks,
@@ -186,7 +206,22 @@ impl<'a> Difference<'a> {
     ) -> Self {
         let (accepted, usage, put, details, denied, vacated, claims) = Default::default();
         let results = Results::new(checks, &node.id, state, ctx);
-        Difference { node, grant, state, ctx, accepted, usage, put, details, results, denied, vacated, reserve, claims }
+        Difference {
+            node,
+            stored,
+            grant,
+            state,
+            ctx,
+            accepted,
+            usage,
+            put,
+            details,
+            results,
+            denied,
+            vacated,
+            reserve,
+            claims,
+        }
     }
 
     /// Adds the configured instances and then the registered ones. Returns those that are refused.
@@ -197,7 +232,7 @@ impl<'a> Difference<'a> {
         stale: &BTreeSet<u64>,
     ) -> Vec<RefusedService> {
         if self.ctx.growth_refusal.is_some() || self.ctx.instance_reserve.is_some() {
-            self.vacated = vacated(self.node, configured, registered, self.state);
+            self.vacated = vacated(self.node, configured, registered, self.stored);
         }
         let mut refused = Vec::new();
         for (position, service) in (0..).zip(configured) {
@@ -217,7 +252,7 @@ impl<'a> Difference<'a> {
             let own = (InstanceDetails { id: id.clone(), meta: meta.clone(), extras }, grant);
             let added = match bytes {
                 ..=REGISTERED_BYTES_MAX => self.add(position, service, Some(own), stale.contains(&position)),
-                _ => Err(format!("a node has at most {REGISTERED_BYTES_MAX} bytes of tags and metadata")),
+                _ => Err(format!("a publication has at most {REGISTERED_BYTES_MAX} bytes of tags and metadata")),
             };
             if let Err(reason) = added {
                 refused.push(RefusedService { position, reason });
@@ -234,8 +269,8 @@ impl<'a> Difference<'a> {
         own: Option<(InstanceDetails, Grant)>,
         is_stale: bool,
     ) -> Result<(), String> {
-        if self.accepted.len() >= SERVICES_PER_NODE_MAX {
-            return Err(format!("a node has at most {SERVICES_PER_NODE_MAX} instances"));
+        if self.accepted.len() >= PUBLISHED_INSTANCES_MAX {
+            return Err(format!("a publication has at most {PUBLISHED_INSTANCES_MAX} instances"));
         }
         let (details, grant) = own.unzip();
         let mut spec = spec_of(self.node, service, details.as_ref())?;
@@ -256,6 +291,10 @@ impl<'a> Difference<'a> {
             return Err("an earlier instance has the same namespace, name, address and port".to_owned());
         }
         let stored = self.state.instance(&spec.name).map(Arc::as_ref);
+        let others = self.state.instance_count_on(&self.node.id) - self.stored.len();
+        if stored.is_none() && others + self.accepted.len() >= SERVICES_PER_NODE_MAX {
+            return Err(format!("a node has at most {SERVICES_PER_NODE_MAX} instances"));
+        }
         let former = stored.or_else(|| self.take_vacated(&spec, details.as_ref()));
         let checks = self.results.settle(position, stored);
         if service.passing.is_none() || is_stale {
@@ -369,8 +408,7 @@ impl<'a> Difference<'a> {
     /// Returns the claims that record the removal of the instances which the node no longer publishes.
     fn removals(&self) -> impl Iterator<Item = Claim> {
         let is_denied = |it: &Instance| self.denied.contains_key(&service_key(&it.spec.name, it.details.as_deref()));
-        let stored = self.state.instances_on(&self.node.id);
-        let removed = stored.filter(move |it| !self.accepted.contains(&it.spec.name.id) && !is_denied(it));
+        let removed = self.stored.iter().filter(move |it| !self.accepted.contains(&it.spec.name.id) && !is_denied(it));
         let rows = removed.flat_map(|it| Row::of_instance(&it.spec, it.details.as_deref()));
         rows.map(|(row, before)| Claim { row, owner: None, before, after: 0 })
     }
@@ -404,16 +442,16 @@ impl<'a> Difference<'a> {
     /// Keeps the stored instances of the denied services.
     fn keep_denied(&mut self) {
         let denied = std::mem::take(&mut self.denied);
-        for stored @ Instance { spec, details, .. } in self.state.instances_on(&self.node.id).map(Arc::as_ref) {
+        for stored @ Instance { spec, details, .. } in self.stored.iter().copied() {
             let reason = denied.get(&service_key(&spec.name, details.as_deref()));
-            if let Some(reason) = reason.filter(|_| self.accepted.len() < SERVICES_PER_NODE_MAX) {
+            if let Some(reason) = reason.filter(|_| self.accepted.len() < PUBLISHED_INSTANCES_MAX) {
                 self.keep_unlisted(stored, spec.clone(), reason, None);
             }
         }
     }
 
     fn into_update(self) -> ServicesUpdate {
-        let stored = self.state.instances_on(&self.node.id).map(|instance| &instance.spec.name);
+        let stored = self.stored.iter().map(|instance| &instance.spec.name);
         ServicesUpdate {
             node_id: Arc::clone(&self.node.id),
             node_index: self.node.create_index,

@@ -242,7 +242,12 @@ fn client_allocs_prove_and_wait() {
         let keys = vec![crate::state::watch::WatchKey::node_allocs(NODE)];
         assert_eq!(
             came,
-            CallResult::Park(Park { keys, max_query_time: Duration::ZERO, effects: vec![prove(), bind()] })
+            CallResult::Park(Park {
+                keys,
+                shown: None,
+                max_query_time: Duration::ZERO,
+                effects: vec![prove(), bind()]
+            })
         );
         world.last_run = true; // R1.89
         assert_eq!(

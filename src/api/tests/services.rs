@@ -181,7 +181,8 @@ fn bad_instances_are_refused_one_by_one() {
     }
     let many: Vec<_> = (1..=257).map(|port| service("web", port, &[])).collect();
     let refused = world.publish_with("", &many).refused;
-    assert_eq!(refused, [RefusedService { position: 256, reason: "a node has at most 256 instances".to_owned() }]);
+    let reason = "a publication has at most 256 instances".to_owned();
+    assert_eq!(refused, [RefusedService { position: 256, reason }]);
 }
 
 #[test]

@@ -14,6 +14,7 @@ use crate::api::{Ctx, Request};
 use crate::base::id::Index;
 use crate::state::State;
 use crate::state::acl::rules::VarCapability;
+use crate::state::table::Span;
 use crate::state::var::Var;
 use crate::state::var::history::{Content, VarHistory, Version};
 use crate::state::watch::WatchKey;
@@ -26,7 +27,7 @@ use crate::wire::entry::Command;
 use crate::wire::msgpack::{Fields, Msg};
 
 use super::lock::MISSING_PATH;
-use super::read::{ALL_NAMESPACES, LockView, open, parse_page_token, push_var, reply};
+use super::read::{ALL_NAMESPACES, LockView, first_key, open, push_var, reply};
 
 /// Maximum number of item names that a reply has for one version.
 const NAMES_MAX: usize = 64;
@@ -161,13 +162,10 @@ pub(in crate::api) fn list_deleted(request: &Request<'_>, state: &State, ctx: &C
     let filter = page::filter(query, ctx)?;
     let keys = || vec![WatchKey::vars_under(namespace, &query.prefix)];
     blocking(request, ctx, query, reply_index(state), keys, |mut meta| {
-        let (is_all, token) = (namespace == ALL_NAMESPACES, parse_page_token(&query.next_token));
-        let first = if is_all { ("", "") } else { (namespace, query.prefix.as_str()) };
-        let from = if query.reverse { first } else { first.max(token) };
-        let has_prefix = |row: &&VarHistory| row.name().1.starts_with(&query.prefix);
-        let rows = state.histories_from(from.0, from.1);
-        let rows = rows.take_while(|row| is_all || (row.name().0 == namespace && has_prefix(row))).filter(has_prefix);
-        let rows = page::in_order(query, rows.filter_map(deletion), |row| (&*row.namespace, &*row.path) > token);
+        let prefix =
+            if namespace == ALL_NAMESPACES { String::new() } else { [namespace, "\0", &query.prefix].concat() };
+        let rows = state.histories_in(&Span::new(&prefix, &first_key(query), query.reverse));
+        let rows = rows.filter(|row| row.name().1.starts_with(&query.prefix)).filter_map(|row| deletion(row));
         let (deleted, next) = page::page(query, rows, |row| {
             let is_visible = access.acl.allows_variable(&row.namespace, &row.path, VarCapability::History);
             Ok(is_visible && page::passes(filter.as_ref(), || row.to_bytes())?)

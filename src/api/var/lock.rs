@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use crate::api::var::read::ALL_NAMESPACES;
 use crate::state::State;
 use crate::state::acl::rules::{Acl, VarCapability};
 use crate::state::var::Var;
@@ -19,9 +20,7 @@ use crate::wire::entry::var::LockName;
 use crate::wire::msgpack::Msg;
 
 use super::check::errors;
-use super::read::{
-    ALL_NAMESPACES, LockView, changes_of, changes_under, parse_page_token, push_metadata, reply, sort_key, token_of,
-};
+use super::read::{LockView, changes_of, changes_under, first_key, push_metadata, reply, spans, token_of};
 use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, body, coded, namespace_or_default};
 use crate::api::auth::access::access;
 use crate::api::auth::node::same_secret;
@@ -102,7 +101,7 @@ pub(in crate::api) fn lock_list(request: &Request<'_>, state: &State, ctx: &Ctx)
     let keys = || vec![WatchKey::vars_under(namespace, &query.prefix)];
     let changes = changes_under(state, query, &access, VarCapability::LockRead);
     blocking_on_part(request, ctx, query, changes, keys, |mut meta| {
-        let (locks, next) = page_of(state, ctx, query, namespace, &access.acl, filter.as_ref())?;
+        let (locks, next) = page_of(state, ctx, query, &access.acl, filter.as_ref())?;
         meta.next_token = next;
         Ok(body(&LockListResponse { locks, meta }))
     })
@@ -113,7 +112,6 @@ fn page_of(
     state: &State,
     ctx: &Ctx,
     query: &QueryOptions,
-    namespace: &str,
     acl: &Acl,
     filter: Option<&Filter>,
 ) -> Result<(Vec<LockStub>, String), HandlerError> {
@@ -122,13 +120,8 @@ fn page_of(
         let waiters = ctx.waiters_by_lock.as_ref().and_then(|all| all.get(&key).copied()).unwrap_or(0);
         stub(var, state).map(|lock| LockStub { waiters, ..lock })
     };
-    let token = parse_page_token(&query.next_token);
-    let all = namespace == ALL_NAMESPACES;
-    let (begun, prefix) = (!query.reverse && !query.next_token.is_empty(), query.prefix.as_str());
-    let rows = state.locked_vars().filter(move |var| {
-        (all || &*var.namespace == namespace) && var.path.starts_with(prefix) && !(begun && sort_key(var) < token)
-    });
-    let rows = page::in_order(query, rows, move |var| sort_key(var) > token);
+    let first = first_key(query);
+    let rows = spans(query, &first, state).flat_map(|span| state.locked_vars_in(&span));
     let (vars, next) = page::page(query, rows, |var| {
         if !acl.allows_variable(&var.namespace, &var.path, VarCapability::LockRead) {
             return Ok(false);

@@ -12,6 +12,7 @@ use crate::base::id::Index;
 use crate::state::State;
 use crate::state::acl::rules::{Acl, VarCapability};
 use crate::state::secret::copies::Holder;
+use crate::state::table::Span;
 use crate::state::var::{Var, VarLock};
 use crate::state::watch::WatchKey;
 use crate::wire::body::query::{GenericRequest, QueryMeta, QueryOptions};
@@ -212,15 +213,8 @@ fn page_of<'a>(
     lock_ids: &mut LockIds<'a>,
 ) -> Result<(Vec<&'a Arc<Var>>, String), HandlerError> {
     let namespace = namespace_or_default(&query.namespace);
-    let token = parse_page_token(&query.next_token);
-    let from = if query.reverse { ("", "") } else { token };
-    let beyond = move |var: &&Arc<Var>| sort_key(var) > token;
-    let rows = if namespace == ALL_NAMESPACES {
-        let rows = state.vars_from(from.0, from.1).filter(|var| var.path.starts_with(&query.prefix));
-        page::in_order(query, rows, beyond)
-    } else {
-        page::in_order(query, state.vars_under(namespace, &query.prefix, from), beyond)
-    };
+    let first = first_key(query);
+    let rows = spans(query, &first, state).flat_map(|span| state.vars_in(&span));
     let for_all = match namespace {
         ALL_NAMESPACES => None,
         _ => acl.allows_variables_under(namespace, &query.prefix, VarCapability::List),
@@ -244,9 +238,20 @@ pub(in crate::api) fn sort_key(var: &Var) -> (&str, &str) {
     (&var.namespace, &var.path)
 }
 
-/// Parses a page token into a sort key. A path has no dots, but a namespace may.
-pub(super) fn parse_page_token(token: &str) -> (&str, &str) {
-    token.rsplit_once('.').unwrap_or((token, ""))
+/// Returns the key that a query's page token names, which is empty on the first page. A path has no dots, but a
+/// namespace may.
+pub(super) fn first_key(query: &QueryOptions) -> String {
+    let (namespace, path) = query.next_token.rsplit_once('.').unwrap_or((&query.next_token, ""));
+    if query.next_token.is_empty() { String::new() } else { [namespace, "\0", path].concat() }
+}
+
+/// Returns the keys of the variables that may be on a query's page, which begins at the key `first`.
+pub(super) fn spans<'a>(query: &'a QueryOptions, first: &'a str, state: &'a State) -> impl Iterator<Item = Span> {
+    let namespaces = match namespace_or_default(&query.namespace) {
+        ALL_NAMESPACES => state.used().map(|(namespace, _)| &**namespace).collect(),
+        one => vec![one],
+    };
+    page::spans(query, namespaces, &query.prefix, first)
 }
 
 /// The token of a page that begins with this variable.

@@ -242,12 +242,18 @@ pub(crate) fn in_alias_circles<'a>(all: impl Iterator<Item = &'a Definition>) ->
     fn aliased(one: &Definition) -> impl Iterator<Item = &str> {
         one.checks.iter().filter_map(CheckDefinition::alias).filter(|id| !id.is_empty())
     }
-    let mut left: Vec<_> = all.filter(|one| aliased(one).next().is_some()).collect();
-    loop {
-        let (count, ids): (_, BTreeSet<_>) = (left.len(), left.iter().filter_map(|one| one.registered_id()).collect());
-        left.retain(|one| aliased(one).any(|id| ids.contains(id)));
-        if left.len() == count {
-            return ids;
+    // Each link is a target and the ID that follows it. An ID settles once all its targets have.
+    let links: BTreeSet<(&str, &str)> =
+        all.flat_map(|one| aliased(one).filter_map(|target| Some((target, one.registered_id()?)))).collect();
+    let mut open: BTreeMap<&str, usize> = BTreeMap::new();
+    links.iter().for_each(|(_, id)| *open.entry(id).or_default() += 1);
+    let mut settled: BTreeSet<&str> = links.iter().map(|link| link.0).filter(|it| !open.contains_key(it)).collect();
+    while let Some(target) = settled.pop_first() {
+        for (_, id) in links.range((target, "")..).take_while(|(other, _)| *other == target) {
+            let left = open.entry(id).or_default();
+            *left -= 1;
+            settled.extend((*left == 0).then_some(*id));
         }
     }
+    open.into_iter().filter(|(_, left)| *left > 0).map(|(id, _)| id).collect()
 }

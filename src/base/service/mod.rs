@@ -22,14 +22,18 @@ pub(crate) use self::usage::Usage;
 use super::host::Host;
 
 /// Maximum number of instances that one node publishes.
-pub(crate) const SERVICES_PER_NODE_MAX: usize = 256;
+pub(crate) const SERVICES_PER_NODE_MAX: usize = 4096;
+/// Maximum number of instances in one publication and thus in one log entry, and of their checks with their maintenances.
+/// Servers of 0.1.3 allow a node no more.
+pub(crate) const PUBLISHED_INSTANCES_MAX: usize = 256;
+pub(crate) const PUBLISHED_CHECKS_MAX: usize = 6 * PUBLISHED_INSTANCES_MAX;
 /// Maximum length of the reason why a check fails, in bytes.
 pub(crate) const REASON_BYTES_MAX: usize = 256;
 /// Maximum length of a check's output, in bytes.
 pub(crate) const OUTPUT_BYTES_MAX: usize = 512;
 /// Maximum number of checks of an instance or of the node itself, and of all checks in a node's configuration.
 pub(crate) const CHECKS_PER_OWNER_MAX: usize = 16;
-pub(crate) const CONFIGURED_CHECKS_MAX: usize = 3 * SERVICES_PER_NODE_MAX;
+pub(crate) const CONFIGURED_CHECKS_MAX: usize = 2 * SERVICES_PER_NODE_MAX;
 /// Longest interval and longest timeout of a check: ten years.
 pub(crate) const CHECK_TIME_MAX: Duration = Duration::from_secs(3650 * 86_400);
 /// Maximum number of the checks that programs have registered at one agent.
@@ -44,12 +48,12 @@ const NAME_BYTES_MAX: usize = 63;
 pub(crate) const ID_BYTES_MAX: usize = 256;
 const META_PAIRS_MAX: usize = 64;
 const TAGS_MAX: usize = 64;
-const TAG_BYTES_MAX: usize = 1024;
-/// Maximum size of all tags of an instance, which keeps a node's instances within one log entry.
+pub(crate) const TAG_BYTES_MAX: usize = 1024;
+/// Maximum size of all tags of an instance, which keeps a publication within one log entry.
 const ALL_TAGS_BYTES_MAX: usize = 4096;
-/// Maximum size of the tags, the metadata and the tagged addresses of all registered instances of a node, for the same
+/// Maximum size of the tags, the metadata and the tagged addresses of the registered instances of a publication, for the same
 /// reason. One of them may exceed its share.
-pub(crate) const REGISTERED_BYTES_MAX: usize = SERVICES_PER_NODE_MAX * ALL_TAGS_BYTES_MAX;
+pub(crate) const REGISTERED_BYTES_MAX: usize = PUBLISHED_INSTANCES_MAX * ALL_TAGS_BYTES_MAX;
 const REGISTERED_TAGS_MAX: usize = 256;
 const REGISTERED_TAGS_BYTES_MAX: usize = 16 * 1024;
 

@@ -2,10 +2,12 @@
 
 use std::iter::Sum;
 
-use super::{Definition, REGISTERED_BYTES_MAX};
+use super::{Definition, PUBLISHED_INSTANCES_MAX, REGISTERED_BYTES_MAX, SERVICES_PER_NODE_MAX};
 
-/// Maximum number of items. The servers refuse a request with many more, which would stop all publications of the node.
+/// Maximum number of items in a publication. The servers refuse a request with many more.
 const ITEMS_MAX: usize = 8192;
+/// The limits of a node, as multiples of those of a publication.
+const PUBLICATIONS: usize = SERVICES_PER_NODE_MAX / PUBLISHED_INSTANCES_MAX;
 
 /// The size of some instances.
 #[derive(Clone, Copy, Debug, Default)]
@@ -16,10 +18,12 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
+    /// The limits of one publication.
+    pub(crate) const PUBLISHED_MAX: Usage = Usage { items: ITEMS_MAX, bytes: REGISTERED_BYTES_MAX };
     /// The limits of a node.
-    pub(crate) const MAX: Usage = Usage { items: ITEMS_MAX, bytes: REGISTERED_BYTES_MAX };
+    pub(crate) const MAX: Usage = Usage { items: PUBLICATIONS * ITEMS_MAX, bytes: PUBLICATIONS * REGISTERED_BYTES_MAX };
     /// The limits of Consul's files, which leave room for programs.
-    pub(crate) const OF_FILES_MAX: Usage = Usage { items: ITEMS_MAX / 2, bytes: REGISTERED_BYTES_MAX / 2 };
+    pub(crate) const OF_FILES_MAX: Usage = Usage { items: Usage::MAX.items / 2, bytes: Usage::MAX.bytes / 2 };
 
     /// Returns the size of an instance, with the notes of its checks. One from TOML has other limits and counts as empty.
     pub(crate) fn of(one: &Definition) -> Usage {

@@ -77,7 +77,7 @@ fn errors_name_the_line_and_the_key() {
         (WEB.replace("web", "a.b"), "6: node.service.name: a name has 1 to 63"),
         (WEB.replace("[[node.service]]", "[node.service]"), "5: node.service: must be an array of tables"),
         (WEB.repeat(2), "8: node.service: web has the same namespace, name, address and port as that of line 5"),
-        (WEB.repeat(257), "5: node.service: a node has at most 256 services; found: 257"),
+        (WEB.repeat(4097), "5: node.service: a node has at most 4096 services; found: 4097"),
         (web("address = 'db.example.org'"), "8: node.service.address: the address must be an IP address"),
         (web("address = '0.0.0.0'"), "8: node.service.address: 0.0.0.0 is not"),
         (web("namespace = '*'"), "8: node.service.namespace: the name must have"),

@@ -215,6 +215,9 @@ impl NodeWorkers {
             NodeOutput::SaveRegistrations(node_id, all) => {
                 self.save(state_dir, inbox, NodeInput::RegistrationsSaved, |to| registrations::save(to, node_id, all))
             }
+            NodeOutput::AmendRegistrations(amendment) => {
+                self.save(state_dir, inbox, NodeInput::RegistrationsSaved, |to| registrations::amend(to, amendment))
+            }
             NodeOutput::SaveRenewals(times) => {
                 self.renewals_file.store(&renewals::FILE, state_dir?, renewals::to_bytes(times));
                 None

@@ -1,8 +1,10 @@
 //! The file in `node.state_dir` with the services that programs have registered, and the facts about Consul's files.
 //!
-//! Format 1 has one optional `check` for each service, and format 2 a list `checks`. Only format 2 is written.
+//! Format 1 has one optional `check` for each service, and format 2 a list `checks`. Format 3 is a
+//! file of format 2 that is followed by changes, each on a line of its own. A crash can leave the last line incomplete.
 
-use std::io::ErrorKind;
+use std::fs::File;
+use std::io::{ErrorKind, Write};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -10,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::state_dir::{unwritable, write_json};
+use crate::agent::changes::Amendment;
 use crate::agent::io::{FileMemory, Permissions};
 use crate::edge::storage::files::unusable;
 use crate::edge::sys::{clock, service_file};
@@ -18,7 +21,8 @@ use crate::wire::body::registration::Registration;
 
 const FILE: &str = "registrations.json";
 const FORMAT: u32 = 2;
-const FILE_BYTES_MAX: u64 = 64 << 20;
+const AMENDED_FORMAT: u32 = 3;
+const FILE_BYTES_MAX: u64 = 512 << 20;
 
 /// The contents of the file. It has no `Debug`, because it contains tokens.
 #[derive(Serialize, Deserialize)]
@@ -28,6 +32,35 @@ pub(super) struct Stored {
     services: Vec<Registration>,
     #[serde(default, skip_serializing_if = "FileMemory::is_empty")]
     files: FileMemory,
+}
+
+/// A line of changes.
+#[derive(Serialize, Deserialize)]
+struct Line {
+    format: u32,
+    #[serde(flatten)]
+    amendment: Amendment,
+}
+
+fn parse(bytes: &[u8]) -> Option<Stored> {
+    let mut values = serde_json::Deserializer::from_slice(bytes).into_iter();
+    let Stored { format, node_id, services, files } =
+        serde_json::from_value(from_format_1(values.next()?.ok()?)).ok()?;
+    let mut all = Registrations::new(services.into_iter().map(Arc::new).collect(), None).with_files(files);
+    let mut lines = bytes[values.byte_offset()..].split(|byte| *byte == b'\n').peekable();
+    while let Some(line) = lines.next() {
+        match serde_json::from_slice(line) {
+            Ok(value) => {
+                let line = serde_json::from_value(value).ok().filter(|line: &Line| line.format == AMENDED_FORMAT)?;
+                line.amendment.apply(&mut all);
+            }
+            // No caller has been told that such a change was saved.
+            Err(error) if error.is_eof() || lines.peek().is_none() => {}
+            Err(_) => return None,
+        }
+    }
+    let services = all.0.services.into_iter().map(Arc::unwrap_or_clone).collect();
+    (1..=FORMAT).contains(&format).then_some(Stored { format, node_id, services, files: all.0.files })
 }
 
 /// Reads the file, if there is one.
@@ -40,10 +73,8 @@ pub(super) fn read(state_dir: &Path) -> Result<Option<Stored>, String> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         read => read.map_err(|error| unusable("reading", &path, &error))?,
     };
-    let stored = serde_json::from_slice(&bytes).ok().map(from_format_1).and_then(|it| serde_json::from_value(it).ok());
-    let stored = stored.filter(|stored: &Stored| (1..=FORMAT).contains(&stored.format));
     let remedy = "delete it, and restart the programs that register services";
-    stored.map(Some).ok_or_else(|| format!("{} is damaged or from a newer version; {remedy}", path.display()))
+    parse(&bytes).map(Some).ok_or_else(|| format!("{} is damaged or from a newer version; {remedy}", path.display()))
 }
 
 fn from_format_1(mut file: Value) -> Value {
@@ -80,6 +111,14 @@ pub(in crate::edge) fn load(state_dir: &Path, node_id: &str, is_successor: bool)
 pub(super) fn save(state_dir: &Path, node_id: String, all: Registrations) -> Result<(), String> {
     let services: Vec<_> = all.0.services.into_iter().map(Arc::unwrap_or_clone).collect();
     write_json(&state_dir.join(FILE), &Stored { format: FORMAT, node_id, services, files: all.0.files })
+}
+
+/// Appends changes to the file and syncs it.
+pub(super) fn amend(state_dir: &Path, amendment: Amendment) -> Result<(), String> {
+    let (path, mut line) = (state_dir.join(FILE), b"\n".to_vec());
+    serde_json::to_writer(&mut line, &Line { format: AMENDED_FORMAT, amendment }).map_err(|error| error.to_string())?;
+    let append = |mut file: File| file.write_all(&line).and_then(|()| file.sync_data());
+    File::options().append(true).open(&path).and_then(append).map_err(|error| unwritable("writing", &path, &error))
 }
 
 /// Gives the registrations that were made with the secret `old` another token: a secret and its accessor.
@@ -172,6 +211,25 @@ mod tests {
             let of_agent = crate::base::secret::Token("agent".into());
             let all = load(folder.path(), "n", false).unwrap().with_alias_tokens(Some(&of_agent)).0.services;
             assert_eq!(Vec::from_iter(all.last().unwrap().checks.iter().map(|it| &*it.alias_token)), expected);
+        }
+    }
+
+    #[test]
+    fn format_3_has_every_complete_change() {
+        let folder = tempfile::tempdir().unwrap();
+        let fixture = include_str!("../../../tests/released/node/registrations-3");
+        let loaded = |text: &str| {
+            std::fs::write(folder.path().join(FILE), text).unwrap();
+            let all = load(folder.path(), "n", false)?.0.services;
+            Ok::<_, String>(Vec::from_iter(all.iter().map(|one| format!("{}:{}", one.id, one.port))).join(" "))
+        };
+        assert_eq!(loaded(fixture).unwrap(), "b:4 c:3");
+        assert_eq!(loaded(&fixture[..fixture.len() - 9]).unwrap(), "b:2 c:3");
+        amend(folder.path(), serde_json::from_str(r#"{"remove":["c"]}"#).unwrap()).unwrap();
+        assert_eq!(load(folder.path(), "n", false).unwrap().0.services.len(), 1);
+        assert_eq!(loaded(&format!("{fixture}\n\0\0\0")).unwrap(), "b:4 c:3");
+        for damaged in [fixture.replacen("\n{", "\n?", 1), fixture.replace(r#""format":3"#, r#""format":4"#)] {
+            assert!(loaded(&damaged).unwrap_err().contains("damaged or from a newer version"));
         }
     }
 

@@ -20,7 +20,7 @@ pub(super) const FILE: FileKind = FileKind {
     write: replace,
 };
 const FORMAT: u32 = 1;
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Serialize, Deserialize)]
 struct Stored {

@@ -80,7 +80,9 @@ impl Write<'_> {
             }),
             // Its handler lets the checks grow unless it knows of a shortage.
             Command::ServicesCheck { .. } => true,
-            Command::CatalogRegister { .. } | Command::CatalogRegisterDefined { .. } => true,
+            Command::CatalogRegister { .. } | Command::CatalogRegisterDefined { .. } | Command::CatalogBatch { .. } => {
+                true
+            }
             _ => self.level == Shortage::Reserve,
         }
     }
@@ -94,8 +96,12 @@ impl Write<'_> {
             Command::KvTxn { ops } | Command::KvTransact { ops } | Command::KvBatch { ops } => {
                 of_lock(ops.iter().any(|op| op.verb.takes_session()))
             }
-            Command::CatalogRegister { .. } | Command::CatalogRegisterDefined { .. } => {
-                if self.level == Shortage::Reserve { Purpose::Data } else { Purpose::Nodes }
+            Command::CatalogRegister { .. } | Command::CatalogRegisterDefined { .. } | Command::CatalogBatch { .. } => {
+                if self.level == Shortage::Reserve {
+                    Purpose::Data
+                } else {
+                    Purpose::Nodes
+                }
             }
             Command::KvSessionCreate(_) | Command::KvSessionOpen { .. } | Command::KvSessionBind { .. } => {
                 Purpose::Locks
@@ -173,8 +179,9 @@ impl Write<'_> {
             }
             Command::NodeRegister { node: raw } => vec![node(text_at(&raw.0, &["ID"]).unwrap_or_default())],
             Command::NodeUpdateStatus { node_id, .. } | Command::NodeUpdateDrain { node_id, .. } => vec![node(node_id)],
-            Command::CatalogRegister { registration, .. } | Command::CatalogRegisterDefined { registration, .. } => {
-                vec![Row::Agentless(registration.node.to_ascii_lowercase().into())]
+            Command::CatalogRegister { .. } | Command::CatalogRegisterDefined { .. } | Command::CatalogBatch { .. } => {
+                let registrations = self.command.catalog_registrations();
+                registrations.map(|it| Row::Agentless(it.node.to_ascii_lowercase().into())).collect()
             }
             Command::NodeEmitEvents { events } => events.keys().map(|id| node(id)).collect(),
             Command::Enrol { enrolment, .. }

@@ -15,7 +15,6 @@ use crate::base::health::Condition;
 use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::state::State;
-use crate::wire::entry::Command;
 
 use super::growth::{Growth, Purpose, Write};
 
@@ -205,8 +204,7 @@ impl StateMemory {
         ctx: &Ctx,
     ) -> Result<(), String> {
         let purpose = write.purpose();
-        let is_of_agent = purpose == Purpose::Nodes
-            && !matches!(write.command, Command::CatalogRegister { .. } | Command::CatalogRegisterDefined { .. });
+        let is_of_agent = purpose == Purpose::Nodes && write.command.catalog_registrations().next().is_none();
         let cause = self.all.as_ref().or(self.of_agents.as_ref().filter(|_| is_of_agent));
         let Some(cause) = cause.filter(|_| write.may_grow(state)) else { return Ok(()) };
         let parts = [&self.locks, &self.nodes, &self.administration].into_iter().flatten();
@@ -271,7 +269,7 @@ mod tests {
         let (mut rig, ctx) = (Rig::new(), World::new().ctx);
         rig.call("Node.Register", &registration(1, "node"));
         let op = |verb| KvOp { verb, key: "a".into(), ..KvOp::default() };
-        let command = Command::KvTransact { ops: vec![op(KvVerb::GetTree), op(KvVerb::Delete)] };
+        let command = crate::wire::entry::Command::KvTransact { ops: vec![op(KvVerb::GetTree), op(KvVerb::Delete)] };
         let write = Write { command: &command, level: Shortage::Reserve, body: &[], is_alone: true };
         for (tolerated_bytes, is_admitted) in [(1 << 20, true), (0, false)] {
             let mut memory = StateMemory { all: Some("full".to_owned()), tolerated_bytes, ..StateMemory::default() };

@@ -31,7 +31,7 @@ use crate::wire::body::query::{RouteFields, route_fields_and_token};
 use super::accounting::account_of;
 
 /// Returns the handler context of a server that has just started.
-pub(in crate::server) fn initial_ctx(settings: &Settings, wall: WallTime) -> Ctx {
+pub(crate) fn initial_ctx(settings: &Settings, wall: WallTime) -> Ctx {
     let info = ServerInfo {
         name: settings.name.clone(),
         id: settings.server_id.clone(),

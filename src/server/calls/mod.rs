@@ -2,7 +2,7 @@
 
 pub(super) mod accounting;
 pub(super) mod audit;
-pub(super) mod handlers;
+pub(crate) mod handlers;
 pub(super) mod http;
 pub(super) mod jobs;
 pub(super) mod key_fetches;

@@ -24,7 +24,7 @@ impl Server {
         match parking::deadline(context!(self, now), id, park.max_query_time) {
             Ok(deadline) => {
                 self.effects_for(now, id, park.effects);
-                self.parking.park(&mut self.calls, id, &park.keys, deadline)
+                self.parking.park(&mut self.calls, id, (&park.keys, park.shown), deadline)
             }
             Err(next) => next,
         }
@@ -79,10 +79,13 @@ impl Server {
         while let Some(query) = self.parking.start(group) {
             self.outputs.metrics.count(Id::RpcQuery);
             let seen = self.notified_index;
+            self.ctx.shown = self.parking.parked.shown(group);
             if is_heavy(&self.current_state, &query) {
-                return self.run_heavy(now, query, false, JobPurpose::Group(group, seen));
+                self.run_heavy(now, query, false, JobPurpose::Group(group, seen));
+                return self.ctx.shown = None;
             }
             let outcome = self.run_light(now, None, &query, false);
+            self.ctx.shown = None;
             if !self.parking.on_outcome(context!(self, now), group, seen, outcome) {
                 return;
             }

@@ -128,10 +128,7 @@ impl Server {
         state: &State,
     ) -> Option<Next> {
         let level = space::refused_from_for_call(command, finish, state);
-        let is_publication = matches!(
-            finish,
-            Finish::ServicePublish(_) | Finish::ServicePublishWithToken(..) | Finish::ServicePublishWithChecks(..)
-        );
+        let is_publication = matches!(finish, Finish::ServicePublish(_));
         // A shortage that refuses a publication began after its handler ran. The next run refuses single instances, and
         // keeps the results of the others' checks.
         if let Some(text) = self.space.refusal_from(level) {

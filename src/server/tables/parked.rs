@@ -10,6 +10,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use crate::api::auth::node::is_of_nodes;
+use crate::api::outcome::Shown;
 use crate::api::{Caller, Method};
 use crate::base::id::CallId;
 use crate::base::slab::{Key, Slab};
@@ -66,6 +67,8 @@ struct Group {
     hash: u64,
     keys: SmallList<WatchKey>,
     waiters: SmallList<CallId>,
+    /// Boxed, because few of the very many groups have one.
+    shown: Option<Box<Shown>>,
     running: bool,
     /// Whether a watched key changed while the group was running.
     touched: bool,
@@ -129,6 +132,7 @@ impl Parked {
                     hash,
                     keys: SmallList::from_slice(keys),
                     waiters: SmallList::new(),
+                    shown: None,
                     running: false,
                     touched: false,
                     woken: false,
@@ -179,6 +183,18 @@ impl Parked {
         self.groups.get(group).map(|group| &group.query)
     }
 
+    /// Returns the answer that the waiters of a group have, if the group compares answers.
+    pub(crate) fn shown(&self, group: Key) -> Option<Shown> {
+        self.groups.get(group)?.shown.as_deref().copied()
+    }
+
+    /// Notes the answer that a run has found the waiters of a group to have.
+    pub(crate) fn set_shown(&mut self, group: Key, shown: Option<Shown>) {
+        if let Some((group, shown)) = self.groups.get_mut(group).zip(shown) {
+            group.shown = Some(Box::new(shown));
+        }
+    }
+
     /// Returns the calls that wait in a group.
     pub(crate) fn waiters_of(&self, group: Key) -> Vec<CallId> {
         self.groups.get(group).map(|group| group.waiters.to_vec()).unwrap_or_default()
@@ -194,7 +210,7 @@ impl Parked {
             return self.recheck(|_| true);
         }
         let mut to_run = BTreeSet::new();
-        for key in &touched.keys {
+        for key in touched.keys.iter().chain(&touched.names) {
             self.wake_watchers(*key, &mut to_run);
         }
         for (namespace, path) in &touched.vars {
@@ -356,7 +372,7 @@ impl Parked {
 impl RecentChanges {
     fn note(&mut self, touched: &Touched, index: u64) {
         self.index = self.index.max(index);
-        for key in &touched.keys {
+        for key in touched.keys.iter().chain(&touched.names) {
             self.last.insert(*key, index);
         }
         for (namespace, path) in &touched.vars {

@@ -122,7 +122,7 @@ fn equal_queries_are_woken_once_and_answered_in_slices() {
     let (mut t, mut parking) = (Tables::new(), Parking::default());
     let ids: Vec<CallId> = (0..600).map(|_| t.call()).collect();
     for id in &ids {
-        assert!(matches!(parking.park(&mut t.calls, *id, &[WatchKey::acl()], NOW + MINUTE), Next::Wait));
+        assert!(matches!(parking.park(&mut t.calls, *id, (&[WatchKey::acl()], None), NOW + MINUTE), Next::Wait));
     }
     assert!(!parking.has_work());
     parking.touch(&Touched::from([WatchKey::acl()]), Index(1));

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::api::Access;
-use crate::api::outcome::{Outcome, Park, Reply, ReplyResult};
+use crate::api::outcome::{Outcome, Park, Reply, ReplyResult, Shown};
 use crate::base::id::{CallId, Index};
 use crate::base::metric::Id;
 use crate::base::slab::Key;
@@ -128,12 +128,13 @@ impl Parking {
         &mut self,
         calls: &mut Calls,
         id: CallId,
-        keys: &[WatchKey],
+        (keys, shown): (&[WatchKey], Option<Shown>),
         deadline: Instant,
     ) -> Next {
         let Some(active) = calls.active(id) else { return Next::Wait };
         let Step::Running { seen } = *active.step() else { return Next::Wait };
         let Some(seat) = self.parked.park(id, active.query.clone(), keys, seen) else { return Next::Run };
+        self.parked.set_shown(seat.group, shown);
         calls.park(id, seat, deadline);
         Next::Wait
     }
@@ -144,7 +145,7 @@ impl Parking {
     pub(in crate::server) fn park_like_twin(&self, active: &ActiveCall) -> Option<Park> {
         let max_query_time = Duration::from_nanos(u64::try_from(active.fields.max_query_time).unwrap_or(0));
         let waits = !active.last_run && self.parked.has_idle(&active.query);
-        waits.then(|| Park { keys: Vec::new(), max_query_time, effects: Vec::new() })
+        waits.then(|| Park { max_query_time, ..Park::default() })
     }
 
     /// Takes a parked call out of its group, to be run alone.
@@ -194,7 +195,10 @@ impl Parking {
         outcome: Outcome,
     ) -> bool {
         match outcome {
-            Outcome::Park(park) => return self.parked.wait_on(group, &park.keys, seen),
+            Outcome::Park(park) => {
+                self.parked.set_shown(group, park.shown);
+                return self.parked.wait_on(group, &park.keys, seen);
+            }
             // This error is not sent: each waiter is routed again.
             Outcome::Reply(Reply { kind: ErrorKind::MissingKey, .. }) => {
                 self.moving.extend(self.parked.disband(group));

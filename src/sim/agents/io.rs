@@ -81,6 +81,12 @@ impl Process {
                 }
                 (cx.a_while(SAVE_MAX), NodeInput::RegistrationsSaved(Ok(())))
             }
+            NodeOutput::AmendRegistrations(amendment) => {
+                if let Some(machine) = cx.history.machines.on_host_mut(self.site) {
+                    amendment.apply(&mut machine.stored);
+                }
+                (cx.a_while(SAVE_MAX), NodeInput::RegistrationsSaved(Ok(())))
+            }
             NodeOutput::Resolve(_) => {
                 return cx.wrong(format!("no program registers a host name, but an agent asks for {output:?}"));
             }

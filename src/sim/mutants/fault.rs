@@ -203,6 +203,8 @@ pub enum Mutant {
     ServicePurgeAgentless,
     /// A new session loses the checks that it names.
     ServiceDropSessionChecks,
+    /// A change of a node wakes no watcher of its name.
+    ServiceLoseNameTouch,
     /// A consistent query for a Consul key counts as needing no leader, so it stays silent in a partition.
     KvSilentGuard,
     /// A process holds a call for four times the hold timeout.

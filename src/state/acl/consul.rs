@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use super::union::{Mergeable, Union};
+
 pub(crate) use self::templates::TEMPLATES;
 pub(crate) use self::translation::equivalent;
 
@@ -54,6 +56,12 @@ impl Level {
 }
 
 type Levels = BTreeMap<Box<[u8]>, Level>;
+
+/// Adds a rule, unless one with the same name wins over it.
+fn raise(levels: &mut Levels, name: &[u8], level: Level) {
+    let kept = levels.entry(name.into()).or_insert(level);
+    *kept = level.max(*kept);
+}
 
 /// The rules of one policy for one kind of resource.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -145,23 +153,45 @@ impl ConsulRules {
 
     fn add(&mut self, resource: Resource, name: &str, is_prefix: bool, level: Level) {
         let NameRules { exact, prefixes } = &mut self.named[resource as usize];
-        let kept = if is_prefix { prefixes } else { exact }.entry(name.as_bytes().into()).or_insert(level);
-        *kept = level.max(*kept);
+        raise(if is_prefix { prefixes } else { exact }, name.as_bytes(), level);
     }
 }
 
-/// The permissions that a caller has from Consul's policies. Nothing is merged in advance.
+/// The union has only the rules with names.
+impl Mergeable for ConsulRules {
+    fn rule_count(&self) -> usize {
+        self.named.iter().map(|rules| rules.exact.len() + rules.prefixes.len()).sum()
+    }
+
+    fn union(parts: &[Arc<ConsulRules>]) -> ConsulRules {
+        let mut union = ConsulRules::default();
+        for part in parts {
+            for (all, own) in union.named.iter_mut().zip(&part.named) {
+                own.exact.iter().for_each(|(name, level)| raise(&mut all.exact, name, *level));
+                own.prefixes.iter().for_each(|(name, level)| raise(&mut all.prefixes, name, *level));
+            }
+        }
+        union
+    }
+}
+
+/// The permissions that a caller has from Consul's policies.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ConsulAcl {
     /// The rules of the token's policies and identities, and those of its roles.
     pub(crate) policies: Vec<Arc<ConsulRules>>,
     /// Whether a name that no rule covers is allowed.
     pub(crate) allows_by_default: bool,
+    union: Union<ConsulRules>,
 }
 
 impl ConsulAcl {
+    pub(crate) fn new(policies: Vec<Arc<ConsulRules>>, allows_by_default: bool) -> ConsulAcl {
+        ConsulAcl { policies, allows_by_default, union: Union::default() }
+    }
+
     fn rules(&self, resource: Resource) -> impl Iterator<Item = &NameRules> {
-        self.policies.iter().map(move |policy| &policy.named[resource as usize])
+        self.union.or(&self.policies).iter().map(move |policy| &policy.named[resource as usize])
     }
 
     /// Returns the level that wins among the rules with exactly this name.

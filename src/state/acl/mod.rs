@@ -13,6 +13,7 @@ mod permissions;
 pub(super) mod rows;
 pub(crate) mod rules;
 pub(super) mod tokens;
+mod union;
 
 use std::sync::Arc;
 

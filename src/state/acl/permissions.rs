@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use crate::state::acl::capabilities;
 use crate::state::acl::rules::Rules;
+use crate::state::acl::union::{Mergeable, Union};
 
 pub(crate) use self::services::published_by_rules;
 
@@ -230,11 +231,36 @@ impl Glob {
     }
 }
 
+/// The positions of the globs of one namespace pattern, by the text before the first wildcard of their paths. Both the
+/// texts and the positions ascend.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct GlobsByStart(Vec<(Box<str>, Vec<usize>)>);
+
+impl GlobsByStart {
+    /// Passes `visit` the positions for each start that `path` has.
+    fn visit(&self, path: &str, mut visit: impl FnMut(&[usize])) {
+        let (mut starts, mut path) = (&self.0[..], path.as_bytes());
+        // A start of the path that sorts before a candidate is a start of the candidate too.
+        while let Some(((start, positions), before)) =
+            starts[..starts.partition_point(|(start, _)| start.as_bytes() <= path)].split_last()
+        {
+            let common = start.bytes().zip(path).take_while(|(one, other)| one == *other).count();
+            if common == start.len() {
+                visit(positions);
+            }
+            (starts, path) = (before, &path[..common]);
+        }
+    }
+}
+
 /// Rules by namespace and path. Rules for namespaces and node pools have an empty path.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct RuleSet {
     exact: BTreeMap<Box<str>, BTreeMap<Box<str>, Bits>>,
     globs: Vec<Glob>,
+    /// The globs whose namespace has no wildcard, by that namespace.
+    of_namespace: BTreeMap<Box<str>, GlobsByStart>,
+    of_namespace_pattern: Vec<(Pattern, GlobsByStart)>,
 }
 
 impl RuleSet {
@@ -257,7 +283,30 @@ impl RuleSet {
             }
             same
         });
+        let mut groups = BTreeMap::<&Pattern, BTreeMap<Box<str>, Vec<usize>>>::new();
+        for (position, Glob { namespace, path, .. }) in set.globs.iter().enumerate() {
+            let start = path.split().map_or(&*path.0, |(start, _)| start);
+            groups.entry(namespace).or_default().entry(start.into()).or_default().push(position);
+        }
+        for (namespace, starts) in groups {
+            let starts = GlobsByStart(starts.into_iter().collect());
+            match namespace.split() {
+                None => _ = set.of_namespace.insert(namespace.0.clone(), starts),
+                Some(_) => set.of_namespace_pattern.push((namespace.clone(), starts)),
+            }
+        }
         set
+    }
+
+    /// Returns the namespace, the path and the capabilities of every rule.
+    fn rules(&self) -> impl Iterator<Item = (&str, &str, Bits)> {
+        let exact =
+            self.exact.iter().flat_map(|(name, paths)| paths.iter().map(|(path, bits)| (&**name, &**path, *bits)));
+        exact.chain(self.globs.iter().map(|glob| (&*glob.namespace.0, &*glob.path.0, glob.bits)))
+    }
+
+    fn len(&self) -> usize {
+        self.exact.values().map(BTreeMap::len).sum::<usize>() + self.globs.len()
     }
 
     fn is_empty(&self) -> bool {
@@ -270,7 +319,20 @@ impl RuleSet {
 
     /// Returns the matching glob with the highest precedence.
     fn glob(&self, namespace: &str, path: &str) -> Option<&Glob> {
-        self.globs.iter().find(|glob| glob.path.matches(path) && glob.namespace.matches(namespace))
+        self.best_glob(namespace, path, |_| true)
+    }
+
+    /// Like [`RuleSet::glob`], among the globs that are `wanted`.
+    fn best_glob(&self, namespace: &str, path: &str, wanted: impl Fn(&Glob) -> bool) -> Option<&Glob> {
+        let by_pattern = self.of_namespace_pattern.iter().filter(|(pattern, _)| pattern.matches(namespace));
+        let mut best = self.globs.len();
+        for starts in self.of_namespace.get(namespace).into_iter().chain(by_pattern.map(|(_, starts)| starts)) {
+            starts.visit(path, |positions| {
+                let mut better = positions.iter().copied().take_while(|at| *at < best);
+                best = better.find(|at| self.globs[*at].path.matches(path) && wanted(&self.globs[*at])).unwrap_or(best);
+            });
+        }
+        self.globs.get(best)
     }
 
     /// Returns whether the same glob, or no rule at all, applies to every path that has this prefix.
@@ -285,7 +347,7 @@ impl RuleSet {
 
     /// Returns the capability set of every rule.
     fn all_bits(&self) -> impl Iterator<Item = Bits> {
-        self.exact.values().flat_map(BTreeMap::values).copied().chain(self.globs.iter().map(|glob| glob.bits))
+        self.rules().map(|(.., bits)| bits)
     }
 }
 
@@ -368,20 +430,53 @@ impl CompiledPolicy {
     }
 }
 
-/// A caller's permissions: the union of its policies. It is built for each request, so nothing is merged in advance:
-/// each check looks for the best rule in all policies.
+/// The union has only the rules with names.
+impl Mergeable for Rules {
+    fn rule_count(&self) -> usize {
+        let CompiledPolicy { variables, services, namespaces, node_pools, .. } = &self.compiled;
+        [variables, self.compiled.keys(), services, namespaces, node_pools].into_iter().map(RuleSet::len).sum()
+    }
+
+    fn union(parts: &[Arc<Rules>]) -> Rules {
+        let of = |select: fn(&CompiledPolicy) -> &RuleSet| {
+            RuleSet::of(parts.iter().flat_map(|part| select(&part.compiled).rules()))
+        };
+        Rules::of_compiled(CompiledPolicy {
+            variables: of(|policy| &policy.variables),
+            keys: parts.iter().any(|part| part.compiled.keys.is_some()).then(|| of(CompiledPolicy::keys)),
+            services: of(|policy| &policy.services),
+            namespaces: of(|policy| &policy.namespaces),
+            node_pools: of(|policy| &policy.node_pools),
+            ..CompiledPolicy::default()
+        })
+    }
+}
+
+/// A caller's permissions: the union of its policies. It is built for each request.
 #[derive(Clone, Debug, Default)]
 pub struct Acl {
     /// Whether everything is allowed.
     pub management: bool,
     /// Rules of the caller's policies.
     pub policies: Vec<Arc<Rules>>,
+    union: Union<Rules>,
 }
 
 impl Acl {
+    /// Returns the permissions that these policies give.
+    pub fn of(policies: Vec<Arc<Rules>>) -> Acl {
+        Acl { policies, ..Acl::default() }
+    }
+
+    /// Returns these permissions in the form in which they may outlast their request.
+    #[must_use]
+    pub(crate) fn into_lasting(self) -> Acl {
+        Acl { union: Union::never(), ..self }
+    }
+
     /// Returns permissions that allow everything.
     pub fn everything() -> Acl {
-        Acl { management: true, policies: Vec::new() }
+        Acl { management: true, ..Acl::default() }
     }
 
     /// Whether a capability on a variable is allowed.
@@ -490,6 +585,11 @@ impl Acl {
         self.policies.iter().map(|policy| &policy.compiled)
     }
 
+    /// Like [`Acl::policies`], for a check of one name against the rules with names.
+    fn policies_to_check(&self) -> impl Iterator<Item = &CompiledPolicy> + Clone {
+        self.union.or(&self.policies).iter().map(|policy| &policy.compiled)
+    }
+
     fn level(&self, of: impl Fn(&CompiledPolicy) -> Level) -> Level {
         self.policies().map(of).max().unwrap_or_default()
     }
@@ -497,7 +597,8 @@ impl Acl {
     /// Returns the effective capability set: that of the exact rule or else of the best glob, united over all policies
     /// that have the same rule.
     fn effective_bits(&self, select: impl Fn(&CompiledPolicy) -> &RuleSet, namespace: &str, path: &str) -> Bits {
-        let sets = || self.policies().map(&select);
+        let policies = self.policies_to_check();
+        let sets = || policies.clone().map(&select);
         let exact = sets().filter_map(|set| set.exact(namespace, path)).reduce(|all, bits| all | bits);
         if let Some(bits) = exact {
             return bits;

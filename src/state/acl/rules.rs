@@ -103,6 +103,10 @@ impl Rules {
         Rules { refused: Some(why.chars().take(MAX_REASON_CHARS).collect()), ..rules }
     }
 
+    pub(super) fn of_compiled(compiled: CompiledPolicy) -> Rules {
+        Rules { compiled, ..Rules::default() }
+    }
+
     pub(super) fn of_consul(consul: ConsulAcl) -> Rules {
         Rules { consul: Some(consul), ..Rules::default() }
     }

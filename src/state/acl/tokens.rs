@@ -17,6 +17,7 @@ use crate::state::secret::conversion::Conversion;
 use crate::state::secret::copies::Holder;
 use crate::state::secret::{Presented, SecretIndex};
 use crate::state::table::{EntryPosition, Table};
+use crate::state::table::{Span, SpanRows};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, State, refused};
 use crate::wire::body::acl::{AclPolicy, AclRole, AclToken};
@@ -385,6 +386,11 @@ impl State {
         self.acl.policies.row(name)
     }
 
+    /// Returns the policies whose names are in a span.
+    pub(crate) fn policies_in(&self, span: &Span) -> SpanRows<'_, &Arc<Policy>> {
+        self.acl.policies.rows_in(span)
+    }
+
     /// Returns the policies in name order, starting at the first name at or after `from`.
     pub(crate) fn policies_from<'a>(
         &'a self,
@@ -406,6 +412,11 @@ impl State {
     /// Returns the role with this name.
     pub(crate) fn role_by_name(&self, name: &str) -> Option<&Arc<AclRole>> {
         self.role(self.acl.role_names.get(name)?)
+    }
+
+    /// Returns the roles whose IDs are in a span.
+    pub(crate) fn roles_in(&self, span: &Span) -> SpanRows<'_, &Arc<AclRole>> {
+        self.acl.roles.rows_in(span)
     }
 
     /// Returns the roles in ID order, starting at the first ID at or after `from`.

@@ -205,9 +205,7 @@ impl State {
         let is_reported = |id: &&str| match command {
             // An agent publishes all its checks together.
             Command::ServicesCheck { update, .. } => update.node_id == named.node_id,
-            Command::CatalogRegister { registration: new, .. }
-            | Command::CatalogRegisterDefined { registration: new, .. } => new.checks.iter().any(|it| it.id == *id),
-            _ => false,
+            _ => command.catalog_registrations().flat_map(|new| &new.checks).any(|it| it.id == *id),
         };
         let checks = NodeChecks::for_review(&named.node_id, self);
         named.ids().filter(is_reported).find(|id| checks.0.get(*id) == Some(&true)).map(critical_check)

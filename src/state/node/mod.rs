@@ -3,6 +3,8 @@
 //! Source: Nomad `nomad/structs/structs.go`.
 
 pub(super) mod agentless;
+mod changes;
+mod meta;
 mod names;
 pub(super) mod pools;
 mod purge;
@@ -180,6 +182,12 @@ impl Node {
             d.skip().ok()?;
         }
         d.raw().ok()
+    }
+
+    /// Returns the entries of a field that is a map of texts, such as `Meta`.
+    pub(crate) fn pairs(&self, field: &str) -> impl Iterator<Item = (&str, &str)> + use<'_> {
+        let mut d = Decoder::new(self.field(field).unwrap_or_default());
+        (0..d.map().ok().flatten().unwrap_or(0)).map_while(move |_| Some((d.str().ok()?, d.str().ok()?)))
     }
 
     /// Returns the keys and raw values of `rest`, declared ones first.

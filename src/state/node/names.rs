@@ -7,6 +7,7 @@ use imbl::OrdSet;
 
 use crate::base::id::Index;
 use crate::state::State;
+use crate::state::tombstones::Tombstones;
 
 use super::Node;
 
@@ -45,9 +46,23 @@ pub(super) struct Names {
     shared: OrdSet<Key>,
     /// After this index, no node has given up a shared name, and the liveness of none with such a name has changed.
     pub(super) shared_until: Index,
+    /// For each name in lower case, the last change that no node's index shows: a node has given the name up, or has
+    /// another liveness.
+    pub(super) changes: Tombstones,
+    /// The index up to which a snapshot hides all changes.
+    pub(super) forgotten_until: Index,
 }
 
 impl Names {
+    /// Assumes that any node may have changed up to this index.
+    pub(super) fn forget_changes(&mut self, index: Index) {
+        (self.shared_until, self.forgotten_until, self.changes) = (index, index, Tombstones::after(index));
+    }
+
+    pub(super) fn note_change(&mut self, index: Index, name: &str) {
+        self.changes.add(name.to_ascii_lowercase().into(), index);
+    }
+
     pub(super) fn add(&mut self, node: &Node) {
         if self.with_name(&node.name).next().is_some() {
             self.shared.insert(Key(Arc::clone(&node.name), Arc::default()));
@@ -57,6 +72,7 @@ impl Names {
 
     pub(super) fn remove(&mut self, index: Index, node: &Node) {
         self.keys.remove(&Key(Arc::clone(&node.name), Arc::clone(&node.id)));
+        self.note_change(index, &node.name);
         let others = self.with_name(&node.name).take(2).count();
         if others > 0 {
             self.shared_until = index;
@@ -100,6 +116,11 @@ impl State {
     /// Notes that the liveness of a node with a shared name may have changed at this index.
     pub(in crate::state) fn note_namesake_liveness(&mut self, index: Index) {
         self.nodes.names.shared_until = self.nodes.names.shared_until.max(index);
+    }
+
+    /// Assumes that the liveness of any node may have changed up to this index, which is that of a snapshot.
+    pub(in crate::state) fn forget_liveness_changes(&mut self, index: Index) {
+        self.nodes.names.forget_changes(self.nodes.names.forgotten_until.max(index));
     }
 
     /// Whether a node with a shared name may have been removed or renamed, or has another liveness, after this index.

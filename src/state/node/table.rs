@@ -8,10 +8,12 @@ use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use imbl::OrdSet;
 use smallvec::smallvec;
 
 use crate::base::id::Index;
 use crate::state::events::{self, Event};
+use crate::state::node::meta::MetaIndex;
 use crate::state::node::names::Names;
 use crate::state::node::registration::Registration;
 use crate::state::node::{MAX_EVENTS, Node, NodeStatus};
@@ -72,8 +74,9 @@ pub(in crate::state) struct Nodes {
     table: Table<Node>,
     secrets: SecretIndex,
     pub(in crate::state) deleted: Tombstones,
-    /// Number of nodes whose status is `ready`.
-    ready_count: usize,
+    /// The IDs of the nodes whose status is not `ready`.
+    pub(super) unready: OrdSet<Arc<str>>,
+    pub(super) by_meta: MetaIndex,
     pub(super) names: Names,
     /// The index at which a node without an agent was last written.
     pub(super) agentless_index: Index,
@@ -81,8 +84,8 @@ pub(in crate::state) struct Nodes {
 
 impl Default for Nodes {
     fn default() -> Nodes {
-        let (secrets, deleted, names, agentless_index) = Default::default();
-        Nodes { table: Table::weighed(), secrets, deleted, ready_count: 0, names, agentless_index }
+        let (secrets, deleted, unready, by_meta, names, agentless_index) = Default::default();
+        Nodes { table: Table::weighed(), secrets, deleted, unready, by_meta, names, agentless_index }
     }
 }
 
@@ -92,7 +95,7 @@ impl Nodes {
     }
 
     pub(in crate::state) fn ready_count(&self) -> usize {
-        self.ready_count
+        self.table.len() - self.unready.len()
     }
 
     pub(in crate::state) fn by_secret(&self, secret_id: &str) -> Option<&Arc<Node>> {
@@ -120,7 +123,7 @@ impl Nodes {
     pub(in crate::state) fn restore_index(&mut self, index: Index) {
         self.table.touch(index);
         self.deleted = Tombstones::after(self.table.index());
-        self.names.shared_until = self.table.index();
+        self.names.forget_changes(self.table.index());
     }
 
     /// Marks the nodes that a restore changes.
@@ -131,7 +134,7 @@ impl Nodes {
     /// Caps every node's indexes at `most` and sets the table's index to it.
     pub(in crate::state) fn lower_indexes(&mut self, most: Index) {
         self.deleted = Tombstones::after(most);
-        self.names.shared_until = most;
+        self.names.forget_changes(most);
         let most_of = |node: &Node| {
             let own = [node.modify_index, node.last_missed_heartbeat_index, node.last_alloc_update_index];
             let events = node.events.iter().map(|event| event.create_index).max();
@@ -242,7 +245,8 @@ impl Nodes {
                 self.secrets.remove(&node.secret_id, id);
                 self.names.remove(at.index, &node);
                 self.deleted.add(Arc::clone(&node.id), at.index);
-                self.ready_count -= usize::from(node.status == NodeStatus::Ready);
+                self.unready.remove(id);
+                self.by_meta.replace(Some(&node), None);
                 applied.touched.keys.push(WatchKey::node(id));
                 applied.events.push(Event::of_node(events::NODE_DEREGISTRATION, &node));
             }
@@ -361,15 +365,18 @@ impl Nodes {
         applied
     }
 
-    /// Adds or replaces a row, and keeps the index of names and the count of ready nodes.
+    /// Adds or replaces a row, and keeps the indexes up to date.
     fn store(&mut self, index: Index, node: Arc<Node>) {
         let old = self.table.row(&node.id);
-        let was_ready = old.is_some_and(|old| old.status == NodeStatus::Ready);
+        self.by_meta.replace(old.map(Arc::as_ref), Some(&node));
         if old.is_none_or(|old| old.name != node.name) {
             old.into_iter().for_each(|old| self.names.remove(index, old));
             self.names.add(&node);
         }
-        self.ready_count = self.ready_count + usize::from(node.status == NodeStatus::Ready) - usize::from(was_ready);
+        match node.status {
+            NodeStatus::Ready => self.unready.remove(&node.id),
+            _ => self.unready.insert(Arc::clone(&node.id)),
+        };
         self.table.put(index, Arc::clone(&node.id), node);
     }
 
@@ -378,7 +385,10 @@ impl Nodes {
     pub(in crate::state) fn check_invariants(&self) {
         let agentless = self.table.rows_from("").filter(|node| node.is_agentless()).count();
         assert_eq!([self.secrets.pairs() + agentless, self.names.len()], [self.table.len(); 2]);
-        assert_eq!(self.ready_count, self.table.rows_from("").filter(|node| node.status == NodeStatus::Ready).count());
+        assert!(self.unready.iter().eq(self.table.rows().filter(|it| it.status != NodeStatus::Ready).map(|it| &it.id)));
+        let mut by_meta = MetaIndex::default();
+        self.table.rows().for_each(|node| by_meta.replace(None, Some(node)));
+        assert_eq!(self.by_meta, by_meta);
         for node in self.table.rows_from("") {
             assert!(node.is_agentless() || self.secrets.candidates(&node.secret_id).contains(&node.id));
             assert!(node.events.len() <= MAX_EVENTS);

@@ -9,18 +9,22 @@ use std::sync::Arc;
 
 use ring::digest::{SHA256, digest};
 
-use crate::base::service::{CHECKS_PER_OWNER_MAX, CheckStatus, SERVICES_PER_NODE_MAX};
+use crate::base::service::{CHECKS_PER_OWNER_MAX, CheckStatus};
 use crate::state::node::{Node, agentless};
 use crate::state::table::EntryPosition;
 use crate::state::{Applied, State, refused};
 use crate::wire::class::with_status;
-use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval};
+use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval, CatalogStep};
 use crate::wire::entry::check::{CheckList, CheckRecord, NodeReport};
 use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, ServicesUpdate};
 
 use super::instance::SIZE_STEP_BYTES;
-use super::{Instance, service_key};
+use super::{Instance, instance_key, service_key};
 
+/// Maximum number of instances that `CatalogRegister` and `CatalogRegisterDefined` allow a node, and that `CatalogBatch`
+/// does. Other numbers need new commands.
+pub(crate) const FIRST_INSTANCES_MAX: usize = 256;
+pub(crate) const BATCH_INSTANCES_MAX: usize = 4096;
 /// Number of bytes of the digest in an instance's ID.
 const ID_DIGEST_BYTES: usize = 12;
 const OUTDATED: &str = "the node has got other services since the permissions were checked; try again";
@@ -83,27 +87,61 @@ impl Plan {
     }
 }
 
-/// The instances and checks of a node while a command changes them.
-struct Contents {
-    /// The instances by the caller's ID.
+/// The instances and checks of a node while a command changes them. An instance is copied only once it is needed.
+struct Contents<'a> {
+    node_id: Arc<str>,
+    state: &'a State,
+    /// The stored instances that have been copied, by the caller's ID.
+    copied: BTreeMap<&'a str, &'a Instance>,
+    /// Those that remain and the new ones, likewise.
     instances: BTreeMap<String, Draft>,
     checks: CheckList,
 }
 
-impl Contents {
-    fn of(node_id: &str, state: &State) -> Contents {
-        let instances = state.instances_on(node_id).map(|stored| {
-            let (spec, checks) = (stored.spec.clone(), stored.checks.clone());
-            let details = stored.details.as_deref().cloned().unwrap_or_default();
-            (stored.consul_id().to_owned(), Draft { spec, details, checks })
-        });
-        Contents { instances: instances.collect(), checks: state.services.reports.checks_of(node_id) }
+impl<'a> Contents<'a> {
+    fn of(node_id: &Arc<str>, state: &'a State) -> Contents<'a> {
+        let (node_id, checks) = (Arc::clone(node_id), state.services.reports.checks_of(node_id));
+        Contents { node_id, state, copied: BTreeMap::new(), instances: BTreeMap::new(), checks }
     }
 
-    fn put_instance(&mut self, new: &CatalogInstance, name: InstanceName, node_address: &str) -> Result<(), String> {
+    fn copy(&mut self, instances: impl IntoIterator<Item = &'a Arc<Instance>>) {
+        for stored in instances {
+            if self.copied.insert(stored.consul_id(), stored).is_none() {
+                let (spec, checks) = (stored.spec.clone(), stored.checks.clone());
+                let details = stored.details.as_deref().cloned().unwrap_or_default();
+                self.instances.insert(stored.consul_id().to_owned(), Draft { spec, details, checks });
+            }
+        }
+    }
+
+    fn copy_all(&mut self) {
+        self.copy(self.state.instances_on(&self.node_id));
+    }
+
+    fn copy_instance(&mut self, given_id: &str) {
+        self.copy(self.state.instance_with_id(&self.node_id, given_id));
+    }
+
+    /// Copies the instances that have checks with these IDs. An ID has one owner, which is mostly a known one.
+    fn copy_owners<'i>(&mut self, check_ids: impl Iterator<Item = &'i str>) {
+        let lists = self.instances.values().map(|draft| &draft.checks).chain([&self.checks]);
+        let known: BTreeSet<&str> = lists.flat_map(|list| list.iter().map(|record| record.id)).collect();
+        let others: BTreeSet<&str> = check_ids.filter(|id| !known.contains(id)).collect();
+        let all = self.state.instances_on(&self.node_id).take_while(|_| !others.is_empty());
+        self.copy(all.filter(|stored| stored.checks.iter().any(|record| others.contains(record.id))));
+    }
+
+    fn put_instance(
+        &mut self,
+        new: &CatalogInstance,
+        name: InstanceName,
+        node_address: &str,
+        most: usize,
+    ) -> Result<(), String> {
+        self.copy_instance(&new.details.id);
         let checks = self.instances.remove(&new.details.id).map(|old| old.checks).unwrap_or_default();
-        if self.instances.len() >= SERVICES_PER_NODE_MAX {
-            return Err(format!("a node has at most {SERVICES_PER_NODE_MAX} instances"));
+        if self.state.instance_count_on(&self.node_id) - self.copied.len() + self.instances.len() >= most {
+            return Err(format!("a node has at most {most} instances"));
         }
         let tags = new.tags.iter().map(|tag| tag.as_str().into()).collect();
         let spec = InstanceSpec { name, port: new.port, tags, ..InstanceSpec::default() };
@@ -115,6 +153,8 @@ impl Contents {
 
     /// Adds checks one after the other, and takes their IDs from any other owners. `definitions` are those of the first.
     fn put_checks(&mut self, checks: &[CatalogCheck], definitions: &[String]) -> Result<(), String> {
+        checks.iter().for_each(|check| self.copy_instance(&check.service_id));
+        self.copy_owners(checks.iter().map(|check| check.id.as_str()));
         let mut owners: BTreeMap<&str, String> = checks.iter().map(|it| (it.id.as_str(), String::new())).collect();
         for (given_id, draft) in self.instances.iter().filter(|_| !checks.is_empty()) {
             for record in draft.checks.iter() {
@@ -151,21 +191,25 @@ impl Contents {
     }
 
     fn remove_check(&mut self, id: &str) {
+        self.copy_owners([id].into_iter());
         for list in self.instances.values_mut().map(|draft| &mut draft.checks).chain([&mut self.checks]) {
             remove_from(list, id);
         }
     }
 
     /// Completes a plan with the difference between these contents and the stored ones.
-    fn into_plan(self, mut plan: Plan, state: &State) -> Plan {
-        let Contents { instances, checks } = self;
+    fn into_plan(mut self, mut plan: Plan) -> Plan {
+        let (state, node_failure) = (self.state, self.checks.failure(true));
+        plan.checks = Some(self.checks.clone()).filter(|new| *new != state.services.reports.checks_of(&plan.node_id));
+        let writes_all = plan.node.is_some() || plan.checks.is_some();
+        if writes_all {
+            self.copy_all();
+        }
+        let Contents { copied, instances, .. } = self;
         let is_kept =
             |stored: &Instance| instances.get(stored.consul_id()).is_some_and(|it| it.spec.name == stored.spec.name);
-        let removed = state.instances_on(&plan.node_id).filter(|stored| !is_kept(stored));
-        plan.remove = removed.map(|stored| stored.spec.name.clone()).collect();
-        let node_failure = checks.failure(true);
-        plan.checks = Some(checks).filter(|new| *new != state.services.reports.checks_of(&plan.node_id));
-        let writes_all = plan.node.is_some() || plan.checks.is_some();
+        plan.remove = copied.into_values().filter(|stored| !is_kept(stored)).map(|it| it.spec.name.clone()).collect();
+        plan.remove.sort_by_cached_key(instance_key);
         for mut draft in instances.into_values() {
             draft.spec.failure = draft
                 .checks
@@ -203,7 +247,7 @@ pub(crate) enum ChangeInPlace {
 
 impl State {
     /// Returns the changes that a registration makes. `definitions` are those of its first checks, and a new
-    /// instance is in `namespace`.
+    /// instance is in `namespace`. The node may have `most` instances.
     ///
     /// # Errors
     /// The registration does not fit the node, or exceeds a limit.
@@ -212,6 +256,7 @@ impl State {
         new: &CatalogRegistration,
         definitions: &[String],
         namespace: &str,
+        most: usize,
     ) -> Result<Plan, String> {
         let stored = self.agentless_node(&new.node).map(Arc::as_ref);
         if stored.is_none() && self.node(&new.node_id).is_some() {
@@ -225,7 +270,10 @@ impl State {
         let node = Some(agentless::encode(&node_id, new))
             .filter(|encoded| stored.is_none_or(|node| !new.keeps_node && !node.is_registered_as(encoded)));
         let mut contents = Contents::of(&node_id, self);
-        for (given_id, draft) in contents.instances.iter_mut().filter(|_| node.is_some()) {
+        if node.is_some() {
+            contents.copy_all();
+        }
+        for (given_id, draft) in &mut contents.instances {
             if draft.spec.name.id == instance_id(&node_id, given_id, &draft.spec.name.service, false) {
                 draft.set_address(address, address);
             }
@@ -236,10 +284,10 @@ impl State {
             }
             let id = instance_id(&node_id, &instance.details.id, &instance.name, !instance.address.is_empty());
             let name = InstanceName { namespace: namespace.into(), service: instance.name.as_str().into(), id };
-            contents.put_instance(instance, name, address)?;
+            contents.put_instance(instance, name, address, most)?;
         }
         contents.put_checks(&new.checks, definitions)?;
-        Ok(contents.into_plan(Plan { node_id, node, ..Plan::default() }, self))
+        Ok(contents.into_plan(Plan { node_id, node, ..Plan::default() }))
     }
 
     /// Returns how a registration changes what is stored. Returns `None` if it adds a node, an instance or a check, or
@@ -249,7 +297,7 @@ impl State {
         let node = self.agentless_node(&new.node)?;
         let pairs = new.meta.iter().chain(&new.tagged_addresses).filter(|_| !new.keeps_node);
         fits(pairs.map(|(key, value)| key.len() + value.len()).sum(), node.rest.len())?;
-        let instance = |id: &str| self.instances_on(&node.id).find(|it| it.consul_id() == id);
+        let instance = |id: &str| self.instance_with_id(&node.id, id);
         if let Some(CatalogInstance { tags, details, .. }) = &new.instance {
             fits(
                 tags.iter().map(String::len).sum::<usize>() + details.meta_bytes(),
@@ -277,12 +325,16 @@ impl State {
         match (removal.service_id.as_str(), removal.check_id.as_str()) {
             ("", "") => {
                 plan.removes_node = true;
+                contents.copy_all();
                 contents.instances.clear();
             }
             ("", check_id) => contents.remove_check(check_id),
-            (service_id, _) => drop(contents.instances.remove(service_id)),
+            (service_id, _) => {
+                contents.copy_instance(service_id);
+                contents.instances.remove(service_id);
+            }
         }
-        contents.into_plan(plan, self)
+        contents.into_plan(plan)
     }
 
     /// Applies `CatalogRegister` and `CatalogRegisterDefined`.
@@ -293,10 +345,38 @@ impl State {
         namespace: &str,
         permitted: Option<&[String]>,
     ) -> Applied {
-        match self.plan_registration(new, definitions, namespace) {
+        match self.plan_registration(new, definitions, namespace, FIRST_INSTANCES_MAX) {
             Ok(plan) => self.carry_out(at, plan, permitted),
             Err(why) => refused(with_status(400, why)),
         }
+    }
+
+    /// Applies `CatalogBatch`.
+    pub(in crate::state) fn apply_catalog_batch(
+        &mut self,
+        at: EntryPosition,
+        steps: &[CatalogStep],
+        namespace: &str,
+        permitted: Option<&[String]>,
+    ) -> Applied {
+        let (mut next, mut all) = (self.clone(), Applied::default());
+        for CatalogStep { registration, definitions, removal } in steps {
+            let plan = match registration {
+                Some(new) => next.plan_registration(new, definitions, namespace, BATCH_INSTANCES_MAX),
+                None => Ok(next.plan_removal(removal)),
+            };
+            let applied =
+                plan.map_or_else(|why| refused(with_status(400, why)), |it| next.carry_out(at, it, permitted));
+            if applied.result.is_refusal() {
+                return applied;
+            }
+            // The next step must find the instances of a removed node gone.
+            let applied = next.follow_nodes(at, applied);
+            all.touched.keys.extend(applied.touched.keys);
+            all.events.extend(applied.events);
+        }
+        *self = next;
+        all
     }
 
     /// Makes the changes of a plan, unless it affects a service whose key is not among `permitted`.

@@ -4,9 +4,10 @@
 
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 
 use crate::base::id::Index;
+use crate::base::service::CheckStatus;
 use crate::state::State;
 use crate::state::section::{Section, tag};
 use crate::state::weight::Weight;
@@ -40,6 +41,8 @@ impl ChecksRow {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reports {
     by_node: OrdMap<Arc<str>, Arc<NodeReport>>,
+    /// The IDs of the nodes with a check that does not pass.
+    troubled: OrdSet<Arc<str>>,
     /// The weight of the reports and of the instances' checks.
     pub(super) weight: usize,
     /// Index of the last `ServicesCheck`.
@@ -55,6 +58,10 @@ impl Reports {
     pub(super) fn set(&mut self, node_id: &Arc<str>, report: NodeReport) -> bool {
         let old = self.by_node.remove(node_id);
         self.weight -= old.as_deref().map_or(0, Weight::weight);
+        match report.checks.worst() {
+            CheckStatus::Passing => self.troubled.remove(node_id),
+            _ => self.troubled.insert(Arc::clone(node_id)),
+        };
         if !report.is_empty() {
             self.weight += report.weight();
             self.by_node.insert(Arc::clone(node_id), Arc::new(report));
@@ -122,6 +129,10 @@ fn restore_row(state: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {
 }
 
 impl Services {
+    pub(in crate::state) fn nodes_with_troubled_checks(&self) -> &OrdSet<Arc<str>> {
+        &self.reports.troubled
+    }
+
     fn restore_checks(&mut self, key: &str, checks: CheckList) -> Option<()> {
         let (key, index) = (Arc::clone(self.instances.key(key)?), self.instances.index());
         let old = self.remove(index, &key).filter(|old| old.checks.is_empty())?;
@@ -134,8 +145,8 @@ impl Services {
         let Some(publisher) = self.publishers.row_mut(node_id) else { return };
         let node = Arc::new(NodeView::clone(&publisher.node).with_checks(checks.clone()));
         Arc::make_mut(publisher).node = Arc::clone(&node);
-        let (keys, index) = (publisher.keys.clone(), self.instances.index());
-        for key in keys {
+        let (keys, index) = (publisher.members.clone(), self.instances.index());
+        for key in keys.keys().cloned() {
             if let Some(old) = self.remove(index, &key) {
                 self.insert(index, key, Instance { node: Arc::clone(&node), ..Instance::clone(&old) });
             }

@@ -43,8 +43,12 @@ fn row_of(instance: &Instance) -> Option<Vec<u8>> {
 fn restore_row(state: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {
     let malformed = d.error("a row of the services' details is repeated, or of an unknown instance");
     let DetailsRow { name, details } = DetailsRow::decode(d)?;
-    let (key, index) = (instance_key(&name), state.services_index());
+    let (key, index) = (Arc::<str>::from(instance_key(&name)), state.services_index());
     let old = state.services.remove(index, &key).filter(|old| old.details.is_none()).ok_or(malformed)?;
-    state.services.insert(index, key.into(), Instance { details: Some(Arc::new(details)), ..Instance::clone(&old) });
+    let new = Instance { details: Some(Arc::new(details)), ..Instance::clone(&old) };
+    let new = state.services.insert(index, Arc::clone(&key), new);
+    if let Some(publisher) = state.services.publishers.row_mut(&new.node.id) {
+        Arc::make_mut(publisher).members.put(&key, &new);
+    }
     Ok(())
 }

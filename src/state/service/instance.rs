@@ -168,6 +168,11 @@ impl Instance {
         self.is_listed() && self.kept == Kept::No
     }
 
+    /// Returns whether Consul's API may show a check of the instance that does not pass.
+    pub(crate) fn is_troubled(&self) -> bool {
+        !self.is_live() || self.warns()
+    }
+
     /// Returns the ID that Consul's API shows.
     pub(crate) fn consul_id(&self) -> &str {
         self.details.as_ref().map_or(&*self.spec.name.id, |details| &details.id)

@@ -14,6 +14,7 @@ pub(super) mod checks;
 pub(super) mod details;
 mod instance;
 mod lookup_cache;
+mod members;
 mod replay;
 pub(super) mod rows;
 mod scope;
@@ -29,6 +30,7 @@ use crate::base::id::Index;
 use crate::state::State;
 use crate::state::node::Node;
 use crate::state::table::Table;
+use crate::state::table::{Span, SpanRows};
 use crate::state::tombstones::Tombstones;
 use crate::state::weight::{SERVICE_BYTES, TAG_BYTES, UNCONFIRMED_BYTES, Weight};
 use crate::wire::entry::service::{InstanceName, InstanceSpec};
@@ -38,6 +40,8 @@ use self::checks::Reports;
 use self::instance::NodeView;
 pub(crate) use self::instance::{DRAINED, Instance, Kept, Status};
 use self::lookup_cache::LookupCache;
+use self::members::Members;
+pub(crate) use self::members::id_hash;
 pub(crate) use self::scope::Scope;
 use self::unconfirmed::Unconfirmed;
 pub(crate) use self::writes::NOT_FOUND;
@@ -127,8 +131,7 @@ struct Publisher {
     node: Arc<NodeView>,
     /// Index at which an instance was last published or deleted.
     revision: u64,
-    /// Keys of the instances, sorted.
-    keys: Vec<Arc<str>>,
+    members: Members,
 }
 
 /// The instances, with their indexes by node and by service.
@@ -142,6 +145,10 @@ pub(super) struct Services {
     by_name: OrdMap<Arc<str>, Service>,
     /// For each service with an unhealthy instance: whether it has a healthy one, and its key.
     impaired: OrdSet<(bool, Arc<str>)>,
+    /// The keys of the instances that [are troubled](Instance::is_troubled).
+    troubled: OrdSet<Arc<str>>,
+    /// After this index, none of those has changed, and no node has become troubled or ceased to be so.
+    pub(super) troubled_index: Index,
     /// For each service: its name in lower case, and its key.
     by_lower_name: OrdSet<(String, Arc<str>)>,
     /// Index at which the details of an instance were last set.
@@ -207,6 +214,10 @@ impl Services {
             let InstanceSpec { port, address, .. } = &instance.spec;
             self.unconfirmed.by_endpoint.insert((*port, Arc::clone(address), Arc::clone(&key)));
         }
+        if instance.is_troubled() {
+            self.troubled.insert(Arc::clone(&key));
+            self.troubled_index = self.troubled_index.max(index);
+        }
         let instance = Arc::new(instance);
         self.instances.put(index, key, Arc::clone(&instance));
         instance
@@ -220,6 +231,10 @@ impl Services {
         if instance.is_unconfirmed() {
             let InstanceSpec { port, address, .. } = &instance.spec;
             self.unconfirmed.by_endpoint.remove(&(*port, Arc::clone(address), Arc::<str>::from(key)));
+        }
+        if instance.is_troubled() {
+            self.troubled.remove(key);
+            self.troubled_index = self.troubled_index.max(index);
         }
         let name = &instance.spec.name;
         self.change_service(name, |service| {
@@ -289,7 +304,7 @@ impl State {
     pub(crate) fn service_overhead_bytes(&self) -> usize {
         let Services { weight, by_name, service_tags, unconfirmed, .. } = &self.services;
         let index_bytes = unconfirmed.by_endpoint.len() * UNCONFIRMED_BYTES;
-        weight + by_name.len() * SERVICE_BYTES + service_tags * TAG_BYTES + index_bytes
+        weight + by_name.len() * SERVICE_BYTES + service_tags * TAG_BYTES + index_bytes + self.meta_index_bytes()
     }
 
     /// Returns the index of the last change to any instance, or 0 if there was none.
@@ -307,6 +322,11 @@ impl State {
         self.services.instances.row(&instance_key(name))
     }
 
+    /// Returns the instances whose keys are in a span.
+    pub(crate) fn instances_in(&self, span: &Span) -> SpanRows<'_, &Arc<Instance>> {
+        self.services.instances.rows_in(span)
+    }
+
     /// Returns the instances in key order, starting at the first key at or after `from`.
     pub(crate) fn instances_from<'a>(&'a self, from: &str) -> impl Iterator<Item = &'a Arc<Instance>> + use<'a> {
         self.services.instances.rows_from(from)
@@ -322,7 +342,7 @@ impl State {
 
     /// Returns the instances of a node in key order.
     pub(crate) fn instances_on<'a>(&'a self, node_id: &str) -> impl Iterator<Item = &'a Arc<Instance>> + use<'a> {
-        let keys = self.services.publishers.row(node_id).into_iter().flat_map(|publisher| &publisher.keys);
+        let keys = self.services.publishers.row(node_id).into_iter().flat_map(|publisher| publisher.members.keys());
         keys.filter_map(|key| self.services.instances.row(key))
     }
 
@@ -358,6 +378,21 @@ impl State {
     pub(crate) fn services_from<'a>(&'a self, from: &str) -> impl Iterator<Item = &'a Service> + use<'a> {
         let range = (Bound::Included(Arc::<str>::from(from)), Bound::Unbounded);
         self.services.by_name.range::<_, Arc<str>>(range).map(|(_, service)| service)
+    }
+
+    /// Returns the services whose keys are in a span.
+    pub(crate) fn services_in(&self, span: &Span) -> SpanRows<'_, &Service> {
+        span.read(|range| self.services.by_name.range::<_, Arc<str>>(range).map(|(_, service)| service))
+    }
+
+    /// Returns the instances that [are troubled](Instance::is_troubled), in key order.
+    pub(crate) fn troubled_instances(&self) -> impl Iterator<Item = &Instance> {
+        self.services.troubled.iter().filter_map(|key| self.services.instances.row(key)).map(Arc::as_ref)
+    }
+
+    /// Returns the number of services and the number of their tags, in all namespaces.
+    pub(crate) fn service_and_tag_counts(&self) -> (usize, usize) {
+        (self.services.by_name.len(), self.services.service_tags)
     }
 
     /// Returns the services that have an unhealthy instance, first those without a healthy one.
@@ -402,9 +437,11 @@ impl State {
                     .with(self.liveness.contact(&node.id))
                     .with_checks(services.reports.checks_of(&node.id))
             );
-            assert!(!publisher.keys.is_empty() && publisher.keys.is_sorted());
-            for key in &publisher.keys {
+            assert!(publisher.members.keys().len() > 0 && publisher.members.keys().is_sorted());
+            for key in publisher.members.keys() {
                 let instance = services.instances.row(key).unwrap();
+                let hash = id_hash(instance.consul_id());
+                assert!(self.instances_within(&node.id, &[hash..=hash]).contains(&instance));
                 assert_eq!((&instance.node, &*instance_key(&instance.spec.name)), (&publisher.node, &**key));
                 assert!(self.namespace(&instance.spec.name.namespace).is_some());
                 assert!(instance.create_index <= instance.modify_index);
@@ -416,7 +453,7 @@ impl State {
         }
         assert_eq!((services.instances.len(), services.by_status), (rebuilt.instances.len(), rebuilt.by_status));
         assert_eq!((&services.by_name, &services.impaired), (&rebuilt.by_name, &rebuilt.impaired));
-        assert_eq!(services.by_lower_name, rebuilt.by_lower_name);
+        assert_eq!((&services.by_lower_name, &services.troubled), (&rebuilt.by_lower_name, &rebuilt.troubled));
         assert_eq!(services.by_namespace, rebuilt.by_namespace);
         assert_eq!(services.unconfirmed.by_endpoint, rebuilt.unconfirmed.by_endpoint);
         assert_eq!(services.stand_ins, self.instances_from("").filter(|instance| self.stands_in(instance)).count());

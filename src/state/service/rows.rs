@@ -13,7 +13,7 @@ use crate::wire::entry::service::InstanceSpec;
 use crate::wire::msgpack::{Decoder, Msg, Result as Decoded};
 use crate::wire_structs;
 
-use super::{Instance, Kept, NodeView, Publisher, Services, instance_key};
+use super::{Instance, Kept, Members, NodeView, Publisher, Services, instance_key};
 
 wire_structs! {
     /// A node's instances.
@@ -51,7 +51,7 @@ pub(in crate::state) const SECTION: Section = Section {
     restore_row,
     restore_index: |state, index| {
         state.services.instances.touch(index);
-        state.services.changes = Tombstones::after(index);
+        (state.services.changes, state.services.troubled_index) = (Tombstones::after(index), index);
     },
     reconcile: |restored, current, restore| {
         restored.services.instances.mark_restored(&current.services.instances, restore, |row| &mut row.modify_index);
@@ -94,6 +94,7 @@ fn restore_row(state: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {
         && state.services.publishers.last().is_none_or(|(last, _)| *last < row.node_id);
     let node = state.node(&row.node_id).filter(|_| is_valid).ok_or(malformed)?;
     let node = Arc::new(NodeView::of(node, row.is_drained));
+    let mut members = Members::default();
     for (key, InstanceRow { since, reported_at, create_index, modify_index, spec }) in keys.iter().zip(row.instances) {
         let instance = Instance {
             spec,
@@ -106,10 +107,10 @@ fn restore_row(state: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {
             create_index,
             modify_index,
         };
-        state.services.insert(Index(0), Arc::clone(key), instance);
+        members.put(key, &state.services.insert(Index(0), Arc::clone(key), instance));
     }
     let node_id = Arc::clone(&node.id);
-    state.services.publishers.put(Index(0), node_id, Arc::new(Publisher { node, revision: row.revision, keys }));
+    state.services.publishers.put(Index(0), node_id, Arc::new(Publisher { node, revision: row.revision, members }));
     Ok(())
 }
 
@@ -120,7 +121,7 @@ impl Services {
         let node = Arc::new(NodeView::clone(&publisher.node).with(contact));
         Arc::make_mut(publisher).node = Arc::clone(&node);
         let index = self.instances.index();
-        for (nth, key) in publisher.keys.clone().into_iter().enumerate() {
+        for (nth, key) in publisher.members.clone().keys().cloned().enumerate() {
             let Some(old) = self.remove(index, &key) else { continue };
             let kept = kept_from.get(nth).copied().flatten().map_or(Kept::No, Kept::Listed);
             self.insert(index, key, Instance { node: Arc::clone(&node), kept, ..Instance::clone(&old) });
@@ -134,6 +135,6 @@ impl Services {
         let lowered = |row: &Instance| Instance { kept: row.kept.with_index(most.0), ..row.clone() };
         self.instances.lower(most, |row| (row.kept.heard_index() > Some(most.0)).then(|| lowered(row)));
         self.publishers.lower(most, |publisher| Some(Publisher { revision: most.0, ..publisher.clone() }));
-        self.changes = Tombstones::after(most);
+        (self.changes, self.troubled_index) = (Tombstones::after(most), most);
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::base::service::CheckStatus;
 use crate::state::events::{self, Event, Payload};
 use crate::state::node::Node;
 use crate::state::node::table::NOT_FOUND as NODE_NOT_FOUND;
@@ -12,7 +13,7 @@ use crate::wire::entry::check::{CheckList, NodeReport};
 use crate::wire::entry::liveness::{Contact, LivenessUpdate};
 use crate::wire::entry::service::{InstanceDetails, InstanceName, InstanceSpec, ServicesUpdate};
 
-use super::{Instance, Kept, NodeView, Publisher, Scope, Services, instance_key, service_key};
+use super::{Instance, Kept, Members, NodeView, Publisher, Scope, Services, instance_key, service_key};
 
 /// Nomad's error for an unknown instance.
 pub(crate) const NOT_FOUND: &str = "service registration not found";
@@ -137,12 +138,12 @@ impl<'a> Change<'a> {
     }
 
     /// Stores the keys of a node's instances after its set has changed.
-    fn set_keys(&mut self, node: Arc<NodeView>, keys: Vec<Arc<str>>) {
+    fn set_members(&mut self, node: Arc<NodeView>, members: Members) {
         let (index, id) = (self.at.index, Arc::clone(&node.id));
-        if keys.is_empty() {
+        if members.keys().len() == 0 {
             self.services.publishers.remove(index, &id);
         } else {
-            self.services.publishers.put(index, id, Arc::new(Publisher { node, revision: index.0, keys }));
+            self.services.publishers.put(index, id, Arc::new(Publisher { node, revision: index.0, members }));
         }
     }
 
@@ -157,7 +158,7 @@ impl<'a> Change<'a> {
         } else if contact != Contact::MassSilent {
             return;
         }
-        for key in &publisher.keys {
+        for key in publisher.members.keys() {
             let Some(old) = self.services.instances.row(key) else { continue };
             let kept = if contact == Contact::MassSilent { kept(key, old) } else { Kept::No };
             if old.node != publisher.node || old.kept != kept {
@@ -169,12 +170,15 @@ impl<'a> Change<'a> {
     /// Replaces the report about a node, and wakes the queries that show it.
     fn set_report(&mut self, node_id: &Arc<str>, report: NodeReport) {
         let is_empty = report.is_empty();
+        if report.checks.worst() != CheckStatus::Passing {
+            self.services.troubled_index = self.at.index;
+        }
         if !self.services.reports.set(node_id, report) && is_empty {
             return;
         }
         self.services.instances.touch(self.at.index);
         self.scopes.insert(Scope::node(node_id));
-        for key in self.services.publishers.row(node_id).iter().flat_map(|publisher| &publisher.keys) {
+        for key in self.services.publishers.row(node_id).iter().flat_map(|publisher| publisher.members.keys()) {
             self.scopes.extend(self.services.instances.row(key).into_iter().flat_map(|one| Scope::around(one, false)));
         }
     }
@@ -182,13 +186,16 @@ impl<'a> Change<'a> {
     fn remove_node(&mut self, node_id: &Arc<str>) {
         self.set_report(node_id, NodeReport::default());
         if let Some(publisher) = self.services.publishers.remove(self.at.index, node_id) {
-            publisher.keys.iter().for_each(|key| self.remove(key));
+            publisher.members.keys().for_each(|key| self.remove(key));
         }
     }
 
     /// Reports the unconfirmed instances that were written, and those whose service has lost its last live instance or
     /// has one again. The rows of the latter do not change.
     fn report_unconfirmed(&mut self) {
+        if !self.stood_in.is_empty() {
+            self.services.troubled_index = self.at.index;
+        }
         let services = &*self.services;
         let stands_in = |key: &str| services.by_name.get(key).is_some_and(|it| it.counts.has_only_unconfirmed());
         let turned = self.stood_in.iter().filter(|(key, before)| stands_in(key) != **before).map(|(key, _)| key);
@@ -238,11 +245,11 @@ impl State {
         {
             return refused(OUTDATED);
         }
-        let (mut view, mut keys): (_, BTreeSet<Arc<str>>) = match self.services.publishers.row(&node.id) {
-            Some(publisher) => (Arc::clone(&publisher.node), publisher.keys.iter().cloned().collect()),
+        let (mut view, mut members) = match self.services.publishers.row(&node.id) {
+            Some(publisher) => (Arc::clone(&publisher.node), publisher.members.clone()),
             None => {
                 let first = NodeView::first_of(node).with(self.liveness.contact(&node.id));
-                (Arc::new(first.with_checks(self.services.reports.checks_of(&node.id))), BTreeSet::new())
+                (Arc::new(first.with_checks(self.services.reports.checks_of(&node.id))), Members::default())
             }
         };
         if results.is_some() {
@@ -261,26 +268,30 @@ impl State {
         }
         for key in update.remove.iter().map(instance_key) {
             change.remove(&key);
-            keys.remove(key.as_str());
+            members.remove(&key);
         }
         for spec in &update.put {
-            let key: Arc<str> = instance_key(&spec.name).into();
+            let key = instance_key(&spec.name);
+            let key = change.services.instances.key(&key).map_or_else(|| key.into(), Arc::clone);
             let (spec, node) = (spec.clone(), Arc::clone(&view));
             let details = details.and_then(|all| all.get(&*spec.name.id)).cloned().map(Arc::new);
+            let may_have_new_id = details.is_some() || change.services.instances.key(&key).is_none();
             let checks = checks.and_then(|all| all.get(&*spec.name.id)).cloned().unwrap_or_default();
             change.publish(
                 &key,
                 Instance { spec, details, checks, node, reported_at: at.date_unix_nanos, ..Instance::default() },
             );
-            keys.replace(key);
+            if let Some(stored) = change.services.instances.row(&key).filter(|_| may_have_new_id) {
+                members.put(&key, stored);
+            }
         }
         // The other instances follow the node's checks.
-        for key in keys.iter().filter(|_| report.flatten().is_some()) {
+        for key in members.keys().take_while(|_| report.flatten().is_some()) {
             if let Some(old) = change.services.instances.row(key).filter(|old| old.node != view).cloned() {
                 change.publish(key, Instance { node: Arc::clone(&view), ..Instance::clone(&old) });
             }
         }
-        change.set_keys(view, keys.into_iter().collect());
+        change.set_members(view, members);
         change.finish(Applied::default())
     }
 
@@ -291,8 +302,9 @@ impl State {
         let Some(publisher) = publisher.cloned() else { return refused(NOT_FOUND) };
         let mut change = Change::new(&mut self.services, at);
         change.remove(&key);
-        let others = publisher.keys.iter().filter(|other| ***other != *key).cloned().collect();
-        change.set_keys(Arc::clone(&publisher.node), others);
+        let mut others = publisher.members.clone();
+        others.remove(&key);
+        change.set_members(Arc::clone(&publisher.node), others);
         change.finish(Applied::default())
     }
 
@@ -313,7 +325,8 @@ impl State {
         let services = &*change.services;
         let mut displaced = services.displaced_among(&kept);
         let publishers = updates.iter().filter_map(|(node, _)| services.publishers.row(&node.id));
-        let keys = publishers.filter(|publisher| publisher.node.is_live()).flat_map(|publisher| &publisher.keys);
+        let keys =
+            publishers.filter(|publisher| publisher.node.is_live()).flat_map(|publisher| publisher.members.keys());
         displaced.extend(keys.filter_map(|key| services.instances.row(key)).flat_map(|it| services.displaced_by(it)));
         change.drop_unconfirmed(&displaced);
         change.finish(Applied::default())

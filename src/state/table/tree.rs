@@ -141,9 +141,38 @@ impl<T> Tree<T> {
     pub(super) fn under<'a>(&'a self, prefix: &str, from: &str) -> impl Iterator<Item = &'a Arc<T>> + use<'a, T> {
         // No text contains the byte 0xff, so this is above all keys with the prefix and below all later ones.
         let above: SmallVec<[u8; 64]> = prefix.bytes().chain([0xff]).collect();
-        let end = self.range_of_bytes(&above).next().map_or(std::ptr::null(), |(key, _)| std::ptr::from_ref(key));
-        let rows = self.range_of_bytes(from.max(prefix).as_bytes().min(&above));
-        rows.take_while(move |(key, _)| !std::ptr::eq(*key, end)).map(|(_, row)| row)
+        self.between(from.max(prefix).as_bytes().min(&above), &above)
+    }
+
+    /// Returns the rows whose keys are at least `from` and less than `below`, which must not be less than `from`.
+    pub(super) fn between<'a>(&'a self, from: &[u8], below: &[u8]) -> impl Iterator<Item = &'a Arc<T>> + use<'a, T> {
+        let end = self.range_of_bytes(below).next().map_or(std::ptr::null(), |(key, _)| std::ptr::from_ref(key));
+        self.range_of_bytes(from).take_while(move |(key, _)| !std::ptr::eq(*key, end)).map(|(_, row)| row)
+    }
+
+    /// Like [`Tree::between`], in descending order.
+    pub(super) fn between_descending<'a>(
+        &'a self,
+        from: &[u8],
+        below: &[u8],
+    ) -> impl Iterator<Item = &'a Arc<T>> + use<'a, T> {
+        let end = self.range_below(from).next_back().map_or(std::ptr::null(), |(key, _)| std::ptr::from_ref(key));
+        self.range_below(below).rev().take_while(move |(key, _)| !std::ptr::eq(*key, end)).map(|(_, row)| row)
+    }
+
+    /// Returns the rows whose keys are less than `below`.
+    fn range_below(&self, below: &[u8]) -> Range<'_, T> {
+        let (mut node, mut runs) = (&*self.root, SmallVec::new());
+        loop {
+            let count = node.count_through(below);
+            let Some(Slot::Child(child)) = node.slots[..count].last() else {
+                let is_exact = node.keys[..count].last().is_some_and(|key| key.as_bytes() == below);
+                runs.insert(0, node.keys.iter().zip(&node.slots[..count - usize::from(is_exact)]));
+                return Range { runs };
+            };
+            runs.insert(0, node.keys.iter().zip(&node.slots[..count - 1]));
+            node = child;
+        }
     }
 
     fn range_of_bytes(&self, from: &[u8]) -> Range<'_, T> {

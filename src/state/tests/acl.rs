@@ -248,7 +248,7 @@ fn policies_are_upserted_and_deleted() {
         (vec!["ACLPolicy ACLPolicyUpserted p".to_owned()], true)
     );
     let first = Arc::clone(world.state.policy("p").unwrap());
-    let acl = Acl { management: false, policies: vec![Arc::clone(&first.rules)] };
+    let acl = Acl::of(vec![Arc::clone(&first.rules)]);
     assert!(acl.allows_variable("default", "x", VarCapability::Read));
     assert_eq!((first.body.create_index, first.body.modify_index), (2, 2));
     world.apply(policy("o", ""));
@@ -264,7 +264,7 @@ fn policies_are_upserted_and_deleted() {
     assert_eq!(world.apply(Command::AclDeletePolicies { names: owned(&["p"]) }), Applied::default());
     assert_eq!(world.state.token("a").unwrap().body.policies, Some(owned(&["p"])), "the name stays");
     world.apply(policy("unreadable", "node {"));
-    let acl = Acl { management: false, policies: vec![Arc::clone(&world.state.policy("unreadable").unwrap().rules)] };
+    let acl = Acl::of(vec![Arc::clone(&world.state.policy("unreadable").unwrap().rules)]);
     assert!(!acl.node_read());
 }
 

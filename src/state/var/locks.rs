@@ -10,6 +10,7 @@ use crate::state::secret::conversion::Conversion;
 use crate::state::secret::copies::Holder;
 use crate::state::secret::same_secret_text;
 use crate::state::table::EntryPosition;
+use crate::state::table::Span;
 use crate::state::var::table::{Vars, key_of};
 use crate::state::var::{Var, VarLock};
 use crate::state::{Applied, refused};
@@ -50,6 +51,10 @@ impl Locks {
     /// Returns the keys of the locked variables, in order.
     pub(in crate::state) fn keys(&self) -> impl Iterator<Item = &Arc<str>> {
         self.by_key.keys()
+    }
+
+    pub(super) fn keys_in<'a>(&'a self, span: &Span) -> impl Iterator<Item = &'a Arc<str>> + use<'a> {
+        span.read(|range| self.by_key.range::<_, Arc<str>>(range)).map(|(key, _)| key)
     }
 
     /// Returns the keys with the times at which they are due, in key order.

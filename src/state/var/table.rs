@@ -14,6 +14,7 @@ use imbl::OrdMap;
 use crate::base::id::Index;
 use crate::state::events::{Event, Payload, TOPIC_VARIABLE, VARIABLE_UPDATED};
 use crate::state::table::{EntryPosition, Table};
+use crate::state::table::{Span, SpanRows};
 use crate::state::tombstones::Tombstones;
 use crate::state::var::fences::Fences;
 use crate::state::var::floor::Exemption;
@@ -233,6 +234,11 @@ impl State {
         self.vars.row(namespace, path)
     }
 
+    /// Returns the variables whose keys are in a span.
+    pub(crate) fn vars_in(&self, span: &Span) -> SpanRows<'_, &Arc<Var>> {
+        self.vars.table.rows_in(span)
+    }
+
     /// Returns the variables ordered by namespace and path, starting at or after the given ones. The iterator runs to
     /// the end of the table: the caller must stop at the end of a namespace or prefix.
     pub(crate) fn vars_from<'a>(
@@ -241,16 +247,6 @@ impl State {
         path: &str,
     ) -> impl DoubleEndedIterator<Item = &'a Arc<Var>> + use<'a> {
         self.vars.table.rows_from(&key_of(namespace, path))
-    }
-
-    /// Returns the variables of a namespace with this path prefix, starting at or after a namespace and path.
-    pub(crate) fn vars_under<'a>(
-        &'a self,
-        namespace: &str,
-        prefix: &str,
-        from: (&str, &str),
-    ) -> impl Iterator<Item = &'a Arc<Var>> + use<'a> {
-        with_key(namespace, prefix, |prefix| self.vars.table.rows_under(prefix, &key_of(from.0, from.1)))
     }
 
     /// Returns whether more than `most` variables of a namespace have this path prefix.
@@ -286,6 +282,11 @@ impl State {
     /// Returns the locked variables, ordered by namespace and path.
     pub(crate) fn locked_vars(&self) -> impl Iterator<Item = &Arc<Var>> {
         self.vars.locks.keys().filter_map(|key| self.vars.table.row(key))
+    }
+
+    /// Returns the locked variables whose keys are in a span.
+    pub(crate) fn locked_vars_in<'a>(&'a self, span: &Span) -> impl Iterator<Item = &'a Arc<Var>> + use<'a> {
+        self.vars.locks.keys_in(span).filter_map(|key| self.vars.table.row(key))
     }
 
     /// Returns the number of fences that are kept for removed variables.

@@ -250,6 +250,12 @@ wire_structs! {
             /// The checks of holdfast's agent, which `Passing` and `Reason` of each instance sum up.
             #[doc(hidden)]
             checks: Option<super::node_agent::PublishedChecks> = "HoldfastChecks" if feature = "core",
+            /// For Holdfast.ServicePublishPart, the first and the last hash of each range of instances that it replaces.
+            #[doc(hidden)]
+            covered: Vec<u64> = "HoldfastCovered",
+            /// The revision that the node's instances must have for such a part.
+            #[doc(hidden)]
+            revision: Option<u64> = "HoldfastRevision",
         }
     }
 
@@ -276,6 +282,12 @@ wire_structs! {
             /// The encoded `OwnRights` of the service token, if the servers have stored the checks or marked them as omitted.
             #[doc(hidden)]
             own_rights: Raw = "HoldfastOwnRights",
+            /// The revision of the node's instances before the call, if the servers take Holdfast.ServicePublishPart.
+            #[doc(hidden)]
+            revision: Option<u64> = "HoldfastRevision",
+            /// Whether the instances were not published, because the stored ones differ too much from what the agent knows.
+            #[doc(hidden)]
+            is_outdated: bool = "HoldfastOutdated",
         }
     }
 }

@@ -42,6 +42,16 @@ wire_structs! {
         notes: String = "Notes",
     }
 
+    /// One change of a batch: a registration, or else a removal.
+    pub struct CatalogStep {
+        /// The objects to add or to replace.
+        registration: Option<CatalogRegistration> = "Registration",
+        /// For each check of the registration, a JSON object or an empty text.
+        definitions: Vec<String> = "Definitions",
+        /// The object to remove.
+        removal: CatalogRemoval = "Removal",
+    }
+
     /// Adds to a node without an agent, which is created if need be. The node keeps all else.
     pub struct CatalogRegistration {
         /// Name of the node, in any letter case.

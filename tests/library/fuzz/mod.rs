@@ -503,7 +503,7 @@ fn policy_parser_survives_fuzzing() {
     fuzz("policies", &samples, |input| {
         if let Ok(rules) = Rules::parse(&String::from_utf8_lossy(input)) {
             json::to_json(&rules.to_rules_json().0, &mut String::new()).unwrap();
-            let acl = Acl { management: false, policies: vec![Arc::new(rules)] };
+            let acl = Acl::of(vec![Arc::new(rules)]);
             acl.allows_variable("dev-1", "app/x", VarCapability::Read);
         }
     });

@@ -19,7 +19,9 @@ use holdfast::internal::base::id::{Index, Term};
 use holdfast::internal::state::snapshot::nomad_rows as peer_rows;
 use holdfast::internal::state::var::VarOutcome;
 use holdfast::internal::state::{ApplyResult, State, snapshot};
-use holdfast::internal::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval};
+use holdfast::internal::wire::entry::catalog::{
+    CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval, CatalogStep,
+};
 use holdfast::internal::wire::entry::check::{CheckList, NodeReport};
 use holdfast::internal::wire::entry::consul_acl::{
     ConsulAclChanges, ConsulLink, ConsulNodeIdentity, ConsulPolicy, ConsulRole, ConsulServiceIdentity, ConsulTemplate,
@@ -182,6 +184,7 @@ pub fn entries() -> Vec<Entry> {
     log.push(Command::ServersMayReturn { ids: names(&["b", "a"]) });
     restore_without_acls(&mut log);
     logins(&mut log);
+    catalog_batches(&mut log);
     log.entries
 }
 
@@ -1321,4 +1324,27 @@ fn logins(log: &mut Log) {
     log.push(Command::RestoreBegin(RestoreBegin { id: 108, total_bytes: saved.len() as u64 }));
     log.push(Command::RestoreChunk(RestoreChunk { id: 108, offset: 0, bytes: Bytes(saved) }));
     log.push(Command::RestoreFinish { end, min_index: 0 });
+}
+
+/// A batch that is refused as a whole, one that removes a node and adds it anew, and one beyond the older commands' limit.
+fn catalog_batches(log: &mut Log) {
+    let add = |node: &str, id: usize| {
+        let (mut new, mut step) = (*catalog_registration(node, "192.0.2.109", "passing"), CatalogStep::default());
+        new.instance.iter_mut().for_each(|instance| instance.details.id = format!("db{id}"));
+        new.checks.retain(|_| id <= 1);
+        step.registration = Some(new);
+        step
+    };
+    // The older command begins the section of these nodes.
+    let registration = catalog_registration("first", "192.0.2.109", "passing");
+    log.push(Command::CatalogRegister { registration, namespace: "default".into(), permitted: None });
+    let mut removal = CatalogStep::default();
+    removal.removal.node = "batch".into();
+    let (refused, anew) = (vec![add("batch", 1), add("other", 0)], vec![add("batch", 2), removal, add("batch", 1)]);
+    for steps in [refused, anew, (2..=257).map(|id| add("batch", id)).collect()] {
+        log.push(Command::CatalogBatch { steps, namespace: "default".into(), permitted: None });
+    }
+    let registration = Box::new(add("batch", 258).registration.unwrap_or_default());
+    log.push(Command::CatalogRegister { registration, namespace: "default".into(), permitted: None });
+    log.push(Command::NodeDeregister { node_ids: names(&["id-of-batch"]) });
 }

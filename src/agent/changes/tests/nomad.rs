@@ -14,7 +14,7 @@ fn a_refused_instance_of_nomads_is_hidden_and_removed_after_an_hour() {
     let refuse = |rig: &mut Rig, ids: &[String]| {
         let now = rig.now;
         rig.agent.change_checks(now, |checks| {
-            checks.set_refused(now, ids);
+            checks.set_refused(now, &ids.iter().cloned().collect());
             false
         });
         let request = AgentServiceRequest { action: action::LIST_SERVICES.into(), ..Default::default() };

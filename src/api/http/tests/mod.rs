@@ -264,6 +264,9 @@ const NOT_OVER_HTTP: &[&str] = &[
     "Holdfast.NodeHolder",
     "Holdfast.NodePing",
     "Holdfast.ServicePublish",
+    "Holdfast.ServicePublishPart",
+    // Only the import calls this.
+    "Holdfast.CatalogBatch",
     "Namespace.GetNamespaces",
     "Node.BatchDeregister",
     "Node.EmitEvents",

@@ -23,8 +23,6 @@ const NAMESAKES_MAX: usize = 128;
 pub(super) struct Watched {
     scopes: Vec<Scope>,
     nodes: Nodes,
-    /// Whether it shows the liveness or the checks of nodes that may have no instance, and so are in no scope.
-    has_agents: bool,
 }
 
 /// The nodes whose addresses or metadata a query shows or selects by.
@@ -34,6 +32,10 @@ enum Nodes {
     OfInstances,
     /// The nodes that share a name, since one of them may hide the instances of another.
     Namesakes,
+    /// The nodes and the servers that have the query's name or ID.
+    Named,
+    /// The nodes and the instances that are troubled, and the servers.
+    Troubled,
     /// All nodes and the servers.
     All,
 }
@@ -46,9 +48,10 @@ impl Catalog<'_> {
         let (scopes, nodes) = match self.view {
             view::SERVICES if self.filter.is_none() && !has_meta => (vec![Scope::names(namespace)], Nodes::Namesakes),
             view::SERVICES => (vec![Scope::all(namespace, "")], Nodes::All),
+            view::CHECKS if self.shows_only_trouble() => (Vec::new(), Nodes::Troubled),
             view::NODES | view::CHECKS | view::MEMBERS | view::NODE_ENDPOINTS => (Vec::new(), Nodes::All),
             view::NODE | view::NODE_SERVICES | view::NODE_HEALTH => {
-                (self.named_machines().filter_map(of_node).collect(), Nodes::All)
+                (self.named_machines().filter_map(of_node).collect(), Nodes::Named)
             }
             _ => {
                 let own = if self.args.passing { Scope::listed(namespace, name) } else { Scope::all(namespace, name) };
@@ -62,14 +65,33 @@ impl Catalog<'_> {
                 (scopes, nodes)
             }
         };
-        Watched { scopes, nodes, has_agents: matches!(self.view, view::CHECKS | view::NODE_HEALTH) }
+        Watched { scopes, nodes }
+    }
+
+    /// Whether the query may show nothing of a change to what it watches, apart from its filter.
+    pub(super) fn is_selective(&self) -> bool {
+        if self.args.query.min_query_index == 0 {
+            return false;
+        }
+        let is_of_many = matches!(self.view, view::SERVICES | view::NODES | view::CHECKS | view::MEMBERS);
+        !self.args.tags.is_empty()
+            || !self.args.node_meta.is_empty()
+            || self.shows_only_trouble()
+            || (is_of_many && !self.access.acl.reads_whole_catalog(self.namespace))
+    }
+
+    /// Returns the names of the machines that the query's name or ID may stand for.
+    fn machine_names(&self) -> impl Iterator<Item = &str> {
+        let name = self.args.name.as_str();
+        let of_server = self.ctx.servers.iter().find(|it| it.id == name).map(|it| &*it.name);
+        [Some(name), self.state.node(name).map(|node| &*node.name), of_server].into_iter().flatten()
     }
 
     /// Returns the index of a reply, which is the same for all names so that it never falls.
     pub(super) fn index(&self, watched: &Watched) -> Index {
         let state = self.state;
         let index = state.services_index().max(self.access.changed_at(state));
-        let has_liveness = matches!(watched.nodes, Nodes::Namesakes | Nodes::All) || self.lists_unhealthy();
+        let has_liveness = !matches!(watched.nodes, Nodes::None | Nodes::OfInstances) || self.lists_unhealthy();
         let index = if has_liveness { index.max(state.liveness_index()) } else { index };
         match watched.nodes {
             Nodes::None => index,
@@ -94,8 +116,6 @@ impl Catalog<'_> {
         let is_newer = |id: &str| state.node(id).is_some_and(|node| node.modify_index > seen.0);
         self.access.changed_at(state) > seen
             || watched.scopes.iter().any(|scope| state.services_changed(scope, seen))
-            || (watched.has_agents && state.liveness_index() > seen)
-            || (self.view == view::CHECKS && state.services_index() > seen)
             || self.has_replacement_changed(seen)
             || match watched.nodes {
                 Nodes::None => false,
@@ -103,8 +123,24 @@ impl Catalog<'_> {
                     state.nodes_index() > seen && self.tagged_instances().any(|it| is_newer(&it.node.id))
                 }
                 Nodes::Namesakes => self.have_namesakes_changed(seen),
+                Nodes::Named => {
+                    state.servers_index() > seen
+                        || state.was_node_removed(&self.args.name, seen)
+                        || self.machine_names().any(|name| state.has_machine_changed(name, seen))
+                }
+                Nodes::Troubled => {
+                    // A node takes the place of the server with its name.
+                    let mut failed = self.ctx.servers.iter().filter(|it| it.status != ServerStatus::Alive);
+                    state.servers_index() > seen
+                        || state.has_trouble_changed(seen)
+                        || state.has_namesake_come_or_gone(seen)
+                        || failed.any(|server| state.has_machine_changed(&server.name, seen))
+                        || (!self.args.node_meta.is_empty() && state.nodes_index() > seen)
+                }
                 Nodes::All => {
-                    state.nodes_index().max(state.servers_index()) > seen || state.has_namesake_come_or_gone(seen)
+                    state.nodes_index().max(state.servers_index()) > seen
+                        || state.has_namesake_come_or_gone(seen)
+                        || (self.view == view::CHECKS && state.services_index().max(state.liveness_index()) > seen)
                 }
             }
     }
@@ -163,13 +199,25 @@ impl Catalog<'_> {
         let watches_names = watched.nodes == Nodes::Namesakes || self.may_hide_instances();
         let has_namesakes = watched.nodes == Nodes::Namesakes && self.state.has_namesakes();
         keys.extend(watches_names.then(WatchKey::nodes));
-        keys.extend((watched.has_agents || has_namesakes).then(WatchKey::agents));
+        keys.extend((self.view == view::CHECKS || has_namesakes).then(WatchKey::agents));
         let count = || self.named_services().map(|service| service.counts.all()).sum::<usize>();
         match watched.nodes {
             Nodes::None | Nodes::Namesakes => {}
             Nodes::OfInstances if count() > WATCHED_NODES_MAX => keys.push(WatchKey::nodes()),
             Nodes::OfInstances => keys.extend(self.tagged_instances().map(|it| WatchKey::node(&it.node.id))),
-            Nodes::All => keys.extend([WatchKey::nodes(), WatchKey::servers()]),
+            Nodes::Named => {
+                keys.extend([WatchKey::node(&self.args.name), WatchKey::servers()]);
+                for name in self.machine_names() {
+                    // A node that is renamed touches only the key of its ID and that of its new name.
+                    let mut ids = self.state.nodes_named(name).map(|node| WatchKey::node(&node.id));
+                    keys.extend(
+                        [Some(WatchKey::machine(name)), ids.next(), ids.next().map(|_| WatchKey::nodes())]
+                            .iter()
+                            .flatten(),
+                    );
+                }
+            }
+            Nodes::Troubled | Nodes::All => keys.extend([WatchKey::nodes(), WatchKey::servers()]),
         }
         keys.sort_unstable();
         keys.dedup();

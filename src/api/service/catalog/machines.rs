@@ -11,7 +11,6 @@ use crate::state::State;
 use crate::state::node::{Node, NodeStatus};
 use crate::state::service::{Instance, Status};
 use crate::wire::entry::liveness::Contact;
-use crate::wire::msgpack::Decoder;
 
 /// Returns whether a node has an agent. Only such a node has the check `serfHealth`, and is in `agent/members`.
 pub(super) fn has_agent(node: &Node) -> bool {
@@ -70,12 +69,7 @@ impl<'a> Machine<'a> {
         self.status(state) != ServerStatus::Alive && state.nodes_named(self.name()).any(|node| is_better(node))
     }
 
-    /// Returns every machine once, apart from the replaced ones.
-    pub(super) fn all(state: &'a State, ctx: &'a Ctx) -> impl Iterator<Item = Machine<'a>> + use<'a> {
-        Machine::among(state.nodes_from(""), state, ctx)
-    }
-
-    /// Like [`Machine::all`], for only these nodes and for the servers that have no node.
+    /// Returns these nodes apart from the replaced ones, and the servers that have no node.
     pub(super) fn among<I: Iterator<Item = &'a Arc<Node>>>(
         nodes: I,
         state: &'a State,
@@ -135,8 +129,7 @@ impl<'a> Machine<'a> {
     }
 
     fn pairs(self, field: &'static str) -> impl Iterator<Item = (&'a str, &'a str)> {
-        let mut d = Decoder::new(self.node.and_then(|node| node.field(field)).unwrap_or_default());
-        (0..d.map().ok().flatten().unwrap_or(0)).map_while(move |_| Some((d.str().ok()?, d.str().ok()?)))
+        self.node.into_iter().flat_map(move |node| node.pairs(field))
     }
 
     pub(super) fn has_meta(self, wanted: &BTreeMap<String, String>) -> bool {

@@ -12,7 +12,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, body, coded};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_selection, body, coded};
 use crate::api::auth::access::{Authorization, consul_access};
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
@@ -25,6 +25,7 @@ use crate::state::State;
 use crate::state::acl::rules::Acl;
 use crate::state::node::Node;
 use crate::state::service::{Instance, Service, service_key};
+use crate::state::table::SpanRows;
 use crate::wire::body::catalog::{CatalogRequest, SERVERS_SERVICE, UNCHANGED, VERSION, view};
 use crate::wire::body::query::QueryMeta;
 use crate::wire::body::registration::{AgentServiceRequest, ServiceRights, action};
@@ -106,7 +107,14 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let watched = catalog.watched();
     let changes = (catalog.index(&watched), |seen| catalog.has_changed(&watched, seen));
     let answer = |meta| catalog.answer(&dated(meta, request, ctx)?);
-    blocking_on_part(request, ctx, &args.query, changes, || catalog.keys(&watched), answer)
+    blocking_on_selection(
+        request,
+        ctx,
+        (&args.query, catalog.is_selective()),
+        changes,
+        || catalog.keys(&watched),
+        answer,
+    )
 }
 
 /// Whether the caller gets an answer about a name in lower case. Consul's policies may allow only the stored spelling.
@@ -123,6 +131,11 @@ fn may_ask(acl: &Acl, view: &str, name: &str, state: &State, ctx: &Ctx) -> bool 
         }
         _ => true,
     }
+}
+
+/// Whether only troubled nodes and instances have checks with this status.
+pub(in crate::api) fn shows_only_trouble(status: &str) -> bool {
+    !["any", CheckStatus::Passing.as_str()].iter().any(|word| word.eq_ignore_ascii_case(status))
 }
 
 /// A query whose name is in lower case.
@@ -172,10 +185,13 @@ impl<'a> Catalog<'a> {
         self.services_named(&self.args.name)
     }
 
-    /// Returns the instances of a service, without the unhealthy ones of replaced nodes.
-    fn current_instances_of(&self, service: &'a Service) -> impl Iterator<Item = &'a Instance> + use<'a> {
-        let state = self.state;
-        state.instances_of(service).filter(move |it| it.may_be_returned() || !Machine::of(it, state).is_replaced(state))
+    /// Whether an instance is anything but an unhealthy one of a replaced node.
+    fn is_current(&self, instance: &Instance) -> bool {
+        instance.may_be_returned() || !Machine::of(instance, self.state).is_replaced(self.state)
+    }
+
+    fn current_instances_of(&self, service: &'a Service) -> impl Iterator<Item = &'a Instance> {
+        self.state.instances_of(service).filter(|it| self.is_current(it))
     }
 
     /// Like [`Catalog::current_instances_of`], for those that the caller may see.
@@ -218,10 +234,48 @@ impl<'a> Catalog<'a> {
         self.named_servers().into_iter().filter(is_wanted).map(Provider::Server)
     }
 
+    /// Returns the nodes that may have the query's `node-meta`, unless it has none.
+    fn nodes_by_meta(&self) -> Option<Vec<&'a Arc<Node>>> {
+        let pairs = self.args.node_meta.iter().map(|(key, value)| (&**key, &**value));
+        self.state.nodes_with_meta(pairs, usize::MAX)
+    }
+
+    /// Whether the query is for checks with a status that only troubled nodes and instances have.
+    fn shows_only_trouble(&self) -> bool {
+        self.view == view::CHECKS && shows_only_trouble(&self.args.name)
+    }
+
+    /// Returns the visible machines that the query's `node-meta` and status may select.
     fn machines(&self) -> impl Iterator<Item = Machine<'a>> {
+        let nodes: SpanRows<'a, &'a Arc<Node>> = match self.nodes_by_meta() {
+            Some(nodes) => Box::new(nodes.into_iter()),
+            None if self.shows_only_trouble() => Box::new(self.state.troubled_nodes()),
+            None => Box::new(self.state.nodes_from("")),
+        };
         let may_read_some = self.writer.reads_nodes || self.access.acl.has_consul_rules();
-        let all = may_read_some.then(|| Machine::all(self.state, self.ctx));
+        let all = may_read_some.then(|| Machine::among(nodes, self.state, self.ctx));
         all.into_iter().flatten().filter(|it| self.writer.reads_node(it.name()) && self.is_selected(|| *it))
+    }
+
+    /// Like [`Catalog::machines`], for the instances of all services in key order.
+    fn instances(&self) -> SpanRows<'_, &'a Instance> {
+        let is_visible = |it: &&Instance| self.is_visible(&it.spec.name.namespace, &it.spec.name.service);
+        let is_shown = |it: &&'a Instance| self.is_current(it) && self.is_shown(it);
+        if !self.args.node_meta.is_empty() {
+            let mut all = Vec::from_iter(self.machines_by_meta().flat_map(|it| self.instances_on(it)).filter(is_shown));
+            all.sort_by_key(|it| (&it.spec.name.service, &it.spec.name.id));
+            Box::new(all.into_iter())
+        } else if self.shows_only_trouble() {
+            Box::new(self.state.troubled_instances().filter(is_visible).filter(is_shown))
+        } else {
+            Box::new(self.services().flat_map(|service| self.instances_of(service)))
+        }
+    }
+
+    /// Returns the nodes that have the query's `node-meta`, also those that are replaced.
+    fn machines_by_meta(&self) -> impl Iterator<Item = Machine<'a>> {
+        let nodes = self.nodes_by_meta().into_iter().flatten();
+        nodes.map(|node| Machine::of_node(node)).filter(|it| self.is_selected(|| *it))
     }
 
     /// Returns the machines that have the query's name or, except for health, its ID.
@@ -282,9 +336,8 @@ impl<'a> Catalog<'a> {
                 self.list(self.named_machines().flat_map(|it| of_machine(it).chain(of_instances(it))), meta)
             }
             view::CHECKS => {
-                let all = self.services().flat_map(|service| self.instances_of(service));
-                let selected = all.filter(|it| self.is_selected(|| Machine::of(it, self.state)));
-                let checks = self.machines().flat_map(of_machine).chain(selected.flat_map(|it| self.checks_of(it)));
+                let checks =
+                    self.machines().flat_map(of_machine).chain(self.instances().flat_map(|it| self.checks_of(it)));
                 let name = &*self.args.name;
                 self.list(
                     checks.filter(|row| matches!(row, Row::Check(it) if ["any", it.status()].contains(&name))),
@@ -334,7 +387,8 @@ impl<'a> Catalog<'a> {
         let machine = self.machine_named(&self.args.name)?;
         let mut checks: Vec<_> = machine.checks(self.state).collect();
         if !self.args.instance.is_empty() {
-            let instance = self.instances_on(machine).find(|it| it.consul_id() == self.args.instance)?;
+            let instance = self.state.instance_with_id(machine.id(), &self.args.instance);
+            let instance = instance.filter(|it| self.is_visible(&it.spec.name.namespace, &it.spec.name.service))?;
             checks.extend(consul_rows(instance, false, self.state.stands_in(instance), true));
         }
         let results = checks.iter().map(|it| (it.record.status.unwrap_or(CheckStatus::Critical), it.id()));
@@ -388,9 +442,9 @@ impl<'a> Catalog<'a> {
             names.extend(self.is_visible(self.namespace, SERVERS_SERVICE).then(|| (SERVERS_SERVICE, BTreeSet::new())));
             names.extend(self.services().filter_map(|service| Some((&*service.name, self.tags_of(service)?))));
         } else {
-            let instances = self.services().flat_map(|service| self.instances_of(service));
-            for provider in instances.map(Provider::Instance).chain(self.servers().into_iter().map(Provider::Server)) {
-                if self.is_selected(|| provider.machine(self.state)) && self.passes(Row::Service(provider))? {
+            let servers = self.servers().into_iter().filter(|it| self.is_selected(|| *it)).map(Provider::Server);
+            for provider in self.instances().map(Provider::Instance).chain(servers) {
+                if self.passes(Row::Service(provider))? {
                     let shown = provider.shown();
                     names.entry(shown.name).or_default().extend(shown.tags);
                 }

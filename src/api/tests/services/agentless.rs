@@ -4,8 +4,13 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::api::http::{ConsulAgent, HttpInfo, Plan, plan, render};
+use crate::api::service::agentless::{BatchRequest, CATALOG_BATCH};
 use crate::state::service::Instance;
 use crate::state::snapshot;
+use crate::wire::body::query::WriteRequest;
+use crate::wire::entry::Command;
+use crate::wire::entry::catalog::{CatalogCheck, CatalogInstance, CatalogRegistration, CatalogRemoval, CatalogStep};
+use crate::wire::entry::service::InstanceDetails;
 use crate::wire::http::HttpRequest;
 
 impl World {
@@ -394,4 +399,57 @@ fn the_text_of_a_nodes_maintenance_stays_out_of_its_instances() {
     let instance = world.on_rds("db").unwrap();
     assert_eq!(instance.spec.failure.as_deref(), Some("in maintenance"));
     assert_eq!(instance.node.checks.iter().next().unwrap().notes, "private");
+}
+
+fn step(node: &str, id: usize) -> CatalogStep {
+    let details = InstanceDetails { id: format!("i{id}"), ..InstanceDetails::default() };
+    let instance = Some(CatalogInstance { name: "db".to_owned(), details, ..CatalogInstance::default() });
+    let (node, address) = (node.to_owned(), "192.0.2.9".to_owned());
+    let registration = Some(CatalogRegistration { node, address, instance, ..CatalogRegistration::default() });
+    CatalogStep { registration, ..CatalogStep::default() }
+}
+
+impl World {
+    fn send_batch(&mut self, token: &str, steps: Vec<CatalogStep>) -> CallResult {
+        let write = WriteRequest { auth_token: token.to_owned(), ..WriteRequest::default() };
+        self.ctx.seed += 1;
+        self.call_bytes(CATALOG_BATCH, &BatchRequest { steps, write }.to_bytes())
+    }
+}
+
+#[test]
+fn a_batch_is_one_entry_that_applies_whole_or_not_at_all() {
+    let mut world = World::with_acls();
+    let writer = world.token_with(1, "node {\n policy = \"write\"\n}\n");
+    assert!(world.send_batch(&writer, vec![step("a", 0)]).error().contains("Permission denied"));
+    let mut orphan = step("b", 1);
+    let check = CatalogCheck { id: "c".to_owned(), service_id: "absent".to_owned(), ..CatalogCheck::default() };
+    orphan.registration.as_mut().unwrap().checks.push(CatalogCheck { status: "passing".to_owned(), ..check });
+    let (nodes, entries) = (world.state.node_count(), world.written.len());
+    assert!(world.send_batch(ROOT, vec![step("a", 0), orphan]).error().contains("absent"));
+    assert_eq!((world.state.node_count(), world.written.len()), (nodes, entries));
+
+    let removal = CatalogRemoval { node: "a".to_owned(), ..CatalogRemoval::default() };
+    let removal = CatalogStep { removal, ..CatalogStep::default() };
+    world.send_batch(ROOT, vec![step("a", 0), step("a", 1), step("b", 0), removal, step("a", 2)]);
+    let count = |name| world.state.instance_count_on(&world.state.agentless_node(name).unwrap().id);
+    assert_eq!((count("a"), count("b"), world.written.len()), (1, 1, entries + 1));
+    world.state.check_service_invariants();
+}
+
+#[test]
+fn only_the_batch_gives_a_node_more_than_256_instances() {
+    let mut world = World::with_acls();
+    world.send_batch(ROOT, (0..256).map(|id| step("rds", id)).collect());
+    let registration = Box::new(step("rds", 256).registration.unwrap());
+    let released = Command::CatalogRegister { registration, namespace: "default".to_owned(), permitted: None };
+    assert!(world.state.trial(released).1.is_refusal());
+    world.change_catalog("register", rds(json!({ "Service": { "ID": "i256", "Service": "db" } })));
+    assert!(world.on_rds("i256").is_some());
+
+    for first in (257..4096).step_by(256) {
+        world.send_batch(ROOT, (first..4096.min(first + 256)).map(|id| step("rds", id)).collect());
+    }
+    assert!(world.on_rds("i4095").is_some());
+    assert!(world.send_batch(ROOT, vec![step("rds", 4096)]).error().contains("at most 4096 instances"));
 }

@@ -116,7 +116,8 @@ impl World {
         change(self);
         let entry = Entry { time_unix_nanos: NOW, session: None, command: self.written.last().unwrap().clone() };
         let touched = before.apply(self.state.index(), Term(1), &entry).touched;
-        park.keys.iter().any(|key| touched.keys.contains(key)) && matches!(read(self, &request), CallResult::Body(_))
+        park.keys.iter().any(|key| touched.keys.contains(key) || touched.names.contains(key))
+            && matches!(read(self, &request), CallResult::Body(_))
     }
 }
 
@@ -417,4 +418,25 @@ fn dns_follows_a_host_name_for_each_tag() {
     let followed = Endpoints::parse(&body).unwrap().hosts.followed;
     let is_followed = |nth: usize| followed.iter().any(|it| it.host == format!("db{nth}.node.consul"));
     assert!((0..20).all(|nth| is_followed(nth) || is_followed(nth + 20)) && followed.len() < 40);
+}
+
+#[test]
+fn small_selections_are_not_sized_as_the_whole_state() {
+    use crate::api::cost::{is_small_call, listed_bytes};
+    let mut world = world();
+    (0..600).for_each(|nth| world.add_node(&format!("m{nth}"), "r2"));
+    world.add_instance("web", Extras::default(), checked(CheckStatus::Critical));
+    let size = |request: CatalogRequest| {
+        let (method, body) = (method(CATALOG).unwrap(), request.to_sparse());
+        (is_small_call(method, &body, &world.state), listed_bytes(method, &body, &world.state) < 8192)
+    };
+    let racks = ["r1", "r2"].map(|rack| in_rack(rack, ask(view::CHECKS, "any")));
+    for request in
+        [ask(view::NODE_HEALTH, "N1"), ask(view::NODE, "n1"), ask(view::CHECKS, "critical"), racks[0].clone()]
+    {
+        assert_eq!(size(request), (true, true));
+    }
+    for request in [ask(view::NODES, ""), ask(view::CHECKS, "passing"), racks[1].clone()] {
+        assert_eq!(size(request), (false, false));
+    }
 }

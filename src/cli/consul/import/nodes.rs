@@ -9,14 +9,18 @@ use std::net::IpAddr;
 use serde_json::{Value, json};
 
 use crate::api::http::read_registration;
-use crate::api::service::agentless::{CATALOG_DEREGISTER, CATALOG_REGISTER, DeregisterRequest, RegisterRequest};
+use crate::api::service::agentless::{
+    BATCH_STEPS_MAX, BatchRequest, CATALOG_BATCH, CATALOG_DEREGISTER, CATALOG_REGISTER, DeregisterRequest,
+    RegisterRequest,
+};
 use crate::base::ascii::path_segment;
 use crate::base::service::{CheckStatus, ID_BYTES_MAX};
 use crate::cli::Failure;
 use crate::client;
 use crate::wire::body::catalog::{CATALOG, CatalogRequest, CatalogResponse, view};
 use crate::wire::body::query::GenericResponse;
-use crate::wire::entry::catalog::{CatalogRegistration, CatalogRemoval};
+use crate::wire::class::ErrorKind;
+use crate::wire::entry::catalog::{CatalogRegistration, CatalogRemoval, CatalogStep};
 use crate::wire::entry::check::{kind, printable, printable_output};
 use crate::wire::entry::kv::SERF_HEALTH;
 
@@ -170,7 +174,7 @@ pub(super) fn plan(run: &Run<'_>, report: &mut Report) -> Result<Plan<Contents>,
     Ok(comparison.finish())
 }
 
-/// Applies a plan, one node at a time.
+/// Applies a plan, in batches of whole nodes where they fit.
 pub(super) fn copy(
     run: &Run<'_>,
     plan: Plan<Contents>,
@@ -179,51 +183,68 @@ pub(super) fn copy(
 ) -> Result<(), Failure> {
     run.progress.begin_objects("Copying nodes", plan.changes.len());
     let (mut sum, mut changes) = (plan.sum, plan.changes);
-    // Checks go before their service, and services before their node, so that each call changes one object.
+    // Checks go before their service, and services before their node, so that each step changes one object.
     let deletions = changes.partition_point(|change| change.new.is_none());
     changes[..deletions].reverse();
-    for of_node in
-        changes.chunk_by(|one, next| one.name.node == next.name.node && one.new.is_some() == next.new.is_some())
-    {
-        sum = copy_node(run, of_node, sum, journal, report)?;
-        run.progress.add(of_node.len());
+    for mut rest in [&changes[..deletions], &changes[deletions..]] {
+        while !rest.is_empty() {
+            let mut ends = rest.chunk_by(|one, next| one.name.node == next.name.node).scan(0, |end, of_node| {
+                *end += of_node.len();
+                Some(*end)
+            });
+            let first = ends.next().unwrap_or(rest.len());
+            let group;
+            (group, rest) = rest.split_at(ends.take_while(|end| *end <= BATCH_STEPS_MAX).last().unwrap_or(first));
+            sum = copy_nodes(run, group, sum, journal, report)?;
+        }
     }
     journal.finish(Part::Nodes, sum)
 }
 
-/// Applies changes to one node. Returns the new sum.
-fn copy_node(
+/// Applies all changes to some nodes. Returns the new sum.
+fn copy_nodes(
     run: &Run<'_>,
     changes: &[Change<Contents>],
     start: u128,
     journal: &mut Journal,
     report: &mut Report,
 ) -> Result<u128, Failure> {
-    let read = || Catalog::Holdfast(run).read(changes.first().map(|it| &*it.name.node)).map(|it| it.inventory());
+    let nodes: BTreeSet<&str> = changes.iter().map(|it| &*it.name.node).collect();
+    let read = || Catalog::Holdfast(run).read(nodes.iter().copied()).map(|it| it.inventory());
     let before = read()?;
     // A check is gone already if its former service has been deleted.
     let is_foreign = |it: &Change<Contents>| before.get(&it.name).is_some_and(|now| Some(*now) != it.old);
-    let is_planned = |name: &Name| changes.iter().any(|it| it.name == *name);
-    let removes_node = changes.iter().any(|it| it.name.kind == Kind::Node && it.new.is_none());
-    if changes.iter().any(is_foreign) || (removes_node && !before.keys().all(is_planned)) {
+    let planned: BTreeSet<&Name> = changes.iter().map(|it| &it.name).collect();
+    let removed = changes.iter().filter(|it| it.name.kind == Kind::Node && it.new.is_none());
+    let removed: BTreeSet<&str> = removed.map(|it| &*it.name.node).collect();
+    let is_unplanned = |name: &Name| removed.contains(&*name.node) && !planned.contains(name);
+    if changes.iter().any(is_foreign) || before.keys().any(is_unplanned) {
         return Err(changed_meanwhile(Part::Nodes));
     }
-    let (mut sum, mut lacks_node) = (start, false);
-    for change in changes {
-        let after = sum.wrapping_add(change.difference());
-        if lacks_node {
-            report.uncount(change);
-            continue;
-        }
+    let (mut sum, mut lacking) = (start, None);
+    for batch in changes.chunks(BATCH_STEPS_MAX) {
+        let after = sum.wrapping_add(sum_of(batch.iter().map(Change::difference)));
         journal.announce(Part::Nodes, sum, after)?;
-        match apply(run, change) {
-            Ok(_) => sum = after,
-            Err(error) => {
-                report.omit(REFUSED, format_args!("{}: {}", change.name, rejection(error)?));
+        let is_applied = apply_batch(run, batch)?;
+        sum = if is_applied { after } else { sum };
+        // Single changes show which objects the servers refuse.
+        for change in batch.iter().filter(|_| !is_applied) {
+            let after = sum.wrapping_add(change.difference());
+            if lacking == Some(&change.name.node) {
                 report.uncount(change);
-                lacks_node = change.name.kind == Kind::Node && change.old.is_none();
+                continue;
+            }
+            journal.announce(Part::Nodes, sum, after)?;
+            match apply(run, step_of(change)) {
+                Ok(_) => sum = after,
+                Err(error) => {
+                    report.omit(REFUSED, format_args!("{}: {}", change.name, rejection(error)?));
+                    report.uncount(change);
+                    lacking = (change.name.kind == Kind::Node && change.old.is_none()).then_some(&change.name.node);
+                }
             }
         }
+        run.progress.add(batch.len());
     }
     // The servers may have stored an object in another form than the one that was announced.
     let after = read()?;
@@ -233,16 +254,34 @@ fn copy_node(
     Ok(start.wrapping_add(sum_of(changes.iter().map(growth))))
 }
 
-fn apply(run: &Run<'_>, Change { name, old, new }: &Change<Contents>) -> Result<GenericResponse, client::Error> {
-    let write = run.context.write();
+fn step_of(Change { name, old, new }: &Change<Contents>) -> CatalogStep {
     let Some((_, (registration, definitions))) = new else {
         let id_of = |kind| if name.kind == kind { name.id.clone() } else { String::new() };
         let (service_id, check_id) = (id_of(Kind::Service), id_of(Kind::Check));
         let removal = CatalogRemoval { node: name.node.clone(), service_id, check_id };
-        return run.client.call(CATALOG_DEREGISTER, &DeregisterRequest { has_own_token: false, removal, write });
+        return CatalogStep { removal, ..CatalogStep::default() };
     };
     // A node keeps its first ID.
     let node_id = if old.is_none() { registration.node_id.clone() } else { String::new() };
-    let registration = CatalogRegistration { node_id, ..registration.clone() };
-    run.client.call(CATALOG_REGISTER, &RegisterRequest { definitions: definitions.clone(), registration, write })
+    let registration = Some(CatalogRegistration { node_id, ..registration.clone() });
+    CatalogStep { registration, definitions: definitions.clone(), ..CatalogStep::default() }
+}
+
+fn apply(run: &Run<'_>, step: CatalogStep) -> Result<GenericResponse, client::Error> {
+    let (CatalogStep { registration, definitions, removal }, write) = (step, run.context.write());
+    match registration {
+        Some(registration) => run.client.call(CATALOG_REGISTER, &RegisterRequest { definitions, registration, write }),
+        None => run.client.call(CATALOG_DEREGISTER, &DeregisterRequest { has_own_token: false, removal, write }),
+    }
+}
+
+/// Returns whether the servers have made all these changes. Otherwise they have made none: they refuse one, find the
+/// batch too large, or take no batch from this token or in their version.
+fn apply_batch(run: &Run<'_>, changes: &[Change<Contents>]) -> Result<bool, Failure> {
+    let request = BatchRequest { steps: changes.iter().map(step_of).collect(), write: run.context.write() };
+    let Err(error) = run.client.call::<_, GenericResponse>(CATALOG_BATCH, &request) else { return Ok(true) };
+    match error.kind() {
+        ErrorKind::UnknownMethod | ErrorKind::NeedsUpgrade | ErrorKind::Denied => Ok(false),
+        _ => rejection(error).map(|_| false),
+    }
 }

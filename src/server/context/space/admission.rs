@@ -2,7 +2,6 @@
 
 use crate::api::ServerEntry;
 use crate::api::outcome::Finish;
-use crate::api::service::results::StoredChecks;
 use crate::server::budget::growth::{REMARK_BYTES, may_store_much};
 use crate::state::State;
 use crate::state::service::catalog::ChangeInPlace;
@@ -94,7 +93,7 @@ pub(in crate::server) fn refused_from_for_call(command: &Command, finish: &Finis
     match (command, finish) {
         (Command::ServicesUpdate(update), _) if update.put.iter().all(unlists) => Shortage::Exhausted,
         // The handler knew of the shortage, and has kept only failures and removals.
-        (_, Finish::ServicePublishWithChecks(.., StoredChecks::NoRoom)) => Shortage::Exhausted,
+        (_, Finish::ServicePublish(reply)) if reply.lacks_room && reply.own_rights.is_nil() => Shortage::Exhausted,
         (_, Finish::NodeRegister { node_id, .. }) if state.node(node_id).is_some() => Shortage::Critical,
         (
             Command::ServicesUpdate(update)
@@ -102,12 +101,16 @@ pub(in crate::server) fn refused_from_for_call(command: &Command, finish: &Finis
             | Command::ServicesCheck { update, .. },
             _,
         ) if update.put.iter().filter(is_new).count() <= update.remove.len() => Shortage::Critical,
-        (Command::CatalogRegister { registration, .. } | Command::CatalogRegisterDefined { registration, .. }, _) => {
-            match state.change_in_place(registration) {
+        (
+            Command::CatalogRegister { .. } | Command::CatalogRegisterDefined { .. } | Command::CatalogBatch { .. },
+            _,
+        ) => {
+            let shortage_of = |registration| match state.change_in_place(registration) {
                 Some(ChangeInPlace::Failure) => Shortage::Exhausted,
                 Some(ChangeInPlace::Other) => Shortage::Critical,
                 None => Shortage::Reserve,
-            }
+            };
+            command.catalog_registrations().map(shortage_of).min().unwrap_or(Shortage::Critical)
         }
         _ => refused_from(command),
     }
@@ -168,8 +171,9 @@ mod tests {
     fn failed_checks_count_as_a_deletion_only_if_their_handler_knew_of_the_shortage() {
         let (update, details, checks, report) = Default::default();
         let command = Command::ServicesCheck { update, details, checks, report };
-        let levels = [StoredChecks::NoRoom, StoredChecks::All(Default::default())].map(|stored| {
-            refused_from_for_call(&command, &Finish::ServicePublishWithChecks(Vec::new(), None, stored), &State::new())
+        let levels = [true, false].map(|lacks_room| {
+            let reply = crate::wire::body::service::ServicePublishResponse { lacks_room, ..Default::default() };
+            refused_from_for_call(&command, &Finish::ServicePublish(Box::new(reply)), &State::new())
         });
         assert_eq!(levels, [Shortage::Exhausted, Shortage::Critical]);
     }

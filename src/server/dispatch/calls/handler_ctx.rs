@@ -15,8 +15,10 @@ use crate::server::context::context;
 use crate::server::io::{Output, Work};
 use crate::server::report::stats;
 use crate::server::tables::parked::Query;
+use crate::wire::body::node_agent::{PUBLISH, PUBLISH_PART};
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::session::WriteStamp;
+use crate::wire::entry::CommandTag;
 use crate::wire::msgpack::Msg;
 
 /// The fields of a [`Ctx`] that belong to one run of a handler.
@@ -126,7 +128,10 @@ impl Server {
                 let heard = self.tasks.heartbeat_expiry.heartbeats.heard(&id).max(self.tasks.liveness.heard(&id))?;
                 Ctx { node_heard: Some(now.since(heard)), ..self.ctx.clone() }
             }
-            "Holdfast.ServicePublish" => self.ctx_with_growth_refusals(now, query.body.len()),
+            PUBLISH | PUBLISH_PART => {
+                let support = self.peers.check_all_support(&self.current_state.load(), CommandTag::CatalogBatch as u64);
+                Ctx { takes_parts: support.is_ok(), ..self.ctx_with_growth_refusals(now, query.body.len()) }
+            }
             "Holdfast.LockList" => {
                 Ctx { waiters_by_lock: Some(Arc::new(self.lock_queue.waiters_by_lock())), ..self.ctx.clone() }
             }

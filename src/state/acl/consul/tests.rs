@@ -12,7 +12,7 @@ const NS: &str = "default";
 fn mixed(own: &[&str], consuls: &[&str], allows_by_default: bool) -> Acl {
     let policies = consuls.iter().map(|text| Arc::new(ConsulRules::parse(text).unwrap())).collect();
     let own = own.iter().map(|text| Arc::new(Rules::parse(text).unwrap())).collect();
-    Acl { management: false, policies: own }.with_consul(ConsulAcl { policies, allows_by_default })
+    Acl::of(own).with_consul(ConsulAcl::new(policies, allows_by_default))
 }
 
 fn acl(policies: &[&str]) -> Acl {
@@ -101,7 +101,7 @@ fn an_instance_needs_its_service_and_its_node() {
 
 #[test]
 fn identities_have_consuls_rules() {
-    let of = |rules| Acl::default().with_consul(ConsulAcl { policies: vec![Arc::new(rules)], ..ConsulAcl::default() });
+    let of = |rules| Acl::default().with_consul(ConsulAcl::new(vec![Arc::new(rules)], false));
     let (web, node) = (of(ConsulRules::of_service_identity("web")), of(ConsulRules::of_node_identity("n1")));
     assert_eq!(["web", "web-sidecar-proxy", "web2"].map(|it| web.writes_consul_service(NS, it)), [true, true, false]);
     assert!(web.reads_instance(NS, "db", "n2") && !web.writes_consul_node("n1") && !web.creates_sessions_of("n1"));
@@ -191,7 +191,7 @@ fn a_keys_block_covers_no_variable() {
     assert!(Rules::parse(r#"namespace "default" { keys {} }"#).is_err());
     // A stored policy with another unknown key is older than the block.
     let stored = Rules::parse_stored(&keys.replace("keys {", "typo = 1 keys {"));
-    assert!(!Acl { management: false, policies: vec![Arc::new(stored)] }.has_key_rules(NS));
+    assert!(!Acl::of(vec![Arc::new(stored)]).has_key_rules(NS));
 }
 
 #[test]
@@ -202,4 +202,37 @@ fn agent_rules_decide_by_name_and_a_denial_is_reported_for_the_calls_that_stay_o
     assert_eq!(found, [(true, true), (false, false), (true, false), (false, false)]);
     let ignored = ConsulRules::parse(text).unwrap().ignored();
     assert_eq!(ignored, [r#"agent "w2" { policy = "deny" } for agent/self and over loopback"#]);
+}
+
+#[test]
+fn the_union_of_many_policies_decides_as_they_do() {
+    let mut rng = crate::base::rng::Rng::from_seed(1);
+    let mut pick = |all: &[&'static str]| all[rng.below(all.len() as u64) as usize];
+    let names = ["", "a", "a/", "a/b", "a/bc", "a/b/c", "ab", "abcdefgh", "b/c"];
+    for _ in 0..60 {
+        let mut own_rule = || {
+            let (namespace, block) = (pick(&[NS, "*", "d*", "other"]), pick(&["variables", "keys"]));
+            let path = [pick(&names[1..]), pick(&["", "*", "*c"])].concat();
+            let word = pick(&["read", "write", "deny"]);
+            format!("namespace {namespace:?} {{ {block} {{ path {path:?} {{ capabilities = [{word:?}] }} }} }}")
+        };
+        let own = [(); 5].map(|()| own_rule());
+        let consuls = [(); 4].map(|()| {
+            format!(
+                "{} {:?} {{ policy = {:?} }}",
+                pick(&["key", "key_prefix"]),
+                pick(&names),
+                pick(&["read", "write", "deny"])
+            )
+        });
+        let by_default = pick(&["allow", "deny"]) == "allow";
+        let merging = mixed(&own.each_ref().map(String::as_str), &consuls.each_ref().map(String::as_str), by_default);
+        let decide =
+            |acl: &Acl, name, wanted| (acl.allows_key(NS, name, wanted), acl.allows_variable(NS, name, wanted));
+        for (name, wanted) in names.into_iter().flat_map(|name| [(name, Read), (name, Write)]).cycle().take(72) {
+            let fresh = mixed(&[], &consuls.each_ref().map(String::as_str), by_default).policies;
+            let fresh = Acl::of(merging.policies[..own.len()].iter().chain(&fresh).cloned().collect());
+            assert_eq!(decide(&merging, name, wanted), decide(&fresh, name, wanted), "{name} {own:?} {consuls:?}");
+        }
+    }
 }

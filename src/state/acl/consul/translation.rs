@@ -101,7 +101,7 @@ mod tests {
             keyring = "read"
         "#;
         let text = equivalent(consul, "db").unwrap();
-        let acl = Acl { management: false, policies: vec![Rules::parse(&text).unwrap().into()] };
+        let acl = Acl::of(vec![Rules::parse(&text).unwrap().into()]);
         let may = ["vault/a", "vault/root", "ab/"].map(|key| acl.allows_key("db", key, VarCapability::Destroy));
         assert_eq!((may, acl.node_write(), text.matches("no equivalent").count()), ([true, false, false], false, 2));
         assert!(!acl.has_variable_rules("db"));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::state::acl::consul::{ConsulAcl, Need, Resource};
 
-use super::{Acl, CompiledPolicy, DENY, Glob, Level, RuleSet, Rules};
+use super::{Acl, CompiledPolicy, DENY, Glob, JobCapability, Level, RuleSet, Rules};
 
 impl Glob {
     /// Whether the rule takes precedence over the default policy, which ranks like a rule for `*` in the namespace.
@@ -20,7 +20,7 @@ impl Glob {
 impl RuleSet {
     pub(super) fn overrides_default(&self, namespace: &str, path: &str) -> bool {
         self.exact(namespace, path).is_some()
-            || self.glob(namespace, path).is_some_and(|glob| glob.overrides_default(namespace))
+            || self.best_glob(namespace, path, |glob| glob.overrides_default(namespace)).is_some()
     }
 }
 
@@ -68,7 +68,7 @@ impl Acl {
                 !policy.services.is_empty() && policy.services.overrides_default(namespace, &name.to_ascii_lowercase())
             };
             // Each of holdfast's rules for a service allows reading it.
-            self.denies_namespace(namespace) || (need == Need::Write && self.policies().any(has_rule))
+            self.denies_namespace(namespace) || (need == Need::Write && self.policies_to_check().any(has_rule))
         };
         self.consul_allows(|it| it.decide(Resource::Service, name, need), is_overridden)
     }
@@ -90,6 +90,15 @@ impl Acl {
             || self.node_read() || self.consul_allows(|it| it.decide(Resource::Node, node, Need::Read), || false);
         (self.consul_allows_service(namespace, service, Need::Read) && reads_node())
             || self.reads_service(namespace, service)
+    }
+
+    /// Whether every node and every service is certain to be readable.
+    pub(crate) fn reads_whole_catalog(&self, namespace: &str) -> bool {
+        let reads_all = |resource| {
+            self.consul_allows(|it| it.decide_all_under(resource, "", Need::Read), || self.has_own_policies())
+        };
+        (self.node_read() || reads_all(Resource::Node))
+            && (self.allows_jobs(namespace, JobCapability::ReadJob) || reads_all(Resource::Service))
     }
 
     /// Whether the node with this name and its checks may be read.

@@ -21,7 +21,7 @@ impl Acl {
 
     /// Like [`Acl::allows_key`], for only Consul's policies.
     fn consul_allows_key(&self, namespace: &str, key: &str, capability: VarCapability) -> bool {
-        let is_overridden = || self.policies().any(|policy| policy.keys().overrides_default(namespace, key));
+        let is_overridden = || self.policies_to_check().any(|policy| policy.keys().overrides_default(namespace, key));
         self.consul_allows(|it| it.decide(Resource::Key, key, need_of(capability)), is_overridden)
     }
 

@@ -8,7 +8,7 @@ use crate::base::rng::Rng;
 
 fn acl(policies: &[&str]) -> Acl {
     let parse = |text: &&str| Arc::new(Rules::parse(text).unwrap_or_else(|error| panic!("{text}: {error}")));
-    Acl { management: false, policies: policies.iter().map(parse).collect() }
+    Acl::of(policies.iter().map(parse).collect())
 }
 
 /// A policy of one namespace with paths of variables: `app/* read,write; x deny`.

@@ -16,6 +16,7 @@ use smallvec::SmallVec;
 
 use crate::base::id::Index;
 use crate::state::table::{EntryPosition, Table};
+use crate::state::table::{Span, SpanRows};
 use crate::state::var::Var;
 use crate::state::var::table::{KeyUseCounts, key_of, with_key};
 use crate::state::{Applied, State};
@@ -333,6 +334,11 @@ impl State {
     /// Returns the recorded versions of a variable, the oldest first.
     pub(crate) fn var_versions(&self, namespace: &str, path: &str) -> &[Arc<Version>] {
         with_key(namespace, path, |key| self.history.table.row(key)).map_or(&[], |row| &row.versions)
+    }
+
+    /// Returns the histories whose keys are in a span.
+    pub(crate) fn histories_in(&self, span: &Span) -> SpanRows<'_, &Arc<VarHistory>> {
+        self.history.table.rows_in(span)
     }
 
     /// Returns the histories in the order of namespace and path, starting at or after the given ones.

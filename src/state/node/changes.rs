@@ -1,0 +1,70 @@
+//! Tells a blocking query whether the machines that it shows have changed, and finds the nodes that are not healthy.
+//!
+//! A node is *troubled* unless it is ready, its agent is heard, and its own checks pass.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::base::id::Index;
+use crate::state::events::Payload;
+use crate::state::watch::WatchKey;
+use crate::state::{Applied, State};
+use crate::wire::entry::Command;
+
+use super::Node;
+
+impl State {
+    fn troubled_sets(&self) -> [&imbl::OrdSet<Arc<str>>; 3] {
+        [&self.nodes.unready, &self.liveness.unheard, self.services.nodes_with_troubled_checks()]
+    }
+
+    /// Returns the number of troubled nodes, with each counted once for every kind of its trouble.
+    pub(crate) fn node_troubles(&self) -> usize {
+        self.troubled_sets().iter().map(|set| set.len()).sum()
+    }
+
+    /// Returns the troubled nodes in the order of their IDs.
+    pub(crate) fn troubled_nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
+        BTreeSet::from_iter(self.troubled_sets().into_iter().flatten()).into_iter().filter_map(|id| self.node(id))
+    }
+
+    /// Notes what a command has done to machines. `troubles` is [`State::node_troubles`] before it.
+    pub(in crate::state) fn note_machines(&mut self, at: Index, command: &Command, troubles: usize, to: &mut Applied) {
+        if self.node_troubles() != troubles {
+            self.services.troubled_index = at;
+        }
+        for event in &to.events {
+            if let Payload::Node(node) = &event.payload {
+                to.touched.names.push(WatchKey::machine(&node.name));
+            }
+        }
+        for update in command.liveness_updates().unwrap_or_default() {
+            if let Some(name) = self.node(&update.node_id).map(|node| Arc::clone(&node.name)) {
+                self.nodes.names.note_change(at, &name);
+                to.touched.names.push(WatchKey::machine(&name));
+            }
+        }
+    }
+
+    /// Whether a node with this name may have been written, renamed or removed, or has another liveness, after `seen`.
+    pub(crate) fn has_machine_changed(&self, name: &str, seen: Index) -> bool {
+        self.nodes.names.changes.has_key(&name.to_ascii_lowercase(), seen)
+            || self.nodes_named(name).any(|node| node.modify_index > seen.0)
+    }
+
+    /// Whether the node with this ID may have been removed after `seen`.
+    pub(crate) fn was_node_removed(&self, id: &str, seen: Index) -> bool {
+        self.nodes.deleted.has_key(id, seen)
+    }
+
+    /// Whether a troubled node or instance may have come, gone or changed after `seen`.
+    pub(crate) fn has_trouble_changed(&self, seen: Index) -> bool {
+        let has_new_node = || {
+            let names: BTreeSet<&str> = self.troubled_nodes().map(|node| &*node.name).collect();
+            names.into_iter().any(|name| self.has_machine_changed(name, seen))
+        };
+        self.services.troubled_index > seen
+            || self.nodes.names.forgotten_until > seen
+            || (self.nodes_index().max(self.liveness_index()) > seen && has_new_node())
+    }
+}

@@ -357,7 +357,11 @@ methods! {
         "variables:history, and destroy" (nomad "no such call"), NAMESPACED;
     "Holdfast.VariableVersion" Light => var::history::read,
         "variables:history" (nomad "no such call"), NAMESPACED.records(Always);
+    "Holdfast.VariablesAt" Heavy small(cost::never) => var::history::tree::past,
+        "filtered" (nomad "no such call"), NAMESPACED.records(Always);
     "Holdfast.VariablesDeleted" Heavy small(cost::never) => var::history::list_deleted,
+        "filtered" (nomad "no such call"), NAMESPACED;
+    "Holdfast.VariablesHistoryStat" Heavy small(cost::never) => var::history::tree::stat,
         "filtered" (nomad "no such call"), NAMESPACED;
     "Holdfast.VariablesTxn" Heavy batched => var::write::txn, "variables:write" (nomad "no such call"),
         Audit::with(&[VarOps]).in_namespace();

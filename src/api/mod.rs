@@ -367,6 +367,8 @@ pub struct Ctx {
     pub memory_bytes: usize,
     /// The part of it that data and connections took when they were last measured.
     pub taken_bytes: usize,
+    /// For Holdfast.VariablesHistoryStat: the room of the history of variables.
+    pub history_room: var::history::HistoryRoom,
     /// The latest ranges of indexes that were skipped after the database may have lost writes.
     pub skipped_indexes: Arc<[std::ops::Range<u64>]>,
 }
@@ -411,6 +413,7 @@ impl Ctx {
             conditions: Arc::new([]),
             memory_bytes: usize::MAX,
             taken_bytes: 0,
+            history_room: var::history::HistoryRoom::default(),
             skipped_indexes: Arc::new([]),
         }
     }

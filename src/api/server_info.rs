@@ -59,6 +59,8 @@ pub struct ServerInfo {
     pub variables_max_bytes: usize,
     /// Whether the settings turn the history of variables on.
     pub keeps_history: bool,
+    /// Whether `variables.history_versions` leaves room for more than the newest version.
+    pub keeps_replaced: bool,
     /// The shortest TTL of a lock.
     pub locks_min_ttl: Duration,
     /// The longest lifetime of a new token that expires.

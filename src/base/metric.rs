@@ -248,6 +248,8 @@ metrics! {
         "Versions in the history of variables.";
     HistoryBytes: Gauge "holdfast.variables.history_bytes" "holdfast_variable_history_bytes" None,
         "Estimated memory of the history of variables.";
+    VersionsDropped: Gauge "holdfast.variables.versions_dropped" "holdfast_variable_versions_dropped" None,
+        "Earlier values of variables that the cluster has dropped before their time, for lack of room.";
     KvKeys: Gauge "holdfast.kv.keys" "holdfast_kv_keys" None,
         "Consul keys.";
     KvBytes: Gauge "holdfast.kv.bytes" "holdfast_kv_bytes" None,

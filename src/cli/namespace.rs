@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use crate::cli::args::NamespaceCommand;
 use crate::cli::output;
+use crate::cli::var::history::remarks;
 use crate::cli::{Context, Exit, Failure};
 use crate::console::log_line;
 use crate::wire::body::namespace::{
@@ -26,8 +27,12 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &NamespaceCom
         NamespaceCommand::Apply { description, meta, name } => apply(context, out, name, description.as_ref(), meta),
         NamespaceCommand::Delete { name } => {
             let request = NamespaceDeleteRequest { namespaces: vec![name.clone()], write: context.write() };
+            let erased = remarks::stat(context, name, "").map_or(0, |history| history.earlier);
             let reply: GenericResponse = context.client().call("Namespace.DeleteNamespaces", &request)?;
-            context.done(out, "Removed", name, reply.meta.index)
+            let (index, versions) = (reply.meta.index, remarks::earlier_versions(erased));
+            let remark = if erased > 0 { format!("\nThis erased {versions} of its variables") } else { String::new() };
+            let text = format!("Removed {}, index {index}{remark}", output::clean(name));
+            context.print(out, &json!({ "name": name, "index": index }), &text)
         }
     }
 }

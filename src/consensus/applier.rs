@@ -75,8 +75,14 @@ const KEPT_BYTES_MAX: usize = 16 * 1024;
 /// common, and they decode to exactly what was encoded. Other commands may have empty fields that decode as nil, so
 /// applying the original would make this server's state diverge.
 fn is_kept(command: &Command, bytes: usize) -> bool {
-    matches!(command, Command::VarApply(_) | Command::Versioned(_) | Command::KvApply(_) | Command::KvBatch { .. })
-        && bytes <= KEPT_BYTES_MAX
+    matches!(
+        command,
+        Command::VarApply(_)
+            | Command::Versioned(_)
+            | Command::VersionedFairly(_)
+            | Command::KvApply(_)
+            | Command::KvBatch { .. }
+    ) && bytes <= KEPT_BYTES_MAX
 }
 
 /// Whether a state has readable secrets. A converted cluster converts the archive of a restore before it stages it.

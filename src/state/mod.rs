@@ -301,6 +301,8 @@ impl State {
             Command::VarApply(body) => self.apply_unversioned(at, &body.ops),
             Command::VarReseal { items } => self.vars.reencrypt(items),
             Command::Versioned(versioned) => self.apply_versioned(at, versioned),
+            Command::VersionedFairly(versioned) => self.apply_versioned_fairly(at, versioned),
+            Command::HistoryTrim { bytes_max } => self.trim_history(at, *bytes_max),
             Command::HistoryExpire { bytes_max, expired } => self.history.expire(at, *bytes_max, *expired),
             Command::HistoryErase { namespace, path, is_prefix } => self.history.erase(at, namespace, path, *is_prefix),
             Command::HistoryReseal { items } => self.history.reencrypt(items),

@@ -92,6 +92,11 @@ impl State {
         self.restore.0.as_ref().map_or(0, |staged| staged.total_bytes)
     }
 
+    /// Returns the part of that snapshot that the state holds already, in bytes.
+    pub(crate) fn staged_restore_bytes(&self) -> u64 {
+        self.restore.staged_bytes()
+    }
+
     /// Applies `RestoreEnd`: replaces the state with the staged snapshot, if that is complete and valid.
     pub(super) fn end_restore(&mut self, end: &RestoreEnd) -> Applied {
         match self.restore.take(end) {
@@ -145,6 +150,7 @@ impl State {
         if scope == Scope::Data {
             restored.continue_history(self, at);
         }
+        restored.history.losses.note_restore(&self.history.losses, at, scope != Scope::Data);
         self.replace_with(restored);
         replaced()
     }

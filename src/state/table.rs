@@ -162,6 +162,11 @@ impl<T> Table<T> {
         self.rows.rows()
     }
 
+    /// Returns all rows in key order, each with its key.
+    pub(super) fn entries(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<T>)> {
+        self.rows.range("")
+    }
+
     /// Returns the rows in key order, starting at the first key at or after `from`.
     pub(crate) fn rows_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<T>> + use<'a, T> {
         self.rows.range(from).map(|(_, row)| row)

@@ -671,6 +671,14 @@ commands! {
         /// As in [`Command::CatalogRegister`].
         permitted: Option<Vec<String>>,
     },
+    /// Like [`Command::Versioned`], but makes room as [`Command::HistoryTrim`] does, and not for deletions.
+    110 "VarApplyStateRequestType" VersionedFairly(body: history::Versioned),
+    /// Removes versions of variables from the namespaces and directories that have the most. From the first such entry
+    /// on, the state records which versions it has lost. Proposed by the leader.
+    111 "VarApplyStateRequestType" HistoryTrim {
+        /// Versions go until the history takes no more memory than this, in bytes.
+        bytes_max: u64,
+    },
 }
 
 impl Command {
@@ -679,7 +687,7 @@ impl Command {
         match self {
             Command::WithSecrets(with) => with.command.inner(),
             Command::Guarded(guarded) => &guarded.command,
-            Command::Versioned(versioned) => &versioned.command,
+            Command::Versioned(versioned) | Command::VersionedFairly(versioned) => &versioned.command,
             _ => self,
         }
     }
@@ -688,7 +696,7 @@ impl Command {
     #[cfg(feature = "core")]
     pub(crate) fn unversioned_mut(&mut self) -> &mut Command {
         match self {
-            Command::Versioned(versioned) => &mut versioned.command,
+            Command::Versioned(versioned) | Command::VersionedFairly(versioned) => &mut versioned.command,
             command => command,
         }
     }

@@ -169,7 +169,7 @@ fn namespaces_are_made_changed_and_removed() {
     let output = daemon.holdfast(&["namespace", "delete", "web"]).failed(1);
     assert!(output.contains("has variables"), "{output}");
     daemon.holdfast(&["var", "purge", "--namespace", "web", "app/x"]).ok();
-    daemon.holdfast(&["namespace", "delete", "web"]).ok();
+    assert!(daemon.holdfast(&["namespace", "delete", "web"]).ok().contains("erased 2 earlier versions"));
     daemon.holdfast(&["namespace", "status", "web"]).failed(1);
     daemon.holdfast(&["namespace", "delete", "default"]).failed(1);
     daemon.holdfast(&["namespace", "apply", "--meta", "novalue", "web"]).failed(2);

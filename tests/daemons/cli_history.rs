@@ -140,11 +140,103 @@ fn a_removed_variable_comes_back_until_its_history_is_erased() {
         rows.as_array().unwrap().iter().map(|row| row["path"].clone()).collect::<Vec<_>>()
     };
     assert!(var(&daemon, "history --erase --recursive app").failed(2).contains("--yes"));
-    assert_eq!(deleted(), ["app", "app/db", "apple"]);
+    assert_eq!(deleted(), ["app", "app/db"]);
     var(&daemon, "history --erase --recursive --yes app").ok();
-    assert_eq!(deleted(), ["apple"]);
+    assert!(deleted().is_empty() && var(&daemon, "history --deleted").ok().contains("apple"));
+    assert!(var(&daemon, "history --erase --recursive --yes app").ok().starts_with("Nothing was erased"));
     var(&daemon, "history --erase --recursive --yes --namespace * /").ok();
     var(&daemon, "undo apple").failed(1);
+}
+
+/// Returns the arguments of the command that a text suggests for undoing a tree.
+fn suggested(text: &str) -> String {
+    let command = text.split('"').find(|part| part.starts_with("holdfast var undo --recursive"));
+    command.unwrap_or_else(|| panic!("{text}")).replace("holdfast var ", "")
+}
+
+fn paths(daemon: &Daemon) -> Value {
+    var(daemon, "list --json").json().as_array().unwrap().iter().map(|row| row["path"].clone()).collect()
+}
+
+#[test]
+fn a_purge_and_an_import_are_undone_by_the_commands_that_they_print() {
+    let daemon = Daemon::start("").with_keys();
+    for path in ["app/db", "app/old", "app/web/a", "apple"] {
+        write(&daemon, &format!("put {path} k=1"));
+    }
+    let file = daemon.setup.folder().join("app.jsonl");
+    var(&daemon, &format!("export --out {} app/", file.display())).ok();
+    write(&daemon, "purge app/old");
+    write(&daemon, "set app/db k=2");
+
+    let undo = suggested(&var(&daemon, "purge --recursive --yes app").ok());
+    assert!(var(&daemon, &undo).failed(2).contains("would restore 2, revert 0 and remove 0 variables"));
+    assert!(var(&daemon, &format!("{undo} --yes")).ok().starts_with("restore  default app/db\n"));
+    assert!(var(&daemon, &undo).ok().starts_with("No change since version "));
+    assert_eq!(paths(&daemon), json!(["app/db", "app/web/a", "apple"]));
+
+    let undo = suggested(&var(&daemon, &format!("import --force {}", file.display())).ok());
+    let done = var(&daemon, &format!("{undo} --yes --json")).json();
+    assert_eq!(
+        [&done["reverted"], &done["removed"], &done["details"][1]["path"]],
+        [&json!(1), &json!(1), &json!("app/old")]
+    );
+    assert_eq!((paths(&daemon), items(&daemon)), (json!(["app/db", "app/web/a", "apple"]), json!({"k": "2"})));
+
+    var(&daemon, "undo --recursive --since 1h --yes app/").ok();
+    assert_eq!(paths(&daemon), json!(["apple"]));
+    for line in ["undo --recursive app/", "undo --since 1h app/", "undo --recursive --since 1h --fence 1 app/"] {
+        var(&daemon, line).failed(2);
+    }
+}
+
+#[test]
+fn an_undo_with_a_gap_restores_what_it_can_and_removes_nothing() {
+    let daemon = Daemon::start("").with_keys();
+    write(&daemon, "put app/db k=1");
+    let version = write(&daemon, "put app/erased k=1");
+    write(&daemon, "purge app/db");
+    write(&daemon, "purge app/erased");
+    assert!(var(&daemon, "history --erase app/erased").ok().contains("can no longer be brought back"));
+    write(&daemon, "put app/erased k=2");
+    let ran = var(&daemon, &format!("undo --recursive --version {version} --yes app/"));
+    assert!(ran.out.contains("kept     default app/erased\n"), "{ran:?}");
+    assert!(ran.failed(1).contains("may have been dropped or erased"));
+    assert_eq!(paths(&daemon), json!(["app/db", "app/erased"]));
+}
+
+#[test]
+fn a_purge_says_beforehand_that_its_tree_does_not_fit_into_the_history() {
+    let daemon = Daemon::start("limits.memory = \"64MiB\"").with_keys();
+    let file = daemon.setup.folder().join("large.json");
+    fs::write(&file, json!({ "k": "v".repeat(60_000) }).to_string()).unwrap();
+    for nth in 0..150 {
+        write(&daemon, &format!("put app/{nth} @{}", file.display()));
+    }
+    assert!(var(&daemon, "purge --recursive app/").failed(2).contains("do not fit into the history"));
+    assert!(!var(&daemon, "purge --recursive app/1").failed(2).contains("do not fit"));
+    let text = var(&daemon, "purge --recursive --yes app/").out;
+    assert!(text.contains("may not have had room for all") && !text.contains("versions are kept"), "{text}");
+}
+
+#[test]
+fn an_undo_does_not_cross_a_restore_in_silence() {
+    let daemon = Daemon::start("").with_keys();
+    let file = daemon.setup.folder().join("monday.snap").display().to_string();
+    let sunday = write(&daemon, "put app/db k=sunday");
+    write(&daemon, "set app/db k=monday");
+    daemon.holdfast_as("", &["operator", "snapshot", "save", &file]).ok();
+    write(&daemon, "set app/db k=tuesday");
+    daemon.holdfast_as("", &["operator", "snapshot", "restore", &file]).ok();
+    assert!(var(&daemon, "undo app/db").ok().contains("made by the restore of a snapshot"));
+    assert_eq!(items(&daemon), json!({"k": "tuesday"}));
+
+    daemon.holdfast_as("", &["operator", "snapshot", "restore", "--all", &file]).ok();
+    assert!(var(&daemon, "history app/db").ok().lines().nth(1).unwrap().contains("snapshot restore"));
+    assert!(var(&daemon, "undo app/db").failed(1).contains(&format!("undo --version {sunday} app/db")));
+    write(&daemon, "set app/db k=wednesday");
+    var(&daemon, "undo app/db").ok();
+    assert_eq!(items(&daemon), json!({"k": "monday"}));
 }
 
 #[test]

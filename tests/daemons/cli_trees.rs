@@ -201,9 +201,13 @@ fn purge_removes_a_tree_only_if_recursive_and_confirmed() {
     lock(&daemon, "app/held", &Value::Null);
     let ran = daemon.holdfast(&["var", "purge", "--recursive", "--yes", "--json", "app"]);
     let held = json!({"state": "locked", "namespace": "default", "path": "app/held"});
+    let value: Value = serde_json::from_str(&ran.out).unwrap();
     assert_eq!(
-        serde_json::from_str::<Value>(&ran.out).unwrap(),
-        json!({"details": [held], "removed": 2, "versions_kept": true, "kept": 1})
+        value,
+        json!({
+            "details": [held], "removed": 2, "kept": 1, "versions_kept": true, "all_versions_kept": true,
+            "undo_version": value["undo_version"].as_u64().unwrap(),
+        })
     );
     ran.failed(1);
     assert_eq!(paths(&daemon), ["app/held", "apple"]);

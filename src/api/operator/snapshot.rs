@@ -8,7 +8,9 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
+use crate::api::memory::smallest_limit;
 use crate::api::operator::{carried_keys, recovery_key};
+use crate::api::portions;
 use crate::state::State;
 use crate::state::snapshot::{self, nomad_rows};
 use crate::wire::archive::{Configuration, Envelope, Meta, Server, Tally};
@@ -43,7 +45,8 @@ fn download(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<StreamOut
     // Such a caller can read every secret anyway, and expects of the file what it expects of Consul's.
     let is_open =
         ctx.server.gives_open_snapshots && access(&args.query.auth_token, state, ctx)?.require_management().is_ok();
-    let (ref state, described) = contents(state, ctx, is_open);
+    let (state, described) = contents(state, ctx, is_open);
+    let state = &state.with_history_within(saved_history_bytes(ctx));
     let lacks_keys = lacks_keys(state, &described);
     let envelope = Envelope::new(described, snapshot::write(state), nomad_rows::write(state));
     let envelope = envelope.map_err(|error| error.to_string())?;
@@ -101,6 +104,11 @@ pub(crate) fn contents(state: &State, ctx: &Ctx, is_open: bool) -> (State, Meta)
         ..Meta::default()
     };
     (state.for_archive(), meta)
+}
+
+/// Returns the most history that a snapshot gets, in bytes. Trimming the history takes too long for the event loop.
+pub(crate) fn saved_history_bytes(ctx: &Ctx) -> u64 {
+    portions::SMALL_HISTORY.of(smallest_limit(ctx).0) as u64
 }
 
 /// Operator.SnapshotRestore. Only validates the request; the server receives and restores the archive.

@@ -112,6 +112,7 @@ impl World {
             acl_enabled: false,
             variables_max_bytes: 65_536,
             keeps_history: true,
+            keeps_replaced: true,
             locks_min_ttl: Duration::from_secs(10),
             max_token_ttl: Duration::from_secs(24 * 3600),
             consul_namespace: "default".to_owned(),

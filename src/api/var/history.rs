@@ -2,6 +2,8 @@
 //!
 //! An undo needs no method: a client reads a version, and writes it with a check-and-set.
 
+pub(crate) mod tree;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -16,6 +18,7 @@ use crate::state::State;
 use crate::state::acl::rules::VarCapability;
 use crate::state::table::Span;
 use crate::state::var::Var;
+use crate::state::var::history::losses::Point;
 use crate::state::var::history::{Content, VarHistory, Version};
 use crate::state::watch::WatchKey;
 use crate::wire::body::query::GenericRequest;
@@ -33,6 +36,22 @@ use super::read::{ALL_NAMESPACES, LockView, first_key, open, push_var, reply};
 const NAMES_MAX: usize = 64;
 
 type Items = BTreeMap<String, String>;
+
+/// The memory that the history may take, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct HistoryRoom {
+    /// The room of the history and the data together.
+    pub(crate) with_data: u64,
+    /// The part that the data does not get.
+    pub(crate) least: u64,
+    pub(crate) most: u64,
+}
+
+impl HistoryRoom {
+    pub(crate) fn beside(self, data_bytes: u64) -> u64 {
+        self.with_data.saturating_sub(data_bytes).max(self.least).min(self.most)
+    }
+}
 
 /// Returns the versions of a variable, the oldest first. The last one is current if the variable has items.
 fn versions_of(state: &State, namespace: &str, path: &str) -> Vec<Arc<Version>> {
@@ -79,6 +98,9 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
             versions.push(describe(&version, old.as_ref().zip(items.as_ref())));
             before = items;
         }
+        let restore = state.history_restored();
+        let is_restored = versions.first().is_some_and(|oldest| oldest.version < restore.index);
+        let restore = if is_restored { restore } else { Point::default() };
         versions.reverse();
         let history = VariableHistory {
             namespace: namespace.to_owned(),
@@ -87,16 +109,18 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
             versions,
             may_read,
             off: why_off(ctx).to_owned(),
+            restored: restore.index,
+            restored_time: restore.date,
         };
         Ok(body(&HistoryResponse { history, meta }))
     })
 }
 
 fn why_off(ctx: &Ctx) -> &'static str {
-    if ctx.server.keeps_history {
-        ""
-    } else {
-        "history is turned off by variables.history_versions or variables.history_time"
+    match (ctx.server.keeps_history, ctx.server.keeps_replaced) {
+        (true, true) => "",
+        (true, false) => "history keeps no earlier items, because variables.history_versions is 1",
+        (false, _) => "history is turned off by variables.history_versions or variables.history_time",
     }
 }
 

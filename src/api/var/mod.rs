@@ -2,7 +2,7 @@
 
 pub(super) mod check;
 pub(crate) mod encryption;
-pub(super) mod history;
+pub(crate) mod history;
 pub(super) mod lock;
 pub(super) mod read;
 pub(crate) mod write;

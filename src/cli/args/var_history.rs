@@ -1,7 +1,10 @@
 //! The flags of `holdfast var history` and `undo`.
 
+use std::time::Duration;
+
 use clap::Args;
 
+use crate::base::time;
 use crate::cli::args::EditArgs;
 
 /// Arguments of `holdfast var history`.
@@ -21,7 +24,7 @@ pub(crate) struct HistoryArgs {
     /// Namespace of the variable; "*" for all namespaces with --deleted or --recursive
     #[arg(long, value_name = "NAME", default_value = "default")]
     pub namespace: String,
-    /// List the removed variables that can be brought back; PATH is an optional prefix
+    /// List the removed variables that can be brought back; PATH is an optional tree
     #[arg(long, conflicts_with = "erase")]
     pub deleted: bool,
     /// Erase the earlier versions for good; they remain in the servers' log and in earlier snapshots
@@ -46,12 +49,23 @@ first. To go further back, choose a version from \"holdfast var history\".
 
 Examples:
   holdfast var undo app/db
-  holdfast var undo --version 388 app/db")]
+  holdfast var undo --version 388 app/db
+  holdfast var undo --recursive --since 10m app/")]
 #[command(mut_arg("namespace", |arg| arg.help("Namespace of the variable [default: default]")))]
 pub(crate) struct UndoArgs {
     /// Go back to this version [default: the one before the last write or removal]
     #[arg(long, value_name = "N")]
     pub version: Option<u64>,
+    /// Return all variables below the path to --since or --version, after confirmation; "/" is the whole namespace
+    #[arg(long, conflicts_with_all = ["check_index", "fence", "lock_file"])]
+    pub recursive: bool,
+    /// Go back to what the tree was this long ago, as in 10m
+    #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
+    #[arg(requires = "recursive", conflicts_with = "version")]
+    pub since: Option<Duration>,
+    /// Do not ask for confirmation
+    #[arg(long, requires = "recursive")]
+    pub yes: bool,
     /// The variable, and the conditions of the write.
     #[command(flatten)]
     pub target: EditArgs,

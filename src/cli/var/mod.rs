@@ -8,7 +8,7 @@ mod edit;
 mod environment;
 mod exec;
 mod get;
-mod history;
+pub(super) mod history;
 mod hold;
 mod lock;
 mod once;
@@ -69,6 +69,7 @@ pub(crate) fn run(
             get::run(context, out, (namespace, path), *version, get::Form { item: item.as_deref(), as_env: *env, file })
         }
         VarCommand::History(args) => history::run(context, out, args),
+        VarCommand::Undo(args) if args.recursive => tree::undo::run(context, out, args),
         VarCommand::Undo(args) => history::undo::run(context, out, args),
         VarCommand::List { namespace, filter, prefix, .. } => list(context, out, namespace, filter, prefix),
         VarCommand::Purge { namespace, recursive: true, yes, path, .. } => {

@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::api::var::history::tree::LAST_RUN_ITEM;
 use crate::base::time::{WallTime, format_duration};
 use crate::cli::Failure;
 use crate::cli::connection::Connection;
@@ -17,7 +18,7 @@ use crate::client::pauses::Pauses;
 use crate::wire::body::var::{Variable, VariableLock, VariablesApplyRequest, VariablesApplyResponse};
 
 /// The item that holds the time at which the last successful run began, in RFC 3339 and UTC.
-pub(super) const ITEM: &str = "holdfast_last_run";
+pub(super) const ITEM: &str = LAST_RUN_ITEM;
 
 /// The start of the first aligned period, in nanoseconds since the Unix epoch: Monday, 5 January 1970, 00:00 UTC.
 const FIRST_MONDAY_NANOS: i128 = 4 * 86_400 * 1_000_000_000;

@@ -7,12 +7,13 @@ use serde_json::Value;
 use crate::cli::other_store::{Other, appended};
 use crate::cli::progress::Progress;
 use crate::cli::var::changes::command;
-use crate::cli::var::history::remarks::Kept;
+use crate::cli::var::history::remarks::{Kept, stat};
 use crate::cli::var::tree::calls::Calls;
 use crate::cli::var::tree::report::Report;
-use crate::cli::var::tree::{ALL_NAMESPACES, Tree, variables};
+use crate::cli::var::tree::{ALL_NAMESPACES, Tree, undo, variables};
 use crate::cli::var::{apply, confirmation, path, query, read};
 use crate::cli::{Context, Exit, Failure, output};
+use crate::console::log_line;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::var::{TxnOp, Variable, VariableMetadata, VariablesApplyResponse, VariablesListResponse};
 
@@ -112,11 +113,23 @@ pub(super) fn recursive(
     })?;
     let total = progress.end();
     let place = tree.describe(namespace);
+    let mut history = if total > 0 { stat(context, namespace, tree.prefix()) } else { None };
+    match &history {
+        Some(history) if history.fits => {}
+        Some(history) if history.off.is_empty() => {
+            log_line("warning: these variables do not fit into the history, so an undo may not bring all of them back");
+        }
+        Some(history) => log_line(&format!("warning: this cannot be undone: {}", output::clean(&history.off))),
+        None => {}
+    }
     if total == 0 {
         crate::cli::diagnosis::warn_if_anonymous(context);
     } else if !yes {
         confirm("Remove", &format!("{} {place}", variables(total)), "removed")?;
+        // An undo must not revert what others have written during the question.
+        history = stat(context, namespace, tree.prefix());
     }
+    let history = history.filter(|history| history.off.is_empty());
     let progress = Progress::new(context, "Removing");
     progress.begin_variables("Removing", Some(total));
     let mut report = Report::new(context, out, progress);
@@ -140,11 +153,17 @@ pub(super) fn recursive(
     })?;
     let versions =
         last_removed.map_or(Kept::NOTHING, |path| Kept::fetch(context, &context.client(), (namespace, &path)));
-    let remedies = format!(
-        "{} lists the variables, and {} erases the versions",
-        command("history --deleted", namespace, typed),
-        command("history --erase --recursive", namespace, typed)
-    );
+    let all_kept = history.as_ref().map(|history| history.fits).filter(|_| removed > 0);
+    let versions = if all_kept == Some(false) { versions.in_part() } else { versions };
+    let way_back = match &history {
+        Some(history) => {
+            let what = if history.fits { "the variables back" } else { "back what is kept" };
+            format!("{} brings {what}", undo::command_for(namespace, tree.prefix(), history.version))
+        }
+        None => format!("{} lists the variables", command("history --deleted", namespace, typed)),
+    };
+    let remedies =
+        format!("{way_back}, and {} erases the versions", command("history --erase --recursive", namespace, typed));
     let summary = match total {
         0 => {
             let keys = appended(Other::Keys.with_prefix(context, typed));
@@ -154,7 +173,13 @@ pub(super) fn recursive(
     };
     report.end(
         &summary,
-        &[("removed", Value::from(removed)), ("kept", kept.into()), ("versions_kept", versions.are_kept.into())],
+        &[
+            ("removed", Value::from(removed)),
+            ("kept", kept.into()),
+            ("versions_kept", versions.are_kept.into()),
+            ("all_versions_kept", all_kept.into()),
+            ("undo_version", history.map(|history| history.version).into()),
+        ],
     )?;
     if kept > 0 {
         return Err(Failure::Other(format!("kept {}: locked, or created after the count", variables(kept))));

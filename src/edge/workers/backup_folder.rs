@@ -117,7 +117,8 @@ impl BackupFolder {
             Ok(found) => found,
             Err(error) => return BackupReport { error: Some(error), ..report },
         };
-        if let BackupRequest::Take { state, meta, at, .. } = request {
+        if let BackupRequest::Take { state, history_bytes, meta, at, .. } = request {
+            let state = State::clone(&state).with_history_within(history_bytes);
             match self.take(&found, &state, (owner.mark(*meta), owner.tag()), at) {
                 Ok((named, bytes)) => {
                     report.taken = true;

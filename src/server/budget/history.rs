@@ -1,26 +1,36 @@
 //! Decides the room for the history of variables, which must never cause the refusal of a write or of a restore.
 //!
-//! The history does not count as data. It takes a small part of the data's memory, and gives that back when the data
-//! needs it or the disks run short.
+//! The history does not count as data. It takes a part of the data's memory, and gives that back when the data or a
+//! restore needs it, or the disks run short.
 
-use crate::api::{ServerEntry, ServerStatus, portions};
+use crate::api::portions::{self, Cap};
+use crate::api::var::history::HistoryRoom;
+use crate::api::{ServerEntry, ServerStatus};
 use crate::server::tasks::restore::room::{OWN_COPIES, usable_bytes};
 use crate::wire::raft::DiskStatus;
 
 /// The room that is left in a shortage, in bytes. It holds the largest variable, or some thousand small versions.
 const ROOM_BYTES_MIN: u64 = 1 << 20;
-/// That room is at most one of so many parts of the history's share of the memory, and of `cluster.min_free_space`.
+/// That room is at most one of so many parts of the history's small share of the memory, and of `cluster.min_free_space`.
 const SHARE_PARTS: u64 = 4;
 const FLOOR_PARTS: u64 = 64;
 /// The largest room, in bytes. It bounds what the history adds to each snapshot.
 const ROOM_BYTES_MAX: u64 = 256 << 20;
 
-/// Returns the room that the memory leaves for the history, in bytes.
-pub(in crate::server) fn room_in_memory(memory_bytes: usize, data_bytes: usize) -> u64 {
-    let share = (portions::HISTORY.of(memory_bytes) as u64).min(ROOM_BYTES_MAX);
+/// Returns the room that the memory leaves for the history, within `cap` and beside a restore that needs `restore_bytes`.
+pub(in crate::server) fn room_in_memory(memory_bytes: usize, cap: Cap, restore_bytes: u64) -> HistoryRoom {
     // The first thing that a large state prevents is the restore of its own snapshot.
-    let restorable = usable_bytes(memory_bytes) / OWN_COPIES / 8 * 7;
-    restorable.saturating_sub(data_bytes as u64).clamp(ROOM_BYTES_MIN.min(share / SHARE_PARTS), share)
+    let usable = usable_bytes(memory_bytes);
+    HistoryRoom {
+        with_data: (usable / OWN_COPIES / 8 * 7).min(usable.saturating_sub(restore_bytes)),
+        least: least_room(memory_bytes),
+        most: (cap.of(memory_bytes) as u64).min(ROOM_BYTES_MAX),
+    }
+}
+
+/// Returns the memory that the history does not give back, in bytes.
+pub(in crate::server) fn least_room(memory_bytes: usize) -> u64 {
+    ROOM_BYTES_MIN.min(portions::SMALL_HISTORY.of(memory_bytes) as u64 / SHARE_PARTS)
 }
 
 /// Returns the room on the disks that writes depend on: the leader's own, and the best ones of a majority of the voters.
@@ -46,9 +56,10 @@ mod tests {
 
     #[test]
     fn the_history_yields_before_the_data_prevents_a_restore() {
-        let room = |data_mib: usize| room_in_memory(1 << 30, data_mib << 20) / MIB;
-        assert_eq!([0, 218, 238, 242, 500].map(room), [24, 24, 4, 1, 1]);
-        assert_eq!(room_in_memory(usize::MAX, 0), ROOM_BYTES_MAX);
+        let room = |memory, restore_mib| room_in_memory(memory, portions::HISTORY, restore_mib * MIB);
+        assert_eq!([0, 218, 238, 242, 500].map(|data| room(1 << 30, 0).beside(data * MIB) / MIB), [128, 24, 4, 1, 1]);
+        assert_eq!([600, 800, 900].map(|restore| room(1 << 30, restore).beside(2 * MIB) / MIB), [128, 30, 1]);
+        assert_eq!(room(usize::MAX, 0).beside(0), ROOM_BYTES_MAX);
     }
 
     #[test]

@@ -48,6 +48,7 @@ pub(crate) fn initial_ctx(settings: &Settings, wall: WallTime) -> Ctx {
         is_enrolled: settings.enrolment.is_some(),
         variables_max_bytes: settings.variables_max_bytes,
         keeps_history: settings.history_versions > 0 && !settings.history_time.is_zero(),
+        keeps_replaced: settings.history_versions > 1,
         locks_min_ttl: settings.locks_min_ttl,
         max_token_ttl: settings.max_token_ttl,
         consul_namespace: settings.consul_namespace.clone(),

@@ -84,6 +84,7 @@ impl Server {
             (Id::Variables, state.var_count()),
             (Id::Versions, state.version_count()),
             (Id::HistoryBytes, usize::try_from(state.history_bytes()).unwrap_or(usize::MAX)),
+            (Id::VersionsDropped, usize::try_from(state.early_drops().count).unwrap_or(usize::MAX)),
             (Id::Locks, state.lock_count()),
             (Id::KvHeld, state.kv_held_count(None)),
             (Id::KvSessions, state.kv_session_count()),

@@ -9,6 +9,7 @@ use crate::server::context::leader::Standing;
 use crate::server::io::Input;
 use crate::server::report::health::symptoms::{Observations, Subjects, Symptom};
 use crate::server::streams::ServedStreams;
+use crate::server::tasks::history;
 use crate::server::waiting::holding::loss_limit;
 
 /// The effect of an input on the checks of health.
@@ -100,6 +101,7 @@ impl Server {
         let mut symptoms = self.health.observations.gather(context!(self, now), &subjects);
         symptoms.extend(self.budget.state.check(&self.current_state.load(), &self.ctx).map(Symptom::Certain));
         symptoms.extend(self.budget.fill.check(&self.current_state.load(), &self.ctx).map(Symptom::Certain));
+        symptoms.extend(history::condition(&self.current_state.load(), self.ctx.wall).map(Symptom::Certain));
         symptoms.extend(self.dns.conditions(now, &self.settings).map(Symptom::Certain));
         symptoms.extend(self.http.registrations.condition(now).map(Symptom::Certain));
         symptoms.extend(self.capacity_condition().map(Symptom::Certain));

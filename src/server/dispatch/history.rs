@@ -1,31 +1,51 @@
 //! Applies the leader's settings for the history of variables to the writes that it proposes.
 
-use crate::api::memory::smallest_limit;
+use crate::api::memory::{data_bytes, smallest_limit};
 use crate::api::outcome::Finish;
+use crate::api::portions;
+use crate::api::var::history::HistoryRoom;
 use crate::server::Server;
 use crate::server::budget::history::{room_in_memory, room_on_disks};
 use crate::server::tasks::history::Retention;
 use crate::state::State;
-use crate::wire::entry::Command;
 use crate::wire::entry::history::{HistoryLimits, VersionTerms, Versioned};
+use crate::wire::entry::{Command, CommandTag};
 
 impl Server {
-    fn history_limits(&self, state: &State) -> HistoryLimits {
+    /// Returns whether every member knows the commands that share the history's room fairly.
+    pub(super) fn trims_fairly(&self, state: &State) -> bool {
+        state.records_losses() || self.peers.check_all_support(state, CommandTag::HistoryTrim as u64).is_ok()
+    }
+
+    pub(super) fn history_room(&self, state: &State) -> HistoryRoom {
         if !self.ctx.server.keeps_history {
-            return HistoryLimits::default();
+            return HistoryRoom::default();
         }
-        let mut bytes = room_in_memory(smallest_limit(&self.ctx).0, self.budget.state.data_bytes);
+        let cap = if self.trims_fairly(state) { portions::HISTORY } else { portions::SMALL_HISTORY };
+        let mut room = room_in_memory(smallest_limit(&self.ctx).0, cap, self.restores.needed_bytes());
         // With a shared log, the snapshots are in the database.
         if !self.settings.shares_log {
-            bytes = bytes.min(room_on_disks(self.space.own, &self.ctx.servers, state.history_bytes()));
+            room.most = room.most.min(room_on_disks(self.space.own, &self.ctx.servers, state.history_bytes()));
         }
-        HistoryLimits { versions: self.settings.history_versions, bytes }
+        room
+    }
+
+    fn history_bytes_max(&self, state: &State) -> u64 {
+        let room = self.history_room(state);
+        match room.beside(self.budget.state.data_bytes as u64) {
+            bytes if state.history_bytes() < bytes / 2 => bytes,
+            // No version may go for data that has been deleted since it was measured. The room allows for a restore.
+            _ => room.beside((data_bytes(state) as u64).saturating_sub(state.staged_restore_bytes())),
+        }
     }
 
     /// Returns the limits for the task that removes versions, if this server may remove any.
     pub(super) fn retention(&self, state: &State) -> Option<Retention> {
-        (self.ctx.is_leader && state.version_count() > 0 && self.space.takes_deletions())
-            .then(|| Retention { time: self.settings.history_time, bytes_max: self.history_limits(state).bytes })
+        (self.ctx.is_leader && state.version_count() > 0 && self.space.takes_deletions()).then(|| Retention {
+            time: self.settings.history_time,
+            bytes_max: self.history_bytes_max(state),
+            is_fair: self.ctx.server.keeps_history && self.trims_fairly(state),
+        })
     }
 
     /// Wraps a write to variables so that it makes versions, unless the history is off.
@@ -36,7 +56,9 @@ impl Server {
             _ => None,
         };
         let Some(write) = write.filter(|_| self.ctx.server.keeps_history) else { return command };
-        let terms = VersionTerms { author: write.author.clone(), limits: self.history_limits(state) };
-        Command::Versioned(Versioned { command: Box::new(command), terms })
+        let limits = HistoryLimits { versions: self.settings.history_versions, bytes: self.history_bytes_max(state) };
+        let versioned =
+            Versioned { command: Box::new(command), terms: VersionTerms { author: write.author.clone(), limits } };
+        if self.trims_fairly(state) { Command::VersionedFairly(versioned) } else { Command::Versioned(versioned) }
     }
 }

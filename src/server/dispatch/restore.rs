@@ -17,7 +17,7 @@ use crate::server::context::context;
 use crate::server::io::Work;
 use crate::server::tasks::restore::plan::Target;
 use crate::server::tasks::restore::{RestoreAction, RestoreResult, Restored, Unpacked};
-use crate::wire::entry::CommandTag;
+use crate::wire::entry::{Command, CommandTag};
 
 impl Server {
     /// Continues a restore whose archive has been validated, if the cluster can take it.
@@ -28,6 +28,11 @@ impl Server {
             self.space.check_restore(&self.ctx.servers, self.settings.replica.0, unpacked.state.len() as u64)?;
             Ok(unpacked)
         });
+        // The restore can record that it replaces the history only where losses are recorded.
+        let has_history = result.as_ref().is_ok_and(|it| it.newest_command >= CommandTag::HistoryReseal as u64);
+        if has_history && !state.records_losses() && self.trims_fairly(&state) {
+            self.writes.propose_own(Command::HistoryTrim { bytes_max: u64::MAX }, OwnProposal::Other);
+        }
         let (cipher, name) = (self.ctx.sealer.clone(), self.settings.name.clone());
         let clocks_disagree = self.peers.clock_condition().is_some();
         let lacks_command = self.peers.check_all_support(&state, CommandTag::RestoreKeepingAcls as u64).err();

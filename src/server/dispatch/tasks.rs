@@ -89,7 +89,8 @@ impl Server {
                     self.outputs.log(log::Level::Warn, crate::wire::archive::LACKS_KEYS.to_owned());
                 }
                 let (state, at) = (Arc::new(state), self.ctx.wall);
-                self.outputs.output(Output::Backup(BackupRequest::Take { keep, state, meta: Box::new(meta), at }));
+                let (history_bytes, meta) = (snapshot::saved_history_bytes(&self.ctx), Box::new(meta));
+                self.outputs.output(Output::Backup(BackupRequest::Take { keep, state, history_bytes, meta, at }));
             }
         }
     }

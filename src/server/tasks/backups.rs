@@ -75,6 +75,8 @@ pub enum BackupRequest {
         keep: usize,
         /// The state to back up.
         state: Arc<State>,
+        /// The most history of variables to back up, in bytes.
+        history_bytes: u64,
         /// Metadata of the snapshot.
         meta: Box<Meta>,
         /// Timestamp for the file name.

@@ -7,13 +7,22 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::base::health::{Condition, Severity};
 use crate::base::time::{Instant, SteadyTime, WallTime};
+use crate::state::State;
+use crate::state::var::history::trimmed_bytes;
 use crate::wire::entry::Command;
 
 use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
 
 /// Minimum interval between two entries, so that versions which expire in quick succession share one.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
+/// The same after an entry that has made room, which a restore or fast growth of the data may need soon.
+const TRIM_PAUSE: Duration = Duration::from_millis(50);
+/// The most that one such entry removes, in bytes. It bounds the time for applying the entry.
+const TRIM_BYTES_MAX: u64 = 8 << 20;
+/// Time for which health says that versions have gone early.
+const NOTICE_TIME: Duration = Duration::from_secs(3600);
 /// Maximum interval between two checks. It bounds the effect of setting the clock, and of a room that has shrunk.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// Minimum interval between two log lines about a shrinking history.
@@ -25,6 +34,22 @@ pub(in crate::server) struct Retention {
     /// `variables.history_time`.
     pub(in crate::server) time: Duration,
     pub(in crate::server) bytes_max: u64,
+    /// Whether `HistoryTrim` makes room. Otherwise the oldest versions go.
+    pub(in crate::server) is_fair: bool,
+}
+
+/// Returns the health notice, if versions have lately gone before their time.
+pub(in crate::server) fn condition(state: &State, wall: WallTime) -> Option<Condition> {
+    let early = state.early_drops();
+    let age = Duration::from_nanos(wall.unix_nanos().abs_diff(early.last_date));
+    (early.count > 0 && age < NOTICE_TIME).then(|| Condition {
+        name: "history_full",
+        severity: Severity::Notice,
+        cause: "earlier versions of variables have gone before their time in the last hour, because the history lacks \
+                memory or disk space; the directories with the most history lose theirs first"
+            .to_owned(),
+        remedy: "give the servers more memory or disk space, or rewrite large variables less often".to_owned(),
+    })
 }
 
 /// The schedule of the removal of versions.
@@ -33,7 +58,8 @@ pub(in crate::server) struct HistoryExpiry {
     next: Option<Instant>,
     /// An estimate of log time, extrapolated from the last entry.
     time: SteadyTime,
-    is_in_flight: bool,
+    /// The pause that follows the entry in flight, if there is one.
+    in_flight: Option<Duration>,
     not_before: Instant,
     /// Time before which a shrinking history is not logged again.
     quiet_until: Instant,
@@ -48,7 +74,9 @@ impl HistoryExpiry {
     /// Proposes a removal if one is due, and schedules the next check. Cheap otherwise.
     pub(super) fn check(&mut self, at: &TaskContext<'_>, actions: &mut TaskActions) {
         self.next = None;
-        let Some(Retention { time, bytes_max }) = at.retention.filter(|_| !self.is_in_flight) else { return };
+        let Some(Retention { time, bytes_max, is_fair }) = at.retention.filter(|_| self.in_flight.is_none()) else {
+            return;
+        };
         let log_time = self.time.read(at.now, WallTime::default(), at.state.time_unix_nanos(), false);
         let date = at.wall.unix_nanos().saturating_sub(at.state.untrusted_step(log_time));
         let expired = date.saturating_sub(i64::try_from(time.as_nanos()).unwrap_or(i64::MAX));
@@ -68,16 +96,19 @@ impl HistoryExpiry {
             );
             actions.push_back(TaskAction::Log(Level::Info, text));
         }
-        self.is_in_flight = true;
-        actions.push_back(TaskAction::Propose(
-            Command::HistoryExpire { bytes_max, expired },
-            WritePurpose::HistoryExpired,
-        ));
+        let (command, pause) = if is_fair && at.state.history_bytes() > bytes_max {
+            let step = at.state.history_bytes().saturating_sub(TRIM_BYTES_MAX);
+            (Command::HistoryTrim { bytes_max: trimmed_bytes(bytes_max).max(step) }, TRIM_PAUSE)
+        } else {
+            (Command::HistoryExpire { bytes_max: if is_fair { u64::MAX } else { bytes_max }, expired }, MIN_PAUSE)
+        };
+        self.in_flight = Some(pause);
+        actions.push_back(TaskAction::Propose(command, WritePurpose::HistoryExpired));
     }
 
     /// Schedules the next removal, once the last one is resolved.
     pub(super) fn on_settled(&mut self, at: &TaskContext<'_>, actions: &mut TaskActions) {
-        (self.is_in_flight, self.not_before, self.time) = (false, at.now + MIN_PAUSE, SteadyTime::default());
+        (self.not_before, self.time) = (at.now + self.in_flight.take().unwrap_or(MIN_PAUSE), SteadyTime::default());
         self.check(at, actions);
     }
 }

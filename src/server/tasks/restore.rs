@@ -104,6 +104,7 @@ struct Writing {
     state: Vec<u8>,
     freed_bytes: usize,
     sha256: [u8; 32],
+    memory_bytes: u64,
     plan: Plan,
     begun: bool,
     /// Bytes of `state` that have been proposed.
@@ -121,6 +122,8 @@ pub struct Unpacked {
     pub(crate) sha256: [u8; 32],
     /// Tag of the newest log command that a build must know to read this state.
     pub newest_command: u64,
+    /// The memory that its restore takes.
+    memory_bytes: u64,
     /// Date of the state's last entry, in nanoseconds since the Unix epoch.
     date: i64,
     /// The keys that encrypt the state's variables.
@@ -191,8 +194,9 @@ pub(in crate::server) fn unpack(
     let mut sha256 = [0; 32];
     sha256.copy_from_slice(digest(&SHA256, &state).as_ref());
     let (date, listed_keys) = (summary.date_unix_nanos(), summary.keys().to_vec());
+    let memory_bytes = room::decoding_bytes(summary.bytes, summary.row_count() as u64);
     let (has_acls, tokens) = (summary.acl_bootstrap_index().0 > 0, summary.tokens);
-    Ok(Unpacked { state, sha256, newest_command, date, keys, listed_keys, tokens, has_acls, meta })
+    Ok(Unpacked { state, sha256, newest_command, memory_bytes, date, keys, listed_keys, tokens, has_acls, meta })
 }
 
 /// Returns the error of a restore that would do harm unless the caller prepares or forces it.
@@ -257,6 +261,14 @@ impl Restores {
         self.current.is_some()
     }
 
+    /// Returns the memory that the restore under way is known to need, in bytes.
+    pub(in crate::server) fn needed_bytes(&self) -> u64 {
+        match self.current.as_ref().map(|restore| &restore.phase) {
+            Some(Phase::ReadingKeys(writing) | Phase::Writing(writing)) => writing.memory_bytes,
+            Some(Phase::Receiving(..) | Phase::Unpacking(_)) | None => 0,
+        }
+    }
+
     fn of(&mut self, caller: Key) -> Option<&mut Restore> {
         self.current.as_mut().filter(|restore| restore.caller == Some(caller))
     }
@@ -313,12 +325,13 @@ impl Restores {
         let planned = result.map_err(|text| (500, text)).and_then(|unpacked| {
             let plan = Plan::new(&unpacked, target, &restore.options)
                 .map_err(|why| (409, format!("{RESTORE_FAILED}{why}")))?;
-            let Unpacked { state, sha256, .. } = Arc::unwrap_or_clone(unpacked);
+            let Unpacked { state, sha256, memory_bytes, .. } = Arc::unwrap_or_clone(unpacked);
             Ok(Writing {
                 id,
                 state,
                 freed_bytes: 0,
                 sha256,
+                memory_bytes,
                 plan,
                 begun: false,
                 offset: 0,

@@ -1,21 +1,26 @@
 //! Checks the history of variables after every entry, against a model that only appends each write.
 //!
 //! The kept versions of a variable must be its latest writes, with their items. A version may go only for a limit that
-//! the entry carries, and a restore must bring back the history of its snapshot. In its own cluster, a restore instead
-//! keeps the history, and adds a version where it changes a variable.
+//! the entry carries, and for lack of room only in the order of [`evict`]. A restore must bring back the history of its
+//! snapshot. In its own cluster, a restore instead keeps the history, and adds a version where it changes a variable.
+//! Where the state claims to know what a variable was at an earlier index, that must be true.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
 
-use crate::sim::clients::variables::sealed_nonce;
+use crate::base::id::{Index, Term};
+use crate::sim::clients::variables::{PATHS, sealed_nonce};
 use crate::sim::oracle::{Oracle, Step};
 use crate::state::State;
-use crate::state::var::history::Content;
+use crate::state::var::history::{Content, Past};
 use crate::wire::entry::Command;
-use crate::wire::entry::history::HistoryLimits;
+use crate::wire::entry::history::Versioned;
 use crate::wire::entry::var::{EncryptedItems, VarOp, VarOpKind};
 
-/// Upper bound of the memory of a version beyond its items, in bytes.
-const VERSION_BYTES_MAX: u64 = 512;
+/// Memory of a version beyond its texts and items, in bytes.
+const VERSION_BYTES: usize = 320;
+/// Number of earlier states of the variables with which the history is compared.
+const COMPARED_MAX: usize = 24;
 
 /// A version's number, its date, and the nonce in its items, which is 0 for none.
 type Kept = (u64, i64, Option<u64>);
@@ -24,11 +29,12 @@ type Model = BTreeMap<String, Vec<Kept>>;
 
 pub(super) fn check(oracle: &Oracle, steps: &[Step], violations: &mut Vec<String>) {
     let (mut before, mut model) = (State::new(), Model::new());
-    let mut past = BTreeMap::from([(0, Model::new())]);
+    let (mut past, mut earlier) = (BTreeMap::from([(0, Model::new())]), VecDeque::<State>::new());
     for ((index, after), step) in oracle.indexes().zip(oracle.states()).zip(steps) {
-        let entry = oracle.entry(index).map(|entry| entry.command);
-        let limits = entry.as_ref().and_then(limits_of);
-        let mut room = None;
+        let mut entry = oracle.entry(index);
+        let limits = entry.as_mut().and_then(|entry| versioned(&mut entry.command)).map(|it| it.0.terms.limits);
+        // The size to which the entry shrinks the history, and the state before it does so.
+        let (mut trim, mut room) = (None, None);
         match (&step.restored, &step.command) {
             (Some(_), Command::RestoreOwn { .. }) => {
                 for (path, versions) in &mut model {
@@ -41,50 +47,125 @@ pub(super) fn check(oracle: &Oracle, steps: &[Step], violations: &mut Vec<String
             }
             (_, Command::VarApply(apply)) if !step.result.is_refusal() && (limits.is_some() || !model.is_empty()) => {
                 apply.ops.iter().for_each(|op| append(&mut model, op, step, &before));
-                room = limits.map(|limits| limits.bytes.max(before.history_bytes()));
                 let most = limits.map_or(0, |limits| limits.versions as usize);
                 for (_, versions) in
                     model.iter_mut().filter(|(_, all)| all.last().is_some_and(|last| last.0 == step.index))
                 {
                     versions.drain(..versions.len().saturating_sub(most));
                 }
+                if let Some(entry) = &mut entry
+                    && let Some((write, is_fair)) = versioned(&mut entry.command)
+                {
+                    let bytes = std::mem::replace(&mut write.terms.limits.bytes, u64::MAX).max(before.history_bytes());
+                    let mut roomy = before.clone();
+                    roomy.apply(Index(index), Term(0), entry);
+                    let deletes = |op: &VarOp| matches!(op.kind, VarOpKind::Delete | VarOpKind::DeleteCas);
+                    if !is_fair {
+                        room = Some((bytes, roomy));
+                    } else if roomy.history_bytes() > bytes && !apply.ops.iter().all(deletes) {
+                        trim = Some((bytes - bytes / 16, roomy));
+                    }
+                }
             }
             (_, Command::HistoryExpire { bytes_max, expired }) => {
                 model
                     .iter_mut()
                     .for_each(|(path, versions)| expire(versions, *expired, items_of(&before, path).is_some()));
-                room = Some(*bytes_max);
+                room = Some((*bytes_max, before.clone()));
             }
+            (_, Command::HistoryTrim { bytes_max }) => trim = Some((*bytes_max, before.clone())),
             // Other entries change no version, except for its encryption.
             (_, Command::HistoryReseal { .. } | Command::VarReseal { .. }) => {}
-            _ if before.history_index() == after.history_index() => {
+            _ if before.history_index() == after.history_index() && before.vars_index() == after.vars_index() => {
                 before = after;
                 continue;
             }
             _ => {}
         }
+        if let Some((bytes_max, state)) = trim {
+            evict(&mut model, &state, bytes_max as usize);
+        }
         model.retain(|_, versions| !versions.is_empty());
         let found = kept_in(&after);
-        // Versions may be missing only if the room would not hold the largest of them as well.
-        let is_crowded = room.is_some_and(|room| after.history_bytes() + largest_bytes(&before, &step.command) > room);
+        // After the earlier commands, versions may be missing only if the room would not hold them all.
+        let is_crowded = room.as_ref().is_some_and(|(room, roomy)| roomy.history_bytes() > *room);
         let is_end =
             |(path, versions): (&String, &Vec<Kept>)| model.get(path).is_some_and(|all| all.ends_with(versions));
         if !(found == model || (is_crowded && found.iter().all(is_end))) {
             return violations.push(format!("the history at {} is {found:?}, and must be {model:?}", step.index));
         }
-        if room.is_some_and(|room| after.history_bytes() > room) {
-            return violations.push(format!("the history at {} exceeds its room of {room:?} bytes", step.index));
+        if let Some((room, _)) = room.filter(|(room, _)| after.history_bytes() > *room) {
+            return violations.push(format!("the history at {} exceeds its room of {room} bytes", step.index));
+        }
+        earlier.push_front(before);
+        earlier.truncate(COMPARED_MAX);
+        if let Some(wrong) = earlier.iter().find_map(|then| misremembered(&after, then)) {
+            return violations.push(wrong);
         }
         past.insert(step.index, found.clone());
         (before, model) = (after, found);
     }
 }
 
-fn limits_of(command: &Command) -> Option<HistoryLimits> {
+/// Returns the write with versions that a command carries, and whether it makes room fairly.
+fn versioned(command: &mut Command) -> Option<(&mut Versioned, bool)> {
     match command {
-        Command::WithSecrets(with) => limits_of(&with.command),
-        Command::Versioned(versioned) => Some(versioned.terms.limits),
+        Command::WithSecrets(with) => versioned(&mut with.command),
+        Command::Versioned(write) => Some((write, false)),
+        Command::VersionedFairly(write) => Some((write, true)),
         _ => None,
+    }
+}
+
+/// Describes a variable of which `now` wrongly claims to know what it was `then`.
+fn misremembered(now: &State, then: &State) -> Option<String> {
+    let index = then.api_index().0;
+    let namespace = &now.vars_from("", "").chain(then.vars_from("", "")).next()?.namespace;
+    let mut known = PATHS.into_iter().filter(|path| now.history_known_from(namespace, path).index <= index);
+    let wrong = known.find(|path| {
+        let claimed = match now.var_at(namespace, path, index) {
+            Past::Lost => return false,
+            // Only the record of its author shows that a variable which a lock had created got items.
+            Past::AsNow if then.var(namespace, path).is_some_and(|var| var.sealed.is_none()) => return false,
+            Past::AsNow => items_of(now, path),
+            Past::Absent => None,
+            Past::Items(items) => Some(items),
+        };
+        sealed_nonce(path, claimed) != sealed_nonce(path, items_of(then, path))
+    })?;
+    Some(format!("the history at {} misremembers what {wrong} was at {index}", now.api_index()))
+}
+
+/// Drops versions from the model of `state`'s history, whose variables are in one namespace, until it fits.
+fn evict(model: &mut Model, state: &State, bytes_max: usize) {
+    // The memory of each version, its date, and its content.
+    let mut rows: BTreeMap<&str, Vec<(usize, i64, &Content)>> = BTreeMap::new();
+    for (row, version) in state.histories_from("", "").flat_map(|row| row.versions.iter().map(move |it| (row, it))) {
+        let (namespace, path) = row.name();
+        let items = version.stored_items().map_or(0, |items| items.bytes.0.len());
+        let bytes = VERSION_BYTES + namespace.len() + 1 + path.len() + version.author.len() + items;
+        rows.entry(path).or_default().push((bytes, version.date, &version.content));
+    }
+    let directory = |path| str::split_once(path, '/').map_or("", |(top, _)| top);
+    while rows.values().flatten().map(|(bytes, ..)| bytes).sum::<usize>() > bytes_max {
+        let bytes_in = |name| {
+            let inside = rows.iter().filter(|(path, _)| directory(path) == name);
+            inside.flat_map(|(_, versions)| versions).map(|(bytes, ..)| bytes).sum::<usize>()
+        };
+        let ranked = rows.iter().filter(|(_, versions)| !versions.is_empty()).map(|(path, versions)| {
+            let values =
+                Vec::from_iter((0..versions.len()).filter(|at| matches!(versions[*at].2, Content::Replaced(_))));
+            let ended = values.first().and_then(|at| versions.get(at + 1)).map_or(i64::MIN, |next| next.1);
+            let rank = match versions[0] {
+                (_, date, Content::Current) => (None, false, date),
+                _ => (Some(Reverse((bytes_in(directory(path)), directory(path)))), values.len() == 1, ended),
+            };
+            (rank, *path, values.get(1).copied().unwrap_or(versions.len()))
+        });
+        let Some((_, path, count)) = ranked.min() else { return };
+        rows.entry(path).or_default().drain(..count);
+        let versions = model.entry(path.to_owned()).or_default();
+        versions.drain(..count.min(versions.len()));
     }
 }
 
@@ -130,12 +211,4 @@ fn kept_in(state: &State) -> Model {
         (path.to_owned(), versions.collect())
     });
     rows.collect()
-}
-
-/// Returns an upper bound of the memory of any version that an entry can remove.
-fn largest_bytes(before: &State, command: &Command) -> u64 {
-    let kept = before.histories_from("", "").flat_map(|row| &row.versions).filter_map(|version| version.stored_items());
-    let ops = if let Command::VarApply(apply) = command { &apply.ops[..] } else { &[] };
-    let replaced = ops.iter().filter_map(|op| before.var(&op.namespace, &op.path)?.sealed.as_ref());
-    VERSION_BYTES_MAX + kept.chain(replaced).map(|items| items.bytes.0.len() as u64).max().unwrap_or(0)
 }

@@ -104,7 +104,7 @@ pub(crate) fn has_secret(command: &Command) -> bool {
     let is_secret = |text: &str| !text.is_empty() && !is_digest(text);
     match command {
         Command::VarApply(apply) => apply.ops.iter().any(|op| is_secret(&op.lock_id)),
-        Command::Versioned(versioned) => has_secret(&versioned.command),
+        Command::Versioned(versioned) | Command::VersionedFairly(versioned) => has_secret(&versioned.command),
         Command::LockRenew(name) => is_secret(&name.lock_id),
         Command::LocksExpire { locks } => locks.iter().any(|name| is_secret(&name.lock_id)),
         Command::AclBootstrap { token, .. } => is_secret(&token.secret_id),

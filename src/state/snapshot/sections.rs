@@ -76,6 +76,7 @@ sections! {
     recovery::SECTION => recovery,
     absent_servers::SECTION => absent_servers,
     acl::consul_tables::auth::SECTION,
+    var::history::losses::SECTION,
 }
 
 // Checks the list at compile time.

@@ -34,6 +34,14 @@ pub struct Versioned {
     pub terms: VersionTerms,
 }
 
+impl Versioned {
+    /// Returns the writes.
+    #[cfg(feature = "core")]
+    pub(crate) fn ops(&self) -> &[super::var::VarOp] {
+        if let Command::VarApply(apply) = &*self.command { &apply.ops } else { &[] }
+    }
+}
+
 impl Default for Versioned {
     fn default() -> Versioned {
         Versioned { command: Box::new(Command::VarApply(VarApply::default())), terms: VersionTerms::default() }

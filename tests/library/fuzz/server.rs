@@ -101,6 +101,7 @@ pub fn ctx() -> Ctx {
     let info = ServerInfo {
         gossip_secret: Default::default(),
         keeps_history: true,
+        keeps_replaced: true,
         is_open: false,
         consul_allows: false,
         is_enrolled: false,

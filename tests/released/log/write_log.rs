@@ -185,6 +185,7 @@ pub fn entries() -> Vec<Entry> {
     restore_without_acls(&mut log);
     logins(&mut log);
     catalog_batches(&mut log);
+    fair_histories(&mut log);
     log.entries
 }
 
@@ -1347,4 +1348,29 @@ fn catalog_batches(log: &mut Log) {
     let registration = Box::new(add("batch", 258).registration.unwrap_or_default());
     log.push(Command::CatalogRegister { registration, namespace: "default".into(), permitted: None });
     log.push(Command::NodeDeregister { node_ids: names(&["id-of-batch"]) });
+}
+
+/// Makes room in the largest directory, by a write and by the leader. An erase, a write without a version and a restore
+/// are then recorded as losses.
+fn fair_histories(log: &mut Log) {
+    let set = |path: &str| VarOp { sealed: Some(sealed("key-next")), ..op(VarOpKind::Set, path) };
+    let write = |op: VarOp, bytes: u64| {
+        let mut versioned = Versioned::default();
+        *versioned.command = Command::VarApply(VarApply { ops: vec![op] });
+        (versioned.terms.limits.versions, versioned.terms.limits.bytes) = (5, bytes);
+        Command::VersionedFairly(versioned)
+    };
+    for path in ["quiet/a", "quiet/a", "new", "other/a", "other/a"].into_iter().chain(["busy/a", "busy/b"].repeat(6)) {
+        log.push(write(set(path), 1 << 20));
+    }
+    log.push(write(op(VarOpKind::Delete, "busy/b"), 0));
+    log.push(write(set("busy/c"), 0));
+    log.push(Command::HistoryTrim { bytes_max: 3_500 });
+    log.push(Command::HistoryErase { namespace: "default".into(), path: "other/a".into(), is_prefix: false });
+    let saved = snapshot_bytes(&log.state);
+    log.write([set("plain")]);
+    let end = RestoreEnd { id: 111, sha256: Bytes(digest(&SHA256, &saved).as_ref().into()) };
+    log.push(Command::RestoreBegin(RestoreBegin { id: 111, total_bytes: saved.len() as u64 }));
+    log.push(Command::RestoreChunk(RestoreChunk { id: 111, offset: 0, bytes: Bytes(saved) }));
+    log.push(Command::RestoreFinish { end, min_index: 0 });
 }

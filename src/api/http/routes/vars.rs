@@ -31,6 +31,9 @@ fn list(ask: &RouteRequest<'_>) -> PlanResult {
 
 fn one(ask: &RouteRequest<'_>) -> PlanResult {
     let path = ask.required_name("missing variable path")?;
+    if ask.query.has("version") {
+        return with_version(ask);
+    }
     match ask.method() {
         "GET" => {
             let options = ask.read_options()?;
@@ -40,6 +43,16 @@ fn one(ask: &RouteRequest<'_>) -> PlanResult {
         "DELETE" => delete(ask, path),
         // 400 here, unlike the 405 of the other paths.
         _ => Err(refusal(400, INVALID_METHOD)),
+    }
+}
+
+/// A request for a version at the variable's own path, where users of Vault look for it.
+fn with_version(ask: &RouteRequest<'_>) -> PlanResult {
+    match ask.method() {
+        _ if ask.info.fronts_nomad => Err(ignored_by_nomad("version")),
+        "GET" => history(ask),
+        "DELETE" => Err(refusal(400, "a single version cannot be deleted: nothing was changed")),
+        _ => Err(refusal(400, "a write takes no version: use cas to write only over a known one")),
     }
 }
 

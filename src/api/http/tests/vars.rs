@@ -87,6 +87,7 @@ pub(super) const CALLS: &[Row] = &[
     ("GET /v1/holdfast/locks?prefix=a", "", "Holdfast.LockList", r#"{"Prefix":"a"}"#),
     ("GET /v1/holdfast/lock/a/b", "", "Holdfast.LockRead", r#"{"Path":"a/b"}"#),
     ("GET /v1/holdfast/history/a/b?brief", "", "Holdfast.VariableHistory", r#"{"Path":"a/b","Brief":true}"#),
+    ("GET /v1/var/a?version=7", "", "Holdfast.VariableVersion", r#"{"Path":"a","Version":7}"#),
     ("GET /v1/holdfast/history/a?version=7", "", "Holdfast.VariableVersion", r#"{"Path":"a","Version":7}"#),
     ("GET /v1/holdfast/history?prefix=a", "", "Holdfast.VariablesDeleted", r#"{"Prefix":"a"}"#),
     ("DELETE /v1/holdfast/history/a?recursive=false", "", "Holdfast.VariableHistoryErase", r#"{"Recursive":false}"#),

@@ -11,6 +11,7 @@ use crate::client::Client;
 use crate::wire::body::query::GenericResponse;
 use crate::wire::body::var::history::EraseRequest;
 
+use super::remarks::{earlier_versions, stat};
 use super::{fetch, no_history};
 
 const OUT_OF_REACH: &str =
@@ -33,6 +34,7 @@ pub(super) fn one(context: &Context, out: &mut dyn Write, namespace: &str, path:
     let text = match count {
         _ if history.versions.is_empty() => format!("Nothing was erased: {}", no_history(context, &history)),
         0 => format!("Nothing was erased: {path:?} has no earlier version"),
+        _ if history.modify_index == 0 => format!("{text}\nThe variable can no longer be brought back\n{OUT_OF_REACH}"),
         _ => format!("{text}\n{OUT_OF_REACH}"),
     };
     context.print(out, &value, &text)
@@ -55,8 +57,10 @@ pub(super) fn tree(
         return Err(Failure::Usage("for all namespaces, the path must end with a slash".to_owned()));
     }
     let place = tree.describe(namespace);
+    let count = stat(context, namespace, tree.prefix()).map(|history| history.earlier);
     if !yes {
-        purge::confirm("Erase", &format!("the earlier versions of all variables {place}"), "erased")?;
+        let versions = count.map_or_else(|| "the earlier versions".to_owned(), earlier_versions);
+        purge::confirm("Erase", &format!("{versions} of present and removed variables {place}"), "erased")?;
     }
     let client = context.client();
     let mut index = erase(context, &client, (namespace, &below), true)?;
@@ -70,7 +74,11 @@ pub(super) fn tree(
         }
     }
     namespace::warn_if_unknown(context, namespace);
-    let value =
-        json!({ "name": top.filter(|_| denied.is_empty()), "prefix": below, "namespace": namespace, "index": index });
-    context.print(out, &value, &format!("Erased the history {place}, index {index}{denied}\n{OUT_OF_REACH}"))
+    let name = top.filter(|_| denied.is_empty());
+    let value = json!({ "name": name, "prefix": below, "namespace": namespace, "index": index, "erased": count });
+    let text = match count {
+        Some(0) => format!("Nothing was erased: no variable {place} has an earlier version{denied}"),
+        _ => format!("Erased the history {place}, index {index}{denied}\n{OUT_OF_REACH}"),
+    };
+    context.print(out, &value, &text)
 }

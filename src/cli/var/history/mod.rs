@@ -1,7 +1,7 @@
 //! The history of variables: `holdfast var history`, [`undo`], and the [`remarks`] on it that other commands make.
 
 mod erase;
-pub(super) mod remarks;
+pub(in crate::cli) mod remarks;
 pub(super) mod undo;
 mod words;
 
@@ -11,11 +11,12 @@ use serde_json::{Value, json};
 
 use crate::cli::args::HistoryArgs;
 use crate::cli::var::changes::command;
-use crate::cli::var::tree::ALL_NAMESPACES;
+use crate::cli::var::tree::{ALL_NAMESPACES, Tree};
 use crate::cli::var::{PAGE_ITEMS, path, query, time};
 use crate::cli::{Context, Exit, Failure, diagnosis, namespace, output};
 use crate::client::{Client, Error};
 use crate::console::log_line;
+use crate::state::var::history::RESTORE_AUTHOR;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::var::history::{
     DeletedListResponse, DeletedVariable, HistoryRequest, HistoryResponse, VariableHistory, VariableVersion,
@@ -143,19 +144,29 @@ fn show(context: &Context, out: &mut dyn Write, namespace: &str, path: &str) -> 
         output::json(out, &to_json(&history))?;
         return Ok(Exit::Done);
     }
-    output::list(out, &history.versions, ["Version", "When", "Who", "Change"], |one| {
-        [one.version.to_string(), ago(one.time), who(&one.author), words::change(one)]
-    })?;
+    let row = |one: &VariableVersion| [one.version.to_string(), ago(one.time), who(&one.author), words::change(one)];
+    let mut rows = Vec::from_iter(history.versions.iter().map(row));
+    if history.restored > 0 {
+        let change = "the versions below come from the snapshot; later ones are missing";
+        let restore = ["-".to_owned(), ago(history.restored_time), RESTORE_AUTHOR.to_owned(), change.to_owned()];
+        rows.insert(history.versions.partition_point(|one| one.version >= history.restored), restore);
+    }
+    output::list(out, &rows, ["Version", "When", "Who", "Change"], Clone::clone)?;
     out.flush()?;
     if !history.off.is_empty() {
         log_line(&format!("warning: {}", output::clean(&history.off)));
     }
     if !history.may_read {
         log_line("the changed items are not named, because the token lacks the capability \"history\" on this path");
-    } else if context.shows_progress && history.versions.len() > 1 {
+    } else if context.shows_progress && history.versions.len() > 1 && !ends_with_restore(&history) {
         log_line(&format!("to revert the last change, run {}", command("undo", namespace, path)));
     }
     Ok(Exit::Done)
+}
+
+/// Whether a restore has replaced the history since the newest version, which need not have been the last write.
+fn ends_with_restore(history: &VariableHistory) -> bool {
+    history.versions.first().is_some_and(|newest| newest.version < history.restored)
 }
 
 fn to_json(history: &VariableHistory) -> Value {
@@ -169,6 +180,7 @@ fn to_json(history: &VariableHistory) -> Value {
     };
     json!({
         "namespace": history.namespace, "path": history.path, "modify_index": history.modify_index,
+        "restored": (history.restored > 0).then(|| json!({ "index": history.restored, "time": time(history.restored_time) })),
         "off": known(&history.off), "versions": history.versions.iter().map(version).collect::<Vec<_>>(),
     })
 }
@@ -177,14 +189,14 @@ fn known(text: &str) -> Option<&str> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-fn list_deleted(context: &Context, out: &mut dyn Write, namespace: &str, prefix: &str) -> Result<Exit, Failure> {
+fn list_deleted(context: &Context, out: &mut dyn Write, namespace: &str, typed: &str) -> Result<Exit, Failure> {
     let (client, mut all) = (context.client(), Vec::new());
-    let prefix = prefix.trim().trim_start_matches('/').to_owned();
-    let query = QueryOptions { prefix, per_page: PAGE_ITEMS, ..query(context, namespace) };
+    let tree = Tree::parse(typed, |_| Ok(false))?;
+    let query = QueryOptions { prefix: tree.prefix().to_owned(), per_page: PAGE_ITEMS, ..query(context, namespace) };
     let mut request = GenericRequest { query };
     loop {
         let page: DeletedListResponse = client.call("Holdfast.VariablesDeleted", &request)?;
-        all.extend(page.deleted);
+        all.extend(page.deleted.into_iter().filter(|one| tree.contains(&one.path)));
         if page.meta.next_token.is_empty() {
             break;
         }

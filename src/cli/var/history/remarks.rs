@@ -1,10 +1,12 @@
-//! The remarks of `var get`, `put` and `purge` on a variable's history. No command fails for lack of a remark.
+//! The remarks of `var get`, `put`, `purge` and others on a variable's history. No command fails for lack of a remark.
 
 use crate::cli::Context;
 use crate::cli::var::changes::command;
+use crate::cli::var::query;
 use crate::client::Client;
+use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::var::Variable;
-use crate::wire::body::var::history::VariableVersion;
+use crate::wire::body::var::history::{HistoryStatResponse, VariableVersion};
 use crate::wire::class::ErrorKind;
 
 use super::fetch;
@@ -31,6 +33,17 @@ pub(in crate::cli::var) fn can_undo(context: &Context, client: &Client, var: (&s
     fetch(context, client, var, true).is_ok_and(|history| history.may_read && history.versions.len() > 1)
 }
 
+/// Returns the figures of a tree's history, if the servers tell them.
+pub(in crate::cli) fn stat(context: &Context, namespace: &str, tree: &str) -> Option<HistoryStatResponse> {
+    let query = QueryOptions { prefix: tree.to_owned(), ..query(context, namespace) };
+    context.client().call("Holdfast.VariablesHistoryStat", &GenericRequest { query }).ok()
+}
+
+/// Formats a number of earlier versions.
+pub(in crate::cli) fn earlier_versions(count: u64) -> String {
+    format!("{count} earlier version{}", if count == 1 { "" } else { "s" })
+}
+
 /// The caller's knowledge of a removed variable's versions, and its access to them.
 #[derive(Clone, Copy)]
 pub(in crate::cli::var) struct Kept {
@@ -38,20 +51,28 @@ pub(in crate::cli::var) struct Kept {
     pub(in crate::cli::var) are_kept: Option<bool>,
     /// Whether the token is known to lack the capability `history`.
     is_denied: bool,
+    /// Whether the variables were too many for the history.
+    is_partial: bool,
 }
 
 impl Kept {
-    pub(in crate::cli::var) const NOTHING: Kept = Kept { are_kept: Some(false), is_denied: false };
+    pub(in crate::cli::var) const NOTHING: Kept = Kept { are_kept: Some(false), is_denied: false, is_partial: false };
 
     pub(in crate::cli::var) fn fetch(context: &Context, client: &Client, var: (&str, &str)) -> Kept {
         match fetch(context, client, var, true) {
             Ok(history) => {
-                Kept { are_kept: Some(!history.versions.iter().all(is_removal)), is_denied: !history.may_read }
+                let are_kept = Some(!history.versions.iter().all(is_removal));
+                Kept { are_kept, is_denied: !history.may_read, is_partial: false }
             }
             Err(error) if error.kind() == ErrorKind::UnknownMethod => Kept::NOTHING,
             // The capability `history` includes `read`.
-            Err(error) => Kept { are_kept: None, is_denied: error.kind() == ErrorKind::Denied },
+            Err(error) => Kept { are_kept: None, is_denied: error.kind() == ErrorKind::Denied, is_partial: false },
         }
+    }
+
+    /// Extends the knowledge of one variable to a tree that does not fit into the history.
+    pub(in crate::cli::var) fn in_part(self) -> Kept {
+        Kept { are_kept: Some(true), is_partial: true, ..self }
     }
 
     /// Returns the line that follows the confirmation of a removal, with its line break, or else nothing. `remedies`
@@ -60,6 +81,7 @@ impl Kept {
         let denial = "bringing them back or erasing them needs the capability \"history\", which the token lacks";
         let remedies = if self.is_denied { denial } else { remedies };
         match self.are_kept {
+            _ if self.is_partial => format!("\nThe history may not have had room for all of them: {remedies}"),
             Some(true) => format!("\nEarlier versions are kept: {remedies}"),
             None => format!("\nEarlier versions are kept, unless history is off: {remedies}"),
             Some(false) => String::new(),

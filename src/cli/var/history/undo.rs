@@ -8,11 +8,12 @@ use crate::cli::args::UndoArgs;
 use crate::cli::var::changes::{Items, command};
 use crate::cli::var::{DEFAULT_NAMESPACE, apply, confirmation, dropped, held_lock, read};
 use crate::cli::{Context, Exit, Failure, output};
+use crate::state::var::history::RESTORE_AUTHOR;
 use crate::wire::body::var::Variable;
 use crate::wire::body::var::history::{CREATED, VariableHistory, VariableVersion};
 
-use super::words::{difference, is_removal, is_repetition};
-use super::{fetch, no_history, no_version, one_path, read_version};
+use super::words::{ago, difference, is_removal, is_repetition};
+use super::{ends_with_restore, fetch, no_history, no_version, one_path, read_version};
 
 /// Runs `var undo`.
 pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &UndoArgs) -> Result<Exit, Failure> {
@@ -69,6 +70,10 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Un
         (value["changed_items"], value["added_items"]) = (changed.into(), added.into());
         value["removed_items"] = removed.into();
     }
+    if args.version.is_none() && !is_same && history.versions.first().is_some_and(|last| last.author == RESTORE_AUTHOR)
+    {
+        text += "\nThe change that this has reverted was made by the restore of a snapshot";
+    }
     context.print(out, &value, &text)
 }
 
@@ -79,6 +84,12 @@ fn choose(history: &VariableHistory, wanted: Option<u64>) -> Result<&VariableVer
         return versions.iter().find(|one| one.version == wanted).ok_or_else(|| no_version(history, wanted));
     }
     let why = match versions.as_slice() {
+        [_, before, ..] if ends_with_restore(history) => format!(
+            "a snapshot was restored {}, and the history lacks the writes since that snapshot; to revert the last change \
+             before the snapshot, run {}",
+            ago(history.restored_time),
+            command(&format!("undo --version {}", before.version), namespace, path)
+        ),
         [newest, before, ..] if !is_repetition(newest) => return Ok(before),
         // The last real change may be old and intended, so the user must ask for it.
         [_, _, ..] => match versions.iter().skip_while(|one| is_repetition(one)).nth(1) {

@@ -3,22 +3,29 @@
 //! The file is read twice: first to check all of it, then to write. Every write is a check-and-set on what was just
 //! read, so an import can be repeated, and never undoes a write that came in between.
 
+use std::collections::BTreeMap;
 use std::io::{BufReader, Write};
 use std::path::Path;
 
+use serde_json::Value;
+
+use crate::api::var::history::tree::is_in_tree;
 use crate::cli::args::ImportArgs;
 use crate::cli::input::{self, Rereadable};
 use crate::cli::progress::Progress;
 use crate::cli::var::dropped;
+use crate::cli::var::history::remarks::stat;
+use crate::cli::var::query;
 use crate::cli::var::tree::calls::{Calls, overlapped};
 use crate::cli::var::tree::format::{NamespaceRecord, Reader, Record, VariableRecord};
 use crate::cli::var::tree::report::Report;
-use crate::cli::var::tree::{ALL_NAMESPACES, variables};
+use crate::cli::var::tree::{ALL_NAMESPACES, undo, variables};
 use crate::cli::{Context, Exit, Failure, namespace};
 use crate::console::log_line;
 use crate::state::State;
 use crate::wire::body::namespace::{Namespace, NamespaceUpsertRequest};
-use crate::wire::body::query::GenericResponse;
+use crate::wire::body::query::{GenericResponse, QueryOptions};
+use crate::wire::body::var::history::{DENIED, PastRequest, PastResponse};
 use crate::wire::body::var::{TxnOp, Variable};
 
 /// Maximum number of variables that are held in memory.
@@ -46,6 +53,10 @@ struct Import<'a> {
     report: Report<'a>,
     /// The number of variables with each [`Outcome`].
     counts: [u64; 5],
+    /// The point in time before the first write, if the servers keep a history.
+    version: Option<u64>,
+    /// For each namespace, the smallest tree that contains all writes.
+    written: BTreeMap<String, String>,
 }
 
 /// Runs `var import`.
@@ -58,7 +69,8 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Im
     let total = check(&mut file, args, &progress)?;
     progress.begin_variables(if args.dry_run { "Comparing" } else { "Importing" }, Some(total));
     let report = Report::new(context, out, progress);
-    let mut import = Import { context, args, calls: Calls::new(context), report, counts: [0; 5] };
+    let (calls, written) = (Calls::new(context), BTreeMap::new());
+    let mut import = Import { context, args, calls, report, counts: [0; 5], version: None, written };
     // This first call also reports an unreachable server before many calls overlap.
     let known = import.calls.namespaces("")?;
     let (mut window, mut bytes) = (Vec::new(), 0);
@@ -172,6 +184,16 @@ impl Import<'_> {
             let is_write = |outcome| matches!(outcome, Outcome::Created | Outcome::Replaced);
             let writes: Vec<_> = records.iter().zip(&mut plans).filter(|(_, plan)| is_write(plan.0)).collect();
             let ops: Vec<TxnOp> = writes.iter().map(|(record, plan)| check_and_set(record, plan.1)).collect();
+            if let Some((first, _)) = writes.first().filter(|_| self.written.is_empty()) {
+                let history = stat(self.context, &first.namespace, &first.path);
+                self.version = history.filter(|history| history.off.is_empty()).map(|history| history.version);
+            }
+            for (record, _) in &writes {
+                widen(
+                    self.written.entry(record.namespace.clone()).or_insert_with(|| record.path.clone()),
+                    &record.path,
+                );
+            }
             for ((record, plan), conflict) in writes.into_iter().zip(calls.apply(&ops)?) {
                 match conflict {
                     // Equal items are those of an attempt whose reply was lost.
@@ -197,6 +219,16 @@ impl Import<'_> {
         Ok(())
     }
 
+    /// Returns the line that tells how to undo the writes to a tree, if the caller can.
+    fn way_back(&self, namespace: &str, tree: &str) -> Option<String> {
+        let query = QueryOptions { prefix: tree.to_owned(), per_page: 1, ..query(self.context, namespace) };
+        let request = PastRequest { version: self.version?, since: 0, query };
+        let past: PastResponse = self.calls.call("Holdfast.VariablesAt", &request).ok()?;
+        let what = if past.incomplete.is_empty() { "this" } else { "as much of this as the history has had room for" };
+        let command = undo::command_for(namespace, tree, request.version);
+        (past.variables.first()?.action != DENIED).then(|| format!("\nTo undo {what}, run {command}"))
+    }
+
     /// Prints the summary. Fails if any variable does not have the items of the file, or would not have them.
     fn end(self) -> Result<Exit, Failure> {
         let [created, replaced, unchanged, differing, locked] = self.counts;
@@ -210,7 +242,10 @@ impl Import<'_> {
         let figures = counts.map(|(name, count)| format!("{count} {name}")).join(", ");
         let start = if self.args.dry_run { "Dry run, nothing was written. Variables" } else { "Variables" };
         let place = self.args.namespace.as_ref().map_or(String::new(), |name| format!(" in namespace {name}"));
-        self.report.end(&format!("{start}{place}: {figures}"), &counts)?;
+        let undo = String::from_iter(self.written.iter().filter_map(|(name, tree)| self.way_back(name, tree)));
+        let counts = counts.map(|(name, count)| (name, Value::from(count)));
+        let counts = [&counts[..], &[("undo_version", self.version.into())]].concat();
+        self.report.end(&format!("{start}{place}: {figures}{undo}"), &counts)?;
         if let Some(name) = &self.args.namespace {
             namespace::warn_if_unknown(self.context, name);
         }
@@ -232,4 +267,12 @@ fn check_and_set(record: &VariableRecord, modify_index: u64) -> TxnOp {
     let VariableRecord { namespace, path, items } = record.clone();
     let var = Variable { namespace, path, modify_index, items: Some(items), ..Variable::default() };
     TxnOp { op: "cas".to_owned(), var: Some(var), fence: 0 }
+}
+
+/// Widens a tree until it contains a path.
+fn widen(tree: &mut String, path: &str) {
+    while !is_in_tree(tree, path) {
+        let parent = tree.strip_suffix('/').unwrap_or(tree).rfind('/');
+        tree.truncate(parent.map_or(0, |slash| slash + 1));
+    }
 }

@@ -1,12 +1,14 @@
-//! Commands on a whole tree of variables: [`export`] and [`import`], and the parts that `var purge --recursive` shares
-//! with them. They hold one page of variables at a time, whatever the size of the tree.
+//! Commands on a whole tree of variables: [`export`], [`import`] and [`undo`], and the parts that
+//! `var purge --recursive` shares with them. All but the undo hold one page of variables at a time.
 
 pub(super) mod calls;
 pub(super) mod export;
 mod format;
 pub(super) mod import;
 pub(super) mod report;
+pub(super) mod undo;
 
+use crate::api::var::history::tree::is_in_tree;
 use crate::cli::var::path;
 use crate::cli::{Failure, output};
 
@@ -47,9 +49,12 @@ impl Tree {
         if self.is_folder() { (None, self.prefix.clone()) } else { (Some(&self.prefix), format!("{}/", self.prefix)) }
     }
 
-    fn contains(&self, path: &str) -> bool {
-        path.strip_prefix(&self.prefix)
-            .is_some_and(|rest| rest.is_empty() || !self.is_exact && (self.is_folder() || rest.starts_with('/')))
+    pub(super) fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
+    pub(super) fn contains(&self, path: &str) -> bool {
+        if self.is_exact { path == self.prefix } else { is_in_tree(&self.prefix, path) }
     }
 
     /// Describes the tree for a message, as in `below app/ in namespace web`.

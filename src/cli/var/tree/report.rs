@@ -43,8 +43,19 @@ impl<'a> Report<'a> {
             format!("{state:<8} {} {}{loss}\n", output::clean(namespace), output::clean(path))
         };
         self.has_lines = true;
+        self.print(&text);
+    }
+
+    /// Prints a line that the JSON output does not have.
+    pub(in crate::cli::var) fn remark(&mut self, text: &str) {
+        if !self.json {
+            self.print(&format!("{text}\n"));
+        }
+    }
+
+    fn print(&mut self, text: &str) {
         if self.written.is_ok() {
-            self.written = self.progress.suspend(|| print(self.out, &text));
+            self.written = self.progress.suspend(|| print(self.out, text));
         }
     }
 

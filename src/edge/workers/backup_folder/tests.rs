@@ -44,7 +44,13 @@ impl Rig {
         let meta = Meta { index: self.state.index().0, term: 2, ..Meta::default() };
         let at = WallTime::from_unix_nanos((START_SECONDS + seconds) * ONE_SECOND_NANOS);
         self.backups.perform(
-            BackupRequest::Take { keep: KEEP, state: Arc::clone(&self.state), meta: Box::new(meta), at },
+            BackupRequest::Take {
+                keep: KEEP,
+                state: Arc::clone(&self.state),
+                history_bytes: u64::MAX,
+                meta: Box::new(meta),
+                at,
+            },
             &self.owner,
             at,
         )

@@ -132,6 +132,9 @@ impl Server {
                 let support = self.peers.check_all_support(&self.current_state.load(), CommandTag::CatalogBatch as u64);
                 Ctx { takes_parts: support.is_ok(), ..self.ctx_with_growth_refusals(now, query.body.len()) }
             }
+            "Holdfast.VariablesHistoryStat" => {
+                Ctx { history_room: self.history_room(&self.current_state.load()), ..self.ctx.clone() }
+            }
             "Holdfast.LockList" => {
                 Ctx { waiters_by_lock: Some(Arc::new(self.lock_queue.waiters_by_lock())), ..self.ctx.clone() }
             }

@@ -1,7 +1,8 @@
 //! Refuses a restore that does not fit into `limits.memory`. Once it was in the log, it would end every server at every
 //! start, so it cannot be forced.
 
-use crate::api::memory::{ROW_OVERHEAD_BYTES, data_bytes, state_bytes};
+use crate::api::memory::{ROW_OVERHEAD_BYTES, data_bytes};
+use crate::server::budget::history::least_room;
 use crate::state::State;
 use crate::state::snapshot::summary::Summary;
 
@@ -31,7 +32,7 @@ pub(in crate::server) fn own_restore_bytes(state: &State) -> u64 {
 }
 
 /// Returns the memory of a state in both its encoded and its decoded form.
-fn decoding_bytes(encoded_bytes: u64, rows: u64) -> u64 {
+pub(super) fn decoding_bytes(encoded_bytes: u64, rows: u64) -> u64 {
     2 * encoded_bytes + rows * ROW_OVERHEAD_BYTES
 }
 
@@ -47,9 +48,9 @@ impl Room {
     #[cfg(test)]
     pub(super) const UNLIMITED: Room = Room { bytes: u64::MAX, current_bytes: 0, server: String::new() };
 
-    /// Returns what the current state leaves of the usable part of a server's `memory_bytes`.
+    /// Returns what the current state leaves of the usable part of a server's `memory_bytes`, once its history has yielded.
     pub(in crate::server) fn beside(state: &State, (memory_bytes, server): (usize, &str)) -> Room {
-        let current_bytes = state_bytes(state) as u64;
+        let current_bytes = data_bytes(state) as u64 + state.history_bytes().min(least_room(memory_bytes));
         let bytes = usable_bytes(memory_bytes).saturating_sub(current_bytes);
         Room { bytes, current_bytes, server: server.to_owned() }
     }

@@ -1,5 +1,8 @@
 //! Tests of the history of variables, through the HTTP API of a whole server.
 
+mod room;
+mod tree;
+
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -217,10 +220,11 @@ fn the_oldest_versions_make_room_and_as_much_data_fits_as_without_history() {
     let (memory_bytes, large) = (16 << 20, json!({ "k": "v".repeat(30_000) }));
     let fitting = [10, 0].map(|history_versions| {
         let mut api = Api::with(Settings { memory_bytes, history_versions, ..roomy() });
-        let numbers: Vec<u64> = (0..40).map(|nth| api.put(&format!("h{}", nth / 10), large.clone())).collect();
+        let numbers: Vec<u64> = (0..100).map(|nth| api.put(&format!("h{}", nth / 10), large.clone())).collect();
         assert!(api.0.current_state.load().history_bytes() <= portions::HISTORY.of(memory_bytes) as u64);
-        assert_eq!(api.items("h0", numbers[8]), Err(404));
-        assert_eq!(api.items("h3", numbers[30]).is_ok(), history_versions > 0);
+        assert_eq!(api.items("h0", numbers[7]), Err(404));
+        assert_eq!(api.items("h0", numbers[8]).is_ok(), history_versions > 0);
+        assert_eq!(api.items("h9", numbers[90]).is_ok(), history_versions > 0);
         let body = json!({ "Items": large });
         (0..1000).find(|nth| api.ask_as(ROOT, &format!("PUT /v1/var/v{nth}"), &body).is_err()).unwrap()
     });

@@ -4,10 +4,12 @@
 //! age counts from that write, so that an old value can still be brought back. All limits come from the entries.
 //!
 //! **Invariants:** a row has at least one version, in rising order, and only the last can be current; the queue has
-//! exactly one place for each row; the totals are the sums over all versions.
+//! exactly one place for each row, which is not behind the row's true place; the totals are the sums over all versions.
 
+pub(crate) mod losses;
 mod restore;
 pub(in crate::state) mod rows;
+mod trim;
 
 use std::sync::Arc;
 
@@ -20,9 +22,12 @@ use crate::state::table::{Span, SpanRows};
 use crate::state::var::Var;
 use crate::state::var::table::{KeyUseCounts, key_of, with_key};
 use crate::state::{Applied, State};
-use crate::wire::entry::Command;
 use crate::wire::entry::history::{VersionTerms, Versioned};
 use crate::wire::entry::var::{EncryptedItems, ReencryptedVar, VarOp, VarOpKind};
+
+use self::losses::{Losses, Point};
+pub(crate) use self::restore::RESTORE_AUTHOR;
+pub(crate) use self::trim::trimmed_bytes;
 
 // Both numbers decide which versions an entry removes, so other values need new commands.
 /// Memory of a version beyond its texts and items, with its share of the row and of the queue, in bytes.
@@ -74,6 +79,10 @@ impl Version {
         if let Content::Replaced(items) = &self.content { Some(items) } else { None }
     }
 
+    fn point(&self) -> Point {
+        Point { index: self.number, date: self.date }
+    }
+
     fn bytes(&self, key: &str) -> u64 {
         let items = self.stored_items().map_or(0, |items| items.bytes.0.len());
         VERSION_BYTES + (key.len() + self.author.len() + items) as u64
@@ -86,11 +95,14 @@ pub(crate) struct VarHistory {
     key: Arc<str>,
     /// The oldest first.
     pub(crate) versions: Vec<Arc<Version>>,
+    /// The memory of these versions.
+    bytes: u64,
+    /// The row's place in the queue. A write that only moves the true place back leaves this one, which is far cheaper.
+    queued: Option<Place>,
 }
 
-/// A row's place in the order of removal: whether its oldest version is current, the date from which that version ages,
-/// and the row's key.
-type Place = (bool, i64, Arc<str>);
+/// A row's place in the order of age: whether its oldest version is current, and the date from which that version ages.
+type Place = (bool, i64);
 
 impl VarHistory {
     /// Returns the variable's namespace and path.
@@ -100,9 +112,28 @@ impl VarHistory {
 
     fn place(&self) -> Option<Place> {
         let oldest = self.versions.first()?;
-        let since = self.versions.get(1).unwrap_or(oldest).date;
-        Some((oldest.content == Content::Current, since, Arc::clone(&self.key)))
+        Some((oldest.content == Content::Current, self.versions.get(1).unwrap_or(oldest).date))
     }
+
+    /// Moves the row to a place in the queue, or out of it.
+    fn enqueue(&mut self, queue: &mut OrdSet<(Place, Arc<str>)>, place: Option<Place>) {
+        if let Some(old) = std::mem::replace(&mut self.queued, place) {
+            queue.remove(&(old, Arc::clone(&self.key)));
+        }
+        queue.extend(place.map(|place| (place, Arc::clone(&self.key))));
+    }
+}
+
+/// A variable's items at an earlier index, as far as the history tells.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Past<'a> {
+    /// No write has changed them since.
+    AsNow,
+    /// The variable did not exist, or had no items.
+    Absent,
+    Items(&'a EncryptedItems),
+    /// The variable had items that are no longer kept.
+    Lost,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -116,6 +147,8 @@ struct Totals {
 struct Edit<'a> {
     row: &'a mut VarHistory,
     totals: &'a mut Totals,
+    /// The point before which the change has made the variable's past unknown.
+    lost: Option<Point>,
 }
 
 impl Edit<'_> {
@@ -129,6 +162,7 @@ impl Edit<'_> {
         }
         self.totals.versions += 1;
         self.totals.bytes += version.bytes(&self.row.key);
+        self.row.bytes += version.bytes(&self.row.key);
         self.row.versions.insert(position, Arc::new(version));
     }
 
@@ -141,7 +175,17 @@ impl Edit<'_> {
         self.totals.key_uses.replace(version.stored_items(), None);
         self.totals.versions -= 1;
         self.totals.bytes -= version.bytes(&self.row.key);
+        self.row.bytes -= version.bytes(&self.row.key);
         version
+    }
+
+    fn drop_oldest(&mut self) {
+        let oldest = self.remove(0);
+        self.lost = match oldest.content {
+            Content::Current => return,
+            Content::Replaced(_) => Some(self.row.versions.first().unwrap_or(&oldest).point()),
+            Content::NoItems | Content::Deleted => Some(oldest.point()),
+        };
     }
 
     fn set_content(&mut self, position: usize, content: Content) {
@@ -151,7 +195,7 @@ impl Edit<'_> {
 
     fn keep_newest(&mut self, count: u64) {
         while self.row.versions.len() as u64 > count {
-            self.remove(0);
+            self.drop_oldest();
         }
     }
 
@@ -170,8 +214,9 @@ impl Edit<'_> {
 #[derive(Clone, Debug, Default)]
 pub(in crate::state) struct History {
     table: Table<VarHistory>,
-    queue: OrdSet<Place>,
+    queue: OrdSet<(Place, Arc<str>)>,
     totals: Totals,
+    pub(in crate::state) losses: Losses,
 }
 
 impl History {
@@ -184,19 +229,24 @@ impl History {
         let mut created = None;
         let row = match self.table.row_mut(key) {
             Some(row) => Arc::make_mut(row),
-            None => created.insert(VarHistory { key: key.into(), versions: Vec::with_capacity(1) }),
+            None => {
+                created.insert(VarHistory { key: key.into(), versions: Vec::with_capacity(1), bytes: 0, queued: None })
+            }
         };
-        let before = row.place();
-        change(&mut Edit { row, totals: &mut self.totals });
-        let after = row.place();
+        let mut edit = Edit { row, totals: &mut self.totals, lost: None };
+        change(&mut edit);
+        let Edit { row, lost, .. } = edit;
+        let place = row.place();
+        if !row.queued.zip(place).is_some_and(|(queued, place)| queued.0 == place.0 && queued.1 <= place.1) {
+            row.enqueue(&mut self.queue, place);
+        }
         match created {
-            _ if after.is_none() => drop(self.table.remove(index, key)),
+            _ if place.is_none() => drop(self.table.remove(index, key)),
             Some(row) => self.table.put(index, Arc::clone(&row.key), Arc::new(row)),
             None => self.table.touch(index),
         }
-        if before != after {
-            before.iter().for_each(|place| drop(self.queue.remove(place)));
-            self.queue.extend(after);
+        if let Some(point) = lost {
+            self.losses.note(index, key, point);
         }
     }
 
@@ -221,31 +271,44 @@ impl History {
                     edit.push(Version { number, date, author, is_first: replaced.is_none(), content });
                 }
                 edit.keep_newest(terms.limits.versions);
+                // Such a version shows the loss by itself, and records a later one when it goes.
+                let shows_loss = |oldest: &Arc<Version>| !oldest.is_first && oldest.content != Content::Current;
+                if edit.lost.is_some() && edit.row.versions.first().is_some_and(shows_loss) {
+                    edit.lost = None;
+                }
             });
         });
     }
 
-    /// Returns the place of the oldest version that is not current.
-    fn oldest_past(&self) -> Option<&Place> {
-        self.queue.get_min().filter(|(is_current, ..)| !is_current)
+    /// Returns the date and the key of the first row whose oldest version is current, or is not, unless that date is
+    /// after `latest`.
+    fn first_in_queue(&mut self, is_current: bool, latest: i64) -> Option<(i64, Arc<str>)> {
+        loop {
+            let next = self.queue.get_next(&((is_current, i64::MIN), Arc::default()));
+            let (queued, key) = next.filter(|(place, _)| *place <= (is_current, latest))?.clone();
+            let place = self.table.row(&key)?.place();
+            if place == Some(queued) {
+                return Some((queued.1, key));
+            }
+            Arc::make_mut(self.table.row_mut(&key)?).enqueue(&mut self.queue, place);
+        }
     }
 
     /// Returns the key of the row whose oldest version must go: because it ended at the date `expired` or before, or else
     /// because the history exceeds `bytes_max`.
-    fn next_to_go(&self, bytes_max: u64, expired: i64) -> Option<&Arc<str>> {
-        let past = self.oldest_past();
-        let place = past.filter(|(_, since, _)| *since <= expired).or_else(|| {
-            let current = || self.queue.get_next(&(true, i64::MIN, Arc::default()));
-            let oldest = || past.into_iter().chain(current()).min_by_key(|(_, since, _)| *since);
-            if self.totals.bytes > bytes_max { oldest() } else { None }
-        });
-        place.map(|(.., key)| key)
+    fn next_to_go(&mut self, bytes_max: u64, expired: i64) -> Option<Arc<str>> {
+        let mut first = self.first_in_queue(false, expired);
+        if first.is_none() && self.totals.bytes > bytes_max {
+            let both = [false, true].map(|is_current| self.first_in_queue(is_current, i64::MAX));
+            first = both.into_iter().flatten().min_by_key(|(since, _)| *since);
+        }
+        first.map(|(_, key)| key)
     }
 
     fn shrink(&mut self, index: Index, bytes_max: u64, expired: i64, most: usize) {
         for _ in 0..most {
-            let Some(key) = self.next_to_go(bytes_max, expired).cloned() else { return };
-            self.edit(index, &key, |edit| drop(edit.remove(0)));
+            let Some(key) = self.next_to_go(bytes_max, expired) else { return };
+            self.edit(index, &key, |edit| edit.drop_oldest());
         }
     }
 
@@ -296,12 +359,32 @@ impl History {
 impl State {
     /// Applies `Versioned`.
     pub(in crate::state) fn apply_versioned(&mut self, at: EntryPosition, versioned: &Versioned) -> Applied {
+        let (applied, bytes_max) = self.write_versioned(at, versioned);
+        self.history.shrink(at.index, bytes_max, i64::MIN, usize::MAX);
+        applied
+    }
+
+    /// Applies `VersionedFairly`.
+    pub(in crate::state) fn apply_versioned_fairly(&mut self, at: EntryPosition, versioned: &Versioned) -> Applied {
+        self.begin_losses(at);
+        let (applied, bytes_max) = self.write_versioned(at, versioned);
+        // A deletion frees the memory that its versions take, so the leader's next limit will be higher.
+        let is_deletion = |op: &VarOp| matches!(op.kind, VarOpKind::Delete | VarOpKind::DeleteCas);
+        if self.history.totals.bytes > bytes_max && !versioned.ops().iter().all(is_deletion) {
+            self.history.trim(at, trimmed_bytes(bytes_max));
+        }
+        applied
+    }
+
+    /// Also returns the size to which the write must keep the history: it makes room for its own versions, and leaves
+    /// the rest of a lowered limit to the leader.
+    fn write_versioned(&mut self, at: EntryPosition, versioned: &Versioned) -> (Applied, u64) {
         // From the first such entry on, the state says that a server must know this command.
         if self.history.table.index() == Index(0) {
             self.history.table.touch(at.index);
         }
-        let Command::VarApply(apply) = &*versioned.command else { return Applied::default() };
-        self.write_with_versions(at, &apply.ops, &versioned.terms)
+        let bytes_max = versioned.terms.limits.bytes.max(self.history.totals.bytes);
+        (self.write_with_versions(at, versioned.ops(), &versioned.terms), bytes_max)
     }
 
     /// Applies `VarApply`.
@@ -310,6 +393,7 @@ impl State {
     /// has just brought them. The written variables then lose their versions, because the history would otherwise ascribe
     /// the new items to the previous writer.
     pub(in crate::state) fn apply_unversioned(&mut self, at: EntryPosition, ops: &[VarOp]) -> Applied {
+        self.history.losses.note_everywhere(at);
         match self.version_count() {
             0 => self.vars.write_all(at, ops),
             _ => self.write_with_versions(at, ops, &VersionTerms::default()),
@@ -320,15 +404,28 @@ impl State {
         let before: SmallVec<[_; 1]> = ops.iter().map(|op| self.var(&op.namespace, &op.path).cloned()).collect();
         let applied = self.vars.write_all(at, ops);
         if !applied.result.is_refusal() {
-            // A write makes room for its own versions. The rest of a lowered limit is left to `HistoryExpire`.
-            let bytes_max = terms.limits.bytes.max(self.history.totals.bytes);
             for (op, old) in ops.iter().zip(before) {
                 let new = self.vars.row(&op.namespace, &op.path);
                 self.history.record(at, op, [old.as_deref(), new.map(Arc::as_ref)], terms);
             }
-            self.history.shrink(at.index, bytes_max, i64::MIN, usize::MAX);
         }
         applied
+    }
+
+    /// Returns what a variable was at an index. That is certain only from [`State::history_known_from`] on.
+    pub(crate) fn var_at(&self, namespace: &str, path: &str, index: u64) -> Past<'_> {
+        let versions = self.var_versions(namespace, path);
+        match (versions.iter().rfind(|version| version.number <= index), versions.first()) {
+            (Some(version), _) => match &version.content {
+                Content::Current => Past::AsNow,
+                Content::Replaced(items) => Past::Items(items),
+                Content::NoItems | Content::Deleted => Past::Absent,
+            },
+            (None, Some(oldest)) if oldest.is_first => Past::Absent,
+            (None, Some(_)) => Past::Lost,
+            (None, None) if self.var(namespace, path).is_some_and(|var| var.create_index > index) => Past::Absent,
+            (None, None) => Past::AsNow,
+        }
     }
 
     /// Returns the recorded versions of a variable, the oldest first.
@@ -376,8 +473,9 @@ impl State {
         self.history.totals.versions
     }
 
-    /// Returns the earliest date at which a version that is still kept ceased to be current.
+    /// Returns a date before which no version that is still kept ceased to be current. `HistoryExpire` moves it past its
+    /// own date.
     pub(crate) fn oldest_version_end(&self) -> Option<i64> {
-        self.history.oldest_past().map(|(_, since, _)| *since)
+        self.history.queue.get_min().and_then(|((is_current, since), _)| (!is_current).then_some(*since))
     }
 }

@@ -33,11 +33,11 @@ impl State {
                     .for_each(|(old, items)| edit.keep_replaced(old, items));
                 let (number, date, is_first) =
                     (at.index.0, at.date_unix_nanos, old.is_none_or(|old| old.sealed.is_none()));
-                edit.push(Version { number, date, author: Arc::from(RESTORE), is_first, content });
+                edit.push(Version { number, date, author: Arc::from(RESTORE_AUTHOR), is_first, content });
             });
         }
     }
 }
 
 /// The author of a version that a restore has made.
-const RESTORE: &str = "snapshot restore";
+pub(crate) const RESTORE_AUTHOR: &str = "snapshot restore";

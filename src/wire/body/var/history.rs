@@ -1,5 +1,7 @@
 //! Requests and replies of the methods for the history of variables, which Nomad does not have.
 
+use std::collections::BTreeMap;
+
 use crate::wire::body::query::{QueryMeta, QueryOptions, WriteRequest};
 use crate::wire_structs;
 
@@ -9,6 +11,21 @@ pub const CREATED: &str = "created";
 pub const CHANGED: &str = "changed";
 /// The [`VariableVersion::change`] of a deletion.
 pub const DELETED: &str = "deleted";
+
+/// The [`PastVariable::action`] of a variable that has been deleted since.
+pub const RESTORE: &str = "restore";
+/// The [`PastVariable::action`] of a variable that had other items.
+pub const REVERT: &str = "revert";
+/// The [`PastVariable::action`] of a variable that did not exist.
+pub const REMOVE: &str = "remove";
+/// The [`PastVariable::action`] of a variable that has changed, and is locked.
+pub const LOCKED: &str = "locked";
+/// The [`PastVariable::action`] of a variable that has changed, and has or had the item `holdfast_last_run`.
+pub const LAST_RUN: &str = "last-run";
+/// The [`PastVariable::action`] of a variable whose earlier items are no longer kept.
+pub const LOST: &str = "lost";
+/// The [`PastVariable::action`] of a variable that has changed, and on which the caller lacks the capability `history`.
+pub const DENIED: &str = "denied";
 
 wire_structs! {
     /// Arguments of `Holdfast.VariableHistory` (capability `read`).
@@ -54,8 +71,13 @@ wire_structs! {
         versions: Vec<VariableVersion> = "Versions",
         /// Whether the caller has the capability `history`.
         may_read: bool = "MayRead",
-        /// The reason why writes make no versions at present; empty if they do.
+        /// The reason why writes keep no earlier items at present; empty if they do.
         off: String = "Off",
+        /// The index of the last restore that has replaced the history, if some of the versions came from its snapshot;
+        /// otherwise 0. The writes between that snapshot and the restore are missing.
+        restored: u64 = "Restored",
+        /// The time of that restore, in nanoseconds since the Unix epoch.
+        restored_time: i64 = "RestoredTime",
     }
     /// Reply of `Holdfast.VariableHistory`.
     pub struct HistoryResponse {
@@ -88,6 +110,49 @@ wire_structs! {
     pub struct DeletedListResponse {
         /// In the order of namespace and path.
         deleted: Vec<DeletedVariable> = "Deleted",
+        ..meta: QueryMeta,
+    }
+    /// Arguments of `Holdfast.VariablesAt`. The query's prefix names a tree: `app` is that path and those below `app/`.
+    pub struct PastRequest {
+        /// The point in time, as an index.
+        version: u64 = "Version",
+        /// If not 0, the point in time is so many nanoseconds ago.
+        since: i64 = "Since",
+        ..query: QueryOptions,
+    }
+    /// A variable that was different at a point in time.
+    pub struct PastVariable {
+        /// The variable's path.
+        path: String = "Path",
+        /// What an undo must do: [`RESTORE`], [`REVERT`] or [`REMOVE`]. Or why it does nothing: [`LOCKED`],
+        /// [`LAST_RUN`], [`LOST`] or [`DENIED`].
+        action: String = "Action",
+        /// The variable's index for a check-and-set; 0 if it does not exist.
+        modify_index: u64 = "ModifyIndex",
+        /// The items to write.
+        items: Option<BTreeMap<String, String>> = "Items",
+    }
+    /// Reply of `Holdfast.VariablesAt`.
+    pub struct PastResponse {
+        /// The point in time, as an index.
+        version: u64 = "Version",
+        /// The reason why variables may be missing from the list, or may have existed although they seem new; empty if
+        /// the history is complete from that point on, except for the variables that are listed as [`LOST`].
+        incomplete: String = "Incomplete",
+        /// One page, in the order of paths.
+        variables: Vec<PastVariable> = "Variables",
+        ..meta: QueryMeta,
+    }
+    /// Reply of `Holdfast.VariablesHistoryStat` (arguments: the options of a list, whose prefix names a tree).
+    pub struct HistoryStatResponse {
+        /// The present point in time, as an index.
+        version: u64 = "Version",
+        /// The number of earlier versions in the tree that the caller may read.
+        earlier: u64 = "Earlier",
+        /// Whether the history has room for all variables of the tree that the caller may remove.
+        fits: bool = "Fits",
+        /// As [`VariableHistory::off`].
+        off: String = "Off",
         ..meta: QueryMeta,
     }
     /// Arguments of `Holdfast.VariableHistoryErase` (capabilities `history` and `destroy`).

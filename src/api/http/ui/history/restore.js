@@ -52,9 +52,10 @@ const difference = (from, to) => ({
 /**
  * Asks, and then gives the variable the items of `version`, or deletes it if that version is a deletion. Resolves to
  * whether it did. The write is refused unless the variable is still `shown`, which is null if it does not exist.
- * @param {{ path: string, version: Version, shown: Variable | null, title: string, action: string, signal: AbortSignal }} order
+ * @param {{ path: string, version: Version, shown: Variable | null, title: string, action: string, isKept: boolean,
+ *   signal: AbortSignal }} order
  */
-export async function restore({ path, version, shown, title, action, signal }) {
+export async function restore({ path, version, shown, title, action, isKept, signal }) {
 	// The user may choose another namespace while the version is read.
 	const target = varPath(path, shown?.ModifyIndex ?? 0);
 	const items = version.Change === 'deleted' ? null : await itemsOf(path, version);
@@ -64,7 +65,8 @@ export async function restore({ path, version, shown, title, action, signal }) {
 		title, action, danger: !items,
 		text: items ? `The items of version ${version.Version} are written as a new version. This ${effect}.`
 			: 'The variable did not exist before that change, so it is deleted.',
-		body: h('p', null, 'You can undo this too. If somebody has changed the variable since you read it, nothing is written.'),
+		body: h('p', null, isKept ? 'You can undo this too. ' : 'The present items are not kept. ',
+			'If somebody has changed the variable since you read it, nothing is written.'),
 		async send() {
 			const { status } = await call(items ? 'PUT' : 'DELETE', target, { body: items ? { Items: items } : undefined, accept: [409] });
 			if (status !== 409) return;

@@ -10,7 +10,8 @@ import { historyPath, inWords, itemsOf, restore } from './restore.js';
 /**
  * @typedef {import('./restore.js').Version} Version
  * @typedef {import('./restore.js').Variable} Variable
- * @typedef {{ ModifyIndex: number, Versions: Version[] | null, MayRead: boolean, Off: string }} History
+ * @typedef {{ ModifyIndex: number, Versions: Version[] | null, MayRead: boolean, Off: string, Restored?: number,
+ *   RestoredTime?: number }} History
  */
 
 /** The pause between two readings while the variable stays the same. Versions expire, or are erased. */
@@ -66,7 +67,7 @@ export class Versions {
 		});
 	}
 
-	/** Whether it is known that a write makes no version. */
+	/** Whether it is known that a write keeps no earlier items. */
 	get isOff() {
 		return Boolean(this.#history?.Off);
 	}
@@ -93,7 +94,7 @@ export class Versions {
 
 	#draw() {
 		if (!this.#history) return;
-		const { MayRead: mayRead, Off: off } = this.#history;
+		const { MayRead: mayRead, Off: off, Restored: restored = 0, RestoredTime: restoredTime = 0 } = this.#history;
 		const versions = this.#history.Versions ?? [];
 		/** @param {Version} one */
 		const cells = one => [
@@ -103,9 +104,11 @@ export class Versions {
 		];
 		this.#list.show(versions, (/** @type {Version} */ one) => one.Version, cells, (/** @type {Version} */ one) => [one, mayRead]);
 		this.#list.el.hidden = !versions.length;
-		this.#undo.hidden = !mayRead || versions.length < 2;
+		// After a restore, the newest version need not be the last change.
+		this.#undo.hidden = !mayRead || versions.length < 2 || versions[0].Version < restored;
 		const notes = [
 			off ? off.replace(/^./, first => first.toUpperCase()).replace(/\.?$/, '.') : !versions.length && this.#panel.none('No versions are kept.'),
+			restored > 0 && `A snapshot was restored at ${new Date(restoredTime / 1e6).toLocaleString()}. The versions before ${restored} come from it, and the writes between the snapshot and the restore are missing.`,
 			!mayRead && versions.length > 0 && 'To see what changed, view an earlier version or undo a change, a token needs the permission variables:history for this path.',
 		];
 		fill(this.#notes, notes, () => notes.map(text => text && h('p', null, text)));
@@ -143,8 +146,9 @@ export class Versions {
 	}
 
 	async #undoLast() {
-		const before = this.#history?.Versions?.[1];
-		if (before) await this.#restore(before, `Undo the last change of ${this.#path}?`, 'Undo');
+		const [last, before] = this.#history?.Versions ?? [];
+		const what = last?.Author === 'snapshot restore' ? 'what the restore of a snapshot did to' : 'the last change of';
+		if (before) await this.#restore(before, `Undo ${what} ${this.#path}?`, 'Undo');
 	}
 
 	/**
@@ -154,7 +158,7 @@ export class Versions {
 	 */
 	async #restore(version, title, action) {
 		if (!this.#isCurrent()) throw new Error('The variable has just changed. Look at it again first.');
-		if (await restore({ path: this.#path, version, shown: this.#shown ?? null, title, action, signal: this.#signal })) this.#close();
+		if (await restore({ path: this.#path, version, shown: this.#shown ?? null, title, action, isKept: !this.isOff, signal: this.#signal })) this.#close();
 	}
 
 	/**

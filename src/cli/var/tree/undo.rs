@@ -1,0 +1,177 @@
+//! `holdfast var undo --recursive`: returns a tree of variables to what it was at a point in time.
+//!
+//! The command reads all earlier items before its first write, because its own writes may push them out of the history.
+//! They are at most as large as the history.
+
+use std::io::Write;
+
+use serde_json::Value;
+
+use crate::cli::args::UndoArgs;
+use crate::cli::progress::Progress;
+use crate::cli::var::changes::command;
+use crate::cli::var::tree::calls::Calls;
+use crate::cli::var::tree::report::Report;
+use crate::cli::var::tree::{ALL_NAMESPACES, Tree, variables};
+use crate::cli::var::{DEFAULT_NAMESPACE, purge, query};
+use crate::cli::{Context, Exit, Failure, diagnosis, namespace, output};
+use crate::console::log_line;
+use crate::wire::body::query::QueryOptions;
+use crate::wire::body::var::history::{
+    DENIED, LAST_RUN, LOCKED, LOST, PastRequest, PastResponse, PastVariable, REMOVE, RESTORE, REVERT,
+};
+use crate::wire::body::var::{TxnOp, Variable};
+
+/// Number of writes between two steps of the progress.
+const WINDOW_WRITES: usize = 1024;
+/// The state of a variable that seems new, and stays because the history is incomplete.
+const KEPT: &str = "kept";
+/// The state of a variable that somebody has changed since the plan was made.
+const CHANGED: &str = "changed";
+
+/// The states that the summary counts, each with its name there and in JSON.
+const COUNTED: [(&str, &str); 9] = [
+    (RESTORE, "restored"),
+    (REVERT, "reverted"),
+    (REMOVE, "removed"),
+    (LOCKED, "locked"),
+    (LAST_RUN, "last_run"),
+    (KEPT, "kept"),
+    (LOST, "lost"),
+    (DENIED, "denied"),
+    (CHANGED, "changed"),
+];
+
+/// Returns the command that returns a tree to a version.
+pub(in crate::cli::var) fn command_for(namespace: &str, prefix: &str, version: u64) -> String {
+    command(&format!("undo --recursive --version {version}"), namespace, if prefix.is_empty() { "/" } else { prefix })
+}
+
+/// Runs `var undo --recursive`.
+pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &UndoArgs) -> Result<Exit, Failure> {
+    let (namespace, typed) = (args.target.namespace.as_str(), &args.target.path);
+    let namespace = if namespace.is_empty() { DEFAULT_NAMESPACE } else { namespace };
+    let usage = |text: &str| Err(Failure::Usage(text.to_owned()));
+    let (version, since) = match (args.version, args.since) {
+        _ if typed.trim().is_empty() => return usage("the path is empty; to undo a whole namespace, write /"),
+        _ if namespace == ALL_NAMESPACES => return usage("--recursive changes variables of one namespace: name it"),
+        (Some(version), _) => (version, 0),
+        (None, Some(since)) => (0, i64::try_from(since.as_nanos()).unwrap_or(i64::MAX).max(1)),
+        (None, None) => return usage("--recursive needs a point in time: give --since, as in 10m, or --version"),
+    };
+    let calls = Calls::new(context);
+    let tree = Tree::parse(typed, |prefix| calls.has_any(namespace, prefix))?;
+    let query = QueryOptions { prefix: tree.prefix.clone(), ..query(context, namespace) };
+    let PastResponse { version, incomplete, variables: mut plan, .. } =
+        read_plan(context, &calls, PastRequest { version, since, query })?;
+    let (place, repeat) = (tree.describe(namespace), command_for(namespace, &tree.prefix, version));
+
+    if !diagnosis::may_do_anything(context) {
+        log_line("only paths on which the token has the capability \"history\" are undone");
+    }
+    if !incomplete.is_empty() {
+        log_line(&format!("warning: the history is incomplete, so nothing is removed: {}", output::clean(&incomplete)));
+    }
+    let mut report = Report::new(context, out, Progress::new(context, "Undoing"));
+    if !context.json {
+        plan.iter().for_each(|one| report.line(&one.action, namespace, &one.path, &[]));
+    }
+    let writes = plan.iter().filter(|one| is_write(one)).count();
+    if writes > 0 {
+        report.remark(&format!("The point in time is version {version}; after an interruption, run {repeat}"));
+        let [restore, revert, remove] = [RESTORE, REVERT, REMOVE].map(|action| count(&plan, action));
+        let what = format!("{restore}, revert {revert} and remove {} {place}", variables(remove));
+        if !args.yes {
+            report.progress.suspend(|| purge::confirm("Restore", &what, "changed"))?;
+        }
+    }
+    report.progress.begin_variables("Undoing", Some(writes as u64));
+    // The JSON output has not named the version yet.
+    write(&calls, namespace, &mut plan, &report)
+        .inspect_err(|_| report.progress.suspend(|| log_line(&format!("to go on, run {repeat}"))))?;
+    for one in plan.iter().filter(|one| context.json || one.action == CHANGED) {
+        report.line(&one.action, namespace, &one.path, &[]);
+    }
+
+    let counts = COUNTED.map(|(state, name)| (name, count(&plan, state)));
+    let figures = counts.iter().enumerate().filter(|(nth, (_, count))| *nth < 3 || *count > 0);
+    let figures = Vec::from_iter(figures.map(|(_, (name, count))| format!("{count} {}", name.replace('_', "-"))));
+    let summary = match plan.is_empty() {
+        true => format!("No change since version {version} is known {place}"),
+        false => format!("Variables {place}, as of version {version}: {}", figures.join(", ")),
+    };
+    let more = [("version", Value::from(version)), ("complete", incomplete.is_empty().into())];
+    report.end(&summary, &Vec::from_iter(counts.map(|(name, count)| (name, count.into())).into_iter().chain(more)))?;
+    if plan.is_empty() {
+        namespace::warn_if_unknown(context, namespace);
+    }
+    let why = match [DENIED, CHANGED].map(|state| count(&plan, state)) {
+        _ if !incomplete.is_empty() => format!("{}; a snapshot may have the rest", output::clean(&incomplete)),
+        [0, 0] => return Ok(Exit::Done),
+        [0, changed] => format!("another client has just changed or locked {}; run {repeat}", variables(changed)),
+        [denied, _] => format!("the token lacks the capability \"history\" on {}", variables(denied)),
+    };
+    Err(Failure::Other(format!("the undo is incomplete: {why}")))
+}
+
+/// Reads all pages. If the history is incomplete, the plan removes nothing.
+fn read_plan(context: &Context, calls: &Calls<'_>, mut request: PastRequest) -> Result<PastResponse, Failure> {
+    let progress = Progress::new(context, "Reading the history");
+    progress.begin_variables("Reading the history", None);
+    let mut plan = PastResponse::default();
+    loop {
+        let page: PastResponse = calls.call("Holdfast.VariablesAt", &request)?;
+        progress.add(page.variables.len());
+        (plan.version, plan.incomplete) = (page.version, page.incomplete);
+        plan.variables.extend(page.variables);
+        if page.meta.next_token.is_empty() {
+            break;
+        }
+        if page.meta.next_token <= request.query.next_token {
+            return Err(Failure::Other("the server keeps returning the same page".to_owned()));
+        }
+        (request.version, request.since, request.query.next_token) = (page.version, 0, page.meta.next_token);
+    }
+    let lost = count(&plan.variables, LOST);
+    if lost > 0 && plan.incomplete.is_empty() {
+        plan.incomplete = format!("that version of {} is no longer kept", variables(lost));
+    }
+    if !plan.incomplete.is_empty() {
+        plan.variables.iter_mut().filter(|one| one.action == REMOVE).for_each(|one| KEPT.clone_into(&mut one.action));
+    }
+    Ok(plan)
+}
+
+fn count(plan: &[PastVariable], action: &str) -> u64 {
+    plan.iter().filter(|one| one.action == action).count() as u64
+}
+
+fn is_write(one: &PastVariable) -> bool {
+    [RESTORE, REVERT, REMOVE].contains(&one.action.as_str())
+}
+
+/// Makes the plan's writes, and marks those that conflict.
+fn write(calls: &Calls<'_>, namespace: &str, plan: &mut [PastVariable], report: &Report<'_>) -> Result<(), Failure> {
+    let mut writes = Vec::from_iter(plan.iter_mut().filter(|one| is_write(one)));
+    // Removals make room for the rest, and a later run may find the history too incomplete to make them.
+    writes.sort_by_key(|one| one.action != REMOVE);
+    for window in writes.chunks_mut(WINDOW_WRITES) {
+        let ops = window.iter_mut().map(|one| {
+            let op = if one.action == REMOVE { "delete-cas" } else { "cas" }.to_owned();
+            let (namespace, path, items) = (namespace.to_owned(), one.path.clone(), one.items.take());
+            let var = Variable { namespace, path, modify_index: one.modify_index, items, ..Variable::default() };
+            TxnOp { op, var: Some(var), fence: 0 }
+        });
+        let ops = Vec::from_iter(ops);
+        for ((one, op), conflict) in window.iter_mut().zip(&ops).zip(calls.apply(&ops)?) {
+            // Equal items are those of an attempt whose reply was lost.
+            let is_done =
+                |there: &Variable| op.var.as_ref().is_some_and(|it| it.items.is_some() && it.items == there.items);
+            if conflict.is_some_and(|there| !is_done(&there)) {
+                CHANGED.clone_into(&mut one.action);
+            }
+        }
+        report.progress.add(window.len());
+    }
+    Ok(())
+}

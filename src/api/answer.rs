@@ -199,13 +199,17 @@ pub(super) fn blocking_on_selection(
         let max_query_time = Duration::from_nanos(u64::try_from(query.max_query_time).unwrap_or(0));
         Ok(Outcome::Park(Park { keys: keys(), max_query_time, shown, effects: Vec::new() }))
     };
-    let shown = ctx.shown.filter(|_| !request.last_run);
+    let shown = ctx.shown.filter(|shown| !request.last_run && *shown != Shown::WANTED);
     let known = shown.map_or(seen, |shown| shown.index);
     // Some clients start with index 1, although they have seen no reply.
     if !request.last_run && (known >= index || (known > 1 && !has_changed(Index(known)))) {
         // A server that is behind does not know the answer that the caller has.
         let compares = shown.is_none() && (is_selective || !query.filter.is_empty()) && seen <= index;
-        return park(if compares { contents(index, &answer(query_meta(ctx, index))) } else { shown });
+        return park(match ctx.shown {
+            Some(Shown::WANTED) if compares => contents(index, &answer(query_meta(ctx, index))),
+            _ if compares => Some(Shown::WANTED),
+            _ => shown,
+        });
     }
     // No row has the index that the reply above gives out, and the next reply must not fall below it.
     let is_given_out = ctx.skipped_indexes.iter().any(|skipped| skipped.end == seen);

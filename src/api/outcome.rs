@@ -211,6 +211,11 @@ pub struct Shown {
     pub(super) digest: [u8; 16],
 }
 
+impl Shown {
+    /// Asks for one more run with this value, which finds the contents for all callers that wait together.
+    pub(crate) const WANTED: Shown = Shown { index: 0, digest: [0; 16] };
+}
+
 /// The continuation of a write: the parts of the request that are needed to build the reply.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Finish {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::context::SimContext;
 use super::mutants::fault::Mutant;
-use crate::api::outcome::{Outcome, Park, Reply, ReplyResult};
+use crate::api::outcome::{Outcome, Park, Reply, ReplyResult, Shown};
 use crate::api::{self, Caller, Ctx};
 use crate::base::id::CallId;
 use crate::base::time::WallTime;
@@ -51,6 +51,9 @@ fn run(request: &CatalogRequest, state: &State, ctx: &Ctx) -> Result<(u64, Vec<u
     match api::run_call(method, &body, 0, &caller, false, state, ctx) {
         Outcome::Reply(Reply { result: ReplyResult::Body(body), .. }) => {
             CatalogResponse::from_bytes(&body).map(|reply| (reply.meta.index, reply.json.0)).map_err(|_| None)
+        }
+        Outcome::Park(Park { shown: shown @ Some(Shown::WANTED), .. }) => {
+            run(request, state, &Ctx { shown, ..ctx.clone() })
         }
         Outcome::Park(park) => Err(Some(park)),
         _ => Err(None),

@@ -662,7 +662,7 @@ commands! {
         keys: Vec<consul_auth::JwtKey>,
     },
     /// Makes changes like [`Command::CatalogRegisterDefined`] and [`Command::CatalogDeregister`], all of them or none. A
-    /// node may have 4,096 instances (Holdfast.CatalogBatch, and Holdfast.CatalogRegister beyond 256).
+    /// node may have 4,096 instances, and takes another ID (Holdfast.CatalogBatch, and Holdfast.CatalogRegister beyond 256).
     109 "ServiceRegistrationUpsertRequestType" CatalogBatch {
         /// The changes, in their order.
         steps: Vec<catalog::CatalogStep>,

@@ -1,7 +1,5 @@
 //! Handlers that register and remove nodes without an agent, with their instances and checks.
 
-use std::sync::Arc;
-
 use crate::api::answer::{HandlerError, HandlerResult, arguments, body, coded, stored};
 use crate::api::auth::access::{Authorization, Identity, consul_access};
 use crate::api::auth::secrets::secret_uuid;
@@ -87,14 +85,16 @@ pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) 
         state.plan_registration(&new, &definitions, namespace, BATCH_INSTANCES_MAX).map_err(|why| coded(400, why))?;
     let permitted = permitted(&plan, &access, ctx)?;
     require_room(&plan, namespace, state)?;
-    let others = |node: &Arc<Node>| {
-        let is_known =
-            new.instance.as_ref().is_some_and(|it| state.instance_with_id(&node.id, &it.details.id).is_some());
-        state.instance_count_on(&node.id) - usize::from(is_known)
-    };
-    let is_large = new.instance.is_some() && state.agentless_node(&new.node).map_or(0, others) >= FIRST_INSTANCES_MAX;
+    let stored = state.agentless_node(&new.node);
+    let is_known = |id: &str| stored.is_some_and(|node| state.instance_with_id(&node.id, id).is_some());
+    let is_added = new.instance.as_ref().is_some_and(|it| !is_known(&it.details.id));
+    let others =
+        stored.map_or(0, |node| state.instance_count_on(&node.id)) - usize::from(new.instance.is_some() && !is_added);
+    // Registrations in flight may fill the node before this one is applied.
+    let is_large = new.instance.is_some() && (others >= FIRST_INSTANCES_MAX || (is_added && ctx.takes_parts));
+    let has_other_id = stored.is_some_and(|node| *node.id != *new.node_id);
     let namespace = namespace.clone();
-    let command = if is_large {
+    let command = if is_large || has_other_id {
         let steps = vec![CatalogStep { registration: Some(new), definitions, ..CatalogStep::default() }];
         Command::CatalogBatch { steps, namespace, permitted }
     } else if definitions.iter().all(String::is_empty) {
@@ -105,7 +105,7 @@ pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) 
     Ok(outcome(&plan, command, state))
 }
 
-/// Validates a registration, and completes it with its datacenter and, if it has no ID, with `new_id`.
+/// Validates a registration, and completes it with its datacenter and, if it has no ID, with that of its node or `new_id`.
 fn prepare(
     new: &mut CatalogRegistration,
     definitions: &[String],
@@ -117,10 +117,11 @@ fn prepare(
         .and_then(|()| definitions.iter().try_for_each(|it| check_definition(it)))
         .map_err(|why| coded(400, why))?;
     require_no_agent(&new.node, state, ctx)?;
+    let stored = state.agentless_node(&new.node);
     if new.node_id.is_empty() {
-        new.node_id = new_id();
-    } else if state.agentless_node(&new.node).is_some_and(|node| *node.id != *new.node_id) {
-        return Err(coded(400, "the node has another ID: leave ID out, or deregister the node first"));
+        new.node_id = stored.map_or_else(new_id, |node| node.consul_id().to_owned());
+    } else if stored.zip(state.node(&new.node_id)).is_some_and(|(own, other)| own.id != other.id) {
+        return Err(coded(400, format_args!("the ID {} belongs to another node", new.node_id)));
     } else if state.node(&new.node_id).is_none() && state.agent_of(&new.node_id).is_some() {
         return Err(coded(400, "the ID belongs to a machine that has joined as an agent: leave ID out"));
     }

@@ -134,7 +134,8 @@ pub(super) fn recursive(
     progress.begin_variables("Removing", Some(total));
     let mut report = Report::new(context, out, progress);
     let (mut removed, mut kept, mut last_removed) = (0, 0, None);
-    calls.each_page(namespace, &tree, |page| {
+    let undo = history.as_ref().map(|history| undo::command_for(namespace, tree.prefix(), history.version));
+    let walked = calls.each_page(namespace, &tree, |page| {
         // The question was not about variables that were created after the count.
         let (counted, later): (Vec<&VariableMetadata>, Vec<_>) =
             page.iter().partition(|var| var.create_index <= newest);
@@ -150,16 +151,22 @@ pub(super) fn recursive(
         last_removed = gone.map(|(var, _)| var.path.clone()).or(last_removed.take());
         report.progress.add(counted.len());
         Ok(())
-    })?;
+    });
+    if let Some(undo) = undo.as_ref().filter(|_| walked.is_err()) {
+        report.progress.suspend(|| log_line(&format!("to bring back what has been removed so far, run {undo}")));
+    }
+    walked?;
     let versions =
         last_removed.map_or(Kept::NOTHING, |path| Kept::fetch(context, &context.client(), (namespace, &path)));
-    let all_kept = history.as_ref().map(|history| history.fits).filter(|_| removed > 0);
+    // Other writers may have taken the room meanwhile.
+    let has_gap = |version| {
+        undo::preview(context, (namespace, tree.prefix()), version).is_some_and(|it| !it.incomplete.is_empty())
+    };
+    let all_kept = history.as_ref().filter(|_| removed > 0).map(|history| history.fits && !has_gap(history.version));
     let versions = if all_kept == Some(false) { versions.in_part() } else { versions };
-    let way_back = match &history {
-        Some(history) => {
-            let what = if history.fits { "the variables back" } else { "back what is kept" };
-            format!("{} brings {what}", undo::command_for(namespace, tree.prefix(), history.version))
-        }
+    let way_back = match undo {
+        Some(undo) if all_kept == Some(false) => format!("{undo} brings back what is kept"),
+        Some(undo) => format!("{undo} brings the variables back"),
         None => format!("{} lists the variables", command("history --deleted", namespace, typed)),
     };
     let remedies =

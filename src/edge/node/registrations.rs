@@ -47,7 +47,8 @@ fn parse(bytes: &[u8]) -> Option<Stored> {
     let Stored { format, node_id, services, files } =
         serde_json::from_value(from_format_1(values.next()?.ok()?)).ok()?;
     let mut all = Registrations::new(services.into_iter().map(Arc::new).collect(), None).with_files(files);
-    let mut lines = bytes[values.byte_offset()..].split(|byte| *byte == b'\n').peekable();
+    let mut lines =
+        bytes[values.byte_offset()..].split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).peekable();
     while let Some(line) = lines.next() {
         match serde_json::from_slice(line) {
             Ok(value) => {
@@ -117,6 +118,8 @@ pub(super) fn save(state_dir: &Path, node_id: String, all: Registrations) -> Res
 pub(super) fn amend(state_dir: &Path, amendment: Amendment) -> Result<(), String> {
     let (path, mut line) = (state_dir.join(FILE), b"\n".to_vec());
     serde_json::to_writer(&mut line, &Line { format: AMENDED_FORMAT, amendment }).map_err(|error| error.to_string())?;
+    // A crash during the next append must not leave its remains on this line.
+    line.push(b'\n');
     let append = |mut file: File| file.write_all(&line).and_then(|()| file.sync_data());
     File::options().append(true).open(&path).and_then(append).map_err(|error| unwritable("writing", &path, &error))
 }
@@ -227,7 +230,10 @@ mod tests {
         assert_eq!(loaded(&fixture[..fixture.len() - 9]).unwrap(), "b:2 c:3");
         amend(folder.path(), serde_json::from_str(r#"{"remove":["c"]}"#).unwrap()).unwrap();
         assert_eq!(load(folder.path(), "n", false).unwrap().0.services.len(), 1);
-        assert_eq!(loaded(&format!("{fixture}\n\0\0\0")).unwrap(), "b:4 c:3");
+        let amended = std::fs::read_to_string(folder.path().join(FILE)).unwrap();
+        for torn in ["\0\0\0", "\0\0\0}\n"] {
+            assert_eq!(loaded(&format!("{amended}{torn}")).unwrap(), "b:2");
+        }
         for damaged in [fixture.replacen("\n{", "\n?", 1), fixture.replace(r#""format":3"#, r#""format":4"#)] {
             assert!(loaded(&damaged).unwrap_err().contains("damaged or from a newer version"));
         }

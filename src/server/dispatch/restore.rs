@@ -25,7 +25,12 @@ impl Server {
         let (id, state) = (self.rng.next_u64(), self.current_state.load_full());
         let result = result.and_then(|unpacked| {
             self.peers.check_all_support(&state, unpacked.newest_command)?;
-            self.space.check_restore(&self.ctx.servers, self.settings.replica.0, unpacked.state.len() as u64)?;
+            let fits =
+                self.space.check_restore(&self.ctx.servers, self.settings.replica.0, unpacked.state.len() as u64);
+            fits.map_err(|why| match state.history_bytes() >> 20 {
+                0 | 1 => why,
+                mib => format!("{why}; \"holdfast var history --erase\" frees up to {mib} MiB with the next snapshot"),
+            })?;
             Ok(unpacked)
         });
         // The restore can record that it replaces the history only where losses are recorded.
@@ -54,7 +59,11 @@ impl Server {
             audit::without_caller(context!(self, now), "Operator.SnapshotRestore", "", index);
         }
         match action {
-            RestoreAction::Unpack { run, archive } => self.run_own(Work::Restore { archive }, JobPurpose::Restore(run)),
+            RestoreAction::Unpack { run, archive } => {
+                // The history must yield now.
+                self.drive_tasks(now, crate::server::tasks::Input::Applied);
+                self.run_own(Work::Restore { archive }, JobPurpose::Restore(run));
+            }
             RestoreAction::ReadKeys { id, carried, needed } => {
                 self.peers.exchange(context!(self, now), |keys, _, _| keys.find(id, carried, needed))
             }

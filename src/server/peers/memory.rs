@@ -31,7 +31,9 @@ pub(super) fn is_too_small(peer: &Peer, needed_bytes: u64) -> bool {
 
 fn remedy(server: &str, needed_bytes: u64) -> String {
     let mib = needed_bytes.div_ceil(1 << 20);
-    format!("restart {server} with at least {mib} MiB of memory and limits.memory, or delete variables or keys")
+    format!(
+        "restart {server} with at least {mib} MiB of memory and limits.memory, or delete keys, or variables and their history"
+    )
 }
 
 impl Peers {

@@ -188,11 +188,19 @@ impl Parked {
         self.groups.get(group)?.shown.as_deref().copied()
     }
 
-    /// Notes the answer that a run has found the waiters of a group to have.
-    pub(crate) fn set_shown(&mut self, group: Key, shown: Option<Shown>) {
-        if let Some((group, shown)) = self.groups.get_mut(group).zip(shown) {
+    /// Notes the answer that a run has found the waiters of a group to have. Returns the group if it must run to find that
+    /// answer.
+    pub(crate) fn set_shown(&mut self, key: Key, shown: Option<Shown>) -> BTreeSet<Key> {
+        let mut to_run = BTreeSet::new();
+        if let Some((group, shown)) = self.groups.get_mut(key).zip(shown)
+            && (shown != Shown::WANTED || group.shown.is_none())
+        {
             group.shown = Some(Box::new(shown));
+            if shown == Shown::WANTED {
+                self.wake(key, &mut to_run);
+            }
         }
+        to_run
     }
 
     /// Returns the calls that wait in a group.

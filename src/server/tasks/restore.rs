@@ -90,8 +90,8 @@ struct Restore {
 enum Phase {
     /// The archive is being uploaded.
     Receiving(Vec<u8>, Room),
-    /// The archive is being unpacked and validated, by the job with this run number.
-    Unpacking(u64),
+    /// The archive is being unpacked and validated, by the job with this run number. The archive has so many bytes.
+    Unpacking(u64, u64),
     /// The snapshot's keys are being looked for on the disk.
     ReadingKeys(Writing),
     /// The state is being written to the log.
@@ -265,7 +265,8 @@ impl Restores {
     pub(in crate::server) fn needed_bytes(&self) -> u64 {
         match self.current.as_ref().map(|restore| &restore.phase) {
             Some(Phase::ReadingKeys(writing) | Phase::Writing(writing)) => writing.memory_bytes,
-            Some(Phase::Receiving(..) | Phase::Unpacking(_)) | None => 0,
+            Some(Phase::Unpacking(_, archive_bytes)) => 2 * archive_bytes,
+            Some(Phase::Receiving(..)) | None => 0,
         }
     }
 
@@ -293,7 +294,7 @@ impl Restores {
         let Some(restore) = self.of(caller) else { return };
         let Phase::Receiving(bytes, _) = &mut restore.phase else { return };
         let archive = Arc::new(std::mem::take(bytes));
-        restore.phase = Phase::Unpacking(run);
+        restore.phase = Phase::Unpacking(run, archive.len() as u64);
         self.run = run;
         self.actions.push_back(RestoreAction::Unpack { run, archive });
     }
@@ -320,7 +321,7 @@ impl Restores {
         result: Result<Arc<Unpacked>, String>,
         target: &Target<'_>,
     ) {
-        let is_its = |restore: &&mut Restore| matches!(restore.phase, Phase::Unpacking(its) if its == run);
+        let is_its = |restore: &&mut Restore| matches!(restore.phase, Phase::Unpacking(its, _) if its == run);
         let Some(restore) = self.current.as_mut().filter(is_its) else { return };
         let planned = result.map_err(|text| (500, text)).and_then(|unpacked| {
             let plan = Plan::new(&unpacked, target, &restore.options)

@@ -134,7 +134,7 @@ impl Parking {
         let Some(active) = calls.active(id) else { return Next::Wait };
         let Step::Running { seen } = *active.step() else { return Next::Wait };
         let Some(seat) = self.parked.park(id, active.query.clone(), keys, seen) else { return Next::Run };
-        self.parked.set_shown(seat.group, shown);
+        self.woken.extend(self.parked.set_shown(seat.group, shown));
         calls.park(id, seat, deadline);
         Next::Wait
     }
@@ -196,7 +196,7 @@ impl Parking {
     ) -> bool {
         match outcome {
             Outcome::Park(park) => {
-                self.parked.set_shown(group, park.shown);
+                self.woken.extend(self.parked.set_shown(group, park.shown));
                 return self.parked.wait_on(group, &park.keys, seen);
             }
             // This error is not sent: each waiter is routed again.

@@ -18,6 +18,8 @@ use super::{Node, NodeStatus};
 
 /// The attribute in which agents report their address.
 const ADDRESS: &str = "unique.network.ip-address";
+/// The attribute with the ID that a later registration has given the node. Its first ID stays the key of its rows.
+const GIVEN_ID: &str = "consul.node_id";
 
 wire_structs! {
     /// A node without an agent, in the form in which an agent would send it.
@@ -33,16 +35,18 @@ wire_structs! {
     }
 }
 
-/// Encodes the node that a registration describes.
-pub(in crate::state) fn encode(id: &str, new: &CatalogRegistration) -> Vec<u8> {
+/// Encodes the node that a registration describes. Only `CatalogBatch` `takes_id` from the registration of a known node.
+pub(in crate::state) fn encode(id: &str, new: &CatalogRegistration, takes_id: bool) -> Vec<u8> {
     let address = &new.address;
+    let attributes = [(AGENTLESS, "true"), (ADDRESS, address)].into_iter();
+    let attributes = attributes.chain((takes_id && new.node_id != id).then_some((GIVEN_ID, &*new.node_id)));
     let description = Description {
         id: id.to_owned(),
         name: new.node.clone(),
         datacenter: new.datacenter.clone(),
         http_addr: if address.contains(':') { format!("[{address}]:0") } else { format!("{address}:0") },
         status: NodeStatus::Ready.as_str().to_owned(),
-        attributes: [(AGENTLESS.to_owned(), true.to_string()), (ADDRESS.to_owned(), address.clone())].into(),
+        attributes: attributes.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
         meta: new.meta.clone(),
         tagged_addresses: new.tagged_addresses.clone(),
     };
@@ -53,6 +57,12 @@ impl Node {
     /// Returns whether the node was registered through Consul's catalog. It then has no agent and no `serfHealth`.
     pub(crate) fn is_agentless(&self) -> bool {
         self.secret_id.is_empty()
+    }
+
+    /// Returns the ID that Consul's API shows.
+    pub(crate) fn consul_id(&self) -> &str {
+        let mut attributes = self.is_agentless().then(|| self.pairs("Attributes")).into_iter().flatten();
+        attributes.find(|(name, _)| *name == GIVEN_ID).map_or(&self.id, |(_, id)| id)
     }
 
     /// Returns the IP address or the host name of a node without an agent.

@@ -267,7 +267,7 @@ impl State {
         if address.is_empty() {
             return Err("Must provide address, unless the node exists and SkipNodeUpdate is set".to_owned());
         }
-        let node = Some(agentless::encode(&node_id, new))
+        let node = Some(agentless::encode(&node_id, new, most == BATCH_INSTANCES_MAX))
             .filter(|encoded| stored.is_none_or(|node| !new.keeps_node && !node.is_registered_as(encoded)));
         let mut contents = Contents::of(&node_id, self);
         if node.is_some() {

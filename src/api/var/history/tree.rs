@@ -12,6 +12,7 @@ use crate::state::State;
 use crate::state::acl::rules::VarCapability;
 use crate::state::table::Span;
 use crate::state::var::Var;
+use crate::state::var::history::losses::Point;
 use crate::state::var::history::{Content, Past, VarHistory};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::var::history::{
@@ -75,18 +76,19 @@ impl<'a> Tree<'a> {
         })
     }
 
-    /// Returns the index before the tree's first change after a date.
-    fn index_at(self, date: i64) -> u64 {
-        let versions = self.histories("").flat_map(|row| &row.versions).map(|version| (version.number, version.date));
-        let creations = self.vars("").map(|var| (var.create_index, var.create_time));
-        let loss = self.state.history_known_from(self.namespace, self.prefix);
+    /// Returns the index before the first change after a date that is visible, or is the `loss`.
+    fn index_at(self, date: i64, loss: Point, is_visible: impl Fn(&str) -> bool) -> u64 {
+        let versions = self.histories("").filter(|row| is_visible(row.name().1)).flat_map(|row| &row.versions);
+        let versions = versions.map(|version| (version.number, version.date));
+        let creations =
+            self.vars("").filter(|var| is_visible(&var.path)).map(|var| (var.create_index, var.create_time));
         let later = versions.chain(creations).chain([(loss.index, loss.date)]).filter(|(_, its)| *its > date);
         later.map(|(index, _)| index.saturating_sub(1)).min().unwrap_or(self.state.api_index().0)
     }
 
     /// Returns why the history from an index on may be incomplete, or an empty text.
-    fn gap(self, index: u64, ctx: &Ctx) -> &'static str {
-        if self.state.history_known_from(self.namespace, self.prefix).index <= index {
+    fn gap(self, index: u64, loss: Point, ctx: &Ctx) -> &'static str {
+        if loss.index <= index {
             ""
         } else if !ctx.server.keeps_history {
             why_off(ctx)
@@ -142,13 +144,19 @@ pub(in crate::api) fn past(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let args: PastRequest = arguments(request)?;
     let access = access(&args.query.auth_token, state, ctx)?;
     let tree = Tree::of(&args.query, state)?;
-    let version = if args.since > 0 { tree.index_at(ctx.wall.unix_nanos() - args.since) } else { args.version };
+    let allows = |path: &str, capability| access.acl.allows_variable(tree.namespace, path, capability);
+    let is_visible = |path: &str| allows(path, VarCapability::Read);
+    let reads_some = access.acl.allows_variables_under(tree.namespace, tree.prefix, VarCapability::Read) != Some(false);
+    let loss = if reads_some { state.history_known_from(tree.namespace, tree.prefix) } else { Point::default() };
+    let version = match args.since {
+        1.. => tree.index_at(ctx.wall.unix_nanos() - args.since, loss, is_visible),
+        _ => args.version,
+    };
     if version > state.api_index().0 {
         return Err(coded(400, format_args!("version {version} lies in the future: it is {} now", state.api_index())));
     }
-    let allows = |path: &str, capability| access.acl.allows_variable(tree.namespace, path, capability);
     let (mut variables, mut bytes, mut meta) = (Vec::new(), 0, query_meta(ctx, reply_index(state).0));
-    for path in tree.paths(&args.query.next_token).filter(|path| allows(path, VarCapability::Read)) {
+    for path in tree.paths(&args.query.next_token).filter(|path| is_visible(path)) {
         if bytes >= PAGE_BYTES || variables.len() >= page_size(&args.query) {
             path.clone_into(&mut meta.next_token);
             break;
@@ -158,7 +166,7 @@ pub(in crate::api) fn past(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
             variables.push(change);
         }
     }
-    Ok(body(&PastResponse { version, incomplete: tree.gap(version, ctx).to_owned(), variables, meta }))
+    Ok(body(&PastResponse { version, incomplete: tree.gap(version, loss, ctx).to_owned(), variables, meta }))
 }
 
 /// Holdfast.VariablesHistoryStat.

@@ -15,7 +15,6 @@ use crate::cli::input::{self, Rereadable};
 use crate::cli::progress::Progress;
 use crate::cli::var::dropped;
 use crate::cli::var::history::remarks::stat;
-use crate::cli::var::query;
 use crate::cli::var::tree::calls::{Calls, overlapped};
 use crate::cli::var::tree::format::{NamespaceRecord, Reader, Record, VariableRecord};
 use crate::cli::var::tree::report::Report;
@@ -24,14 +23,16 @@ use crate::cli::{Context, Exit, Failure, namespace};
 use crate::console::log_line;
 use crate::state::State;
 use crate::wire::body::namespace::{Namespace, NamespaceUpsertRequest};
-use crate::wire::body::query::{GenericResponse, QueryOptions};
-use crate::wire::body::var::history::{DENIED, PastRequest, PastResponse};
+use crate::wire::body::query::GenericResponse;
+use crate::wire::body::var::history::DENIED;
 use crate::wire::body::var::{TxnOp, Variable};
 
 /// Maximum number of variables that are held in memory.
 const WINDOW_VARIABLES: usize = 1024;
 /// Size of their items from which no more are added, in bytes.
 const WINDOW_BYTES: usize = 4 * 1024 * 1024;
+/// Maximum number of commands that undo the writes to one namespace.
+const UNDONE_TREES_MAX: usize = 16;
 
 /// The result of importing one variable.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,8 +56,8 @@ struct Import<'a> {
     counts: [u64; 5],
     /// The point in time before the first write, if the servers keep a history.
     version: Option<u64>,
-    /// For each namespace, the smallest tree that contains all writes.
-    written: BTreeMap<String, String>,
+    /// For each namespace, small trees that contain all writes.
+    written: BTreeMap<String, Vec<String>>,
 }
 
 /// Runs `var import`.
@@ -74,7 +75,7 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Im
     // This first call also reports an unreachable server before many calls overlap.
     let known = import.calls.namespaces("")?;
     let (mut window, mut bytes) = (Vec::new(), 0);
-    each_record(&mut file, &args.file, |record| {
+    let written = each_record(&mut file, &args.file, |record| {
         match record {
             Record::Namespace(_) if args.namespace.is_some() => {}
             Record::Namespace(one) => import.namespace(one, &known)?,
@@ -88,8 +89,11 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Im
             import.variables(&std::mem::take(&mut window))?;
         }
         Ok(())
-    })?;
-    import.variables(&window)?;
+    });
+    if let Err(failure) = written.and_then(|()| import.variables(&window)) {
+        import.report.progress.suspend(|| import.ways_back().lines().skip(1).for_each(log_line));
+        return Err(failure);
+    }
     import.end()
 }
 
@@ -189,10 +193,7 @@ impl Import<'_> {
                 self.version = history.filter(|history| history.off.is_empty()).map(|history| history.version);
             }
             for (record, _) in &writes {
-                widen(
-                    self.written.entry(record.namespace.clone()).or_insert_with(|| record.path.clone()),
-                    &record.path,
-                );
+                cover(self.written.entry(record.namespace.clone()).or_default(), &record.path);
             }
             for ((record, plan), conflict) in writes.into_iter().zip(calls.apply(&ops)?) {
                 match conflict {
@@ -219,14 +220,17 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Returns the line that tells how to undo the writes to a tree, if the caller can.
-    fn way_back(&self, namespace: &str, tree: &str) -> Option<String> {
-        let query = QueryOptions { prefix: tree.to_owned(), per_page: 1, ..query(self.context, namespace) };
-        let request = PastRequest { version: self.version?, since: 0, query };
-        let past: PastResponse = self.calls.call("Holdfast.VariablesAt", &request).ok()?;
-        let what = if past.incomplete.is_empty() { "this" } else { "as much of this as the history has had room for" };
-        let command = undo::command_for(namespace, tree, request.version);
-        (past.variables.first()?.action != DENIED).then(|| format!("\nTo undo {what}, run {command}"))
+    /// Returns the lines that tell how to undo the writes, where the caller can. Each begins with a line break.
+    fn ways_back(&self) -> String {
+        let trees = self.written.iter().flat_map(|(namespace, trees)| trees.iter().map(move |tree| (namespace, tree)));
+        let lines = trees.filter_map(|(namespace, tree)| {
+            let past = undo::preview(self.context, (namespace, tree), self.version?)?;
+            let what = if past.incomplete.is_empty() { "" } else { ", as far as the history has had room" };
+            let command = undo::command_for(namespace, tree, past.version);
+            let line = format!("\nTo undo this and all later writes to its tree{what}, run {command}");
+            (past.variables.first()?.action != DENIED).then_some(line)
+        });
+        lines.collect()
     }
 
     /// Prints the summary. Fails if any variable does not have the items of the file, or would not have them.
@@ -242,7 +246,7 @@ impl Import<'_> {
         let figures = counts.map(|(name, count)| format!("{count} {name}")).join(", ");
         let start = if self.args.dry_run { "Dry run, nothing was written. Variables" } else { "Variables" };
         let place = self.args.namespace.as_ref().map_or(String::new(), |name| format!(" in namespace {name}"));
-        let undo = String::from_iter(self.written.iter().filter_map(|(name, tree)| self.way_back(name, tree)));
+        let undo = self.ways_back();
         let counts = counts.map(|(name, count)| (name, Value::from(count)));
         let counts = [&counts[..], &[("undo_version", self.version.into())]].concat();
         self.report.end(&format!("{start}{place}: {figures}{undo}"), &counts)?;
@@ -269,10 +273,19 @@ fn check_and_set(record: &VariableRecord, modify_index: u64) -> TxnOp {
     TxnOp { op: "cas".to_owned(), var: Some(var), fence: 0 }
 }
 
-/// Widens a tree until it contains a path.
-fn widen(tree: &mut String, path: &str) {
-    while !is_in_tree(tree, path) {
-        let parent = tree.strip_suffix('/').unwrap_or(tree).rfind('/');
-        tree.truncate(parent.map_or(0, |slash| slash + 1));
+/// Adds a path to trees: one for each top-level directory, or one for all if they would be too many.
+fn cover(trees: &mut Vec<String>, path: &str) {
+    let is_near = |tree: &String| tree.is_empty() || tree.split('/').next() == path.split('/').next();
+    match trees.iter().position(is_near) {
+        None if trees.len() >= UNDONE_TREES_MAX => *trees = vec![String::new()],
+        None => trees.push(path.to_owned()),
+        Some(at) => {
+            let tree = &mut trees[at];
+            while !is_in_tree(tree, path) {
+                let parent = tree.strip_suffix('/').unwrap_or(tree).rfind('/').map(|slash| slash + 1);
+                // The variable at the top of a directory belongs to its tree only without the slash.
+                tree.truncate(parent.unwrap_or(tree.len() - 1));
+            }
+        }
     }
 }

@@ -47,6 +47,16 @@ pub(in crate::cli::var) fn command_for(namespace: &str, prefix: &str, version: u
     command(&format!("undo --recursive --version {version}"), namespace, if prefix.is_empty() { "/" } else { prefix })
 }
 
+/// Returns the first variable that an undo would name, and whether the history is complete.
+pub(in crate::cli::var) fn preview(
+    context: &Context,
+    (namespace, tree): (&str, &str),
+    version: u64,
+) -> Option<PastResponse> {
+    let query = QueryOptions { prefix: tree.to_owned(), per_page: 1, ..query(context, namespace) };
+    context.client().call("Holdfast.VariablesAt", &PastRequest { version, since: 0, query }).ok()
+}
+
 /// Runs `var undo --recursive`.
 pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &UndoArgs) -> Result<Exit, Failure> {
     let (namespace, typed) = (args.target.namespace.as_str(), &args.target.path);
@@ -106,7 +116,10 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Un
         namespace::warn_if_unknown(context, namespace);
     }
     let why = match [DENIED, CHANGED].map(|state| count(&plan, state)) {
-        _ if !incomplete.is_empty() => format!("{}; a snapshot may have the rest", output::clean(&incomplete)),
+        _ if !incomplete.is_empty() => format!(
+            "{}; unless an earlier run has restored the rest, a snapshot may have it",
+            output::clean(&incomplete)
+        ),
         [0, 0] => return Ok(Exit::Done),
         [0, changed] => format!("another client has just changed or locked {}; run {repeat}", variables(changed)),
         [denied, _] => format!("the token lacks the capability \"history\" on {}", variables(denied)),
@@ -164,10 +177,13 @@ fn write(calls: &Calls<'_>, namespace: &str, plan: &mut [PastVariable], report: 
         });
         let ops = Vec::from_iter(ops);
         for ((one, op), conflict) in window.iter_mut().zip(&ops).zip(calls.apply(&ops)?) {
-            // Equal items are those of an attempt whose reply was lost.
-            let is_done =
-                |there: &Variable| op.var.as_ref().is_some_and(|it| it.items.is_some() && it.items == there.items);
-            if conflict.is_some_and(|there| !is_done(&there)) {
+            let Some(there) = conflict else { continue };
+            // An attempt whose reply was lost may have made the write.
+            let is_done = match op.var.as_ref().and_then(|var| var.items.as_ref()) {
+                Some(items) => there.items.as_ref() == Some(items),
+                None => there.modify_index == 0 && calls.read(namespace, &one.path)?.is_none(),
+            };
+            if !is_done {
                 CHANGED.clone_into(&mut one.action);
             }
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::outcome::Outcome;
+use crate::api::service::agentless::CATALOG_REGISTER;
 use crate::api::{Ctx, RaftStatus};
 use crate::base::id::CallId;
 use crate::base::time::Instant;
@@ -115,6 +116,10 @@ impl Server {
         self.outputs.output(Output::Run(self.jobs.begin(work, query.caller, ctx, wanted)));
     }
 
+    fn takes_large_nodes(&self) -> bool {
+        self.peers.check_all_support(&self.current_state.load(), CommandTag::CatalogBatch as u64).is_ok()
+    }
+
     /// Returns a copy of the shared context with data that only the event loop has, if the query's method needs any.
     fn ctx_with_loop_info(&mut self, now: Instant, query: &Query) -> Option<Box<Ctx>> {
         let node_id = || NodeSpecificRequest::from_bytes(&query.body).ok().map(|request| request.node_id);
@@ -129,9 +134,9 @@ impl Server {
                 Ctx { node_heard: Some(now.since(heard)), ..self.ctx.clone() }
             }
             PUBLISH | PUBLISH_PART => {
-                let support = self.peers.check_all_support(&self.current_state.load(), CommandTag::CatalogBatch as u64);
-                Ctx { takes_parts: support.is_ok(), ..self.ctx_with_growth_refusals(now, query.body.len()) }
+                Ctx { takes_parts: self.takes_large_nodes(), ..self.ctx_with_growth_refusals(now, query.body.len()) }
             }
+            CATALOG_REGISTER => Ctx { takes_parts: self.takes_large_nodes(), ..self.ctx.clone() },
             "Holdfast.VariablesHistoryStat" => {
                 Ctx { history_room: self.history_room(&self.current_state.load()), ..self.ctx.clone() }
             }

@@ -63,6 +63,8 @@ fn a_plan_has_what_differs_in_the_tree_and_what_the_caller_may_see() {
     let by_time: PastResponse = api.rpc("Holdfast.VariablesAt", &since);
     assert_eq!(api.plan(ROOT, "app/", by_time.version).0, lines);
     assert_eq!(json!(by_time.variables[0].items), json!({ "k": "old" }));
+    let hidden = PastRequest { query: query(&stranger, "app/"), ..since };
+    assert_eq!(api.rpc::<PastResponse>("Holdfast.VariablesAt", &hidden).version, api.stat(ROOT, "").version);
     let denied = api.plan(&reader, "", version).0;
     assert!(denied.len() == 6 && denied.iter().all(|line| line.starts_with("denied app/")), "{denied:?}");
     assert_eq!((api.plan(&stranger, "", version).0.len(), api.stat(&reader, "").earlier), (0, 0));

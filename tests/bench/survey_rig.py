@@ -84,7 +84,8 @@ class System:
         """Runs the system's own command line. `source` is the Consul that an import reads."""
         consul = source or self
         environment = {"CONSUL_HTTP_ADDR": f"127.0.0.1:{consul.agent.port}", "CONSUL_HTTP_TOKEN": consul.admin}
-        environment |= {"HOLDFAST_RPC_ADDR": f"127.0.0.1:{self.agent.rpc_port}", "HOLDFAST_TOKEN": self.admin}
+        port = (self.server if source else self.agent).rpc_port
+        environment |= {"HOLDFAST_RPC_ADDR": f"127.0.0.1:{port}", "HOLDFAST_TOKEN": self.admin}
         program = rig.BIN / "holdfast" if self.native else os.environ["CONSUL"]
         rig.run(program, *words, env=os.environ | environment | {"HOME": str(self.agent.folder)})
 

@@ -135,6 +135,8 @@ pub(crate) struct Checks {
     ids_in_files: BTreeSet<String>,
     /// Whether a file and a program use the same ID for an instance or for a check.
     has_clashes: bool,
+    /// Number of times that the instances have been replaced.
+    pub(super) replacements: u64,
     /// The earliest time at which the times of renewals are saved, and whether they have changed.
     renewals_at: Instant,
     has_new_renewals: bool,

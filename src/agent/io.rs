@@ -62,6 +62,8 @@ pub struct NodeSetup {
     pub(crate) checked_by_file: BTreeMap<String, Option<BTreeSet<String>>>,
     /// A message for each file that is skipped, and for each check that cannot run.
     pub(crate) faults: Vec<String>,
+    /// The first of these that concerns the whole of one of Consul's files.
+    pub(crate) unread_file: Option<String>,
     /// Whether a command runs as root only because `node.command_user` is not set.
     pub(crate) runs_commands_as_root: bool,
     /// Whether commands are allowed, and would run in the whole sandbox of the agent's unit.

@@ -111,6 +111,10 @@ impl Agent {
         &self.host.setup
     }
 
+    pub(crate) fn datacenter(&self) -> &str {
+        &self.host.settings.datacenter
+    }
+
     pub(crate) fn instances(&self) -> &[Instance] {
         self.checks.instances()
     }

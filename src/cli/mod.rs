@@ -70,6 +70,9 @@ pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &
     if let Some(rest) = var::child::guard::internal_args(&line) {
         return var::child::guard::run_internal(rest, err);
     }
+    if let Some((_, arguments)) = line.split_first().filter(|(name, _)| Path::new(name).ends_with("consul")) {
+        return consul::command::run(arguments, out, err);
+    }
     let mut detail = None;
     let (cli, matches) = match parse(&line) {
         Ok(parsed) => parsed,

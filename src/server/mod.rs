@@ -196,6 +196,9 @@ impl Server {
             token_only_for_https: settings.like_consul.token_only_for_https,
             join_ports: settings.like_consul.join_ports,
             awaits_join: false,
+            leader: String::new(),
+            lacks_servers: false,
+            lacks_acls: settings.relay.is_none() && !settings.acl_enabled,
             has_ui: settings.like_consul.has_ui,
             node: None,
         };

@@ -133,8 +133,9 @@ pub(super) fn check(cx: &mut SimContext) {
     }
     let mut settings = cx.options.settings(0, 0, ClusterFile::default());
     settings.acl_enabled = false;
-    let is_of_catalog =
-        |it: &State| it.nodes_index().max(it.liveness_index()).max(it.services_index()) == it.api_index();
+    let is_of_catalog = |it: &State| {
+        [it.nodes_index(), it.liveness_index(), it.services_index(), it.servers_index()].contains(&it.api_index())
+    };
     let mut changes =
         Vec::from_iter(cx.truth.changes().filter(|(state, touched)| touched.everything || is_of_catalog(state)));
     let queries = queries_about(changes.iter().map(|(state, _)| state));

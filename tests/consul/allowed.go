@@ -19,8 +19,22 @@ var allowed = []struct {
 }{
 	{re(`\.(CreateIndex|ModifyIndex|ContentHash)$`), nil,
 		"Indexes and hashes are opaque."},
-	{re(`(\.Node|^catalog/(nodes|service/)\S* \[[^]]*])\.ID$`), nil,
-		"Each program chooses the IDs of its nodes."},
+	{re(`(\.Node|^catalog/(nodes|service/)\S* \[[^]]*]|^session/.*)\.ID$`), nil,
+		"Each program chooses the IDs of its nodes and sessions."},
+	{re(`^agent/.*\.Datacenter$`), func(d difference) bool { return d.isWantAbsent },
+		"An agent's instance has its datacenter, as in later versions of Consul."},
+	{re(`(Meta|\.ServiceTags|^catalog/node-services/.* \.Services)$`), isEmptyForNull,
+		"An empty list or object takes the place of null. Consul has both, by what was registered."},
+	{re(`Meta\.consul-network-segment$`), difference.isOnlyInForm,
+		"There are no network segments."},
+	{re(`^agent/health/.*\.Definition\.\w+$`), difference.isOnlyInForm,
+		"The empty definition of a check has no fields, as in Consul's other routes."},
+	{re(`^txn \.(Index|LastContact|KnownLeader|ConsistencyLevel)$`), nil,
+		"A transaction without operations counts as a write."},
+	{re(`^dns \S+ consul\.service\.consul status$`), func(d difference) bool { return d.got == 0 },
+		"The checks of an agent do not count for the server that has its name."},
+	{re(`^dns `), func(d difference) bool { return d.history.hasOddAddress },
+		"DNS leaves out an instance whose address is no host name, where Consul answers with a CNAME that leads nowhere."},
 	{re(`^(catalog|health)/.*\.(Service\.|Services\[[^]]*]\.|Service)Address$`), isNodeAddressForEmpty,
 		"The node's address takes the place of an instance's empty one."},
 	{re(`(serfHealth|http-up|tcp-up|tcp-down)]\.Output$`), nil,
@@ -36,8 +50,6 @@ var allowed = []struct {
 			return d.got == 400 && strings.Contains(d.explanation, "Must provide address")
 		},
 		"A new node needs an address, even with SkipNodeUpdate."},
-	{re(`^(catalog|health)/service/.*TaggedAddresses(\.[lw]an_ipv[46])?$`), lacksOnlyDerivedAddresses,
-		"The lists of a service's instances lack the tagged addresses that repeat another address."},
 	{re(`\.Type$`), func(d difference) bool { return d.want == "" },
 		"A check has its type in every list."},
 	{re(`^health/.*\.Output$`), func(d difference) bool { return d.history.lagging[d.checkField("CheckID")] },
@@ -72,16 +84,7 @@ func isNodeAddressForEmpty(d difference) bool { return d.want == "" && d.got == 
 
 func isCallersMistake(d difference) bool { return d.want == 500 && (d.got == 400 || d.got == 404) }
 
-func lacksOnlyDerivedAddresses(d difference) bool {
-	if strings.HasSuffix(d.field, "TaggedAddresses") {
-		for tag := range entries(d.want) {
-			if !strings.Contains(tag, "an_ipv") {
-				return false
-			}
-		}
-	}
-	return d.got == nil
-}
+func isEmptyForNull(d difference) bool { return d.isOnlyInForm() && d.want == nil && !d.isGotAbsent }
 
 var weights = re(`SRV 1 \d+`)
 

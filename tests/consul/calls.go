@@ -25,6 +25,8 @@ var (
 	externalNodes = []string{"ext1", "ext1", "ext2"}
 	tags          = []string{"v1", "v1", "primary", "Blue", "urlprefix-/a b"}
 	addresses     = []string{"127.0.1.1", "127.0.1.2", "127.0.1.2", "2001:db8::1", "db.example.test", "ext1.node.consul"}
+	// Neither program can serve these in DNS.
+	oddAddresses  = []string{"http://127.0.1.1", "127.0.1.1:8080", "123456789012"}
 	nodeAddresses = []string{"127.0.2.1", "127.0.2.2", "127.0.2.2", "host.example.test"}
 	statuses      = []string{"passing", "passing", "warning", "critical"}
 	texts         = []string{"fine", "two words", "é & ü"}
@@ -37,6 +39,8 @@ type call struct {
 	// route is the path without its argument, and path is all that follows /v1/.
 	route, argument, path string
 	body                  object
+	// shape is the seed of the form in which the body is sent, or 0 for the plain one.
+	shape uint64
 }
 
 func put(route, argument, query string, body object) call {
@@ -47,14 +51,14 @@ func put(route, argument, query string, body object) call {
 	if query != "" {
 		path += "?" + query
 	}
-	return call{route, argument, path, body}
+	return call{route, argument, path, body, 0}
 }
 
 func (c call) String() string {
 	if c.body == nil {
 		return "PUT " + c.path
 	}
-	return "PUT " + c.path + " " + toJSON(c.body)
+	return "PUT " + c.path + " " + c.text()
 }
 
 func toJSON(value any) string {
@@ -78,6 +82,9 @@ func sequence(seed uint64) []call {
 	calls := make([]call, 1+g.IntN(maxCalls))
 	for nth := range calls {
 		calls[nth] = g.call()
+		if g.chance(20) {
+			calls[nth].shape = g.Uint64()
+		}
 	}
 	return calls
 }
@@ -101,6 +108,9 @@ func (g *generator) maybe(percent int, into object, key string, value any) {
 }
 
 func (g *generator) call() call {
+	if g.chance(12) {
+		return g.keyCall()
+	}
 	roll := g.IntN(100)
 	if len(g.services) == 0 && g.chance(60) {
 		roll = 0
@@ -162,6 +172,7 @@ func (g *generator) service(nameKey string) (object, string) {
 	}
 	g.maybe(85, service, "Port", 8000+g.IntN(3))
 	g.maybe(45, service, "Address", g.pick(addresses...))
+	g.maybe(3, service, "Address", g.pick(oddAddresses...))
 	g.maybe(50, service, "Tags", []string{g.pick(tags...), g.pick(tags...)}[:1+g.IntN(2)])
 	g.maybe(25, service, "Meta", object{g.pick("version", "zone_a"): g.pick(texts...)})
 	g.maybe(15, service, "Weights", object{"Passing": 1 + g.IntN(9), "Warning": g.IntN(3)})
@@ -244,6 +255,7 @@ func (g *generator) registerExternal() call {
 	g.maybe(30, body, "NodeMeta", object{"rack": g.pick("r1", "r2")})
 	g.maybe(15, body, "TaggedAddresses", object{"wan": "127.0.3.3"})
 	g.maybe(20, body, "SkipNodeUpdate", true)
+	g.maybe(15, body, "ID", fmt.Sprintf("%x-0000-0000-0000-00000000000%d", body["Node"], g.IntN(2)))
 	serviceID := g.pick(serviceIDs...)
 	if g.chance(80) {
 		body["Service"], serviceID = g.service("Service")

@@ -164,6 +164,10 @@ func (p *pair) send(h *history, calls []call) ([]difference, bool) {
 		h.note(c, &p.want)
 		want, got := p.want.send(c), p.got.send(c)
 		found := h.differences(c.route, "PUT "+c.path, want, got)
+		// holdfast may take a shape that Consul refuses.
+		if c.shape != 0 && want.status != http.StatusOK && got.status == http.StatusOK {
+			return nil, false
+		}
 		if found != nil || (want.status == http.StatusOK) != (got.status == http.StatusOK) {
 			return found, false
 		}

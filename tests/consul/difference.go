@@ -14,8 +14,10 @@ type difference struct {
 	route, request string
 	// field leads to the value, as in [alpha/web].Service.Port. It is "status" for the status.
 	field string
-	// want is Consul's value. Either is nil if it is absent.
+	// want is Consul's value. Either is nil if it is absent or null.
 	want, got any
+	// isWantAbsent and isGotAbsent tell these two apart.
+	isWantAbsent, isGotAbsent bool
 	// nodeAddress is Consul's address for the node that the value belongs to.
 	nodeAddress any
 	// explanation is the text that came with a status.
@@ -40,6 +42,8 @@ func (d difference) kind() string {
 	case d.field == "status":
 		route, _, _ := strings.Cut(d.route, "?")
 		return fmt.Sprintf("%s: status %v, not %v", route, d.got, d.want)
+	case d.isOnlyInForm():
+		return fmt.Sprintf("%s: %s is %s, not %s", family, field, form(d.got, d.isGotAbsent), form(d.want, d.isWantAbsent))
 	case isEmpty(d.got):
 		return fmt.Sprintf("%s: %s is missing", family, field)
 	case isEmpty(d.want):
@@ -50,8 +54,18 @@ func (d difference) kind() string {
 
 func (d difference) String() string {
 	return strings.TrimSpace(fmt.Sprintf("%.100s  %s: want %.200s, got %.200s  %.300s",
-		d.request, d.field, toJSON(d.want), toJSON(d.got), d.explanation))
+		d.request, d.field, form(d.want, d.isWantAbsent), form(d.got, d.isGotAbsent), d.explanation))
 }
+
+func form(value any, isAbsent bool) string {
+	if isAbsent {
+		return "absent"
+	}
+	return toJSON(value)
+}
+
+// isOnlyInForm reports whether both values are empty. Strict decoders still tell null, empty and absent apart.
+func (d difference) isOnlyInForm() bool { return isEmpty(d.want) && isEmpty(d.got) }
 
 // isEmpty reports whether a client in Go decodes this value like an absent one.
 func isEmpty(value any) bool {
@@ -69,6 +83,9 @@ func identity(entry any) string {
 	fields, ok := entry.(object)
 	if !ok {
 		return fmt.Sprint(entry)
+	}
+	if fields["Behavior"] != nil || fields["Key"] != nil {
+		return fmt.Sprint(fields["Name"], fields["Key"])
 	}
 	node, _ := fields["Node"].(object)
 	service, _ := fields["Service"].(object)
@@ -139,11 +156,8 @@ func (d difference) descend() (found []difference) {
 			d.check = fields
 		}
 	}
-	isEntry := d.field == "" || strings.HasSuffix(d.field, "]")
 	switch {
-	case d.want == nil && d.got == nil, !isEntry && isEmpty(d.want) && isEmpty(d.got):
-		return nil
-	case want == nil && got == nil && d.want == d.got:
+	case want == nil && got == nil && d.want == d.got && d.isWantAbsent == d.isGotAbsent:
 		return nil
 	case (want == nil || got == nil) && isAllowed(d):
 		return nil
@@ -167,6 +181,9 @@ func (d difference) descend() (found []difference) {
 	for _, key := range slices.Compact(keys) {
 		inner := d
 		inner.field, inner.want, inner.got = d.field+"."+key, want[key], got[key]
+		_, hasWant := want[key]
+		_, hasGot := got[key]
+		inner.isWantAbsent, inner.isGotAbsent = !hasWant, !hasGot
 		if hasIDs {
 			inner.field = d.field + "[" + key + "]"
 		}

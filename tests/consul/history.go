@@ -1,6 +1,10 @@
 package main
 
-import "strings"
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
 
 // A history holds the facts about a sequence that decide whether a difference is allowed.
 type history struct {
@@ -12,10 +16,12 @@ type history struct {
 	renamed, retagged map[string]bool
 	// lagging has the IDs of the checks whose output was set after their status had last changed.
 	lagging map[string]bool
+	// hasOddAddress is set once an instance has had an address that DNS cannot serve.
+	hasOddAddress bool
 }
 
 func newHistory(got *peer) *history {
-	return &history{got, map[string]object{}, map[string]bool{}, map[string]bool{}, map[string]bool{}}
+	return &history{got, map[string]object{}, map[string]bool{}, map[string]bool{}, map[string]bool{}, false}
 }
 
 // note records a call that Consul is about to get.
@@ -36,6 +42,7 @@ func (h *history) note(c call, consul *peer) {
 	default:
 		return
 	}
+	h.hasOddAddress = h.hasOddAddress || slices.Contains(oddAddresses, fmt.Sprint(service["Address"]))
 	id, ok := service["ID"].(string)
 	if !ok {
 		id, _ = name.(string)

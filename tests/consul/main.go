@@ -14,20 +14,23 @@ import (
 
 const usage = `usage: go run -C tests/consul . clients [-v] [-parallel N] [-allow N] FILE
        go run -C tests/consul . compare [-files] [-n N] [-seed N] [-list] [-only REGEXP] [-patience TIME] [-twin]
+       go run -C tests/consul . commands
        go run -C tests/consul . rights [-n N] [-seed N] [-twin]`
 
 // isolatedVariable is set for the processes that are in the network namespace.
 const isolatedVariable = "HOLDFAST_ISOLATED"
 
 func main() {
-	commands := map[string]func([]string) error{"clients": clients, "compare": compare, "rights": rights, "agent": standIn}
-	if len(os.Args) < 2 || commands[os.Args[1]] == nil {
+	all := map[string]func([]string) error{
+		"clients": clients, "commands": commands, "compare": compare, "rights": rights, "agent": standIn,
+	}
+	if len(os.Args) < 2 || all[os.Args[1]] == nil {
 		fmt.Fprintln(os.Stderr, usage)
 		os.Exit(2)
 	}
 	// The signal for a parent's death is sent when the thread that started the child ends.
 	runtime.LockOSThread()
-	if err := commands[os.Args[1]](os.Args[2:]); err != nil {
+	if err := all[os.Args[1]](os.Args[2:]); err != nil {
 		if exit := (*exec.ExitError)(nil); !errors.As(err, &exit) || err != error(exit) {
 			fmt.Fprintln(os.Stderr, "error:", err)
 		}

@@ -149,10 +149,7 @@ func (p *peer) requestAs(token, method, path, body string) answer {
 }
 
 func (p *peer) send(c call) answer {
-	if c.body == nil {
-		return p.request("PUT", c.path, "")
-	}
-	return p.request("PUT", c.path, toJSON(c.body))
+	return p.request("PUT", c.path, c.text())
 }
 
 func (p *peer) read(r read) answer {
@@ -192,6 +189,10 @@ func (p *peer) clean(calls []call) (left []string) {
 		} else {
 			p.send(put("agent/check/deregister", id, "", nil))
 		}
+	}
+	p.request("DELETE", "kv/?recurse", "")
+	for _, session := range entries(p.request("GET", "session/list", "").body) {
+		p.send(put("session/destroy", fmt.Sprint(entries(session)["ID"]), "", nil))
 	}
 	_, _, nodes := mentioned(calls)
 	for _, node := range nodes {

@@ -72,7 +72,8 @@ func readsAfter(calls []call) []read {
 	names, ids, nodes := mentioned(calls)
 	return slices.Concat(
 		get([]string{""}, "agent/services", "agent/checks", "catalog/datacenters", "catalog/nodes", "catalog/services",
-			"catalog/nodes?node-meta=rack:r1", "catalog/services?node-meta=rack:r1", "health/state/any?node-meta=rack:r1"),
+			"catalog/nodes?node-meta=rack:r1", "catalog/services?node-meta=rack:r1", "health/state/any?node-meta=rack:r1",
+			"kv/?recurse", "kv/?keys", "session/list"),
 		get(ids, "agent/service/*", "agent/health/service/id/*"),
 		get(names, "agent/health/service/name/*", "catalog/service/*", "catalog/service/*?tag=v1", "health/checks/*",
 			"health/service/*", "health/service/*?passing", "health/service/*?tag=v1&tag=primary",

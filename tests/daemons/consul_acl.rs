@@ -40,7 +40,7 @@ fn tokens_are_managed_through_consuls_routes_and_named_in_the_audit_log() {
     assert_eq!([app.get("acl/token/self").json(), root.get(&path).json()], [token.clone(), token.clone()]);
     assert_eq!([root.get("acl/policy/name/app").json(), root.get("acl/role/name/ops").json()], [policy, role.clone()]);
     let listed = root.get(&format!("acl/tokens?role={}", text(&role, "ID"))).json();
-    assert_eq!((listed.as_array().unwrap().len(), &listed[0]["SecretID"]), (1, &Value::Null));
+    assert_eq!((listed.as_array().unwrap().len(), &listed[0]["SecretID"]), (1, &token["SecretID"]));
     assert!(app.put("app/a", "1"));
     assert_eq!([app.request("PUT", "kv/db", "1").status, app.get("acl/tokens").status], [403, 403]);
 

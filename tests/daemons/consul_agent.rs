@@ -58,7 +58,8 @@ fn the_optional_fields_come_back_as_they_were_given_and_others_are_refused_by_na
     });
     put(&consul, "service/register", given.clone(), 200);
     given["Service"] = given.as_object_mut().unwrap().remove("Name").unwrap();
-    assert_eq!(consul.get("agent/service/m").json(), given);
+    given["Datacenter"] = "dc1".into();
+    assert_eq!(consul.get("agent/services").json()["m"], given);
     assert_eq!(consul.get("catalog/service/go.micro%20server_").json()[0]["ServiceTags"], json!(tags));
 
     let probe = |kind: &str, target: Value| json!({ "Check": { kind: target, "Interval": "1s" } });

@@ -101,6 +101,10 @@ fn base64_may_have_line_breaks() {
     daemon.holdfast(&["kv", "import", r#"[{"key":"import","value":"aGkh\nIQ==\n"}]"#]).ok();
     daemon.holdfast(&["kv", "put", "--base64", "put", "aGkh\nIR==\n"]).ok();
     assert_eq!(daemon.holdfast(&["kv", "get", "--recurse"]).ok(), "import:hi!!\nput:hi!!\ntxn:hi!!\n");
+    daemon
+        .holdfast(&["kv", "import", r#"[{"Key":"e/1","Value":null},{"KEY":"e/2"},{"key":"e/3","VALUE":"aGk="}]"#])
+        .ok();
+    assert_eq!(daemon.holdfast(&["kv", "get", "--recurse", "e/"]).ok(), "e/1:\ne/2:\ne/3:hi\n");
 }
 
 #[test]

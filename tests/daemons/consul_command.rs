@@ -1,5 +1,6 @@
 //! `holdfastd agent`, which takes the command line of Consul's agent.
 
+mod client;
 mod leaving;
 mod membership;
 mod tokens;
@@ -62,7 +63,10 @@ fn dev_serves_files_the_page_and_private_names_and_reloads() {
 
     let hosts = ["consul", "app_consul_1", "10.0.0.1", "host.docker.internal", "a.local", "a.example.org"];
     assert_eq!(hosts.map(|host| status_for_host(&consul, host)), [404; 6]);
-    assert_eq!(["evil.example.com", "notexample.org"].map(|host| status_for_host(&consul, host)), [403; 2]);
+    let hosts = ["consul.shop.svc", "nas.lan", "nas.home.arpa", "consul-0.consul-headless"];
+    assert_eq!(hosts.map(|host| status_for_host(&consul, host)), [404; 4]);
+    let public = ["evil.example.com", "notexample.org", "evil-name.com", "a.xn--p1ai", "a.svc.com", "a.nothome.arpa"];
+    assert_eq!(public.map(|host| status_for_host(&consul, host)), [403; 6]);
     assert!(HttpClient::dial(consul.address).get("/ui/").text().contains("data-api=\"/ui/api\""));
     let large = json!({ "Items": { "k": "v".repeat(40_000) } }).to_string();
     assert_eq!(status(&consul, "PUT", "/ui/api/v1/var/a", &[], &large), 200);

@@ -421,7 +421,7 @@ fn tokens_keep_their_secrets_and_permissions() {
     assert_eq!([0, 1, 2, 3, 4, 309].map(|nth| status(nth, "app/k")), [200, 200, 403, 403, 403, 200]);
     assert!(status(1, "other") == 403 && Consul::of(&server).put("app/k", "") && admin.done("DELETE", "kv/app/k", ""));
     let copied = admin.get(&format!("acl/token/{}", uuid('a', 2))).json();
-    assert_eq!(copied["TemplatedPolicies"][0]["TemplateVariables"]["Name"], "web");
+    assert_eq!(copied["TemplatedPolicies"][0]["TemplateVariables"]["name"], "web");
     assert_eq!(counts(&import(&["--json"]).json(), "tokens"), [0, 0, 0, 304]);
 
     // A policy is created again under its name, and most tokens go.

@@ -37,6 +37,7 @@ mod consul_files;
 mod consul_import;
 mod consul_login;
 mod consul_moved;
+mod consul_shapes;
 mod data_dir_format;
 mod data_folder;
 mod discovery;

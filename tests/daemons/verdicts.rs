@@ -34,6 +34,7 @@ fn filters_go_through_lists_and_know_all_of_consuls_fields() {
         ("health/service/web", r#"Service.Kind == "" and Service.Connect.Native == false"#, Ok(1)),
         ("health/service/web", r#"Service.Proxy.Upstreams.DestinationName != "db""#, Ok(0)),
         ("health/service/web", r#"Node.PeerName is empty"#, Ok(1)),
+        ("catalog/service/web", r#"ServiceProxy.Expose.Checks == false"#, Ok(1)),
         ("catalog/service/web", r#"ServiceKind != "connect-proxy""#, Ok(1)),
         ("agent/services", r#"Kind == "connect-proxy""#, Ok(0)),
         ("health/service/web", r#"Checks.Colour == "red""#, Err(400)),

@@ -59,6 +59,20 @@ go_peers() {
     count "$(grep -cE '^\s*--- PASS' "$log")" "$failed"
 }
 
+# The seeds are fixed, and the three comparisons take about a minute together.
+beside_consul() {
+    local line lacking=''
+    install_go
+    unshare --user --map-root-user --net true 2>/dev/null && has ip && has curl || lacking='user namespaces, ip or curl'
+    has_go || lacking="Go $go_version"
+    [ -x "$own_consul/bin/consul" ] || lacking="Consul 1.7.3, which micromamba installs from conda-forge"
+    for line in 'compare -n 200' 'rights -n 20' commands; do
+        # shellcheck disable=SC2086
+        if [ -n "$lacking" ]; then skip "missing: $lacking: \"tests/consul $line\" WAS NOT RUN"
+        else CONSUL=$own_consul/bin/consul check quietly "$part_limit" go run -C tests/consul . $line; fi
+    done
+}
+
 python_client() {
     if "$venv/bin/python" -c 'import nomad' 2>/dev/null; then script "$part_limit" "$venv/bin/python" tests/python/interop.py
     else skip 'missing: python3 with venv, or the package python-nomad: INTEROP WITH THE PYTHON CLIENT WAS NOT TESTED'; fi

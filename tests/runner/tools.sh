@@ -57,7 +57,7 @@ install_go() {
 # so that nothing is compiled twice.
 choose_features() {
     export HOLDFAST_FEATURES=''
-    wants rust doc smoke go python patroni ui package || return 0
+    wants rust doc smoke go consul python patroni ui package || return 0
     install pg_config:libpq-dev initdb:postgresql
     if has pg_config && installed initdb; then HOLDFAST_FEATURES='--features postgres'
     else skip 'missing: libpq or PostgreSQL: THE ENGINE POSTGRES WAS NOT TESTED'; fi
@@ -69,7 +69,8 @@ install_packages() {
         setpriv:util-linux fstrim:util-linux script:bsdutils zsh:zsh fish:fish faketime/libfaketimeMT.so.1:libfaketime)
     ! wants man || tools+=(mandoc:mandoc lowdown:lowdown shellcheck:shellcheck promtool:prometheus)
     ! wants smoke || tools+=(nc.openbsd:netcat-openbsd nc.traditional:netcat-traditional ncat:ncat openssl:openssl)
-    ! wants go || tools+=(go:golang-go)
+    ! wants go consul || tools+=(go:golang-go)
+    ! wants consul || tools+=(ip:iproute2 curl:curl)
     ! wants python patroni ui package || tools+=(python3:python3 ensurepip:python3-venv)
     ! wants patroni || tools+=(ip:iproute2)
     ! wants ui || tools+=(chromium:chromium chromedriver:chromium-driver npm:npm)
@@ -91,8 +92,16 @@ install_patroni() {
         cp tests/patroni/requirements.txt "$patroni/installed"
 }
 
+own_consul=${XDG_CACHE_HOME:-$HOME/.cache}/holdfast/consul-1.7.3
+install_consul() {
+    if [ -x "$own_consul/bin/consul" ] || ! has micromamba; then return; fi
+    timeout -k 10 "$part_limit" micromamba create -q -y -p "$own_consul" -c conda-forge consul=1.7.3 >/dev/null ||
+        printf 'missing: the package consul of conda-forge\n'
+}
+
 prepare_tools() {
-    ! wants go || install_go
+    ! wants go consul || install_go
+    ! wants consul || install_consul
     if wants python && ! "$venv/bin/python" -c 'import nomad' 2>/dev/null; then
         python3 -m venv "$venv" && "$venv/bin/pip" install --quiet python-nomad==2.1.0
     fi

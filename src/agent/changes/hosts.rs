@@ -30,7 +30,7 @@ pub(super) struct Hosts {
 }
 
 fn host_of(definition: &Definition) -> &str {
-    definition.details().map_or("", |program| &program.extras.host)
+    definition.details().map_or("", |program| program.extras.host_name())
 }
 
 /// Whether an instance has this host name, and lacks its address.

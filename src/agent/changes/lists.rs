@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
 use crate::agent::checks::{Instance, Shown};
@@ -11,7 +12,7 @@ use crate::api::service::catalog::InstanceRow;
 use crate::api::service::checks::{CheckRow, Owner};
 use crate::base::service::{CheckStatus, Definition, Program};
 use crate::state::service::DRAINED;
-use crate::wire::body::registration::{AgentServiceRequest, ServiceRights, action};
+use crate::wire::body::registration::{AgentServiceRequest, CONTENT_HASH, ServiceRights, action};
 use crate::wire::class::with_status;
 use crate::wire::entry::check::{CheckRecord, kind};
 use crate::wire::entry::service::InstanceDetails;
@@ -58,7 +59,9 @@ pub(super) fn render(
         action::READ_SERVICE => {
             let instance =
                 visible.next().ok_or_else(|| with_status(404, format_args!("unknown service: {wanted:?}")))?;
-            service(agent, &instance.definition).1
+            let mut json = service(agent, &instance.definition).1;
+            json[CONTENT_HASH] = content_hash(agent, &instance.definition).into();
+            json
         }
         action::HEALTH_BY_ID => {
             let unknown = || json!({ "AggregatedStatus": "critical", "Service": null, "Checks": null });
@@ -67,6 +70,11 @@ pub(super) fn render(
         _ => visible.map(|one| health(agent, one, rights)).collect(),
     };
     Ok(found.to_string().into_bytes())
+}
+
+/// Returns the value that changes whenever `agent/service/ID` shows an instance otherwise.
+pub(super) fn content_hash(agent: &Agent, instance: &Definition) -> String {
+    hex::encode(&digest(&SHA256, service(agent, instance).1.to_string().as_bytes()).as_ref()[..8])
 }
 
 fn tags_of(instance: &Definition) -> Vec<Arc<str>> {
@@ -85,11 +93,13 @@ fn service(agent: &Agent, service: &Definition) -> (String, Value) {
         address: &address,
         port: service.port,
         details: Some(&details),
-        is_full: true,
+        is_filtered: false,
         own_address,
         indexes: None,
     };
-    (details.id.clone(), row.to_json())
+    let mut json = row.to_json();
+    json["Datacenter"] = agent.datacenter().into();
+    (details.id.clone(), json)
 }
 
 fn refusal(agent: &Agent, instance: &Instance) -> Option<&'static str> {
@@ -133,6 +143,6 @@ fn checks(agent: &Agent, instance: &Instance, obstacle: Option<&'static str>, sh
 }
 
 fn check(agent: &Agent, owner: Option<Owner<'_>>, record: CheckRecord<'_>) -> (String, Value) {
-    let row = CheckRow { node: &agent.setup().name, owner, record, index: None };
+    let row = CheckRow { node: &agent.setup().name, owner, record, indexes: None };
     (row.id().into_owned(), row.to_json())
 }

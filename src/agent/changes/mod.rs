@@ -14,6 +14,7 @@ mod orders;
 mod program;
 #[cfg(test)]
 mod tests;
+mod watches;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -37,6 +38,7 @@ pub(crate) use self::caller::Peer;
 pub(crate) use self::handover::{Handover, HandoverLoss, PlannedInstance, TtlResult};
 use self::hosts::Hosts;
 use self::program::ProgramCall;
+use self::watches::Watches;
 use super::formats::registration_of;
 use super::io::{FileMemory, NodeOutput, Registrations};
 use super::machine::Agent;
@@ -82,6 +84,8 @@ enum Stage {
     Unsaved,
     Saving,
     Publishing,
+    /// A read is to wait for a change of its instance.
+    Watching,
     Done,
 }
 
@@ -141,7 +145,7 @@ impl Call {
             Stage::Resolving => self.give_up("Address: the host name was not resolved in time"),
             Stage::Queued => self.give_up("the node's disk is slow, and nothing was changed; try again"),
             Stage::Unsaved | Stage::Saving => self.give_up("the node's disk is slow; the change may yet be saved"),
-            Stage::Done => {}
+            Stage::Watching | Stage::Done => {}
         }
     }
 }
@@ -171,6 +175,7 @@ pub(crate) struct Changes {
     /// Time at which the last save of the registrations failed.
     failed_at: Option<Instant>,
     hosts: Hosts,
+    watches: Watches,
 }
 
 impl fmt::Debug for Changes {
@@ -188,7 +193,8 @@ impl Changes {
 
     /// Returns the time at which to call [`Changes::advance`].
     pub(crate) fn due(&self, agent: Option<&Agent>) -> Option<Instant> {
-        let of_agent = agent.into_iter().flat_map(|agent| [self.save_at(agent), self.hosts.due()]).flatten();
+        let of_watches = self.watches.due().filter(|_| self.calls.len() < ASKING_MAX);
+        let of_agent = agent.into_iter().flat_map(|agent| [self.save_at(agent), self.hosts.due(), of_watches]).flatten();
         self.calls.iter().flat_map(|call| call.goes_on_at.into_iter().chain([call.deadline])).chain(of_agent).min()
     }
 
@@ -213,6 +219,16 @@ impl Changes {
         self.enqueue(Change::Program(Box::new(ProgramCall::new(id, request, peer))), now + PROGRAM_LIMIT, refusal);
     }
 
+    /// Lets no read wait for a change any longer. Call [`Changes::advance`] next.
+    pub(crate) fn end_waits(&mut self, now: Instant) {
+        self.watches.end_all(now);
+        for call in &mut self.calls {
+            if let Change::Program(program) = &mut call.change {
+                program.request.query.max_query_time = 0;
+            }
+        }
+    }
+
     /// Queues an operator's call. Call [`Changes::advance`] next.
     pub(crate) fn on_order(&mut self, now: Instant, ticket: u64, mut request: MaintenanceRequest) {
         if request.query.namespace.is_empty() {
@@ -229,6 +245,7 @@ impl Changes {
 
     /// Drops a program's call. Returns its accessor for the audit if its change may still take effect.
     pub(crate) fn forget(&mut self, id: CallId) -> Option<String> {
+        self.watches.remove(id);
         let at = self.position(id)?;
         let call = self.calls.remove(at);
         let may_apply = matches!(call.stage, Stage::Unsaved | Stage::Saving | Stage::Publishing);
@@ -358,6 +375,11 @@ impl Changes {
 
     /// Does the work that is possible after an event, and answers the calls that are done or overdue.
     pub(crate) fn advance(&mut self, step: &mut Step<'_>, mut agent: Option<&mut Agent>) {
+        // Many watches that end together must leave room for the programs that renew their TTLs.
+        let room = if agent.is_some() { ASKING_MAX.saturating_sub(self.calls.len()) } else { usize::MAX };
+        for read in self.watches.take_ended(step.now, agent.as_deref(), room) {
+            self.enqueue(Change::Program(read), step.now + PROGRAM_LIMIT, None);
+        }
         if let Some(agent) = agent.as_deref_mut() {
             self.hosts.refresh(step, agent.checks());
             for call in self.calls.iter_mut().filter(|call| call.goes_on_at.is_some_and(|at| at <= step.now)) {
@@ -369,6 +391,15 @@ impl Changes {
             }
         }
         let agent = agent.as_deref();
+        for call in self.calls.extract_if(.., |call| call.stage == Stage::Watching) {
+            match call.change {
+                Change::Program(read) if self.watches.is_full() => {
+                    self.steps.push_back((read.id, CallStep::Answer(Err(BUSY.to_owned()), None)));
+                }
+                Change::Program(read) => self.watches.add(step.now, read),
+                Change::Order(..) => {}
+            }
+        }
         for call in &mut self.calls {
             match (call.stage, agent) {
                 (Stage::Done, _) => {}

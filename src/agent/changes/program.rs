@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::agent::checks::unix_millis;
+use crate::agent::checks::{Instance, unix_millis};
 use crate::agent::machine::Agent;
 use crate::agent::step::Step;
 use crate::base::id::CallId;
@@ -110,7 +110,10 @@ impl ProgramCall {
             rights.misdirected.as_ref().map_or(Ok(()), |why| Err(with_status(400, why)))?;
         }
         if !self.request.registration.extras.host.is_empty() && !self.is_resolved {
-            return Ok(Stage::Resolving);
+            if !self.request.registration.extras.host_name().is_empty() {
+                return Ok(Stage::Resolving);
+            }
+            self.set_address(Err(()));
         }
         for check in &mut self.request.registration.checks {
             check.renewed_at = if check.ttl_millis > 0 { unix_millis(step.wall) } else { 0 };
@@ -145,7 +148,14 @@ impl ProgramCall {
         };
         rights.reads_node |= is_agent;
         self.json = lists::render(agent, &self.request, rights, self.peer.is_loopback)?;
-        Ok(Stage::Done)
+        Ok(if self.has_known_hash(agent) { Stage::Watching } else { Stage::Done })
+    }
+
+    /// Whether the call reads an instance, and has the hash of its present contents.
+    pub(super) fn has_known_hash(&self, agent: &Agent) -> bool {
+        let AgentServiceRequest { action, id, note, .. } = &self.request;
+        let is_known = |one: &Instance| lists::content_hash(agent, &one.definition) == *note;
+        action == action::READ_SERVICE && !note.is_empty() && agent.shown_as(id).is_some_and(is_known)
     }
 
     /// Prepares the maintenance of a configured instance, which is saved with the operators' orders.

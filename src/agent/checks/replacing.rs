@@ -68,6 +68,7 @@ impl Checks {
         // Where files and programs clash, the checks of one instance depend on other instances.
         let is_partial = has_same_files && !self.has_clashes && self.saved_files.overridden.is_empty();
         let mut kept = self.hide_overridden(&mut all);
+        self.replacements += 1;
         self.has_clashes = !kept.is_empty();
         if !is_partial {
             let of_files = all.iter().filter(|one| one.program().is_none()).flat_map(|one| &one.checks);

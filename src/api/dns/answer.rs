@@ -13,6 +13,7 @@ use domain::base::wire::{Compose, Composer};
 use domain::base::{Header, MessageBuilder, Name, Serial, ToName, Ttl};
 use domain::rdata::{A, Aaaa, Cname, Ns, Soa, Srv};
 
+use crate::base::service::is_host_name;
 use crate::base::rng::Rng;
 use crate::base::service::zone::is_label;
 use crate::wire::body::catalog::{Endpoint, FollowedHost, Target};
@@ -85,7 +86,7 @@ fn name(encoded: &[u8]) -> &Name<[u8]> {
 }
 
 fn is_host(host: &str) -> bool {
-    host.len() <= HOST_BYTES_MAX && host.split('.').all(|label| is_label(label.as_bytes()))
+    host.len() <= HOST_BYTES_MAX && host.split('.').all(|label| is_label(label.as_bytes())) && is_host_name(host)
 }
 
 /// Encodes a host name that [`is_host`] accepts.

@@ -84,7 +84,10 @@ impl OriginPolicy {
 fn is_private(host: &Host, domain: &str) -> bool {
     let Host::Name(name) = host else { return true };
     let is_under = |domain: &str| name.strip_suffix(domain).is_some_and(|start| start.ends_with('.'));
-    !name.contains('.') || ["internal", "local", domain].into_iter().any(is_under)
+    // No top-level domain has a hyphen, except in the encoding of other scripts.
+    let is_unregistered = |(_, last): (&str, &str)| last.contains('-') && !last.starts_with("xn--");
+    name.rsplit_once('.').is_none_or(is_unregistered)
+        || ["internal", "local", "svc", "lan", "home.arpa", domain].into_iter().any(is_under)
 }
 
 /// Whether ACLs are on and the request has a token, or is the preflight of one that may have a token.

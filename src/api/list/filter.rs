@@ -94,7 +94,7 @@ const WHOLE: RowSchema = RowSchema { fields: &[], maps: &[], is_consuls: false }
 /// The rows of Consul's API.
 const CONSUL: RowSchema = RowSchema {
     fields: &[],
-    maps: &["Meta", "NodeMeta", "ServiceMeta", "TaggedAddresses", "ServiceTaggedAddresses"],
+    maps: &["Meta", "NodeMeta", "ServiceMeta", "TaggedAddresses", "ServiceTaggedAddresses", "Definition"],
     is_consuls: true,
 };
 

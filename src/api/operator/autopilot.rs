@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::base::id::Index;
 use crate::state::{ApplyResult, State};
+use crate::wire::body::catalog::RaftConfigurationRequest;
 use crate::wire::body::node::{go_time, go_zero_time};
 use crate::wire::body::operator::{
     AutopilotConfig, AutopilotSetConfigRequest, OperatorHealthReply, SchedulerConfiguration,
@@ -13,12 +14,13 @@ use crate::wire::body::operator::{
 };
 use crate::wire::body::query::{GenericRequest, WriteMeta};
 use crate::wire::entry::Command;
+use crate::wire::msgpack::Msg;
 
 use super::health::conditions_of;
 use super::raft::{full_name, is_leader, members};
 use super::status::NOMAD_BUILD;
 use crate::api::answer::{HandlerResult, arguments, body, coded, malformed, nanos, query_meta};
-use crate::api::auth::access::access;
+use crate::api::auth::access::{access, consul_access};
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
 
@@ -58,8 +60,13 @@ pub(in crate::api) fn finish_set(result: &ApplyResult) -> HandlerResult {
 /// Operator.ServerHealth: the members' health as the leader sees it. With AllowStale, a follower reports its own view.
 pub(in crate::api) fn server_health(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, state, ctx)?;
-    access.require(access.acl.operator_read())?;
+    if RaftConfigurationRequest::from_bytes(request.body).is_ok_and(|it| it.is_for_consul) {
+        let access = consul_access(&args.query.auth_token, state, ctx)?;
+        access.require(access.acl.reads_consul_raft())?;
+    } else {
+        let access = access(&args.query.auth_token, state, ctx)?;
+        access.require(access.acl.operator_read())?;
+    }
     let config = state.autopilot_config();
     let end = end_of_log(ctx);
     let servers: Vec<ServerHealth> = members(ctx).map(|server| health(server, end, &config, ctx)).collect();

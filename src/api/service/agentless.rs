@@ -73,16 +73,17 @@ pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) 
     let RegisterRequest { definitions, registration: mut new, write } = arguments(request)?;
     let (access, namespace) = (consul_access(&write.auth_token, state, ctx)?, &ctx.server.consul_namespace);
     // A registration under the ID of another node renames that one.
-    let renamed = state.node(&new.node_id.to_ascii_lowercase());
+    let is_own = state.agentless_node(&new.node).is_some_and(|it| it.consul_id().eq_ignore_ascii_case(&new.node_id));
+    let renamed = state.node(&new.node_id.to_ascii_lowercase()).filter(|_| !is_own);
     access.require(renamed.is_none_or(|node| access.acl.writes_consul_node(&node.name)))?;
     admit_by_name(request, &access, &new.node, state, ctx)?;
     access.require(new.instance.iter().all(|instance| access.acl.writes_consul_service(namespace, &instance.name)))?;
     if request.body.len() > REQUEST_BYTES_MAX {
         return Err(coded(413, format_args!("the registration is too large: the limit is {REQUEST_BYTES_MAX} bytes")));
     }
-    prepare(&mut new, &definitions, || secret_uuid(ctx, 0), state, ctx)?;
-    let plan =
-        state.plan_registration(&new, &definitions, namespace, BATCH_INSTANCES_MAX).map_err(|why| coded(400, why))?;
+    let takes_id = prepare(&mut new, &definitions, || secret_uuid(ctx, 0), state, ctx)?;
+    let plan = state.plan_registration(&new, &definitions, namespace, (BATCH_INSTANCES_MAX, takes_id));
+    let plan = plan.map_err(|why| coded(400, why))?;
     let permitted = permitted(&plan, &access, ctx)?;
     require_room(&plan, namespace, state)?;
     let stored = state.agentless_node(&new.node);
@@ -92,10 +93,9 @@ pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) 
         stored.map_or(0, |node| state.instance_count_on(&node.id)) - usize::from(new.instance.is_some() && !is_added);
     // Registrations in flight may fill the node before this one is applied.
     let is_large = new.instance.is_some() && (others >= FIRST_INSTANCES_MAX || (is_added && ctx.takes_parts));
-    let has_other_id = stored.is_some_and(|node| *node.id != *new.node_id);
     let namespace = namespace.clone();
-    let command = if is_large || has_other_id {
-        let steps = vec![CatalogStep { registration: Some(new), definitions, ..CatalogStep::default() }];
+    let command = if is_large || takes_id {
+        let steps = vec![CatalogStep { registration: Some(new), definitions, takes_id, ..CatalogStep::default() }];
         Command::CatalogBatch { steps, namespace, permitted }
     } else if definitions.iter().all(String::is_empty) {
         Command::CatalogRegister { registration: Box::new(new), namespace, permitted }
@@ -105,28 +105,30 @@ pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) 
     Ok(outcome(&plan, command, state))
 }
 
-/// Validates a registration, and completes it with its datacenter and, if it has no ID, with that of its node or `new_id`.
+/// Validates a registration, and completes it with its datacenter and, if it has no ID, with `new_id`.
+/// Returns whether it gives its node another ID.
 fn prepare(
     new: &mut CatalogRegistration,
     definitions: &[String],
     new_id: impl FnOnce() -> String,
     state: &State,
     ctx: &Ctx,
-) -> Result<(), HandlerError> {
+) -> Result<bool, HandlerError> {
     normalize(new)
         .and_then(|()| definitions.iter().try_for_each(|it| check_definition(it)))
         .map_err(|why| coded(400, why))?;
     require_no_agent(&new.node, state, ctx)?;
     let stored = state.agentless_node(&new.node);
+    let takes_id = !new.node_id.is_empty() && stored.is_some_and(|node| node.consul_id() != new.node_id);
     if new.node_id.is_empty() {
-        new.node_id = stored.map_or_else(new_id, |node| node.consul_id().to_owned());
-    } else if stored.zip(state.node(&new.node_id)).is_some_and(|(own, other)| own.id != other.id) {
+        new.node_id = new_id();
+    } else if takes_id && stored.zip(state.node(&new.node_id)).is_some_and(|(own, other)| own.id != other.id) {
         return Err(coded(400, format_args!("the ID {} belongs to another node", new.node_id)));
     } else if state.node(&new.node_id).is_none() && state.agent_of(&new.node_id).is_some() {
         return Err(coded(400, "the ID belongs to a machine that has joined as an agent: leave ID out"));
     }
     new.datacenter.clone_from(&ctx.server.datacenter);
-    Ok(())
+    Ok(takes_id)
 }
 
 /// Holdfast.CatalogBatch. A removal concerns only nodes without an agent.
@@ -140,8 +142,9 @@ pub(in crate::api) fn batch(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
             format_args!("a batch has at most {BATCH_STEPS_MAX} changes and {BATCH_BYTES_MAX} bytes"),
         ));
     }
-    for (nth, CatalogStep { registration, definitions, .. }) in (0..).zip(&mut steps) {
-        registration.iter_mut().try_for_each(|new| prepare(new, definitions, || secret_uuid(ctx, nth), state, ctx))?;
+    for (nth, CatalogStep { registration, definitions, takes_id, .. }) in (0..).zip(&mut steps) {
+        let Some(new) = registration else { continue };
+        *takes_id = prepare(new, definitions, || secret_uuid(ctx, nth), state, ctx)?;
     }
     let namespace = &ctx.server.consul_namespace;
     let command = Command::CatalogBatch { steps, namespace: namespace.clone(), permitted: None };
@@ -299,6 +302,10 @@ fn normalize(new: &mut CatalogRegistration) -> Result<(), String> {
     }
     new.node_id.make_ascii_lowercase();
     in_field("Address", normalize_address(&mut new.address))?;
+    // A node's address is stored within brackets, which are taken off again.
+    if new.address.starts_with(['[', ']']) || new.address.ends_with(['[', ']']) {
+        return Err("Address: only an IPv6 address may begin or end with a bracket".to_owned());
+    }
     in_field("NodeMeta", check_meta(&new.meta, &[]))?;
     in_field("TaggedAddresses", check_meta(&new.tagged_addresses, &[]))?;
     new.instance.iter_mut().try_for_each(|instance| in_field("Service", normalize_instance(instance)))?;

@@ -17,7 +17,7 @@ use crate::wire::entry::check::{CheckList, CheckRecord};
 use crate::wire::entry::service::InstanceDetails;
 use crate::wire::msgpack::{Encoder, Fields, Msg};
 
-use super::catalog::{RowOutput, push_tags, to_value};
+use super::catalog::{RowOutput, push_indexes, push_tags, to_value};
 
 /// The notes that Consul gives the maintenance of a node, and that of an instance, if it has no reason.
 const NO_REASON: [&str; 2] = [
@@ -42,14 +42,19 @@ pub(crate) struct CheckRow<'a> {
     /// `None` for a check of the node.
     pub(crate) owner: Option<Owner<'a>>,
     pub(crate) record: CheckRecord<'a>,
-    /// The index of the last change, which only the servers know.
-    pub(crate) index: Option<u64>,
+    /// The indexes at which the check's owner was added and last changed, which only the servers know.
+    pub(crate) indexes: Option<[u64; 2]>,
 }
 
 impl<'a> CheckRow<'a> {
     fn of_instance(instance: &'a Instance, record: CheckRecord<'a>) -> CheckRow<'a> {
         let owner = Owner { id: instance.consul_id(), service: &instance.spec.name.service, tags: &instance.spec.tags };
-        CheckRow { node: &instance.node.name, owner: Some(owner), record, index: Some(instance.modify_index) }
+        CheckRow {
+            node: &instance.node.name,
+            owner: Some(owner),
+            record,
+            indexes: Some([instance.create_index, instance.modify_index]),
+        }
     }
 
     /// Returns the ID that the check was given, or the one that Consul would give it.
@@ -87,14 +92,13 @@ impl<'a> CheckRow<'a> {
             out.field("ServiceID").string(id).field("ServiceName").string(service);
             push_tags(out.field("ServiceTags"), tags);
             out.field("Type").string(self.record.kind);
-            if !definition.is_empty() {
-                let shown: Cow<'_, str> =
-                    if has_secrets { definition.into() } else { without_secrets(definition).into() };
-                out.field("Definition").json(&shown);
-            }
-            if let Some(index) = self.index {
-                out.field("ModifyIndex").number(index);
-            }
+            let shown: Cow<'_, str> = match definition {
+                "" => "{}".into(),
+                _ if has_secrets => definition.into(),
+                _ => without_secrets(definition).into(),
+            };
+            out.field("Definition").json(&shown);
+            push_indexes(self.indexes, out);
         });
     }
 
@@ -122,8 +126,12 @@ fn without_secrets(definition: &str) -> String {
 }
 
 /// Returns the rows of a node's checks.
-pub(super) fn node_rows<'a>(node: &'a str, checks: &'a CheckList, index: u64) -> impl Iterator<Item = CheckRow<'a>> {
-    checks.iter().map(move |record| CheckRow { node, owner: None, record, index: Some(index) })
+pub(super) fn node_rows<'a>(
+    node: &'a str,
+    checks: &'a CheckList,
+    indexes: [u64; 2],
+) -> impl Iterator<Item = CheckRow<'a>> {
+    checks.iter().map(move |record| CheckRow { node, owner: None, record, indexes: Some(indexes) })
 }
 
 /// Returns the check that stands for the liveness of a node. `caveat`, unless it is empty, is the output.
@@ -134,7 +142,7 @@ pub(super) fn serf_row<'a>(node: &'a str, is_alive: bool, caveat: &'a str) -> Ch
     };
     let output = if caveat.is_empty() { output } else { caveat };
     let record = CheckRecord { id: "serfHealth", name: "Serf Health Status", status, output, ..Default::default() };
-    CheckRow { node, owner: None, record, index: None }
+    CheckRow { node, owner: None, record, indexes: None }
 }
 
 /// Returns the rows of an instance's own checks for Consul's API.
@@ -173,7 +181,7 @@ pub(super) fn consul_rows(
 /// Returns the checks of a node and the conditions of its agent.
 pub(super) fn node_health(node_id: &str, state: &State) -> ShownHealth {
     state.node_report(node_id).map_or_else(ShownHealth::default, |report| ShownHealth {
-        checks: node_rows("", &report.checks, 0).map(CheckRow::shown).collect(),
+        checks: node_rows("", &report.checks, [0; 2]).map(CheckRow::shown).collect(),
         conditions: report.conditions.clone(),
     })
 }

@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 
 const TAGGED_ADDRESSES_MAX: usize = 32;
 const TAGGED_BYTES_MAX: usize = 4096;
-const HOST_BYTES_MAX: usize = 255;
+pub(super) const HOST_BYTES_MAX: usize = 255;
 
 /// The optional fields of an instance that was registered through Consul's API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Extras {
-    /// The host name that was given as the address, if any.
+    /// The address that was given, unless it is an IP address. It is mostly a host name.
     pub(crate) host: String,
     /// Whether `host` has no address. The instance then carries that of its node, which nobody may be given.
     pub(crate) is_unresolved: bool,
@@ -26,6 +26,11 @@ pub struct Extras {
 impl Extras {
     pub(crate) fn is_empty(&self) -> bool {
         *self == Extras::default()
+    }
+
+    /// Returns the host name that an agent resolves, or an empty text.
+    pub(crate) fn host_name(&self) -> &str {
+        if super::is_host_name(&self.host) { &self.host } else { "" }
     }
 
     /// Returns the size of the tagged addresses as text.

@@ -222,15 +222,24 @@ pub(crate) fn parse_address(text: &str) -> Result<IpAddr, String> {
     Ok(address)
 }
 
-/// Parses an address in Consul's API. Returns `None` for a host name and for an empty text.
+/// Parses an address in Consul's API. Returns `None` for any text that is no IP address, such as a host name or a URL.
 pub(crate) fn parse_address_or_host(text: &str) -> Result<Option<IpAddr>, String> {
     match Host::parse(text) {
-        _ if text.is_empty() => Ok(None),
-        // The system's resolver would read a number with a leading zero as octal.
-        Some(Host::Name(name)) if name.contains(|it: char| !it.is_ascii_digit() && it != '.') => Ok(None),
-        Some(Host::Name(_)) | None => Err("it must be an IP address or a host name, without a port".to_owned()),
         Some(Host::Address(_)) => parse_address(text.trim_matches(['[', ']'])).map(Some),
+        _ if text.len() > extras::HOST_BYTES_MAX || text.contains(|it: char| it.is_whitespace() || it.is_control()) => {
+            Err(format!(
+                "it must have at most {} bytes, and no white space or control character",
+                extras::HOST_BYTES_MAX
+            ))
+        }
+        _ => Ok(None),
     }
+}
+
+/// Returns whether an address is a name that may be resolved, or served in DNS. The system's resolver would read one of
+/// only digits as an IP address.
+pub(crate) fn is_host_name(text: &str) -> bool {
+    matches!(Host::parse(text), Some(Host::Name(name)) if name.contains(|it: char| !it.is_ascii_digit() && it != '.'))
 }
 
 /// Checks the tags of an instance.

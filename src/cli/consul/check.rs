@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
@@ -50,7 +50,8 @@ fn of_definition(Note { place, fate }: Note) -> Finding {
         Fate::Command => {
             (Verdict::Served, "needs node.allow_commands, which join takes from enable_local_script_checks".to_owned())
         }
-        Fate::Lost(why) | Fate::Fault(why) => (Verdict::Lost, why),
+        Fate::Lost(why) => (Verdict::Lost, why),
+        Fate::Fault(why) => (Verdict::Refused, why),
     };
     Finding { place, verdict, detail }
 }
@@ -85,6 +86,26 @@ fn settings(join: &ConsulSettings, container: &ConsulSettings) -> Vec<Item> {
     all.map(item).collect()
 }
 
+/// Returns the verdicts on the definitions, and on the files that cannot be read.
+fn of_files(files: &ConsulFiles, consul: &ConsulSettings) -> Vec<Finding> {
+    let mut all: Vec<Finding> = files.notes.iter().cloned().map(of_definition).collect();
+    // The definitions of a file may be usable although its settings are not.
+    let unread =
+        consul.losses().filter(|loss| all.iter().all(|it| it.place != loss.place) && loss.place.line.is_none());
+    all.extend(unread.cloned().collect::<Vec<_>>());
+    all
+}
+
+/// Returns the verdicts of a join on these files, whatever their names.
+pub(super) fn findings(paths: &[PathBuf]) -> Vec<Finding> {
+    let consul = ConsulSettings::read_all(Mode::Join, paths);
+    let name = consul.name.clone().unwrap_or_else(host_name);
+    let read = paths.iter().map(|path| services_dir::read_consul_file(path, &name)).collect();
+    let mut all = of_files(&ConsulFiles::default().updated(read, (&[], &[])), &consul);
+    all.extend(consul.findings.into_iter().filter(|finding| finding.place.line.is_some()));
+    all
+}
+
 /// Prints the verdict on each definition and setting, and the instances that the move would affect.
 ///
 /// # Errors
@@ -99,13 +120,9 @@ pub(super) fn run(context: &Context, out: &mut dyn Write, dir: &Path) -> Result<
         return Err(wrong(&"the directory has no .json or .hcl file"));
     }
     let files = ConsulFiles::default().updated(read, (&[], &[]));
-    let mut of_files: Vec<Finding> = files.notes.iter().cloned().map(of_definition).chain(hidden_files(dir)).collect();
-    // The definitions of a file may be usable although its settings are not.
-    let unread =
-        consul.losses().filter(|loss| of_files.iter().all(|it| it.place != loss.place) && loss.place.line.is_none());
-    of_files.extend(unread.cloned().collect::<Vec<_>>());
     let mut items = settings(&consul, &in_container);
-    items.extend(of_files.into_iter().map(|join| Item { join, container: None }));
+    let of_files = of_files(&files, &consul).into_iter().chain(hidden_files(dir));
+    items.extend(of_files.map(|join| Item { join, container: None }));
     items.sort_by_key(|Item { join: Finding { place, .. }, .. }| (place.file.clone(), place.line));
     let outlook = Outlook::of(&consul, &name, &files);
     let lost = items.iter().filter(|item| item.join.verdict.is_loss()).count()

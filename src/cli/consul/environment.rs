@@ -42,6 +42,8 @@ pub(super) fn consul(lookup: impl Fn(&str) -> Option<String>) -> Result<Consul, 
         url if url.contains("://") => url.to_owned(),
         rest => format!("{scheme}://{rest}"),
     };
+    // People copy the address at which the agent listens, and Go dials this machine for it.
+    let url = url.replacen("://:", "://0.0.0.0:", 1).replacen("://0.0.0.0", "://127.0.0.1", 1).replacen("://[::]", "://[::1]", 1);
     let url = CheckUrl::parse(&url).map_err(|why| format!("CONSUL_HTTP_ADDR: {why}"))?;
     let address = match socket {
         Some(path) if path.starts_with('/') => path.to_owned(),
@@ -61,6 +63,7 @@ pub(super) fn consul(lookup: impl Fn(&str) -> Option<String>) -> Result<Consul, 
         token,
         answer_timeout: ANSWER_TIMEOUT,
         needs_all: true,
+        parameters: "consistent".to_owned(),
     })
 }
 
@@ -69,14 +72,12 @@ fn flag(lookup: &impl Lookup, name: &str) -> Result<Option<bool>, String> {
 }
 
 fn token(lookup: &impl Lookup) -> Result<String, String> {
-    let (name, text) = match lookup("CONSUL_HTTP_TOKEN_FILE") {
-        Some(file) => {
-            // The variable may have the token itself by mistake, so the error does not name the file.
-            let bytes = read_whole(Path::new(&file), TOKEN_BYTES_MAX);
-            let bytes = bytes.map_err(|error| format!("CONSUL_HTTP_TOKEN_FILE cannot be read: {error}"))?;
-            ("CONSUL_HTTP_TOKEN_FILE", String::from_utf8_lossy(&bytes).into_owned())
-        }
-        None => ("CONSUL_HTTP_TOKEN", lookup("CONSUL_HTTP_TOKEN").unwrap_or_default()),
+    let read = lookup("CONSUL_HTTP_TOKEN_FILE").map(|file| read_whole(Path::new(&file), TOKEN_BYTES_MAX)).transpose();
+    // The variable may have the token itself by mistake, so the error does not name the file.
+    let bytes = read.map_err(|error| format!("CONSUL_HTTP_TOKEN_FILE cannot be read: {error}"))?.unwrap_or_default();
+    let (name, text) = match bytes.trim_ascii() {
+        [] => ("CONSUL_HTTP_TOKEN", lookup("CONSUL_HTTP_TOKEN").unwrap_or_default()),
+        bytes => ("CONSUL_HTTP_TOKEN_FILE", String::from_utf8_lossy(bytes).into_owned()),
     };
     match text.trim() {
         token if token.contains(char::is_control) => Err(format!("{name} must contain only the token, on one line")),

@@ -1,4 +1,4 @@
-//! Reads from Consul's HTTP API. This client changes nothing there, and follows no redirect.
+//! A client of Consul's HTTP API, which follows no redirect. Only [`Consul::call`] can change anything there.
 
 use std::cell::Cell;
 use std::fmt;
@@ -50,10 +50,12 @@ pub(super) struct Consul {
     pub(super) answer_timeout: Duration,
     /// Whether an answer from which Consul has left something out is an error.
     pub(super) needs_all: bool,
+    /// The parameters of every request, joined by `&`. The agent's own routes ignore them.
+    pub(super) parameters: String,
 }
 
-/// A path below `/v1/`, and the question in the body, if there is one.
-type Ask<'a> = (&'a str, Option<&'a Value>);
+/// A method, a path below `/v1/`, and a body.
+type Ask<'a> = (&'a str, &'a str, &'a [u8]);
 
 /// A response that is not a success.
 pub(super) struct Refusal {
@@ -70,18 +72,29 @@ impl Consul {
 
     /// Like [`Consul::get`], for a caller that expects some refusals.
     pub(super) fn try_get(&self, path: &str) -> Result<Result<Value, Refusal>, Failure> {
-        self.exchange(path, None)
+        self.exchange(("GET", path, &[]))
     }
 
     /// Returns the answer to a question that is the body of a POST.
     pub(super) fn ask(&self, path: &str, question: &Value) -> Result<Value, Failure> {
-        self.exchange(path, Some(question))?.map_err(|refusal| self.refused(path, &refusal))
+        self.exchange(("POST", path, question.to_string().as_bytes()))?.map_err(|refusal| self.refused(path, &refusal))
     }
 
-    fn exchange(&self, path: &str, question: Option<&Value>) -> Result<Result<Value, Refusal>, Failure> {
+    fn exchange(&self, ask @ (_, path, _): Ask<'_>) -> Result<Result<Value, Refusal>, Failure> {
         let left = Cell::new(JSON_BYTES_MAX);
-        match self.open((path, question), self.answer_timeout, &left)? {
+        match self.open(ask, self.answer_timeout, &left)? {
             Ok(body) => serde_json::from_reader(BufReader::new(body)).map(Ok).map_err(|it| self.unreadable(path, it)),
+            Err(refusal) => Ok(Err(refusal)),
+        }
+    }
+
+    /// Sends any request once, and returns the body of its answer.
+    pub(super) fn call(&self, ask @ (_, path, _): Ask<'_>) -> Result<Result<Vec<u8>, Refusal>, Failure> {
+        let (left, mut bytes) = (Cell::new(JSON_BYTES_MAX), Vec::new());
+        match self.open_once(ask, self.answer_timeout, &left)? {
+            Ok(mut body) => {
+                body.read_to_end(&mut bytes).map(|_| Ok(bytes)).map_err(|error| self.unreached(path, &error))
+            }
             Err(refusal) => Ok(Err(refusal)),
         }
     }
@@ -93,7 +106,7 @@ impl Consul {
         each: &mut dyn FnMut(Value) -> Result<(), Failure>,
     ) -> Result<Result<(), Refusal>, Failure> {
         let (left, mut failure) = (Cell::new(JSON_BYTES_MAX), None);
-        let body = match self.open((path, None), LIST_TIMEOUT, &left)? {
+        let body = match self.open(("GET", path, &[]), LIST_TIMEOUT, &left)? {
             Ok(body) => body,
             Err(refusal) => return Ok(Err(refusal)),
         };
@@ -147,7 +160,7 @@ impl Consul {
     /// Sends a request, and reads the head of its response. The body fails once it has used up `left` bytes.
     fn open_once<'a>(
         &self,
-        ask @ (path, _): Ask<'_>,
+        ask @ (_, path, _): Ask<'_>,
         limit: Duration,
         left: &'a Cell<u64>,
     ) -> Result<Result<Body<'a>, Refusal>, Failure> {
@@ -171,17 +184,20 @@ impl Consul {
     }
 
     /// Returns the connection, the head of the response, and all bytes that have been received.
-    fn send(&self, (path, question): Ask<'_>, limit: Duration) -> io::Result<(Box<dyn Read>, Head, Vec<u8>)> {
-        let Consul { prefix, authority, .. } = self;
-        // The agent's own routes ignore the parameter.
-        let query = if path.contains('?') { "&consistent" } else { "?consistent" };
-        let (method, body) = question.map_or(("GET", String::new()), |json| ("POST", json.to_string()));
-        let mut request = format!("{method} {prefix}/v1/{path}{query} HTTP/1.1\r\nHost: {authority}\r\n");
+    fn send(&self, (method, path, body): Ask<'_>, limit: Duration) -> io::Result<(Box<dyn Read>, Head, Vec<u8>)> {
+        let Consul { prefix, authority, parameters, .. } = self;
+        let separator = match path.contains('?') {
+            _ if parameters.is_empty() => "",
+            true => "&",
+            false => "?",
+        };
+        let mut request =
+            format!("{method} {prefix}/v1/{path}{separator}{parameters} HTTP/1.1\r\nHost: {authority}\r\n");
         for (start, value) in [("X-Consul-Token: ", &self.token), ("Authorization: Basic ", &self.auth)] {
             request.extend([start, value, "\r\n"].into_iter().filter(|_| !value.is_empty()));
         }
-        request.extend(question.map(|_| format!("Content-Length: {}\r\n", body.len())));
-        request.extend(["Connection: close\r\n\r\n", &body]);
+        request.extend((method != "GET").then(|| format!("Content-Length: {}\r\n", body.len())));
+        let request = [request.as_bytes(), b"Connection: close\r\n\r\n", body].concat();
         let mut socket = client::connect(&self.address, Instant::now() + CONNECT_TIMEOUT)?;
         socket.set_fixed_deadline(Instant::now() + limit);
         let mut stream = match &self.tls {
@@ -202,8 +218,8 @@ impl Consul {
     }
 }
 
-fn sent(mut stream: impl Read + Write + 'static, request: &str) -> io::Result<Box<dyn Read>> {
-    stream.write_all(request.as_bytes())?;
+fn sent(mut stream: impl Read + Write + 'static, request: &[u8]) -> io::Result<Box<dyn Read>> {
+    stream.write_all(request)?;
     stream.flush()?;
     Ok(Box::new(stream))
 }

@@ -1,6 +1,7 @@
-//! `holdfast consul`: the commands for a move from Consul.
+//! `holdfast consul`, the commands for a move from Consul, and the [`command`] that takes the place of Consul's own.
 
 mod check;
+pub(in crate::cli) mod command;
 mod environment;
 mod http;
 mod import;
@@ -26,7 +27,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &ConsulComman
 }
 
 /// Reads Consul's JSON as Go does.
-trait Fields {
+pub(in crate::cli) trait Fields {
     /// Returns the field with this name in any letter case, or null.
     fn field(&self, name: &str) -> &Value;
 }

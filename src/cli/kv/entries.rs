@@ -9,6 +9,7 @@ use serde_json::Value;
 use crate::api::kv::check_key;
 use crate::api::kv::encoding::decode_value;
 use crate::cli::Failure;
+use crate::cli::consul::Fields;
 use crate::cli::input::{self, Rereadable};
 use crate::cli::text::Text;
 use crate::config::CONSUL_VALUE_BYTES_MAX;
@@ -21,9 +22,9 @@ use super::operation;
 const TRUNCATED: &str = "the file is truncated: export it again";
 
 /// Opens a file or, as `consul kv import` does, `@FILE` or the argument itself. Returns its name too.
-pub(super) fn open(argument: &Path) -> Result<(String, Rereadable), Failure> {
+pub(in crate::cli) fn open(argument: &Path) -> Result<(String, Rereadable), Failure> {
     let typed = argument.to_str().filter(|_| !argument.exists()).unwrap_or_default();
-    if typed.trim_start().starts_with('[') {
+    if typed.trim_start().starts_with(['[', '{']) {
         return Ok(("the argument".to_owned(), Rereadable::copying(Box::new(io::Cursor::new(typed.to_owned())))));
     }
     let file = typed.strip_prefix('@').map_or(argument, Path::new);
@@ -31,7 +32,7 @@ pub(super) fn open(argument: &Path) -> Result<(String, Rereadable), Failure> {
 }
 
 /// The writes in an export, which are read one at a time.
-pub(super) struct Entries<'a> {
+pub(in crate::cli) struct Entries<'a> {
     text: Text<BufReader<&'a mut Rereadable>>,
     /// The start and the end of each error.
     frame: (&'a str, &'static str),
@@ -40,7 +41,7 @@ pub(super) struct Entries<'a> {
 }
 
 impl<'a> Entries<'a> {
-    pub(super) fn new(
+    pub(in crate::cli) fn new(
         name: &'a str,
         source: &'a mut Rereadable,
         consequence: &'static str,
@@ -107,18 +108,19 @@ impl Iterator for Entries<'_> {
 
 /// Converts an entry of an export to a write.
 fn imported(item: &Value) -> Result<KvOperation, String> {
-    let key = item["key"].as_str().ok_or("\"key\" is missing")?;
+    let key = item.field("key").as_str().ok_or("\"key\" is missing")?;
     check_key(key, false)?;
     if ["namespace", "partition"]
         .iter()
-        .any(|name| item[*name].as_str().is_some_and(|of| !matches!(of, "" | "default")))
+        .any(|name| item.field(name).as_str().is_some_and(|of| !matches!(of, "" | "default")))
     {
         return Err(format!("{key:?} is in a Consul namespace or partition, which holdfast does not have"));
     }
-    let flags = if item["flags"].is_null() { Some(0) } else { item["flags"].as_u64() };
+    let flags = if item.field("flags").is_null() { Some(0) } else { item.field("flags").as_u64() };
     let flags = flags.ok_or_else(|| format!("the flags of {key:?} are not a 64-bit number"))?;
-    let value = item["value"].as_str().and_then(|text| decode_value(text.as_bytes()));
-    let value = value.ok_or_else(|| format!("the value of {key:?} is missing or not in base64"))?;
+    let value = if item.field("value").is_null() { Some("") } else { item.field("value").as_str() };
+    let value = value.and_then(|text| decode_value(text.as_bytes()));
+    let value = value.ok_or_else(|| format!("the value of {key:?} is not in base64"))?;
     if value.len() > CONSUL_VALUE_BYTES_MAX {
         return Err(format!(
             "the value of {key:?} has {} bytes, and the limit is {CONSUL_VALUE_BYTES_MAX}",

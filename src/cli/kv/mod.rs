@@ -4,7 +4,7 @@
 //! the key that it names, since `/a` may be what is left of `$FOLDER/a`. It is warned only if a command that succeeds
 //! has probably missed its purpose.
 
-mod entries;
+pub(super) mod entries;
 pub(super) mod flags;
 pub(super) mod read;
 pub(super) mod transfer;

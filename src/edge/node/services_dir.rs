@@ -44,7 +44,7 @@ pub(crate) fn is_consuls(path: &Path) -> bool {
 ///
 /// # Errors
 /// A path is missing or cannot be listed.
-pub(in crate::edge) fn list_sources(sources: &ConsulSources) -> Result<(Vec<PathBuf>, Vec<PathBuf>), String> {
+pub(crate) fn list_sources(sources: &ConsulSources) -> Result<(Vec<PathBuf>, Vec<PathBuf>), String> {
     let (mut files, mut skipped) = (Vec::<PathBuf>::new(), Vec::new());
     let is_read = |path: &PathBuf| sources.reads_any_name || is_consuls(path);
     for path in &sources.paths {
@@ -78,7 +78,7 @@ pub(crate) fn read_consul_files(paths: &[PathBuf], node_name: &str) -> Vec<(Path
         .collect()
 }
 
-fn read_consul_file(path: &Path, node_name: &str) -> (PathBuf, Result<Parts, Unusable>) {
+pub(crate) fn read_consul_file(path: &Path, node_name: &str) -> (PathBuf, Result<Parts, Unusable>) {
     let parts = match read_consul_text(path) {
         Ok(text) => files::parse(&text, node_name),
         Err(why) => {

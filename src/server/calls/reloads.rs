@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::wire::body::registration::action;
+use crate::wire::msgpack::scan::text_at;
 use crate::api::outcome::{Reply, ReplyResult};
 use crate::base::id::CallId;
 use crate::base::metric::Id;
@@ -103,15 +105,25 @@ impl Reloads {
         }
     }
 
-    /// Answers the calls that have waited for the files of services.
-    pub(in crate::server) fn on_services_reloaded(&mut self, cx: &mut ServerContext<'_>, error: Option<String>) {
-        let error = error.map(|why| with_status(400, why));
+    /// Answers the calls that have waited for the files of services. After a success, one of them may still be unread.
+    pub(in crate::server) fn on_services_reloaded(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        result: Result<Option<String>, String>,
+    ) {
         let served = self.for_services.take();
         self.start_services_reload(cx);
         for id in served.into_iter().flatten() {
             if is_waiting(cx.calls, id) {
-                let accessor = cx.calls.active(id).map(|active| std::mem::take(&mut active.accessor));
-                audit::relay_command(cx, id, accessor.unwrap_or_default(), error.as_deref().unwrap_or_default());
+                let Some(active) = cx.calls.active(id) else { continue };
+                let (accessor, sets_token) =
+                    (std::mem::take(&mut active.accessor), text_at(&active.query.body, &["Op"]) == Some(action::SET_TOKEN));
+                let error = match &result {
+                    Ok(unread) => unread.as_ref().filter(|_| !sets_token).map(|why| format!("{why}; the other files are reloaded")),
+                    Err(why) => Some(why.clone()),
+                };
+                let error = error.map(|why| with_status(400, why));
+                audit::relay_command(cx, id, accessor, error.as_deref().unwrap_or_default());
                 let done = || ReplyResult::Body(CatalogResponse::default().to_shared());
                 cx.calls.resume(id, Next::Answer(Reply::of(error.clone().map_or_else(done, ReplyResult::Error))));
             }

@@ -134,6 +134,10 @@ impl Server {
             self.forward(now, id, |forwarding, cx| parked.unwrap_or_else(|| forwarding.recall_query(cx, id)));
             self.end_lock_wait(now, id);
         }
+        self.with_agent(now, |agent, cx, links| {
+            agent.changes.end_waits(now);
+            agent.advance_changes(cx, links);
+        });
         // After a successful handover, the held calls go to the new leader.
         if self.forwarding.known_leader(context!(self, now)).elsewhere {
             return self.calls.retry_held();

@@ -230,6 +230,11 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Returns the time for which a blocking query waits. A request that names none has zero.
+    pub(in crate::server) fn query_time(&self, requested: Duration) -> Duration {
+        if requested.is_zero() { self.default_query_time } else { requested }.min(self.max_query_time)
+    }
+
     /// Whether an empty server founds a cluster without asking anybody.
     pub(crate) fn founds_at_once(&self) -> bool {
         let asks_others = !self.shares_log && self.join.iter().any(|address| *address != self.advertise_rpc);

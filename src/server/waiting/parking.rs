@@ -85,8 +85,7 @@ pub(in crate::server) fn deadline(
     id: CallId,
     requested: Duration,
 ) -> Result<Instant, Next> {
-    let (max, default) = (cx.settings.max_query_time, cx.settings.default_query_time);
-    let wait = if requested.is_zero() { default } else { requested }.min(max);
+    let wait = cx.settings.query_time(requested);
     // Jitter comes after the clamp (R1.92).
     let deadline = cx.now + wait + cx.rng.jitter(wait / JITTER_FRACTION);
     let draining = cx.shutdown.is_draining();

@@ -35,11 +35,11 @@ wire_structs! {
     }
 }
 
-/// Encodes the node that a registration describes. Only `CatalogBatch` `takes_id` from the registration of a known node.
-pub(in crate::state) fn encode(id: &str, new: &CatalogRegistration, takes_id: bool) -> Vec<u8> {
+/// Encodes the node that a registration describes. Consul's API shows it with `shown_id`.
+pub(in crate::state) fn encode(id: &str, shown_id: &str, new: &CatalogRegistration) -> Vec<u8> {
     let address = &new.address;
     let attributes = [(AGENTLESS, "true"), (ADDRESS, address)].into_iter();
-    let attributes = attributes.chain((takes_id && new.node_id != id).then_some((GIVEN_ID, &*new.node_id)));
+    let attributes = attributes.chain((shown_id != id).then_some((GIVEN_ID, shown_id)));
     let description = Description {
         id: id.to_owned(),
         name: new.node.clone(),

@@ -247,7 +247,7 @@ pub(crate) enum ChangeInPlace {
 
 impl State {
     /// Returns the changes that a registration makes. `definitions` are those of its first checks, and a new
-    /// instance is in `namespace`. The node may have `most` instances.
+    /// instance is in `namespace`. The node may have `most` instances, and keeps its ID unless it `takes_id`.
     ///
     /// # Errors
     /// The registration does not fit the node, or exceeds a limit.
@@ -256,7 +256,7 @@ impl State {
         new: &CatalogRegistration,
         definitions: &[String],
         namespace: &str,
-        most: usize,
+        (most, takes_id): (usize, bool),
     ) -> Result<Plan, String> {
         let stored = self.agentless_node(&new.node).map(Arc::as_ref);
         if stored.is_none() && self.node(&new.node_id).is_some() {
@@ -267,7 +267,8 @@ impl State {
         if address.is_empty() {
             return Err("Must provide address, unless the node exists and SkipNodeUpdate is set".to_owned());
         }
-        let node = Some(agentless::encode(&node_id, new, most == BATCH_INSTANCES_MAX))
+        let shown_id = stored.filter(|_| !takes_id).map_or(&*new.node_id, Node::consul_id);
+        let node = Some(agentless::encode(&node_id, shown_id, new))
             .filter(|encoded| stored.is_none_or(|node| !new.keeps_node && !node.is_registered_as(encoded)));
         let mut contents = Contents::of(&node_id, self);
         if node.is_some() {
@@ -345,7 +346,7 @@ impl State {
         namespace: &str,
         permitted: Option<&[String]>,
     ) -> Applied {
-        match self.plan_registration(new, definitions, namespace, FIRST_INSTANCES_MAX) {
+        match self.plan_registration(new, definitions, namespace, (FIRST_INSTANCES_MAX, false)) {
             Ok(plan) => self.carry_out(at, plan, permitted),
             Err(why) => refused(with_status(400, why)),
         }
@@ -360,9 +361,9 @@ impl State {
         permitted: Option<&[String]>,
     ) -> Applied {
         let (mut next, mut all) = (self.clone(), Applied::default());
-        for CatalogStep { registration, definitions, removal } in steps {
+        for CatalogStep { registration, definitions, takes_id, removal } in steps {
             let plan = match registration {
-                Some(new) => next.plan_registration(new, definitions, namespace, BATCH_INSTANCES_MAX),
+                Some(new) => next.plan_registration(new, definitions, namespace, (BATCH_INSTANCES_MAX, *takes_id)),
                 None => Ok(next.plan_removal(removal)),
             };
             let applied =

@@ -14,6 +14,8 @@ use crate::wire_structs;
 use super::query::QueryOptions;
 
 pub(crate) const AGENT_SERVICE: &str = "Holdfast.AgentService";
+/// The field of an instance for whose change a read waits, if the read has its present value as its note.
+pub(crate) const CONTENT_HASH: &str = "ContentHash";
 /// Maximum length of an instance's token. Without ACLs any text is accepted, and every publication repeats it.
 pub(crate) const TOKEN_BYTES_MAX: usize = 1024;
 
@@ -37,6 +39,8 @@ pub(crate) mod action {
     pub(crate) const ON_AGENT: [&str; 3] = [JOIN, LEAVE, SET_TOKEN];
     /// Asks whether the caller may read the metrics of the process.
     pub(crate) const READ_METRICS: &str = "read-metrics";
+    /// Answers with the JSON in the note, which loses its `Meta` unless the caller may read the node or the agent.
+    pub(crate) const READ_SELF: &str = "read-self";
     pub(crate) const LIST_SERVICES: &str = "list-services";
     pub(crate) const LIST_CHECKS: &str = "list-checks";
     pub(crate) const READ_SERVICE: &str = "read-service";

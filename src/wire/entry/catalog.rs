@@ -48,6 +48,8 @@ wire_structs! {
         registration: Option<CatalogRegistration> = "Registration",
         /// For each check of the registration, a JSON object or an empty text.
         definitions: Vec<String> = "Definitions",
+        /// Whether a node that exists is shown with the registration's ID from now on.
+        takes_id: bool = "TakesID",
         /// The object to remove.
         removal: CatalogRemoval = "Removal",
     }

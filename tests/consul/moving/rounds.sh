@@ -9,7 +9,7 @@ began=$SECONDS
 run_page 'Prepare the cluster' 'If Consul has no ACLs' 'Prepare the machines'
 run_page 'Round 1: side by side' 'Round 2: the clients' 'Round 3: the ports'
 run_page 'After the move'
-same "all of it was typed" 33 "$typed"
+same "all of it was typed" 34 "$typed"
 step "Consul's server stops" on mv0 systemctl disable --now consul
 let_clients_call
 for name in "${fleet[@]}"; do

@@ -51,7 +51,8 @@ def keys() -> None:
     same(b"app/a\napp/b/\n", consul("kv", "get", "-keys", "app/"))
     fields = dict(line.split() for line in consul("kv", "get", "-detailed", "-base64", "app/a").decode().splitlines())
     same(("18446744073709551615", "b25l", "-"), (fields["Flags"], fields["Value"], fields["Session"]))
-    expect(b"CAS failed" in consul("kv", "put", "-cas", "-modify-index=0", "app/a", "two", status=1), "a wrong message")
+    said = consul("kv", "put", "-cas", "-modify-index=0", "app/a", "two", status=1)
+    expect(b"key already exists" in said, said)
     consul("kv", "put", "app/a", "@/absent", status=1)
     consul("kv", "delete", "-cas", "-modify-index=1", "app/a", status=1)
     consul("kv", "delete", "-cas", "-modify-index", fields["ModifyIndex"], "app/a")
@@ -80,7 +81,7 @@ def export_and_import() -> None:
 def refusals() -> None:
     expect(b"403" in consul("kv", "put", "-token=wrong", "key", status=1), "a wrong token is not named")
     expect(b"no flag -absent" in consul("kv", "get", "-absent", "key", status=1), "the flag is not named")
-    expect(b"This is holdfast" in consul("acl", "bootstrap", status=127), "holdfast is not named")
+    expect(b"This is holdfast" in consul("connect", "envoy", status=127), "holdfast is not named")
 
 
 def check_command() -> None:

@@ -52,6 +52,20 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     })
 }
 
+/// Returns the secret of a token for a read. One lost key must not hide a whole list.
+fn shown_secret(
+    args: &ConsulAclReadRequest,
+    accessor: &str,
+    stored: &str,
+    state: &State,
+    ctx: &Ctx,
+) -> Result<String, HandlerError> {
+    match reveal(Holder::Token(accessor), stored, state, ctx) {
+        Err(_) if args.id.is_empty() => Ok(HIDDEN_SECRET.to_owned()),
+        secret => secret,
+    }
+}
+
 /// Returns the initial management tokens that a read of tokens selects. They are holdfast's own, but Consul's settings
 /// create them.
 fn initial_tokens(
@@ -71,7 +85,7 @@ fn initial_tokens(
     let shown = |token: &AclToken| {
         let secret_id = match authority {
             _ if !args.secrets => String::new(),
-            Authority::Manages => reveal(Holder::Token(&token.accessor_id), &token.secret_id, state, ctx)?,
+            Authority::Manages => shown_secret(args, &token.accessor_id, &token.secret_id, state, ctx)?,
             _ => HIDDEN_SECRET.to_owned(),
         };
         Ok(ConsulToken { secret_id, ..in_consuls_form(token) })
@@ -158,7 +172,7 @@ fn selected(
             _ if !args.secrets => String::new(),
             ANONYMOUS_ACCESSOR => ANONYMOUS_SECRET.to_owned(),
             _ if !authority.reveals(&token.body, tables) => HIDDEN_SECRET.to_owned(),
-            accessor => reveal(Holder::Token(accessor), &token.body.secret_id, state, ctx)?,
+            accessor => shown_secret(args, accessor, &token.body.secret_id, state, ctx)?,
         };
         Ok(ConsulToken { secret_id, ..shown_token(token, tables) })
     };

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use crate::api::http::Plan;
 use crate::api::http::reply::{json_bytes_reply, refusal, text_reply};
 use crate::api::http::routes::PlanResult;
 use crate::base::service::{CheckStatus, NODE_MAINTENANCE, SERVICE_MAINTENANCE};
@@ -25,6 +26,9 @@ impl ConsulRequest<'_> {
             ("checks", "", "") => return self.agent_list(action::LIST_CHECKS),
             ("leave", "", "") => return self.leave(),
             ("token", "default" | "acl_token", "") => return self.set_default_token(),
+            ("token", "agent" | "acl_agent_token" | "replication" | "acl_replication_token", "") => {
+                return self.only("PUT").map(|()| Plan::Reply(text_reply(200, "holdfast needs no such token")));
+            }
             ("join", address, "") => return self.join(address),
             ("force-leave", node, "") => return self.force_leave(node),
             ("health", "service", _) => return self.agent_health(id),
@@ -90,10 +94,7 @@ impl ConsulRequest<'_> {
     }
 
     fn agent_service(&self, id: &str) -> PlanResult {
-        if self.query.non_empty("hash").is_some() {
-            return Err(refusal(400, "hash is not served: watch health/service with index instead"));
-        }
-        self.agent_read(action::READ_SERVICE, id, ConsulRendering::Agent)
+        self.agent_read(action::READ_SERVICE, id, ConsulRendering::AgentService)
     }
 
     fn agent_health(&self, rest: &str) -> PlanResult {
@@ -113,7 +114,13 @@ impl ConsulRequest<'_> {
         match wanted {
             "" => Err(refusal(400, "Missing service ID or name")),
             _ if !self.info.has_node => Err(refusal(404, NO_AGENT)),
-            _ => self.call(AGENT_SERVICE, &self.agent_request(action, wanted), kind),
+            _ => {
+                let mut call = self.agent_request(action, wanted);
+                if action == action::READ_SERVICE {
+                    (call.note, call.query.max_query_time) = (self.query.text("hash"), self.query.wait()?);
+                }
+                self.call(AGENT_SERVICE, &call, kind)
+            }
         }
     }
 

@@ -1,7 +1,7 @@
 //! Reads the JSON bodies of a new session and of a transaction.
 //!
-//! Field names ignore case, and null is a missing field. An unknown field with a value is refused, because it may be a
-//! misspelt condition.
+//! Field names ignore case, and null is a missing field. As in Consul, a session may have unknown fields, and a
+//! transaction may not.
 
 use serde_json::Value;
 
@@ -17,17 +17,13 @@ use crate::wire::entry::kv::{KvSessionChecks, SERF_HEALTH};
 use crate::wire::msgpack::Bytes;
 
 use super::ConsulAgent;
-use super::registration::is_absent;
+use super::registration::{decode, is_absent};
 
 const SECOND: i64 = 1_000_000_000;
 /// The lock delay of a session that names none, in nanoseconds.
 const DEFAULT_LOCK_DELAY: i64 = 15 * SECOND;
 /// A numeric lock delay below this is in seconds, and any other in nanoseconds.
 const SECONDS_BELOW: f64 = 1_000.0;
-
-fn decode(body: &[u8]) -> Result<Value, Refusal> {
-    serde_json::from_slice(body).map_err(|error| refusal(400, &format!("Request decode failed: {error}")))
-}
 
 /// Returns an object's fields that are not null, with their names in lower case and as written.
 fn fields<'a>(
@@ -66,6 +62,7 @@ pub(super) fn session(
     }
     let mut session = KvSessionCreateRequest { lock_delay: DEFAULT_LOCK_DELAY, write, ..Default::default() };
     let object = decode(if body.trim_ascii().is_empty() { b"{}" } else { body })?;
+    let object = if object.is_null() { Value::Object(Default::default()) } else { object };
     let mut named = read_session(&object, &mut session).map_err(|why| refusal(400, &why))?;
     if session.node.is_empty() {
         agent.node_name().clone_into(&mut session.node);
@@ -102,7 +99,8 @@ fn read_session(object: &Value, session: &mut KvSessionCreateRequest) -> Result<
             "checks" => checks = Some(list(name, value, text)?),
             "nodechecks" => node_checks = Some(list(name, value, text)?),
             "servicechecks" => named.service_checks = list(name, value, service_check)?,
-            _ => unknown(name, value)?,
+            "namespace" | "partition" if *value != "default" => unknown(name, value)?,
+            _ => {}
         }
     }
     // As in Consul 1.7.3, an empty `Checks` turns the default off, but one with other checks does not.
@@ -124,8 +122,8 @@ fn service_check(what: &str, item: &Value) -> Result<String, String> {
     for (lower, name, value) in fields(item, what)? {
         match lower.as_str() {
             "id" => id = text(name, value)?,
-            "namespace" if *value == "default" => {}
-            _ => unknown(name, value)?,
+            "namespace" if *value != "default" => unknown(name, value)?,
+            _ => {}
         }
     }
     Ok(id)
@@ -142,7 +140,11 @@ fn lock_delay(value: &Value) -> Option<i64> {
 
 /// Reads the body of a transaction.
 pub(super) fn operations(body: &[u8]) -> Result<Vec<KvOperation>, Refusal> {
-    let Value::Array(items) = decode(body)? else { return Err(refusal(400, "the body must be a list of operations")) };
+    let items = match decode(body)? {
+        Value::Array(items) => items,
+        Value::Null => Vec::new(),
+        _ => return Err(refusal(400, "the body must be a list of operations")),
+    };
     if items.len() > MAX_TXN_OPS {
         return Err(refusal(413, &too_many_operations(items.len())));
     }

@@ -54,8 +54,9 @@ impl ConsulRequest<'_> {
 
 /// Takes the fields that both bodies may have, and that change nothing.
 fn skip_envelope(object: &mut Object<'_>) -> Parsed<()> {
-    // Python's clients repeat their token here, where Consul does not read it either.
+    // Some clients repeat their token here, where Consul does not read it either.
     object.take("WriteRequest");
+    object.take("Token");
     object.refuse_unless_default(&["Namespace", "Partition"])
 }
 
@@ -68,7 +69,8 @@ pub(crate) fn read_registration(body: &Value) -> Result<(CatalogRegistration, Ve
 fn registration(object: &mut Object<'_>) -> Parsed<(CatalogRegistration, Vec<String>)> {
     skip_envelope(object)?;
     let node = object.text("Node")?;
-    let list: Vec<Value> = object.get("Checks", "a list")?;
+    let mut list: Vec<Value> = object.get("Checks", "a list")?;
+    list.retain(|check| !check.is_null());
     let read_check = |value| in_field("Check", Object::read(value, "a check", |it| check(it, &node)));
     let (checks, definitions) = object.take("Check").into_iter().chain(&list).map(read_check).collect::<Parsed<_>>()?;
     let instance = object.take("Service").map(|value| in_field("Service", Object::read(value, "it", instance)));
@@ -76,8 +78,8 @@ fn registration(object: &mut Object<'_>) -> Parsed<(CatalogRegistration, Vec<Str
         node_id: object.text("ID")?,
         datacenter: object.text("Datacenter")?,
         address: object.text("Address")?,
-        tagged_addresses: object.get("TaggedAddresses", "an object of strings")?,
-        meta: object.get("NodeMeta", "an object of strings")?,
+        tagged_addresses: object.text_pairs("TaggedAddresses")?,
+        meta: object.text_pairs("NodeMeta")?,
         keeps_node: object.get("SkipNodeUpdate", "true or false")?,
         instance: instance.transpose()?,
         checks,
@@ -102,10 +104,10 @@ fn instance(object: &mut Object<'_>) -> Parsed<CatalogInstance> {
     let (name, id, extras) = (object.text("Service")?, object.text("ID")?, extras(object)?);
     let details = InstanceDetails {
         id: if id.is_empty() { name.clone() } else { id },
-        meta: object.get("Meta", "an object of strings")?,
+        meta: object.text_pairs("Meta")?,
         extras: (!extras.is_empty()).then(|| Box::new(extras)),
     };
-    let (address, tags) = (object.text("Address")?, object.get("Tags", "a list of strings")?);
+    let (address, tags) = (object.text("Address")?, object.texts("Tags")?);
     Ok(CatalogInstance { name, address, port: object.get("Port", "a number from 0 to 65535")?, tags, details })
 }
 
@@ -146,6 +148,8 @@ fn definition(object: &mut Object<'_>) -> Parsed<(&'static str, String)> {
     }
     let headers: BTreeMap<String, Vec<String>> = object.get("Header", "an object of lists of strings")?;
     fields.extend((!headers.is_empty()).then(|| ("Header".to_owned(), headers.into_iter().collect())));
+    // Nobody here runs the check, and Consul drops the fields that it does not know too.
+    object.skip_rest();
     let mut kinds = TARGETS.into_iter().filter(|(name, _)| fields.contains_key(*name)).map(|(_, kind)| kind);
     match (kinds.next(), kinds.next()) {
         (_, Some(_)) => Err("a Definition has only one of HTTP, TCP and GRPC".to_owned()),

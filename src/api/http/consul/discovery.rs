@@ -64,6 +64,27 @@ impl ConsulRequest<'_> {
         )
     }
 
+    /// Plans `operator/autopilot/health`.
+    pub(super) fn autopilot_health(&self) -> PlanResult {
+        self.only("GET")?;
+        let kind = ConsulRendering::Autopilot { region_bytes: u8::try_from(self.info.region.len()).unwrap_or(0) };
+        self.call("Operator.ServerHealth", &RaftConfigurationRequest { is_for_consul: true, query: self.read()? }, kind)
+    }
+
+    /// Plans a read of network coordinates, of which there are none.
+    pub(super) fn coordinates(&self, rest: &str) -> PlanResult {
+        let datacenter = &self.info.agent.datacenter;
+        match rest.split_once('/').unwrap_or((rest, "")) {
+            // No service has this name, so the list is empty, and a blocking query waits.
+            ("nodes", "") => self.only("GET").and_then(|()| self.view(view::SERVICE_CHECKS, "", self.read()?)),
+            ("node", _) => self.only("GET").and(Err(refusal(404, "holdfast has no network coordinates"))),
+            ("datacenters", "") => self.constant(
+                serde_json::json!([{ "Datacenter": datacenter, "AreaID": "wan", "Coordinates": [] }]).to_string(),
+            ),
+            _ => Err(self.not_served()),
+        }
+    }
+
     /// Plans a read of the catalog. `tag`, `passing` and `node-meta` apply to the views in which Consul 1.7.3 has them.
     fn view(&self, view: &str, name: &str, query: QueryOptions) -> PlanResult {
         let values = |name| self.query.all(name).filter(|value| !value.is_empty());

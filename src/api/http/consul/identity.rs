@@ -1,5 +1,6 @@
 //! The process behind a Consul listener, as `agent/self` describes it and as sessions are tied to it.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use serde_json::json;
@@ -41,6 +42,12 @@ pub(crate) struct ConsulAgent {
     pub(crate) join_ports: crate::config::consul::JoinPorts,
     /// Whether the agent has no server to ask until `agent/join` gives it one.
     pub(crate) awaits_join: bool,
+    /// The RPC address of the leader, if one is known.
+    pub(crate) leader: String,
+    /// Whether the servers are known to require no tokens.
+    pub(crate) lacks_acls: bool,
+    /// Whether this is a relay that reaches no server.
+    pub(crate) lacks_servers: bool,
     /// `consul.ui`
     pub(crate) has_ui: bool,
     /// The relay's own node, if it has one.
@@ -54,6 +61,8 @@ pub(crate) struct ConsulNode {
     pub(crate) name: String,
     pub(crate) secret: Redacted,
     pub(crate) boot_id: String,
+    /// The node's metadata, if the request is for `agent/self`.
+    pub(crate) meta: BTreeMap<String, String>,
     /// The node's address, once the agent has found it.
     pub(crate) address: Option<IpAddr>,
 }
@@ -110,8 +119,13 @@ impl ConsulRequest<'_> {
         self.only("GET")?;
         let (agent, name) = (&self.info.agent, self.info.agent.node_name());
         let (id, datacenter, is_server) = (agent.id(), &agent.datacenter, agent.is_server());
+        // Only a server knows who may read the metadata, and probes must not wait for one.
+        let node = agent.node.as_ref().filter(|node| !node.meta.is_empty() && (agent.lacks_acls || !agent.lacks_servers));
+        let meta = node.map_or_else(|| json!({}), |node| json!(node.meta));
         let json = json!({
+            "Meta": meta, "Coord": null, "xDS": null,
             "Config": {
+                "PrimaryDatacenter": datacenter,
                 "NodeName": name, "NodeID": id, "Datacenter": datacenter, "Server": is_server,
                 "Version": CONSUL_VERSION, "Revision": CONSUL_REVISION, "SessionTTLMin": nanos(MIN_TTL),
             },
@@ -119,9 +133,14 @@ impl ConsulRequest<'_> {
             "Member": agent.member(),
             "Stats": {
                 "build": { "version": CONSUL_VERSION, "revision": CONSUL_REVISION, "prerelease": "" },
-                "consul": { "server": is_server.to_string() },
+                "consul": { "server": is_server.to_string(), "leader_addr": agent.leader },
             },
         });
+        if node.is_some() && !agent.lacks_acls {
+            let mut call = self.agent_request(action::READ_SELF, name);
+            call.note = json.to_string();
+            return self.call(AGENT_SERVICE, &call, ConsulRendering::Agent);
+        }
         Ok(Plan::Reply(json_reply(200, json.to_string(), self.query.has("pretty"))))
     }
 }

@@ -72,6 +72,8 @@ pub(super) fn plan(request: &HttpRequest, info: &HttpInfo, reads_body: bool) -> 
         ("agent", "metrics") => ask.metrics(),
         ("agent", "members") => ask.checked()?.members(),
         ("operator", "raft/configuration") => ask.checked()?.raft_configuration(),
+        ("operator", "autopilot/health") => ask.checked()?.autopilot_health(),
+        ("coordinate", rest) => ask.checked()?.coordinates(rest),
         ("operator", "raft/peer") => ask.checked()?.remove_peer(),
         ("agent", rest) => ask.checked()?.agent(rest),
         ("catalog", "register") => ask.checked()?.catalog_register(),
@@ -104,8 +106,9 @@ impl<'a> ConsulRequest<'a> {
         if self.info.fronts_nomad {
             return Err(refusal(501, "this relay's servers are Nomad's, which store no Consul keys or sessions"));
         }
-        let has_header = |name| self.request.header(name).is_some_and(|value| !value.is_empty());
-        if ["ns", "partition"].into_iter().any(|name| self.query.non_empty(name).is_some())
+        let is_other = |value: &str| !matches!(value, "" | "default");
+        let has_header = |name| self.request.header(name).is_some_and(is_other);
+        if ["ns", "partition"].into_iter().any(|name| self.query.all(name).any(is_other))
             || ["x-consul-namespace", "x-consul-partition"].into_iter().any(has_header)
         {
             return Err(refusal(400, "Consul's namespaces and partitions are not served: remove ns and partition"));

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -47,7 +48,7 @@ impl<'a> Object<'a> {
         let mut object = Object(BTreeMap::new());
         // An object stays, because Meta may have only empty values.
         for (name, value) in fields.iter().filter(|(_, value)| value.is_object() || !is_absent(value)) {
-            if object.0.insert(normalized(name), (name, value)).is_some() {
+            if object.0.insert(normalized(name), (name, value)).is_some_and(|(_, other)| other != value) {
                 return Err(format!("the field {name:?} is there twice"));
             }
         }
@@ -58,6 +59,11 @@ impl<'a> Object<'a> {
     pub(super) fn refuse_rest(&self) -> Parsed<()> {
         let unknown = self.0.values().find(|(_, value)| !is_absent(value));
         unknown.map_or(Ok(()), |(name, _)| Err(format!("the field {name:?} is not served")))
+    }
+
+    /// Accepts the fields that have not been read.
+    pub(super) fn skip_rest(&mut self) {
+        self.0.clear();
     }
 
     pub(super) fn take(&mut self, name: &str) -> Option<&'a Value> {
@@ -119,8 +125,13 @@ pub(super) fn parse<T>(body: &[u8], read: fn(&mut Object<'_>) -> Parsed<T>) -> R
 
 /// Like [`parse`], for a route that reads a large body off the event loop.
 pub(super) fn parse_large<T>(body: &[u8], read: fn(&mut Object<'_>) -> Parsed<T>) -> Result<T, Refusal> {
-    let value = serde_json::from_slice(body).map_err(|error| format!("Request decode failed: {error}"));
-    value.and_then(|value: Value| Object::read(&value, "the body", read)).map_err(|why| refusal(400, &why))
+    Object::read(&decode(body)?, "the body", read).map_err(|why| refusal(400, &why))
+}
+
+/// Returns the first value of a body. Consul reads no further either.
+pub(super) fn decode(body: &[u8]) -> Result<Value, Refusal> {
+    let value = Value::deserialize(&mut serde_json::Deserializer::from_slice(body));
+    value.map_err(|error| refusal(400, &format!("Request decode failed: {error}")))
 }
 
 /// Reads the body of `service/register`.

@@ -1,24 +1,26 @@
 //! Renders the replies and errors of the `Holdfast.KV*` methods as Consul's responses.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::api::http::render::read_fields;
 use crate::api::http::reply::{coded, empty_reply, json_bytes_reply, json_reply, text_reply};
+use crate::api::service::catalog::member::CONSUL_VERSION;
 use crate::wire::body::catalog::CatalogResponse;
 use crate::wire::body::consul_acl::ConsulAclResponse;
 use crate::wire::body::kv::{
     KvEntry, KvReadResponse, KvSessionCreateResponse, KvSessionStub, KvSessionsResponse, KvTxnError, KvTxnReadResponse,
     KvWriteResponse,
 };
-use crate::wire::body::operator::{RaftConfigurationResponse, RaftServer};
+use crate::wire::body::operator::{OperatorHealthReply, RaftConfigurationResponse, RaftServer, ServerHealth};
 use crate::wire::body::query::QueryMeta;
+use crate::wire::body::registration::CONTENT_HASH;
 use crate::wire::class::{
     Class, ErrorCode, ErrorKind, OUTCOME_UNKNOWN, unknown_method, without_hops, without_prefixes,
 };
 use crate::wire::entry::kv::KvSessionChecks;
 use crate::wire::http::HttpReply;
 use crate::wire::json::buffer::JsonBuffer;
-use crate::wire::json::push_json_string;
+use crate::wire::json::{go_duration_text, go_time_text, push_json_string};
 use crate::wire::msgpack::{Msg, Result};
 
 /// Largest list that is decoded as a whole, in bytes. An empty list is always smaller.
@@ -56,6 +58,13 @@ pub enum ConsulRendering {
     Catalog,
     /// The JSON of the node agent, which is empty after a write.
     Agent,
+    /// One instance of the node agent, with its hash in a header too.
+    AgentService,
+    /// The health of the servers; 429 unless all are healthy.
+    Autopilot {
+        /// As in [`ConsulRendering::Raft`].
+        region_bytes: u8,
+    },
     /// The health of the node agent's instances, whose worst status decides that of the response.
     AgentHealth {
         /// Whether the body is only the word for that status.
@@ -91,9 +100,9 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
         write(&mut out);
         json_bytes_reply(200, out.into_bytes(), pretty)
     };
-    let txn = |results: &[KvEntry], errors: &[KvTxnError]| HttpReply {
+    let txn = |results: &[KvEntry], errors: &[KvTxnError], meta| HttpReply {
         status: if errors.is_empty() { 200 } else { 409 },
-        ..written(&|out| push_outcome(results, errors, out))
+        ..written(&|out| push_outcome(results, errors, meta, out))
     };
     Ok(match kind {
         ConsulRendering::Entries | ConsulRendering::Names { .. } if body.len() > DECODED_BYTES_MAX => {
@@ -117,11 +126,11 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
         ConsulRendering::Txn => {
             let KvWriteResponse { errors, outcome, .. } = Msg::from_bytes(body)?;
             // The result of a `KvTxn` entry has only the first error.
-            txn(&outcome.results, if errors.is_empty() { outcome.error.as_slice() } else { &errors })
+            txn(&outcome.results, if errors.is_empty() { outcome.error.as_slice() } else { &errors }, None)
         }
         ConsulRendering::TxnRead => {
             let KvTxnReadResponse { results, errors, meta } = Msg::from_bytes(body)?;
-            with_meta(txn(&results, &errors), &meta)
+            with_meta(txn(&results, &errors, Some((meta.last_contact, meta.known_leader))), &meta)
         }
         ConsulRendering::SessionId => {
             let mut out = "{\"ID\":".to_owned();
@@ -140,6 +149,16 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
             json if json.is_empty() => empty_reply(200),
             json => json_bytes_reply(200, json, pretty),
         },
+        ConsulRendering::AgentService => {
+            let json = CatalogResponse::from_bytes(body)?.json.0;
+            let instance: Value = serde_json::from_slice(&json).unwrap_or_default();
+            let hash = instance[CONTENT_HASH].as_str().unwrap_or_default().to_owned();
+            json_bytes_reply(200, json, pretty).with_headers([("X-Consul-ContentHash", hash)])
+        }
+        ConsulRendering::Autopilot { region_bytes } => {
+            let health = OperatorHealthReply::from_bytes(body)?;
+            json(if health.healthy { 200 } else { 429 }, autopilot(&health, region_bytes.into()))
+        }
         ConsulRendering::AgentHealth { is_text } => {
             super::agent::health_reply(CatalogResponse::from_bytes(body)?.json.0, is_text, pretty)
         }
@@ -162,12 +181,31 @@ pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: boo
     })
 }
 
+/// Returns a server's name without the region that holdfast's own API appends.
+fn bare_name(name: &str, region_bytes: usize) -> &str {
+    name.get(..name.len().saturating_sub(region_bytes)).and_then(|start| start.strip_suffix('.')).unwrap_or(name)
+}
+
+fn autopilot(health: &OperatorHealthReply, region_bytes: usize) -> String {
+    let row = |server: &ServerHealth| {
+        let status = ["none", "alive", "leaving", "left", "failed"].get(server.serf_status as usize).unwrap_or(&"none");
+        json!({
+            "ID": server.id, "Name": bare_name(&server.name, region_bytes), "Address": server.address,
+            "SerfStatus": status, "Version": CONSUL_VERSION, "Leader": server.leader,
+            "LastContact": go_duration_text(server.last_contact), "LastTerm": server.last_term,
+            "LastIndex": server.last_index, "Healthy": server.healthy, "Voter": server.voter,
+            "StableSince": go_time_text(&server.stable_since.0),
+        })
+    };
+    let servers = Vec::from_iter(health.servers.iter().map(row));
+    json!({ "Healthy": health.healthy, "FailureTolerance": health.failure_tolerance, "Servers": servers }).to_string()
+}
+
 fn raft(response: &RaftConfigurationResponse, region_bytes: usize) -> String {
     let row = |server: &RaftServer| {
-        let name = server.node.get(..server.node.len().saturating_sub(region_bytes));
         json!({
             "ID": server.id,
-            "Node": name.and_then(|name| name.strip_suffix('.')).unwrap_or(&server.node),
+            "Node": bare_name(&server.node, region_bytes),
             "Address": server.address,
             "Leader": server.leader,
             "Voter": server.voter,
@@ -255,19 +293,24 @@ fn push_list<T>(items: &[T], out: &mut JsonBuffer, push: impl Fn(&T, &mut JsonBu
     out.raw("]");
 }
 
-fn push_outcome(results: &[KvEntry], errors: &[KvTxnError], out: &mut JsonBuffer) {
+/// A read has `meta`: the nanoseconds since the last contact with the leader, and whether one is known.
+fn push_outcome(results: &[KvEntry], errors: &[KvTxnError], meta: Option<(i64, bool)>, out: &mut JsonBuffer) {
     if errors.is_empty() {
         push_list(results, out.raw("{\"Results\":"), |entry, out| {
             push_entry(entry, out.raw("{\"KV\":"));
             out.raw("}");
         });
-        out.raw(",\"Errors\":null}");
+        out.raw(",\"Errors\":null");
     } else {
         push_list(errors, out.raw("{\"Results\":null,\"Errors\":"), |error, out| {
             out.raw("{\"OpIndex\":").integer(error.op_index).raw(",\"What\":").text(error.what.as_bytes()).raw("}");
         });
-        out.raw("}");
     }
+    if let Some((last_contact, has_leader)) = meta {
+        out.raw(",\"Index\":0,\"LastContact\":").integer(last_contact.max(0)).raw(",\"KnownLeader\":");
+        out.raw(if has_leader { "true" } else { "false" }).raw(",\"ConsistencyLevel\":\"\"");
+    }
+    out.raw("}");
 }
 
 fn push_entry(entry: &KvEntry, out: &mut JsonBuffer) {

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use crate::api::answer::HandlerResult;
 use crate::api::dns::{Subject, Zone};
 use crate::api::memory::ListLimit;
-use crate::base::service::CheckStatus;
 use crate::base::service::zone::DEFAULT_DOMAIN;
+use crate::base::service::{CheckStatus, is_host_name};
 use crate::state::service::Instance;
 use crate::wire::body::catalog::{Endpoints, FollowedHost, HostEndpoint, Hosts, SERVERS_SERVICE};
 use crate::wire::body::query::QueryMeta;
@@ -52,7 +52,11 @@ impl<'a> Found<'a> {
 
     fn at((address, port): (&'a str, u16)) -> Option<Found<'a>> {
         let is_host = address.parse::<IpAddr>().is_err();
-        (!address.is_empty()).then_some(Found { address, is_host, port, weight: 1, tags: &[], is_unconfirmed: false })
+        Some(Found { address, is_host, port, weight: 1, tags: &[], is_unconfirmed: false }).filter(Found::fits_dns)
+    }
+
+    fn fits_dns(&self) -> bool {
+        !self.is_host || is_host_name(self.address)
     }
 }
 
@@ -93,6 +97,7 @@ impl<'a> Catalog<'a> {
         instances
             .filter(move |it| it.may_be_returned() && is_wanted(it) && self.is_shown(it))
             .map(Found::of)
+            .filter(Found::fits_dns)
             .chain(servers)
     }
 

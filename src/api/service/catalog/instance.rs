@@ -18,8 +18,8 @@ pub(crate) struct InstanceRow<'a> {
     pub(crate) address: &'a str,
     pub(crate) port: u16,
     pub(crate) details: Option<&'a InstanceDetails>,
-    /// Whether `TaggedAddresses` is written even if it is empty.
-    pub(crate) is_full: bool,
+    /// Whether a filter reads the row, which needs `TaggedAddresses` even if it is empty.
+    pub(crate) is_filtered: bool,
     /// The address that a program has given its agent, from which Consul derives two tagged addresses.
     pub(crate) own_address: Option<IpAddr>,
     /// The indexes at which the instance was added and last changed, which only the servers know.
@@ -45,7 +45,7 @@ impl InstanceRow<'_> {
         let meta = self.details.into_iter().flat_map(|details| &details.meta);
         out.field(name("ServiceMeta")).pairs(meta.map(|(key, value)| (&**key, &**value)));
         let given = extras.map(|extras| &extras.tagged_addresses).filter(|given| !given.is_empty());
-        if self.is_full || given.is_some() {
+        if self.is_filtered || given.is_some() || self.own_address.is_some() {
             let is_free = |tag: &&str| given.is_none_or(|given| !given.contains_key(*tag));
             let derived = self.own_address.into_iter().flat_map(derived_tags).filter(is_free);
             let given = given.into_iter().flatten().map(|(tag, (address, port))| (&**tag, &**address, *port));
@@ -62,6 +62,15 @@ impl InstanceRow<'_> {
             .object(|out| _ = out.field("Passing").number(passing.into()).field("Warning").number(warning.into()));
         let overrides = extras.is_some_and(|extras| extras.enables_tag_override);
         out.field(name("ServiceEnableTagOverride")).json(if overrides { "true" } else { "false" });
+        // The servers of Consul show that an instance is no part of the mesh, and its agents do not. A filter has the
+        // whole of these objects among the fields that it adds.
+        if self.indexes.is_some() && !self.is_filtered {
+            if is_flat {
+                out.field("ServiceKind").string("");
+            }
+            out.field(name("ServiceProxy")).json(r#"{"MeshGateway":{},"Expose":{}}"#);
+            out.field(name("ServiceConnect")).json("{}");
+        }
         push_indexes(self.indexes, out);
     }
 }

@@ -119,7 +119,7 @@ pub(in crate::api::service) fn to_value(push: impl FnOnce(&mut JsonBuffer)) -> V
     serde_json::from_slice(&out.into_bytes()).unwrap_or_default()
 }
 
-pub(super) fn push_indexes(indexes: Option<[u64; 2]>, out: &mut impl RowOutput) {
+pub(in crate::api::service) fn push_indexes(indexes: Option<[u64; 2]>, out: &mut impl RowOutput) {
     if let Some([create, modify]) = indexes {
         out.field("CreateIndex").number(create).field("ModifyIndex").number(modify);
     }
@@ -152,7 +152,11 @@ pub(crate) fn filter_object(json: &[u8], filter: &str, ctx: &Ctx) -> Result<Vec<
     let rows: Map<String, Value> = serde_json::from_slice(json).map_err(|error| error.to_string())?;
     let mut kept = Map::new();
     for (key, row) in rows {
-        if filter.matches_consul_row(&owned(|e| pack(&row, e)))? {
+        let mut whole = row.as_object().cloned().unwrap_or_default();
+        if whole.contains_key("Service") {
+            whole.entry("TaggedAddresses").or_insert(Map::new().into());
+        }
+        if filter.matches_consul_row(&owned(|e| pack(&whole.into(), e)))? {
             kept.insert(key, row);
         }
     }

@@ -151,18 +151,20 @@ impl<'a> Machine<'a> {
     /// A silent node passes while one of its instances gets traffic. Fabio would otherwise drop the instances that are
     /// kept during a mass silence.
     pub(super) fn checks(self, state: &'a State) -> impl Iterator<Item = CheckRow<'a>> {
-        let (is_alive, [_, index]) = (self.status(state) == ServerStatus::Alive, self.indexes(state));
+        let (is_alive, indexes) = (self.status(state) == ServerStatus::Alive, self.indexes(state));
         let instances = self.node.into_iter().filter(|_| !is_alive).flat_map(|node| state.instances_on(&node.id));
         let kept = instances.map(|it| it.health(state.stands_in(it))).find(|(status, _)| *status == Status::Passing);
         let serf = serf_row(self.name(), is_alive || kept.is_some(), kept.map_or("", |(_, reason)| reason));
-        let serf = self.node.is_none_or(has_agent).then_some(CheckRow { index: Some(index), ..serf });
+        let serf = self.node.is_none_or(has_agent).then_some(CheckRow { indexes: Some(indexes), ..serf });
         serf.into_iter().chain(self.own_checks(state))
     }
 
     /// Returns the checks that the node's agent reports.
     fn own_checks(self, state: &'a State) -> impl Iterator<Item = CheckRow<'a>> {
         let report = self.node.and_then(|node| Some((node, state.node_report(&node.id)?)));
-        report.into_iter().flat_map(|(node, report)| node_rows(&node.name, &report.checks, node.modify_index))
+        report
+            .into_iter()
+            .flat_map(|(node, report)| node_rows(&node.name, &report.checks, [node.create_index, node.modify_index]))
     }
 
     /// Returns the one check of the server as an instance of `consul`. Those of an agent with its name do not count.

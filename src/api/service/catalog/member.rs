@@ -6,9 +6,9 @@ use crate::api::ServerStatus;
 
 /// The version that Consul's clients are told. Nomad 1.11.3 places no service below 1.8.0, and takes build metadata
 /// that contains `ent` for Consul Enterprise.
-pub(in crate::api) const CONSUL_VERSION: &str = "1.8.0+holdfast";
+pub(crate) const CONSUL_VERSION: &str = "1.8.0+holdfast";
 /// The value that stands for Consul's commit: the version of the process that answers.
-pub(in crate::api) const CONSUL_REVISION: &str = concat!("holdfast-", env!("CARGO_PKG_VERSION"));
+pub(crate) const CONSUL_REVISION: &str = concat!("holdfast-", env!("CARGO_PKG_VERSION"));
 
 /// An entry of `agent/members`, or the `Member` of `agent/self`.
 pub(in crate::api) struct Member<'a> {

@@ -5,7 +5,7 @@ mod endpoints;
 mod instance;
 mod json;
 mod machines;
-pub(in crate::api) mod member;
+pub(crate) mod member;
 mod rows;
 
 use std::borrow::Cow;
@@ -35,7 +35,7 @@ use crate::wire::msgpack::{Encoder, Fields, shared};
 pub(crate) use self::instance::InstanceRow;
 pub(crate) use self::json::filter_object;
 pub(in crate::api) use self::json::pack;
-pub(super) use self::json::{RowOutput, push_joined, push_tags, to_value};
+pub(super) use self::json::{RowOutput, push_indexes, push_joined, push_tags, to_value};
 use self::machines::{Machine, has_agent};
 use self::rows::{Provider, Row, Writer};
 use super::checks::consul_rows;
@@ -98,10 +98,9 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     if args.datacenter.len() > DATACENTER_BYTES_MAX {
         return Err(coded(400, format_args!("the datacenter's name has over {DATACENTER_BYTES_MAX} bytes")));
     }
-    let is_full = !matches!(view, view::SERVICE | view::SERVICE_HEALTH);
     let (reads_nodes, writes_nodes) = (access.acl.node_read(), access.acl.node_write());
     let (acl, datacenter) = (&access.acl, &*args.datacenter);
-    let writer = Writer { state, datacenter, acl, reads_nodes, writes_nodes, is_full };
+    let writer = Writer { state, datacenter, acl, reads_nodes, writes_nodes, is_filtered: false };
     let filter = page::filter(&args.query, ctx)?;
     let catalog = Catalog { args: &args, view, state, ctx, access: &access, namespace, filter, writer };
     let watched = catalog.watched();
@@ -212,6 +211,13 @@ impl<'a> Catalog<'a> {
         self.tagged_instances().filter(|it| self.is_selected(|| Machine::of(it, self.state)))
     }
 
+    /// Like [`Catalog::named_instances`], in Consul's order.
+    fn ordered_instances(&self) -> impl Iterator<Item = &'a Instance> {
+        let mut all = Vec::from_iter(self.named_instances());
+        all.sort_unstable_by(|a, b| a.node.name.cmp(&b.node.name).then_with(|| a.consul_id().cmp(b.consul_id())));
+        all.into_iter()
+    }
+
     /// Returns the servers, if the caller may see them as a service.
     fn servers(&self) -> Vec<Machine<'a>> {
         let is_visible = self.is_visible(self.namespace, SERVERS_SERVICE);
@@ -320,11 +326,11 @@ impl<'a> Catalog<'a> {
             }),
             view::SERVICES => self.names(meta),
             view::SERVICE => {
-                let providers = self.named_instances().map(Provider::Instance).chain(self.selected_servers());
+                let providers = self.ordered_instances().map(Provider::Instance).chain(self.selected_servers());
                 self.list(providers.map(Row::Service), meta)
             }
             view::SERVICE_HEALTH => self.health(meta),
-            view::SERVICE_CHECKS => self.list(self.named_instances().flat_map(|it| self.checks_of(it)), meta),
+            view::SERVICE_CHECKS => self.list(self.ordered_instances().flat_map(|it| self.checks_of(it)), meta),
             view::NODES => {
                 let mut all: Vec<_> = self.machines().collect();
                 all.sort_by_key(|it| it.name());
@@ -372,7 +378,7 @@ impl<'a> Catalog<'a> {
             Fallback::Unused
         };
         let mut rows = Vec::new();
-        for instance in self.named_instances() {
+        for instance in self.ordered_instances() {
             let stands_in = fallback.takes(instance, &matches)?;
             if !self.args.passing || instance.is_listed() || stands_in {
                 rows.push(Row::Health(Provider::Instance(instance), stands_in));

@@ -83,9 +83,8 @@ pub(super) struct Writer<'a> {
     /// Whether the caller may read every node, and write every node. Otherwise Consul's policies may allow some.
     pub(super) reads_nodes: bool,
     pub(super) writes_nodes: bool,
-    /// Whether rows have their indexes, and the tagged addresses that only repeat others. The lists of a service's
-    /// instances lack them, because every change sends such a list to each of its watchers.
-    pub(super) is_full: bool,
+    /// Whether a filter reads the rows, which needs an empty object where Consul has none.
+    pub(super) is_filtered: bool,
 }
 
 impl<'a> Writer<'a> {
@@ -109,32 +108,29 @@ impl<'a> Writer<'a> {
     pub(super) fn push(self, row: Row<'a>, out: &mut impl RowOutput) {
         match row {
             Row::Service(provider) => out.object(|out| {
-                self.push_node_fields(provider.machine(self.state), "NodeMeta", out);
-                let shown = self.instance(provider);
+                let machine = provider.machine(self.state);
+                self.push_node_fields(machine, "NodeMeta", out);
+                let shown = self.instance(provider, machine);
                 shown.push_rest(true, out.field("ServiceID").string(shown.id).field("ServiceName").string(shown.name));
             }),
             Row::Health(provider, stands_in) => out.object(|out| {
                 let machine = provider.machine(self.state);
                 self.push(Row::Node(machine), out.field("Node"));
-                self.instance(provider).push(out.field("Service"));
+                self.instance(provider, machine).push(out.field("Service"));
                 self.push_checks((provider, machine), stands_in, out.field("Checks"));
             }),
-            Row::Bare(provider) => self.instance(provider).push(out),
+            Row::Bare(provider) => self.instance(provider, provider.machine(self.state)).push(out),
             Row::Check(check) => self.push_check(check, out),
             Row::Node(machine) => out.object(|out| {
                 self.push_node_fields(machine, "Meta", out);
-                push_indexes(self.is_full.then(|| machine.indexes(self.state)), out);
+                push_indexes(Some(machine.indexes(self.state)), out);
             }),
             Row::Member(machine, is_wan) => out.json(&self.member(machine, is_wan).to_string()),
         }
     }
 
-    fn instance(self, provider: Provider<'a>) -> InstanceRow<'a> {
+    fn instance(self, provider: Provider<'a>, machine: Machine<'a>) -> InstanceRow<'a> {
         let shown = provider.shown();
-        if !self.is_full {
-            return shown;
-        }
-        let machine = provider.machine(self.state);
         let (indexes, is_own) = match provider {
             Provider::Instance(instance) => {
                 let is_own = machine.node.is_some_and(has_agent) && shown.address != machine.address().0;
@@ -142,25 +138,32 @@ impl<'a> Writer<'a> {
             }
             Provider::Server(_) => (machine.indexes(self.state), false),
         };
-        let own_address = shown.address.parse().ok().filter(|_| is_own);
-        InstanceRow { is_full: true, own_address, indexes: Some(indexes), ..shown }
+        let own_address = is_own.then(|| shown.address.parse().ok()).flatten();
+        InstanceRow { is_filtered: self.is_filtered, own_address, indexes: Some(indexes), ..shown }
     }
 
     /// Returns a row in the form that a filter reads.
     pub(super) fn to_msgpack(self, row: Row<'a>) -> Vec<u8> {
-        owned(|e| Writer { is_full: true, ..self }.push(row, e))
+        owned(|e| Writer { is_filtered: true, ..self }.push(row, e))
     }
 
     /// Writes the fields of a node, apart from its indexes.
     fn push_node_fields(self, machine: Machine<'_>, meta_field: &'static str, out: &mut impl RowOutput) {
         let (address, _) = machine.address();
-        out.field("ID").string(machine.id()).field("Node").string(machine.name());
+        out.field("ID")
+            .string(machine.node.map_or(machine.id(), |node| node.consul_id()))
+            .field("Node")
+            .string(machine.name());
         out.field("Address").string(address).field("Datacenter").string(self.datacenter);
-        match machine.given_addresses() {
-            Some(given) => out.field("TaggedAddresses").pairs(given),
+        match machine.given_addresses().map(Iterator::peekable) {
+            // Orbitz cannot decode an empty object.
+            Some(mut given) => match given.peek() {
+                None if !self.is_filtered => out.field("TaggedAddresses").json("null"),
+                _ => out.field("TaggedAddresses").pairs(given),
+            },
             None => out.field("TaggedAddresses").object(|out| {
                 out.field("lan").string(address).field("wan").string(address);
-                for tag in self.is_full.then(|| address.parse().ok()).flatten().into_iter().flat_map(derived_tags) {
+                for tag in address.parse().into_iter().flat_map(derived_tags) {
                     out.field(tag).string(address);
                 }
             }),
@@ -182,13 +185,15 @@ impl<'a> Writer<'a> {
             self.push_check(check, out);
         };
         let Provider::Instance(instance @ Instance { node, .. }) = provider else {
-            return out.list([machine.server_check()], push);
+            return out.list([CheckRow { indexes: Some(machine.indexes(self.state)), ..machine.server_check() }], push);
         };
+        let indexes = [instance.create_index, instance.modify_index];
         let serf = machine.node.is_some_and(has_agent).then(|| match instance.health(stands_in) {
             (Status::Passing, reason) => serf_row(&node.name, true, reason),
             (status, _) => serf_row(&node.name, status != Status::NodeDown, ""),
         });
-        let of_node = serf.into_iter().chain(node_rows(&node.name, &node.checks, instance.modify_index));
+        let serf = serf.map(|row| CheckRow { indexes: Some(indexes), ..row });
+        let of_node = serf.into_iter().chain(node_rows(&node.name, &node.checks, indexes));
         let own = consul_rows(instance, self.has_only_summary(instance, || machine), stands_in, true);
         out.list(of_node.chain(own), push);
     }

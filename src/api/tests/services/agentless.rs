@@ -148,6 +148,20 @@ fn checks_decide_the_status_until_they_are_moved_or_removed() {
 }
 
 #[test]
+fn a_node_takes_another_id_and_has_no_empty_object_of_addresses() {
+    let mut world = World::with_node();
+    world.change_catalog("register", rds(json!({ "Service": { "Service": "db" } })));
+    let own = world.state.agentless_node("rds").unwrap().id.clone();
+    for id in [OTHER, "b1b2c3d4-0001-0002-0003-000000000002", &own] {
+        world.change_catalog("register", rds(json!({ "ID": id })));
+        world.change_catalog("register", rds(json!({ "NodeMeta": { "of": id } })));
+        let (_, text) = world.ask_consul_port(&consul_port(), "GET health/service/db", &Value::Null);
+        let node = &serde_json::from_str::<Value>(&text).unwrap()[0]["Node"];
+        assert_eq!((node["ID"].as_str(), node.get("TaggedAddresses")), (Some(id), Some(&Value::Null)), "{text}");
+    }
+}
+
+#[test]
 fn a_bad_registration_is_refused_with_its_cause() {
     let mut world = World::with_node();
     world.change_catalog("register", rds(json!({})));
@@ -160,21 +174,20 @@ fn a_bad_registration_is_refused_with_its_cause() {
         (json!({ "Node": agent, "Address": "192.0.2.9" }), 400, "has an agent"),
         (json!({ "Node": "golden", "Address": "192.0.2.9" }), 400, "is a server"),
         (json!({ "Node": "new", "Address": "192.0.2.9", "ID": NODE }), 400, "belongs to another node"),
-        (rds(json!({ "ID": OTHER })), 400, "another ID"),
         (rds(json!({ "ID": "x" })), 400, "UUID"),
         (rds(json!({ "Address": "0.0.0.0" })), 400, "one machine"),
-        (rds(json!({ "Address": "db:5432" })), 400, "without a port"),
+        (rds(json!({ "Address": "db 5432" })), 400, "white space"),
+        (rds(json!({ "Address": "[0.0.0.0]" })), 400, "bracket"),
         (rds(json!({ "Datacenter": "far" })), 500, "No path to datacenter"),
         (rds(json!({ "Adress": "db" })), 400, "Adress"),
         (rds(json!({ "Service": { "ID": "a" } })), 400, "Service: Service: "),
         (rds(json!({ "Service": { "Service": "a", "Kind": "connect-proxy" } })), 400, "Kind"),
-        (rds(json!({ "Service": { "Service": "a", "Address": "10.0.0.256" } })), 400, "an IP address or a host"),
+        (rds(json!({ "Service": { "Service": "a", "Address": "10.0.0.2\n" } })), 400, "control character"),
         (rds(json!({ "Service": { "Service": "a", "Connect": { "SidecarService": {} } } })), 400, "the service mesh"),
         (rds(json!({ "Check": { "Status": "passing" } })), 400, "CheckID"),
         (rds(json!({ "Check": { "CheckID": "serfHealth" } })), 400, "serfHealth"),
         (rds(json!({ "Check": { "CheckID": "c", "Node": "other" } })), 400, "does not match"),
         (rds(json!({ "Check": { "CheckID": "c", "ServiceID": "x" } })), 400, "Missing service registration"),
-        (rds(json!({ "Check": { "CheckID": "c", "Definition": { "ScriptArgs": ["true"] } } })), 400, "ScriptArgs"),
         (rds(json!({ "Checks": many })), 400, "at most 16 checks"),
     ] {
         let (got, text) = world.ask_consul_port(&consul_port(), "PUT catalog/register", &body);

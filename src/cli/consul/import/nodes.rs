@@ -268,7 +268,7 @@ fn step_of(Change { name, old, new }: &Change<Contents>) -> CatalogStep {
 }
 
 fn apply(run: &Run<'_>, step: CatalogStep) -> Result<GenericResponse, client::Error> {
-    let (CatalogStep { registration, definitions, removal }, write) = (step, run.context.write());
+    let (CatalogStep { registration, definitions, removal, .. }, write) = (step, run.context.write());
     match registration {
         Some(registration) => run.client.call(CATALOG_REGISTER, &RegisterRequest { definitions, registration, write }),
         None => run.client.call(CATALOG_DEREGISTER, &DeregisterRequest { has_own_token: false, removal, write }),

@@ -138,8 +138,11 @@ impl Setting {
     }
 }
 
-static UNKNOWN: Setting = row("", Block, NO_SUCH);
+static UNKNOWN: Setting = row("", Block, NOT_CONSULS);
 
+/// The reason for a name that no row has. The rows cover the settings of Consul from 1.7 to 2.0.
+pub(crate) const UNKNOWN_NAME: &str = "neither holdfast nor Consul 2.0 has such a setting";
+const NOT_CONSULS: Ruling = (Lost, UNKNOWN_NAME);
 const NO_SUCH: Ruling = (Lost, "holdfast has no such setting");
 const NO_FEATURE: Ruling = (Unneeded, "holdfast has no such feature");
 const NO_GOSSIP: Ruling = (Unneeded, "there is no gossip");
@@ -225,7 +228,7 @@ pub(in crate::edge::consul) static TABLE: &[Setting] = &[
     row("encrypt", Text, NO_GOSSIP).agent((Taken, "cluster.secret_file")).flags(&["encrypt"]),
     row("encrypt_verify_incoming", Flag, NO_GOSSIP),
     row("encrypt_verify_outgoing", Flag, NO_GOSSIP),
-    row("encrypt_*", Block, NO_SUCH).agent(MISSPELT),
+    row("encrypt_*", Block, NOT_CONSULS).agent(MISSPELT),
     row("disable_keyring_file", Flag, NO_GOSSIP).flags(&["disable-keyring-file"]),
     row("gossip_*", Block, NO_GOSSIP),
     row("serf_lan", Text, NO_GOSSIP).flags(&["serf-lan-bind"]),
@@ -325,9 +328,9 @@ pub(in crate::edge::consul) static TABLE: &[Setting] = &[
     row("acl.disabled_ttl", Text, SERVERS_CHECK),
     row("acl.msp_disable_bootstrap", Flag, SERVERS_CHECK),
     row("acl_enforce_version_8", Flag, SERVERS_CHECK),
-    row("acl.tokens.*", Block, NO_SUCH).agent(MISSPELT),
-    row("acl.*", Block, NO_SUCH).agent(MISSPELT),
-    row("acl*", Block, NO_SUCH).agent(MISSPELT),
+    row("acl.tokens.*", Block, NOT_CONSULS).agent(MISSPELT),
+    row("acl.*", Block, NOT_CONSULS).agent(MISSPELT),
+    row("acl*", Block, NOT_CONSULS).agent(MISSPELT),
 
     // TLS. The first path that has a value applies to the HTTPS port.
     row("tls.https.cert_file", Text, CERT_FILE).older(&["tls.defaults.cert_file", "cert_file"]),
@@ -398,6 +401,18 @@ pub(in crate::edge::consul) static TABLE: &[Setting] = &[
     row("disable_anonymous_signature", Flag, NO_FEATURE),
     row("disable_remote_exec", Flag, NO_FEATURE),
     row("disable_coordinates", Flag, NO_FEATURE),
+    row("locality", Block, NO_SUCH),
+    row("tagged_addresses", Block, NO_SUCH),
+    row("feature_gates", Block, NO_SUCH),
+    row("token_dirs", Block, NO_SUCH),
+    row("cloud", Block, OTHER_PRODUCT),
+    row("audit", Block, OTHER_PRODUCT),
+    row("enable_agent_tls_for_checks", Flag, NO_SUCH),
+    row("http_config.max_header_bytes", Text, NO_SUCH),
+    row("http_config.read_*", Block, NO_SUCH),
+    row("http_config.write_timeout", Text, NO_SUCH),
+    row("http_config.idle_timeout", Text, NO_SUCH),
+    row("ports.proxy_*", Block, NO_MESH),
     row("license_*", Block, OTHER_PRODUCT),
     row("reporting", Block, OTHER_PRODUCT),
     row("snapshot_agent", Block, OTHER_PRODUCT),

@@ -77,8 +77,13 @@ fn is_accepted(lines: &str) -> bool {
 impl ConsulSettings {
     /// Reads those of `paths` that are Consul's files, in their order.
     pub(crate) fn read(mode: Mode, paths: &[PathBuf]) -> ConsulSettings {
+        ConsulSettings::read_all(mode, paths.iter().filter(|path| services_dir::is_consuls(path) && !path.is_dir()))
+    }
+
+    /// Like [`ConsulSettings::read`], whatever the names of the files.
+    pub(crate) fn read_all<'a>(mode: Mode, files: impl IntoIterator<Item = &'a PathBuf>) -> ConsulSettings {
         let mut reader = Reader::new(mode, interfaces::list());
-        for path in paths.iter().filter(|path| services_dir::is_consuls(path) && !path.is_dir()) {
+        for path in files {
             reader.add_file(path, services_dir::read_consul_text(path));
         }
         ConsulSettings::of(reader)

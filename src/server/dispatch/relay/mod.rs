@@ -81,21 +81,29 @@ impl Server {
             self.with_agent(now, |agent, cx, links| agent.reload(cx, links));
             self.health.check_soon();
         }
-        self.reloads.on_services_reloaded(context!(self, now), result.err());
+        self.reloads.on_services_reloaded(context!(self, now), result.map(|setup| setup.unread_file.clone()));
     }
 
-    /// Updates the Consul listener's record of the relay's node, if the request may need it.
+    /// Updates the Consul listener's record of this process and of the relay's node, if the request may need it.
     pub(super) fn refresh_consul_node(&mut self, request: &HttpRequest) {
+        let is_self = request.path == "/v1/agent/self";
+        if is_self {
+            let of_relay = self.relay.as_ref().and(self.forwarding.servers.leader());
+            Arc::make_mut(&mut self.http.info.agent).leader = of_relay.unwrap_or(&self.ctx.leader_rpc_addr).to_string();
+        }
         let (Some(relay), Some(settings)) = (&self.relay, &self.settings.relay) else { return };
-        if ["/v1/session/", "/v1/agent/"].iter().any(|start| request.path.starts_with(start)) {
+        if ["/v1/session/", "/v1/agent/", "/v1/status/"].iter().any(|start| request.path.starts_with(start)) {
             let agent = Arc::make_mut(&mut self.http.info.agent);
             agent.awaits_join = settings.servers.is_empty() && self.forwarding.servers.neighbours().is_empty();
+            agent.lacks_servers = !relay.discovery.reaches_a_server(&self.forwarding.servers);
+            agent.lacks_acls = relay.server_rules.lacks_acls();
             // The settings have the node even while the agent is stopping, when a session must still be tied.
             agent.node = settings.node.as_ref().map(|setup| ConsulNode {
                 id: setup.id.clone(),
                 name: setup.name.clone(),
                 secret: Redacted(setup.secret.0.clone()),
                 boot_id: setup.boot_id.clone(),
+                meta: if is_self { setup.meta.clone() } else { Default::default() },
                 address: relay.agent.node_address(),
             });
         }

@@ -2,6 +2,10 @@
 //!
 //! The agent is the handler of these calls. It asks a server for the caller's permissions with a call of its own.
 
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
 use crate::agent::changes::{CallStep, Peer};
 use crate::api::outcome::{Reply, ReplyResult};
 use crate::base::id::CallId;
@@ -52,7 +56,19 @@ impl Server {
             Ok(request) if request.action == action::READ_METRICS => {
                 return self.on_agent_step(now, id, CallStep::Ask(Box::new(request)));
             }
-            Ok(request) => relay.agent.changes.on_call(now, id, request, peer),
+            Ok(request) if request.action == action::READ_SELF => {
+                let (action, note) = (action::READ_METRICS.to_owned(), String::new());
+                let question = AgentServiceRequest { action, note, ..request };
+                return self.on_agent_step(now, id, CallStep::Ask(Box::new(question)));
+            }
+            Ok(mut request) => {
+                if request.action == action::READ_SERVICE {
+                    let requested = Duration::from_nanos(u64::try_from(request.query.max_query_time).unwrap_or(0));
+                    let wait = if self.shutdown.is_draining() { Duration::ZERO } else { self.settings.query_time(requested) };
+                    request.query.max_query_time = i64::try_from(wait.as_nanos()).unwrap_or(i64::MAX);
+                }
+                relay.agent.changes.on_call(now, id, request, peer);
+            }
             Err(error) => self.calls.fail(id, error.to_string()),
         }
         self.with_agent(now, |agent, cx, links| agent.advance_changes(cx, links));
@@ -70,6 +86,15 @@ impl Server {
         // The server that has answered has counted the call.
         active.answered_remotely = matches!(&question.phase, Phase::Active(asked) if asked.answered_remotely);
         let asked = text_at(&active.query.body, &["Op"]).unwrap_or_default();
+        if asked == action::READ_SELF {
+            let rights = if let ReplyResult::Body(body) = result { ServiceRights::from_bytes(body).ok() } else { None };
+            let mut json: Value = serde_json::from_str(text_at(&active.query.body, &["Note"]).unwrap_or_default()).unwrap_or_default();
+            if !rights.is_some_and(|rights| rights.reads_agent || rights.reads_node) {
+                json["Meta"] = json!({});
+            }
+            let body = CatalogResponse { json: Bytes(json.to_string().into_bytes()), ..Default::default() };
+            return self.calls.resume(id, Next::Answer(Reply::of(ReplyResult::Body(body.to_shared()))));
+        }
         let (is_reload, is_scrape) = (asked == action::RELOAD, asked == action::READ_METRICS);
         let is_membership = action::ON_AGENT.contains(&asked);
         let body = match result {

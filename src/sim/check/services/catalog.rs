@@ -9,6 +9,7 @@ use crate::sim::clients::services::{ServiceReply, ServiceRequest};
 use crate::sim::history::{Outcome, Reply, Request};
 use crate::state::State;
 use crate::wire::entry::Command;
+use crate::wire::entry::catalog::CatalogRegistration;
 
 use super::Version;
 
@@ -37,11 +38,16 @@ pub(super) fn agentless_instances(_: &Case<'_>, versions: &[Version<'_>]) -> Res
     Ok(())
 }
 
+fn register(new: &CatalogRegistration, catalog: &mut Catalog) {
+    let passes = new.checks.iter().all(|check| check.status != CheckStatus::Critical.as_str());
+    catalog.extend(new.instance.iter().map(|it| ((new.node.clone(), it.details.id.clone()), passes)));
+}
+
 fn apply(command: &Command, catalog: &mut Catalog) {
     match command {
-        Command::CatalogRegister { registration: new, .. } => {
-            let passes = new.checks.iter().all(|check| check.status != CheckStatus::Critical.as_str());
-            catalog.extend(new.instance.iter().map(|it| ((new.node.clone(), it.details.id.clone()), passes)));
+        Command::CatalogRegister { registration, .. } => register(registration, catalog),
+        Command::CatalogBatch { steps, .. } => {
+            steps.iter().flat_map(|step| &step.registration).for_each(|new| register(new, catalog));
         }
         Command::CatalogDeregister { removal, .. } if removal.check_id.is_empty() => {
             let is_meant = |id: &str| removal.service_id.is_empty() || removal.service_id == id;

@@ -9,6 +9,7 @@ use crate::api::http::body::go_time_of;
 use crate::api::http::query::go_duration;
 use crate::api::http::reply::refusal;
 use crate::api::http::routes::PlanResult;
+use crate::base::uuid::is_uuid;
 use crate::wire::body::acl::AclBootstrapRequest;
 use crate::wire::body::consul_acl::{
     ConsulAclChanges, ConsulAclReadRequest, ConsulAclWriteRequest, ConsulLink, ConsulNodeIdentity, ConsulPolicy,
@@ -75,9 +76,17 @@ impl ConsulRequest<'_> {
     fn list_acls(&self, kind: &str) -> PlanResult {
         self.only("GET")?;
         let [policy, role, auth_method] = ["policy", "role", "authmethod"].map(|name| self.query.text(name));
+        let secrets = kind == kind::TOKEN;
         let kind = if kind == kind::TOKEN && !auth_method.is_empty() { kind::LOGIN } else { kind }.to_owned();
-        let arguments =
-            ConsulAclReadRequest { kind, policy, role, auth_method, query: self.read()?, ..Default::default() };
+        let arguments = ConsulAclReadRequest {
+            kind,
+            policy,
+            role,
+            auth_method,
+            secrets,
+            query: self.read()?,
+            ..Default::default()
+        };
         self.call("Holdfast.ConsulACLRead", &arguments, ConsulRendering::AclList)
     }
 
@@ -99,6 +108,10 @@ impl ConsulRequest<'_> {
             (_, Some(_)) => Err(self.not_served()),
             ("PUT", None) => self.store_acl(kind, if rest.is_empty() { mode::CREATE } else { mode::UPDATE }, rest),
             ("GET" | "DELETE", None) if rest.is_empty() => Err(refusal(400, &format!("Missing {kind} ID"))),
+            ("GET", None) if matches!(kind, kind::POLICY | kind::ROLE) && !is_uuid(rest) => Err(refusal(
+                400,
+                &format!("the ID of a {kind} is a UUID; to read one by its name, use {kind}/name/NAME"),
+            )),
             ("GET", None) => read(rest, ""),
             ("DELETE", None) => {
                 let mut changes = ConsulAclChanges::default();

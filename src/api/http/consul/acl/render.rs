@@ -117,7 +117,7 @@ fn binding_rule(rule: &ConsulBindingRule) -> Value {
         "ModifyIndex": rule.modify_index,
     });
     if !rule.bind_variable.is_empty() {
-        object["BindVars"] = json!({ "Name": rule.bind_variable });
+        object["BindVars"] = json!({ "name": rule.bind_variable });
     }
     object
 }
@@ -126,7 +126,7 @@ fn templates(all: &[ConsulTemplate]) -> (&'static str, Value) {
     let one = |ConsulTemplate { template, variable, datacenters }: &ConsulTemplate| {
         let mut object = json!({ "TemplateName": template });
         if !variable.is_empty() {
-            object["TemplateVariables"] = json!({ "Name": variable });
+            object["TemplateVariables"] = json!({ "name": variable });
         }
         if !datacenters.is_empty() {
             object["Datacenters"] = json!(datacenters);
@@ -145,9 +145,11 @@ fn identities(services: &[ConsulServiceIdentity], nodes: &[ConsulNodeIdentity]) 
         [] => json!({ "ServiceName": identity.service_name }),
         datacenters => json!({ "ServiceName": identity.service_name, "Datacenters": datacenters }),
     };
+    let mut services = Vec::from_iter(services);
+    services.sort_by_key(|identity| &identity.service_name);
     let node = |it: &ConsulNodeIdentity| json!({ "NodeName": it.node_name, "Datacenter": it.datacenter });
     [
-        ("ServiceIdentities", services.iter().map(service).collect()),
+        ("ServiceIdentities", services.into_iter().map(service).collect()),
         ("NodeIdentities", nodes.iter().map(node).collect()),
     ]
 }

@@ -4,6 +4,8 @@
 pub(crate) const STARTING: &str = "starting";
 /// Name of the condition of a process whose audit log loses lines or cannot be written.
 pub(crate) const AUDIT_FAILING: &str = "audit_failing";
+/// The name of the notice that versions of variables go before their time, which `holdfast status` shows too.
+pub(crate) const HISTORY_FULL: &str = "history_full";
 
 /// The effect of a condition on clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use serde_json::{Value, json};
 
-use crate::base::health::{AUDIT_FAILING, STARTING};
+use crate::base::health::{AUDIT_FAILING, HISTORY_FULL, STARTING};
 use crate::base::time::{WallTime, format_duration};
 use crate::cli::args::ServerCommand;
 use crate::cli::output;
@@ -184,7 +184,9 @@ pub(crate) fn health(context: &Context, out: &mut dyn Write) -> Result<Exit, Fai
 pub(super) fn warnings(client: &Client, request: &GenericRequest) -> Vec<String> {
     let reports = conditions(client, request);
     let urgent = each_condition(&reports).filter(|(_, condition)| !condition.is_notice() && condition.name != STARTING);
-    urgent.map(|(server, condition)| condition_text(server, condition)).collect()
+    // All servers have the same history.
+    let of_history = each_condition(&reports).find(|(_, condition)| condition.name == HISTORY_FULL);
+    urgent.chain(of_history).map(|(server, condition)| condition_text(server, condition)).collect()
 }
 
 /// Returns a warning for each server whose audit log fails, which may make it unfit to lead.

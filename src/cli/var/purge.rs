@@ -135,6 +135,7 @@ pub(super) fn recursive(
     let mut report = Report::new(context, out, progress);
     let (mut removed, mut kept, mut last_removed) = (0, 0, None);
     let undo = history.as_ref().map(|history| undo::command_for(namespace, tree.prefix(), history.version));
+    undo.iter().for_each(|command| undo::announce(&mut report, total, command));
     let walked = calls.each_page(namespace, &tree, |page| {
         // The question was not about variables that were created after the count.
         let (counted, later): (Vec<&VariableMetadata>, Vec<_>) =

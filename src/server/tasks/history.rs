@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::base::health::{Condition, Severity};
+use crate::base::health::{Condition, HISTORY_FULL, Severity};
 use crate::base::time::{Instant, SteadyTime, WallTime};
 use crate::state::State;
 use crate::state::var::history::trimmed_bytes;
@@ -43,7 +43,7 @@ pub(in crate::server) fn condition(state: &State, wall: WallTime) -> Option<Cond
     let early = state.early_drops();
     let age = Duration::from_nanos(wall.unix_nanos().abs_diff(early.last_date));
     (early.count > 0 && age < NOTICE_TIME).then(|| Condition {
-        name: "history_full",
+        name: HISTORY_FULL,
         severity: Severity::Notice,
         cause: "earlier versions of variables have gone before their time in the last hour, because the history lacks \
                 memory or disk space; the directories with the most history lose theirs first"

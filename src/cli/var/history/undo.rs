@@ -35,7 +35,10 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Un
     if let Some(wanted) = target.check_index.filter(|wanted| *wanted != index) {
         return Err(refused(&format!("its index is {index}, not {wanted}: read its history again")));
     }
-    let chosen = choose(&history, args.version)?;
+    let chosen = choose(&history, args.version).map_err(|failure| match target.path.ends_with('/') {
+        true => refused("it has nothing to undo; for the variables below it, add --recursive and --since"),
+        false => failure,
+    })?;
     let (version, removes) = (chosen.version, is_removal(chosen));
     let items = if removes { None } else { read_version(context, &client, place, version)?.items };
     // Items that cannot be decrypted must not prevent their replacement.

@@ -52,6 +52,8 @@ struct Import<'a> {
     args: &'a ImportArgs,
     calls: Calls<'a>,
     report: Report<'a>,
+    /// The number of variables in the file.
+    total: u64,
     /// The number of variables with each [`Outcome`].
     counts: [u64; 5],
     /// The point in time before the first write, if the servers keep a history.
@@ -71,7 +73,7 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Im
     progress.begin_variables(if args.dry_run { "Comparing" } else { "Importing" }, Some(total));
     let report = Report::new(context, out, progress);
     let (calls, written) = (Calls::new(context), BTreeMap::new());
-    let mut import = Import { context, args, calls, report, counts: [0; 5], version: None, written };
+    let mut import = Import { context, args, calls, report, total, counts: [0; 5], version: None, written };
     // This first call also reports an unreachable server before many calls overlap.
     let known = import.calls.namespaces("")?;
     let (mut window, mut bytes) = (Vec::new(), 0);
@@ -191,6 +193,10 @@ impl Import<'_> {
             if let Some((first, _)) = writes.first().filter(|_| self.written.is_empty()) {
                 let history = stat(self.context, &first.namespace, &first.path);
                 self.version = history.filter(|history| history.off.is_empty()).map(|history| history.version);
+                if let Some(version) = self.version {
+                    let command = format!("\"holdfast var undo --recursive --version {version} TREE\"");
+                    undo::announce(&mut self.report, self.total, &command);
+                }
             }
             for (record, _) in &writes {
                 cover(self.written.entry(record.namespace.clone()).or_default(), &record.path);

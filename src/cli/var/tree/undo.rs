@@ -10,6 +10,7 @@ use serde_json::Value;
 use crate::cli::args::UndoArgs;
 use crate::cli::progress::Progress;
 use crate::cli::var::changes::command;
+use crate::cli::var::history::remarks::stat;
 use crate::cli::var::tree::calls::Calls;
 use crate::cli::var::tree::report::Report;
 use crate::cli::var::tree::{ALL_NAMESPACES, Tree, variables};
@@ -24,6 +25,8 @@ use crate::wire::body::var::{TxnOp, Variable};
 
 /// Number of writes between two steps of the progress.
 const WINDOW_WRITES: usize = 1024;
+/// Most writes that are over before anybody can interrupt them.
+const BRIEF_WRITES: u64 = 1024;
 /// The state of a variable that seems new, and stays because the history is incomplete.
 const KEPT: &str = "kept";
 /// The state of a variable that somebody has changed since the plan was made.
@@ -45,6 +48,13 @@ const COUNTED: [(&str, &str); 9] = [
 /// Returns the command that returns a tree to a version.
 pub(in crate::cli::var) fn command_for(namespace: &str, prefix: &str, version: u64) -> String {
     command(&format!("undo --recursive --version {version}"), namespace, if prefix.is_empty() { "/" } else { prefix })
+}
+
+/// Tells the way back before a run of `total` writes begins, if that takes long enough to be interrupted.
+pub(in crate::cli::var) fn announce(report: &mut Report<'_>, total: u64, command: &str) {
+    if total > BRIEF_WRITES {
+        report.progress.suspend(|| log_line(&format!("if you interrupt this, {command} undoes it")));
+    }
 }
 
 /// Returns the first variable that an undo would name, and whether the history is complete.
@@ -95,6 +105,7 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Un
             report.progress.suspend(|| purge::confirm("Restore", &what, "changed"))?;
         }
     }
+    let before = (writes > 0).then(|| stat(context, namespace, &tree.prefix)).flatten().map(|history| history.version);
     report.progress.begin_variables("Undoing", Some(writes as u64));
     // The JSON output has not named the version yet.
     write(&calls, namespace, &mut plan, &report)
@@ -110,19 +121,25 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Un
         true => format!("No change since version {version} is known {place}"),
         false => format!("Variables {place}, as of version {version}: {}", figures.join(", ")),
     };
-    let more = [("version", Value::from(version)), ("complete", incomplete.is_empty().into())];
+    if let Some(before) = before {
+        report.remark(&format!("To take this back, run {}", command_for(namespace, &tree.prefix, before)));
+    }
+    let more =
+        [("version", Value::from(version)), ("complete", incomplete.is_empty().into()), ("undo_version", before.into())];
     report.end(&summary, &Vec::from_iter(counts.map(|(name, count)| (name, count.into())).into_iter().chain(more)))?;
     if plan.is_empty() {
         namespace::warn_if_unknown(context, namespace);
     }
-    let why = match [DENIED, CHANGED].map(|state| count(&plan, state)) {
-        _ if !incomplete.is_empty() => format!(
-            "{}; unless an earlier run has restored the rest, a snapshot may have it",
-            output::clean(&incomplete)
-        ),
-        [0, 0] => return Ok(Exit::Done),
-        [0, changed] => format!("another client has just changed or locked {}; run {repeat}", variables(changed)),
-        [denied, _] => format!("the token lacks the capability \"history\" on {}", variables(denied)),
+    let why = match [DENIED, CHANGED, LOCKED].map(|state| count(&plan, state)) {
+        _ if !incomplete.is_empty() => {
+            let kept = if count(&plan, KEPT) > 0 { "; purge those of the kept variables that are new" } else { "" };
+            let rest = "unless an earlier run has restored the rest, a snapshot may have it";
+            format!("{}; {rest} (see \"Back up\" in holdfast-cluster(7)){kept}", output::clean(&incomplete))
+        }
+        [0, 0, 0] => return Ok(Exit::Done),
+        [0, 0, locked] => format!("a lock is held on {}; after its release, run {repeat}", variables(locked)),
+        [0, changed, _] => format!("another client has just changed or locked {}; run {repeat}", variables(changed)),
+        [denied, ..] => format!("the token lacks the capability \"history\" on {}", variables(denied)),
     };
     Err(Failure::Other(format!("the undo is incomplete: {why}")))
 }

@@ -70,6 +70,7 @@ pub(crate) fn setup() -> NodeSetup {
         unchecked: BTreeMap::new(),
         checked_by_file: BTreeMap::new(),
         faults: Vec::new(),
+        unread_file: None,
         runs_commands_as_root: false,
         has_sandboxed_commands: false,
         services: vec![Service { namespace, name, address: None, port: 80, tags: Vec::new(), check: Some(check) }],

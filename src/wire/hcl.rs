@@ -106,16 +106,40 @@ fn is_json(text: &str) -> bool {
     text.trim_start().starts_with('{')
 }
 
-/// The line, from 1, of an item that was read from `text`.
+/// The line, from 1, of an item that was read from `text`. For many items, use [`Lines`].
 pub(crate) fn line_of(text: &str, item: &Item) -> usize {
-    if !is_json(text) {
-        return lines_before(text, item.at) + 1;
+    Lines::of(text).get(item)
+}
+
+/// For each line of a text but the first, the position of the first item that could be on it or after it.
+pub(crate) struct Lines(Vec<usize>);
+
+impl Lines {
+    pub(crate) fn of(text: &str) -> Lines {
+        if !is_json(text) {
+            return Lines(text.match_indices('\n').map(|(at, _)| at + 1).collect());
+        }
+        // serde_json reports no positions, but takes its bytes from a reader one at a time.
+        let (keys, mut starts) = (Cell::new(0), Vec::new());
+        let note = |byte: &u8| starts.extend((*byte == b'\n').then(|| keys.get()));
+        let mut deserializer = serde_json::Deserializer::from_reader(ByteReader(text.bytes().inspect(note)));
+        let _ = JsonSeed { depth: 0, keys: &keys }.deserialize(&mut deserializer);
+        Lines(starts)
     }
-    // serde_json reports a position only in errors, so parse again and fail at the item.
-    let keys = Cell::new(0);
-    let read = JsonSeed { depth: 0, keys: &keys, stop_at: Some(item.at) }
-        .deserialize(&mut serde_json::Deserializer::from_str(text));
-    read.err().map_or(1, |error| error.line())
+
+    /// Returns the line of an item, from 1.
+    pub(crate) fn get(&self, item: &Item) -> usize {
+        self.0.partition_point(|start| *start <= item.at) + 1
+    }
+}
+
+/// Reads one byte at a time.
+struct ByteReader<I>(I);
+
+impl<I: Iterator<Item = u8>> std::io::Read for ByteReader<I> {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        Ok(buffer.iter_mut().zip(&mut self.0).map(|(place, byte)| *place = byte).next().map_or(0, |()| 1))
+    }
 }
 
 fn lines_before(text: &str, at: usize) -> usize {
@@ -424,7 +448,7 @@ fn common_indent(lines: &[&str], last: usize) -> usize {
 fn read_json(text: &str) -> Parsed<Vec<Item>> {
     let mut deserializer = serde_json::Deserializer::from_str(text);
     let keys = Cell::new(0);
-    let value = JsonSeed { depth: 0, keys: &keys, stop_at: None }.deserialize(&mut deserializer);
+    let value = JsonSeed { depth: 0, keys: &keys }.deserialize(&mut deserializer);
     let value = value.and_then(|value| deserializer.end().map(|()| value)).map_err(|error| error.to_string())?;
     match value {
         Value::Object(items) => Ok(items),
@@ -438,8 +462,6 @@ struct JsonSeed<'c> {
     depth: usize,
     /// Number of keys read so far.
     keys: &'c Cell<usize>,
-    /// Zero-based number of the key at which to fail.
-    stop_at: Option<usize>,
 }
 
 impl JsonSeed<'_> {
@@ -504,9 +526,6 @@ impl<'de> Visitor<'de> for JsonSeed<'_> {
         let mut items = Vec::new();
         while let Some(key) = map.next_key::<String>()? {
             let at = self.keys.get();
-            if self.stop_at == Some(at) {
-                return Err(serde::de::Error::custom("here"));
-            }
             self.keys.set(at + 1);
             items.push(Item { keys: vec![key], is_block: false, value: map.next_value_seed(inner)?, at });
         }

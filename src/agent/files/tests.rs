@@ -145,7 +145,7 @@ fn a_broken_file_names_its_line_and_keeps_its_last_good_version() {
         ("service {\n token = 4hunter2 }", "At 2:10: this is no number"),
         ("service { name = \"a\"\n token hunter2 check { ttl = \"1s\" } }", "line 2: Token must be a string"),
         ("{\"service\": {\n\"name\": \"web\",}}", "trailing comma at line 2"),
-        (&"service { name = \"a\" }\n".repeat(1025), "line 1025: a file has at most 1024 definitions"),
+        (&"service { name = \"a\" }\n".repeat(16_385), "line 16385: a file has at most 16384 definitions"),
     ] {
         let files = after(&good, &[("a", text), ("b", text), ("c", "service { name = \"db\" }")]);
         let names: Vec<&str> = files.services.iter().map(|one| &*one.name).collect();

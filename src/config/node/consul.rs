@@ -132,6 +132,14 @@ fn owners_outside(parts: &Parts) -> BTreeSet<String> {
 }
 
 impl ConsulFiles {
+    /// Returns the message about the first file that could not be read.
+    pub(crate) fn unread_file(&self) -> Option<String> {
+        self.notes.iter().find_map(|note| match &note.fate {
+            Fate::Fault(why) if note.place.line.is_none() => Some(note.place.message(why)),
+            _ => None,
+        })
+    }
+
     /// Combines the files as they were read, in their order. One with an error keeps the version that `self` has.
     /// `beside` are the instances from TOML, and `node_checks` the checks of the node from there.
     pub(crate) fn updated(

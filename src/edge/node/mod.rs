@@ -151,6 +151,7 @@ impl NodeFiles {
             unchecked: config.node.consul.unchecked.clone(),
             checked_by_file: config.node.consul.checked_by_file.clone(),
             faults: config.node.faults(),
+            unread_file: config.node.consul.unread_file(),
             runs_commands_as_root,
             has_sandboxed_commands: config.node.allows_commands && command::is_sandboxed(),
         })
@@ -177,6 +178,7 @@ pub(in crate::edge) struct NodeWorkers {
     rights_file: BackgroundFile,
     /// Whether the registrations or the orders of maintenance are being written.
     pub(in crate::edge) is_saving: bool,
+    registrations: registrations::LastWrite,
 }
 
 impl NodeWorkers {
@@ -213,10 +215,14 @@ impl NodeWorkers {
                 self.save(state_dir, inbox, NodeInput::MaintenanceSaved, |to| maintenance::save(to, node_id, orders))
             }
             NodeOutput::SaveRegistrations(node_id, all) => {
-                self.save(state_dir, inbox, NodeInput::RegistrationsSaved, |to| registrations::save(to, node_id, all))
+                let last = self.registrations.clone();
+                let write = move |to: &Path| last.guard(to, false, || registrations::save(to, node_id, all));
+                self.save(state_dir, inbox, NodeInput::RegistrationsSaved, write)
             }
             NodeOutput::AmendRegistrations(amendment) => {
-                self.save(state_dir, inbox, NodeInput::RegistrationsSaved, |to| registrations::amend(to, amendment))
+                let last = self.registrations.clone();
+                let write = move |to: &Path| last.guard(to, true, || registrations::amend(to, amendment));
+                self.save(state_dir, inbox, NodeInput::RegistrationsSaved, write)
             }
             NodeOutput::SaveRenewals(times) => {
                 self.renewals_file.store(&renewals::FILE, state_dir?, renewals::to_bytes(times));

@@ -5,8 +5,9 @@
 
 use std::fs::File;
 use std::io::{ErrorKind, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -114,6 +115,28 @@ pub(super) fn save(state_dir: &Path, node_id: String, all: Registrations) -> Res
     write_json(&state_dir.join(FILE), &Stored { format: FORMAT, node_id, services, files: all.0.files })
 }
 
+/// The inode and the length of the file after this process's last write.
+#[derive(Clone, Default)]
+pub(super) struct LastWrite(Arc<Mutex<Option<(u64, u64)>>>);
+
+impl LastWrite {
+    /// Runs a write of the file. One that `amends` it is refused if somebody else has changed the file, because the
+    /// earlier changes may be gone. After any failure, the agent writes the whole file.
+    pub(super) fn guard(
+        &self,
+        state_dir: &Path,
+        amends: bool,
+        write: impl FnOnce() -> Result<(), String>,
+    ) -> Result<(), String> {
+        let (path, mut last) = (state_dir.join(FILE), self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let present = || std::fs::metadata(&path).ok().map(|meta| (meta.ino(), meta.len()));
+        if amends && last.is_some() && *last != present() {
+            return Err(format!("another program has changed {}; try again", path.display()));
+        }
+        write().map(|()| *last = present())
+    }
+}
+
 /// Appends changes to the file and syncs it.
 pub(super) fn amend(state_dir: &Path, amendment: Amendment) -> Result<(), String> {
     let (path, mut line) = (state_dir.join(FILE), b"\n".to_vec());
@@ -164,6 +187,18 @@ mod tests {
         for text in ["", &FORMAT_1.replacen('1', "3", 1)] {
             assert!(loaded(text, "n").unwrap_err().contains("registrations.json is damaged or from a newer version"));
         }
+    }
+
+    #[test]
+    fn a_file_that_somebody_has_replaced_is_not_amended() {
+        let (folder, last) = (tempfile::tempdir().unwrap(), LastWrite::default());
+        let write = |amends, text: &str| {
+            last.guard(folder.path(), amends, || std::fs::write(folder.path().join(FILE), text).map_err(|_| "".into()))
+        };
+        assert_eq!([write(false, "a"), write(true, "ab")], [Ok(()), Ok(())]);
+        std::fs::write(folder.path().join(FILE), "a").unwrap();
+        assert!(write(true, "abc").unwrap_err().contains("another program"));
+        assert_eq!([write(false, "abc"), write(true, "abcd")], [Ok(()), Ok(())]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::wire::body::registration::action;
-use crate::wire::msgpack::scan::text_at;
+use crate::wire::patch::text_at;
 use crate::api::outcome::{Reply, ReplyResult};
 use crate::base::id::CallId;
 use crate::base::metric::Id;

@@ -174,6 +174,7 @@ impl Machine {
             unchecked: BTreeMap::new(),
             checked_by_file: BTreeMap::new(),
             faults: Vec::new(),
+            unread_file: None,
             runs_commands_as_root: false,
             has_sandboxed_commands: false,
             checks: Vec::new(),

@@ -14,8 +14,8 @@ use crate::wire::hcl::{self, Item, Value};
 use super::registration::{self, Object, Parsed, normalized};
 use super::{check, losses};
 
-/// Maximum number of definitions and settings in one file. Finding the line of each takes a pass over the text.
-const PARTS_MAX: usize = 1024;
+/// Maximum number of definitions and settings in one file.
+const PARTS_MAX: usize = 16_384;
 /// The timeout of a command that has none, as in Consul 1.7.3.
 const COMMAND_MILLIS: u64 = 30_000;
 /// The fields that are numbers, and those whose keys the user chooses, by their normalized names.
@@ -47,7 +47,7 @@ pub(crate) struct FileContext<'a> {
 pub(crate) fn read_file(text: &str, context: FileContext<'_>) -> Result<Parts, String> {
     // A heredoc would keep the carriage returns.
     let text = text.replace("\r\n", "\n");
-    let mut file = File { text: &text, context, parts: Vec::new(), counted: 0 };
+    let mut file = File { lines: hcl::Lines::of(&text), context, parts: Vec::new(), counted: 0 };
     for item in &hcl::read_consul_file(&text)? {
         match &*name_of(item) {
             "service" | "services" => file.blocks(item)?.into_iter().try_for_each(|block| file.service(block))?,
@@ -95,7 +95,7 @@ impl<'a> Block<'a> {
 }
 
 struct File<'a> {
-    text: &'a str,
+    lines: hcl::Lines,
     context: FileContext<'a>,
     parts: Vec<(usize, Part)>,
     /// The number of parts that count towards [`PARTS_MAX`]. A remark about a definition does not.
@@ -104,7 +104,7 @@ struct File<'a> {
 
 impl File<'_> {
     fn error(&self, item: &Item, why: &str) -> String {
-        format!("line {}: {why}", hcl::line_of(self.text, item))
+        format!("line {}: {why}", self.lines.get(item))
     }
 
     /// Puts an error at the first field that it names, or else at the start of the definition.
@@ -122,7 +122,7 @@ impl File<'_> {
     }
 
     fn push(&mut self, item: &Item, part: Part) -> Parsed<()> {
-        self.count(item).map(|()| self.parts.push((hcl::line_of(self.text, item), part)))
+        self.count(item).map(|()| self.parts.push((self.lines.get(item), part)))
     }
 
     /// Returns the definitions of an item, which is one object or a list of them. Empty ones are left out.
@@ -218,7 +218,7 @@ impl File<'_> {
 
     /// Adds what a definition loses.
     fn remark(&mut self, block: Block<'_>, subject: &str, lost: Vec<String>) {
-        let line = if lost.is_empty() { 0 } else { hcl::line_of(self.text, block.start) };
+        let line = if lost.is_empty() { 0 } else { self.lines.get(block.start) };
         self.parts.extend(lost.into_iter().map(|why| (line, Part::Lost(subject.to_owned(), why))));
     }
 

@@ -76,7 +76,8 @@ impl Catalog<'_> {
         let is_of_many = matches!(self.view, view::SERVICES | view::NODES | view::CHECKS | view::MEMBERS);
         !self.args.tags.is_empty()
             || !self.args.node_meta.is_empty()
-            || self.shows_only_trouble()
+            || (self.view == view::CHECKS && self.args.name != "any")
+            || self.names_servers()
             || (is_of_many && !self.access.acl.reads_whole_catalog(self.namespace))
     }
 

@@ -129,7 +129,7 @@ impl Reader {
     }
 
     fn add_text(&mut self, file: &str, text: &str) -> Result<(), String> {
-        let mut count = 0;
+        let (mut count, lines) = (0, hcl::Lines::of(text));
         for item in hcl::read_consul_file(text)? {
             let name = item.keys.first().map(|name| name.to_ascii_lowercase()).unwrap_or_default();
             if DEFINITIONS.contains(&&*name) {
@@ -141,7 +141,7 @@ impl Reader {
             if count > VALUES_MAX {
                 return Err(too_many_values());
             }
-            let line = Some(hcl::line_of(text, &item));
+            let line = Some(lines.get(&item));
             for (path, text) in values {
                 self.add(Given { file: file.to_owned(), line, row: Setting::of(&path).0, path, text });
             }

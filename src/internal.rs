@@ -150,7 +150,7 @@ pub mod server {
         }
     }
     pub mod io {
-        pub use crate::server::io::{Input, Listener, Output, Settings};
+        pub use crate::server::io::{Input, Listener, Output, RecursorFault, Settings};
     }
 }
 

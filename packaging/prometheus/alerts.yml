@@ -15,6 +15,7 @@
 #
 #   holdfast ca show > /etc/prometheus/holdfast-ca.pem
 #
+# For servers in containers, scrape port 8500 with the metrics_path /v1/agent/metrics.
 # For servers without tls.http, leave out scheme and tls_config.
 # With another name of the job, change the rules that contain job="holdfast". Scrape relays in a job of their own.
 # Metrics are in holdfast-metrics(7).

@@ -32,6 +32,16 @@ pub struct Histogram {
 }
 
 impl Histogram {
+    /// Adds the observations of a histogram with the same bounds.
+    pub(super) fn merge(&mut self, other: &Histogram) {
+        self.buckets.iter_mut().zip(other.buckets).for_each(|(own, other)| *own += other);
+        self.min = if self.count == 0 { other.min } else { self.min.min(other.min) };
+        self.max = self.max.max(other.max);
+        self.count += other.count;
+        self.sum += other.sum;
+        self.sum_of_squares += other.sum_of_squares;
+    }
+
     /// Records one observation. `bounds` must be the same on every call.
     pub(super) fn observe(&mut self, bounds: &[f64; BUCKETS_SECONDS.len()], value: f64) {
         let at = bounds.iter().position(|bound| value <= *bound).unwrap_or(bounds.len());

@@ -85,11 +85,15 @@ impl Progress {
             Step { name, unit: Unit::Objects, done: 0, total: Some(total as u64) };
     }
 
+    pub(super) fn is_shown(&self) -> bool {
+        self.painter.is_some()
+    }
+
     /// Erases the line, and keeps it away while `print` writes to the terminal.
     #[allow(clippy::print_stderr)]
     pub(super) fn suspend<T>(&self, print: impl FnOnce() -> T) -> T {
         let _step = self.step.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.painter.is_some() {
+        if self.is_shown() {
             eprint!("{CLEAR}");
         }
         print()

@@ -78,6 +78,7 @@ impl Config {
         let networks = self.recursion.forward_for.as_ref();
         json["DNSForwardFor"] = networks.map(|all| all.iter().map(ToString::to_string).collect::<Value>()).into();
         json["DNSRecursors"] = self.recursion.recursors.iter().map(ToString::to_string).collect();
+        json["DNSRecursorTimeout"] = format_duration(self.recursion.timeout).into();
         json["DNSTTL"] = format_duration(Duration::from_secs(self.zone.ttl_seconds.into())).into();
         json["DNSTruncate"] = self.zone.truncates.into();
         json["DNSOnlyPassing"] = self.zone.is_only_passing.into();

@@ -7,6 +7,7 @@ mod definition;
 use std::time::Duration;
 
 use super::{CONSUL_VALUE_BYTES_MAX, VARIABLE_BYTES_MAX};
+use crate::base::service::recursion::TIMEOUTS;
 
 pub use self::definition::{Key, Kind, Unsupported, WhenUnset};
 
@@ -240,6 +241,12 @@ pub const KEYS: &[Key] = &[
     key("dns.truncate", Kind::Flag, "false", "Whether a partial DNS answer over UDP has the truncation flag"),
     key("dns.only_passing", Kind::Flag, "false", "Whether DNS leaves out the instances that have a warning"),
     key("dns.recursors", Kind::NameServers, "[]", "The name servers that DNS asks for names outside its zone"),
+    key(
+        "dns.recursor_timeout",
+        Kind::Span(*TIMEOUTS.start(), *TIMEOUTS.end()),
+        "\"2s\"",
+        "How long DNS waits for the reply of a recursor",
+    ),
     unset(
         "dns.forward_for",
         Kind::Networks,

@@ -100,7 +100,7 @@ pub struct Config {
     pub(crate) local_networks: Vec<Network>,
     /// `dns.domain`, `dns.ttl`, `dns.truncate` and `dns.only_passing`
     pub(crate) zone: ZoneOptions,
-    /// `dns.recursors` and `dns.forward_for`
+    /// `dns.recursors`, `dns.recursor_timeout` and `dns.forward_for`
     pub recursion: RecursionOptions,
     /// `dns.token_file`
     pub dns_token_file: Option<PathBuf>,
@@ -458,6 +458,7 @@ fn assemble(file: &str, values: &Values, overrides: &Overrides, host_name: &str)
         recursion: RecursionOptions {
             recursors: values.listens("dns.recursors"),
             forward_for: values.set_networks("dns.forward_for"),
+            timeout: values.span("dns.recursor_timeout"),
         },
         dns_token_file: values.path("dns.token_file"),
         consul_token_file: values.path("consul.token_file"),

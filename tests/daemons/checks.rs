@@ -117,7 +117,7 @@ fn an_instance_with_a_warning_stays_in_dns_but_does_not_strictly_pass() {
     until_dig(&agent, "web", Ok(vec![1]));
     assert_eq!(consul.get("health/service/web?passing").json(), json!([]));
     let mut at_servers = consul.get("health/state/warning").json()[0].clone();
-    at_servers.as_object_mut().unwrap().remove("ModifyIndex");
+    at_servers.as_object_mut().unwrap().retain(|name, _| !name.ends_with("Index"));
     assert_eq!(at_servers, consul.get("agent/checks").json()["load"]);
     until_line(&server, &["service", "info", "web"], &["Load", "TTL 1h", "warning", "busy"]);
 }

@@ -1,6 +1,7 @@
 //! `holdfastd agent`, which takes the command line of Consul's agent.
 
 mod client;
+mod halves;
 mod leaving;
 mod membership;
 mod tokens;

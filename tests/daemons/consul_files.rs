@@ -95,7 +95,7 @@ fn files_are_served_and_reloaded_and_a_broken_one_keeps_its_last_version() {
     write("web.hcl", &service("web", 4, "prot = 80"));
     // A reload through Consul's API reads only the service files, so a broken main configuration does not affect it.
     fs::write(agent.setup.config_file(), "broken").unwrap();
-    reload(&agent, 200);
+    assert!(reload(&agent, 200).contains("web.hcl: line 4"));
     until_dig(&agent, "db", Ok(vec![2]));
     until_dig(&agent, "local", Ok(vec![1]));
     until_health(&agent, "web.hcl: line 4: the field", true);

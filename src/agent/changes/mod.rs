@@ -194,7 +194,8 @@ impl Changes {
     /// Returns the time at which to call [`Changes::advance`].
     pub(crate) fn due(&self, agent: Option<&Agent>) -> Option<Instant> {
         let of_watches = self.watches.due().filter(|_| self.calls.len() < ASKING_MAX);
-        let of_agent = agent.into_iter().flat_map(|agent| [self.save_at(agent), self.hosts.due(), of_watches]).flatten();
+        let of_agent =
+            agent.into_iter().flat_map(|agent| [self.save_at(agent), self.hosts.due(), of_watches]).flatten();
         self.calls.iter().flat_map(|call| call.goes_on_at.into_iter().chain([call.deadline])).chain(of_agent).min()
     }
 

@@ -13,8 +13,8 @@ use domain::base::wire::{Compose, Composer};
 use domain::base::{Header, MessageBuilder, Name, Serial, ToName, Ttl};
 use domain::rdata::{A, Aaaa, Cname, Ns, Soa, Srv};
 
-use crate::base::service::is_host_name;
 use crate::base::rng::Rng;
+use crate::base::service::is_host_name;
 use crate::base::service::zone::is_label;
 use crate::wire::body::catalog::{Endpoint, FollowedHost, Target};
 
@@ -291,6 +291,11 @@ impl Question {
             authority.clear_push_limit();
             Ok(authority.additional())
         })
+    }
+
+    /// Returns the response for a name that does not exist.
+    pub(crate) fn no_name(&self, zone: Zone<'_>) -> Vec<u8> {
+        self.negative(zone, OptRcode::NXDOMAIN)
     }
 
     /// Returns the response for a name that exists, but has no record of the type that was asked for.

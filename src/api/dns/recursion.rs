@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use domain::base::iana::{Class, Opcode, OptRcode, Rcode, Rtype};
-use domain::base::{Header, Message, MessageBuilder, Name, ParsedName, ToName};
+use domain::base::{Header, HeaderCounts, Message, MessageBuilder, Name, ParsedName, ToName};
 use domain::rdata::AllRecordData;
 
 use super::answer::{Aliases, HEADER_BYTES, QUESTION_BYTES};
@@ -23,7 +23,7 @@ pub(crate) struct Query {
     name_end: usize,
 }
 
-/// A recursor's reply that has the ID and the question of its query.
+/// A recursor's reply that has the ID and the question of its query. Only an error may lack the question.
 pub(crate) struct Reply<'a>(&'a Message<[u8]>);
 
 /// The addresses of a host name, and the shortest TTL of the records that lead to them.
@@ -66,24 +66,54 @@ impl Query {
         message
     }
 
+    /// Returns the same query without its OPT record, if it has one.
+    pub(crate) fn without_edns(&self) -> Option<Query> {
+        let mut message = self.message[..self.name_end + QUESTION_BYTES].to_vec();
+        HeaderCounts::for_message_slice_mut(&mut message).set_arcount(0);
+        (message.len() < self.message.len()).then_some(Query { message, name_end: self.name_end })
+    }
+
+    pub(crate) fn has_name_of(&self, other: &Query) -> bool {
+        self.message[HEADER_BYTES..self.name_end] == other.message[HEADER_BYTES..other.name_end]
+    }
+
     /// Returns the reply, if these bytes are one to this query with this ID.
     pub(crate) fn match_reply<'a>(&self, id: u16, bytes: &'a [u8]) -> Option<Reply<'a>> {
         let message = Message::from_slice(bytes).ok()?;
         let (header, name, rest) =
             (message.header(), HEADER_BYTES..self.name_end, self.name_end..self.name_end + QUESTION_BYTES);
         let is_reply = header.id() == id && header.qr() && header.opcode() == Opcode::QUERY;
+        let reply = Reply(message);
+        // Servers leave the question out if they have not read it.
+        if message.header_counts().qdcount() == 0 {
+            return (is_reply && (reply.refusal().is_some() || reply.is_failure())).then_some(reply);
+        }
         // No length of a label is the code of a letter.
         let has_question = message.header_counts().qdcount() == 1
             && bytes.get(name.clone())?.eq_ignore_ascii_case(&self.message[name])
             && *bytes.get(rest.clone())? == self.message[rest];
-        (is_reply && has_question).then_some(Reply(message))
+        (is_reply && has_question).then_some(reply)
     }
 }
 
 impl Reply<'_> {
-    /// Whether the recursor does not serve this process.
-    pub(crate) fn is_refusal(&self) -> bool {
-        self.0.header().rcode() == Rcode::REFUSED
+    /// Returns the error if the recursor does not serve this process or this query.
+    pub(crate) fn refusal(&self) -> Option<&'static str> {
+        match self.0.header().rcode() {
+            Rcode::REFUSED => Some("it answers REFUSED"),
+            Rcode::NOTIMP => Some("it answers NOTIMP"),
+            Rcode::FORMERR => Some("it answers FORMERR"),
+            _ => None,
+        }
+    }
+
+    /// Whether the recursor does not take this kind of query.
+    pub(crate) fn is_unsupported(&self) -> bool {
+        self.0.header().rcode() == Rcode::NOTIMP || self.is_format_error()
+    }
+
+    pub(crate) fn is_format_error(&self) -> bool {
+        self.0.header().rcode() == Rcode::FORMERR
     }
 
     /// Whether the recursor could not resolve the name.

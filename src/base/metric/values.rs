@@ -8,6 +8,25 @@ use std::time::Duration;
 use super::{ALL, Id, Kind, Metric};
 use crate::base::histogram::{BUCKETS_BYTES, BUCKETS_SECONDS, Histogram};
 
+/// The gauges that count what a server and the agent in its process each have of their own.
+const OF_EACH_HALF: [Id; 15] = [
+    Id::BudgetBytes,
+    Id::BudgetWaiting,
+    Id::Calls,
+    Id::Connections,
+    Id::ConnectionsMax,
+    Id::ForwardedInFlight,
+    Id::HandlerQueue,
+    Id::Held,
+    Id::Parked,
+    Id::ParkedGroups,
+    Id::PoolIdle,
+    Id::PoolOpen,
+    Id::PoolWaiting,
+    Id::Streams,
+    Id::Subscribers,
+];
+
 /// The values of all metrics.
 #[derive(Clone, Debug)]
 pub struct Metrics {
@@ -106,6 +125,24 @@ impl Metrics {
     pub(crate) fn observe_bytes(&mut self, id: Id, label: &'static str, bytes: usize) {
         debug_assert!(id.metric().is_in_bytes());
         self.histograms.entry((id, label)).or_default().observe(&BUCKETS_BYTES, bytes as f64);
+    }
+
+    /// Adds the values of the other half of this process.
+    pub(crate) fn merge(&mut self, other: &Metrics) {
+        for (at, (id, metric)) in ALL.iter().enumerate() {
+            // Of the other gauges, only one half has a value, or both measure the same thing.
+            let merged = |own: f64, other: f64| match metric.kind == Kind::Counter || OF_EACH_HALF.contains(id) {
+                false if own != 0.0 && other != 0.0 => own.max(other),
+                _ => own + other,
+            };
+            self.plain[at] = merged(self.plain[at], other.plain[at]);
+            self.counters[at] += other.counters[at];
+            for (label, value) in &other.labelled[at] {
+                let own = self.labelled[at].entry(label.clone()).or_default();
+                *own = merged(*own, *value);
+            }
+        }
+        other.histograms.iter().for_each(|(key, other)| self.histograms.entry(*key).or_default().merge(other));
     }
 
     /// Every metric with its label and value, in the order of the table. Unlabelled ones are there from the start.

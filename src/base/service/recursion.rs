@@ -1,6 +1,8 @@
 //! The settings with which DNS asks other name servers, and the rule for whom it forwards.
 
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use crate::base::network::Network;
 
@@ -8,14 +10,24 @@ use super::zone::DNS_PORT;
 
 /// Maximum number of addresses in `dns.recursors`.
 pub(crate) const RECURSORS_MAX: usize = 8;
+/// The values of `dns.recursor_timeout`.
+pub(crate) const TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(30);
 
 /// The keys of `[dns]` about names outside the zone.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecursionOptions {
     /// `dns.recursors`
     pub recursors: Vec<SocketAddr>,
     /// `dns.forward_for`; `None` if it is not set.
     pub forward_for: Option<Vec<Network>>,
+    /// `dns.recursor_timeout`
+    pub timeout: Duration,
+}
+
+impl Default for RecursionOptions {
+    fn default() -> RecursionOptions {
+        RecursionOptions { recursors: Vec::new(), forward_for: None, timeout: Duration::from_secs(2) }
+    }
 }
 
 impl RecursionOptions {
@@ -63,7 +75,7 @@ mod tests {
 
     #[test]
     fn by_default_only_loopback_and_private_clients_other_than_gateways_are_served() {
-        let mut options = RecursionOptions { recursors: vec![([192, 0, 2, 53], 53).into()], forward_for: None };
+        let mut options = RecursionOptions { recursors: vec![([192, 0, 2, 53], 53).into()], ..Default::default() };
         let gateways = ["172.17.0.1", "fd00::1"].map(|ip| ip.parse().unwrap());
         let served = |options: &RecursionOptions, gateways: Option<&[IpAddr]>| {
             let clients = "127.0.0.9 ::1 10.1.2.3 ::ffff:192.168.0.2 172.17.0.2 fd00::2 \

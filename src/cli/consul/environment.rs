@@ -43,7 +43,10 @@ pub(super) fn consul(lookup: impl Fn(&str) -> Option<String>) -> Result<Consul, 
         rest => format!("{scheme}://{rest}"),
     };
     // People copy the address at which the agent listens, and Go dials this machine for it.
-    let url = url.replacen("://:", "://0.0.0.0:", 1).replacen("://0.0.0.0", "://127.0.0.1", 1).replacen("://[::]", "://[::1]", 1);
+    let url = url
+        .replacen("://:", "://0.0.0.0:", 1)
+        .replacen("://0.0.0.0", "://127.0.0.1", 1)
+        .replacen("://[::]", "://[::1]", 1);
     let url = CheckUrl::parse(&url).map_err(|why| format!("CONSUL_HTTP_ADDR: {why}"))?;
     let address = match socket {
         Some(path) if path.starts_with('/') => path.to_owned(),

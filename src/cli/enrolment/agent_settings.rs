@@ -116,6 +116,7 @@ impl AgentSettings {
             ("dns.only_passing", is_only_passing.to_string()),
             ("consul.token_only_for_https", self.token_only_for_https.to_string()),
             ("dns.recursors", list(&self.recursion.recursors)),
+            ("dns.recursor_timeout", format!("\"{}ms\"", self.recursion.timeout.as_millis())),
             ("consul.local_networks", list(&self.local_networks)),
         ];
         let keys = keys.into_iter().chain(self.address.map(|address| ("node.address", format!("\"{address}\""))));

@@ -85,7 +85,7 @@ fn with_recursor(present: &RecursionOptions, resolver: SocketAddr) -> RecursionO
     if !present.recursors.is_empty() && !present.is_for_targets_only() {
         return present.clone();
     }
-    RecursionOptions { recursors: vec![resolver], forward_for: Some(Vec::new()) }
+    RecursionOptions { recursors: vec![resolver], forward_for: Some(Vec::new()), timeout: present.timeout }
 }
 
 /// Makes the names of a running agent work for every program. Returns whether anything has changed.
@@ -185,7 +185,7 @@ mod tests {
         let recursion = with_recursor(&with_recursor(&RecursionOptions::default(), resolved), dnsmasq);
         let lines = AgentSettings { recursion, ..AgentSettings::default() }.lines_of("dns.");
         assert_eq!(lines, "recursors = [\"127.0.0.1:53\"]\nforward_for = []\n");
-        let of_consul = RecursionOptions { recursors: vec![resolved], forward_for: None };
+        let of_consul = RecursionOptions { recursors: vec![resolved], ..Default::default() };
         assert_eq!(with_recursor(&of_consul, dnsmasq), of_consul);
     }
 }

@@ -212,6 +212,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         truncate = true
         only_passing = true
         recursors = ["10.0.0.2", "[fd00::2]:5353"]
+        recursor_timeout = "4s"
         forward_for = []
         token_file = "/etc/dns.token"
         [consul]
@@ -313,6 +314,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         local_networks: Vec::new(),
         zone: ZoneOptions { domain: "shop.internal".into(), ttl_seconds: 5, truncates: true, is_only_passing: true },
         recursion: RecursionOptions {
+            timeout: Duration::from_secs(4),
             recursors: vec!["10.0.0.2:53".parse().unwrap(), "[fd00::2]:5353".parse().unwrap()],
             forward_for: Some(Vec::new()),
         },

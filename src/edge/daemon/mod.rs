@@ -169,12 +169,16 @@ struct Consensus {
     _lock: super::storage::data_dir::DataDirLock,
 }
 
-/// The addresses of a server's RPC port, and the inbox of its event loop.
+/// Capacity of the channel from a server to the agent in its process. It exceeds the number of reports that can be due.
+const REPORTS_MAX: usize = 128;
+
+/// The addresses of a server's RPC port, the inbox of its event loop, and its reports for an agent beside it.
 #[derive(Clone)]
 struct Listening {
     bound: SocketAddr,
     advertised: String,
     inbox: InboxSender,
+    reports: Receiver<crate::server::io::ServerReport>,
 }
 
 /// Runs a server or a relay. A server calls `on_listening` just before its event loop starts.
@@ -252,7 +256,9 @@ fn serve(
     for fault in &loaded.tls.faults {
         error!("others will refuse this server's certificate, replace it and reload: {fault}");
     }
+    let (own_agent, reports) = crossbeam_channel::bounded(REPORTS_MAX);
     let listening = Listening {
+        reports,
         bound: address_of(&listeners, Listener::Rpc)?,
         advertised: settings.advertise_rpc.clone(),
         inbox: inbox.clone(),
@@ -282,6 +288,7 @@ fn serve(
         bootstrap_reset: config.acl_enabled.then(|| BootstrapReset::new(folder.path())),
         post: inbox,
         own_server: None,
+        own_agent: config.is_half.then_some(own_agent),
     };
     let needs_others = config.bootstrap_expect > 1 || !config.join.is_empty();
     if needs_others && !loaded.tls.faults.is_empty() {

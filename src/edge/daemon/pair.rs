@@ -80,6 +80,7 @@ pub fn run_as_consul(arguments: &[OsString], signals: Signals) -> u8 {
         let read_all: ReadAll = Arc::new(move || translate(&line, interfaces::list()));
         Ok(Some((read_all()?, read_all)))
     });
+    crate::edge::node::exposure::trust_read_only_mounts();
     // Unlike holdfast, Consul keeps the domain in the name of its node.
     let host_name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     match read {
@@ -152,11 +153,11 @@ fn serve_both(
             status
         });
         let agent = listening.recv().map_or(Ok(STOPPED), |listening: Listening| {
-            let inbox = Some(listening.inbox.clone());
+            let other_half = Some(listening.clone());
             let server = OwnServer { config, listening, state_dir };
             let reader = ConfigReader::new(move |before| server.agent_config(read_all()?, before));
             let loaded = reader.read_all().inspect_err(|errors| report(errors));
-            loaded.map_or(Ok(BAD_CONFIGURATION), |loaded| relay::serve(&reader, loaded, signals, logs, inbox))
+            loaded.map_or(Ok(BAD_CONFIGURATION), |loaded| relay::serve(&reader, loaded, signals, logs, other_half))
         });
         // The write fails if the server has ended first.
         let _ = stop.write_all(&[0]);

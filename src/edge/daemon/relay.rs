@@ -30,7 +30,7 @@ use crate::edge::sys::systemd::Notifier;
 use crate::edge::tls::expiry;
 use crate::edge::workers::audit::Audit;
 use crate::edge::workers::handler_pool::{self, HandlerPool};
-use crate::edge::workers::inbox::{InboxSender, LoopWaker};
+use crate::edge::workers::inbox::{InboxMessage, InboxSender, LoopWaker};
 use crate::edge::workers::logging::Logs;
 use crate::edge::workers::reload::{ConfigReader, LoadedConfig, Reloader};
 
@@ -64,7 +64,7 @@ pub(super) fn serve(
     mut loaded: LoadedConfig,
     signals: Signals,
     logs: Logs,
-    own_server: Option<InboxSender>,
+    own_server: Option<super::Listening>,
 ) -> Result<u8, String> {
     let _state_dir = set_up_node(&mut loaded)?;
     let config = &loaded.config;
@@ -103,6 +103,11 @@ pub(super) fn serve(
     expiry.watch_all(&loaded.tls);
     let channels =
         Channels { told: messages, notices: crossbeam_channel::never(), log_lines: logs.connect_tap(&waker) };
+    if let Some(reports) = own_server.as_ref().map(|server| server.reports.clone()) {
+        let inbox = inbox.clone();
+        let pass_on = move || reports.into_iter().all(|report| inbox.tell(InboxMessage::FromOwnServer(report)));
+        std::thread::Builder::new().name("reports".to_owned()).spawn(pass_on).map_err(system)?;
+    }
     let services = Services {
         pool,
         // A relay never proposes anything.
@@ -121,7 +126,8 @@ pub(super) fn serve(
         succession: Some(Succession::new().map_err(system)?),
         bootstrap_reset: None,
         post: inbox,
-        own_server,
+        own_server: own_server.map(|server| server.inbox),
+        own_agent: None,
     };
     let parts =
         LoopParts { machine, poll, bell: waker, clock, listeners, signals: Some(signals), channels, hands: services };

@@ -207,7 +207,8 @@ impl<M: Machine> EventLoop<M> {
             disk_surplus_bytes: disk.map_or(0, |disk| disk.surplus_bytes),
             database: DATABASE.read(now),
             acl_bootstrap_reset: None,
-            gateways: needs_gateways.then(default_gateways).flatten().map(|found| [found, own_addresses].concat()),
+            gateways: needs_gateways.then(default_gateways).flatten(),
+            own_addresses,
         };
         self.feed(Input::Process(stats));
     }

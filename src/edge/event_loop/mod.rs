@@ -155,6 +155,8 @@ pub(crate) struct Services {
     pub post: InboxSender,
     /// The inbox of the server in this node agent's process, if there is one.
     pub own_server: Option<InboxSender>,
+    /// The way to the node agent in this server's process, if there is one.
+    pub own_agent: Option<crossbeam_channel::Sender<crate::server::io::ServerReport>>,
 }
 
 /// Channels from other threads. Use `crossbeam_channel::never()` for a thread that does not exist.
@@ -543,6 +545,7 @@ impl<M: Machine> EventLoop<M> {
             InboxMessage::Resolved { ticket, result } => self.resolved(ticket, result),
             InboxMessage::AuditSynced(ticket, is_durable) => self.feed(Input::AuditSynced { ticket, is_durable }),
             InboxMessage::Order(order) => self.feed(Input::Order(order)),
+            InboxMessage::FromOwnServer(report) => self.feed(Input::FromOwnServer(report)),
             InboxMessage::ClusterKept => self.feed_file_reply(Input::ClusterKept),
             InboxMessage::SecretKept => self.feed_file_reply(Input::SecretKept),
             InboxMessage::KeyFiles(files) => self.feed_file_reply(Input::KeyFiles(files)),

@@ -39,14 +39,9 @@ impl<M: Machine> EventLoop<M> {
             Output::Flush(conn) => self.connections.queue_write(conn),
             Output::Close { conn, linger, abort } => self.close(conn, linger, abort),
             Output::Datagram { socket, from, to, bytes } => self.send_datagram(socket, from, to, bytes),
-            Output::AskRecursor { ticket, .. } if self.recursors.len() >= self.caps.recursors => {
-                let result = Err("too many queries for the limit on open files".to_owned());
-                self.follow_ups.push_back(Input::FromRecursor { ticket, result });
-            }
             Output::AskRecursor { ticket, to, is_tcp, bytes } => {
-                if let Err(error) = self.recursors.open(self.poll.registry(), ticket, to, is_tcp, bytes) {
-                    self.follow_ups.push_back(Input::FromRecursor { ticket, result: Err(error.to_string()) });
-                }
+                let asked = self.recursors.ask(self.poll.registry(), self.caps.recursors, ticket, (to, is_tcp), bytes);
+                self.follow_ups.extend(asked.err().map(|fault| Input::FromRecursor { ticket, result: Err(fault) }));
             }
             Output::CloseRecursor { ticket } => self.recursors.close(ticket),
             Output::Read { conn, on } => self.set_reading(conn, on),
@@ -122,6 +117,8 @@ impl<M: Machine> EventLoop<M> {
             Output::ToOwnServer(order) => {
                 _ = self.services.own_server.as_ref().map(|inbox| inbox.tell(InboxMessage::Order(order)));
             }
+            // The agent blocks while it gives an order, so the server must not block for the agent.
+            Output::ToOwnAgent(report) => _ = self.services.own_agent.as_ref().map(|agent| agent.try_send(report)),
             Output::Log { level, target, text } => log::log!(target: target, level, "{text}"),
             Output::Monitor(level) => {
                 if let Some(logs) = &self.services.logs {

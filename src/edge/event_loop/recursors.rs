@@ -14,7 +14,7 @@ use mio::{Interest, Registry, Token};
 use rustix::io::Errno;
 use socket2::{Domain, Socket, Type};
 
-use crate::server::io::Input;
+use crate::server::io::{Input, RecursorFault};
 use crate::server::machine::Machine;
 
 use super::EventLoop;
@@ -42,29 +42,41 @@ fn token_of(ticket: u64) -> Token {
     Token(TOKEN_BIT | ticket as usize)
 }
 
+fn fault(error: &io::Error) -> RecursorFault {
+    match Errno::from_io_error(error) {
+        Some(Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM | Errno::AGAIN) => RecursorFault::NoSocket,
+        _ => RecursorFault::Unreachable(error.to_string()),
+    }
+}
+
 impl RecursorSockets {
-    /// Opens the socket of a query, which is sent once the poll reports the socket as writable.
-    pub(super) fn open(
+    /// Opens the socket of a query, unless it has one or `most` are open. The query is sent once the poll reports the
+    /// socket as writable.
+    pub(super) fn ask(
         &mut self,
         registry: &Registry,
+        most: usize,
         ticket: u64,
-        to: SocketAddr,
-        is_tcp: bool,
+        (to, is_tcp): (SocketAddr, bool),
         unsent: Vec<u8>,
-    ) -> io::Result<()> {
-        let kind = if is_tcp { Type::STREAM } else { Type::DGRAM };
-        let socket = Socket::new(Domain::for_address(to), kind.nonblocking(), None)?;
-        match socket.connect(&to.into()) {
-            Err(error) if Errno::from_io_error(&error) == Some(Errno::INPROGRESS) => {}
-            connected => connected?,
+    ) -> Result<(), RecursorFault> {
+        let (token, no_socket) = (token_of(ticket), |_| RecursorFault::NoSocket);
+        if let Some(query) = self.0.get_mut(&token) {
+            query.unsent = unsent;
+            return registry.reregister(&mut SourceFd(&query.socket.as_raw_fd()), token, INTEREST).map_err(no_socket);
         }
-        registry.register(&mut SourceFd(&socket.as_raw_fd()), token_of(ticket), INTEREST)?;
-        self.0.insert(token_of(ticket), QuerySocket { ticket, socket, is_tcp, unsent });
+        if self.0.len() >= most {
+            return Err(RecursorFault::NoSocket);
+        }
+        let kind = if is_tcp { Type::STREAM } else { Type::DGRAM };
+        let socket = Socket::new(Domain::for_address(to), kind.nonblocking(), None).map_err(|error| fault(&error))?;
+        match socket.connect(&to.into()) {
+            Err(error) if Errno::from_io_error(&error) != Some(Errno::INPROGRESS) => return Err(fault(&error)),
+            _ => {}
+        }
+        registry.register(&mut SourceFd(&socket.as_raw_fd()), token, INTEREST).map_err(no_socket)?;
+        self.0.insert(token, QuerySocket { ticket, socket, is_tcp, unsent });
         Ok(())
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.0.len()
     }
 
     pub(super) fn close(&mut self, ticket: u64) {
@@ -95,7 +107,7 @@ impl<M: Machine> EventLoop<M> {
             let result = match query.exchange(&mut buffer) {
                 Ok(count) => Ok(&buffer[..count]),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
-                Err(error) => Err(error.to_string()),
+                Err(error) => Err(fault(&error)),
             };
             let ticket = query.ticket;
             self.feed(Input::FromRecursor { ticket, result });

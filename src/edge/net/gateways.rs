@@ -17,6 +17,13 @@ pub(in crate::edge) fn default_gateways() -> Option<Vec<IpAddr>> {
     Some(gateways_in(&table("/proc/self/net/route").ok()?, &ipv6))
 }
 
+/// Returns the name of the interface with the first default route of IPv4 that has a gateway.
+pub(super) fn default_interface() -> Option<String> {
+    let routes = table("/proc/self/net/route").ok()?;
+    let route = routes.lines().find(|line| !gateways_in(line, "").is_empty())?;
+    route.split_whitespace().next().map(str::to_owned)
+}
+
 fn table(path: &str) -> Result<String, ErrorKind> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(TABLE_BYTES_MAX).read_to_end(&mut bytes));

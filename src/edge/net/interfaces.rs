@@ -1,12 +1,12 @@
 //! Lists the addresses of the machine's network interfaces (`getifaddrs(3)`).
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddrV4};
 
 use nix::ifaddrs::getifaddrs;
-use nix::net::if_::InterfaceFlags;
+use nix::net::if_::{InterfaceFlags, if_nametoindex};
 use nix::sys::socket::SockaddrStorage;
 
-use super::own_address::Advertised;
+use super::gateways::default_interface;
 
 /// One address of an interface.
 #[derive(Clone, Debug)]
@@ -25,19 +25,20 @@ fn ip_of(address: &SockaddrStorage) -> Option<IpAddr> {
     ipv4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
 }
 
-/// Returns all addresses in the kernel's order, or none if they cannot be read.
+/// Returns all addresses in Go's order, which is that of the interfaces, or none if they cannot be read.
 pub(in crate::edge) fn list() -> Vec<InterfaceAddress> {
+    let default = default_interface();
     let all = getifaddrs().into_iter().flatten().filter_map(|one| {
         let bits = match ip_of(one.netmask.as_ref()?)? {
             IpAddr::V4(mask) => mask.to_bits().count_ones(),
             IpAddr::V6(mask) => mask.to_bits().count_ones(),
         };
         let address = ip_of(one.address.as_ref()?)?;
-        Some(InterfaceAddress { name: one.interface_name, address, bits, flags: one.flags, is_default: false })
+        // An IPv4 address may have a label of its own, such as `eth0:1`.
+        let name = one.interface_name.split(':').next()?.to_owned();
+        Some(InterfaceAddress { is_default: Some(&name) == default.as_ref(), name, address, bits, flags: one.flags })
     });
     let mut all: Vec<InterfaceAddress> = all.collect();
-    let routed = Advertised::instead_of(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))).map(|it| it.address.ip());
-    let default = all.iter().find(|one| Some(one.address) == routed).map(|one| one.name.clone());
-    all.iter_mut().for_each(|one| one.is_default = Some(&one.name) == default.as_ref());
+    all.sort_by_cached_key(|one| if_nametoindex(&*one.name).ok());
     all
 }

@@ -3,7 +3,9 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::process::geteuid;
 
 use super::shell;
@@ -16,6 +18,14 @@ const INTERPRETERS: [&str; 5] = ["node", "perl", "php", "python", "ruby"];
 /// The programs that run one of their arguments.
 const WRAPPERS: [&str; 11] =
     ["command", "doas", "env", "stdbuf", "flock", "ionice", "nice", "nohup", "setsid", "sudo", "timeout"];
+
+static TRUSTS_MOUNTS: AtomicBool = AtomicBool::new(false);
+
+/// Makes this process take a file on a read-only mount for safe, whatever its mode. The kubelet mounts a ConfigMap so.
+/// This would be wrong in the sandbox of a unit, where every mount looks read-only.
+pub(in crate::edge) fn trust_read_only_mounts() {
+    TRUSTS_MOUNTS.store(true, Ordering::Relaxed);
+}
 
 /// Returns the reason why no command of a file or a directory may run: every user can write it, or can replace it.
 pub(crate) fn refusal(path: &Path) -> Option<String> {
@@ -76,14 +86,17 @@ fn program_path(program: &str) -> PathBuf {
 /// that root or this process's user has made.
 fn writable_by_all(path: &Path) -> Option<PathBuf> {
     let has = |path: &Path, bit: u32| fs::metadata(path).is_ok_and(|meta| meta.mode() & bit != 0);
-    if has(path, WRITABLE_BY_ALL) {
+    let is_read_only = |path: &Path| statvfs(path).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY));
+    let is_open =
+        |path: &Path| has(path, WRITABLE_BY_ALL) && !(TRUSTS_MOUNTS.load(Ordering::Relaxed) && is_read_only(path));
+    if is_open(path) {
         return Some(path.to_owned());
     }
     let is_ours =
         |entry: &Path| fs::symlink_metadata(entry).is_ok_and(|it| [0, geteuid().as_raw()].contains(&it.uid()));
     let names = [std::path::absolute(path), fs::canonicalize(path)];
     let mut entries = names.iter().flatten().flat_map(|name| name.ancestors().zip(name.ancestors().skip(1)));
-    let open = entries.find(|(entry, folder)| has(folder, WRITABLE_BY_ALL) && !(has(folder, STICKY) && is_ours(entry)));
+    let open = entries.find(|(entry, folder)| is_open(folder) && !(has(folder, STICKY) && is_ours(entry)));
     open.map(|(_, folder)| folder.to_owned())
 }
 

@@ -14,7 +14,7 @@ use super::{os, procfs};
 const FILES_MIN: usize = 64;
 /// The most that checks and queries to recursors can use within their own limits.
 const CHECKS_MAX: usize = 8192;
-const RECURSORS_MAX: usize = 320;
+const RECURSORS_MAX: usize = 384;
 /// The least number of sockets of an event loop, however low the limit is.
 const SOCKETS_MIN: usize = 32;
 

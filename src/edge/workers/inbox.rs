@@ -16,7 +16,7 @@ use crate::api::var::encryption::VariableCipher;
 use crate::base::id::CallId;
 use crate::edge::enrolment::renew::RenewalResult;
 use crate::edge::tls::public::Reading;
-use crate::server::io::{JobOutcome, NodeInput, ServerOrder};
+use crate::server::io::{JobOutcome, NodeInput, ServerOrder, ServerReport};
 use crate::server::tasks::backups::BackupReport;
 use crate::state::State;
 use crate::wire::body::consul_acl::JwtKey;
@@ -92,6 +92,8 @@ pub(crate) enum InboxMessage {
     },
     /// The node agent in this server's process has given an order.
     Order(ServerOrder),
+    /// The server in this node agent's process has sent a report.
+    FromOwnServer(ServerReport),
     /// The cluster file is durable.
     ClusterKept,
     /// The cluster's secret is on disk.

@@ -3,16 +3,13 @@
 //! The history does not count as data. It takes a part of the data's memory, and gives that back when the data or a
 //! restore needs it, or the disks run short.
 
-use crate::api::portions::{self, Cap};
+use crate::api::portions::Cap;
 use crate::api::var::history::HistoryRoom;
 use crate::api::{ServerEntry, ServerStatus};
-use crate::server::tasks::restore::room::{OWN_COPIES, usable_bytes};
+use crate::server::tasks::restore::room::{LEAST_HISTORY_BYTES, OWN_COPIES, least_history, usable_bytes};
 use crate::wire::raft::DiskStatus;
 
-/// The room that is left in a shortage, in bytes. It holds the largest variable, or some thousand small versions.
-const ROOM_BYTES_MIN: u64 = 1 << 20;
-/// That room is at most one of so many parts of the history's small share of the memory, and of `cluster.min_free_space`.
-const SHARE_PARTS: u64 = 4;
+/// The room that is left on a full disk is at most one of so many parts of `cluster.min_free_space`.
 const FLOOR_PARTS: u64 = 64;
 /// The largest room, in bytes. It bounds what the history adds to each snapshot.
 const ROOM_BYTES_MAX: u64 = 256 << 20;
@@ -23,14 +20,9 @@ pub(in crate::server) fn room_in_memory(memory_bytes: usize, cap: Cap, restore_b
     let usable = usable_bytes(memory_bytes);
     HistoryRoom {
         with_data: (usable / OWN_COPIES / 8 * 7).min(usable.saturating_sub(restore_bytes)),
-        least: least_room(memory_bytes),
+        least: least_history(memory_bytes),
         most: (cap.of(memory_bytes) as u64).min(ROOM_BYTES_MAX),
     }
-}
-
-/// Returns the memory that the history does not give back, in bytes.
-pub(in crate::server) fn least_room(memory_bytes: usize) -> u64 {
-    ROOM_BYTES_MIN.min(portions::SMALL_HISTORY.of(memory_bytes) as u64 / SHARE_PARTS)
 }
 
 /// Returns the room on the disks that writes depend on: the leader's own, and the best ones of a majority of the voters.
@@ -40,7 +32,7 @@ pub(in crate::server) fn room_on_disks(own: Option<DiskStatus>, servers: &[Serve
         let Some(disk) = disk.filter(|disk| disk.floor_bytes > 0) else { return u64::MAX };
         // The history is in the last snapshot and in the reserve for the next. Both together get half of the spare room.
         let spare = disk.usable_bytes().saturating_add(2 * history_bytes).saturating_sub(disk.reserve_bytes());
-        (spare / 4).max(ROOM_BYTES_MIN.min(disk.floor_bytes / FLOOR_PARTS))
+        (spare / 4).max(LEAST_HISTORY_BYTES.min(disk.floor_bytes / FLOOR_PARTS))
     };
     let voters = || servers.iter().filter(|server| server.voter);
     let alive = || voters().filter(|server| server.status == ServerStatus::Alive).map(|server| room(server.disk));
@@ -51,6 +43,7 @@ pub(in crate::server) fn room_on_disks(own: Option<DiskStatus>, servers: &[Serve
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::portions;
 
     const MIB: u64 = 1 << 20;
 

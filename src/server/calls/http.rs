@@ -52,7 +52,7 @@ pub(in crate::server) enum HttpWork {
     /// Reading the body, after which the request is handled again.
     Body,
     /// The metrics.
-    Metrics { prometheus: bool, pretty: bool, gzip: bool, scraper: Scraper },
+    Metrics(Scrape),
     /// A call.
     Call {
         method: &'static Method,
@@ -119,7 +119,8 @@ impl StreamContext<'_> {
                 let info = &self.http.info;
                 let is_local = info.is_loopback || info.is_loopback_with_tls;
                 let scraper = Scraper { token: paths::token_of(&request, info), is_local };
-                Some(HttpWork::Metrics { prometheus, pretty, gzip: paths::accepts_gzip(&request), scraper })
+                let gzip = paths::accepts_gzip(&request);
+                Some(HttpWork::Metrics(Scrape { prometheus, pretty, gzip, is_counted: false, scraper }))
             }
             Plan::Call { method, body, marks, view } => {
                 let Some(body) = patch_request(body, &request, &marks) else {
@@ -255,16 +256,16 @@ impl StreamContext<'_> {
         }
     }
 
-    /// Renders the current metrics as a response.
-    pub(in crate::server) fn http_metrics(&self, prometheus: bool, pretty: bool) -> HttpReply {
+    /// Renders metrics as a response.
+    pub(in crate::server) fn http_metrics(&self, metrics: &Metrics, prometheus: bool, pretty: bool) -> HttpReply {
         if prometheus {
             if !self.settings.prometheus {
                 return text_reply(415, "Prometheus is not enabled");
             }
             let headers = vec![("Content-Type", "text/plain; version=0.0.4; charset=utf-8".to_owned())];
-            return HttpReply { status: 200, headers, body: self.outputs.metrics.prometheus().into_bytes() };
+            return HttpReply { status: 200, headers, body: metrics.prometheus().into_bytes() };
         }
-        let value = self.outputs.metrics.json(&go_time_text(self.wall));
+        let value = metrics.json(&go_time_text(self.wall));
         let body = if pretty { pretty_json(&value) } else { value.to_string() };
         HttpReply { status: 200, headers: vec![("Content-Type", JSON.to_owned())], body: body.into_bytes() }
     }
@@ -305,6 +306,16 @@ impl StreamContext<'_> {
         };
         self.outputs.metrics.count_labelled(Id::HttpAnswer, class);
     }
+}
+
+/// A request for the metrics.
+pub(in crate::server) struct Scrape {
+    pub(in crate::server) prometheus: bool,
+    pub(in crate::server) pretty: bool,
+    pub(in crate::server) gzip: bool,
+    /// Whether the request has been counted as a call.
+    pub(in crate::server) is_counted: bool,
+    pub(in crate::server) scraper: Scraper,
 }
 
 /// The caller of a request for the metrics.

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::wire::body::registration::action;
-use crate::wire::patch::text_at;
+use serde_json::json;
+
 use crate::api::outcome::{Reply, ReplyResult};
 use crate::base::id::CallId;
 use crate::base::metric::Id;
@@ -13,8 +13,10 @@ use crate::server::io::{Output, ServicesReload, Token};
 use crate::server::tables::calls::{Calls, Step};
 use crate::wire::body::agent::ReloadResponse;
 use crate::wire::body::catalog::CatalogResponse;
+use crate::wire::body::registration::action;
 use crate::wire::class::with_status;
-use crate::wire::msgpack::Msg;
+use crate::wire::msgpack::{Bytes, Msg};
+use crate::wire::patch::text_at;
 
 /// Longest wait for the files to be read, which may be on a disk that hangs.
 const RELOAD_WAIT: Duration = Duration::from_secs(30);
@@ -116,15 +118,15 @@ impl Reloads {
         for id in served.into_iter().flatten() {
             if is_waiting(cx.calls, id) {
                 let Some(active) = cx.calls.active(id) else { continue };
-                let (accessor, sets_token) =
-                    (std::mem::take(&mut active.accessor), text_at(&active.query.body, &["Op"]) == Some(action::SET_TOKEN));
-                let error = match &result {
-                    Ok(unread) => unread.as_ref().filter(|_| !sets_token).map(|why| format!("{why}; the other files are reloaded")),
-                    Err(why) => Some(why.clone()),
-                };
-                let error = error.map(|why| with_status(400, why));
+                let (accessor, sets_token) = (
+                    std::mem::take(&mut active.accessor),
+                    text_at(&active.query.body, &["Op"]) == Some(action::SET_TOKEN),
+                );
+                let error = result.as_ref().err().map(|why| with_status(400, why));
                 audit::relay_command(cx, id, accessor, error.as_deref().unwrap_or_default());
-                let done = || ReplyResult::Body(CatalogResponse::default().to_shared());
+                let unread = result.as_ref().ok().and_then(Option::as_ref).filter(|_| !sets_token);
+                let json = Bytes(unread.map(|why| json!({ "Unread": why }).to_string().into()).unwrap_or_default());
+                let done = || ReplyResult::Body(CatalogResponse { json, ..CatalogResponse::default() }.to_shared());
                 cx.calls.resume(id, Next::Answer(Reply::of(error.clone().map_or_else(done, ReplyResult::Error))));
             }
         }

@@ -25,7 +25,6 @@ use crate::server::calls::accounting;
 use crate::server::calls::audit::{self, gate::Waiter};
 use crate::server::calls::handlers::{self, is_heavy};
 use crate::server::calls::http::HttpWork;
-use crate::server::calls::http::Scraper;
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::calls::key_fetches;
 use crate::server::calls::parsing::SCANNED_BYTES_MAX;
@@ -51,7 +50,7 @@ use crate::wire::body::kv::merged::KV_BATCH;
 use crate::wire::class::server::NOT_REPEATED;
 use crate::wire::class::{ErrorCode, ErrorKind};
 use crate::wire::entry::Command;
-use crate::wire::http::{HttpReply, HttpRequest};
+use crate::wire::http::HttpRequest;
 use crate::wire::raft::disk::Shortage;
 
 impl Server {
@@ -141,12 +140,7 @@ impl Server {
         let state = self.current_state.load();
         match self.stream_context(now).1.on_http(conn, request, lacks_body, &state) {
             None => {}
-            Some(HttpWork::Metrics { prometheus, pretty, gzip, scraper }) => {
-                let reply = self.scrape(now, prometheus, pretty, &scraper);
-                let mut stream_cx = self.stream_context(now).1;
-                stream_cx.count_without_call(conn, 0, &reply);
-                stream_cx.http_send(conn, reply, gzip);
-            }
+            Some(HttpWork::Metrics(scrape)) => self.scrape(now, conn, scrape),
             Some(HttpWork::Body) => self.demand_body(now, conn),
             Some(HttpWork::Call { method, body, view, unparsed }) => {
                 let bytes = body.len() + unparsed.as_ref().map_or(0, |request| request.body.len());
@@ -168,15 +162,6 @@ impl Server {
             }
             Some(HttpWork::Stream(call)) => self.with_streams(now, |streams, cx| streams.begin_http(cx, conn, call)),
         }
-    }
-
-    /// Renders the metrics, and starts anew those that cover the time since the last scrape.
-    fn scrape(&mut self, now: Instant, prometheus: bool, pretty: bool, scraper: &Scraper) -> HttpReply {
-        self.refresh_gauges();
-        self.name_services_for(scraper);
-        let reply = self.stream_context(now).1.http_metrics(prometheus, pretty);
-        self.outputs.metrics.set(Id::LongestTurn, 0.0);
-        reply
     }
 
     /// Takes the steps of a call until it waits or has ended.

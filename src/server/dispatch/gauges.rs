@@ -47,6 +47,7 @@ impl Server {
         self.conns.capacity.by_descriptors = stats.connections_max.unwrap_or(usize::MAX);
         self.space.free_inodes = stats.free_inodes;
         self.dns.recursors.gateways.clone_from(&stats.gateways);
+        self.dns.recursors.own_addresses.clone_from(&stats.own_addresses);
         if std::mem::replace(&mut self.space.is_gone, stats.data_dir_is_gone) != stats.data_dir_is_gone {
             self.check_space(now);
         }

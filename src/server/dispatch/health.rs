@@ -121,7 +121,7 @@ impl Server {
         let is_busy = self.writes.stalled_since().is_some();
         if self.health.update(now, symptoms, is_busy, &mut self.outputs) {
             self.peers.conditions = self.health.to_wire();
-            self.ctx.conditions = self.peers.conditions.as_slice().into();
+            self.share_conditions();
             if let Some(relay) = &mut self.relay {
                 relay.agent.set_conditions(&self.peers.conditions);
             }

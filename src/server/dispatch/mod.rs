@@ -14,6 +14,7 @@ mod conns;
 mod dns;
 mod enrolment;
 mod gauges;
+pub(super) mod halves;
 mod health;
 mod history;
 mod jobs;
@@ -129,6 +130,8 @@ impl Server {
             Input::MachineStops => self.with_agent(now, |agent, cx, _| agent.withdraw(cx)),
             Input::Order(ServerOrder::Join(address)) => self.peers.join(context!(self, now), &address),
             Input::Order(ServerOrder::Leave) => self.give_up_vote(now),
+            Input::Order(ServerOrder::Report { ticket, token }) => self.report_metrics(ticket, token),
+            Input::FromOwnServer(report) => self.on_server_report(now, report),
             Input::Node(input) => self.with_agent(now, |agent, cx, links| agent.on_input(cx, links, input)),
             Input::DumpMetrics => {
                 self.metrics();
@@ -171,7 +174,7 @@ impl Server {
     }
 
     /// Returns each state machine's deadline by name, which helps to find one that keeps asking for a timeout.
-    pub(super) fn timers(&self) -> [(&'static str, Option<Instant>); 30] {
+    pub(super) fn timers(&self) -> [(&'static str, Option<Instant>); 31] {
         let goes_on = self.streams.has_pending_notifications().then_some(Instant::ZERO);
         let [heartbeats, ends, sessions, serf_health, versions, reencryption, recovery_key, backups, purge] =
             self.tasks.deadlines();
@@ -186,6 +189,7 @@ impl Server {
             ("connections", self.conns.table.poll_timeout().into_iter().chain(self.budget.next()).min()),
             ("calls", self.calls.next().into_iter().chain(self.lookups.next()).chain(self.dns.next()).min()),
             ("sources", self.streams.next()),
+            ("metrics", self.own_server.next()),
             heartbeats,
             ends,
             sessions,
@@ -242,6 +246,7 @@ impl Server {
     fn on_others_due(&mut self, now: Instant) {
         self.on_dns_due(now, self.stalls.read_until(now));
         self.with_relay(now, RelayRole::on_due);
+        self.on_scrapes_due(now);
         self.on_budget_due(now);
         if self.enrolled.as_ref().and_then(|enrolled| enrolled.renewer.next()).is_some_and(|at| at <= now) {
             self.drive_renewal(now);

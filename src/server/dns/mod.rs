@@ -3,10 +3,11 @@
 //! Concurrent questions share one read, which is a lookup like any other. [`super::lookups`] finds its old results.
 //! `recursors` has the questions that wait for another name server.
 //!
-//! **Invariant:** only the leader's reply causes NXDOMAIN. An old result answers the questions for which it has
-//! instances, and the others end in SERVFAIL.
+//! **Invariant:** only the leader's reply, or the denial of a read without a token, causes NXDOMAIN. An old result
+//! answers the questions for which it has instances, and the others end in SERVFAIL.
 
 mod recursors;
+mod standings;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -34,7 +35,7 @@ use self::streams::Streams;
 use self::token::FoundServices;
 use self::token::NewToken;
 use super::context::ServerContext;
-use super::io::{Output, Settings, Token};
+use super::io::{Output, RecursorFault, Settings, Token};
 use super::tables::calls::Origin;
 use super::tables::parked::Query;
 use super::usage::Usage;
@@ -192,11 +193,16 @@ impl Dns {
     }
 
     /// Handles what the socket of a query to a recursor has received, or its error.
-    pub(super) fn on_recursor(&mut self, cx: &mut ServerContext<'_>, ticket: u64, result: Result<&[u8], String>) {
+    pub(super) fn on_recursor(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        ticket: u64,
+        result: Result<&[u8], RecursorFault>,
+    ) {
         let mut buffer = Vec::new();
         let (waiters, reply) = match result {
             Ok(bytes) => self.recursors.on_bytes(cx, ticket, bytes, &mut buffer),
-            Err(error) => (self.recursors.on_error(cx, ticket, &error), None),
+            Err(fault) => (self.recursors.on_fault(cx, ticket, &fault), None),
         };
         self.answer_waiters(cx, waiters, reply);
     }
@@ -291,7 +297,11 @@ impl Dns {
             if is_denied {
                 self.charge(cx, client, Usage::REFUSAL);
             }
-            self.send(cx, client, question.failure(), if is_denied { "denied" } else { "failed" });
+            // As in Consul, a name that callers without a token may not read does not exist. A token that is refused
+            // is a fault, for which a resolver should ask another server.
+            let is_hidden = is_denied && cx.settings.dns_token.0.is_empty();
+            let response = if is_hidden { question.no_name(zone(cx.settings)) } else { question.failure() };
+            self.send(cx, client, response, if is_denied { "denied" } else { "failed" });
         }
     }
 
@@ -392,6 +402,6 @@ impl Dns {
             .into_iter()
             .chain(denied)
             .chain(self.new_token.fault())
-            .chain(self.recursors.condition(now, &settings.recursion))
+            .chain(self.recursors.standings.condition(now, &settings.recursion))
     }
 }

@@ -1,10 +1,10 @@
 //! The queries that wait for a recursor: forwarded questions, and those for the addresses of a CNAME's target.
 //!
-//! A *flight* asks one recursor after another. Each attempt has its own ticket, its own ID and its own socket, which is
-//! connected to the recursor and so receives from nobody else.
+//! A *flight* asks one recursor after another, and takes the first answer, however late. Each attempt has its own
+//! ticket, its own ID and its own socket, which is connected to the recursor and so receives from nobody else.
 //!
-//! **A loop ends.** A question that comes back from a recursor joins the flight that has sent it, and causes no further
-//! query. In case it comes back only after that flight has timed out, the query is not repeated for [`PAUSE`].
+//! **A loop ends.** A question that comes back from a recursor joins the flight that has sent it, and never prolongs it.
+//! In case it comes back only after that flight has timed out, the query is not repeated for [`PAUSE`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -13,17 +13,22 @@ use std::time::Duration;
 use log::Level;
 
 use crate::api::dns::{Aliases, Query, Question, Reply};
-use crate::base::health::{Condition, Severity};
 use crate::base::metric::Id;
 use crate::base::service::recursion::RecursionOptions;
 use crate::base::time::Instant;
+use crate::base::timers::Timers;
 use crate::server::context::ServerContext;
-use crate::server::io::Output;
+use crate::server::io::{Output, RecursorFault};
 
-use super::{Client, REPORT_FOR, WAITING_MAX};
+use super::standings::Standings;
+use super::{Client, WAITING_MAX};
 
-/// Time limit of one attempt.
-const ATTEMPT_LIMIT: Duration = Duration::from_millis(1500);
+/// Longest time after which a flight asks the next recursor too, or else repeats its query.
+const PATIENCE: Duration = Duration::from_millis(1500);
+/// Number of queries from which a flight repeats none.
+const QUERIES_MAX: usize = 3;
+/// Maximum number of attempts, beside the newest of each flight, that wait for a late reply.
+const LATE_ATTEMPTS_MAX: usize = 64;
 /// Time for which a query fails at once after its flight has timed out (RFC 9520, section 3.2). It is longer than the
 /// time in which another agent in a loop begins its attempts.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -35,10 +40,15 @@ struct Limits {
     flights_max: usize,
     /// Age of a flight from which it begins no further attempt. Clients commonly wait 5 seconds.
     retry_for: Duration,
+    /// Age at which a flight ends, whatever the timeout is.
+    wait_for: Duration,
 }
 
-const OF_FORWARDING: Limits = Limits { flights_max: 256, retry_for: Duration::from_millis(3400) };
-const OF_TARGETS: Limits = Limits { flights_max: 64, retry_for: Duration::from_millis(1900) };
+const OF_FORWARDING: Limits =
+    Limits { flights_max: 256, retry_for: Duration::from_millis(3400), wait_for: Duration::from_secs(60) };
+/// The client must still be there for the bare CNAME.
+const OF_TARGETS: Limits =
+    Limits { flights_max: 64, retry_for: Duration::from_millis(1900), wait_for: Duration::from_secs(4) };
 
 /// A question that needs a recursor's reply.
 pub(super) struct Waiter {
@@ -66,63 +76,87 @@ struct Flight {
     key: (Purpose, Query),
     waiting: Vec<Waiter>,
     began_at: Instant,
-    /// The recursors of the attempts so far.
+    /// The time of the last query.
+    sent_at: Instant,
+    /// The time at which the flight sends its next query, or ends.
+    due: Instant,
+    /// The recursors of the queries so far.
     tried: Vec<SocketAddr>,
-    is_tcp: bool,
-    has_timed_out: bool,
+    /// The attempts that wait for a reply, the oldest first.
+    open: Vec<Attempt>,
 }
 
 struct Attempt {
-    flight: Flight,
+    ticket: u64,
     to: SocketAddr,
-    id: u16,
+    query: Query,
+    is_tcp: bool,
     sent_at: Instant,
     /// The part of a reply over TCP that has arrived.
     received: Vec<u8>,
 }
 
-/// The recent behaviour of one recursor.
-#[derive(Default)]
-struct Standing {
-    replied_at: Option<Instant>,
-    /// The time of the last failure, unless a reply has followed it.
-    failed_at: Option<Instant>,
-    logged_at: Option<Instant>,
+impl Attempt {
+    fn id(&self, cx: &ServerContext<'_>) -> u16 {
+        cx.settings.entropy.query_id(self.ticket)
+    }
+
+    fn send(&self, cx: &mut ServerContext<'_>) {
+        let Attempt { ticket, to, is_tcp, .. } = *self;
+        let mut bytes = self.query.with_id(self.id(cx));
+        if is_tcp {
+            bytes.splice(..0, (bytes.len() as u16).to_be_bytes());
+        }
+        cx.outputs.output(Output::AskRecursor { ticket, to, is_tcp, bytes });
+    }
+}
+
+fn patience(cx: &ServerContext<'_>) -> Duration {
+    PATIENCE.min(cx.settings.recursion.timeout)
 }
 
 /// The state machine that asks the recursors. Each method that can end a flight returns its waiters, which need a
 /// response.
 #[derive(Default)]
 pub(in crate::server) struct Recursors {
-    /// By ticket. All attempts have the same time limit, so the first one is due first.
-    attempts: BTreeMap<u64, Attempt>,
+    /// By the ticket of their first attempt.
+    flights: BTreeMap<u64, Flight>,
+    timers: Timers<u64>,
+    /// The flight of each open attempt, by its ticket.
+    tickets: BTreeMap<u64, u64>,
     last_ticket: u64,
     /// The queries that are not to be repeated yet, each after the end of its [`PAUSE`].
     paused: VecDeque<(Instant, (Purpose, Query))>,
-    standings: BTreeMap<SocketAddr, Standing>,
+    pub(super) standings: Standings,
     /// The gateways of the default routes, if they are known.
     pub(in crate::server) gateways: Option<Vec<IpAddr>>,
+    /// The machine's own addresses, if outsiders may appear under them.
+    pub(in crate::server) own_addresses: Vec<IpAddr>,
     refusal_logged_at: Option<Instant>,
 }
 
 impl Recursors {
     /// Returns the time at which to call [`Recursors::pop_due`].
     pub(super) fn next(&self) -> Option<Instant> {
-        self.attempts.first_key_value().map(|(_, attempt)| attempt.sent_at + ATTEMPT_LIMIT)
+        self.timers.next()
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.attempts.is_empty()
+        self.flights.is_empty()
     }
 
     /// Forgets past failures, which a reload may have mended. Flights take the new recursors for their next attempts.
     pub(in crate::server) fn on_reload(&mut self) {
         self.paused.clear();
-        self.standings.clear();
+        self.standings = Standings::default();
     }
 
     pub(super) fn forwards_for(&self, options: &RecursionOptions, client: IpAddr) -> bool {
-        options.forwards_for(client, self.gateways.as_deref())
+        options.forwards_for(client, self.gateways.as_deref()) && !self.is_own(options, client)
+    }
+
+    fn is_own(&self, options: &RecursionOptions, client: IpAddr) -> bool {
+        options.needs_gateways() && !client.is_loopback() && self.own_addresses.contains(&client)
     }
 
     /// Logs that a client is not served, if the operator has not chosen the networks and so may not expect that.
@@ -130,7 +164,13 @@ impl Recursors {
         let is_due = self.refusal_logged_at.is_none_or(|at| cx.now.since(at) >= REFUSAL_LOG_INTERVAL);
         if is_due && cx.settings.recursion.needs_gateways() {
             self.refusal_logged_at = Some(cx.now);
-            let why = "DNS forwards for a gateway or a public address only if dns.forward_for lists it";
+            let why = match self.is_own(&cx.settings.recursion, client) {
+                true => {
+                    "DNS forwards for this machine's own address only if dns.forward_for lists it, because outsiders \
+                     have that address behind a port forwarder; programs on the machine can ask 127.0.0.1"
+                }
+                false => "DNS forwards for a gateway or a public address only if dns.forward_for lists it",
+            };
             cx.outputs.log(Level::Warn, format!("{why}: remote_addr={client}"));
         }
     }
@@ -145,7 +185,7 @@ impl Recursors {
         while self.paused.pop_front_if(|(until, _)| *until <= cx.now).is_some() {}
         let (mut flights, mut waiting, mut equal) = (0, 0, None);
         let of_kind = |flight: &&mut Flight| (flight.key.0 == Purpose::Target) == (key.0 == Purpose::Target);
-        for flight in self.attempts.values_mut().map(|attempt| &mut attempt.flight).filter(of_kind) {
+        for flight in self.flights.values_mut().filter(of_kind) {
             (flights, waiting) = (flights + 1, waiting + flight.waiting.len());
             if flight.key == key {
                 equal = Some(flight);
@@ -158,36 +198,116 @@ impl Recursors {
         }
         if let Some(flight) = equal {
             flight.waiting.push(waiter);
+            // A long timeout must not keep a client's retry from a recursor that is back.
+            let is_idle =
+                cx.now.since(flight.began_at) >= key.0.limits().retry_for && cx.now.since(flight.sent_at) >= PATIENCE;
+            if is_idle && key.0 == Purpose::ForwardUdp {
+                flight.sent_at = cx.now;
+                flight.open.iter().for_each(|attempt| attempt.send(cx));
+            }
             return Vec::new();
         }
-        let (waiting, is_tcp) = (vec![waiter], key.0 == Purpose::ForwardTcp);
-        let flight = Flight { key, waiting, began_at: cx.now, tried: Vec::new(), is_tcp, has_timed_out: false };
-        self.advance(cx, flight, false)
+        let (waiting, tried, open) = (vec![waiter], Vec::new(), Vec::new());
+        self.advance(
+            cx,
+            self.last_ticket + 1,
+            Flight { key, waiting, began_at: cx.now, sent_at: cx.now, due: cx.now, tried, open },
+        )
     }
 
-    /// Begins the next attempt of a flight, or ends it. A recursor is asked again only if `may_repeat`.
-    fn advance(&mut self, cx: &mut ServerContext<'_>, mut flight: Flight, may_repeat: bool) -> Vec<Waiter> {
+    /// Sends the next query of a flight, or waits for the replies to its earlier ones, or ends it.
+    fn advance(&mut self, cx: &mut ServerContext<'_>, id: u64, mut flight: Flight) -> Vec<Waiter> {
+        let (now, options, is_draining) = (cx.now, &cx.settings.recursion, cx.shutdown.is_draining());
+        let may_send =
+            flight.tried.is_empty() || (now.since(flight.began_at) < flight.key.0.limits().retry_for && !is_draining);
         let tries = |to: &SocketAddr| flight.tried.iter().filter(|tried| *tried == to).count();
-        let candidates = cx.settings.recursion.recursors.iter().filter(|to| may_repeat || tries(to) == 0);
-        let next = candidates.min_by_key(|to| (tries(to), self.failed_at(cx.now, to)));
-        let has_time = cx.now.since(flight.began_at) < flight.key.0.limits().retry_for && !cx.shutdown.is_draining();
-        let Some(&to) = next.filter(|_| has_time || flight.tried.is_empty()) else {
-            if flight.has_timed_out {
-                self.paused.push_back((cx.now + PAUSE, flight.key));
-            }
-            return flight.waiting;
-        };
-        self.last_ticket += 1;
-        let (ticket, is_tcp) = (self.last_ticket, flight.is_tcp);
-        let id = cx.settings.entropy.query_id(ticket);
-        let mut bytes = flight.key.1.with_id(id);
-        if is_tcp {
-            bytes.splice(..0, (bytes.len() as u16).to_be_bytes());
+        let untried = options.recursors.iter().filter(|to| tries(to) == 0);
+        let next = untried.min_by_key(|to| self.standings.failed_at(now, to)).copied();
+        if let Some(to) = next.filter(|_| may_send) {
+            let (query, is_tcp) = (flight.key.1.clone(), flight.key.0 == Purpose::ForwardTcp);
+            return self.begin(cx, id, flight, (to, query, is_tcp));
         }
-        cx.outputs.output(Output::AskRecursor { ticket, to, is_tcp, bytes });
+        let latest = flight.began_at + flight.key.0.limits().wait_for;
+        let limits = flight.open.iter().map(|attempt| latest.min(attempt.sent_at + options.timeout));
+        let (ends_at, is_due) = (limits.max().filter(|at| *at > now && !is_draining), flight.due <= now);
+        let silent = flight.open.iter().filter(|attempt| !attempt.is_tcp).min_by_key(|attempt| tries(&attempt.to));
+        match (silent.filter(|_| is_due && may_send && flight.tried.len() < QUERIES_MAX), ends_at) {
+            (Some(attempt), _) => {
+                attempt.send(cx);
+                flight.tried.push(attempt.to);
+                (flight.sent_at, flight.due) = (now, now + patience(cx));
+            }
+            (None, _) if !is_due && !flight.open.is_empty() => {}
+            (None, Some(ends_at)) => flight.due = ends_at,
+            (None, None) => {
+                if !flight.open.is_empty() {
+                    self.paused.push_back((now + PAUSE, flight.key.clone()));
+                }
+                return self.end(cx, flight);
+            }
+        }
+        self.keep(id, flight)
+    }
+
+    /// Begins an attempt, with its recursor, its query, and whether it uses TCP.
+    fn begin(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        id: u64,
+        mut flight: Flight,
+        (to, query, is_tcp): (SocketAddr, Query, bool),
+    ) -> Vec<Waiter> {
+        if !flight.open.is_empty() && self.tickets.len() > self.flights.len() + LATE_ATTEMPTS_MAX {
+            self.give_up(cx, &flight.open.remove(0));
+        }
+        self.last_ticket += 1;
+        let attempt = Attempt { ticket: self.last_ticket, to, query, is_tcp, sent_at: cx.now, received: Vec::new() };
+        attempt.send(cx);
+        self.tickets.insert(attempt.ticket, id);
+        flight.open.push(attempt);
         flight.tried.push(to);
-        self.attempts.insert(ticket, Attempt { flight, to, id, sent_at: cx.now, received: Vec::new() });
+        (flight.sent_at, flight.due) = (cx.now, cx.now + patience(cx));
+        self.keep(id, flight)
+    }
+
+    fn keep(&mut self, id: u64, flight: Flight) -> Vec<Waiter> {
+        self.timers.set(flight.due, id);
+        self.flights.insert(id, flight);
         Vec::new()
+    }
+
+    fn end(&mut self, cx: &mut ServerContext<'_>, flight: Flight) -> Vec<Waiter> {
+        flight.open.iter().for_each(|attempt| self.give_up(cx, attempt));
+        flight.waiting
+    }
+
+    /// Closes an attempt that has had no reply. Its recursor has failed if it has had time for one.
+    fn give_up(&mut self, cx: &mut ServerContext<'_>, attempt: &Attempt) {
+        let is_late = cx.now.since(attempt.sent_at) >= patience(cx);
+        self.close(cx, attempt.ticket, if is_late { "timeout" } else { "overtaken" });
+        if is_late {
+            self.standings.on_failure(cx, (attempt.to, attempt.sent_at), Some(&attempt.query), "no reply in time");
+        }
+    }
+
+    fn close(&mut self, cx: &mut ServerContext<'_>, ticket: u64, outcome: &'static str) {
+        self.tickets.remove(&ticket);
+        cx.outputs.output(Output::CloseRecursor { ticket });
+        cx.outputs.metrics.count_labelled(Id::DnsRecursorQueries, outcome);
+    }
+
+    /// Closes an attempt. Returns it with its flight, which must be kept or ended.
+    fn take(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        ticket: u64,
+        outcome: &'static str,
+    ) -> Option<(u64, Flight, Attempt)> {
+        let (id, mut flight) = self.flights.remove_entry(self.tickets.get(&ticket)?)?;
+        self.timers.cancel(flight.due, id);
+        self.close(cx, ticket, outcome);
+        let attempt = flight.open.extract_if(.., |attempt| attempt.ticket == ticket).next()?;
+        Some((id, flight, attempt))
     }
 
     /// Handles a datagram, or some bytes of a connection. If they end a flight, also returns the reply for its waiters.
@@ -199,9 +319,10 @@ impl Recursors {
         mut bytes: &'a [u8],
         buffer: &'a mut Vec<u8>,
     ) -> (Vec<Waiter>, Option<Reply<'a>>) {
-        let Some(attempt) = self.attempts.get_mut(&ticket) else { return Default::default() };
-        let is_tcp = attempt.flight.is_tcp;
-        if is_tcp {
+        let flight = self.tickets.get(&ticket).and_then(|id| self.flights.get_mut(id));
+        let attempt = flight.and_then(|flight| flight.open.iter_mut().find(|attempt| attempt.ticket == ticket));
+        let Some(attempt) = attempt else { return Default::default() };
+        if attempt.is_tcp {
             attempt.received.extend_from_slice(bytes);
             let framed = attempt.received.split_first_chunk();
             let message = framed.and_then(|(length, rest)| rest.get(..usize::from(u16::from_be_bytes(*length))));
@@ -209,78 +330,54 @@ impl Recursors {
             buffer.extend_from_slice(message);
             bytes = buffer;
         }
-        let reply = match attempt.flight.key.1.match_reply(attempt.id, bytes) {
-            Some(reply) if reply.is_refusal() => return (self.on_error(cx, ticket, "it answers REFUSED"), None),
+        let reply = match attempt.query.match_reply(attempt.id(cx), bytes) {
             Some(reply) => reply,
-            None if is_tcp => return (self.on_error(cx, ticket, "its reply does not match the query"), None),
+            None if attempt.is_tcp => {
+                let fault = RecursorFault::Unreachable("its reply does not match the query".to_owned());
+                return (self.on_fault(cx, ticket, &fault), None);
+            }
             // A forged datagram must not keep the true reply from being read.
             None => return Default::default(),
         };
-        let outcome = if reply.is_failure() { "servfail" } else { "answered" };
-        let Some(Attempt { mut flight, to, .. }) = self.end_attempt(cx, ticket, outcome) else {
+        let refusal = reply.refusal();
+        let outcome = refusal.map_or(if reply.is_failure() { "servfail" } else { "answered" }, |_| "error");
+        let Some((id, flight, Attempt { to, query, is_tcp, sent_at, .. })) = self.take(cx, ticket, outcome) else {
             return Default::default();
         };
-        let standing = self.standings.entry(to).or_default();
-        (standing.replied_at, standing.failed_at) = (Some(cx.now), None);
-        if reply.is_failure() {
-            return (self.advance(cx, flight, false), None);
+        // A server that lacks EDNS answers FORMERR (RFC 6891, section 7).
+        if let Some(plain) = query.without_edns().filter(|_| reply.is_format_error()) {
+            return (self.begin(cx, id, flight, (to, plain, is_tcp)), None);
+        }
+        match refusal {
+            // Some recursors take no query of the type ANY, for example.
+            Some(_) if reply.is_unsupported() => {}
+            Some(error) => self.standings.on_failure(cx, (to, sent_at), Some(&query), error),
+            None => self.standings.on_reply(cx.now, to),
+        }
+        if refusal.is_some() || reply.is_failure() {
+            return (self.advance(cx, id, flight), None);
         }
         if reply.is_truncated() && flight.key.0 == Purpose::Target && !is_tcp {
-            flight.is_tcp = true;
-            flight.tried.pop();
-            return (self.advance(cx, flight, false), None);
+            return (self.begin(cx, id, flight, (to, query, true)), None);
         }
-        (flight.waiting, Some(reply))
+        (self.end(cx, flight), Some(reply))
     }
 
-    /// Ends an attempt whose recursor is unreachable or of no use.
-    pub(super) fn on_error(&mut self, cx: &mut ServerContext<'_>, ticket: u64, error: &str) -> Vec<Waiter> {
-        let Some(attempt) = self.end_attempt(cx, ticket, "error") else { return Vec::new() };
-        self.note_failure(cx, &attempt, error);
-        self.advance(cx, attempt.flight, false)
+    /// Ends an attempt whose socket has failed.
+    pub(super) fn on_fault(&mut self, cx: &mut ServerContext<'_>, ticket: u64, fault: &RecursorFault) -> Vec<Waiter> {
+        let outcome = if *fault == RecursorFault::NoSocket { "over_limit" } else { "error" };
+        let Some((id, flight, attempt)) = self.take(cx, ticket, outcome) else { return Vec::new() };
+        if let RecursorFault::Unreachable(error) = fault {
+            // A recursor that lacks TCP still resolves most names.
+            let query = attempt.is_tcp.then_some(&attempt.query);
+            self.standings.on_failure(cx, (attempt.to, attempt.sent_at), query, error);
+        }
+        self.advance(cx, id, flight)
     }
 
-    /// Ends an attempt whose time was up at `read_until`, if there is one.
+    /// Advances a flight whose time was up at `read_until`, if there is one.
     pub(super) fn pop_due(&mut self, cx: &mut ServerContext<'_>, read_until: Instant) -> Option<Vec<Waiter>> {
-        self.next().filter(|at| *at <= read_until)?;
-        let attempt = self.end_attempt(cx, *self.attempts.keys().next()?, "timeout")?;
-        self.note_failure(cx, &attempt, "no reply in time");
-        Some(self.advance(cx, Flight { has_timed_out: true, ..attempt.flight }, true))
-    }
-
-    fn end_attempt(&mut self, cx: &mut ServerContext<'_>, ticket: u64, outcome: &'static str) -> Option<Attempt> {
-        let attempt = self.attempts.remove(&ticket)?;
-        cx.outputs.output(Output::CloseRecursor { ticket });
-        cx.outputs.metrics.count_labelled(Id::DnsRecursorQueries, outcome);
-        Some(attempt)
-    }
-
-    fn note_failure(&mut self, cx: &mut ServerContext<'_>, Attempt { to, sent_at, .. }: &Attempt, error: &str) {
-        let standing = self.standings.entry(*to).or_default();
-        // If the recursor has answered another query meanwhile, the fault is with the name.
-        if standing.replied_at.is_some_and(|at| at > *sent_at) {
-            return;
-        }
-        standing.failed_at = Some(cx.now);
-        if standing.logged_at.is_none_or(|at| cx.now.since(at) >= REPORT_FOR) {
-            standing.logged_at = Some(cx.now);
-            cx.outputs.log(Level::Warn, format!("a DNS recursor does not answer: recursor={to} error=\"{error}\""));
-        }
-    }
-
-    /// Returns the time of a recursor's last failure, while that puts it behind the others.
-    fn failed_at(&self, now: Instant, recursor: &SocketAddr) -> Option<Instant> {
-        self.standings.get(recursor)?.failed_at.filter(|at| now.since(*at) < REPORT_FOR)
-    }
-
-    /// Returns the condition while recursors do not answer.
-    pub(super) fn condition(&self, now: Instant, options: &RecursionOptions) -> Option<Condition> {
-        let (severity, cause) = match options.recursors.iter().filter(|it| self.failed_at(now, it).is_some()).count() {
-            0 => return None,
-            failing if failing < options.recursors.len() => (Severity::Notice, "some DNS recursors do not answer"),
-            _ => (Severity::Degraded, "no DNS recursor answers, so names outside the zone do not resolve"),
-        };
-        let remedy = "check the servers of dns.recursors that the log names, and that none of them asks this process";
-        Some(Condition { name: "dns_recursors_failing", severity, cause: cause.into(), remedy: remedy.into() })
+        let (id, flight) = self.flights.remove_entry(&self.timers.pop_due(read_until)?.1)?;
+        Some(self.advance(cx, id, flight))
     }
 }

@@ -90,6 +90,7 @@ impl Port {
                         assert_eq!(bytes, framed(&message)[..2]);
                         bytes = message;
                     }
+                    self.open.retain(|sent| sent.ticket != ticket);
                     self.open.push(Sent { ticket, to: to.to_string(), is_tcp, bytes });
                     self.queries += 1;
                 }
@@ -135,13 +136,17 @@ impl Port {
         self.open[0].clone()
     }
 
+    fn fail(&mut self, fault: RecursorFault) {
+        self.feed(Input::FromRecursor { ticket: self.only_query().ticket, result: Err(fault) });
+    }
+
     fn deliver(&mut self, query: &Sent, bytes: &[u8]) {
         self.feed(Input::FromRecursor { ticket: query.ticket, result: Ok(bytes) });
     }
 
-    /// Replies to the only query, and returns its recursor.
+    /// Replies to the last query, and returns its recursor.
     fn reply(&mut self, code: Rcode, records: &[(&str, &str)]) -> String {
-        let query = self.only_query();
+        let query = self.open.last().unwrap().clone();
         let bytes = reply(&query, code, records);
         self.deliver(&query, &if query.is_tcp { framed(&bytes) } else { bytes });
         query.to
@@ -233,7 +238,7 @@ fn a_reply_that_is_too_large_for_udp_is_fetched_over_tcp() {
 
     port.feed(Input::Received { conn, bytes: &framed(&question("example.com", Rtype::A)) });
     port.deliver(&port.only_query(), &framed(&reply(&query, Rcode::NOERROR, &[])));
-    assert!(port.open.is_empty() && port.logged("does not match") == 1);
+    assert!(port.open.is_empty() && port.server.dns.is_idle());
 }
 
 #[test]
@@ -247,12 +252,18 @@ fn a_failing_recursor_is_reported_and_asked_last_for_a_while() {
     port.ask("a.example.org");
     port.wait(2 * SECOND);
     assert_eq!(port.reply(Rcode::NXDOMAIN, &[]), SECOND_RECURSOR);
-    assert_eq!((port.take(), port.severity()), (vec!["NXDOMAIN".to_owned()], Some(Severity::Notice)));
+    assert_eq!((port.take(), port.severity()), (vec!["NXDOMAIN".to_owned()], None));
 
-    port.ask("b.example.org");
-    assert_eq!(port.reply(Rcode::REFUSED, &[]), SECOND_RECURSOR);
-    port.feed(Input::FromRecursor { ticket: port.only_query().ticket, result: Err("refused".to_owned()) });
-    assert_eq!((port.take(), port.severity()), (vec!["SERVFAIL".to_owned()], Some(Severity::Degraded)));
+    for (name, severity) in [("b.example.org", Severity::Notice), ("c.example.org", Severity::Degraded)] {
+        port.ask(name);
+        for _ in 0..2 {
+            match port.only_query().to.as_str() {
+                FIRST => port.fail(RecursorFault::Unreachable("refused".to_owned())),
+                _ => drop(port.reply(Rcode::REFUSED, &[])),
+            }
+        }
+        assert_eq!((port.take(), port.severity()), (vec!["SERVFAIL".to_owned()], Some(severity)));
+    }
     assert_eq!([FIRST, SECOND_RECURSOR].map(|address| port.logged(&format!("recursor={address}"))), [1, 1]);
 
     port.wait(REPORT_FOR);
@@ -273,13 +284,113 @@ fn a_slow_name_does_not_count_against_a_recursor_that_answers_others() {
 }
 
 #[test]
+fn neither_one_bad_name_nor_a_lack_of_sockets_counts_against_a_recursor() {
+    let mut port = Port::new(&[FIRST]);
+    for kind in [Rtype::A, Rtype::AAAA] {
+        port.receive(LOCAL, &question("slow.example.org", kind));
+    }
+    port.wait(5 * SECOND);
+    port.ask("example.org");
+    port.fail(RecursorFault::NoSocket);
+    assert_eq!((port.take().len(), port.severity(), port.logged("does not answer")), (3, None, 0));
+    assert_eq!(port.logged("fails repeatedly for one name"), 1);
+    port.ask("other.example.org");
+    port.wait(5 * SECOND);
+    assert_eq!(port.severity(), Some(Severity::Degraded));
+}
+
+#[test]
+fn a_late_reply_counts_for_as_long_as_the_timeout_says() {
+    for (recursors, timeout, delay) in
+        [(&[FIRST][..], 2000, 1700), (&[FIRST, SECOND_RECURSOR], 2000, 1700), (&[FIRST], 9000, 8900)]
+    {
+        let mut port = Port::new(recursors);
+        port.server.settings.recursion.timeout = Duration::from_millis(timeout);
+        port.ask("example.org");
+        let first = port.only_query();
+        port.wait(Duration::from_millis(delay));
+        port.deliver(&first, &reply(&first, Rcode::NOERROR, &[]));
+        assert_eq!((port.take(), port.open.len(), port.severity()), (vec!["NOERROR".to_owned()], 0, None), "{delay}");
+    }
+    let mut port = Port::new(&[FIRST, SECOND_RECURSOR]);
+    port.server.settings.recursion.timeout = Duration::from_millis(200);
+    port.ask("example.org");
+    port.wait(Duration::from_millis(200));
+    assert_eq!(port.open[1].to, SECOND_RECURSOR);
+    port.wait(Duration::from_millis(400));
+    assert_eq!((port.queries, port.take()), (3, vec!["SERVFAIL".to_owned()]));
+}
+
+#[test]
+fn an_error_leads_to_the_next_recursor_at_once_and_formerr_to_a_query_without_edns() {
+    for code in [Rcode::NOTIMP, Rcode::FORMERR, Rcode::REFUSED, Rcode::SERVFAIL] {
+        for has_question in [true, false] {
+            let mut port = Port::new(&[FIRST, SECOND_RECURSOR]);
+            port.ask("example.org");
+            let query = port.only_query();
+            let mut error = reply(&query, code, &[]);
+            if !has_question {
+                error.splice(4.., [0; 8]);
+            }
+            port.deliver(&query, &error);
+            assert_eq!((&*port.reply(Rcode::NXDOMAIN, &[]), port.take()), (SECOND_RECURSOR, vec!["NXDOMAIN".into()]));
+        }
+    }
+    let mut port = Port::new(&[FIRST]);
+    port.ask_for_service_at("db.example.org", Rtype::A);
+    let has_edns = |port: &Port| Message::from_octets(port.only_query().bytes).unwrap().opt().is_some();
+    assert!(has_edns(&port));
+    port.reply(Rcode::FORMERR, &[]);
+    assert!(!has_edns(&port));
+    port.reply(Rcode::NOERROR, &[("db.example.org", "192.0.2.9")]);
+    assert!(port.take()[0].ends_with("192.0.2.9"));
+}
+
+#[test]
+fn a_kind_of_query_that_a_recursor_does_not_take_is_no_fault() {
+    let mut port = Port::new(&[FIRST]);
+    for name in ["a.example.org", "b.example.org"] {
+        port.ask(name);
+        port.reply(Rcode::NOTIMP, &[]);
+    }
+    assert_eq!(port.severity(), None);
+}
+
+#[test]
+fn a_long_timeout_holds_up_neither_a_retry_nor_an_alias() {
+    let mut port = Port::new(&[FIRST]);
+    port.server.settings.recursion.timeout = Duration::from_secs(10);
+    port.ask("example.org");
+    port.wait(Duration::from_secs(5));
+    (0..3).for_each(|_| port.ask("example.org"));
+    assert_eq!(port.queries, 4);
+    port.wait(Duration::from_secs(5));
+    assert_eq!(port.take(), ["SERVFAIL"; 4]);
+
+    port.ask_for_service_at("db.example.org", Rtype::A);
+    port.wait(Duration::from_secs(4));
+    assert_eq!(port.take().len(), 1);
+}
+
+#[test]
+fn the_log_names_the_machines_own_address_as_such() {
+    let mut port = Port::new(&[FIRST]);
+    let own_addresses = vec![[127, 0, 0, 1].into(), [10, 0, 0, 5].into()];
+    port.feed(Input::Process(ProcessStats { gateways: Some(Vec::new()), own_addresses, ..ProcessStats::default() }));
+    port.receive("10.0.0.5:4000", &question("example.org", Rtype::A));
+    port.ask("example.org");
+    assert_eq!((port.take(), port.queries), (vec!["REFUSED".to_owned()], 1));
+    assert_eq!([port.logged("own address only if dns.forward_for"), port.logged("gateway")], [1, 0]);
+}
+
+#[test]
 fn a_loop_ends_however_late_the_question_returns() {
     for delay in [0, 1, 2, 4] {
         let (mut port, mut returning) = (Port::new(&[FIRST]), Vec::new());
         port.ask("example.org");
         for second in 0..20 {
-            let new = port.open.iter().filter(|sent| sent.ticket > returning.len() as u64).cloned().collect::<Vec<_>>();
-            returning.extend(new.into_iter().map(|sent| (second + delay, sent.bytes)));
+            let new = port.open.last().filter(|_| port.queries > returning.len());
+            returning.extend(new.map(|sent| (second + delay, sent.bytes.clone())));
             returning.iter().filter(|(at, _)| *at == second).for_each(|(_, bytes)| port.receive(LOCAL, bytes));
             port.wait(SECOND);
             assert!(second < 4 || !port.responses.is_empty(), "{delay}");

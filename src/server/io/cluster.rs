@@ -3,8 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::metric::Metrics;
+use crate::base::secret::Token;
 use crate::consensus;
 use crate::state::State;
+use crate::wire::body::health::HealthCondition;
 use crate::wire::raft::{KeyFile, SecretFile};
 
 use super::Output;
@@ -122,4 +125,19 @@ pub enum ServerOrder {
     Join(String),
     /// Give up the vote, and run on until the stop.
     Leave,
+    /// Send a [`ServerReport`] with the metrics.
+    Report {
+        /// The number that the report repeats.
+        ticket: u64,
+        /// The token of the caller, which decides the services that the metrics name.
+        token: Token,
+    },
+}
+
+/// What a server tells the node agent in its process.
+#[derive(Clone, Debug)]
+pub struct ServerReport {
+    pub(crate) conditions: Vec<HealthCondition>,
+    /// The ticket of a [`ServerOrder::Report`], and the metrics that it has asked for.
+    pub(crate) metrics: Option<(u64, Box<Metrics>)>,
 }

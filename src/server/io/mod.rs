@@ -35,7 +35,7 @@ use crate::wire::http::HttpReply;
 use crate::wire::raft::KeyFile;
 
 pub use self::cluster::LEFT;
-pub(crate) use self::cluster::{ClusterFile, ClusterOutput, ServerOrder, cluster_id_of};
+pub(crate) use self::cluster::{ClusterFile, ClusterOutput, ServerOrder, ServerReport, cluster_id_of};
 pub(crate) use self::enrolment::RenewalErrorKind;
 pub(crate) use self::enrolment::{HeldCertificate, RenewalError, RenewalOrder, Renewed};
 pub(crate) use self::known_servers::KnownServers;
@@ -115,9 +115,11 @@ pub enum Input<'a> {
     FromRecursor {
         /// Ticket of the query.
         ticket: u64,
-        /// A datagram or the next bytes of the connection, or else an error message.
-        result: Result<&'a [u8], String>,
+        /// A datagram or the next bytes of the connection, or else the failure.
+        result: Result<&'a [u8], RecursorFault>,
     },
+    /// The server in this node agent's process has sent a report.
+    FromOwnServer(ServerReport),
     /// The peer has closed its sending half.
     Eof {
         /// The connection whose input has ended.
@@ -323,6 +325,15 @@ pub struct Reload {
     pub enrolment: Option<HeldCertificate>,
 }
 
+/// The failure of a query to a recursor.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RecursorFault {
+    /// This process has no socket to spare.
+    NoSocket,
+    /// The recursor cannot be reached, for this reason.
+    Unreachable(String),
+}
+
 /// Gauges of the process, sampled by the I/O layer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProcessStats {
@@ -358,6 +369,8 @@ pub struct ProcessStats {
     pub database: Option<(Duration, Duration)>,
     /// The gateways of the default routes; `None` if they are unknown, or if DNS does not need them.
     pub(crate) gateways: Option<Vec<IpAddr>>,
+    /// The machine's own addresses, if DNS needs them because outsiders may appear under them.
+    pub(crate) own_addresses: Vec<IpAddr>,
 }
 
 /// Facts about the TLS files in force. Times are in seconds since the Unix epoch.
@@ -518,6 +531,7 @@ pub enum Output {
         bytes: Vec<u8>,
     },
     /// Sends a query to a recursor from a new socket with a random port, which receives only from that recursor.
+    /// If the ticket has a socket already, the query is sent from that one again.
     /// Answered with any number of [`Input::FromRecursor`], until [`Output::CloseRecursor`].
     AskRecursor {
         /// Identifies the query.
@@ -595,6 +609,8 @@ pub enum Output {
     Leave,
     /// Passes an order to the server in this process, as [`Input::Order`].
     ToOwnServer(ServerOrder),
+    /// Passes a report to the node agent in this process, as [`Input::FromOwnServer`].
+    ToOwnAgent(ServerReport),
     /// Writes a line to the log.
     Log {
         /// Severity of the line.

@@ -89,6 +89,8 @@ pub struct Settings {
     pub recovery_token: Token,
     /// On an agent whose process also runs a server, that server's advertised address and the one at which it listens.
     pub own_server: Option<(String, std::net::SocketAddr)>,
+    /// Whether a node agent runs in this server's process.
+    pub has_own_agent: bool,
     /// Settings of a relay; `None` for a server.
     pub relay: Option<Relay>,
     /// The stored registrations, with which a node agent starts.
@@ -272,6 +274,7 @@ impl Settings {
             like_consul: config.like_consul,
             recovery_token: config.given.recovery.clone(),
             own_server: config.own_server.clone(),
+            has_own_agent: config.is_half && config.relay.is_none(),
             join: config.join.clone(),
             regions: config.regions.clone(),
             dead_server_after: config.dead_server_after,

@@ -277,7 +277,7 @@ impl Process {
             Output::Stop => self.follow_ups.push_back(Input::Stop),
             Output::Leave => self.follow_ups.push_back(Input::Leave),
             // A simulated agent has no server beside it.
-            Output::ToOwnServer(_) => {}
+            Output::ToOwnServer(_) | Output::ToOwnAgent(_) => {}
             Output::Reload | Output::ReloadServices(_) => cx.trace.step("reload", &[]),
             Output::Monitor(_) => cx.trace.step("monitor", &[]),
             Output::StopAccepting => {

@@ -67,9 +67,12 @@ fn validate_fails_for_a_misspelt_setting_and_warns_of_a_lost_one() {
     };
     let valid = validate("locality { zone = \"a\" }\nservice { name = \"web\" }");
     assert!(valid.status == Some(0) && valid.err.contains("locality"), "{valid:?}");
-    for (text, part) in
-        [("\nretry_jion = [\"a\"]", "consul.hcl:2"), ("acl { enable = true }", "acl.enable"), ("{", "line 1"), ("encrypt = \"!\"", "encrypt")]
-    {
+    for (text, part) in [
+        ("\nretry_jion = [\"a\"]", "consul.hcl:2"),
+        ("acl { enable = true }", "acl.enable"),
+        ("{", "line 1"),
+        ("encrypt = \"!\"", "encrypt"),
+    ] {
         let error = validate(text).failed(1);
         assert!(error.contains(part), "{error}");
     }

@@ -143,6 +143,20 @@ fn the_first_start_takes_the_token_for_dns_from_the_volume() {
 }
 
 #[test]
+fn a_name_that_the_token_may_not_read_does_not_exist() {
+    let dir = tempfile::tempdir().unwrap();
+    let (agent, root) = start_with_policy(own_address(), dir.path(), &[]);
+    let rules = "service \"web\" { policy = \"read\" } node_prefix \"\" { policy = \"read\" }";
+    root.request("PUT", "acl/policy", json!({ "Name": "web", "Rules": rules }).to_string());
+    let token = root.request("PUT", "acl/token", json!({ "Policies": [{ "Name": "web" }] }).to_string()).json();
+    assert_eq!((register(&root, "db", 2), register(&root, "web", 1)), (200, 200));
+    let body = json!({ "Token": token["SecretID"] }).to_string();
+    assert_eq!(root.request("PUT", "agent/token/default", body).status, 200);
+    until_dig(&agent, "web", Ok(vec![1]));
+    until_dig(&agent, "db", Err(3));
+}
+
+#[test]
 fn only_passing_keeps_an_instance_with_a_warning_out_of_dns() {
     let dir = tempfile::tempdir().unwrap();
     let agent = start(own_address(), dir.path(), &["-dev", "-hcl=dns_config { only_passing = true }"]);

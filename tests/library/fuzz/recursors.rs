@@ -7,7 +7,7 @@ use holdfast::internal::api::auth::identity::Signer;
 use holdfast::internal::api::var::encryption::{EncryptionKey, VariableCipher};
 use holdfast::internal::base::id::{ConnId, ReplicaId};
 use holdfast::internal::consensus::{LEASE_FOR_EVER, Membership, Notice};
-use holdfast::internal::server::io::{Input, Listener, Output};
+use holdfast::internal::server::io::{Input, Listener, Output, RecursorFault};
 use ring::rand::SystemRandom;
 use ring::signature::Ed25519KeyPair;
 
@@ -39,7 +39,7 @@ fn response_to(rig: &mut Rig, asked: &[u8], reply: &[u8]) -> Vec<u8> {
                 let length = (rest.len() as u16).wrapping_add(2).to_be_bytes();
                 let reply = [&length[..2 * usize::from(is_tcp)], id, rest].concat();
                 rig.input(Input::FromRecursor { ticket, result: Ok(&reply) });
-                rig.input(Input::FromRecursor { ticket, result: Err("closed".to_owned()) });
+                rig.input(Input::FromRecursor { ticket, result: Err(RecursorFault::NoSocket) });
             }
             Output::Datagram { bytes, .. } if rig.dns.is_empty() => return bytes,
             other => panic!("more than one response: {other:?}"),

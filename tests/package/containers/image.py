@@ -1,13 +1,15 @@
 """Checks the image itself: users, the init process, variables, mounts and holdfast's own commands."""
 
 import json
+import re
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from rig import IMAGE, SUBNET, api, attempt, cleaned_up, eventually, expect, has_leader, podman, same, step, stop
+from rig import IMAGE, SUBNET, api, attempt, cleaned_up, eventually, expect, has_leader, podman, request, same, step, stop
 
 HOST = f"{SUBNET}.5"
+ALERTS = Path(__file__).resolve().parents[3] / "packaging/prometheus/alerts.yml"
 SERVER = ["agent", "-server", "-bootstrap", "-client=0.0.0.0"]
 ON_BRIDGE = ["--network=test", f"--ip={HOST}"]
 
@@ -43,6 +45,7 @@ def default_command(_: Path) -> None:
     same("100:1000", shell("echo $(id -u consul):$(id -g consul)"))
     reaps_orphans()
     shell("test ! -e /etc/machine-id; wget -qO- http://localhost:8500/v1/status/leader")
+    shell("curl -fsS 'http://[::1]:8500/v1/status/leader'; nslookup consul.service.consul '[::1]:8600' | grep 127.0.0.1")
     shell("holdfast status; holdfast server health")
     # A profile wins over the container's agent.
     shell("! HOLDFAST_PROFILE=/absent holdfast status")
@@ -106,6 +109,58 @@ def variables(_: Path) -> None:
     expect(done.returncode != 0 and b"absent0" in done.stderr, done)
 
 
+def interfaces(_: Path) -> None:
+    """The address of another interface comes first, whose name only begins like the wanted one."""
+    links = "for n in 1.100:1 1:2; do ip link add eth${n%:*} type veth && ip address add 10.9.${n#*:}.1/24 dev eth${n%:*}; done"
+    names = ["--env=CONSUL_BIND_INTERFACE=eth1", "--env=CONSUL_CLIENT_INTERFACE=lo", "--cap-add=NET_ADMIN"]
+    script = f"{links}; ip link set eth1 up; exec docker-entrypoint.sh agent -server -bootstrap"
+    podman("run", "--detach", "--name=one", "--network=none", *names, "--entrypoint=sh", IMAGE, "-ec", script)
+    eventually(lambda: same('"10.9.2.1:8300"', shell("curl -fsS http://127.0.0.1:8500/v1/status/leader")))
+
+
+def config_map(folder: Path) -> None:
+    """The kubelet gives a ConfigMap this mode. Its check calls the programs that Consul's image has."""
+    script = "ip address && ping -c 1 127.0.0.1 && nc 127.0.0.1 8500 </dev/null && nslookup consul.service.consul 127.0.0.1:8600"
+    check = {"id": "tools", "name": "tools", "args": ["sh", "-c", script], "interval": "1s"}
+    (folder / "check.json").write_text(json.dumps({"enable_local_script_checks": True, "check": check}))
+    folder.chmod(0o2777)
+    for access, status, output in (("ro", "passing", "consul.service.consul"), ("rw", "critical", "chmod o-w")):
+        start(f"--volume={folder}:/consul/config:{access}", "--sysctl=net.ipv4.ping_group_range=0 65535", IMAGE)
+
+        def has_result(status: str = status, output: str = output) -> None:
+            result = api(HOST, "agent/checks")["tools"]
+            expect(result["Status"] == status and (status == "passing" or output in result["Output"]), result)
+
+        eventually(has_result)
+
+
+def firing_alerts(folder: Path) -> set[str]:
+    """Returns the shipped alerts that fire if the container's present metrics stay as they are for two hours."""
+    _, text = request(f"{HOST}:8500", "/v1/agent/metrics?format=prometheus")
+    series = []
+    for line in ["up 1", *text.decode().splitlines()]:
+        if not line.startswith("#"):
+            name, value = line.rsplit(" ", 1)
+            name, _, labels = name.rstrip("}").partition("{")
+            series.append({"series": f'{name}{{job="holdfast",instance="one",{labels}}}', "values": f"{value}+0x120"})
+    # The tool lists what it has got instead of the expected nothing.
+    query = {"expr": 'ALERTS{alertstate="firing"}', "eval_time": "2h", "exp_samples": []}
+    test = {"rule_files": [str(ALERTS)], "tests": [{"interval": "1m", "input_series": series, "promql_expr_test": [query]}]}
+    (folder / "test.json").write_text(json.dumps(test))
+    done = attempt("promtool", "test", "rules", str(folder / "test.json"))
+    found = set(re.findall(r'alertname="(\w+)"', (done.stdout + done.stderr).decode()))
+    expect(bool(found) == (done.returncode != 0), done)
+    return found
+
+
+def alerts(folder: Path) -> None:
+    start("--tmpfs=/consul/data:size=400m,mode=1777", IMAGE, *SERVER)
+    eventually(lambda: same(set(), firing_alerts(folder) - {"HoldfastDiskFills"}))
+    shell("! head -c 400m /dev/zero >/consul/data/filler")
+    wanted = {"HoldfastNoWrites", "HoldfastDiskShort", "HoldfastDiskFills"}
+    eventually(lambda: same(wanted, firing_alerts(folder) & (wanted | {"HoldfastNoLeader"})))
+
+
 def reload(folder: Path) -> None:
     start(f"--volume={folder}:/consul/config", IMAGE)
     (folder / "web.hcl").write_text('service { name = "web" }\n')
@@ -151,6 +206,9 @@ CHECKS: dict[str, Callable[[Path], None]] = {
     "another user": other_user,
     "a read-only root and configuration": read_only,
     "Consul's variables": variables,
+    "the variables name exactly one interface": interfaces,
+    "a check from a ConfigMap runs the programs of Consul's image": config_map,
+    "the shipped alerts fit a server's metrics": alerts,
     "SIGHUP reloads": reload,
     "no start with empty keys beside Consul's Raft data": beside_consul,
     "containers on the host's network": shared_network,

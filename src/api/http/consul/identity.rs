@@ -120,7 +120,8 @@ impl ConsulRequest<'_> {
         let (agent, name) = (&self.info.agent, self.info.agent.node_name());
         let (id, datacenter, is_server) = (agent.id(), &agent.datacenter, agent.is_server());
         // Only a server knows who may read the metadata, and probes must not wait for one.
-        let node = agent.node.as_ref().filter(|node| !node.meta.is_empty() && (agent.lacks_acls || !agent.lacks_servers));
+        let node =
+            agent.node.as_ref().filter(|node| !node.meta.is_empty() && (agent.lacks_acls || !agent.lacks_servers));
         let meta = node.map_or_else(|| json!({}), |node| json!(node.meta));
         let json = json!({
             "Meta": meta, "Coord": null, "xDS": null,

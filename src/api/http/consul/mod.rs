@@ -82,10 +82,14 @@ pub(super) fn plan(request: &HttpRequest, info: &HttpInfo, reads_body: bool) -> 
         ("status", "leader" | "peers") => {
             ask.check_datacenter()?;
             // The health checks of containers call these routes before there is a leader, and Consul answers at once.
+            if info.agent.is_open && info.agent.lacks_servers && !info.agent.is_beside_server {
+                return Err(refusal(500, "No known Consul servers"));
+            }
             let is_stale = info.agent.is_open && request.query.is_empty();
             let stale = is_stale.then(|| HttpRequest { query: "stale".to_owned(), ..request.clone() });
             super::planned(stale.as_ref().unwrap_or(request), info, false, reads_body)
         }
+        _ if matches!(&*request.path, "/livez" | "/readyz") => super::planned(request, info, false, reads_body),
         _ => Err(ask.not_served()),
     }
 }

@@ -12,6 +12,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::api::answer::query_meta;
 use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_selection, body, coded};
 use crate::api::auth::access::{Authorization, consul_access};
 use crate::api::list::filter::Filter;
@@ -26,6 +27,7 @@ use crate::state::acl::rules::Acl;
 use crate::state::node::Node;
 use crate::state::service::{Instance, Service, service_key};
 use crate::state::table::SpanRows;
+use crate::wire::body::catalog::Endpoints;
 use crate::wire::body::catalog::{CatalogRequest, SERVERS_SERVICE, UNCHANGED, VERSION, view};
 use crate::wire::body::query::QueryMeta;
 use crate::wire::body::registration::{AgentServiceRequest, ServiceRights, action};
@@ -93,7 +95,15 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let (access, namespace) =
         (consul_access(&args.query.auth_token, state, ctx)?, ctx.server.consul_namespace.as_str());
     let view = view::base(&args.view);
-    access.require(may_ask(&access.acl, view, &args.name, state, ctx))?;
+    let may_ask = may_ask(&access.acl, view, &args.name, state, ctx);
+    // As in Consul, a name that a valid token of Consul's may not read does not exist.
+    if !may_ask && view != view::ALIAS && access.has_consul_token(state) {
+        return Ok(reply(1, &dated(query_meta(ctx, state.services_index().0), request, ctx)?, |e| {
+            e.str(Endpoints::FIELD);
+            e.array(0);
+        }));
+    }
+    access.require(may_ask)?;
     check_tags(&args.tags).map_err(|why| coded(400, why))?;
     if args.datacenter.len() > DATACENTER_BYTES_MAX {
         return Err(coded(400, format_args!("the datacenter's name has over {DATACENTER_BYTES_MAX} bytes")));

@@ -173,6 +173,9 @@ fn force_leave(line: &Line, _: &mut Streams<'_>) -> Ended {
 }
 
 fn reload(line: &Line, streams: &mut Streams<'_>) -> Ended {
-    Agent::of(line)?.send("Error reloading", "PUT", "agent/reload", &[])?;
+    let answer = Agent::of(line)?.send("Error reloading", "PUT", "agent/reload", &[])?;
+    if let Some(why) = serde_json::from_slice::<Value>(&answer).unwrap_or_default()["Unread"].as_str() {
+        return Err(Failure::Other(format!("Error reloading: {}; the other files are reloaded", output::clean(why))));
+    }
     streams.done("Configuration reload triggered")
 }

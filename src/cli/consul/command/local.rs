@@ -55,7 +55,9 @@ fn validate(line: &Line, streams: &mut Streams<'_>) -> Ended {
     let sources = ConsulSources { paths, reads_any_name, texts: Vec::new() };
     let (files, skipped) = services_dir::list_sources(&sources).map_err(invalid)?;
     if files.is_empty() && !skipped.is_empty() {
-        return Err(invalid("no file was read: their names must end with .hcl or .json, or give -config-format".to_owned()));
+        return Err(invalid(
+            "no file was read: their names must end with .hcl or .json, or give -config-format".to_owned(),
+        ));
     }
     // A container cannot start with these, while a machine may not read them at all.
     let (mut all, in_container) = (findings(&files), ConsulSettings::read_all(Mode::Agent, &files).findings);
@@ -68,8 +70,7 @@ fn validate(line: &Line, streams: &mut Streams<'_>) -> Ended {
         output::clean(&Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join(": "))
     };
     let is_fault = |it: &Finding| it.verdict == Verdict::Refused || it.detail == UNKNOWN_NAME;
-    let (faults, losses): (Vec<_>, Vec<_>) =
-        all.into_iter().filter(|it| it.verdict.is_loss()).partition(is_fault);
+    let (faults, losses): (Vec<_>, Vec<_>) = all.into_iter().filter(|it| it.verdict.is_loss()).partition(is_fault);
     if !faults.is_empty() {
         return Err(invalid(Vec::from_iter(faults.iter().map(describe)).join("\n")));
     }

@@ -50,11 +50,11 @@ fn take_node_address(advertise: &mut Option<String>) -> Option<IpAddr> {
 }
 
 /// Returns the settings for Consul's recursors. If Consul has none, those of an editor or of `--resolver` stay.
-fn recursion(of_consul: &[SocketAddr], present: &RecursionOptions, is_edited: bool) -> RecursionOptions {
-    if of_consul.is_empty() && (is_edited || present.is_for_targets_only()) {
+fn recursion(of_consul: &RecursionOptions, present: &RecursionOptions, is_edited: bool) -> RecursionOptions {
+    if of_consul.recursors.is_empty() && (is_edited || present.is_for_targets_only()) {
         return present.clone();
     }
-    RecursionOptions { recursors: of_consul.to_vec(), forward_for: present.forward_for.clone().filter(|_| is_edited) }
+    RecursionOptions { forward_for: present.forward_for.clone().filter(|_| is_edited), ..of_consul.clone() }
 }
 
 impl TakeOver {
@@ -178,7 +178,7 @@ impl TakeOver {
         plan.agent = AgentSettings {
             datacenter: consul.datacenter.clone().unwrap_or_else(|| DEFAULT_DATACENTER.to_owned()),
             zone: consul.zone.clone(),
-            recursion: recursion(&consul.recursors, &plan.agent.recursion, machine.is_edited()),
+            recursion: recursion(&consul.recursion, &plan.agent.recursion, machine.is_edited()),
             address: if is_routed && !machine.is_edited() { None } else { consul.address.or(plan.agent.address) },
             meta: consul.meta.clone(),
             services_dir: Some(self.dir.clone()),
@@ -248,12 +248,13 @@ mod tests {
     #[test]
     fn consuls_recursors_forward_and_those_of_the_resolver_option_stay_without_them() {
         let [local, consuls] = [[127, 0, 0, 1], [10, 0, 0, 2]].map(|ip| vec![SocketAddr::from((ip, 53))]);
-        let of_resolver = RecursionOptions { recursors: local, forward_for: Some(Vec::new()) };
-        let forwarding = RecursionOptions { recursors: consuls.clone(), forward_for: None };
-        assert_eq!(recursion(&[], &of_resolver, false), of_resolver);
-        assert_eq!(recursion(&consuls, &of_resolver, false), forwarding);
-        assert_eq!(recursion(&consuls, &of_resolver, true).forward_for, of_resolver.forward_for);
-        assert_eq!(recursion(&[], &forwarding, false), RecursionOptions::default());
-        assert_eq!(recursion(&[], &forwarding, true), forwarding);
+        let of_resolver = RecursionOptions { recursors: local, forward_for: Some(Vec::new()), ..Default::default() };
+        let forwarding = RecursionOptions { recursors: consuls, ..Default::default() };
+        let none = RecursionOptions::default();
+        assert_eq!(recursion(&none, &of_resolver, false), of_resolver);
+        assert_eq!(recursion(&forwarding, &of_resolver, false), forwarding);
+        assert_eq!(recursion(&forwarding, &of_resolver, true).forward_for, of_resolver.forward_for);
+        assert_eq!(recursion(&none, &forwarding, false), RecursionOptions::default());
+        assert_eq!(recursion(&none, &forwarding, true), forwarding);
     }
 }

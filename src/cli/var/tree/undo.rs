@@ -50,9 +50,9 @@ pub(in crate::cli::var) fn command_for(namespace: &str, prefix: &str, version: u
     command(&format!("undo --recursive --version {version}"), namespace, if prefix.is_empty() { "/" } else { prefix })
 }
 
-/// Tells the way back before a run of `total` writes begins, if that takes long enough to be interrupted.
+/// Tells the way back before a run of `total` writes begins, if somebody at a terminal has time to interrupt it.
 pub(in crate::cli::var) fn announce(report: &mut Report<'_>, total: u64, command: &str) {
-    if total > BRIEF_WRITES {
+    if total > BRIEF_WRITES && report.progress.is_shown() {
         report.progress.suspend(|| log_line(&format!("if you interrupt this, {command} undoes it")));
     }
 }
@@ -124,8 +124,11 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Un
     if let Some(before) = before {
         report.remark(&format!("To take this back, run {}", command_for(namespace, &tree.prefix, before)));
     }
-    let more =
-        [("version", Value::from(version)), ("complete", incomplete.is_empty().into()), ("undo_version", before.into())];
+    let more = [
+        ("version", Value::from(version)),
+        ("complete", incomplete.is_empty().into()),
+        ("undo_version", before.into()),
+    ];
     report.end(&summary, &Vec::from_iter(counts.map(|(name, count)| (name, count.into())).into_iter().chain(more)))?;
     if plan.is_empty() {
         namespace::warn_if_unknown(context, namespace);

@@ -125,7 +125,8 @@ impl Translator<'_> {
             ("dns.domain", quoted(&agent.zone.domain)),
             ("dns.ttl", format!("{}s", agent.zone.ttl_seconds)),
             ("dns.truncate", agent.zone.truncates.to_string()),
-            ("dns.recursors", list(&agent.recursors)),
+            ("dns.recursors", list(&agent.recursion.recursors)),
+            ("dns.recursor_timeout", format!("{}ms", agent.recursion.timeout.as_millis())),
             ("node.allow_commands", agent.allows_commands.to_string()),
             // Container runtimes kill a process 10 seconds after they have asked it to stop.
             ("rpc.drain_timeout", "2s".to_owned()),

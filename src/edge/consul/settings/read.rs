@@ -61,7 +61,7 @@ pub(in crate::edge::consul) struct Reader {
     values: BTreeMap<String, Given>,
     /// The items of the settings that are lists.
     items: Vec<Given>,
-    interfaces: Vec<InterfaceAddress>,
+    pub(super) interfaces: Vec<InterfaceAddress>,
     losses: Vec<Finding>,
 }
 

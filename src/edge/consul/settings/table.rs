@@ -287,7 +287,7 @@ pub(in crate::edge::consul) static TABLE: &[Setting] = &[
     row("dns_config.enable_truncate", Flag, (Taken, "dns.truncate")),
     row("dns_config.only_passing", Flag, (Taken, "dns.only_passing")),
     row("dns_config.a_record_limit", Text, (Changed, "an answer has as many records as fit")),
-    row("dns_config.recursor_timeout", Text, (Changed, "each recursor has 1.5 seconds to answer")),
+    row("dns_config.recursor_timeout", Text, (Taken, "dns.recursor_timeout")),
     row("dns_config.recursor_strategy", Text, (Changed, "recursors are asked in their order")).off(&["sequential"]),
     row("dns_config.allow_stale", Flag, TUNES_CONSUL),
     row("dns_config.max_stale", Text, TUNES_CONSUL),

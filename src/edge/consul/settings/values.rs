@@ -1,7 +1,7 @@
 //! Converts the values of Consul's settings, and applies Consul's defaults.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::access::Acls;
 use super::process::Process;
 use super::read::{Finding, Given, Reader};
 use super::table::{Mode, Verdict};
-use crate::base::service::recursion::{RECURSORS_MAX, parse_recursor};
+use crate::base::service::recursion::{RECURSORS_MAX, RecursionOptions, TIMEOUTS, parse_recursor};
 use crate::base::service::zone::{ZoneOptions, parse_domain};
 use crate::base::time::parse_go_duration;
 use crate::config::consul::{ConsulTls, parse_ip};
@@ -30,7 +30,7 @@ pub(crate) struct ConsulSettings {
     pub(crate) datacenter: Option<String>,
     pub(crate) meta: BTreeMap<String, String>,
     pub(crate) zone: ZoneOptions,
-    pub(crate) recursors: Vec<SocketAddr>,
+    pub(crate) recursion: RecursionOptions,
     /// The address that the agent advertises, if the files name one.
     pub(crate) address: Option<IpAddr>,
     /// Whether they have a setting for it, if only with a wildcard.
@@ -135,7 +135,11 @@ impl Reader {
                 truncates: self.is_on("dns_config.enable_truncate"),
                 is_only_passing: self.is_on("dns_config.only_passing"),
             },
-            recursors: self.recursors(),
+            recursion: RecursionOptions {
+                recursors: self.recursors(),
+                timeout: self.recursor_timeout(),
+                forward_for: None,
+            },
             address: self.address(address_path).filter(|ip| !ip.is_unspecified()),
             names_address: self.get(address_path).is_some(),
             has_address_template: self.get(address_path).is_some_and(|given| given.text.contains("{{")),
@@ -178,6 +182,16 @@ impl Reader {
         u32::try_from(ttl).unwrap_or(0)
     }
 
+    fn recursor_timeout(&mut self) -> Duration {
+        let default = RecursionOptions::default().timeout;
+        let Some(given) = self.get("dns_config.recursor_timeout") else { return default };
+        let wanted = parse_go_duration(&given.text).filter(|time| !time.is_zero()).unwrap_or(default);
+        if !TIMEOUTS.contains(&wanted) || parse_go_duration(&given.text).is_none() {
+            self.lose(&given, Verdict::Changed, "a recursor has from 0.1 to 30 seconds to answer");
+        }
+        wanted.clamp(*TIMEOUTS.start(), *TIMEOUTS.end())
+    }
+
     fn recursors(&mut self) -> Vec<SocketAddr> {
         let mut found = Vec::new();
         for given in &self.all("recursors") {
@@ -214,7 +228,11 @@ impl Reader {
         };
         let mut found = Listeners::default();
         for word in self.evaluated(&given, Verdict::Refused).unwrap_or_default().split_whitespace() {
-            match parse_ip(word).map(|ip| SocketAddr::new(ip, port)) {
+            // Go serves both families at either wildcard.
+            let has_ipv6 = self.interfaces.iter().any(|one| one.address.is_ipv6());
+            let ip = parse_ip(word)
+                .map(|ip| if ip.is_unspecified() && has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { ip });
+            match ip.map(|ip| SocketAddr::new(ip, port)) {
                 Some(address) if found.addresses.contains(&address) => {}
                 Some(address) => found.addresses.push(address),
                 None if word.starts_with("unix://") => {

@@ -29,7 +29,7 @@ fn dev_is_one_open_server_on_loopback_with_the_page() {
     assert_eq!((config.bootstrap_expect, &config.data_dir, like.admit), (1, &None, Admit::All));
     assert!(like.is_open && like.has_ui && !config.acl_enabled);
     let addresses = (config.listen_rpc, config.consul_addresses(), config.dns_addresses());
-    assert_eq!(format!("{addresses:?}"), "(127.0.0.1:8300, [0.0.0.0:8500], [0.0.0.0:8600])");
+    assert_eq!(format!("{addresses:?}"), "(127.0.0.1:8300, [[::]:8500], [[::]:8600])");
 }
 
 #[test]

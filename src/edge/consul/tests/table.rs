@@ -38,7 +38,7 @@ fn sample(row: &Setting) -> (&'static str, String) {
         "encrypt" => ("YSBnb3NzaXAga2V5IGZvciB0aGVzZSB0ZXN0cyAzMmI=", String::new()),
         "log_level" => ("debug", String::new()),
         path if path.contains("addr") || ["retry_join", "recursors"].contains(&path) => ("10.0.0.9", String::new()),
-        path if path.ends_with("_time") || path.contains("ttl") => ("9s", String::new()),
+        path if path.ends_with("_time") || path.ends_with("_timeout") || path.contains("ttl") => ("9s", String::new()),
         path if path.starts_with("limits.") => ("600000", String::new()),
         path if path.starts_with("ports.") => ("9", String::new()),
         _ if row.kind == Kind::Flag => ("true", String::new()),
@@ -68,7 +68,7 @@ fn result(mode: Mode, texts: &[&str]) -> String {
     let it = read(mode, texts);
     let acls = (it.acls.are_on(), it.acls.denies, it.acls.persists_tokens, &it.acls.local.default, &it.acls.local.dns);
     let node = (&it.name, &it.datacenter, &it.meta, &it.address, &it.data_dir, it.allows_commands, it.is_server);
-    format!("{acls:?} {node:?} {:?}", (&it.zone, &it.recursors, &it.http, &it.dns, &it.https, &it.tls))
+    format!("{acls:?} {node:?} {:?}", (&it.zone, &it.recursion, &it.http, &it.dns, &it.https, &it.tls))
 }
 
 #[test]

@@ -27,6 +27,13 @@ fn the_usual_templates_find_their_addresses() {
             "9.9.9.5",
         ),
         (r#"{{ GetAllInterfaces | include "rfc" "1918" | offset -1 | attr "name" }}"#, "eth0"),
+        (r#"{{ . | include "address" "\\.5/24$" | attr "address" }}"#, "10.0.0.5"),
+        (r#"{{ . | include "network" "10.0.0.0/28" | attr "address" }}"#, ""),
+        (r#"{{ . | include "network" "9.0.0.0/8|10.0.0.0/8" | join "address" " " }}"#, "9.9.9.5 10.0.0.5"),
+        (r#"{{ . | exclude "network" "127.0.0.0/8|172.16.0.0/12" | offset 5 | attr "address" }}"#, "127.0.0.1"),
+        (r#"{{ . | include "rfc" "1122" | attr "address" }}"#, "127.0.0.1"),
+        (r#"{{ . | include "name" "docker" | math "network" "-2" | attr "address" }}"#, "172.17.255.254"),
+        (r#"{{ . | include "name" "eth1" | attr "first_usable" -}} :53"#, "9.9.9.1:53"),
     ] {
         assert_eq!(evaluate(template, &interfaces()).as_deref(), Ok(wanted), "{template}");
     }
@@ -40,6 +47,7 @@ fn other_templates_are_refused() {
         "{{ GetInterfaceIP \"eth0 }}",
         "{{ GetAllInterfaces }}",
         "{{ GetPrivateIP | limit 1 }}",
+        r#"{{ GetAllInterfaces | offset 7 | attr "address" }}"#,
         "{{ with $all := GetAllInterfaces }}",
         r#"{{ GetAllInterfaces | include "colour" "red" | attr "address" }}"#,
     ] {

@@ -38,10 +38,10 @@ fn a_later_file_wins_and_blocks_are_merged() {
 #[test]
 fn the_recursors_of_all_files_add_up() {
     let settings = read(&["recursors = [\"10.0.0.2\", \"[::2]:54\"]", r#"{"Recursor": "10.0.0.3"}"#, "recursors = []"]);
-    assert_eq!(format!("{:?}", settings.recursors), "[10.0.0.2:53, [::2]:54, 10.0.0.3:53]");
+    assert_eq!(format!("{:?}", settings.recursion.recursors), "[10.0.0.2:53, [::2]:54, 10.0.0.3:53]");
     let many: Vec<String> = (1..20).map(|nth| format!("10.0.0.{}", nth / 2)).collect();
     let settings = read(&[&format!("recursors = {many:?}")]);
-    assert_eq!((settings.recursors.len(), settings.losses().count()), (RECURSORS_MAX, 1));
+    assert_eq!((settings.recursion.recursors.len(), settings.losses().count()), (RECURSORS_MAX, 1));
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn each_value_that_does_not_carry_over_is_named_once_and_never_shown() {
         ("domain = \"hunter2..\"", "domain", true),
         ("node_meta { a = \"hunter2\\n\" }", "node_meta.a", false),
         ("recursors = [\"10.0.0.2\", \"hunter2.example.org\"]", "recursors", false),
-        ("dns_config { recursor_timeout = \"9s\" }", "dns_config.recursor_timeout", false),
+        ("dns_config { recursor_timeout = \"9m\" }", "dns_config.recursor_timeout", false),
         ("dns_config { service_ttl { \"*\" = \"9s\" db = \"0s\" } }", "dns_config.service_ttl.*", false),
         ("dns_config { service_ttl { db = \"9s\" } }", "dns_config.service_ttl.db", false),
         ("encrypt = \"hunter2\" ports {", "the file", true),

@@ -202,6 +202,7 @@ impl RigParts {
             backups: None,
             post: inbox,
             own_server: None,
+            own_agent: None,
         };
         let channels =
             Channels { told: messages, notices: crossbeam_channel::never(), log_lines: crossbeam_channel::never() };

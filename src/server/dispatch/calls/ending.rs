@@ -9,7 +9,7 @@ use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::budget::replies::SharedReply;
-use crate::server::calls::http::Scraper;
+use crate::server::calls::http::{Scrape, Scraper};
 use crate::server::calls::jobs::JobOwner;
 use crate::server::calls::{accounting, audit, reply};
 use crate::server::context::{Next, context};
@@ -100,8 +100,8 @@ impl Server {
                     let query = if let Phase::Active(active) = &call.phase { Some(&active.query) } else { parked };
                     let token = query.and_then(|query| text_at(&query.body, &["AuthToken"])).unwrap_or_default();
                     let scraper = Scraper { token: token.to_owned(), is_local: call.caller().peer.ip().is_loopback() };
-                    let metrics = self.scrape(now, prometheus, view.pretty, &scraper);
-                    return self.stream_context(now).1.http_send(conn, metrics, view.gzip);
+                    let scrape = Scrape { prometheus, pretty: view.pretty, gzip: view.gzip, is_counted: true, scraper };
+                    return self.scrape(now, conn, scrape);
                 }
                 if let Rendering::Consul(ConsulRendering::Logout) = view.kind
                     && let (ReplyResult::Body(_), Phase::Active(active)) = (result, &call.phase)

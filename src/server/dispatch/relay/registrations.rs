@@ -64,7 +64,8 @@ impl Server {
             Ok(mut request) => {
                 if request.action == action::READ_SERVICE {
                     let requested = Duration::from_nanos(u64::try_from(request.query.max_query_time).unwrap_or(0));
-                    let wait = if self.shutdown.is_draining() { Duration::ZERO } else { self.settings.query_time(requested) };
+                    let wait =
+                        if self.shutdown.is_draining() { Duration::ZERO } else { self.settings.query_time(requested) };
                     request.query.max_query_time = i64::try_from(wait.as_nanos()).unwrap_or(i64::MAX);
                 }
                 relay.agent.changes.on_call(now, id, request, peer);
@@ -88,7 +89,8 @@ impl Server {
         let asked = text_at(&active.query.body, &["Op"]).unwrap_or_default();
         if asked == action::READ_SELF {
             let rights = if let ReplyResult::Body(body) = result { ServiceRights::from_bytes(body).ok() } else { None };
-            let mut json: Value = serde_json::from_str(text_at(&active.query.body, &["Note"]).unwrap_or_default()).unwrap_or_default();
+            let mut json: Value =
+                serde_json::from_str(text_at(&active.query.body, &["Note"]).unwrap_or_default()).unwrap_or_default();
             if !rights.is_some_and(|rights| rights.reads_agent || rights.reads_node) {
                 json["Meta"] = json!({});
             }

@@ -2,7 +2,7 @@
 //! start, so it cannot be forced.
 
 use crate::api::memory::{ROW_OVERHEAD_BYTES, data_bytes};
-use crate::server::budget::history::least_room;
+use crate::api::portions;
 use crate::state::State;
 use crate::state::snapshot::summary::Summary;
 
@@ -12,6 +12,14 @@ const USABLE_SIXTEENTHS: u64 = 13;
 pub(in crate::server) const OWN_COPIES: u64 = 3;
 /// Size of a removed variable's fence in a snapshot, with the longest path, in bytes.
 const FENCE_BYTES: u64 = 144;
+
+/// The history's room in a shortage, in bytes. It holds the largest variable, or some thousand small versions.
+pub(in crate::server) const LEAST_HISTORY_BYTES: u64 = 1 << 20;
+
+/// Returns the memory that the history does not give back, in bytes.
+pub(in crate::server) fn least_history(memory_bytes: usize) -> u64 {
+    LEAST_HISTORY_BYTES.min(portions::SMALL_HISTORY.of(memory_bytes) as u64 / 4)
+}
 
 /// Returns the part of a `limits.memory` that the current data and a restore may take together.
 pub(in crate::server) fn usable_bytes(memory_bytes: usize) -> u64 {
@@ -50,7 +58,7 @@ impl Room {
 
     /// Returns what the current state leaves of the usable part of a server's `memory_bytes`, once its history has yielded.
     pub(in crate::server) fn beside(state: &State, (memory_bytes, server): (usize, &str)) -> Room {
-        let current_bytes = data_bytes(state) as u64 + state.history_bytes().min(least_room(memory_bytes));
+        let current_bytes = data_bytes(state) as u64 + state.history_bytes().min(least_history(memory_bytes));
         let bytes = usable_bytes(memory_bytes).saturating_sub(current_bytes);
         Room { bytes, current_bytes, server: server.to_owned() }
     }

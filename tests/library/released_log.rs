@@ -43,7 +43,6 @@ const RELEASES: &[(&str, u64)] = &[
     ("command-104", 104),
     ("command-105", 105),
     ("command-108", 108),
-    ("command-109", 109),
     ("command-111", 111),
 ];
 

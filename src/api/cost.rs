@@ -112,6 +112,7 @@ pub(super) fn kv_read(body: &[u8], state: &State) -> bool {
 pub(super) fn kv_list(body: &[u8], state: &State) -> bool {
     is_small_prefix(text_at(body, &["Prefix"]).unwrap_or_default(), state)
         && text_at(body, &["Redirect", "Key"]).is_none_or(|prefix| is_small_prefix(prefix, state))
+        && !has_filter(body)
 }
 
 fn is_small_prefix(prefix: &str, state: &State) -> bool {

@@ -212,6 +212,8 @@ wire_structs! {
         roles: Vec<String> = "Roles",
         /// Whether the leader revokes the token's machines once they have vanished.
         is_ephemeral: bool = "Ephemeral",
+        /// What that policy lets an agent change, in words.
+        agent_may: Vec<String> = "AgentMay",
     }
     /// Reply of Holdfast.JoinTokenList.
     pub struct JoinTokenListResponse {
@@ -260,6 +262,8 @@ wire_structs! {
         last_contact: i64 = "LastContact",
         /// Time at which a profile ends; 0 for never.
         ends: i64 = "Ends",
+        /// What the policies of an agent's own token let it change, in words.
+        agent_may: Vec<String> = "AgentMay",
     }
     /// The profile of an agent's machine, as Holdfast.EnrolmentList shows it.
     pub struct MachineProfileStub {

@@ -71,8 +71,8 @@ fn status_names_the_services_that_are_down_and_a_warning_or_a_maintenance_is_no_
     for at in [&server, &one] {
         let shown = words(&run(at, "status").ok());
         let expected = "Services 3: 1 available, 1 unavailable, 1 in maintenance or draining \
-            Instances 4: 1 warning, 2 failing, 1 maintenance Services without a healthy instance \
-            Namespace Service Instances default payments 2 failing default cart 1 maintenance Name";
+            Instances 4: 1 warning, 2 failing, 1 maintenance Degraded web: 1 of 1 instance with a warning \
+            Services without a healthy instance Namespace Service Instances default payments 2 failing default cart 1 maintenance Name";
         assert!(shown.contains(expected), "{shown}");
     }
     for line in ["service list", "service info web", "node status one"] {

@@ -38,8 +38,7 @@ def consul_keys(page: Browser, _: Server) -> None:
         for number in range(201):
             server.consul('PUT', f'/v1/kv/many/%C3%BC{number:03}', b'')
         page.click('a', 'All keys')
-        page.type('input[type=search]', 'many/')
-        page.press('enter')
+        page.click('tbody a', 'many/')
         page.see('many/ü199')
         page.click('a', 'Next page')
         page.click('tbody a', 'many/ü200')

@@ -36,7 +36,7 @@ def edit(page: Browser, server: Server, token: str | None = None) -> None:
 def save(page: Browser, button: str = 'Save') -> None:
     """Saves, and waits until the editor has closed."""
     page.click('button', button)
-    page.see('Written at index')
+    page.see('Changed at index')
 
 
 def key_values(page: Browser, _: Server) -> None:
@@ -84,7 +84,7 @@ def key_conflicts(page: Browser, _: Server) -> None:
         edit(page, server)
         page.type('textarea', 'again')
         server.consul('DELETE', '/v1/kv/a')
-        page.see('Somebody else has changed this key')
+        page.see('Somebody else has deleted this key')
         page.click('button', 'Save')
         page.see('It was removed')
         save(page, 'Save this choice')

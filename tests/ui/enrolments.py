@@ -80,9 +80,7 @@ def enrolments(page: Browser, _: Server) -> list[str]:
     """A management token revokes after a confirmation, operator:read only looks, and other tokens are refused."""
     with own_cluster(page) as home:
         for name, scope in (('auditor', 'operator'), ('narrow', 'node')):
-            # `holdfast ui` needs node:read to find the HTTP port.
-            rules = {f'{each} {{ policy = "read" }}' for each in (scope, 'node')}
-            (home / 'rules').write_text('\n'.join(sorted(rules)), encoding='utf-8')
+            (home / 'rules').write_text(f'{scope} {{ policy = "read" }}', encoding='utf-8')
             holdfast(home, 'acl', 'policy', 'apply', f'{scope}-read', 'rules')
             holdfast(home, 'profile', 'create', '--policy', f'{scope}-read', '--out', f'{name}.json', name)
         token = holdfast(home, 'join-token', '--agent', '--reusable', '--ephemeral', '--policy', 'node-read')
@@ -98,6 +96,7 @@ def enrolments(page: Browser, _: Server) -> list[str]:
         see_row(page, 'auditor', 'profile', 'valid', 'operator-read')
         see_row(page, 'web-1', 'agent', 'ephemeral', 'node-read')
         see_row(page, 'reusable', 'ephemeral', 'node-read')
+        see_row(page, 'web-1', 'agent: publish any service')
         assert 'Revoke' not in page.text()
 
         open_as(page, home, 'admin')

@@ -44,18 +44,19 @@ def overview_of_services(page: Browser, _: Server) -> list[str]:
         link = rpc.Rpc(server.rpc)
         lost, = rpc.register(link, [{'Name': 'lost', 'SecretID': SECRET.replace('abcd', 'abce'), 'Status': 'down'}])
         link.close()
-        page.see('5 problems need attention')
+        page.see('6 problems need attention')
         assert page.run(VERDICT) == 'verdict bad'
         assert page.run(PROBLEMS) == [
             'mark bad: Service payments in shop has no healthy instance.', 'mark warn: Node lost is down.',
-            'mark warn: Service batch has no healthy instance.', 'mark warn: 3 instances are failing.',
-            'mark warn: 2 instances have a warning.'], page.run(PROBLEMS)
+            'mark warn: Service batch has no healthy instance.', 'mark warn: web: 1 of 4 instances failing',
+            'mark warn: web: 1 of 4 instances with a warning',
+            'mark warn: cache: 1 of 1 instance with a warning'], page.run(PROBLEMS)
         accessibility.check(page, 'overview')
         page.click('.problems a', 'Show its instances')
         page.see('holdfast service info --namespace shop payments')
         server.open(page, '/ui/')
         page.click('.problems a[href$=failing]')
-        page.see('1 of 3 services')
+        page.see('1 of 4 instances')
 
         # This token cannot see that payments is down.
         server.api('PUT', f'/v1/node/{lost}/purge')
@@ -84,7 +85,7 @@ def states_and_filters(page: Browser, _: Server) -> None:
         instances = [['bad', 'failing'], ['warn', 'warning'], ['planned', 'maintenance'], ['good', 'passing']]
         assert page.run(MARKS)[:4] == instances, page.run(MARKS)
         assert [kind for kind, _ in page.run(MARKS)].count('bad') == 2, 'the failing instance and its check'
-        row_has(page, ':8081', 'warning\t–\tslow\t')
+        row_has(page, ':8081', 'slow\nvery')
         accessibility.check(page, 'instances')
         for title, port in ('Warning', ':8081'), ('Maintenance', ':8083'), ('Failing', ':8082'):
             page.click('.chip', title)

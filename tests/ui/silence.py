@@ -47,7 +47,7 @@ def silent_nodes(page: Browser, _: Server) -> None:
             page.see('Node b is silent.')
             page.see('2 nodes up.')
 
-            page.click('.problems a', 'Show them')
+            page.click('.problems a', 'Show it')
             page.until(f'{STATES} === "b silent"')
             stopped.terminate()
             page.until(f'{STATES} === "b silent,c stopped"')

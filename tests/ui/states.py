@@ -73,7 +73,7 @@ def tour(page: Browser, views: list[View]) -> Iterator[View]:
     """Goes to each view as a link does."""
     page.until('return document.querySelector("main h1")')
     for view in views:
-        page.run('history.pushState(null, "", arguments[0]); document.dispatchEvent(new Event("go"))', view.path)
+        page.run('return import("/ui/dom.js").then(dom => dom.goTo(arguments[0]))', view.path)
         yield view
 
 

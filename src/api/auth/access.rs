@@ -17,11 +17,12 @@ use crate::state::acl::rules::{Acl, Rules};
 use crate::state::node::Node;
 use crate::wire::body::consul_acl::{ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET};
 use crate::wire::class::{ErrorKind, PERMISSION_DENIED};
+use crate::wire::patch::has_field;
 
 use super::identity::{Identity as SignedIdentity, Verification};
 use super::owner::Owner;
-use crate::api::Ctx;
 use crate::api::answer::{DENIED, HandlerError};
+use crate::api::{Ctx, Request};
 
 /// Accessor of every caller while ACLs are off; also recorded in LastDrain.
 pub(in crate::api) const DISABLED_ACCESSOR: &str = "acls-disabled";
@@ -245,6 +246,27 @@ pub(in crate::api) fn identify_for_consul(
 /// As there.
 pub(in crate::api) fn consul_access(auth_token: &str, state: &State, ctx: &Ctx) -> Result<Authorization, HandlerError> {
     identify_for_consul(auth_token, state, ctx).map_err(|_| DENIED)
+}
+
+/// The field of a request by which the web page at Consul's port asks to be shown what the catalog shows to its token.
+pub(in crate::api) const AS_CATALOG: &str = "HoldfastAsCatalog";
+
+/// Like [`access`], for the methods that show nodes and services on the web page. With [`AS_CATALOG`] a token has its
+/// permissions of Consul too, and the method must show no more for those than the catalog does.
+///
+/// # Errors
+/// As there.
+pub(in crate::api) fn page_access(
+    request: &Request<'_>,
+    auth_token: &str,
+    state: &State,
+    ctx: &Ctx,
+) -> Result<Authorization, HandlerError> {
+    let own = access(auth_token, state, ctx)?;
+    match own.has_consul_token(state) && has_field(request.body, AS_CATALOG) {
+        true => consul_access(auth_token, state, ctx),
+        false => Ok(own),
+    }
 }
 
 /// Resolves a token to the caller's identity and permissions. Policies and roles that do not exist are skipped.

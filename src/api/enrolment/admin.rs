@@ -150,6 +150,7 @@ pub(in crate::api) fn list_join_tokens(request: &Request<'_>, state: &State, ctx
             policies,
             roles,
             is_ephemeral: terms.is_ephemeral,
+            agent_may: grants::in_words([&token.policy], state),
         }
     };
     Ok(body(&JoinTokenListResponse { tokens: state.join_tokens().map(stub).collect(), meta }))
@@ -187,6 +188,7 @@ fn stub(row: &Enrolment, generation: u64, state: &State, ctx: &Ctx) -> Enrolment
     let profile = if row.role == EnrolledRole::Profile { Some(row) } else { machine_profile };
     let (policies, roles) = grants::names(profile.and_then(|profile| state.grant_of(profile)), state);
     let is_alive = member(row, ctx).is_some_and(|server| server.status == ServerStatus::Alive);
+    let of_agent = state.token(&row.accessor_id).filter(|_| row.role == EnrolledRole::Agent);
     EnrolmentStub {
         id: row.id.clone(),
         role: row.role,
@@ -210,6 +212,7 @@ fn stub(row: &Enrolment, generation: u64, state: &State, ctx: &Ctx) -> Enrolment
             has_present_ca: profile.generation == generation,
         }),
         is_ephemeral: state.is_ephemeral(row),
+        agent_may: grants::in_words(of_agent.iter().flat_map(|token| token.body.policies.iter().flatten()), state),
         last_contact: match row.role {
             EnrolledRole::Agent => state.last_contact(row, now),
             _ if is_alive => now,

@@ -43,6 +43,12 @@ pub(super) fn names(grant: Option<Grant>, state: &State) -> (Vec<String>, Vec<St
     (policies, roles.iter().filter_map(|id| state.role(id)).map(|role| role.name.clone()).collect())
 }
 
+/// Describes the policies of an agent: what they allow on services and keys, and their names for the rest.
+pub(super) fn in_words<'a>(policies: impl IntoIterator<Item = &'a String>, state: &State) -> Vec<String> {
+    let existing = policies.into_iter().filter_map(|name| Some((name, state.policy(name)?)));
+    existing.flat_map(|(name, policy)| policy.rules.writes_in_words().chain([format!("policy {name}")])).collect()
+}
+
 /// Enrols the new key `id` as the profile of the machine whose agent has sponsored it.
 pub(super) fn enrol_machine_profile(
     args: &EnrolRequest,

@@ -24,13 +24,13 @@ macro_rules! files {
 
 /// All files. The first is the page itself, which is served for every path below `/ui/` that names no file.
 static FILES: &[File] = files! {
-    "index.html" "access.js" "api.js" "check.js" "conflict.js" "consul/editor.js" "consul/keys.js" "consul/value.js"
-    "consul/view.js" "dom.js" "editor.js" "enrolments/listing.js" "enrolments/view.js"
-    "events.js" "history/deleted.js" "history/restore.js" "history/versions.js" "icon.svg" "items.js"
-    "link.js" "list.js" "load.js" "locks.js" "main.js" "metrics.js" "node.js" "nodes.js"
-    "overview.js" "panel.js" "plot.js" "problems.js" "rights.js" "services/checks.js" "services/health.js"
-    "services/instances.js" "services/views.js"
-    "session.js" "silence.js" "style.css" "tree.js" "variables.js" "windows.js" "words.js"
+    "index.html" "access.js" "api.js" "blanks.js" "check.js" "conflict.js" "consul/addresses.js" "consul/editor.js"
+    "consul/keys.js" "consul/value.js" "consul/view.js" "dom.js" "editor.js" "enrolments/listing.js"
+    "enrolments/view.js" "events.js" "history/deleted.js" "history/restore.js" "history/versions.js" "icon.svg"
+    "items.js" "link.js" "list.js" "load.js" "locks.js" "main.js" "metrics.js" "node.js" "nodes.js"
+    "overview.js" "panel.js" "plot.js" "problems.js" "rights.js" "search.js" "services/checks.js" "services/health.js"
+    "services/instances.js" "services/views.js" "session.js" "silence.js" "style.css" "tabs.js" "tree.js" "unsaved.js"
+    "variables.js" "windows.js" "words.js" "write.js"
 };
 
 /// The path below which the page calls holdfast's API on the Consul port.
@@ -53,6 +53,9 @@ pub(super) fn at_http_port(request: &HttpRequest) -> HttpRequest {
 pub(super) fn file(ask: &RouteRequest<'_>) -> PlanResult {
     ask.only(&["GET", "HEAD"])?;
     let wanted = ask.request.path.strip_prefix("/ui/").unwrap_or_default();
+    if wanted.starts_with("api/") && ask.info.is_below_consul {
+        return Err(refusal(404, "no such route"));
+    }
     let file = FILES.iter().find(|file| file.name == wanted).or(FILES.first());
     let Some(File { name, content }) = file else { return Err(refusal(404, "no such file")) };
     let kind = match name.rsplit_once('.') {
@@ -84,7 +87,7 @@ mod tests {
 
     #[test]
     fn the_files_are_small_and_all_of_them_are_served() {
-        assert!(FILES.iter().map(|file| file.content.len()).sum::<usize>() < 230 * 1024);
+        assert!(FILES.iter().map(|file| file.content.len()).sum::<usize>() < 256 * 1024);
         let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/api/http/ui");
         let (mut there, mut left) = (Vec::new(), vec![folder.clone()]);
         while let Some(path) = left.pop() {

@@ -1,9 +1,11 @@
 //! Holdfast.KVRead and Holdfast.KVList. The work of a list is in proportion to its reply, plus the keys that the
 //! caller may not see.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded, query_meta};
+use crate::api::list::page;
 use crate::api::memory::ListLimit;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::api::{Ctx, Request};
@@ -16,6 +18,7 @@ use crate::state::watch::{PREFIX_BYTES_MAX, WatchKey};
 use crate::wire::body::kv::batch::{BATCH_KEYS_MAX, join_replies};
 use crate::wire::body::kv::{KvListRequest, KvReadRequest, KvReadResponse, KvRedirect};
 use crate::wire::body::query::QueryMeta;
+use crate::wire::msgpack::Msg;
 
 use super::{Permissions, check_key, open};
 
@@ -213,7 +216,11 @@ fn fill(
     let per_page = usize::try_from(args.query.per_page).unwrap_or(0);
     let mut limit = ListLimit::new();
     let (mut rows, mut bytes) = (view.rows(state, &args.query.next_token), 0);
+    let filter = page::filter(&args.query, ctx)?;
     while let Some(row) = rows.next() {
+        if !page::passes(filter.as_ref(), || BTreeMap::from([("Key".to_owned(), row.key.to_string())]).to_bytes())? {
+            continue;
+        }
         if per_page > 0 && (reply.entries.len() + reply.keys.len() >= per_page || bytes >= PAGE_BYTES) {
             reply.meta.next_token = row.key.to_string();
             break;

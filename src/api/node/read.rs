@@ -2,12 +2,14 @@
 //!
 //! Source: Nomad `nomad/node_endpoint.go`, `nomad/state/paginator`.
 
+use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::base::id::Index;
 use crate::base::uuid::UUID_BYTES;
 use crate::state::State;
+use crate::state::acl::rules::Acl;
 use crate::state::node::Node;
 use crate::state::watch::WatchKey;
 use crate::wire::body::node_call::{
@@ -23,20 +25,33 @@ use crate::wire::msgpack::{Decoder, Raw, owned, shared};
 use crate::api::answer::{
     HandlerError, HandlerResult, aged, arguments, blocking_on_part, body, malformed, nanos, query_meta,
 };
-use crate::api::auth::access::access;
+use crate::api::auth::access::{access, page_access};
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
 use crate::api::memory::{SMALL_LIST_BYTES, check_list};
 use crate::api::{Ctx, Request};
 
+/// Whether the caller may read nodes, or may read this one in Consul's catalog.
+pub(in crate::api) fn may_see(node_id: &str, acl: &Acl, state: &State) -> bool {
+    acl.node_read() || state.node(node_id).is_some_and(|node| acl.reads_consul_node(&node.name))
+}
+
+/// Returns a node as far as the caller may read it. Consul's policies allow only what the catalog has.
+fn seen<'a>(node: &'a Arc<Node>, acl: &Acl) -> Option<Cow<'a, Arc<Node>>> {
+    if acl.node_read() {
+        return Some(Cow::Borrowed(node));
+    }
+    acl.reads_consul_node(&node.name).then(|| Cow::Owned(Arc::new(node.as_in_catalog())))
+}
+
 /// Node.GetNode. A blocking query on a missing node wakes when the node registers.
 pub(in crate::api) fn get_node(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeSpecificRequest = arguments(request)?;
-    let access = access(&args.query.auth_token, state, ctx)?;
+    let access = page_access(request, &args.query.auth_token, state, ctx)?;
     let node = state.node(&args.node_id);
     // A node may read the nodes of its own pool.
     let own_pool = || access.node(state).zip(node).is_some_and(|(caller, node)| caller.node_pool == node.node_pool);
-    access.require(access.acl.node_read() || own_pool())?;
+    access.require(may_see(&args.node_id, &access.acl, state) || own_pool())?;
     if args.node_id.is_empty() {
         return Err("missing node ID".into());
     }
@@ -48,7 +63,8 @@ pub(in crate::api) fn get_node(request: &Request<'_>, state: &State, ctx: &Ctx) 
     let has_changed = |seen| state.nodes_changed(&args.node_id, seen);
     blocking_on_part(request, ctx, &args.query, (index, has_changed), keys, |meta| {
         let meta = aged(meta, ctx.health_unrecorded_for);
-        let node = node.map_or_else(Raw::default, |node| Raw(shared(|e| node.encode_shown(drained(node, state), e))));
+        let node = node.map(|node| seen(node, &access.acl).unwrap_or(Cow::Borrowed(node)));
+        let node = node.map_or_else(Raw::default, |node| Raw(shared(|e| node.encode_shown(drained(&node, state), e))));
         Ok(body(&SingleNodeResponse { node, meta }))
     })
 }
@@ -87,8 +103,9 @@ fn list_some(
     list: NodeListFields,
     pool: Option<&str>,
 ) -> HandlerResult {
-    let access = access(&query.auth_token, state, ctx)?;
-    access.require(pool.is_none_or(|pool| access.acl.reads_node_pool(pool)) && access.acl.node_read())?;
+    let access = page_access(request, &query.auth_token, state, ctx)?;
+    let acl = &access.acl;
+    access.require(pool.is_none_or(|pool| acl.reads_node_pool(pool)) && (acl.node_read() || acl.has_consul_rules()))?;
     let filter = page::filter(query, ctx)?;
     let fields = list.fields.unwrap_or_default();
     let pool = pool.filter(|pool| *pool != "all");
@@ -96,10 +113,10 @@ fn list_some(
     let has_changed = |seen| query.prefix.is_empty() || state.nodes_changed(&query.prefix, seen);
     blocking_on_part(request, ctx, query, (state.nodes_index(), has_changed), keys, |meta| {
         let mut meta = aged(meta, ctx.health_unrecorded_for);
-        let (nodes, next) = page(state, query, pool, filter.as_ref())?;
+        let (nodes, next) = page(state, query, (pool, acl), filter.as_ref())?;
         meta.next_token = next;
         let shows_silence = list.wants_silence && state.agent_count(Contact::Heard) < state.agents().len();
-        let listed = |node: &Arc<Node>| {
+        let listed = |node: &Node| {
             let silence = shows_silence.then(|| silence(node, state)).flatten();
             NodeListItem { is_drained: drained(node, state), silence, ..item(node, &fields) }
         };
@@ -107,7 +124,7 @@ fn list_some(
         if state.weight() > SMALL_LIST_BYTES {
             check_list(nodes.iter().map(|node| listed_bytes(node, &fields)), state, ctx)?;
         }
-        Ok(body(&NodeListResponse { nodes: nodes.into_iter().map(listed).collect(), meta }))
+        Ok(body(&NodeListResponse { nodes: nodes.iter().map(|node| listed(node)).collect(), meta }))
     })
 }
 
@@ -115,11 +132,11 @@ fn list_some(
 fn page<'a>(
     state: &'a State,
     query: &'a QueryOptions,
-    pool: Option<&'a str>,
+    (pool, acl): (Option<&'a str>, &Acl),
     filter: Option<&Filter>,
-) -> Result<(Vec<&'a Arc<Node>>, String), HandlerError> {
+) -> Result<(Vec<Cow<'a, Arc<Node>>>, String), HandlerError> {
     let rows = state.nodes_in(&page::span(query)).filter(|node| pool.is_none_or(|pool| *node.node_pool == *pool));
-    let (nodes, next) = page::page(query, rows, |node| {
+    let (nodes, next) = page::page(query, rows.filter_map(|node| seen(node, acl)), |node| {
         let Some(filter) = filter else { return Ok(true) };
         filter.matches(&owned(|e| node.encode(e))).map_err(page::unreadable)
     })?;
@@ -151,7 +168,7 @@ fn listed_bytes(node: &Node, fields: &NodeItemFields) -> usize {
 }
 
 /// Builds a node's list entry.
-fn item(node: &Arc<Node>, fields: &NodeItemFields) -> NodeListItem {
+fn item(node: &Node, fields: &NodeItemFields) -> NodeListItem {
     let as_it_came = |key| node.field(key).map_or_else(Raw::default, |value| Raw(value.into()));
     let resource = |key| if fields.resources { as_it_came(key) } else { Raw::default() };
     NodeListItem {

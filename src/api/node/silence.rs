@@ -11,7 +11,7 @@ use crate::wire::entry::liveness::Contact;
 use crate::wire::msgpack::Msg;
 
 use crate::api::answer::{HandlerResult, aged, arguments, body, query_meta};
-use crate::api::auth::access::access;
+use crate::api::auth::access::page_access;
 use crate::api::list::page;
 use crate::api::memory::check_list;
 use crate::api::{Ctx, Request};
@@ -45,10 +45,11 @@ pub(crate) fn silent_nodes(state: &State) -> impl Iterator<Item = (&Node, &Agent
 /// Holdfast.SilentNodes. Silence wakes no watcher, so this never blocks, but its index changes whenever the list does.
 pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let GenericRequest { query } = &arguments(request)?;
-    let access = access(&query.auth_token, state, ctx)?;
-    access.require(access.acl.node_read())?;
+    let access = page_access(request, &query.auth_token, state, ctx)?;
+    access.require(access.acl.node_read() || access.acl.has_consul_rules())?;
     let filter = page::filter(query, ctx)?;
-    let rows = silent_in(state, &page::span(query)).map(|(node, agent, word)| SilentNode {
+    let rows = silent_in(state, &page::span(query)).filter(|(node, ..)| access.acl.reads_consul_node(&node.name));
+    let rows = rows.map(|(node, agent, word)| SilentNode {
         id: node.id.to_string(),
         name: node.name.to_string(),
         silence: word.to_owned(),

@@ -14,17 +14,19 @@ use crate::state::{State, fnv};
 use crate::wire::body::node::{go_time, go_zero_time};
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::GenericRequest;
+use crate::wire::body::status::PAGES_ONLY;
 use crate::wire::body::status::{
     DataFill, DataFillRequest, DataFillResponse, Member, NodeConnQueryResponse, RaftStatsResponse,
     ServerMembersResponse, ServerRow, ServersRequest, ServersResponse,
 };
 use crate::wire::entry::enrolment::EnrolledRole;
 use crate::wire::msgpack::{Bytes, Msg};
+use crate::wire::patch::has_field;
 use crate::wire::raft::KeyFile;
 
 use super::raft::{full_name, members as members_of};
 use crate::api::answer::{HandlerResult, arguments, body, query_meta};
-use crate::api::auth::access::access;
+use crate::api::auth::access::{Identity, access};
 use crate::api::memory::{data_bytes, smallest_limit};
 use crate::api::outcome::{Outcome, Park, Reply};
 use crate::api::portions;
@@ -51,16 +53,21 @@ pub(in crate::api) fn peers(request: &Request<'_>, _: &State, ctx: &Ctx) -> Hand
     Ok(body(&members_of(ctx).map(|server| server.rpc_addr.clone()).collect::<Vec<_>>()))
 }
 
-/// Status.Members.
+/// Status.Members. A caller that asks only for the places of the web page needs any token.
 pub(in crate::api) fn members(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, state, ctx)?;
-    access.require(access.acl.node_read())?;
+    let asks_for_pages = has_field(request.body, PAGES_ONLY) && matches!(access.identity, Identity::Token(_));
+    access.require(access.acl.node_read() || asks_for_pages)?;
+    let shown = |mut member: Member| {
+        member.tags.retain(|name, _| !asks_for_pages || matches!(&**name, "region" | "http_addr"));
+        member
+    };
     Ok(body(&ServerMembersResponse {
         server_name: ctx.server.name.clone(),
         server_region: ctx.server.region.clone(),
         server_dc: ctx.server.datacenter.clone(),
-        members: ctx.servers.iter().map(|server| member(server, ctx)).collect(),
+        members: ctx.servers.iter().map(|server| shown(member(server, ctx))).collect(),
     }))
 }
 

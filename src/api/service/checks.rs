@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
+use crate::api::node::read::may_see;
 use crate::base::service::CheckStatus;
 use crate::config::node::url::CheckUrl;
 use crate::state::State;
@@ -178,23 +179,30 @@ pub(super) fn consul_rows(
     })
 }
 
-/// Returns the checks of a node and the conditions of its agent.
-pub(super) fn node_health(node_id: &str, state: &State) -> ShownHealth {
-    state.node_report(node_id).map_or_else(ShownHealth::default, |report| ShownHealth {
-        checks: node_rows("", &report.checks, [0; 2]).map(CheckRow::shown).collect(),
-        conditions: report.conditions.clone(),
-    })
+/// Returns the checks of a node and the conditions of its agent. A caller that may not read the node gets only the names
+/// and the statuses of the checks, and one that may read it in the catalog also their outputs.
+pub(super) fn node_health(node_id: &str, acl: &Acl, state: &State) -> ShownHealth {
+    let Some(report) = state.node_report(node_id) else { return ShownHealth::default() };
+    let checks = node_rows("", &report.checks, [0; 2]).map(CheckRow::shown);
+    if acl.node_read() {
+        return ShownHealth { checks: checks.collect(), conditions: report.conditions.clone() };
+    }
+    let has_outputs = may_see(node_id, acl, state);
+    let reduced = |check: HealthCheck| {
+        let output = if has_outputs { check.output } else { String::new() };
+        HealthCheck { target: String::new(), output, ..check }
+    };
+    ShownHealth { checks: checks.map(reduced).collect(), conditions: Vec::new() }
 }
 
-/// Writes an instance as a [`ServiceInstance`]. `stands_in` is as in [`Instance::health`]. A caller that may not read
-/// nodes gets only the names and the statuses of the node's checks.
+/// Writes an instance as a [`ServiceInstance`]. `stands_in` is as in [`Instance::health`].
 pub(super) fn encode_checked(instance: &Instance, stands_in: bool, acl: &Acl, state: &State, e: &mut Encoder) {
-    let mut health = node_health(&instance.node.id, state);
-    if !acl.node_read() {
-        health.conditions.clear();
-        health.checks.iter_mut().for_each(|check| (check.target, check.output) = Default::default());
-    }
+    let mut health = node_health(&instance.node.id, acl, state);
     health.checks.splice(..0, instance.own_checks().map(|record| CheckRow::of_instance(instance, record).shown()));
+    // The catalog does not show what an agent's check calls.
+    if acl.has_consul_rules() {
+        health.checks.iter_mut().for_each(|check| check.target.clear());
+    }
     e.map(ServiceInstance::COUNT);
     instance.encode_health_fields(stands_in, e);
     health.encode_fields(e);

@@ -3,12 +3,14 @@
 //! Every reply has the index of the last change to any instance, so that it never falls. A blocking query still waits
 //! for a change in its own scope.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, body, namespace_or_default};
-use crate::api::auth::access::{Authorization, access};
+use crate::api::auth::access::{Authorization, access, page_access};
 use crate::api::list::page;
 use crate::api::memory::ListLimit;
+use crate::api::node::read::may_see;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::api::{Ctx, Request};
 use crate::base::id::Index;
@@ -42,21 +44,49 @@ struct Reader<'a> {
     access: Authorization,
     /// The requested namespace, or `*`.
     namespace: &'a str,
+    /// The namespace in which Consul's policies show the caller some instances, if they apply.
+    consul_namespace: Option<&'a str>,
 }
 
 impl<'a> Reader<'a> {
-    /// Requires `read-job` in the query's namespace. The namespace `*` needs no permission, since it is filtered.
-    fn new(query: &'a QueryOptions, state: &'a State, ctx: &Ctx) -> Result<Self, HandlerError> {
-        Reader::of_service("", query, state, ctx)
+    /// Requires `read-job` in the query's namespace, or a rule for the service `name` if the query is about one. The
+    /// namespace `*` needs no permission, since it is filtered.
+    fn new(
+        access: Authorization,
+        name: &str,
+        query: &'a QueryOptions,
+        (state, ctx): (&'a State, &'a Ctx),
+    ) -> Result<Self, HandlerError> {
+        let namespace = namespace_or_default(&query.namespace);
+        let consul_namespace = access.acl.has_consul_rules().then_some(ctx.server.consul_namespace.as_str());
+        let is_named = !name.is_empty() && access.acl.reads_service(namespace, name);
+        let reader = Reader { query, state, access, namespace, consul_namespace };
+        reader.access.require(namespace == "*" || is_named || reader.reads_in(namespace))?;
+        Ok(reader)
     }
 
-    /// Like [`Reader::new`], for a query of only the service `name`, which a rule for that name permits too.
-    fn of_service(name: &str, query: &'a QueryOptions, state: &'a State, ctx: &Ctx) -> Result<Self, HandlerError> {
-        let access = access(&query.auth_token, state, ctx)?;
-        let namespace = namespace_or_default(&query.namespace);
-        let is_named = !name.is_empty() && access.acl.reads_service(namespace, name);
-        access.require(namespace == "*" || is_named || access.acl.allows_jobs(namespace, JobCapability::ReadJob))?;
-        Ok(Reader { query, state, access, namespace })
+    fn reads_in(&self, namespace: &str) -> bool {
+        self.consul_namespace == Some(namespace) || self.access.acl.allows_jobs(namespace, JobCapability::ReadJob)
+    }
+
+    /// Whether Consul's policies may hide some instances of a namespace that is read.
+    fn is_filtered(&self, namespace: &str) -> bool {
+        self.consul_namespace == Some(namespace) && !self.access.acl.reads_whole_catalog(namespace)
+    }
+
+    fn shows(&self, instance: &Instance) -> bool {
+        let name = &instance.spec.name;
+        self.consul_namespace != Some(&name.namespace)
+            || self.access.acl.reads_instance(&name.namespace, &name.service, &instance.node.name)
+    }
+
+    /// Returns a service with the instances that the caller sees, if there are any.
+    fn seen(&self, service: &'a Service) -> Option<Cow<'a, Service>> {
+        if !self.is_filtered(&service.namespace) {
+            return Some(Cow::Borrowed(service));
+        }
+        let instances = self.instances(&service.namespace, &service.name, "").map(Arc::as_ref);
+        Some(service.with_only(instances.filter(|it| self.shows(it)))).filter(|it| it.counts.all() > 0).map(Cow::Owned)
     }
 
     /// Returns the namespaces to read, in order.
@@ -64,8 +94,7 @@ impl<'a> Reader<'a> {
         if self.namespace != "*" {
             return vec![self.namespace];
         }
-        let all = self.state.service_namespaces().map(|(namespace, _)| namespace);
-        all.filter(|namespace| self.access.acl.allows_jobs(namespace, JobCapability::ReadJob)).collect()
+        self.state.service_namespaces().map(|(namespace, _)| namespace).filter(|it| self.reads_in(it)).collect()
     }
 
     /// Answers the query, or parks it until the scope or the set of readable namespaces changes.
@@ -76,7 +105,8 @@ impl<'a> Reader<'a> {
         scope: &Scope,
         answer: impl FnOnce(QueryMeta) -> HandlerResult,
     ) -> HandlerResult {
-        let granted = if self.namespace == "*" { self.access.changed_at(self.state) } else { Index(0) };
+        let is_selective = self.namespace == "*" || self.consul_namespace.is_some();
+        let granted = if is_selective { self.access.changed_at(self.state) } else { Index(0) };
         let index = self.state.services_index().max(granted);
         let has_changed = |seen| granted > seen || self.state.services_changed(scope, seen);
         let answer = |meta| answer(dated(meta, request, ctx)?);
@@ -116,7 +146,7 @@ fn takes_json(request: &Request<'_>, rows: usize) -> bool {
 /// ServiceRegistration.List. The filter is ignored, because `nomad service info` sends one that is meant for instances.
 pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
-    let reader = Reader::new(&args.query, state, ctx)?;
+    let reader = Reader::new(access(&args.query.auth_token, state, ctx)?, "", &args.query, (state, ctx))?;
     let stub = |service: &Service| ServiceStub {
         service_name: copy(&service.name),
         tags: healthy_tags(service).map(|tag| copy(tag)).collect(),
@@ -141,7 +171,8 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
 /// The lookup omits an instance whose host name did not resolve, because CoreDNS drops a service that has a host name.
 pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: ServiceByNameRequest = arguments(request)?;
-    let reader = Reader::of_service(&args.service_name, &args.query, state, ctx)?;
+    let access = access(&args.query.auth_token, state, ctx)?;
+    let reader = Reader::new(access, &args.service_name, &args.query, (state, ctx))?;
     let (filter, choice) = (page::filter(&args.query, ctx)?, Choice::parse(&args.choose)?);
     let name = args.service_name.as_str();
     reader.blocking(request, ctx, &Scope::listed(reader.namespace, name), |mut meta| {
@@ -196,7 +227,8 @@ pub(crate) fn listing_right(token: &str, state: &State, ctx: &Ctx) -> impl Fn(&S
 /// Holdfast.ServiceInstances.
 pub(in crate::api) fn instances(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let ServiceInstancesRequest { service_name, node_id, query } = arguments(request)?;
-    let reader = Reader::of_service(&service_name, &query, state, ctx)?;
+    let access = page_access(request, &query.auth_token, state, ctx)?;
+    let reader = Reader::new(access, &service_name, &query, (state, ctx))?;
     let filter = page::filter(&query, ctx)?;
     let name = Some(service_name.as_str()).filter(|name| !name.is_empty());
     let scope = if node_id.is_empty() { Scope::all(reader.namespace, &service_name) } else { Scope::node(&node_id) };
@@ -207,7 +239,8 @@ pub(in crate::api) fn instances(request: &Request<'_>, state: &State, ctx: &Ctx)
             "" => state.instances_in(&span),
             node_id => span.select(state.instances_on(node_id), |it| instance_key(&it.spec.name)),
         });
-        let rows = rows.filter(|instance| instance.spec.name.service.starts_with(&query.prefix));
+        let rows =
+            rows.filter(|instance| instance.spec.name.service.starts_with(&query.prefix) && reader.shows(instance));
         let passes = |it: &Instance, stands_in| {
             page::passes(filter.as_ref(), || owned(|e| encode_checked(it, stands_in, &reader.access.acl, state, e)))
         };
@@ -237,40 +270,42 @@ pub(in crate::api) fn instances(request: &Request<'_>, state: &State, ctx: &Ctx)
 /// Holdfast.NodeChecks. An unknown node has none.
 pub(in crate::api) fn node_checks(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let NodeSpecificRequest { node_id, query, .. } = arguments(request)?;
-    let access = access(&query.auth_token, state, ctx)?;
-    access.require(access.acl.node_read())?;
-    Reader { query: &query, state, access, namespace: "" }.blocking(request, ctx, &Scope::node(&node_id), |meta| {
-        Ok(body(&NodeChecksResponse { health: node_health(&node_id, state), meta }))
+    let access = page_access(request, &query.auth_token, state, ctx)?;
+    access.require(may_see(&node_id, &access.acl, state))?;
+    let reader = Reader { query: &query, state, access, namespace: "", consul_namespace: None };
+    reader.blocking(request, ctx, &Scope::node(&node_id), |meta| {
+        Ok(body(&NodeChecksResponse { health: node_health(&node_id, &reader.access.acl, state), meta }))
     })
 }
 
 /// Holdfast.ServiceSummaries.
 pub(in crate::api) fn summaries(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let GenericRequest { query } = arguments(request)?;
-    let reader = Reader::new(&query, state, ctx)?;
+    let reader = Reader::new(page_access(request, &query.auth_token, state, ctx)?, "", &query, (state, ctx))?;
     let filter = page::filter(&query, ctx)?;
     let key_of = |service: &Service| service_key(&service.namespace, &service.name);
     reader.blocking(request, ctx, &Scope::all(reader.namespace, ""), |mut meta| {
         let first = reader.first_key();
         let rows =
             page::spans(&query, reader.namespaces(), &query.prefix, &first).flat_map(|it| state.services_in(&it));
+        let rows = rows.filter_map(|service| reader.seen(service));
         let (rows, next) = page::page(&query, rows, |row| page::passes(filter.as_ref(), || summary(row).to_bytes()))?;
-        meta.next_token = next.map_or_else(String::new, |next| token_of(&key_of(next)));
-        Ok(body(&ServiceSummariesResponse { services: rows.into_iter().map(summary).collect(), meta }))
+        meta.next_token = next.map_or_else(String::new, |next| token_of(&key_of(&next)));
+        Ok(body(&ServiceSummariesResponse { services: rows.iter().map(|row| summary(row)).collect(), meta }))
     })
 }
 
 /// Holdfast.ServiceHealth.
 pub(in crate::api) fn health(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let GenericRequest { query } = arguments(request)?;
-    let reader = Reader::new(&query, state, ctx)?;
+    let reader = Reader::new(page_access(request, &query.auth_token, state, ctx)?, "", &query, (state, ctx))?;
     reader.blocking(request, ctx, &Scope::all(reader.namespace, ""), |meta| {
         // An empty namespace counts too, so that the flag says nothing about services that the caller may not read.
-        let is_hidden = |name: &str| !reader.access.acl.allows_jobs(name, JobCapability::ReadJob);
+        let is_hidden = |name: &str| !reader.reads_in(name) || reader.is_filtered(name);
         let is_partial = reader.namespace == "*" && state.namespaces_from("").any(|it| is_hidden(&it.name));
         let mut health = ServiceHealth { is_partial, ..ServiceHealth::default() };
         for service in reader.namespaces().into_iter().flat_map(|namespace| reader.services(namespace)) {
-            health.add(&counted(service));
+            reader.seen(service).iter().for_each(|service| health.add(&counted(service)));
         }
         Ok(body(&ServiceHealthResponse { health, meta }))
     })

@@ -4,10 +4,11 @@
 
 pub(crate) mod tree;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::api::answer::{HandlerResult, arguments, blocking, body, coded, namespace_or_default};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded, namespace_or_default};
 use crate::api::auth::access::access;
 use crate::api::list::page;
 use crate::api::memory::check_list;
@@ -24,10 +25,11 @@ use crate::state::watch::WatchKey;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::var::history::{
     CHANGED, CREATED, DELETED, DeletedListResponse, DeletedVariable, EraseRequest, HistoryRequest, HistoryResponse,
-    VariableHistory, VariableVersion, VersionRequest,
+    NEWEST_FIRST, VariableHistory, VariableVersion, VersionRequest,
 };
 use crate::wire::entry::Command;
 use crate::wire::msgpack::{Fields, Msg};
+use crate::wire::patch::has_field;
 
 use super::lock::MISSING_PATH;
 use super::read::{ALL_NAMESPACES, LockView, first_key, open, push_var, reply};
@@ -190,14 +192,36 @@ pub(in crate::api) fn list_deleted(request: &Request<'_>, state: &State, ctx: &C
             if namespace == ALL_NAMESPACES { String::new() } else { [namespace, "\0", &query.prefix].concat() };
         let rows = state.histories_in(&Span::new(&prefix, &first_key(query), query.reverse));
         let rows = rows.filter(|row| row.name().1.starts_with(&query.prefix)).filter_map(|row| deletion(row));
-        let (deleted, next) = page::page(query, rows, |row| {
+        let is_wanted = |row: &DeletedVariable| {
             let is_visible = access.acl.allows_variable(&row.namespace, &row.path, VarCapability::History);
             Ok(is_visible && page::passes(filter.as_ref(), || row.to_bytes())?)
-        })?;
+        };
+        let (deleted, next) = match has_field(request.body, NEWEST_FIRST) {
+            true => (newest(rows, page::page_size(query), is_wanted)?, None),
+            false => page::page(query, rows, is_wanted)?,
+        };
         check_list(deleted.iter().map(|row| row.path.len() + row.author.len()), state, ctx)?;
         meta.next_token = next.map_or_else(String::new, |row| format!("{}.{}", row.namespace, row.path));
         Ok(body(&DeletedListResponse { deleted, meta }))
     })
+}
+
+/// Returns up to `most` of the wanted deletions, the latest first.
+fn newest(
+    rows: impl Iterator<Item = DeletedVariable>,
+    most: usize,
+    is_wanted: impl Fn(&DeletedVariable) -> Result<bool, HandlerError>,
+) -> Result<Vec<DeletedVariable>, HandlerError> {
+    let mut kept = BTreeMap::new();
+    for (nth, row) in rows.enumerate() {
+        if is_wanted(&row)? {
+            kept.insert((Reverse(row.version), nth), row);
+        }
+        if kept.len() > most {
+            kept.pop_last();
+        }
+    }
+    Ok(kept.into_values().collect())
 }
 
 /// Returns the deletion with which a history ends, if a version before it is still kept.

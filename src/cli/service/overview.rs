@@ -83,6 +83,18 @@ fn enumerate(counts: &[(u64, &str)]) -> String {
     each.collect::<Vec<_>>().join(", ")
 }
 
+/// Returns a text such as `shop: 1 of 3 instances failing`.
+fn degradation(one: &ServiceSummary) -> String {
+    let (count, what) = match one.states {
+        StateCounts { failing: 0, warning, .. } => (warning, "with a warning"),
+        StateCounts { failing, node_down, .. } => (failing.saturating_add(node_down), "failing"),
+    };
+    let total = one.listed.saturating_add(one.unlisted);
+    let place = if one.namespace == "default" { String::new() } else { format!(" in {}", one.namespace) };
+    let noun = if total == 1 { "instance" } else { "instances" };
+    output::clean(&format!("{}: {count} of {total} {noun} {what}{place}", one.service_name))
+}
+
 fn counts_json(listed: u64, states: StateCounts) -> Value {
     json!({
         "healthy": listed, "warning": states.warning, "failing": states.failing,
@@ -95,7 +107,7 @@ impl Report {
         let health = &self.health;
         let named = |summary @ ServiceSummary { states, .. }: &ServiceSummary| {
             json!({
-                "namespace": summary.namespace, "service": summary.service_name, "unavailable": states.has_failure(),
+                "namespace": summary.namespace, "service": summary.service_name, "unavailable": summary.listed == 0 && states.has_failure(),
                 "instances": counts_json(summary.listed, *states),
             })
         };
@@ -104,6 +116,7 @@ impl Report {
             "unconfirmed_instances": health.unconfirmed,
             "instances": counts_json(health.listed, health.states),
             "without_healthy_instance": health.without_healthy.iter().map(named).collect::<Value>(),
+            "degraded": health.degraded.iter().map(named).collect::<Value>(),
             "partial": health.is_partial, "outdated": self.is_outdated,
         })
     }
@@ -136,6 +149,10 @@ impl Report {
             (self.is_outdated, "these numbers may be out of date: the server is not in contact with a leader"),
         ];
         pairs.extend(caveats.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| ("Note", text.to_owned())));
+        pairs.splice(
+            pairs.len().min(2)..pairs.len().min(2),
+            self.health.degraded.iter().map(|one| ("Degraded", degradation(one))),
+        );
         output::pairs(out, &pairs)?;
         if without_healthy.is_empty() {
             return Ok(());

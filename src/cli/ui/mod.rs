@@ -32,8 +32,10 @@ use crate::wire::body::acl::OneTimeTokenUpsertResponse;
 use crate::wire::body::health::HealthResponse;
 use crate::wire::body::operator::WriteOnly;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
-use crate::wire::body::status::ServerMembersResponse;
+use crate::wire::body::status::{PAGES_ONLY, ServerMembersResponse};
 use crate::wire::class::ErrorKind;
+use crate::wire::msgpack::{Msg, Raw};
+use crate::wire::patch::replace_fields;
 
 /// Maximum body size to read when probing whether a port uses TLS.
 const ANSWER_BYTES: usize = 1024;
@@ -122,7 +124,8 @@ fn find(context: &Context, servers: &Client) -> Result<Page, Failure> {
 }
 
 fn members(servers: &Client, query: QueryOptions) -> Result<ServerMembersResponse, client::Error> {
-    servers.call("Status.Members", &GenericRequest { query })
+    let arguments = replace_fields(&GenericRequest { query }.to_bytes(), &[], &[(PAGES_ONLY, true.to_bytes())]);
+    servers.call("Status.Members", &Raw(arguments.unwrap_or_default()))
 }
 
 /// Returns the place of the page of the server that answers.

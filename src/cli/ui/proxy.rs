@@ -25,6 +25,8 @@ const SILENCE_LIMIT: Duration = Duration::from_secs(11 * 60);
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// The time for which the rest of a refused request is read, since closing with unread bytes would discard the refusal.
 const LINGER_LIMIT: Duration = Duration::from_secs(1);
+/// Maximum size of a response that may contain a secret, such as a list of tokens.
+const HELD_BYTES_MAX: usize = 64 << 20;
 const BUFFER_BYTES: usize = 32 * 1024;
 
 /// Starts the thread that accepts connections until the process ends.
@@ -69,11 +71,8 @@ fn forward(browser: &mut TcpStream, upstream: &Upstream, stand_in: &StandIn) -> 
     let (mut server, address) = upstream.connect().map_err(|text| Refusal::new(502, text))?;
     server.set_deadline(Instant::now() + TRANSFER_LIMIT);
     let sent = server.write_all(&request.to_bytes(&address, stand_in)).and_then(|()| server.flush());
-    let pass = |()| match request.is_exchange() {
-        true => pass_exchange(&mut server, browser, stand_in),
-        false => pass_response(&mut server, browser),
-    };
-    sent.and_then(pass).map_err(|error| {
+    let stand_in = request.may_show_secret().then_some(stand_in);
+    sent.and_then(|()| pass_response(&mut server, browser, stand_in)).map_err(|error| {
         let cause = describe_error(&error);
         Refusal::new(502, format!("the connection to {address} was lost ({cause}); a change may have been made"))
     })
@@ -102,27 +101,19 @@ fn read_before<'a>(browser: &mut TcpStream, buffer: &'a mut [u8], deadline: Inst
     }
 }
 
-/// Passes on the response to the exchange of a one-time token, with the stand-in for the profile's token.
-fn pass_exchange(server: &mut Channel, browser: &mut TcpStream, stand_in: &StandIn) -> io::Result<()> {
-    let mut response = Vec::new();
-    let read = server.take(BUFFER_BYTES as u64).read_to_end(&mut response);
-    // A server may close the connection without ending TLS.
-    if response.is_empty() {
-        return Err(read.err().unwrap_or_else(|| ErrorKind::UnexpectedEof.into()));
-    }
-    browser.write_all(&stand_in.for_browser(&response))
-}
-
-/// Copies the response as it arrives, until either side ends the connection.
+/// Copies the response as it arrives, until either side ends the connection. With a stand-in, the response is held
+/// until it is whole, and loses the profile's token.
 ///
 /// # Errors
 /// Fails only if the browser has got nothing. It notices an incomplete response by itself.
-fn pass_response(server: &mut Channel, browser: &mut TcpStream) -> io::Result<()> {
-    let (mut buffer, mut has_begun) = ([0; BUFFER_BYTES], false);
+fn pass_response(server: &mut Channel, browser: &mut TcpStream, stand_in: Option<&StandIn>) -> io::Result<()> {
+    let (mut buffer, mut has_begun, mut held) = ([0; BUFFER_BYTES], false, Vec::new());
     server.set_deadline(Instant::now() + SILENCE_LIMIT);
     let error = loop {
         match server.read_until(&mut buffer, Some(Instant::now() + CHECK_EVERY)) {
             Ok(0) => break ErrorKind::UnexpectedEof.into(),
+            Ok(_) if held.len() > HELD_BYTES_MAX => return Err(io::Error::other("the response is too large")),
+            Ok(count) if stand_in.is_some() => held.extend(buffer.iter().take(count)),
             Ok(count) => {
                 if browser.write_all(buffer.get(..count).unwrap_or_default()).is_err() {
                     return Ok(());
@@ -135,7 +126,12 @@ fn pass_response(server: &mut Channel, browser: &mut TcpStream) -> io::Result<()
             Err(_) => {}
         }
     };
-    if has_begun { Ok(()) } else { Err(error) }
+    // A server may close the connection without ending TLS.
+    match stand_in.filter(|_| !held.is_empty()) {
+        Some(stand_in) => browser.write_all(&stand_in.for_browser(&held)),
+        None if has_begun => Ok(()),
+        None => Err(error),
+    }
 }
 
 /// Whether a read has ended only because nothing has arrived yet. The kernel's `ETIMEDOUT` is a lost connection.

@@ -3,7 +3,8 @@
 //! Behind TLS a server does not check the host name, so the proxy must refuse a site that has pointed its name at
 //! loopback (DNS rebinding). Any port is accepted, because `ssh -L` may forward from another one.
 
-use super::stand_in::{EXCHANGE, StandIn};
+use super::stand_in::StandIn;
+use crate::base::ascii::percent_decoded;
 use crate::base::host::Host;
 use crate::wire::http::{BodyLength, RequestHead, encode_reply_head, parse_request_head};
 
@@ -71,9 +72,10 @@ impl Request {
         Ok(received.get(head_bytes..head_bytes + length).map(|body| Request { head, body: body.to_vec() }))
     }
 
-    /// Whether the request exchanges a one-time token, as the page does it.
-    pub(super) fn is_exchange(&self) -> bool {
-        self.head.target == EXCHANGE
+    /// Whether the response may contain the secret of a token.
+    pub(super) fn may_show_secret(&self) -> bool {
+        let path = self.head.target.split('?').next().unwrap_or_default();
+        percent_decoded(path).is_none_or(|path| String::from_utf8_lossy(&path).contains("/v1/acl/"))
     }
 
     /// Returns the request for the server at `address`, which closes the connection after its response.
@@ -83,7 +85,7 @@ impl Request {
         for (name, value) in headers.iter().filter(|(name, _)| FORWARDED.contains(&name.as_str())) {
             match name.as_str() {
                 // The proxy must be able to read this response.
-                "accept-encoding" if self.is_exchange() => {}
+                "accept-encoding" if self.may_show_secret() => {}
                 "x-nomad-token" => head.extend([name, ": ", stand_in.for_server(value), "\r\n"]),
                 _ => head.extend([name, ": ", value, "\r\n"]),
             }

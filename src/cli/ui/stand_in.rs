@@ -5,8 +5,8 @@
 
 use crate::state::same_secret_bytes;
 
-/// The path at which a browser exchanges its one-time token.
-pub(super) const EXCHANGE: &str = "/v1/acl/token/onetime/exchange";
+/// The header field by which the page learns that a response has the stand-in.
+const MARK: &str = "\r\nX-Holdfast-Stand-In: true\r\n";
 
 /// A token and its stand-in, which have the same length.
 pub(super) struct StandIn {
@@ -26,9 +26,14 @@ impl StandIn {
         if same_secret_bytes(given.as_bytes(), self.stand_in.as_bytes()) { &self.token } else { given }
     }
 
-    /// Replaces the token in the response to an exchange. The response keeps its length.
+    /// Replaces the token in a whole response. The body keeps its length.
     pub(super) fn for_browser(&self, response: &[u8]) -> Vec<u8> {
-        let secret = |text: &str| format!("\"SecretID\":\"{text}\"");
-        String::from_utf8_lossy(response).replace(&secret(&self.token), &secret(&self.stand_in)).into_bytes()
+        let given = String::from_utf8_lossy(response);
+        // The parameter `pretty` adds the space.
+        let replaced = ["", " "].iter().fold(given.to_string(), |text, space| {
+            let field = |secret: &str| format!("\"SecretID\":{space}\"{secret}\"");
+            text.replace(&field(&self.token), &field(&self.stand_in))
+        });
+        if replaced == given { response.to_vec() } else { replaced.replacen("\r\n", MARK, 1).into_bytes() }
     }
 }

@@ -116,6 +116,22 @@ impl Rules {
         self.refused.as_deref()
     }
 
+    /// Describes the rules that allow publishing services and writing Consul's keys.
+    pub(crate) fn writes_in_words(&self) -> impl Iterator<Item = String> {
+        self.namespaces.iter().flat_map(|block| {
+            let services = block.services.iter().filter(|rule| rule.policy == "write").map(|rule| {
+                let service = if rule.name == "*" { "any service" } else { &rule.name };
+                let namespace = if block.name == "*" { "any namespace" } else { &block.name };
+                format!("publish {service} in {namespace}")
+            });
+            let keys = block.keys.iter().flatten().filter(|rule| rule.capabilities.iter().any(|it| it == "write"));
+            services.chain(keys.map(|rule| match &*rule.name {
+                "*" => "write all of Consul's keys".to_owned(),
+                path => format!("write Consul's keys {path}"),
+            }))
+        })
+    }
+
     fn read(text: &str, keys: KeyMatching) -> Parsed<Rules> {
         if text.is_empty() {
             return Ok(Rules::default());

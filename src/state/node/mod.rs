@@ -184,6 +184,30 @@ impl Node {
         d.raw().ok()
     }
 
+    /// Returns the node without what Consul's catalog lacks, such as its attributes and its events.
+    pub(crate) fn as_in_catalog(&self) -> Node {
+        let mut rest = Encoder::new();
+        if let Some(meta) = self.field("Meta") {
+            rest.str("Meta");
+            rest.raw(meta);
+        }
+        let [node_pool, node_class, computed_class, version, status_description, identity_signing_key_id]: [Arc<str>;
+            6] = Default::default();
+        Node {
+            node_pool,
+            node_class,
+            computed_class,
+            version,
+            status_description,
+            identity_signing_key_id,
+            last_drain: None,
+            events: Vec::new(),
+            rest_len: usize::from(!rest.out.is_empty()),
+            rest: rest.out.into(),
+            ..self.clone()
+        }
+    }
+
     /// Returns the entries of a field that is a map of texts, such as `Meta`.
     pub(crate) fn pairs(&self, field: &str) -> impl Iterator<Item = (&str, &str)> + use<'_> {
         let mut d = Decoder::new(self.field(field).unwrap_or_default());

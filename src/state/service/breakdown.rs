@@ -1,5 +1,7 @@
 //! Counts the instances of a service by the state that people see.
 
+use std::sync::Arc;
+
 use crate::wire::body::service::StateCounts;
 
 use super::{Instance, Service, Status};
@@ -28,6 +30,25 @@ impl Breakdown {
 }
 
 impl Service {
+    /// Returns the service with the counts and tags of only these of its instances.
+    pub(crate) fn with_only<'a>(&self, instances: impl Iterator<Item = &'a Instance>) -> Service {
+        let (counts, breakdown, tags) = Default::default();
+        let mut part = Service { counts, breakdown, tags, ..self.clone() };
+        instances.for_each(|instance| part.count(instance));
+        part
+    }
+
+    /// Adds an instance to the counts of the service and of its tags.
+    pub(super) fn count(&mut self, instance: &Instance) {
+        *self.counts.of(instance) += 1;
+        if let Some(count) = self.breakdown.of(instance) {
+            *count += 1;
+        }
+        for tag in &instance.spec.tags {
+            *self.tags.entry(Arc::clone(tag)).or_default().of(instance) += 1;
+        }
+    }
+
     /// Returns the numbers of instances by their state. Nobody knows an unconfirmed one to be healthy.
     pub(crate) fn states(&self) -> StateCounts {
         let Breakdown { warning, failing, maintenance, draining } = self.breakdown;

@@ -189,10 +189,6 @@ impl Services {
         self.change_service(&name, |service| {
             instance.spec.name.namespace = Arc::clone(&service.namespace);
             instance.spec.name.service = Arc::clone(&service.name);
-            *service.counts.of(&instance) += 1;
-            if let Some(count) = service.breakdown.of(&instance) {
-                *count += 1;
-            }
             service.check_bytes += instance.checks.bytes() + instance.node.checks.bytes();
             service.kept += usize::from(instance.kept.listed_from().is_some());
             for tag in &mut instance.spec.tags {
@@ -200,9 +196,7 @@ impl Services {
                     *tag = Arc::clone(shared);
                 }
             }
-            for tag in &instance.spec.tags {
-                *service.tags.entry(Arc::clone(tag)).or_default().of(&instance) += 1;
-            }
+            service.count(&instance);
         });
         let usage = self.by_namespace.entry(name.namespace).or_default();
         usage.instances += 1;

@@ -8,6 +8,10 @@ use crate::wire::body::query::{QueryMeta, QueryOptions};
 use crate::wire::msgpack::Bytes;
 use crate::wire_structs;
 
+/// The field of the arguments of Status.Members that asks only for the places of the web page.
+#[cfg(feature = "core")]
+pub(crate) const PAGES_ONLY: &str = "HoldfastPagesOnly";
+
 wire_structs! {
     /// A server, as Status.Members lists it.
     pub struct Member {

@@ -22,12 +22,14 @@ use std::borrow::Cow;
 
 use smallvec::SmallVec;
 
+use crate::api::auth::access::AS_CATALOG;
 use crate::api::{self, UnknownMethod};
 use crate::base::ascii::split_at_byte;
 use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
 use crate::wire::body::var::LockBreakRequest;
 use crate::wire::http::HttpRequest;
 use crate::wire::msgpack::{Encoder, Msg, SparseMap};
+use crate::wire::patch::replace_fields;
 
 pub(super) use self::nearest::nearest;
 use super::arguments::ReadOptions;
@@ -365,6 +367,9 @@ impl RouteRequest<'_> {
 
     fn call_with_body(&self, name: &str, body: Vec<u8>, kind: Rendering) -> PlanResult {
         let method = api::method(name).map_err(|UnknownMethod(text)| refusal(500, &text))?;
+        let is_as_catalog = self.info.is_below_consul && self.method() == "GET";
+        let marked = is_as_catalog.then(|| replace_fields(&body, &[], &[(AS_CATALOG, true.to_bytes())])).flatten();
+        let body = marked.map_or(body, |marked| marked.to_vec());
         Ok(Plan::Call { method, body, marks: SessionFields::default(), view: RenderOptions { kind, ..self.view } })
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Source: Nomad `command/agent/variable_endpoint.go`. Rules: R8.1 (`fence`), R8.10, R8.28 (`wait`, `owner`), R8.29.
 
-use crate::wire::body::var::history::{EraseRequest, HistoryRequest, VersionRequest};
+use crate::wire::body::var::history::{EraseRequest, HistoryRequest, NEWEST_FIRST, VersionRequest};
 use crate::wire::body::var::{
     FencesForgetRequest, LockBreakRequest, LockReadRequest, TxnRequest, Variable, VariableLock, VariablesApplyRequest,
     VariablesRenewLockRequest,
@@ -179,7 +179,13 @@ pub(super) fn histories(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
         "DELETE" if ask.query.has("prefix") => Err(refusal(400, "the prefix to erase goes into the URL's path")),
         "DELETE" => erase_history(ask, ""),
-        _ => ask.get("Holdfast.VariablesDeleted", Rendering::List("Deleted")),
+        _ => {
+            ask.get_only()?;
+            let options = ask.read_options()?;
+            ask.sparse_call("Holdfast.VariablesDeleted", Rendering::List("Deleted"), |map| {
+                options.add_to(map.flag(NEWEST_FIRST, ask.query.has("newest")))
+            })
+        }
     }
 }
 

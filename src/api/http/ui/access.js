@@ -5,6 +5,7 @@ import { check } from './check.js';
 import { ask, command, copier, crumbs, exactly, facts, field, fill, form, goTo, h, submit, table, ticking } from './dom.js';
 import { Panel } from './panel.js';
 import { session } from './session.js';
+import { Edit } from './unsaved.js';
 import { clock, span, time } from './words.js';
 
 export function access({ root, parts: [kind, ...rest], signal }) {
@@ -117,7 +118,7 @@ function token(root, id, signal) {
 		const ends = time(one.ExpirationTime);
 		title.textContent = one.Name || 'Unnamed token';
 		fill(summary, one, () => facts('facts', [['Type', one.Type], ['Grants', grants(one)], ['Created', clock(time(one.CreateTime))], ['Expires', ends ? clock(ends) : 'never'],
-			['Accessor ID', [one.AccessorID.slice(0, 8), copier(one.AccessorID, 'Copy the accessor ID')]], ['Secret ID', ['••••••••', copier(one.SecretID, 'Copy the secret ID')]]]));
+			['Accessor ID', [one.AccessorID.slice(0, 8), copier(one.AccessorID, 'Copy the accessor ID')]], ['Secret ID', one.SecretID === session.standIn ? 'stays in the profile' : ['••••••••', copier(one.SecretID, 'Copy the secret ID')]]]));
 		fill(checks, one.ModifyIndex, () => check(one.SecretID, signal));
 		fill(actions, one.Name, () => session.isManager
 			&& h('button', { onclick: () => remove(`Delete the token ${one.Name}?`, 'Whoever uses it is refused at once.', () => call('DELETE', `/v1/acl/token/${one.AccessorID}`)) }, 'Delete the token …'));
@@ -147,8 +148,9 @@ function policy(root, old, signal) {
 		policyEditor(box, { Name: '', Description: '', Rules: EXAMPLE, ModifyIndex: 0 });
 		return 'New policy';
 	}
-	const panel = new Panel({ signal }, box);
-	root.append(panel.el);
+	const panel = new Panel({ signal });
+	// An editor is outside the panel, so that no refusal hides what was typed.
+	root.append(session.isManager ? box : panel.govern(box), panel.el);
 	panel.watch(`/v1/acl/policy/${encodeURIComponent(old)}`, one => {
 		// An edit is never replaced, but it is told of the other version.
 		if (box.tell && session.isManager) box.tell(one);
@@ -180,16 +182,21 @@ function policyEditor(box, base) {
 		const at = name.value.trim();
 		said.textContent = '';
 		other.replaceChildren();
-		const written = await writePolicy('PUT', at, index, { Name: at, Description: readAbout(), Rules: readRules(), JobACL: job });
-		if (written === null) {
-			if (isNew) throw new Error(`A policy named ${at} exists already, and was not changed. Choose another name.`);
-			await showOther();
-			throw new Error('Nothing was saved.');
-		}
-		index = written;
-		news.textContent = '';
-		if (isNew) goTo('/ui/access');
-		else said.textContent = 'Saved.';
+		await edit.save(async () => {
+			const written = await writePolicy('PUT', at, index, { Name: at, Description: readAbout(), Rules: readRules(), JobACL: job });
+			index = written ?? index;
+			return written === null || null;
+		}, async isRefused => {
+			if (isRefused && isNew) throw new Error(`A policy named ${at} exists already, and was not changed. Choose another name.`);
+			if (isRefused) {
+				await showOther();
+				throw new Error('Nothing was saved.');
+			}
+			edit.markSaved();
+			news.textContent = '';
+			if (isNew) goTo('/ui/access');
+			else said.textContent = 'Saved.';
+		});
 	}
 
 	/** Shows the version on the server. Saving stays refused until the user has chosen between the two. */
@@ -210,7 +217,7 @@ function policyEditor(box, base) {
 	}
 
 	const drop = () => remove(`Delete the policy ${base.Name}?`, 'Tokens that have it lose what it grants, at once.', async () => {
-		if (await writePolicy('DELETE', base.Name, index) !== null) return;
+		if (await writePolicy('DELETE', base.Name, index) !== null) return edit.end();
 		await showOther();
 		throw new Error('Somebody else has changed or deleted it meanwhile. Look at it again first.');
 	});
@@ -220,5 +227,6 @@ function policyEditor(box, base) {
 		h('div', { class: 'row' }, !readonly && [save, !isNew && h('button', { onclick: drop }, 'Delete …')]));
 	// Above the buttons, the notice would move them during a click.
 	el.append(news);
+	const edit = new Edit(el, () => `the policy ${name.value}`);
 	box.replaceChildren(el);
 }

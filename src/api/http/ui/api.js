@@ -5,6 +5,7 @@ import { holdPermit } from './windows.js';
 
 /** The start of every path. Consul's port serves the API below the page. */
 const API = document.documentElement.dataset.api ?? '';
+export const isAtConsul = API !== '';
 const KEY = 'holdfast-token';
 let token = sessionStorage.getItem(KEY) ?? '';
 
@@ -108,7 +109,8 @@ export async function call(method, path, options = {}) {
 		throw new Refused(status, message, { data, isLeaderless: leaderless });
 	}
 	const header = name => reply.headers.get(`X-Nomad-${name}`);
-	return { data, status, index: Number(header('Index')) || 0, next: header('NextToken') ?? '', isStale: header('KnownLeader') === 'false' };
+	const hasStandIn = reply.headers.has('X-Holdfast-Stand-In');
+	return { data, status, hasStandIn, index: Number(header('Index')) || 0, next: header('NextToken') ?? '', isStale: header('KnownLeader') === 'false' };
 }
 
 export const get = async (path, options) => (await call('GET', path, options)).data;

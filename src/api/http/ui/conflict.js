@@ -1,18 +1,20 @@
 // Two versions of a variable side by side: one takes each item from the one or the other.
 
+import { withBlanks } from './blanks.js';
 import { form, h, rowHead, submit } from './dom.js';
 
 /**
- * `base` is what both versions began with: what only one side has changed is chosen already.
- * `theirs` is the variable on the server, null when it was removed. `save(items, index)` writes the choice.
+ * `base` is what both versions began with: what only one side has changed is chosen already. Without it, the user meant to
+ * create the variable, and what the server has is chosen. `theirs` is the variable on the server, null when it was removed:
+ * then all of `mine` is chosen. `save(items)` writes the choice.
  */
 export function conflict({ path, base, mine, theirs, save, back }) {
 	const there = { __proto__: null, ...theirs?.Items };
-	const before = { __proto__: null, ...base };
+	const before = { __proto__: null, ...theirs && base };
 	const names = [...new Set([...Object.keys(mine), ...Object.keys(there)])].sort();
 	const picks = new Map();
 
-	const version = value => (value === undefined ? h('em', { class: 'quiet' }, 'absent') : h('pre', null, value));
+	const version = value => (value === undefined ? h('em', { class: 'quiet' }, 'absent') : h('pre', null, withBlanks(value)));
 
 	function side(name, items, who, checked) {
 		const radio = h('input', { type: 'radio', name, checked, 'aria-label': `${name}: ${who}` });
@@ -21,9 +23,9 @@ export function conflict({ path, base, mine, theirs, save, back }) {
 	}
 
 	const body = names.map(name => {
-		if (mine[name] === there[name]) return h('tr', { class: 'quiet' }, rowHead(name), h('td', { colspan: 2 }, version(mine[name])));
-		const isTheirs = mine[name] === before[name];
-		return h('tr', null, rowHead(name, !isTheirs && there[name] !== before[name] && h('small', { class: 'mark warn' }, 'both changed')),
+		if (mine[name] === there[name]) return h('tr', { class: 'quiet' }, rowHead(withBlanks(name)), h('td', { colspan: 2 }, version(mine[name])));
+		const isTheirs = base ? mine[name] === before[name] : name in there;
+		return h('tr', null, rowHead(withBlanks(name), !isTheirs && there[name] !== before[name] && h('small', { class: 'mark warn' }, 'both changed')),
 			side(name, mine, 'yours', !isTheirs), side(name, there, 'on the server', isTheirs));
 	});
 
@@ -33,11 +35,12 @@ export function conflict({ path, base, mine, theirs, save, back }) {
 	async function send() {
 		const items = { __proto__: null, ...mine };
 		for (const [radio, [from, name]] of picks) if (radio.checked) items[name] = from[name];
-		await save(items, theirs?.ModifyIndex ?? 0);
+		for (const name in items) if (items[name] === undefined) delete items[name];
+		await save(items);
 	}
 
 	return form(send, h('h1', null, theirs ? 'Two versions' : 'It was removed'),
-		h('p', null, `Somebody else has ${theirs ? 'written' : 'removed'} ${path} since you read it. `,
+		h('p', null, theirs && !base ? `${path} exists already. ` : `Somebody else has ${theirs ? 'written' : 'removed'} ${path} since you read it. `,
 			theirs ? 'Nothing of yours is saved yet. Choose what to keep.' : 'Saving creates it again.'),
 		h('div', { class: 'scroll conflict' }, h('table', { class: 'items', 'aria-label': 'Both versions' },
 			h('thead', null, h('tr', null, h('th', { scope: 'col' }, 'Item'), all('Yours', mine), all('On the server', there))), h('tbody', null, body))),

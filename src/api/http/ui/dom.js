@@ -182,16 +182,28 @@ export function ask({ title, text, body, action, dismiss = 'Cancel', danger, sen
 		const dialog = h('dialog', { 'aria-label': title, onclose },
 			form(async el => { result = await send(el) ?? true; dialog.close(); },
 				h('h2', null, title), text && h('p', null, text), body,
-				h('div', { class: 'row end' }, h('button', { onclick: () => dialog.close() }, dismiss), submit(action, danger ? 'danger' : 'main'))));
+				h('div', { class: 'row end' }, dismiss ? h('button', { onclick: () => dialog.close() }, dismiss) : null, submit(action, danger ? 'danger' : 'main'))));
 		document.body.append(dialog);
 		dialog.showModal();
 	});
 }
 
-/** Goes to another address of the page. */
+/** Goes to another address of the page, unless the user stays with unsaved text. */
 export function goTo(href, replace, namespace) {
-	history[replace ? 'replaceState' : 'pushState'](null, '', inNamespace(href, namespace));
-	document.dispatchEvent(new Event('go'));
+	document.dispatchEvent(new CustomEvent('go', { detail: { address: inNamespace(href, namespace), replace } }));
+}
+
+/**
+ * Puts a setting of the view into the address, or takes an empty one out.
+ * @param {string} name
+ * @param {string} value
+ */
+export function remember(name, value) {
+	const url = new URL(location.href);
+	if (value) url.searchParams.set(name, value);
+	else url.searchParams.delete(name);
+	history.replaceState(null, '', url);
+	document.dispatchEvent(new Event('remembered'));
 }
 
 /** The way back to the list that a thing is in. */

@@ -1,9 +1,10 @@
 // What happens, as it happens: the newest first.
 
 import { follow, read, serverNow } from './api.js';
-import { h } from './dom.js';
+import { h, remember } from './dom.js';
 import { matching, virtual } from './list.js';
 import { Panel } from './panel.js';
+import { searchField } from './search.js';
 import { addressOf } from './services/instances.js';
 import { seesAll, session, spaced } from './session.js';
 import { clock, count, time } from './words.js';
@@ -52,19 +53,19 @@ function entry(event, isNews) {
 	} else if (service) {
 		Object.assign(one, { name: service.ServiceName, href: `/ui/services/${encodeURIComponent(service.ServiceName)}`, more: addressOf(service) });
 	} else if (variable) {
-		one.what = Deleted ? 'Variable removed' : 'Variable written';
+		one.what = Deleted ? 'Variable removed' : 'Variable changed';
 		Object.assign(one, { name: variable.Path, href: `/ui/variables/var/${variable.Path}`, more: variable.Lock ? 'locked' : '' });
 	} else if (token) {
 		Object.assign(one, { name: token.Name, href: `/ui/access/token/${token.AccessorID}`, more: token.Type });
 	} else if (policy) {
 		Object.assign(one, { name: policy.Name, href: `/ui/access/policy/${encodeURIComponent(policy.Name)}`, more: policy.Description });
 	}
-	one.text = [one.what, event.Type, one.name, one.more, event.Key].join('\n').toLowerCase();
+	one.text = [one.name, one.what, event.Type, one.more, event.Key].join('\n').toLowerCase();
 	return one;
 }
 
-export function events({ root, signal }) {
-	let topic = seesAll() ? '*' : 'Node';
+export function events({ root, query, signal }) {
+	let topic = TOPICS.find(([value]) => value === query.get('topic'))?.[0] ?? (seesAll() ? '*' : 'Node');
 	let [all, waiting] = [[], []];
 	let timer = 0;
 	let opener = null;
@@ -72,8 +73,8 @@ export function events({ root, signal }) {
 	/** The reply that the open stream continues, until the panel has been told of it. */
 	let opened = null;
 	let stop = new AbortController();
-	const text = h('input', { type: 'search', placeholder: 'Name, path or event', 'aria-label': 'Search events', oninput: draw });
-	const choice = h('select', { 'aria-label': 'Topic', onchange: () => { topic = choice.value; begin(); } }, TOPICS.map(([value, title]) => h('option', { value, selected: value === topic }, title)));
+	const text = searchField('Search events', 'Name, path or event', draw);
+	const choice = h('select', { 'aria-label': 'Topic', onchange: () => { topic = choice.value; remember('topic', topic); begin(); } }, TOPICS.map(([value, title]) => h('option', { value, selected: value === topic }, title)));
 	const held = h('button', { 'aria-pressed': 'false', onclick: () => { held.ariaPressed = !isHeld(); flush(); } }, 'Pause');
 	const isHeld = () => held.ariaPressed === 'true';
 	const found = h('p', { class: 'found' });

@@ -1,5 +1,6 @@
 // The items of a variable or of one of its versions.
 
+import { withBlanks } from './blanks.js';
 import { copier, h, rowHead } from './dom.js';
 import { sorted } from './words.js';
 
@@ -12,6 +13,6 @@ import { sorted } from './words.js';
  * @param {boolean} isRevealed
  */
 export const itemTable = (label, items, isRevealed) => h('table', { class: 'items', 'aria-label': label },
-	h('tbody', null, sorted(items).map(([name, value]) => h('tr', null, rowHead(name),
-		h('td', null, isRevealed ? h('pre', null, value) : h('span', { class: 'quiet' }, '••••••••')),
+	h('tbody', null, sorted(items).map(([name, value]) => h('tr', null, rowHead(withBlanks(name)),
+		h('td', null, isRevealed ? h('pre', null, withBlanks(value)) : h('span', { class: 'quiet' }, '••••••••')),
 		h('td', { class: 'end' }, copier(value, `Copy the value of ${name}`))))));

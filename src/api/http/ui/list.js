@@ -2,10 +2,13 @@
 
 import { h } from './dom.js';
 
-/** The items whose `text` has all words. */
+/** The items whose `text` has all words. Its first line is the name, and an item with exactly that name comes first. */
 export function matching(items, text) {
-	const words = text.toLowerCase().split(/\s+/);
-	return items.filter(one => words.every(word => one.text.includes(word)));
+	const name = text.trim().toLowerCase();
+	const words = name.split(/\s+/);
+	const [exact, others] = [[], []];
+	for (const one of items) if (words.every(word => one.text.includes(word))) (name && one.text.split('\n', 1)[0] === name ? exact : others).push(one);
+	return exact.concat(others);
 }
 
 /** `cells(item)` gives what stands in a row's cells, `heads` are [title, class]. */

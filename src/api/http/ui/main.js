@@ -1,7 +1,8 @@
 // Which view an address shows, and what all views share: navigation, the state of the connection, who is signed in.
 
 import { access } from './access.js';
-import { link, whileShown } from './api.js';
+import { hasToken, isAtConsul, link, whileShown } from './api.js';
+import { fromConsul } from './consul/addresses.js';
 import { consul } from './consul/view.js';
 import { decoded, goTo, h, inNamespace, namedNamespace } from './dom.js';
 import { enrolments } from './enrolments/view.js';
@@ -13,9 +14,10 @@ import { collect } from './metrics.js';
 import { node } from './node.js';
 import { nodes } from './nodes.js';
 import { overview } from './overview.js';
-import { Panel } from './panel.js';
+import { Panel, panels } from './panel.js';
 import { services } from './services/views.js';
-import { exchange, session, signIn, signOut, start } from './session.js';
+import { exchange, joinTabs, session, signIn, signOut, start } from './session.js';
+import { askToDiscard, hasUnsaved, holdsText, leaveEdits } from './unsaved.js';
 import { variables } from './variables.js';
 
 const VIEWS = [
@@ -24,7 +26,7 @@ const VIEWS = [
 	['services', 'Services', services],
 	['variables', 'Variables', variables],
 	['locks', 'Locks', locks],
-	['consul', 'Consul', consul],
+	['consul', isAtConsul ? 'Keys' : 'Consul', consul],
 	['events', 'Events', events],
 	['load', 'Load', load],
 	['enrolments', 'Enrolments', enrolments],
@@ -39,6 +41,8 @@ const space = byId('space');
 const choice = space.querySelector('select');
 let shown = new AbortController();
 let place = null;
+const addressNow = () => location.pathname + location.search;
+let shownAddress = '';
 
 nav.append(...VIEWS.map(([name, title]) => h('a', { href: `/ui/${name}` }, title)));
 
@@ -59,8 +63,12 @@ function show(isFirst) {
 	shown.abort();
 	shown = new AbortController();
 	// A question that the last view asked must not be answered in another namespace.
-	document.querySelector('dialog')?.close();
+	document.querySelector('dialog:not(:has(.typed))')?.close();
+	leaveEdits();
+	const translated = fromConsul(location.pathname);
+	if (translated) history.replaceState(null, '', translated);
 	enterNamespace();
+	shownAddress = addressNow();
 	const [name, ...parts] = location.pathname.replace(/^\/ui\/?/, '').split('/').map(decoded);
 	const at = Math.max(0, VIEWS.findIndex(([view]) => view === name));
 	[...nav.children].forEach((one, nth) => { one.ariaCurrent = nth === at ? 'page' : null; });
@@ -95,8 +103,21 @@ document.addEventListener('click', event => {
 	event.preventDefault();
 	goTo(a.getAttribute('href'), false, a.dataset.namespace);
 });
-document.addEventListener('go', () => show());
-addEventListener('popstate', () => show());
+document.addEventListener('go', async ({ detail: { address, replace } }) => {
+	choice.value = session.namespace;
+	if (hasUnsaved() && !await askToDiscard()) return;
+	history[replace ? 'replaceState' : 'pushState'](null, '', address);
+	show();
+});
+document.addEventListener('remembered', () => { shownAddress = addressNow(); });
+addEventListener('popstate', async () => {
+	// The link that skips to the content changes only the fragment.
+	if (addressNow() === shownAddress) return;
+	if (!hasUnsaved()) return show();
+	// The browser has left the editor's address already.
+	history.pushState(null, '', shownAddress);
+	if (!document.querySelector('dialog') && await askToDiscard()) history.back();
+});
 
 // "/" goes to the search field of a view.
 document.addEventListener('keydown', event => {
@@ -114,20 +135,28 @@ choice.addEventListener('change', () => goTo(location.href, false, choice.value)
 collect();
 
 // A view is shown even if the user is not known yet, since it may say what is wrong. It is shown anew once that is known.
-const starting = new AbortController();
 function enter(failure) {
 	const isFirst = place === null;
 	session.failure = failure;
 	who.hidden = !session.acl;
 	who.textContent = session.name || 'Sign in';
 	if (failure && !isFirst) return;
+	if (holdsText()) return panels.all.forEach(panel => panel.restart());
 	show(true);
 	if (fault) signIn(fault);
 }
+
+function identify() {
+	const starting = new AbortController();
+	whileShown(starting.signal, async () => {
+		await start();
+		starting.abort();
+		enter(null);
+		if (session.acl && !hasToken()) joinTabs();
+	}, enter);
+}
+document.addEventListener('signedin', identify);
+document.addEventListener('expired', () => signIn('Your token has expired or was deleted. What you typed is still there: sign in, and save it again.'));
 // A relay without servers holds every request for seconds.
 if (link.status === 'unavailable') enter({ message: link.fault });
-whileShown(starting.signal, async () => {
-	await start();
-	starting.abort();
-	enter(null);
-}, enter);
+identify();

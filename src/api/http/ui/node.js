@@ -2,7 +2,7 @@
 
 import { call, get, link, pause, serverNow, whileShown } from './api.js';
 import { ask, command, copier, crumbs, facts, field, fill, goTo, h, ticking } from './dom.js';
-import { stateOf } from './nodes.js';
+import { isDrained, stateOf } from './nodes.js';
 import { Panel, stateMark } from './panel.js';
 import { isNomad, nodeHealth, nodeServices } from './services/instances.js';
 import { watchSilence } from './silence.js';
@@ -72,6 +72,8 @@ export function node({ root, parts: [id], signal }) {
 	/** The node, and its row among the silent nodes: undefined until the first answer, and null for none. */
 	const known = { node: undefined, silent: undefined };
 
+	let health;
+
 	function show() {
 		if (!known.node || known.silent === undefined) return;
 		const silent = known.node.Status === 'ready' ? known.silent : null;
@@ -83,10 +85,14 @@ export function node({ root, parts: [id], signal }) {
 			heard.textContent = at ? `${span(serverNow() - at / 1e6)} ago` : '–';
 			await pause(2000, turn);
 		}, () => { heard.textContent = 'unknown'; });
-		if (!summary.parentNode) body.replaceChildren(summary, nodeHealth(one.ID, signal), nodeServices(one.ID, signal, isAgentless(one)), details);
+		if (!summary.parentNode) {
+			health = nodeHealth(one.ID, signal);
+			body.replaceChildren(summary, health.el, nodeServices(one.ID, signal, isAgentless(one)), details);
+		}
+		health.tell(one.Status !== 'ready' || Boolean(silent));
 		title.textContent = one.Name || one.ID;
 		document.title = `${one.Name || one.ID} · holdfast`;
-		const shown = one.Status === 'ready' && !silent && !one.Drain && isDrained(one) ? ['warn', 'drained'] : stateOf(one);
+		const shown = stateOf({ ...one, isDrained: isDrained(one) });
 		fill(state, shown, () => stateMark(...shown));
 		fill(actions, [isDrained(one), one.SchedulingEligibility], () => buttons(one));
 		fill(summary, one, () => summaryOf(one, heard));
@@ -106,15 +112,16 @@ function isAgentless(one) {
 	return Boolean(one.Attributes?.['holdfast.agentless']);
 }
 
-/** Whether a drain is running, or has ended and left the node ineligible. A node without allocations drains at once. */
-function isDrained(one) {
-	if (one.Drain || one.SchedulingEligibility !== 'ineligible') return Boolean(one.Drain);
-	// Nomad does not say, so there the last drain counts.
-	return one.HoldfastDrained ?? one.LastDrain?.Status === 'complete';
+/** When the node came up or went down, or null. A drain and a change of eligibility set StatusUpdatedAt too. */
+function statusSince({ Status, StatusUpdatedAt, Events }) {
+	const last = Events?.findLast(event => /^Node (registered|re-?registered|heartbeat missed)/.test(event.Message));
+	if (last && last.Message.endsWith('missed') === (Status === 'down')) return time(last.Timestamp);
+	const isLast = event => time(event.Timestamp) >= time(StatusUpdatedAt) - 1000;
+	return Events?.length && !Events.some(event => /drain|eligible/.test(event.Message) && isLast(event)) ? time(StatusUpdatedAt) : null;
 }
 
 function summaryOf(one, heard) {
-	const since = time(one.SilentSince ?? one.StatusUpdatedAt);
+	const since = one.SilentSince ? time(one.SilentSince) : statusSince(one);
 	const state = { silent: 'Silent', stopped: 'Stopped' }[one.Silence] ?? (one.Status === 'ready' ? 'Up' : 'Down');
 	const deadline = time(one.DrainStrategy?.ForceDeadline);
 	const list = [
@@ -122,7 +129,7 @@ function summaryOf(one, heard) {
 		[`${state} since`, since ? ticking(() => `${clock(since)} (${span(serverNow() - since)})`) : '–'],
 		['Address', one.Attributes?.['unique.network.ip-address'] || one.HTTPAddr || '–'],
 		['Class', one.NodeClass || '–'],
-		['Pool', one.NodePool],
+		['Pool', one.NodePool || '–'],
 		['Datacenter', one.Datacenter],
 		['ID', [one.ID.slice(0, 8), copier(one.ID, 'Copy the ID')]],
 		one.Drain && ['Drain deadline', deadline ? clock(deadline) : 'none'],

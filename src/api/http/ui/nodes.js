@@ -1,30 +1,41 @@
 // All nodes: found as one types, kept up to date by the event stream.
 
-import { follow, read } from './api.js';
-import { h, inNamespace } from './dom.js';
+import { follow, pause, read } from './api.js';
+import { goTo, h, remember } from './dom.js';
 import { matching, virtual } from './list.js';
 import { Panel, stateMark } from './panel.js';
+import { caller } from './rights.js';
+import { searchField } from './search.js';
 import { watchSilence } from './silence.js';
 import { count, plural } from './words.js';
 
 const order = new Intl.Collator('en', { numeric: true });
 
+const POLL_MS = 5000;
+
 const STATES = {
 	all: ['All', () => true],
 	up: ['Up', one => one.Status === 'ready' && !one.Silence],
 	down: ['Down', one => one.Status !== 'ready' || one.Silence],
-	draining: ['Draining', one => one.Drain],
+	draining: ['Draining', one => one.isDrained],
 	ineligible: ['Ineligible', one => one.SchedulingEligibility === 'ineligible'],
 };
 
-// What was looked for and found stays while one looks at a node.
-const kept = { nodes: new Map(), silence: new Map(), sorted: [], text: '', top: 0 };
+// The list stays while one looks at a node, and so does its position for the same search.
+const kept = { nodes: new Map(), silence: new Map(), sorted: [], search: '', top: 0 };
+
+/** Whether a drain is running, or has ended and left the node ineligible. A node without allocations drains at once. */
+export function isDrained(one) {
+	if (one.Drain || one.SchedulingEligibility !== 'ineligible') return Boolean(one.Drain);
+	// Nomad does not say, so there the last drain counts.
+	return one.HoldfastDrained ?? one.LastDrain?.Status === 'complete';
+}
 
 /** A node of the list or of an event, as this view needs it. */
 function entry(node) {
 	const address = node.Address ?? node.HTTPAddr.replace(/:\d+$/, '');
 	const { ID, Name, Status, Drain, SchedulingEligibility, NodeClass, NodePool, Datacenter } = node;
-	return withSilence({ ID, Name, Status, Drain, SchedulingEligibility, shown: [address, NodeClass || '–', NodePool, Datacenter, ID.slice(0, 8)] });
+	return withSilence({ ID, Name, Status, Drain, SchedulingEligibility, isDrained: isDrained(node), shown: [address, NodeClass || '–', NodePool || '–', Datacenter, ID.slice(0, 8)] });
 }
 
 /**
@@ -40,12 +51,13 @@ export function stateOf(node) {
 	if (node.Status !== 'ready') return ['bad', node.Status || 'unknown'];
 	if (node.Silence) return ['bad', node.Silence];
 	if (node.Drain) return ['warn', 'draining'];
+	if (node.isDrained) return ['warn', 'drained'];
 	return node.SchedulingEligibility === 'ineligible' ? ['warn', 'ineligible'] : ['good', 'up'];
 }
 
 export function nodes({ root, query, signal }) {
 	let state = Object.hasOwn(STATES, query.get('state')) ? query.get('state') : 'all';
-	const field = h('input', { type: 'search', value: kept.text, placeholder: 'Name, address, class, pool or ID', 'aria-label': 'Search nodes', oninput: search });
+	const field = searchField('Search nodes', 'Name, address, class, pool or ID', search);
 	const chips = Object.entries(STATES).map(([key, [title]]) => h('button', { class: 'chip', onclick: () => choose(key) }, title, h('span', { class: 'quiet' })));
 	const found = h('p', { class: 'found', role: 'status' });
 	const list = virtual({
@@ -54,25 +66,24 @@ export function nodes({ root, query, signal }) {
 		keyOf: one => one.ID,
 		cells: one => [h('a', { href: `/ui/clients/${one.ID}` }, one.Name || one.ID), stateMark(...stateOf(one)), ...one.shown],
 	});
-	const panel = new Panel({ signal, what: 'nodes', draw },
+	const panel = new Panel({ signal, what: 'nodes', only: caller.isConsul ? 'that Consul’s rules node and node_prefix let you read' : '', draw },
 		h('div', { class: 'tools' }, field, h('div', { class: 'chips', role: 'group', 'aria-label': 'State' }, chips), found), h('div', { class: 'fill' }, list.el));
 	root.append(h('h1', null, 'Nodes'), panel.el);
 
 	function search() {
-		kept.text = field.value;
 		list.el.scrollTop = 0;
 		draw();
 	}
 
 	function choose(key) {
 		state = key;
-		history.replaceState(null, '', inNamespace(key === 'all' ? '/ui/clients' : `/ui/clients?state=${key}`));
+		remember('state', key === 'all' ? '' : key);
 		list.el.scrollTop = 0;
 		draw();
 	}
 
 	function draw() {
-		const match = matching(kept.sorted, kept.text);
+		const match = matching(kept.sorted, field.value);
 		Object.entries(STATES).forEach(([key, [, fits]], at) => {
 			chips[at].ariaPressed = key === state;
 			chips[at].lastChild.textContent = ` ${count(match.filter(fits).length)}`;
@@ -110,11 +121,16 @@ export function nodes({ root, query, signal }) {
 	if (kept.sorted.length) {
 		panel.keep();
 		draw();
-		list.el.scrollTop = kept.top;
+		if (kept.search === `${state} ${field.value}`) list.el.scrollTop = kept.top;
 	}
-	signal.addEventListener('abort', () => { kept.top = list.el.scrollTop; });
+	signal.addEventListener('abort', () => { [kept.search, kept.top] = [`${state} ${field.value}`, list.el.scrollTop]; });
 	panel.run(async turn => {
 		const index = await load(turn);
+		// Consul's addresses name a node, and not its ID.
+		const named = query.has('open') && kept.sorted.find(one => one.Name === query.get('q'));
+		if (named) return goTo(`/ui/clients/${named.ID}`, true);
+		// No rule of Consul grants the stream.
+		if (caller.isConsul) return pause(POLL_MS, turn);
 		// A list of 10,000 nodes is long: after the first time only changes come.
 		await follow('/v1/event/stream?topic=Node', {
 			signal: turn,
@@ -126,7 +142,8 @@ export function nodes({ root, query, signal }) {
 					if (line.Gap) await load(turn);
 					for (const { Type, Key, Payload } of line.Events ?? []) {
 						if (Type === 'NodeDeregistration') kept.nodes.delete(Key);
-						else kept.nodes.set(Key, entry(Payload.Node));
+						// An event does not say whether a drain is the reason why its node is ineligible.
+						else kept.nodes.set(Key, entry({ ...Payload.Node, HoldfastDrained: Type === 'NodeDrain' ? undefined : Boolean(kept.nodes.get(Key)?.isDrained) }));
 					}
 				}
 				// Many at once are sorted once.

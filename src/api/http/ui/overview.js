@@ -79,7 +79,7 @@ export function overview({ root, signal }) {
 			...(link.health?.Conditions ?? []).filter(one => one.Severity === 'notice').map(one => `Notice: ${one.Cause}. Remedy: ${one.Remedy}.`),
 		].filter(Boolean).join(' ');
 		rows(list, found, one => one.text, one => [
-			h('div', null, mark(one.level, one.text), ' ', one.href && linkTo(one.href, one.namespace, one.namespace ? 'Show its instances' : 'Show them')),
+			h('div', null, mark(one.level, one.text), ' ', one.href && linkTo(one.href, one.namespace, one.action ?? (one.text.startsWith('Node ') ? 'Show it' : 'Show them'))),
 			h('div', { class: 'mend' }, one.hint, command(one.command)),
 		]);
 		if (servers.length && !isSilent) {
@@ -120,11 +120,13 @@ export function overview({ root, signal }) {
 		// Callers wait for a lock at the leader.
 		const waiters = reading.value('raft.leader') ? value('locks.waiters') : known.waiters ? count(known.waiters.reduce((sum, one) => sum + one.Waiters, 0)) : UNKNOWN;
 		const data = `${Math.floor(100 * reading.value('data.fill'))} % full`;
+		// The numbers cover all namespaces, and a screen shows what the token sees of one.
+		const whole = href => seesAll() && session.namespaces.length === 1 && href;
 		const items = relay ? [
 			['Connections', value('connections')], ['Nodes', value('relay.nodes')], ['Memory', size(reading.value('process.resident'))],
 		] : [
-			['Variables', value('variables'), '/ui/variables'], ['Locks held', value('locks'), '/ui/locks'], ['Lock waiters', waiters],
-			['Nodes', value('nodes'), '/ui/clients'], ['Connections', value('connections')], ['Event streams', value('events.subscribers'), '/ui/events'],
+			['Variables', value('variables'), whole('/ui/variables')], ['Locks held', value('locks'), whole('/ui/locks')], ['Lock waiters', waiters],
+			['Nodes', value('nodes'), '/ui/clients'], ['Connections', value('connections')], ['Event streams', value('events.subscribers')],
 			['Data', data], ['Memory', size(reading.value('process.resident'))], ['Log index', value('raft.applied_index')], ['Term', value('raft.term')],
 		];
 		fill(own, items, () => facts('facts', items.map(([title, text, href]) => [title, href ? h('a', { href}, text) : text])));

@@ -5,6 +5,7 @@ const RIGHTS = [
 	['PUT', '/v1/var/', 'variables:write'],
 	['DELETE', '/v1/var/', 'variables:destroy'],
 	['GET', '/v1/holdfast/history', 'variables:history'],
+	['DELETE', '/v1/holdfast/history', 'variables:history together with variables:destroy'],
 	['DELETE', '/v1/holdfast/lock/', 'variables:destroy'],
 	['GET', '/v1/holdfast/lock/', 'variables:lock-read'],
 	['GET', '/v1/holdfast/consul/key?', 'variables:read for this key'],
@@ -33,11 +34,26 @@ const RIGHTS = [
 	['', '/v1/holdfast/policy/', 'management'],
 ];
 
+/** The rules of Consul that grant a call of this page. They grant no other. */
+const CONSUL_RULES = [
+	['GET', '/v1/holdfast/consul/key?', 'key "…" { policy = "read" }'],
+	['GET', '/v1/holdfast/consul/keys', 'key_prefix "…" { policy = "read" }'],
+	['', '/v1/holdfast/consul/key?', 'key "…" { policy = "write" }'],
+	['DELETE', '/v1/holdfast/consul/session/', 'session "…" { policy = "write" }'],
+	['GET', '/v1/holdfast/service', 'service "…" { policy = "read" }'],
+	['GET', '/v1/node', 'node "…" { policy = "read" }'],
+	['GET', '/v1/holdfast/node-checks', 'node "…" { policy = "read" }'],
+];
+
+/** Whether the token of this tab has only Consul's policies, and is used at Consul's port. */
+export const caller = { isConsul: false };
+
 /** That a call was refused, and which right is missing. */
 export function refusal(method, path, hasToken) {
-	const [, , right] = RIGHTS.find(([verb, start]) => (!verb || verb === method) && path.startsWith(start)) ?? [];
+	const [right, rule] = [RIGHTS, CONSUL_RULES].map(list => list.find(([verb, start]) => (!verb || verb === method) && path.startsWith(start))?.[2]);
 	const more = /^\/v1\/node\/[^/]+\/(purge|drain|eligibility)/.test(path) ? ' For a node without an agent, the token must also be allowed to publish the services.' : '';
 	const [, name] = path.match(/^\/v1\/(?:holdfast\/(?:lock|history)|var)\/([^?]+)/) ?? [];
 	if (right === 'management') return 'The server refused this. Only a management token may do it.';
+	if (caller.isConsul) return `The server refused this. ${rule ? `Your token lacks Consul’s rule ${rule}.` : `No rule of Consul grants it: it needs a token of holdfast with the permission ${right ?? 'for it'}.`}`;
 	return `The server refused this. ${hasToken ? 'Your token lacks' : 'Without a token you lack'} the permission ${right ?? 'for it'}${name ? ` for ${decodeURIComponent(name)}` : ''}.${more}`;
 }

@@ -1,14 +1,17 @@
 // Who uses the page: the token of this tab, its name, and the namespaces it may see.
 
-import { call, get, hasToken, isFinal, link, setToken } from './api.js';
+import { call, get, hasToken, isAtConsul, isFinal, link, setToken } from './api.js';
 import { ask, command, field, h } from './dom.js';
+import { caller } from './rights.js';
+import { borrow, lend, stopBorrowing } from './tabs.js';
+import { hasUnsaved, holdsText, leaveEdits } from './unsaved.js';
 
 /**
  * `acl` is false while the servers ask nobody for a token, `isBlind` true for who would be refused everything, `relay` set at a relay.
  * `failure` says why none of this is known yet.
  */
 export const session = {
-	acl: false, isManager: false, isBlind: false, relay: null, name: '', accessor: '', namespace: 'default', namespaces: ['default'],
+	acl: false, isManager: false, isBlind: false, relay: null, name: '', accessor: '', standIn: '', namespace: 'default', namespaces: ['default'],
 	failure: { message: 'The servers have not answered yet.' },
 };
 
@@ -22,10 +25,12 @@ export async function start() {
 	if (hasToken()) {
 		Object.assign(session, { acl: true, name: 'Token' });
 		try {
-			const own = await get('/v1/acl/token/self?stale');
+			const { data: own, hasStandIn } = await call('GET', '/v1/acl/token/self?stale');
+			session.standIn = hasStandIn ? own.SecretID : '';
 			session.name = own.Name || own.AccessorID.slice(0, 8);
 			session.accessor = own.AccessorID;
 			session.isManager = own.Type === 'management';
+			caller.isConsul = isAtConsul && !session.isManager && !own.Policies?.length && !own.Roles?.length;
 		} catch (error) {
 			// 403: it has expired. 400: the servers have no ACLs.
 			if (error.status !== 400 && error.status !== 403) throw error;
@@ -49,8 +54,23 @@ export async function start() {
 
 function forget() {
 	setToken('');
-	session.name = '';
+	Object.assign(session, { name: '', standIn: '' });
 }
+
+/** The page begins anew, so that nothing of one token is shown to the next. Only typed text keeps it from that. */
+function signedIn() {
+	if (holdsText()) document.dispatchEvent(new Event('signedin'));
+	else location.reload();
+}
+
+lend(() => session.standIn);
+
+/** Under `holdfast ui --serve`, signs this tab in if another one is. */
+export const joinTabs = () => borrow(standIn => {
+	if (hasToken()) return;
+	setToken(standIn);
+	signedIn();
+});
 
 /** `nomad ui -authenticate` sends a secret that counts once. It does not stay in the address. Says what went wrong. */
 export async function exchange() {
@@ -73,7 +93,6 @@ export async function exchange() {
 	}
 }
 
-/** Signs in. The page begins anew, so that nothing of one token is shown to the next. */
 export async function signIn(text = 'The token is kept for this tab only. Closing the tab forgets it.') {
 	const secret = h('input', { type: 'password', required: true, autofocus: true });
 	const sources = h('div', { class: 'sources' },
@@ -91,12 +110,15 @@ export async function signIn(text = 'The token is kept for this tab only. Closin
 			setToken(secret.value.trim());
 		},
 	});
-	if (done) location.reload();
+	if (done) signedIn();
 }
 
 export async function signOut() {
-	const text = `This tab forgets the token “${session.name}”. The token stays valid.`;
-	if (await ask({ title: 'Sign out?', text, action: 'Sign out', send: forget })) location.reload();
+	const text = `This tab forgets the token “${session.name}”${hasUnsaved() ? ', and what you typed but did not save' : ''}. The token stays valid.`;
+	if (!await ask({ title: 'Sign out?', text, action: 'Sign out', send: forget })) return;
+	stopBorrowing();
+	leaveEdits();
+	location.reload();
 }
 
 /** A path of the API with the namespace that is shown. */

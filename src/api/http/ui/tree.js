@@ -12,10 +12,10 @@ const CHECKS = 8;
 const RETRY_MS = 5000;
 
 /** What lies just below a prefix: {folders, vars, next}; `next` is where to go on, '' at the end. */
-async function below(prefix, from, signal) {
+async function below(prefix, from, turns, signal) {
 	const [folders, vars] = [new Set(), []];
 	let next = from;
-	for (let turn = 0; turn < TURNS; turn += 1) {
+	for (let turn = 0; turn < turns; turn += 1) {
 		const query = new URLSearchParams({ prefix, per_page: PAGE, next_token: next });
 		const reply = await read(spaced(`/v1/vars?${query}`), { signal });
 		for (const { Path } of reply.data) {
@@ -68,7 +68,9 @@ export function tree({ signal, none, onError }) {
 	async function load(prefix, more) {
 		const old = more && kept.lists.get(prefix);
 		if (more && !old?.next) return;
-		const list = await below(prefix, more ? old.next : '', signal);
+		// A list that “Show more” has extended is read as far again.
+		const turns = kept.lists.get(prefix)?.turns ?? TURNS;
+		const list = { ...await below(prefix, more ? old.next : '', more ? TURNS : turns, signal), turns: more ? turns + TURNS : turns };
 		if (more) Object.assign(list, { folders: [...new Set([...old.folders, ...list.folders])], vars: [...old.vars, ...list.vars] });
 		kept.lists.set(prefix, list);
 		draw();

@@ -1,15 +1,17 @@
 // Variables: the tree on one side, the variable that was chosen on the other.
 
-import { call, follow, pause, read, serverNow } from './api.js';
+import { follow, pause, read, serverNow } from './api.js';
 import { ask, command, crumbs, fill, goTo, h, ticking } from './dom.js';
 import { editor } from './editor.js';
 import { deleted } from './history/deleted.js';
 import { Versions } from './history/versions.js';
 import { itemTable } from './items.js';
 import { Panel } from './panel.js';
+import { nameSearch, withSearch } from './search.js';
 import { session, spaced, varPath } from './session.js';
 import { tree } from './tree.js';
 import { clock, span, time } from './words.js';
+import { refuseConflict, writerOf } from './write.js';
 
 /** The pause between two readings of a list that no stream keeps current. */
 const POLL_MS = 5000;
@@ -18,6 +20,8 @@ const LISTED = { what: 'variables', only: 'for which you have the permission var
 const TITLES = new Map([['new', 'New variable'], ['deleted', 'Deleted variables']]);
 
 let revealed = false;
+/** How far the side with the tree is scrolled. */
+let sideTop = 0;
 
 /** Nomad servers keep no versions. */
 const hasHistory = () => !session.relay?.FrontsNomad;
@@ -28,26 +32,20 @@ export function variables({ root, parts: [kind, ...rest], signal }) {
 	const path = kind === 'var' ? named : '';
 	const chosen = path || TITLES.get(kind);
 	const detail = h('section', { class: 'detail', 'aria-label': 'Variable' });
-	const found = h('div');
 	const side = tree({ signal, none: certain => panel.none(certain), onError: () => panel.restart() });
 	const panel = new Panel({ signal, ...LISTED, draw: side.draw }, side.el);
-	const text = h('input', { type: 'search', placeholder: 'Part of a path', 'aria-label': 'Search variables', oninput: search });
+	const found = nameSearch({
+		...LISTED, path: spaced('/v1/vars'), field: 'Path', nameOf: one => one.Path, placeholder: 'Part of a path',
+		link: one => h('a', { href: withSearch(`/ui/variables/var/${one}`), 'aria-current': one === path && 'true' }, one),
+	}, panel, signal);
+	const column = h('div', { class: 'side' }, h('div', { class: 'title' }, h(chosen ? 'h2' : 'h1', null, 'Variables'), h('a', { class: 'button', href: '/ui/variables/new' }, 'New')),
+		found.field, found.el, panel.el, hasHistory() && h('p', null, h('a', { href: '/ui/variables/deleted' }, 'Deleted variables')));
 	root.classList.toggle('chosen', Boolean(chosen));
-	root.append(
-		h('div', { class: 'side' }, h('div', { class: 'title' }, h(chosen ? 'h2' : 'h1', null, 'Variables'), h('a', { class: 'button', href: '/ui/variables/new' }, 'New')), text, found, panel.el,
-			hasHistory() && h('p', null, h('a', { href: '/ui/variables/deleted' }, 'Deleted variables'))),
-		detail);
+	root.append(column, detail);
 	side.select(kind === 'path' ? `${named}/` : path);
 	if (side.isKept) panel.keep();
-
-	let searching = new AbortController();
-	function search() {
-		searching.abort();
-		searching = new AbortController();
-		const wanted = text.value.trim();
-		panel.el.hidden = wanted !== '';
-		found.replaceChildren(wanted && matches(wanted, AbortSignal.any([signal, searching.signal])));
-	}
+	column.scrollTop = sideTop;
+	signal.addEventListener('abort', () => { sideTop = column.scrollTop; });
 
 	if (kind === 'new') editor(detail, null);
 	else if (kind === 'deleted') deleted(detail, signal);
@@ -81,38 +79,18 @@ export function variables({ root, parts: [kind, ...rest], signal }) {
 	return chosen || 'Variables';
 }
 
-/** Lists the variables whose paths contain a text. */
-function matches(wanted, signal) {
-	let reply;
-	const box = h('div');
-	const panel = new Panel({ signal, ...LISTED, what: 'matching variables', draw }, box);
-	function draw() {
-		const paths = reply.data.map(one => one.Path);
-		const summary = paths.length ? `${paths.length}${reply.next ? ' or more' : ''} found` : panel.none('No matching paths.');
-		fill(box, [summary, paths], () => [h('p', { class: 'quiet', role: 'status' }, summary),
-			h('ul', { class: 'tree' }, paths.map(path => h('li', null, h('a', { href: `/ui/variables/var/${path}` }, path))))]);
-	}
-	const query = new URLSearchParams({ filter: `Path contains ${JSON.stringify(wanted)}`, per_page: 200 });
-	panel.run(async turn => {
-		// The user may still be typing.
-		await pause(150, turn);
-		reply = await read(spaced(`/v1/vars?${query}`), { signal: turn });
-		panel.loaded(reply);
-		await pause(POLL_MS, turn);
-	});
-	return panel.el;
-}
-
 /** Shows a variable, and follows its changes. */
 function viewer(section, path, signal) {
 	let tell = null;
 	let now = null;
 	const box = h('div');
 	const panel = new Panel({ signal }, box);
+	// The editor is outside the panel, so that no refusal hides what was typed.
+	const editing = h('div');
 	const versions = hasHistory() ? new Versions(path, signal, () => now && !tell && draw()) : null;
 	const reveal = h('button', { onclick: () => { revealed = !revealed; draw(); } }, 'Show values');
 	const title = h('h1', null, path);
-	const head = h('div', null, crumbs('/ui/variables', 'Variables', 'narrow'), h('div', { class: 'title' }, title,
+	const head = h('div', null, crumbs(withSearch('/ui/variables'), 'Variables', 'narrow'), h('div', { class: 'title' }, title,
 		panel.govern(h('div', { class: 'row' }, reveal, h('button', { onclick: edit }, 'Edit'), h('button', { onclick: remove }, 'Delete …')))));
 
 	function onData(data) {
@@ -127,9 +105,11 @@ function viewer(section, path, signal) {
 	function edit() {
 		head.remove();
 		versions?.el.remove();
-		tell = editor(box, now, () => {
+		box.hidden = true;
+		tell = editor(editing, now, () => {
 			tell = null;
-			box.filledWith = '';
+			editing.replaceChildren();
+			box.hidden = false;
 			draw();
 			section.prepend(head);
 			section.append(versions?.el ?? '');
@@ -140,28 +120,29 @@ function viewer(section, path, signal) {
 
 	async function remove() {
 		// The view goes on following the variable behind the dialog.
-		const index = now.ModifyIndex;
+		const [index, write] = [now.ModifyIndex, writerOf(path)];
+		const isKept = versions && !versions.isOff;
+		const way = !isKept ? 'Its items are deleted permanently.'
+			: versions.mayRead ? 'Its versions are kept for a limited time, and “Deleted variables” leads to them.'
+				: `You ${versions.mayRead === false ? 'cannot' : 'may be unable to'} bring it back: that needs the permission variables:history.`;
 		const done = await ask({
 			title: `Delete ${path}?`, danger: true, action: 'Delete',
-			text: `${versions && !versions.isOff ? 'Its versions are kept for a limited time, and “Deleted variables” leads to them.' : 'Its items are deleted permanently.'} `
-				+ 'If somebody has changed it since you read it, it stays.',
-			body: versions && !versions.isOff && h('p', { class: 'quiet' }, 'To erase the versions too, use ', h('code', null, 'holdfast var history --erase'), ' afterwards.'),
-			async send() {
-				const { status } = await call('DELETE', varPath(path, index), { accept: [409] });
-				if (status !== 409) return;
-				throw new Error(now.Lock ? 'It is locked, so it stays.' : 'It was changed meanwhile. Look at it again first.');
-			},
+			text: `${way} If somebody has changed it since you read it, it stays.`,
+			body: isKept && versions.mayRead ? h('p', { class: 'quiet' }, 'To erase the versions too, open it there afterwards.') : null,
+			send: () => write(index, null).then(refuseConflict),
 		});
-		if (done) goTo('/ui/variables', true);
+		if (done && !signal.aborted) goTo(withSearch('/ui/variables'), true);
 	}
 
 	function draw() {
-		const at = time(now.ModifyTime);
+		// A lock changes the variable's own time and index too, so only its history knows the last write.
+		const written = versions?.written;
+		const at = time(written?.Time ?? now.ModifyTime);
 		const space = session.namespace === 'default' ? '' : `--namespace ${session.namespace} `;
 		reveal.textContent = revealed ? 'Hide values' : 'Show values';
-		fill(box, [now, revealed, versions?.writer], () => [
-			h('p', { class: 'quiet' }, `In the namespace ${now.Namespace}. Written ${clock(at)}, `, ticking(() => span(serverNow() - at)), ' ago, ',
-				versions?.writer && ['by ', h('bdi', null, versions.writer), ', '], `at index ${now.ModifyIndex}`),
+		fill(box, [now, revealed, written], () => [
+			h('p', { class: 'quiet' }, `In the namespace ${now.Namespace}. ${written ? 'Written' : 'Changed'} ${clock(at)}, `, ticking(() => span(serverNow() - at)), ' ago, ',
+				written && ['by ', h('bdi', null, written.Author), ', '], `at index ${written?.Version ?? now.ModifyIndex}`),
 			now.Lock && h('p', { class: 'hint' }, 'It is locked: only the holder of the lock can change it. ', h('a', { href: '/ui/locks' }, 'See who holds it')),
 			itemTable('Items', now.Items, revealed),
 			// The names come from the address, which a stranger may have sent.
@@ -170,6 +151,6 @@ function viewer(section, path, signal) {
 		]);
 	}
 
-	section.append(head, panel.el, versions?.el ?? '');
+	section.append(head, editing, panel.el, versions?.el ?? '');
 	panel.watch(varPath(path), onData, { accept: [404], rest: 100 });
 }

@@ -23,6 +23,8 @@ wire_structs! {
         unconfirmed: u64 = "Unconfirmed",
         /// The first services without a listed instance, without tags. The unavailable ones come first.
         without_healthy: Vec<ServiceSummary> = "WithoutHealthy",
+        /// The first of the other services that have a failing instance or a warning. Those with a failure come first.
+        degraded: Vec<ServiceSummary> = "Degraded",
         /// Whether the caller may not read one of the requested namespaces.
         is_partial: bool = "Partial",
         ..states: StateCounts,
@@ -58,15 +60,21 @@ impl ServiceHealth {
         ] {
             *sum = sum.saturating_add(count);
         }
-        if listed > 0 {
-            return;
+        if listed == 0 {
+            *(if states.has_failure() { &mut self.unavailable } else { &mut self.paused }) += 1;
+            name(&mut self.without_healthy, service, StateCounts::has_failure);
+        } else if failing > 0 || warning > 0 {
+            name(&mut self.degraded, service, |states| states.failing > 0);
         }
-        let place = if states.has_failure() { self.unavailable } else { self.unavailable + self.paused };
-        *(if states.has_failure() { &mut self.unavailable } else { &mut self.paused }) += 1;
-        if place < NAMED_SERVICES_MAX as u64 {
-            self.without_healthy.insert(place as usize, service.clone());
-            self.without_healthy.truncate(NAMED_SERVICES_MAX);
-        }
+    }
+}
+
+/// Adds a service to a list if there is room. The urgent ones come first.
+fn name(list: &mut Vec<ServiceSummary>, service: &ServiceSummary, is_urgent: fn(&StateCounts) -> bool) {
+    let place = if is_urgent(&service.states) { list.partition_point(|it| is_urgent(&it.states)) } else { list.len() };
+    if place < NAMED_SERVICES_MAX {
+        list.insert(place, service.clone());
+        list.truncate(NAMED_SERVICES_MAX);
     }
 }
 
@@ -84,5 +92,21 @@ mod tests {
         let names: Vec<&str> = health.without_healthy.iter().map(|it| &*it.service_name).collect();
         assert_eq!((names.len(), &names[..3]), (NAMED_SERVICES_MAX, &["9998", "9999", "0"][..]));
         assert_eq!((health.unavailable, health.paused, health.states.maintenance), (2, 9_998, 20_000));
+    }
+
+    #[test]
+    fn a_service_with_healthy_and_failing_instances_is_named_before_those_with_warnings() {
+        let mut health = ServiceHealth::default();
+        for nth in 0..100 {
+            let states = StateCounts { warning: nth % 2, failing: u64::from(nth == 98), ..StateCounts::default() };
+            health.add(&ServiceSummary {
+                service_name: nth.to_string(),
+                listed: 2,
+                states,
+                ..ServiceSummary::default()
+            });
+        }
+        let names: Vec<&str> = health.degraded.iter().map(|it| &*it.service_name).collect();
+        assert_eq!((names.len(), &names[..3]), (NAMED_SERVICES_MAX, &["98", "1", "3"][..]));
     }
 }

@@ -5,6 +5,10 @@ use std::collections::BTreeMap;
 use crate::wire::body::query::{QueryMeta, QueryOptions, WriteRequest};
 use crate::wire_structs;
 
+/// The field of the arguments of `Holdfast.VariablesDeleted` that asks for one page with the latest deletions.
+#[cfg(feature = "core")]
+pub(crate) const NEWEST_FIRST: &str = "NewestFirst";
+
 /// The [`VariableVersion::change`] of a version before which the variable had no items.
 pub const CREATED: &str = "created";
 /// The [`VariableVersion::change`] of a version that replaced items.

@@ -1,8 +1,11 @@
 // Creates, changes and deletes one of Consul's keys, always by check-and-set.
 
 import { call, get } from '../api.js';
+import { blankNote } from '../blanks.js';
 import { conflict } from '../conflict.js';
 import { ask, exactly, field, form, h, submit } from '../dom.js';
+import { Edit } from '../unsaved.js';
+import { unreadable } from '../write.js';
 import { bytesOf, decode, encode, hasUniformLines } from './value.js';
 
 /**
@@ -57,6 +60,7 @@ function valueField(initial) {
 		const [, text] = decode(base64);
 		isText = wantsText && text !== null;
 		typed = exactly(area, isText ? text : base64);
+		area.dispatchEvent(new Event('input'));
 		label.textContent = isText ? 'Value' : 'Value in base64';
 		toggle.textContent = isText ? 'Edit in base64' : 'Edit as text';
 		note.textContent = text === null ? 'The value is binary, so it is edited in base64.'
@@ -80,8 +84,14 @@ function valueField(initial) {
 	}
 
 	show(initial, hasUniformLines(decode(initial)[1] ?? ''));
-	return { area, read, parts: [note, field(label, area), toggle] };
+	return { area, read, parts: [note, field(label, area), blankNote({ value: area }), toggle] };
 }
+
+/**
+ * @param {Version | undefined} a
+ * @param {Version | undefined} b
+ */
+const isSame = (a, b) => Boolean(a && b && (a.Value ?? '') === (b.Value ?? '') && String(a.Flags) === String(b.Flags));
 
 /** @param {Entry | undefined} entry */
 const lockHint = entry => entry?.Session && h('p', { class: 'hint' }, 'A session holds this key. It keeps the lock, and may overwrite your change.');
@@ -98,56 +108,66 @@ export function keyEditor(box, { old, prefix = '', leave }) {
 	const value = valueField(old?.Value ?? '');
 
 	/**
-	 * Writes the key, unless it is no longer at the index that was read: then both versions are shown.
+	 * Writes the key, unless it is no longer `base`: then both versions are shown.
 	 * @param {Version} mine
-	 * @param {number} index
+	 * @param {Entry | undefined} base
 	 */
-	async function save(mine, index) {
+	async function save(mine, base) {
 		const key = old?.Key ?? name.value;
 		if (!old && key.startsWith('/')) throw new Error('A key must not start with a slash, which Consul’s clients remove.');
-		if (await apply(key, index, mine)) return leave(key);
-		const [theirs] = await get(keyPath({ key })).catch(error => {
-			throw new Error(`Nothing was saved: the key has another version, which cannot be read. ${error.message}`);
-		});
-		compare(key, mine, theirs);
+		/** @type {(index: number) => Promise<{ theirs: Entry | undefined } | null>} */
+		const write = async index => (await apply(key, index, mine) ? null
+			: { theirs: (await get(keyPath({ key })).catch(error => { throw unreadable(key, index, error); }))[0] });
+		await edit.save(async () => {
+			let found = await write(base?.ModifyIndex ?? 0);
+			// A session that has let go of the key has changed only the index.
+			if (found?.theirs && !found.theirs.Session && isSame(found.theirs, base)) found = await write(found.theirs.ModifyIndex);
+			if (found && !found.theirs && !base) throw unreadable(key, 0, { status: 403, message: '' });
+			// An earlier save may have succeeded although its answer was lost.
+			return isSame(found?.theirs, mine) ? null : found;
+		}, found => (found ? compare(key, mine, base, found.theirs) : close(key)));
+	}
+
+	/** @param {string} [saved] */
+	function close(saved) {
+		edit.end();
+		leave(saved);
 	}
 
 	/**
 	 * @param {string} key
 	 * @param {Version} mine
+	 * @param {Entry | undefined} base
 	 * @param {Entry | undefined} theirs
 	 */
-	function compare(key, mine, theirs) {
+	function compare(key, mine, base, theirs) {
 		const isText = [mine, theirs].every(one => decode(one?.Value ?? '')[1] !== null);
 		const row = isText ? 'Value' : 'Value in base64';
 		/** @param {Version} one */
 		const items = one => ({ [row]: isText ? decode(one.Value ?? '')[1] : one.Value ?? '', Flags: String(one.Flags) });
-		/**
-		 * @param {Record<string, string | undefined>} chosen
-		 * @param {number} index
-		 */
-		function saveChoice({ [row]: shown, Flags = '0' }, index) {
+		/** @param {Record<string, string | undefined>} chosen */
+		function saveChoice({ [row]: shown, Flags = '0' }) {
 			if (shown === undefined) throw new Error('Choose your value to create the key again.');
-			return save({ Value: isText ? encode(shown) : shown, Flags }, index);
+			return save({ Value: isText ? encode(shown) : shown, Flags }, theirs);
 		}
-		// Without a base, a removed key is created again with all of the edit, including its unchanged flags.
 		box.replaceChildren(conflict({
-			path: key, base: old && theirs && items(old), mine: items(mine), theirs: theirs && { ...theirs, Items: items(theirs) },
+			path: key, base: base && items(base), mine: items(mine), theirs: theirs && { ...theirs, Items: items(theirs) },
 			save: saveChoice, back: () => { box.replaceChildren(el); value.area.focus(); },
 		}));
 		box.querySelector('.conflict')?.before(lockHint(theirs) || '');
 		box.querySelector('h1')?.focus();
 	}
 
-	const el = form(() => save({ Value: value.read(), Flags: flags.value }, old?.ModifyIndex ?? 0),
-		lockHint(old), !old && field('Key', name), value.parts, field('Flags', flags),
-		h('div', { class: 'row' }, submit(old ? 'Save' : 'Create'), h('button', { onclick: () => leave() }, 'Cancel')));
+	const el = form(() => save({ Value: value.read(), Flags: flags.value }, old),
+		lockHint(old), !old && [field('Key', name), blankNote({ key: name })], value.parts, field('Flags', flags),
+		h('div', { class: 'row' }, submit(old ? 'Save' : 'Create'), h('button', { onclick: () => close() }, 'Cancel')));
 	// Above the buttons, the notice would move them during a click.
 	el.append(news);
+	const edit = new Edit(el, () => old?.Key ?? name.value);
 	box.replaceChildren(el);
 	value.area.focus();
 
 	return (/** @type {Entry | undefined} */ now) => {
-		if (now?.ModifyIndex !== old?.ModifyIndex) news.textContent = 'Somebody else has changed this key meanwhile. When you save, you see both versions.';
+		news.textContent = edit.isSaving || isSame(now, old) ? '' : `Somebody else has ${now ? 'changed' : 'deleted'} this key meanwhile. When you save, you see both versions.`;
 	};
 }

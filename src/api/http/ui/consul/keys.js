@@ -1,7 +1,10 @@
 // Consul's keys: the names under a prefix, or one key.
 
+import { withBlanks } from '../blanks.js';
 import { command, copier, facts, fill, goTo, h, table } from '../dom.js';
 import { Panel } from '../panel.js';
+import { caller } from '../rights.js';
+import { nameSearch } from '../search.js';
 import { count, size } from '../words.js';
 import { keyEditor, keyPath, removeKey } from './editor.js';
 import { decode } from './value.js';
@@ -42,16 +45,18 @@ export function keyList(prefix, from, signal) {
 	let next = '';
 	const list = table('Keys', ['Name', ['Kind', 'end']]);
 	const [none, more] = [h('p', { class: 'quiet' }), h('p')];
-	const field = h('input', { type: 'search', value: prefix, placeholder: 'Start of a key', 'aria-label': 'Show the keys that start with' });
-	/** @param {Event} event */
-	const onsubmit = event => { event.preventDefault(); goTo(address({ prefix: field.value })); };
-	const panel = new Panel({ signal, what: 'keys', only: 'for which you have the permission variables:list', draw }, list.el, none, more);
+	const listed = { what: 'keys', only: caller.isConsul ? 'that Consul’s rules key and key_prefix let you read' : 'for which you have the permission variables:list' };
+	const panel = new Panel({ signal, ...listed, draw }, list.el, none, more);
+	const found = nameSearch({
+		...listed, path: '/v1/holdfast/consul/keys', field: 'Key', nameOf: (/** @type {string} */ key) => key, placeholder: 'Part of any key',
+		link: key => h('a', { href: address({ key }) }, withBlanks(key)),
+	}, panel, signal);
 
 	/** @param {string} name */
 	function cells(name) {
 		// A key may end with a slash, and is then listed under itself.
 		const isPrefix = name.endsWith('/') && name !== prefix;
-		return [h('a', { class: 'mono', href: address(isPrefix ? { prefix: name } : { key: name }) }, name), isPrefix ? 'prefix' : 'key'];
+		return [h('a', { class: 'mono', href: address(isPrefix ? { prefix: name } : { key: name }) }, withBlanks(name)), isPrefix ? 'prefix' : 'key'];
 	}
 
 	function draw() {
@@ -67,8 +72,7 @@ export function keyList(prefix, from, signal) {
 	const query = new URLSearchParams({ prefix, separator: '/', per_page: String(PAGE), next_token: from });
 	panel.watch(`/v1/holdfast/consul/keys?${query}`, (data, token) => { [names, next] = [data, token]; }, { rest: 500 });
 	return h('section', null, h('div', { class: 'title' }, h('h2', null, 'Keys'), prefix && trail(prefix),
-		h('form', { class: 'row', onsubmit }, field, h('button', { type: 'submit' }, 'Show'),
-			h('a', { class: 'button', href: address({ new: prefix }) }, 'New key'))), panel.el);
+		h('div', { class: 'row' }, found.field, h('a', { class: 'button', href: address({ new: prefix }) }, 'New key'))), found.el, panel.el);
 }
 
 /**
@@ -111,7 +115,7 @@ export function oneKey(key, signal) {
 	}
 
 	async function remove() {
-		if (await removeKey(entry)) goTo(address({ prefix: key.replace(/[^/]*\/?$/, '') }), true);
+		if (await removeKey(entry) && !signal.aborted) goTo(address({ prefix: key.replace(/[^/]*\/?$/, '') }), true);
 	}
 
 	function content() {
@@ -120,12 +124,12 @@ export function oneKey(key, signal) {
 		return [
 			facts('facts', [
 				['Size', size(bytes)], ['Held by the session', entry.Session?.slice(0, 8) || 'none'], ['Times acquired', count(entry.LockIndex)],
-				['Flags', entry.Flags], ['Created at index', entry.CreateIndex], ['Written at index', entry.ModifyIndex],
+				['Flags', entry.Flags], ['Created at index', entry.CreateIndex], ['Changed at index', entry.ModifyIndex],
 			]),
 			bytes > 0 && h('div', { class: 'row' },
 				h('button', { onclick: () => { isRevealed = !isRevealed; draw(); } }, isRevealed ? 'Hide the value' : 'Show the value'),
 				copier(text ?? base64, 'Copy the value'), text === null && h('span', { class: 'quiet' }, 'The value is binary, and is given in base64.')),
-			bytes > 0 && isRevealed && h('pre', { class: 'secret' }, text ?? base64),
+			bytes > 0 && isRevealed && h('pre', { class: 'secret' }, withBlanks(text ?? base64)),
 			// A stranger may have chosen the key: offer only a command that is safe to paste.
 			/^\w[\w./-]*$/.test(key) && h('p', { class: 'shell' }, 'From a shell: ', command(`holdfast kv get ${key}`)),
 		];
@@ -141,5 +145,5 @@ export function oneKey(key, signal) {
 		[entry] = entries;
 		return '';
 	}, { rest: 500 });
-	return h('section', null, h('div', { class: 'title' }, h('h2', { class: 'mono' }, key), trail(key), actions), panel.el, editing);
+	return h('section', null, h('div', { class: 'title' }, h('h2', { class: 'mono' }, withBlanks(key)), trail(key), actions), panel.el, editing);
 }

@@ -1,8 +1,9 @@
 // The view of Consul's keys and sessions, and its table of sessions.
 
-import { call, serverNow } from '../api.js';
+import { call, isAtConsul, serverNow } from '../api.js';
 import { ask, h, table, ticking } from '../dom.js';
 import { Panel } from '../panel.js';
+import { caller } from '../rights.js';
 import { count, plural, span, time } from '../words.js';
 import { keyList, newKey, oneKey } from './keys.js';
 
@@ -30,7 +31,8 @@ function sessionList(signal) {
 	let all = [];
 	const list = table('Sessions', ['Session', 'Node', ['Keys held', 'num'], ['Ends', 'num'], ['TTL', 'num wide'], ['Lock delay', 'num wide'], ['Then its keys are', 'wide'], ['', 'end']]);
 	const summary = h('p', { class: 'quiet' });
-	const panel = new Panel({ signal, what: 'sessions', only: 'that you may use, unless you have the permission operator:read', draw }, list.el, summary);
+	const only = caller.isConsul ? 'that Consul’s rules session and session_prefix let you read' : 'that you may use, unless you have the permission operator:read';
+	const panel = new Panel({ signal, what: 'sessions', only, draw }, list.el, summary);
 
 	/** @param {Session} one */
 	function ends(one) {
@@ -63,12 +65,12 @@ function sessionList(signal) {
 
 /** @param {{ root: Element, query: URLSearchParams, signal: AbortSignal }} view */
 export function consul({ root, query, signal }) {
-	const key = query.get('key');
+	const [key, title] = [query.get('key'), isAtConsul ? 'Keys and sessions' : 'Consul'];
 	if (query.has('new')) {
-		root.append(h('h1', null, 'Consul'), newKey(query.get('new') ?? ''));
+		root.append(h('h1', null, title), newKey(query.get('new') ?? ''));
 		return 'New key';
 	}
-	root.append(h('h1', null, 'Consul'),
+	root.append(h('h1', null, title),
 		key ? oneKey(key, signal) : keyList(query.get('prefix') ?? '', query.get('from') ?? '', signal), sessionList(signal));
-	return key || 'Consul';
+	return key || title;
 }

@@ -4,6 +4,7 @@ import { Refused, pause, read } from '../api.js';
 import { h, table } from '../dom.js';
 import { matching } from '../list.js';
 import { Panel } from '../panel.js';
+import { searchField } from '../search.js';
 import { count } from '../words.js';
 
 const PAGE = 50;
@@ -16,9 +17,10 @@ const POLL_MS_PER_ROW = 2;
  * @typedef {object} Listing
  * @property {string} title
  * @property {string} path
+ * @property {string} parameter The name of its search in the address.
  * @property {(string | string[])[]} heads
  * @property {(row: Row) => unknown[]} cells
- * @property {(row: Row) => string[]} words The words by which a row is found.
+ * @property {(row: Row) => string[]} words The words by which a row is found, beginning with its name.
  * @property {(a: Row, b: Row) => number} order
  * @property {(row: Row) => string} revocable The row's name in the label of its button; empty for no button.
  * @property {(row: Row) => Promise<unknown>} revoke
@@ -30,14 +32,14 @@ const POLL_MS_PER_ROW = 2;
  * @param {Listing<Row>} kind
  * @param {AbortSignal} signal
  */
-export function listing({ title, path, heads, cells, words, order, revocable, revoke }, signal) {
+export function listing({ title, path, parameter, heads, cells, words, order, revocable, revoke }, signal) {
 	/** @type {(Row & { text: string })[]} */
 	let all = [];
 	let from = 0;
 	const what = title.toLowerCase();
 	const list = table(title, [...heads, ['', 'end']]);
 	const summary = h('p', { class: 'quiet', role: 'status' });
-	const search = h('input', { type: 'search', placeholder: 'Search', 'aria-label': `Search the ${what}`, oninput: () => turn(-from) });
+	const search = searchField(`Search the ${what}`, 'Search', () => turn(-from), parameter);
 	const previous = h('button', { onclick: () => turn(-PAGE) }, 'Previous page');
 	const next = h('button', { onclick: () => turn(PAGE) }, 'Next page');
 	const panel = new Panel({ signal, what, draw }, list.el, h('div', { class: 'row' }, summary, previous, next));
@@ -70,7 +72,7 @@ export function listing({ title, path, heads, cells, words, order, revocable, re
 			throw /no CA of its own/.test(error.message) ? new Refused(404, `Only a cluster from “holdfast init” lists its ${what}: see holdfast-cluster(7).`) : error;
 		});
 		shown.throwIfAborted();
-		all = reply.data.map((/** @type {Row} */ row) => ({ ...row, text: words(row).join(' ').toLowerCase() })).sort(order);
+		all = reply.data.map((/** @type {Row} */ row) => ({ ...row, text: words(row).join('\n').toLowerCase() })).sort(order);
 		panel.loaded(reply);
 		await pause(POLL_MS + all.length * POLL_MS_PER_ROW, shown);
 	});

@@ -10,7 +10,7 @@ import { listing } from './listing.js';
 /**
  * Times are in seconds since the Unix epoch.
  * @typedef {{ ID: string, Role: 'server' | 'agent' | 'profile', Expires: number, Policies?: string[] | null,
- *   Roles?: string[] | null, Management?: boolean, Ephemeral?: boolean }} Common
+ *   Roles?: string[] | null, AgentMay?: string[] | null, Management?: boolean, Ephemeral?: boolean }} Common
  * @typedef {Common & { Name: string, AccessorID: string, JoinToken: string, PresentCA: boolean, Member: boolean,
  *   Running: boolean, Revoked: boolean, LacksToken: boolean, LastContact?: number, Ends?: number,
  *   MachineProfile?: { AccessorID: string, PresentCA: boolean } | null }} Enrolment
@@ -33,7 +33,11 @@ function permissions(one) {
 	// A server's key gets an administrator's profile.
 	if (one.Management || one.Role === 'server') return 'everything';
 	if (one.Policies === undefined) return 'unknown';
-	return [...one.Policies ?? [], ...(one.Roles ?? []).map(name => `role ${name}`)].join(', ') || 'none';
+	const ofProfile = [...one.Policies ?? [], ...(one.Roles ?? []).map(name => `role ${name}`)].join(', ');
+	if (one.Role !== 'agent') return ofProfile || 'none';
+	// A server of 0.1.3 does not say what an agent may do.
+	const ofAgent = one.AgentMay === undefined ? 'unknown' : one.AgentMay?.join(', ');
+	return [ofAgent && `agent: ${ofAgent}`, ofProfile && `profile: ${ofProfile}`].filter(Boolean).join('; ') || 'none';
 }
 
 /** @param {Common} one */
@@ -77,6 +81,7 @@ function revokeEnrolment(one) {
 const ENROLMENTS = {
 	title: 'Machines and profiles',
 	path: '/v1/holdfast/enrolments',
+	parameter: 'q',
 	heads: ['Name', 'Role', 'Status', ['Permissions', 'long'], ['Last contact', 'num'], ['Certificate expires', 'num'], ['Join token', 'wide mono']],
 	cells: one => [
 		[one.Name, h('small', { class: 'quiet' }, one.ID)], [one.Role, one.Ephemeral && tag('ephemeral')],
@@ -84,7 +89,7 @@ const ENROLMENTS = {
 		one.Revoked ? '–' : permissions(one), one.LastContact ? clock(one.LastContact * 1000) : '–',
 		[one.Expires ? relative(one.Expires) : 'none yet', hasOldCA(one) && tag('old CA')], one.JoinToken || '–',
 	],
-	words: one => [...commonWords(one), one.Name, one.JoinToken, status(one)[1], hasOldCA(one) ? 'old CA' : ''],
+	words: one => [one.Name, ...commonWords(one), one.JoinToken, status(one)[1], hasOldCA(one) ? 'old CA' : ''],
 	order: (a, b) => Number(a.Revoked) - Number(b.Revoked) || byName(b.Role, a.Role) || byName(a.Name, b.Name),
 	revocable: one => (session.isManager && !one.Revoked ? `the ${one.Role} ${one.Name}` : ''),
 	revoke: revokeEnrolment,
@@ -94,6 +99,7 @@ const ENROLMENTS = {
 const JOIN_TOKENS = {
 	title: 'Join tokens',
 	path: '/v1/holdfast/join-tokens',
+	parameter: 'join',
 	heads: ['ID', 'Role', 'Status', ['Permissions', 'long'], ['Uses', 'num'], ['Expires', 'num']],
 	cells: one => [
 		h('code', null, one.ID), [one.Role, one.Reusable && tag('reusable'), one.Ephemeral && tag('ephemeral')],

@@ -1,12 +1,13 @@
 // Writes an earlier version of a variable as a new one, after a confirmation.
 
-import { call, get } from '../api.js';
+import { get } from '../api.js';
 import { ask, h } from '../dom.js';
-import { spaced, varPath } from '../session.js';
+import { spaced } from '../session.js';
+import { refuseConflict, writerOf } from '../write.js';
 
 /**
  * @typedef {import('../items.js').Items} Items
- * @typedef {{ Items: Items | null, ModifyIndex: number, Lock?: object }} Variable
+ * @typedef {import('../write.js').Variable} Variable
  * @typedef {{ Added?: string[] | null, Changed?: string[] | null, Removed?: string[] | null }} Names
  * @typedef {Names & { Version: number, Time: number, Author: string, Change: string, Current: boolean,
  *   Compared: boolean, MoreNames: number }} Version
@@ -57,7 +58,7 @@ const difference = (from, to) => ({
  */
 export async function restore({ path, version, shown, title, action, isKept, signal }) {
 	// The user may choose another namespace while the version is read.
-	const target = varPath(path, shown?.ModifyIndex ?? 0);
+	const write = writerOf(path);
 	const items = version.Change === 'deleted' ? null : await itemsOf(path, version);
 	if (signal.aborted) return false;
 	const effect = items && (inWords(difference(shown?.Items ?? {}, items), ['changes', 'adds', 'removes']) || 'changes no item');
@@ -67,10 +68,6 @@ export async function restore({ path, version, shown, title, action, isKept, sig
 			: 'The variable did not exist before that change, so it is deleted.',
 		body: h('p', null, isKept ? 'You can undo this too. ' : 'The present items are not kept. ',
 			'If somebody has changed the variable since you read it, nothing is written.'),
-		async send() {
-			const { status } = await call(items ? 'PUT' : 'DELETE', target, { body: items ? { Items: items } : undefined, accept: [409] });
-			if (status !== 409) return;
-			throw new Error(shown?.Lock ? 'It is locked: only the holder of the lock can change it.' : 'It was changed meanwhile. Look at it again first.');
-		},
+		send: () => write(shown?.ModifyIndex ?? 0, items).then(refuseConflict),
 	}));
 }

@@ -1,7 +1,7 @@
 // The versions of one variable, below its items.
 
-import { pause, read } from '../api.js';
-import { fill, h, table } from '../dom.js';
+import { call, pause, read } from '../api.js';
+import { ask, fill, h, table } from '../dom.js';
 import { itemTable } from '../items.js';
 import { Panel } from '../panel.js';
 import { clock, count, time } from '../words.js';
@@ -16,6 +16,8 @@ import { historyPath, inWords, itemsOf, restore } from './restore.js';
 
 /** The pause between two readings while the variable stays the same. Versions expire, or are erased. */
 const POLL_MS = 30000;
+/** That pause while the items of a version are open. */
+const OPEN_POLL_MS = 2000;
 
 /** @param {Version} version */
 function changeOf(version) {
@@ -40,6 +42,7 @@ export class Versions {
 	#panel;
 	#list = table('Versions', ['Version', 'When', ['Who', 'long'], ['Change', 'long'], ['', 'end']]);
 	#undo = h('button', { onclick: () => this.#attempt(() => this.#undoLast()) }, 'Undo the last change …');
+	#erase = h('button', { onclick: () => this.#eraseAll() }, 'Erase the history …');
 	#notes = h('div', { class: 'quiet' });
 	#fault = h('p', { class: 'fault', role: 'alert' });
 	#detail = h('div', { class: 'version' });
@@ -54,16 +57,16 @@ export class Versions {
 		this.#signal = signal;
 		const panel = new Panel({ signal, what: 'versions', draw: () => this.#draw() }, this.#list.el, this.#notes, this.#fault, this.#detail);
 		this.#panel = panel;
-		this.#undo.hidden = true;
+		this.#undo.hidden = this.#erase.hidden = true;
 		/** @type {HTMLElement} */
-		this.el = h('section', { class: 'history' }, h('div', { class: 'title' }, h('h2', null, 'History'), panel.govern(h('div', { class: 'row' }, this.#undo))), panel.el);
+		this.el = h('section', { class: 'history' }, h('div', { class: 'title' }, h('h2', null, 'History'), panel.govern(h('div', { class: 'row' }, this.#undo, this.#erase))), panel.el);
 		panel.run(async turn => {
 			const reply = await read(historyPath(path), { signal: turn });
 			turn.throwIfAborted();
 			this.#history = reply.data;
 			panel.loaded(reply);
 			onLoaded();
-			await pause(POLL_MS, turn);
+			await pause(this.#opened ? OPEN_POLL_MS : POLL_MS, turn);
 		});
 	}
 
@@ -72,9 +75,14 @@ export class Versions {
 		return Boolean(this.#history?.Off);
 	}
 
-	/** The name of whoever wrote the items that are shown, or ''. */
-	get writer() {
-		return (this.#isCurrent() && this.#history?.Versions?.find(one => one.Current)?.Author) || '';
+	/** Whether the token may read earlier items; undefined until that is known. */
+	get mayRead() {
+		return this.#history?.MayRead;
+	}
+
+	/** The version that is shown, if its write was recorded. */
+	get written() {
+		return this.#isCurrent() ? this.#history?.Versions?.find(one => one.Current && one.Author) : undefined;
 	}
 
 	/**
@@ -106,6 +114,7 @@ export class Versions {
 		this.#list.el.hidden = !versions.length;
 		// After a restore, the newest version need not be the last change.
 		this.#undo.hidden = !mayRead || versions.length < 2 || versions[0].Version < restored;
+		this.#erase.hidden = !mayRead || versions.every(one => one.Current);
 		const notes = [
 			off ? off.replace(/^./, first => first.toUpperCase()).replace(/\.?$/, '.') : !versions.length && this.#panel.none('No versions are kept.'),
 			restored > 0 && `A snapshot was restored at ${new Date(restoredTime / 1e6).toLocaleString()}. The versions before ${restored} come from it, and the writes between the snapshot and the restore are missing.`,
@@ -137,6 +146,20 @@ export class Versions {
 		this.#opened = { version, items: await itemsOf(this.#path, version), isRevealed: false };
 		this.#drawOpened();
 		this.#detail.querySelector('h3').focus();
+		this.#panel.restart();
+	}
+
+	async #eraseAll() {
+		const api = historyPath(this.#path);
+		const isDone = await ask({
+			title: `Erase the history of ${this.#path}?`, danger: true, action: 'Erase',
+			text: `Its earlier versions are erased for everybody, and ${this.#shown ? 'no change so far can be undone. Its present items stay' : 'it cannot be brought back'}.`,
+			body: h('p', { class: 'quiet' }, 'Snapshots that were saved before still have them.'),
+			send: () => call('DELETE', api),
+		});
+		if (!isDone) return;
+		this.#close();
+		this.#panel.restart();
 	}
 
 	#close() {

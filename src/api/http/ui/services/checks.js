@@ -4,7 +4,8 @@ import { h, table } from '../dom.js';
 import { stateMark } from '../panel.js';
 
 /**
- * @typedef {{ ID: string, Name: string, Type: string, Target: string, Status: string, Output: string, OfNode: boolean }} Check
+ * @typedef {{ ID: string, Name: string, Type: string, Target: string, Status: string, Output: string, OfNode: boolean,
+ *   isUnheard?: boolean }} Check
  * @typedef {{ Name: string, Severity: string, Cause: string, Remedy: string }} Condition
  */
 
@@ -43,11 +44,24 @@ function titled(title, heads, cells) {
  */
 const statusOf = check => (check.Type === 'maintenance' && check.Status === 'critical' ? 'maintenance' : check.Status);
 
+/**
+ * Returns the checks of a machine. If the servers do not hear from it, they are only its last report.
+ * @param {Check[] | null | undefined} checks
+ * @param {boolean} isUnheard
+ * @returns {Check[]}
+ */
+export const reported = (checks, isUnheard) => (checks ?? []).map(check => ({ ...check, isUnheard }));
+
+/** @param {string} text */
+export const output = text => h('bdi', { class: 'output' }, text.trimEnd() || '–');
+
 /** @param {string} title */
 export function checkTable(title) {
 	/** @param {Owned<Check>} row */
 	const cells = ({ owner, item }) => [
-		item.Name, owner, item.Target || '–', stateMark(MARKS[statusOf(item)] ?? 'bad', statusOf(item)), h('bdi', null, item.Output || '–'),
+		item.Name, owner, item.Target || '–',
+		item.isUnheard && item.Status === 'passing' ? stateMark('planned', 'unknown, last passing') : stateMark(MARKS[statusOf(item)] ?? 'bad', statusOf(item)),
+		output(item.Output),
 	];
 	const list = titled(title, ['Check', 'Of', ['Target', 'long'], 'Status', ['Output', 'long']], cells);
 	/** @param {Owned<Check>} row */

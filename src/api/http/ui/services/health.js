@@ -1,5 +1,6 @@
 // The states of instances and services, and what the overview says about them.
 
+import { caller } from '../rights.js';
 import { count, plural } from '../words.js';
 
 /**
@@ -8,8 +9,9 @@ import { count, plural } from '../words.js';
  *   Maintenance?: number, Draining?: number, Unconfirmed?: number }} Counts
  * @typedef {Counts & { ServiceName: string, Namespace: string, Tags: string[] | null }} Service
  * @typedef {Required<Omit<Counts, 'Unlisted'>> & { Services: number, Unavailable: number, Paused: number,
- *   WithoutHealthy: Service[] | null, Partial: boolean }} Summary
- * @typedef {{ level: string, text: string, hint: string, command: string, href: string, namespace?: string }} Problem
+ *   WithoutHealthy: Service[] | null, Degraded?: Service[] | null, Partial: boolean }} Summary
+ * @typedef {{ level: string, text: string, hint: string, command: string, href?: string, action?: string,
+ *   namespace?: string }} Problem
  * @typedef {'failing' | 'warning' | 'planned'} Group
  */
 
@@ -73,36 +75,51 @@ export function serviceSentence(summary) {
 	return [
 		summary.Services && `${plural(summary.Services, 'service')}: ${plural(summary.Listed, 'instance gets', 'instances get')} traffic${others && `, ${others}`}.`,
 		summary.Unconfirmed && 'All agents have fallen silent, so lookups still return their unconfirmed instances.',
-		summary.Partial && 'Services in namespaces where you lack the permission read-job are not counted.',
+		summary.Partial && (caller.isConsul ? 'Services that Consul’s rules hide from you are not counted.' : 'Services in namespaces where you lack the permission read-job are not counted.'),
 	].filter(Boolean).join(' ');
 }
+
+/** @type {{ group: Group, field: 'Failing' | 'Warning', what: string, states: string[], hint: string }[]} */
+const TROUBLES = [
+	{ group: 'failing', field: 'Failing', what: 'failing', states: ['is failing', 'are failing'], hint: 'A failing instance gets no traffic.' },
+	{ group: 'warning', field: 'Warning', what: 'with a warning', states: ['has a warning', 'have a warning'], hint: 'An instance with a warning still gets traffic.' },
+];
 
 /**
  * Returns the problems of the services in all namespaces.
  * @param {Summary} summary
- * @param {boolean} hasNamespaces Whether there are several, while a link shows only one.
+ * @param {boolean} hasNamespaces Whether there are several.
  * @returns {Problem[]}
  */
 export function serviceProblems(summary, hasNamespaces) {
 	const command = `holdfast service list${hasNamespaces ? " --namespace '*'" : ''}`;
-	const named = summary.WithoutHealthy ?? [];
+	const [lost, degraded] = [summary.WithoutHealthy ?? [], summary.Degraded ?? []];
+	/** @param {Service} one */
+	const place = one => (one.Namespace === 'default' ? '' : ` in ${one.Namespace}`);
+	/** @type {(one: Service, query: string) => Pick<Problem, 'command' | 'href' | 'namespace'>} */
+	const leading = (one, query) => ({
+		command: infoCommand(one.ServiceName, one.Namespace) || command, href: `/ui/services/${encodeURIComponent(one.ServiceName)}${query}`, namespace: one.Namespace,
+	});
 	/** @type {Problem[]} */
-	const found = named.map(one => ({
-		level: one.Failing || one.NodeDown ? 'bad' : 'warn',
-		text: `Service ${one.ServiceName}${one.Namespace === 'default' ? '' : ` in ${one.Namespace}`} has no healthy instance.`,
-		hint: `Instances: ${absent(one)}.`,
-		command: infoCommand(one.ServiceName, one.Namespace) || command,
-		href: `/ui/services/${encodeURIComponent(one.ServiceName)}`,
-		namespace: one.Namespace,
+	const found = lost.map(one => ({
+		level: one.Failing || one.NodeDown ? 'bad' : 'warn', text: `Service ${one.ServiceName}${place(one)} has no healthy instance.`,
+		hint: `Instances: ${absent(one)}.`, action: 'Show its instances', ...leading(one, ''),
 	}));
-	/** @type {(level: string, number: number, one: string, many: string, hint: string, query: string) => void} */
-	const say = (level, number, one, many, hint, query) => {
-		const scope = hasNamespaces ? ' All namespaces are counted.' : '';
-		if (number > 0) found.push({ level, text: plural(number, one, many), hint: hint + scope, command, href: `/ui/services${query}` });
-	};
-	say(summary.Unavailable > named.length ? 'bad' : 'warn', summary.Unavailable + summary.Paused - named.length,
-		'more service has no healthy instance.', 'more services have no healthy instance.', 'Only the first are named here.', '');
-	say('warn', summary.Failing, 'instance is failing.', 'instances are failing.', 'A failing instance gets no traffic.', '?state=failing');
-	say('warn', summary.Warning, 'instance has a warning.', 'instances have a warning.', 'An instance with a warning still gets traffic.', '?state=warning');
+	// No screen lists exactly what a remainder counts, so it has no link.
+	/** @type {(level: string, number: number, noun: string, states: string[], hint: string, isMore: boolean) => void} */
+	function remainder(level, number, noun, [one, many], hint, isMore) {
+		const name = `${isMore ? 'more ' : ''}${noun}`;
+		if (number > 0) found.push({ level, text: plural(number, `${name} ${one}.`, `${name}s ${many}.`), hint, command });
+	}
+	remainder(summary.Unavailable > lost.length ? 'bad' : 'warn', summary.Unavailable + summary.Paused - lost.length, 'service',
+		['has no healthy instance', 'have no healthy instance'], 'Only the first are named here.', true);
+	for (const { group, field, what, states, hint } of TROUBLES) {
+		for (const one of degraded.filter(each => groupsOf(each)[group] > 0)) {
+			const text = `${one.ServiceName}: ${count(groupsOf(one)[group])} of ${plural((one.Listed ?? 0) + (one.Unlisted ?? 0), 'instance')} ${what}${place(one)}`;
+			found.push({ level: 'warn', text, hint, action: 'Show the output', ...leading(one, `?state=${group}`) });
+		}
+		const named = [...lost, ...degraded].reduce((sum, one) => sum + (one[field] ?? 0), 0);
+		remainder('warn', summary[field] - named, 'instance', states, hint, named > 0);
+	}
 	return found;
 }

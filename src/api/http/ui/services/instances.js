@@ -3,9 +3,10 @@
 import { call } from '../api.js';
 import { ask, h, linkTo, table } from '../dom.js';
 import { Panel, stateMark } from '../panel.js';
+import { caller } from '../rights.js';
 import { session } from '../session.js';
 import { clock, sorted, time } from '../words.js';
-import { checkTable, conditionTable, owned } from './checks.js';
+import { checkTable, conditionTable, output, owned, reported } from './checks.js';
 import { stateOf } from './health.js';
 
 /**
@@ -22,12 +23,18 @@ export const isNomad = () => Boolean(/** @type {{ FrontsNomad: boolean } | null}
 /** @param {Instance} one */
 export const addressOf = one => (one.Port ? `${one.Address.includes(':') ? `[${one.Address}]` : one.Address}:${one.Port}` : one.Address);
 
+/** Describes the services that Consul's rules show. */
+export const BY_CONSUL = 'that Consul’s rules service and node let you read';
+
+/** @param {Instance} one */
+export const checksOf = one => reported(one.Checks, [one.State, one.Status].some(word => word === 'node-down' || word === 'unconfirmed'));
+
 /**
  * Returns the checks of an instance without those of its node.
  * @param {Instance} one
  * @param {string} owner
  */
-export const ownChecks = (one, owner) => owned(`${one.Namespace}/${one.ID}`, `${owner} ${addressOf(one)}`, one.Checks?.filter(check => !check.OfNode));
+export const ownChecks = (one, owner) => owned(`${one.Namespace}/${one.ID}`, `${owner} ${addressOf(one)}`, checksOf(one).filter(check => !check.OfNode));
 
 /** @param {string[] | null} tags */
 export const tagList = tags => (tags?.length ? h('span', { class: 'tags' }, tags.map(tag => h('bdi', { class: 'tag' }, tag))) : '–');
@@ -39,13 +46,16 @@ export const idOf = one => one.GivenID || one.ID;
 export const metaOf = one => sorted(one.Meta).map(([name, value]) => `${name}=${value}`);
 
 /**
- * Returns the reason for an instance's state. That of a warning is the first line of the check's output.
+ * Returns the reason for an instance's state: the whole output of the checks that cause it, if there is any.
  * @param {Instance} one
  */
 export function reasonOf(one) {
-	const check = one.Checks?.find(each => each.Status === 'warning');
-	if (one.Reason || !check) return one.Reason ?? '';
-	return check.OfNode ? `node check ${check.Name}` : check.Output.split('\n')[0] || check.Name;
+	const status = { failing: 'critical', warning: 'warning' }[stateOf(one).word];
+	const causes = one.Checks?.filter(check => check.Status === status && (check.Output || !one.Reason)) ?? [];
+	/** @param {import('./checks.js').Check} check */
+	const nameOf = check => `${check.OfNode ? 'node check ' : ''}${check.Name}`;
+	const texts = causes.map(check => (check.Output && !check.OfNode && causes.length === 1 ? check.Output : [nameOf(check), check.Output.trimEnd()].filter(Boolean).join(': ')));
+	return texts.join('\n') || (one.Reason ?? '');
 }
 
 /**
@@ -53,6 +63,12 @@ export function reasonOf(one) {
  * @param {Instance} one
  */
 const sinceOf = one => (stateOf(one).group === 'warning' ? null : time(one.Since));
+
+/** @param {Instance} one */
+const rank = one => ['failing', 'warning', 'planned', ''].indexOf(stateOf(one).group);
+
+/** @type {(a: Instance, b: Instance) => number} */
+export const failingFirst = (a, b) => rank(a) - rank(b);
 
 /**
  * Returns a link to a service, which may be in another namespace than the one shown.
@@ -82,7 +98,7 @@ export function instanceTable(label, heading, first, removable = false) {
 	/** @param {Instance} one */
 	const cells = one => [
 		first(one), h('bdi', null, idOf(one)), addressOf(one), one.Status ? stateMark(stateOf(one).kind, stateOf(one).word) : 'unknown',
-		clock(sinceOf(one)), h('bdi', null, reasonOf(one) || '–'), tagList(one.Tags), tagList(metaOf(one)),
+		clock(sinceOf(one)), output(reasonOf(one)), tagList(one.Tags), tagList(metaOf(one)),
 		...(removable ? [h('button', { onclick: () => remove(one) }, 'Remove …')] : []),
 	];
 	/** @param {Instance} one */
@@ -107,7 +123,8 @@ export function nodeServices(id, signal, removable) {
 	let all = [];
 	const none = h('p', { class: 'quiet' });
 	const checks = checkTable('Checks of services');
-	const panel = new Panel({ signal, what: 'services', only: 'in namespaces where you have the permission read-job', draw }, list.el, none, checks.el);
+	const only = caller.isConsul ? BY_CONSUL : 'in namespaces where you have the permission read-job';
+	const panel = new Panel({ signal, what: 'services', only, draw }, list.el, none, checks.el);
 	function draw() {
 		list.show(all);
 		checks.show(all.flatMap(one => ownChecks(one, one.ServiceName)));
@@ -115,22 +132,27 @@ export function nodeServices(id, signal, removable) {
 		none.hidden = all.length > 0;
 		none.textContent = panel.none('None.');
 	}
-	panel.watch(`/v1/holdfast/service-instances?namespace=*&node=${encodeURIComponent(id)}`, instances => { all = instances; }, { rest: 500 });
+	panel.watch(`/v1/holdfast/service-instances?namespace=*&node=${encodeURIComponent(id)}`, instances => { all = instances.sort(failingFirst); }, { rest: 500 });
 	return h('section', { class: 'node-services' }, h('h2', null, 'Services'), panel.el);
 }
 
 /**
  * Returns the section with the checks of a node itself and the conditions of its agent, which is empty without any.
+ * `tell` takes whether the servers have stopped hearing from the node.
  * @param {string} id
  * @param {AbortSignal} signal
+ * @returns {{ el: Element | string, tell: (isUnheard: boolean) => void }}
  */
 export function nodeHealth(id, signal) {
-	if (isNomad()) return '';
+	if (isNomad()) return { el: '', tell() {} };
 	const [checks, conditions] = [checkTable('Checks of the node'), conditionTable()];
 	const panel = new Panel({ signal, what: 'checks' }, checks.el, conditions.el);
+	const known = { checks: [], isUnheard: false };
+	const draw = () => checks.show(owned(id, 'this node', reported(known.checks, known.isUnheard)));
 	panel.watch(`/v1/holdfast/node-checks/${encodeURIComponent(id)}`, health => {
-		checks.show(owned(id, 'this node', health.Checks));
+		known.checks = health.Checks;
+		draw();
 		conditions.show(owned(id, 'this node', health.Conditions));
 	}, { rest: 500 });
-	return h('section', null, panel.el);
+	return { el: h('section', null, panel.el), tell(isUnheard) { known.isUnheard = isUnheard; draw(); } };
 }

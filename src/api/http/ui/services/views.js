@@ -1,13 +1,15 @@
 // The list of services, and the instances of one service.
 
-import { command, crumbs, h, inNamespace, table } from '../dom.js';
+import { command, crumbs, h, remember, table } from '../dom.js';
 import { matching } from '../list.js';
 import { Panel, stateMark } from '../panel.js';
+import { caller } from '../rights.js';
+import { searchField } from '../search.js';
 import { session, spaced } from '../session.js';
 import { count, plural } from '../words.js';
 import { checkTable, conditionTable, owned } from './checks.js';
 import { groupsOf, healthOf, infoCommand, stateOf } from './health.js';
-import { addressOf, idOf, instanceTable, isNomad, metaOf, ownChecks, reasonOf, serviceLink, tagList } from './instances.js';
+import { BY_CONSUL, addressOf, checksOf, failingFirst, idOf, instanceTable, isNomad, metaOf, ownChecks, reasonOf, serviceLink, tagList } from './instances.js';
 
 /**
  * @typedef {import('./instances.js').Instance} Instance
@@ -41,19 +43,19 @@ export const services = view => (view.parts[0] ? oneService(view) : allServices(
 function searchable({ root, query, signal }, list, { noun, placeholder, empty, textOf, isIn }) {
 	/** @type {{ row: T, text: string }[]} */
 	let all = [];
-	const field = h('input', { type: 'search', placeholder, 'aria-label': `Search ${noun}s`, oninput: draw });
+	const field = searchField(`Search ${noun}s`, placeholder, draw);
 	let chosen = FILTERS.find(([group]) => group === query.get('state') && !isNomad())?.[0] ?? '';
 	const chips = FILTERS.map(([group, title]) => h('button', { class: 'chip', onclick: () => choose(group) }, title, h('span', { class: 'quiet' })));
 	const filters = !isNomad() && h('div', { class: 'chips', role: 'group', 'aria-label': 'State of the instances' }, chips);
 	const status = h('p', { class: 'found', role: 'status' });
 	const none = h('p', { class: 'empty' });
-	const panel = new Panel({ signal, what: `${noun}s`, draw }, h('div', { class: 'tools' }, field, filters, status), list.el, none);
+	const panel = new Panel({ signal, what: `${noun}s`, only: caller.isConsul ? BY_CONSUL : '', draw }, h('div', { class: 'tools' }, field, filters, status), list.el, none);
 	root.append(panel.el);
 
 	/** @param {Group | ''} group */
 	function choose(group) {
 		chosen = group;
-		history.replaceState(null, '', inNamespace(`${location.pathname}${group && `?state=${group}`}`));
+		remember('state', group);
 		draw();
 	}
 
@@ -75,7 +77,9 @@ function searchable({ root, query, signal }, list, { noun, placeholder, empty, t
 		if (status.textContent !== text) status.textContent = text;
 	}
 
-	return (/** @type {string} */ path, /** @type {(data: any) => T[]} */ rowsOf) => panel.watch(spaced(path), data => {
+	// A token of Consul cannot list the namespaces, but reads only in the one of Consul's catalog.
+	const scoped = (/** @type {string} */ path) => (caller.isConsul ? `${path}${path.includes('?') ? '&' : '?'}namespace=*` : spaced(path));
+	return (/** @type {string} */ path, /** @type {(data: any) => T[]} */ rowsOf) => panel.watch(scoped(path), data => {
 		all = rowsOf(data).map(row => ({ row, text: textOf(row).flat().join('\n').toLowerCase() }));
 	}, { rest: 500 });
 }
@@ -118,7 +122,7 @@ function oneService(view) {
 	/** @param {Instance[]} rows */
 	function show(rows) {
 		const nodes = [...new Map(rows.map(one => [one.NodeID, one])).values()];
-		const ofNodes = nodes.flatMap(one => owned(one.NodeID, `node ${one.NodeName}`, one.Checks?.filter(check => check.OfNode)));
+		const ofNodes = nodes.flatMap(one => owned(one.NodeID, `node ${one.NodeName}`, checksOf(one).filter(check => check.OfNode)));
 		list.show(rows);
 		checks.show([...ofNodes, ...rows.flatMap(one => ownChecks(one, one.NodeName ?? ''))]);
 		conditions.show(nodes.flatMap(one => owned(one.NodeID, `node ${one.NodeName}`, one.Conditions)));
@@ -133,10 +137,8 @@ function oneService(view) {
 	// The name comes from the address, which a stranger may have sent.
 	const line = infoCommand(name, session.namespace);
 	if (line) view.root.append(h('p', { class: 'shell' }, 'From a shell: ', command(line)));
-	/** @param {Instance} one */
-	const rank = one => ['failing', 'warning', 'planned', ''].indexOf(stateOf(one).group);
 	/** @param {Instance[]} rows */
-	const inOrder = rows => rows.sort((a, b) => rank(a) - rank(b) || order.compare(a.NodeName ?? '', b.NodeName ?? '') || a.Port - b.Port);
+	const inOrder = rows => rows.sort((a, b) => failingFirst(a, b) || order.compare(a.NodeName ?? '', b.NodeName ?? '') || a.Port - b.Port);
 	const key = encodeURIComponent(name);
 	follow(isNomad() ? `/v1/service/${key}` : `/v1/holdfast/service-instances?name=${key}`, inOrder);
 	return name;
